@@ -20,12 +20,12 @@ use tokio::task::coop;
 use crate::util::Work;
 use slots::Slots;
 
-/// More callers than these cost more to wake than a task does.
+/// With more callers than this, waking them all costs more than spawning a driver task for the batch.
 const FEW: usize = 16;
 
 /// Collects items into batches, one batch at a time, in the order in which they were submitted.
 ///
-/// Clones share.
+/// Clones share one queue and one batch in flight.
 pub struct Batcher<Op, Out>(Arc<Shared<Op, Out>>);
 
 struct Shared<Op, Out> {
@@ -36,18 +36,19 @@ struct Shared<Op, Out> {
 }
 
 struct State<Op, Out> {
-    /// What waits for the next batch.
+    /// The items that wait for the next batch.
     queue: VecDeque<Waiting<Op>>,
-    /// The batch under way.
+    /// The batch in flight.
     flight: Option<InFlight<Out>>,
     slots: Slots<Out>,
     /// How many slot handles exist.
     handles: usize,
-    /// How many callers have been polled and so will be polled again when they are woken.
+    /// How many handles have been polled at least once, and so can be expected to be polled again when they are woken.
     attending: usize,
-    /// The slot of the task that drives what callers left behind, or many wait for.
+    /// The slot of the driver task, if there is one. That task runs the batches that dropped callers have left behind, or
+    /// that more than [`FEW`] callers wait for.
     driver: Option<usize>,
-    /// Which task led the last batch, by the address of its waker.
+    /// The last task that was about to start a batch, identified by the address of its waker.
     last_task: Option<usize>,
     /// Whether the last batch had more than one item.
     contended: bool,
@@ -61,19 +62,20 @@ struct Waiting<Op> {
 
 struct InFlight<Out> {
     slots: Vec<usize>,
-    /// `None` while somebody polls it.
+    /// The batch's future. It is `None` while a handle has taken it out to poll it.
     work: Option<Work<Vec<Out>>>,
-    /// Whether it has asked to be polled since it was polled last.
+    /// Whether the batch's future has been woken since its last poll began.
     woken: bool,
 }
 
-/// What a caller does next.
+/// What a handle does next, after it has unlocked the state.
 enum Step<Op, Out> {
-    /// With what nobody else will do if this one does not hand it on.
+    /// Return the item's result, which is `None` if its batch panicked. If this was the last handle and work remains, the
+    /// second field is a driver for that work. The handle must pass it to `orphans`, because no other caller would run it.
     Answer(Option<Out>, Option<Work<()>>),
     Start(Vec<Op>),
     Resume(Work<Vec<Out>>),
-    /// Nothing, until it is woken; these are to be woken now.
+    /// Wake these other handles, and return `Pending`.
     Wait(Vec<Waker>),
     Idle,
 }
@@ -91,9 +93,11 @@ impl<Op, Out> fmt::Debug for Batcher<Op, Out> {
 }
 
 impl<Op: Send + 'static, Out: Send + 'static> Batcher<Op, Out> {
-    /// `run` does a batch and answers each item, in order. A batch takes no further item once the sizes in it add
-    /// up to `size_max`. `orphans` gets what is left to drive when the last caller has gone away, or many wait; it should spawn
-    /// it, for what has been submitted shall be done whether or not somebody waits for the answer.
+    /// Creates a batcher. `run` executes a batch and returns one result for each item, in order. A batch takes no further
+    /// item once the sizes of its items add up to `size_max`.
+    ///
+    /// `orphans` receives a future that drives the remaining batches, when the last caller has gone or when many callers
+    /// wait. It should spawn that future, because a submitted item must be executed even if no caller waits for its result.
     pub fn new(
         size_max: usize,
         run: impl Fn(Vec<Op>) -> Work<Vec<Out>> + Send + Sync + 'static,
@@ -117,10 +121,11 @@ impl<Op: Send + 'static, Out: Send + 'static> Batcher<Op, Out> {
         }))
     }
 
-    /// Submits an item, now; the future is its answer.
+    /// Queues an item immediately, before the first poll. The returned future resolves to the item's result.
     ///
     /// # Cancel safety
-    /// Dropping the future does not take the item back. It is done with the next batch, by whoever is there.
+    /// Dropping the future does not withdraw the item. Another caller, or the driver task, still runs the batch that
+    /// contains it.
     pub fn submit(&self, op: Op, size: usize) -> Submitted<Op, Out> {
         let mut state = self.0.lock();
         let slot = state.take_slot();
@@ -130,7 +135,7 @@ impl<Op: Send + 'static, Out: Send + 'static> Batcher<Op, Out> {
     }
 }
 
-/// The answer to a submitted item.
+/// The future for the result of a submitted item.
 #[must_use = "a future does nothing unless it is polled"]
 pub struct Submitted<Op: Send + 'static, Out: Send + 'static> {
     handle: SlotHandle<Op, Out>,
@@ -140,7 +145,8 @@ impl<Op: Send + 'static, Out: Send + 'static> Future for Submitted<Op, Out> {
     type Output = Out;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Out> {
-        // A batch that is done within the poll would let a loop of requests keep its thread for ever.
+        // Use tokio's cooperative budget. If batches complete within one poll, a loop of requests would otherwise never
+        // yield its thread.
         let progress = ready!(coop::poll_proceed(cx));
         let out = ready!(self.handle.poll(cx)).expect("a caller waits until its own item is answered");
         progress.made_progress();
@@ -148,7 +154,7 @@ impl<Op: Send + 'static, Out: Send + 'static> Future for Submitted<Op, Out> {
     }
 }
 
-/// Drives what callers have left behind until nothing is left.
+/// The driver task. It has no item of its own, and runs batches until none is in flight and the queue is empty.
 struct Drive<Op: Send + 'static, Out: Send + 'static> {
     handle: SlotHandle<Op, Out>,
 }
@@ -164,7 +170,7 @@ impl<Op: Send + 'static, Out: Send + 'static> Future for Drive<Op, Out> {
 /// A caller's handle to its slot. Polling it may drive batches.
 struct SlotHandle<Op: Send + 'static, Out: Send + 'static> {
     shared: Arc<Shared<Op, Out>>,
-    /// `None` once it has its answer.
+    /// `None` once the handle has taken its result or given up its slot.
     slot: Option<usize>,
     attending: bool,
     yielded: bool,
@@ -196,7 +202,7 @@ impl<Op: Send + 'static, Out: Send + 'static> SlotHandle<Op, Out> {
         }
     }
 
-    /// What to do, for one that has `driven` a batch in this poll or has not.
+    /// Decides what this handle does next. `driven` is whether it has already polled a batch during the current poll.
     fn step(&mut self, cx: &Context<'_>, driven: bool) -> Step<Op, Out> {
         let slot = self.slot.expect("polled after its answer");
         let shared = self.shared.clone();
@@ -215,8 +221,9 @@ impl<Op: Send + 'static, Out: Send + 'static> SlotHandle<Op, Out> {
         let mut others = Vec::new();
         if let Some(flight) = &mut state.flight {
             if flight.woken && driven {
-                // It may ask for another turn until this task has given up its own: tokio lets a task that has done
-                // much do nothing more before that. The others are woken too, for this one may not be polled again.
+                // The batch was woken again during this poll, so yield instead of polling it again. Once a task has used up
+                // its cooperative budget, tokio makes the batch return `Pending` and wake itself until the task yields. Wake
+                // the other handles too, because this one may never be polled again.
                 cx.waker().wake_by_ref();
                 others = state.slots.wakers();
             } else if flight.woken
@@ -226,14 +233,17 @@ impl<Op: Send + 'static, Out: Send + 'static> SlotHandle<Op, Out> {
                 return Step::Resume(work);
             }
         } else if state.queue.is_empty() {
-            // In the same breath as the look: whoever goes away next must not count on this one.
+            // Only the driver gets here. It retires under the same lock as the check for an empty queue. Otherwise a caller
+            // that submits an item and is dropped in between would rely on a driver that is about to exit.
             self.retire(state);
             return Step::Idle;
         } else if self.driver && driven {
-            // Where batches are done at once, other threads could keep this task busy for ever.
+            // The driver yields between batches. If batches complete immediately, other threads could otherwise keep it busy
+            // forever by submitting items.
             cx.waker().wake_by_ref();
         } else if !std::mem::replace(&mut self.yielded, true) && state.is_contended(cx.waker()) {
-            // Others are about to come, as they did for the last batch: let them be polled first.
+            // Other tasks have submitted items recently and will probably do so again. Yield once, so that their items can
+            // join this batch.
             cx.waker().wake_by_ref();
         } else {
             return Step::Start(state.start(self.shared.size_max));
@@ -265,7 +275,7 @@ impl<Op: Send + 'static, Out: Send + 'static> Drop for SlotHandle<Op, Out> {
         let mut state = shared.lock();
         self.retire(&mut state);
         if state.attending > 0 {
-            // It may have been the only one that was woken: pass that on.
+            // This handle may have been the only one that was woken, so wake the others to take over.
             let wakers = state.slots.wakers();
             drop(state);
             wakers.into_iter().for_each(Waker::wake);
@@ -280,13 +290,14 @@ impl<Op: Send + 'static, Out: Send + 'static> Drop for SlotHandle<Op, Out> {
 
 impl<Op, Out> Shared<Op, Out> {
     fn lock(&self) -> MutexGuard<'_, State<Op, Out>> {
-        // No item's code runs under this lock, and nothing in here panics half-way.
+        // Poisoning is harmless: no batch runs under this mutex, and no code under it can panic partway through an update.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl<Op: Send + 'static, Out: Send + 'static> Shared<Op, Out> {
-    /// Polls the batch under way, outside of the lock: others submit and are polled meanwhile.
+    /// Polls the batch in flight once. The state is unlocked during the poll, so other callers can submit items and be
+    /// polled.
     fn advance(self: &Arc<Self>, work: impl FnOnce(&Self) -> Work<Vec<Out>>) {
         let broken = BreakOnPanic(self);
         let mut work = work(self);
@@ -311,7 +322,7 @@ impl<Op: Send + 'static, Out: Send + 'static> Shared<Op, Out> {
     }
 }
 
-/// A batch that panics answers nobody: its callers panic too instead of waiting for ever.
+/// Ends the batch without results if it panics, so that its callers panic too instead of waiting forever.
 struct BreakOnPanic<'a, Op, Out>(&'a Shared<Op, Out>);
 
 impl<Op, Out> Drop for BreakOnPanic<'_, Op, Out> {
@@ -321,9 +332,11 @@ impl<Op, Out> Drop for BreakOnPanic<'_, Op, Out> {
     }
 }
 
-/// The batch under way asks to be polled: everybody is woken, and the first who comes polls it. Were it one
-/// chosen caller, a caller that lives but is not polled would hold up all others. Many rely on their task,
-/// once it has been polled: it runs where the engine does, and wakes them if it is dropped.
+/// The waker of the batch in flight. It wakes every waiting handle, and the first one to be polled polls the batch. If it
+/// woke only one chosen caller, and that caller's future were kept but not polled, all the others would stall.
+///
+/// With more than [`FEW`] handles, it wakes only the driver task, provided that task has been polled and is waiting. The
+/// callers can rely on the driver, because it runs on the engine's runtime and wakes them if it is dropped.
 impl<Op: Send + 'static, Out: Send + 'static> Wake for Shared<Op, Out> {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
@@ -334,7 +347,7 @@ impl<Op: Send + 'static, Out: Send + 'static> Wake for Shared<Op, Out> {
         let Some(flight) = &mut state.flight else { return };
         flight.woken = true;
         if flight.work.is_none() {
-            // Who polls it right now looks again.
+            // A handle is polling the batch right now, and checks `woken` afterwards.
             return;
         }
         let driver = state.driver.filter(|_| state.handles > FEW).and_then(|slot| state.slots.waker(slot));
@@ -345,7 +358,7 @@ impl<Op: Send + 'static, Out: Send + 'static> Wake for Shared<Op, Out> {
 }
 
 impl<Op: Send + 'static, Out: Send + 'static> State<Op, Out> {
-    /// What is left to do, if there is something and nobody does it yet.
+    /// Creates the driver's future, unless no work remains or a driver already exists.
     fn rest(&mut self, shared: &Arc<Shared<Op, Out>>) -> Option<Work<()>> {
         if (self.flight.is_none() && self.queue.is_empty()) || self.driver.is_some() {
             return None;
@@ -357,20 +370,21 @@ impl<Op: Send + 'static, Out: Send + 'static> State<Op, Out> {
 }
 
 impl<Op, Out> State<Op, Out> {
-    /// A slot for a new caller.
+    /// Allocates a slot for a new handle, and counts that handle.
     fn take_slot(&mut self) -> usize {
         self.handles += 1;
         self.slots.take()
     }
 
-    /// Whether more than one task has come lately.
+    /// Whether several callers have been active recently: the last batch had more than one item, or the previous call came
+    /// from another task. Records the current task for the next call.
     fn is_contended(&mut self, waker: &Waker) -> bool {
         let task = waker.data().addr();
         let another = self.last_task.replace(task).is_some_and(|last| last != task);
         self.contended || another
     }
 
-    /// Takes what the next batch shall do.
+    /// Takes the next batch's items from the queue, and marks that batch as in flight.
     fn start(&mut self, size_max: usize) -> Vec<Op> {
         let mut slots = Vec::with_capacity(self.queue.len());
         let mut ops = Vec::with_capacity(self.queue.len());
@@ -387,8 +401,8 @@ impl<Op, Out> State<Op, Out> {
         ops
     }
 
-    /// Ends the batch under way; items for which there is no answer are broken. Whoever waits is to be woken: for
-    /// the answer or to start the next batch.
+    /// Ends the batch in flight and stores its results. An item without a result is marked as failed, which makes its caller
+    /// panic. Returns the wakers of all waiting handles, because each must either take its result or start the next batch.
     fn finish(&mut self, mut outs: impl Iterator<Item = Option<Out>>) -> Vec<Waker> {
         let flight = self.flight.take().expect("only who polls a batch ends it");
         let wakers = self.slots.wakers();

@@ -2,20 +2,20 @@
 
 use std::task::Waker;
 
-/// Where answers wait for their callers.
+/// The slots in which results are stored until their callers take them.
 pub(super) struct Slots<Out> {
     all: Vec<Slot<Out>>,
     free: Vec<usize>,
-    /// How many of them hold a waker.
+    /// How many slots hold a waker.
     wakers: usize,
 }
 
 pub(super) enum Slot<Out> {
     Free,
     Waiting(Option<Waker>),
-    /// `None` if its batch panicked.
+    /// The item's result, or `None` if its batch panicked.
     Done(Option<Out>),
-    /// Nobody waits for the answer any more.
+    /// The caller was dropped before its result arrived. The slot is freed when the item's batch ends.
     Abandoned,
 }
 
@@ -26,13 +26,13 @@ impl<Out> Default for Slots<Out> {
 }
 
 impl<Out> Slots<Out> {
-    /// Whether nobody has one.
+    /// Whether every slot is free.
     #[cfg(test)]
     pub(super) fn are_free(&self) -> bool {
         self.free.len() == self.all.len()
     }
 
-    /// A slot for a new caller.
+    /// Allocates a slot for a new caller, and returns its index.
     pub(super) fn take(&mut self) -> usize {
         let slot = self.free.pop().unwrap_or(self.all.len());
         if slot == self.all.len() {
@@ -48,7 +48,7 @@ impl<Out> Slots<Out> {
         std::mem::replace(&mut self.all[slot], Slot::Free)
     }
 
-    /// Whom to wake for a caller that waits.
+    /// Sets or clears the waker of a slot. Does nothing unless the slot is waiting for its result.
     pub(super) fn attend(&mut self, slot: usize, waker: Option<&Waker>) {
         let Slot::Waiting(kept) = &mut self.all[slot] else { return };
         self.wakers -= usize::from(kept.is_some());
@@ -56,7 +56,7 @@ impl<Out> Slots<Out> {
         *kept = waker.cloned();
     }
 
-    /// Whom to wake for this one, if it waits for that.
+    /// A clone of this slot's waker, if the slot is waiting and has one.
     pub(super) fn waker(&self, slot: usize) -> Option<Waker> {
         match &self.all[slot] {
             Slot::Waiting(waker) => waker.clone(),
@@ -64,7 +64,7 @@ impl<Out> Slots<Out> {
         }
     }
 
-    /// Everybody who waits to be woken.
+    /// Takes the wakers out of all waiting slots. The caller must wake them.
     pub(super) fn wakers(&mut self) -> Vec<Waker> {
         if self.wakers == 0 {
             return Vec::new();
@@ -84,7 +84,8 @@ impl<Out> Slots<Out> {
         }
     }
 
-    /// The answer that came for a caller, whose slot is free then; the inner `None` is a broken batch.
+    /// Takes the slot's result and frees the slot, or returns `None` if there is no result yet. `Some(None)` means that the
+    /// batch panicked.
     pub(super) fn answer(&mut self, slot: usize) -> Option<Option<Out>> {
         if !matches!(self.all[slot], Slot::Done(_)) {
             return None;
@@ -97,7 +98,7 @@ impl<Out> Slots<Out> {
 
     pub(super) fn abandon(&mut self, slot: usize) {
         if let Slot::Waiting(_) = self.release(slot) {
-            // Its item is in the queue or under way, which still knows the slot.
+            // The item is still queued or in flight and refers to this slot, so the slot must not be reused yet.
             self.free.pop();
             self.all[slot] = Slot::Abandoned;
         }

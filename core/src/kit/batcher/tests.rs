@@ -8,10 +8,11 @@ use tokio::sync::oneshot;
 
 use super::*;
 
-/// The batches that have started, each with what lets it go.
+/// The items of each batch that has started, and the sender that lets that batch complete.
 type Started = Arc<Mutex<Vec<(Vec<u32>, Option<oneshot::Sender<()>>)>>>;
 
-/// A gatherer whose batches wait until the test lets them go, and what it has seen.
+/// A batcher whose batches block until the test completes them. It records those batches, and the driver futures that it
+/// passes to `orphans`.
 struct Rig {
     batcher: Batcher<u32, u32>,
     started: Started,
@@ -46,7 +47,7 @@ impl Rig {
         self.started.lock().unwrap().iter().map(|(ops, _)| ops.clone()).collect()
     }
 
-    /// Lets the last batch that started end.
+    /// Lets the most recently started batch complete.
     fn let_go(&self) {
         let go = self.started.lock().unwrap().last_mut().and_then(|(_, go)| go.take());
         go.expect("a batch is under way").send(()).unwrap();
@@ -72,7 +73,7 @@ fn poll<F: Future + Unpin>(future: &mut F, waker: &Waker) -> Poll<F::Output> {
     future.poll_unpin(&mut Context::from_waker(waker))
 }
 
-/// Polls once or twice: a caller among many lets the others come first.
+/// Polls up to twice, because under contention a caller yields once before it starts a batch.
 fn press<F: Future + Unpin>(future: &mut F) -> Poll<F::Output> {
     let waker = noop_waker();
     match poll(future, &waker) {
@@ -82,7 +83,7 @@ fn press<F: Future + Unpin>(future: &mut F) -> Poll<F::Output> {
 }
 
 #[test]
-fn a_lone_callers_batch_runs_in_its_own_first_poll() {
+fn an_uncontended_batch_runs_in_the_callers_first_poll() {
     let batcher: Batcher<u32, u32> =
         Batcher::new(8, |ops| Box::pin(std::future::ready(ops)), |_| panic!("nobody went away"));
     for op in 0..3 {
@@ -91,7 +92,7 @@ fn a_lone_callers_batch_runs_in_its_own_first_poll() {
 }
 
 #[test]
-fn what_arrives_meanwhile_is_the_next_batch() {
+fn items_submitted_during_a_batch_form_the_next_batch() {
     let rig = Rig::new();
     let mut first = rig.submit(1);
     assert!(press(&mut first).is_pending());
@@ -105,7 +106,7 @@ fn what_arrives_meanwhile_is_the_next_batch() {
     assert!(press(&mut others[1]).is_pending());
     assert_eq!(rig.batches(), [vec![1], vec![2, 3, 4]]);
     rig.let_go();
-    // Whoever is polled first does it for all.
+    // The first caller to be polled completes the batch for all of them.
     assert_eq!(press(&mut others[2]), Poll::Ready(40));
     assert_eq!(press(&mut others[0]), Poll::Ready(20));
     assert_eq!(press(&mut others[1]), Poll::Ready(30));
@@ -113,7 +114,7 @@ fn what_arrives_meanwhile_is_the_next_batch() {
 }
 
 #[test]
-fn a_batch_is_no_larger_than_it_may_be() {
+fn a_batch_takes_no_more_items_after_reaching_size_max() {
     let rig = Rig::new();
     let mut all: Vec<_> = (0..5).map(|op| rig.batcher.submit(op, 3)).collect();
     assert!(press(&mut all[0]).is_pending());
@@ -128,7 +129,7 @@ fn a_batch_is_no_larger_than_it_may_be() {
 }
 
 #[test]
-fn a_leader_that_goes_away_passes_the_baton() {
+fn a_follower_takes_over_the_batch_of_a_dropped_leader() {
     let rig = Rig::new();
     let wakes = Arc::new(WakeCounter::default());
     let waker = Waker::from(wakes.clone());
@@ -136,7 +137,7 @@ fn a_leader_that_goes_away_passes_the_baton() {
     assert!(press(&mut leader).is_pending());
     let mut follower = rig.submit(2);
     assert!(poll(&mut follower, &waker).is_pending());
-    // Half-way through its batch.
+    // The leader is dropped while its batch is in flight.
     drop(leader);
     assert_eq!(wakes.0.swap(0, Ordering::Relaxed), 1, "the baton is passed");
     assert!(poll(&mut follower, &waker).is_pending());
@@ -161,7 +162,7 @@ fn a_leader_dropped_after_it_was_woken_wakes_another() {
     assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
     let mut late = rig.submit(2);
     let waker = Waker::from(other.clone());
-    // The late one ends the batch of the first, yields once to the others, then leads its own.
+    // The late caller completes the leader's batch and yields once. Its next poll starts its own batch.
     assert!(poll(&mut late, &waker).is_pending());
     drop(leader);
     assert!(other.0.load(Ordering::Relaxed) >= 1);
@@ -172,14 +173,14 @@ fn a_leader_dropped_after_it_was_woken_wakes_another() {
 }
 
 #[test]
-fn a_leader_that_lives_but_is_not_polled_holds_up_nobody() {
+fn an_unpolled_leader_does_not_block_other_callers() {
     let follower: Arc<Mutex<Option<Submitted<u32, u32>>>> = Arc::default();
     let (wakes, theirs) = (Arc::new(WakeCounter::default()), follower.clone());
     let waker = Waker::from(wakes.clone());
     let run = move |ops: Vec<u32>| -> Work<Vec<u32>> {
         let (theirs, waker) = (theirs.clone(), waker.clone());
         Box::pin(async move {
-            // As if another thread polled it in this very moment.
+            // Simulates another thread that polls the follower while the leader is polling the batch.
             assert!(poll(theirs.lock().unwrap().as_mut().unwrap(), &waker).is_pending());
             tokio::task::yield_now().await;
             ops
@@ -194,7 +195,7 @@ fn a_leader_that_lives_but_is_not_polled_holds_up_nobody() {
 }
 
 #[test]
-fn what_a_dropped_follower_submitted_is_done_all_the_same() {
+fn a_dropped_followers_item_is_still_executed() {
     let rig = Rig::new();
     let mut leader = rig.submit(1);
     assert!(press(&mut leader).is_pending());
@@ -213,7 +214,7 @@ fn what_a_dropped_follower_submitted_is_done_all_the_same() {
 }
 
 #[test]
-fn when_the_last_caller_goes_the_rest_is_handed_on() {
+fn dropping_the_last_caller_hands_remaining_work_to_a_driver() {
     for polls in 0..3 {
         let rig = Rig::new();
         let mut only = rig.submit(1);
@@ -242,7 +243,8 @@ fn a_dropped_driver_leaves_the_rest_to_the_next_caller() {
     drop(only);
     let mut left = rig.left.lock().unwrap().pop().unwrap();
     assert!(press(&mut left).is_pending());
-    // As when its runtime shuts down: it must not be handed on again and again.
+    // The driver is dropped, as when its runtime shuts down. It must not create another driver, or that would repeat
+    // forever.
     drop(left);
     assert!(rig.left.lock().unwrap().is_empty());
     rig.let_go();
@@ -255,7 +257,7 @@ fn a_dropped_driver_leaves_the_rest_to_the_next_caller() {
 }
 
 #[test]
-fn a_batch_that_panics_breaks_its_callers_and_nobody_else() {
+fn a_panic_in_a_batch_reaches_only_its_own_callers() {
     let batcher: Batcher<u32, u32> = Batcher::new(
         8,
         |ops| {
@@ -278,7 +280,7 @@ fn a_batch_that_panics_breaks_its_callers_and_nobody_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_tasks_share_few_batches_and_each_gets_its_own_answer() {
+async fn concurrent_tasks_share_batches_and_get_their_own_results() {
     let batches = Arc::new(AtomicUsize::new(0));
     let count = batches.clone();
     let batcher: Batcher<u32, u32> = Batcher::new(
@@ -311,7 +313,7 @@ async fn many_tasks_share_few_batches_and_each_gets_its_own_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn callers_that_come_and_go_lose_nothing() {
+async fn every_item_is_executed_despite_concurrent_cancellations() {
     let done = Arc::new(AtomicUsize::new(0));
     let count = done.clone();
     let batcher: Batcher<usize, usize> = Batcher::new(
@@ -334,7 +336,7 @@ async fn callers_that_come_and_go_lose_nothing() {
             tokio::spawn(async move {
                 for round in 0..200 {
                     let mut call = batcher.submit(task + round, 1);
-                    // Some are awaited, others dropped after none, one or two polls.
+                    // Some calls are awaited, and the others are dropped after zero, one or two polls.
                     match (task + round) % 4 {
                         0 => assert_eq!(call.await, task + round),
                         polls => {
@@ -359,10 +361,10 @@ async fn callers_that_come_and_go_lose_nothing() {
     assert_eq!(done.load(Ordering::SeqCst), 6400);
 }
 
-/// A batch asks for another turn when its task has had enough. It would ask for ever if it got it in the same poll, as
-/// here in the main task of a runtime of several threads.
+/// When a task has used up its cooperative budget, the batch wakes itself and returns `Pending`. If the batcher polled it
+/// again without yielding, that would repeat forever. This test provokes it in the main task of a multi-threaded runtime.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_task_of_many_callers_goes_on_when_it_has_had_enough() {
+async fn batches_complete_after_the_task_exhausts_its_coop_budget() {
     let polls = Arc::new(AtomicUsize::new(0));
     let counted = polls.clone();
     let run = move |ops: Vec<u32>| -> Work<Vec<u32>> {
@@ -381,13 +383,14 @@ async fn a_task_of_many_callers_goes_on_when_it_has_had_enough() {
             ops
         })
     };
-    // As without a runtime of its own: no other task comes to help.
+    // The driver is dropped instead of spawned, as if there were no runtime for it, so the callers must run every batch.
     let batcher = Batcher::new(100, run, drop);
     let all = futures_util::future::join_all((0..5000).map(|n| batcher.submit(n, 1))).await;
     assert_eq!(all, (0..5000).collect::<Vec<_>>());
 }
 
-/// A batch is under way and many wait, all by this waker; the task that drives it, which has been polled.
+/// Starts a batch with more than `FEW` callers waiting, all with this waker. Returns the callers and the driver, which has
+/// already been polled.
 fn crowd(rig: &Rig, waker: &Waker) -> (Vec<Submitted<u32, u32>>, Work<()>) {
     let mut all: Vec<_> = (0..=FEW as u32).map(|op| rig.submit(op)).collect();
     assert!(all.iter_mut().all(|one| poll(one, waker).is_pending()));
@@ -397,7 +400,7 @@ fn crowd(rig: &Rig, waker: &Waker) -> (Vec<Submitted<u32, u32>>, Work<()>) {
 }
 
 #[test]
-fn a_crowd_is_woken_by_the_answer_and_not_by_its_packets() {
+fn with_a_driver_callers_wake_only_when_the_batch_ends() {
     let (rig, wakes) = (Rig::new(), Arc::new(WakeCounter::default()));
     let (mut all, mut driver) = crowd(&rig, &wakes.clone().into());
     rig.let_go();
@@ -408,7 +411,7 @@ fn a_crowd_is_woken_by_the_answer_and_not_by_its_packets() {
 }
 
 #[test]
-fn a_crowd_goes_on_if_its_task_is_dropped_with_the_news() {
+fn dropping_a_woken_driver_wakes_the_callers() {
     let (rig, wakes) = (Rig::new(), Arc::new(WakeCounter::default()));
     let (mut all, driver) = crowd(&rig, &wakes.clone().into());
     rig.let_go();
@@ -418,7 +421,7 @@ fn a_crowd_goes_on_if_its_task_is_dropped_with_the_news() {
 }
 
 #[test]
-fn the_task_lets_others_run_between_two_batches() {
+fn the_driver_yields_between_batches() {
     let left: Arc<Mutex<Vec<Work<()>>>> = Arc::default();
     let orphans = left.clone();
     let batcher: Batcher<u32, u32> = Batcher::new(
