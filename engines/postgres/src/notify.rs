@@ -1,10 +1,10 @@
 //! Notifies a waiting claim that it now holds the lock: directly within this engine, and by `NOTIFY` between
 //! engines.
 //!
-//! `NOTIFY` takes a server-wide lock until its transaction ends, so a transaction that flushes would make all
-//! other notifiers wait for its fsync. A single release does not flush, and notifies by itself. After any other
-//! handoff, the engine notifies in a transaction that writes nothing. If that is lost, the successor's next
-//! refresh finds out.
+//! `NOTIFY` takes a server-wide lock while its transaction commits, so a transaction that flushes would make all other
+//! notifiers wait for its fsync. A single release does not flush, so its own transaction sends the notification. After any
+//! other handoff, the engine notifies in a separate transaction that writes nothing. If a notification is lost, the
+//! successor learns of its grant at its next refresh.
 
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -20,11 +20,13 @@ use crate::reply::Successor;
 use crate::schema::Location;
 use crate::waiters::Listen;
 
-/// Whoever else notifies keeps us from it for as long as their disk takes.
+/// Sends each payload on its channel. It raises `lock_timeout` to 500 ms, because another transaction that notifies holds the
+/// server-wide lock for as long as its flush takes.
 const NOTIFY: &str =
     "SELECT set_config('lock_timeout', '500ms', true), pg_notify(c, p) FROM unnest($1, $2) n (c, p)";
 
-/// Gives a claim this engine's channel, unless it has it, and returns whether the claim is held. Only a change locks the queue.
+/// The statement that redirects a claim's notification to this engine's channel, and returns whether the claim is already
+/// held. If the claim already names this channel, the statement returns no row and does not lock the queue.
 fn redirect_statement(location: &Location) -> String {
     let (locks, claims) = (&location.locks, location.qualified("leasehold_claim"));
     format!(
@@ -38,14 +40,17 @@ fn redirect_statement(location: &Location) -> String {
     )
 }
 
-/// For so long a release waits for that at the most: it has been done.
+/// The longest time that a release waits for its `NOTIFY` to complete. The wait is limited because the release itself has
+/// already been applied.
 const NOTIFIED_BY: Duration = Duration::from_millis(500);
 
-/// A claim that is watched this soon after it joined still names this engine's channel.
+/// If a claim is watched this soon after it joined through this engine, it is assumed to still name this engine's channel,
+/// and is not redirected.
 const JUST_JOINED: Duration = Duration::from_millis(250);
 
 impl Inner {
-    /// Tells whoever holds now.
+    /// Notifies the claims that a request has granted the lock to: directly if they wait in this engine, and otherwise with
+    /// a `NOTIFY` from a background task.
     pub(crate) fn hand_over(self: &Arc<Self>, successors: &[Successor]) {
         let (mut channels, mut payloads) = (Vec::new(), Vec::new());
         for successor in successors {
@@ -62,7 +67,8 @@ impl Inner {
         let inner = self.clone();
         let (under_way, over) = watch::channel(());
         let before = std::mem::replace(&mut *self.notice(), over);
-        // What comes next need not wait for it: it is a hint, and who does not get it looks.
+        // Later requests need not wait for the `NOTIFY`, because it is only a hint: a waiter that misses it finds its grant
+        // by polling.
         self.context.runtime.spawn(async move {
             if let Ok(session) = inner.pool.main().await {
                 let parameters: [(&(dyn tokio_postgres::types::ToSql + Sync), Type); 2] =
@@ -75,14 +81,16 @@ impl Inner {
         });
     }
 
-    /// The last `NOTIFY` that has begun.
+    /// The receiver for the most recently started `NOTIFY`. Its channel closes when that one and all earlier ones have
+    /// ended.
     pub(crate) fn notice(&self) -> MutexGuard<'_, watch::Receiver<()>> {
-        // Nothing in here panics half-way.
+        // Poisoning is harmless: no code under this mutex can panic partway through an update.
         self.notice.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns once all have been notified who came to hold since `before`, or after [`NOTIFIED_BY`]. Who lets go may end its
-    /// process as soon as it is answered, and what is under way then is never sent.
+    /// Waits until every `NOTIFY` that was started after `before` has ended, for at most [`NOTIFIED_BY`]. A release waits
+    /// for this because its caller may exit the process as soon as the release returns, and a pending `NOTIFY` would then
+    /// never be sent.
     pub(crate) async fn notified_since(&self, before: watch::Receiver<()>) {
         let last = self.notice().clone();
         if !last.same_channel(&before) {
@@ -90,7 +98,8 @@ impl Inner {
         }
     }
 
-    /// In the lock service, the claim may name another replica's channel, and is redirected to this one.
+    /// Subscribes to a claim's hints. In the lock service, the claim may name another replica's channel, so this also
+    /// redirects the claim's notification to this engine.
     pub(crate) fn watch(self: &Arc<Self>, claim: &ClaimRef) -> Hints {
         let hints = self.context.inbox.watch(claim.id);
         if !is_forwarding() {
@@ -108,7 +117,7 @@ impl Inner {
         if self.hears && joined_at.flatten().is_none_or(|at| now.since(at) > JUST_JOINED) {
             let (inner, claim) = (Arc::clone(self), claim.clone());
             self.context.runtime.spawn(async move {
-                // After a failure, the waiter finds its turn with its next refresh.
+                // If the redirection fails, the waiter learns of its grant at its next refresh.
                 if inner.redirect(&claim).await == Some(true) {
                     inner.context.inbox.deliver(claim.id, Hint::Look);
                 }
@@ -117,7 +126,8 @@ impl Inner {
         hints
     }
 
-    /// Returns whether the claim was granted before its redirection, so that another engine was notified.
+    /// Redirects a claim's notification to this engine. Returns `Some(true)` if the claim had already been granted, so that
+    /// another engine was notified. Returns `None` if the request failed or changed nothing.
     async fn redirect(&self, claim: &ClaimRef) -> Option<bool> {
         let session = self.pool.main().await.ok()?;
         let statement = redirect_statement(self.context.location.get()?);

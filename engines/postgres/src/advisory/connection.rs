@@ -20,28 +20,30 @@ use crate::connection::{Connection, Context};
 use crate::tokens::{self, SERVER_START};
 use crate::{error, schema, sql};
 
-/// `idle_session_timeout` came with this release.
+/// PostgreSQL 14, the first release that has `idle_session_timeout`.
 const VERSION_MIN: i64 = 140_000;
 
-/// Whatever the role or the database has set, a wait is as long as it is, and a lone token is not waited for until the
-/// disk has it: after a crash tokens are raised to the clock.
+/// Overrides the settings of the role and the database. No server timeout may interrupt a wait for a lock. Drawing a token
+/// does not wait for a flush, because after a crash each new session raises the token sequence to the clock.
 const SETTINGS: &str = "
     SET statement_timeout = 0; SET lock_timeout = 0; SET idle_session_timeout = 0; SET synchronous_commit = off;
     SET default_transaction_isolation = 'read committed'; SET exit_on_error = off; SET plan_cache_mode = force_generic_plan;
     SET enable_indexscan = on; SET jit = off; SET max_parallel_workers_per_gather = 0;
     SELECT set_config('transaction_timeout', '0', false) WHERE current_setting('transaction_timeout', true) IS NOT NULL";
 
-/// A session that waits is not idle; this is how the server notices that its client is gone. Not on all systems.
+/// Makes the server notice that the client of a waiting session has disconnected. The idle timeout does not cover that,
+/// because a waiting session is not idle. Some operating systems do not support this setting, so an error is ignored.
 const CHECK: &str = "SET client_connection_check_interval = '1s'";
 
-/// What a session has.
+/// Lists the advisory locks that the session with the process id `$1` holds.
 const KEYS: &str = "
     SELECT classid, objid, objsubid FROM pg_locks
      WHERE locktype = 'advisory' AND granted AND pid = $1
        AND database = (SELECT oid FROM pg_database WHERE datname = current_database())";
 
-/// Whether a statement waits for the transaction of an advisory waiter to end, and began that after the session `$1` began to wait.
-/// `CREATE INDEX CONCURRENTLY` waits for older snapshots one by one, so the session counts even if its turn has not come yet.
+/// Whether the wait of the session `$1` blocks a statement, or is going to. That is so if a statement waits for this session's
+/// transaction to end, or if it began to wait for another advisory waiter's transaction after this session began to wait.
+/// The second case counts because `CREATE INDEX CONCURRENTLY` waits for older snapshots one by one, and will reach this one.
 const OBSTRUCTS: &str = "
     WITH waits AS (SELECT * FROM pg_locks WHERE NOT granted)
     SELECT EXISTS (SELECT FROM waits ours, waits waiter, waits blocked
@@ -49,14 +51,15 @@ const OBSTRUCTS: &str = "
                       AND blocked.virtualxid = waiter.virtualtransaction
                       AND (waiter.pid = ours.pid OR ours.waitstart < blocked.waitstart))";
 
-/// What is done to a key.
+/// An operation on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verb {
-    /// Takes it if it is free, and then draws a token.
+    /// Locks the key if it is free, and then draws a token.
     Try,
-    /// Takes it and draws a token if nobody has it alone or waits for that, and lets go of it again.
+    /// Locks the key in shared mode, unlocks it again and draws a token. It draws none if another session holds the key
+    /// exclusively or is waiting to do so.
     Probe,
-    /// Waits for it.
+    /// Blocks until the key is locked.
     Lock,
     Unlock,
 }
@@ -65,7 +68,8 @@ impl Verb {
     fn sql(self, shared: bool, pair: bool, draw: &str) -> String {
         let mode = if shared { "_shared" } else { "" };
         let key = if pair { "$1, $2" } else { "$1" };
-        // Only a CASE keeps an order.
+        // `CASE` makes the server lock the key before it draws the token. Other expressions have no guaranteed evaluation
+        // order.
         match self {
             Self::Try => format!("SELECT CASE WHEN pg_try_advisory_lock{mode}({key}) THEN {draw} END"),
             Self::Probe => format!(
@@ -78,36 +82,38 @@ impl Verb {
     }
 }
 
-/// One session.
+/// One database session that takes advisory locks.
 pub(super) struct LockConnection {
     connection: Connection,
     context: Arc<Context>,
-    /// Its process in the server.
+    /// The process id of the session's backend.
     pid: i32,
-    /// The column `same`, which every request selects: whether the session is still the one that was opened. A proxy may
-    /// move the connection to another, which holds none of its locks and has not raised the tokens.
+    /// The SQL for the column `same`, which lock requests and heartbeats select. It is true while the connection still leads
+    /// to the session that was opened. A proxy may move the connection to another session, which holds none of this one's
+    /// locks and has not raised the token sequence.
     same: String,
     /// The expression that draws a token.
     next_token: String,
     pub(super) allowance: Allowance,
-    /// Whether it has tried for a key without waiting, as only the main session does.
+    /// Whether this session has tried to lock a key without waiting, which only the main session does.
     is_main: AtomicBool,
     given_up: AtomicBool,
     in_flight: InFlight,
     statements: [OnceCell<Statement>; 16],
     draw: OnceCell<Statement>,
-    /// When the last request was sent that has been answered, in nanoseconds.
+    /// When the latest answered request was sent, in nanoseconds.
     heard: AtomicU64,
-    /// How long the server keeps it after the receipt of a request, in nanoseconds; 0 before that has been set.
+    /// The idle timeout, in nanoseconds: how long the server keeps the session after it receives a request. It is 0 until
+    /// [`keep`](Self::keep) has set it.
     kept: AtomicU64,
-    /// Who has it has the server keep the session for longer.
+    /// Serializes the requests that raise the idle timeout.
     keeping: tokio::sync::Mutex<()>,
 }
 
 /// Why a request failed.
 pub(super) enum Failure {
     Database(tokio_postgres::Error),
-    /// The connection leads to another session now, and has been given up.
+    /// The connection now leads to a different session, so this client has closed it.
     Moved,
 }
 
@@ -120,7 +126,7 @@ impl From<tokio_postgres::Error> for Failure {
 type Answer<T> = std::result::Result<T, Failure>;
 
 impl LockConnection {
-    /// Sets a new connection up.
+    /// Sets up a new connection, and spawns a task that reports the session's end to `sessions`.
     pub(super) async fn on(
         connection: Connection,
         context: &Arc<Context>,
@@ -160,8 +166,9 @@ impl LockConnection {
         Ok(link)
     }
 
-    /// A session that owes an answer for longer than the server keeps it is given up, and with it all that is asked of it: whoever
-    /// carries the connection may keep it open for ever.
+    /// Closes the session once a request has gone unanswered for the request timeout and the server's idle timeout may have
+    /// passed too. That fails all its pending requests. They could otherwise hang forever, because a proxy may keep the
+    /// connection open after the session has ended.
     async fn give_up_if_silent(link: Weak<Self>) {
         while let Some(link) = link.upgrade() {
             let (now, since, heard) = (link.context.env.now(), link.in_flight.since(), link.heard());
@@ -211,7 +218,7 @@ impl LockConnection {
         }
     }
 
-    /// Gives the session up unless the server has confirmed that it is the same.
+    /// Closes the session and returns [`Failure::Moved`], unless the server has confirmed that it is still the same session.
     fn confirm(&self, same: bool) -> Answer<()> {
         if same {
             return Ok(());
@@ -220,17 +227,18 @@ impl LockConnection {
         Err(Failure::Moved)
     }
 
-    /// Runs a prepared statement that selects `same` second.
+    /// Runs a prepared statement whose second column is `same`, and checks that column.
     async fn run(&self, statement: &Statement, parameters: &[&(dyn ToSql + Sync)]) -> Answer<Option<Row>> {
         let rows = self.client().query_raw(statement, parameters.iter().copied()).await;
         self.confirm(!rows.as_ref().is_err_and(error::is_unprepared))?;
-        // The row says that it is done: whatever becomes of the transaction undoes neither a lock nor a token.
+        // The first row proves that the statement has taken effect, so the rest of the response is not awaited. Even if the
+        // transaction then fails, its rollback undoes neither a session lock nor a drawn token.
         let row = pin!(rows?).try_next().await?;
         self.confirm(row.as_ref().is_some_and(|row| row.try_get(1).unwrap_or(false)))?;
         Ok(row)
     }
 
-    /// Runs statements, each ended by a semicolon, and confirms the session.
+    /// Runs statements, each of which must end with a semicolon, and checks that the session is still the same.
     async fn execute(&self, statements: &str) -> Answer<()> {
         let asked = pin!(async {
             let rows = sql::rows(self.client(), &format!("{statements} SELECT {}", self.same)).await?;
@@ -243,33 +251,35 @@ impl LockConnection {
         self.is_main.load(Ordering::Relaxed)
     }
 
-    /// Takes a key if it is free.
+    /// Locks a key without waiting. Returns a token, or `None` if the key is busy.
     pub(super) async fn try_lock(&self, key: Key, shared: bool) -> Answer<Option<Token>> {
         self.is_main.store(true, Ordering::Relaxed);
         token(self.ask(Verb::Try, key, shared).await?)
     }
 
-    /// A token for one more reader, unless somebody waits to write. The session itself must not have the key.
+    /// Draws a token for one more reader, or returns `None` if a writer holds the key or waits for it. This session must not
+    /// hold the key itself, because the server would then let it overtake a waiting writer.
     pub(super) async fn probe(&self, key: Key) -> Answer<Option<Token>> {
         token(self.ask(Verb::Probe, key, true).await?)
     }
 
-    /// Waits for a key.
+    /// Blocks until this session has locked the key.
     pub(super) async fn lock(&self, key: Key, shared: bool) -> Answer<()> {
         self.ask(Verb::Lock, key, shared).await.map(drop)
     }
 
-    /// Lets go of a key.
+    /// Unlocks a key.
     pub(super) async fn unlock(&self, key: Key, shared: bool) -> Answer<()> {
         self.ask(Verb::Unlock, key, shared).await.map(drop)
     }
 
-    /// Lets go of whatever it has.
+    /// Unlocks every key that this session holds.
     pub(super) async fn unlock_all(&self) -> Answer<()> {
         self.execute("SELECT pg_advisory_unlock_all();").await
     }
 
-    /// From now on a release is sent when it is asked for, and so before all that is asked for after it.
+    /// Prepares the statement that unlocks this key. A later [`unlock`](Self::unlock) then sends its request at its first
+    /// poll, so it reaches the server before any request that is started after it.
     pub(super) async fn get_ready_to_unlock(&self, key: Key, shared: bool) -> Answer<()> {
         self.statement(Verb::Unlock, key, shared).await.map(drop)
     }
@@ -286,7 +296,7 @@ impl LockConnection {
         Ok(Box::pin(statement.get_or_try_init(|| client.prepare_typed(&sql, types))).await?)
     }
 
-    /// A token, for what this session has.
+    /// Draws a token for a key that this session already holds.
     pub(super) async fn draw(&self) -> Answer<Option<Token>> {
         let sql = format!("SELECT {}, {}", self.next_token, self.same);
         let asked = pin!(async {
@@ -306,13 +316,15 @@ impl LockConnection {
             self.run(statement, parameters).await
         });
         if verb == Verb::Lock {
-            // Who has waited was not idle, and since when it is, only the server knows.
+            // A blocking wait bypasses `answered`. The session is not idle while it waits, so the missing reply is not
+            // overdue. Its idle timer restarts when the wait ends, and only the server knows that time.
             return asked.await;
         }
         self.answered(asked).await
     }
 
-    /// The answer to what need not wait, by which the session has been heard of.
+    /// Awaits a request that does not block on a key, and counts it as in flight meanwhile. If it succeeds, records when it
+    /// was sent, because the server's idle timer restarted no earlier than that.
     async fn answered<T>(&self, request: Pin<&mut impl Future<Output = Answer<T>>>) -> Answer<T> {
         let sent = self.context.env.now();
         let _in_flight = self.in_flight.begin(sent);
@@ -321,19 +333,21 @@ impl LockConnection {
         Ok(answer)
     }
 
-    /// A heartbeat.
+    /// Sends a heartbeat, which restarts the server's idle timer and checks that the session is still the same.
     pub(super) async fn beat(&self) -> Answer<()> {
         self.execute("").await
     }
 
-    /// Has the server keep it for so long after each request, at the least.
+    /// Raises the session's idle timeout to at least `time`.
     pub(super) async fn keep(&self, time: Duration) -> Answer<()> {
-        // The last word counts in the server, and must be the longest.
+        // The server uses the value that was set last. Serialize the requests, so that a shorter timeout cannot replace a
+        // longer one.
         let _turn = self.keeping.lock().await;
         if self.kept() >= time {
             return Ok(());
         }
-        // Whole milliseconds, and for the kernel of the server whole seconds: it must not give up earlier.
+        // The server must not end the session before `time` has passed. So the idle timeout is rounded up to whole
+        // milliseconds, and the TCP keepalive settings, which are whole seconds, add up to at least `time`.
         let millis = time.as_nanos().div_ceil(1_000_000);
         let half = time.as_secs().div_ceil(2).max(1);
         let set = format!(
@@ -345,21 +359,24 @@ impl LockConnection {
         Ok(())
     }
 
-    /// Its process in the server.
+    /// The process id of the session's backend.
     pub(super) const fn pid(&self) -> i32 {
         self.pid
     }
 
-    /// What others than this engine ask by it.
+    /// The underlying client, for queries other than lock operations, such as those of `inspect` and `examine`. Such a query
+    /// does not check that the session is still the same.
     pub(super) const fn client(&self) -> &Client {
         &self.connection.client
     }
 
-    /// Ends another session, if it has such a key, and returns when it is gone.
+    /// Terminates the session `pid` if it holds a key for which `is_it` is true. Waits for that session to end, for at most
+    /// the request timeout.
     pub(super) async fn evict(&self, pid: i32, is_it: impl Fn(Key) -> bool) -> Answer<()> {
         let rows = self.client().query_typed(KEYS, &[(&pid, Type::INT4)]).await?;
         let keys = rows.iter().map(key_of).collect::<Result<Vec<Key>, _>>()?;
-        // On another server the key would look released.
+        // Check that the session is still the same. If a proxy had moved the connection to another server, the key would
+        // wrongly appear to be released.
         self.beat().await?;
         if keys.into_iter().any(is_it) {
             let timeout = i64::try_from(self.context.config.timeout.as_millis()).unwrap_or(i64::MAX);
@@ -369,19 +386,19 @@ impl LockConnection {
         Ok(())
     }
 
-    /// Whether another session waits for a lock.
+    /// Whether the session `pid` is waiting for a lock.
     pub(super) async fn waits(&self, pid: i32) -> Answer<bool> {
         let waits = "SELECT EXISTS (SELECT FROM pg_locks WHERE pid = $1 AND NOT granted)";
         Ok(self.client().query_typed_one(waits, &[(&pid, Type::INT4)]).await?.try_get(0)?)
     }
 
-    /// Whether the snapshot of another session's wait blocks a statement.
+    /// Whether the session `pid` is waiting with a snapshot that blocks another statement. See [`OBSTRUCTS`].
     pub(super) async fn obstructs(&self, pid: i32) -> Result<bool> {
         let asked = self.client().query_typed_one(OBSTRUCTS, &[(&pid, Type::INT4)]).await;
         asked.and_then(|row| row.try_get(0)).map_err(|e| self.error("join", e.into()))
     }
 
-    /// Has the server cancel what another session waits for; whether there is such a session.
+    /// Cancels the current statement of the session `pid`, which ends its wait. Returns whether that session exists.
     pub(super) async fn cancel(&self, pid: i32) -> Result<bool> {
         let asked =
             self.client().query_typed_one("SELECT pg_cancel_backend($1)", &[(&pid, Type::INT4)]).await;
@@ -409,7 +426,7 @@ impl Session for LockConnection {
 
     fn end_reason(&self) -> Option<Error> {
         let reason = self.connection.end_reason()?;
-        // The server uses the same words for both.
+        // The server reports `pg_terminate_backend` and a shutdown with the same message, so name both causes.
         let causes = if reason.contains("administrator command") {
             "; `unlock --force` and a server shutdown do that"
         } else {
@@ -420,7 +437,7 @@ impl Session for LockConnection {
     }
 }
 
-/// The key that a row of `pg_locks` begins with.
+/// Decodes a key from a row whose first columns are `classid`, `objid` and `objsubid` of `pg_locks`.
 pub(super) fn key_of(row: &Row) -> Result<Key, tokio_postgres::Error> {
     let (high, low, form): (u32, u32, i16) = (row.try_get(0)?, row.try_get(1)?, row.try_get(2)?);
     let bits = u64::from(high) << 32 | u64::from(low);
