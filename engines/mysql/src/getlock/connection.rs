@@ -20,17 +20,18 @@ use crate::topology::Topology;
 use crate::wire::{get, hex, rows};
 use crate::{error, guarantees};
 
-/// How often a server is asked whether it has just been started.
+/// The interval at which a new connection polls a server that is still in its first second of uptime.
 const PAUSE: Duration = Duration::from_millis(100);
-/// The most in one request; a row has at most 4,096 columns.
+/// The most lock operations in one request. Each takes one column, and a row has at most 4,096 columns.
 const BATCH_MAX: usize = 1000;
-/// How long the server is told to wait for a lock: a year is the longest that all of them take.
+/// The timeout of a blocking `GET_LOCK`, in seconds. One year is the longest that all supported servers accept.
 const WAIT: u32 = 31_536_000;
 
-/// Begins the name of the lock that a session takes to find out whether a list is complete.
+/// The prefix of the probe lock's name. A session takes that lock to check that the server's list of locks is complete.
 const PROBE: &str = "leasehold listing probe ";
 
-/// Where the names of all locks of `GET_LOCK` may be.
+/// The tables that may list all `GET_LOCK` locks. Each entry is the column with the lock's name, and the table with its
+/// filter.
 const LISTS: [(&str, &str); 2] = [
     ("table_schema", "information_schema.metadata_lock_info WHERE lock_type = 'User lock'"),
     (
@@ -39,33 +40,34 @@ const LISTS: [(&str, &str); 2] = [
     ),
 ];
 
-/// `UUID_SHORT()` counts up from a number that the server makes of its id and the second in which it started; two of them are
-/// never the same and the later is the higher. Without the id, and with the seconds of this decade, it fits into a token,
-/// for starts from 2026 until 2042.
+/// Tokens come from `UUID_SHORT()`, a counter whose first value the server builds from its server id and the second in which
+/// it started. Its values are unique, and a later one is higher. Masking with `COUNTED` removes the server id, and
+/// subtracting `STARTS` counts the seconds from the start of 2026. The result fits into a token if the server started
+/// between 2026 and 2042.
 const STARTS: u64 = 1_767_225_600 << 24;
 const COUNTED: u64 = (1 << 56) - 1;
 
-/// Whether it is still the second in which the server started.
+/// Whether the server is still in the second in which it started.
 async fn is_just_started(conn: &mut Conn) -> mysql_async::Result<bool> {
     let uptime: Option<(String, String)> = conn.query_first("SHOW GLOBAL STATUS LIKE 'Uptime'").await?;
     Ok(uptime.is_some_and(|(_, seconds)| seconds == "0"))
 }
 
-/// One request: lets go of a key first, and then takes one if it is free. At least one of the two.
+/// One caller's request: unlock `free`, and then try to lock `take` without waiting. At least one of the two is set.
 #[derive(Debug)]
 pub(super) struct Command {
     pub(super) free: Option<Key>,
     pub(super) take: Option<Key>,
 }
 
-/// What came of it.
+/// The result of a [`Command`].
 #[derive(Debug)]
 pub(super) struct Done {
-    /// `None` if it was not asked for, or is somebody else's.
+    /// The token for `take`. `None` if the command had no key to take, or another session holds that key.
     pub(super) token: Option<Token>,
 }
 
-/// One session.
+/// One server session that takes `GET_LOCK` locks, and the batcher for its commands.
 pub(super) struct LockConnection {
     session: Arc<Session>,
     batcher: Batcher<Command, Result<Done>>,
@@ -74,26 +76,27 @@ pub(super) struct LockConnection {
 struct Session {
     server: GetLockServer,
     sessions: Weak<Sessions<GetLockServer>>,
-    /// Its number in the server.
+    /// The session's `CONNECTION_ID()`.
     id: u64,
     /// [`Connection::session_check`]. A response proves that the session still has its locks only if the request included it.
     check: String,
-    /// What connecting found out about replication.
+    /// The findings about the server's replication, from when the session was opened.
     findings: Vec<Finding>,
-    /// `None` while it is used, and once it is over.
+    /// The connection. `None` while a request is using it, and after the session has ended.
     conn: tokio::sync::Mutex<Option<Wire>>,
     over: AtomicBool,
-    /// How many locks it holds.
+    /// How many locks the session holds.
     locks: AtomicI64,
     /// The failure that ended the session. Unset if this client ended it.
     failure: OnceLock<Error>,
-    /// Whoever waits for an answer waits no longer.
+    /// Notified when the session ends, so that the request in flight stops waiting for its response.
     ended: Notify,
-    /// When the last request was sent that has been answered, in nanoseconds.
+    /// When the latest answered request was sent, in nanoseconds.
     heard: AtomicU64,
-    /// How long the server keeps it after the receipt of a request, in nanoseconds; 0 before that has been set.
+    /// The idle timeout, in nanoseconds: how long the server keeps the session after it receives a request. It is 0 until
+    /// [`LockConnection::keep`] has set it.
     kept: AtomicU64,
-    /// Who has it has the server keep the session for longer.
+    /// Serializes the requests that raise the idle timeout.
     keeping: tokio::sync::Mutex<()>,
 }
 
@@ -140,7 +143,7 @@ impl LockConnection {
             Error::new(ErrorKind::Unsupported, "connect", message).with("database", &server.name)
         };
         let sent = server.env.now();
-        // Asked alone, because a look-alike may lack the other functions.
+        // Query the version separately, because a server that only imitates MySQL may lack the functions in the next query.
         let version: String = conn.query_first("SELECT VERSION()").await.map_err(fail)?.unwrap_or_default();
         if version.split_once("-TiDB-v").is_some_and(|(_, tidb)| is_before(tidb, (0, 0, 0), (6, 1, 0))) {
             return Err(refuse(format!(
@@ -170,41 +173,44 @@ impl LockConnection {
                     .into(),
             ));
         }
-        // One that is started again within the second in which it was started would give the same numbers again.
+        // Draw no token during the server's first second. If it restarted within that same second, `UUID_SHORT()` would
+        // return the same values again.
         while is_just_started(&mut conn).await.map_err(fail)? {
             server.env.clock.sleep_until(server.env.now() + PAUSE).await;
         }
         Ok((conn, get(&row, 0).map_err(fail)?, sent, guarantees::replication(&topology, 1)))
     }
 
-    /// What connecting found out about replication.
+    /// The findings about the server's replication, from when the session was opened.
     pub(super) fn findings(&self) -> &[Finding] {
         &self.session.findings
     }
 
-    /// Lets go of a key and takes one, in this order.
+    /// Runs a command in the next batch: it first unlocks one key, and then tries to lock one.
     pub(super) async fn ask(&self, ask: Command) -> Result<Done> {
         self.batcher.submit(ask, 2).await
     }
 
-    /// Waits for a key, however long that takes.
+    /// Blocks until this session has locked the key, with no timeout on the client. Returns `false` if the server ended the
+    /// wait without granting the lock.
     pub(super) async fn lock(&self, key: &Key) -> Result<bool> {
         let asked = self.session.exec(wait_for(key), Vec::new(), Duration::MAX).await;
-        // Who has waited was not idle, and since when it is, only the server knows.
+        // This does not update `heard`. The session is not idle while it waits: its idle timer restarts when the wait ends,
+        // and only the server knows that time.
         let row = asked?.0;
         let is_held = get::<Option<i64>>(&row, 0).map_err(|e| self.session.unread(e))? == Some(1);
         self.session.locks.fetch_add(is_held.into(), Ordering::Relaxed);
         Ok(is_held)
     }
 
-    /// A token.
+    /// Draws a token.
     pub(super) async fn draw(&self) -> Result<Option<Token>> {
         let (row, sent) = self.session.query("SELECT UUID_SHORT()".into()).await?;
         self.session.hear(sent);
         get(&row, 0).map(token).map_err(|e| self.session.unread(e))
     }
 
-    /// Who has these keys: the number of the session, for each that is had.
+    /// For each key, the connection id of the session that holds it, or `None` if the key is free.
     pub(super) async fn who_has(&self, keys: &[Key]) -> Result<Vec<Option<u64>>> {
         let mut holders = Vec::with_capacity(keys.len());
         for keys in keys.chunks(BATCH_MAX) {
@@ -221,7 +227,8 @@ impl LockConnection {
 
     /// The held keys that begin with `prefix`, or `None` if the server does not list them to this user.
     pub(super) async fn taken(&self, prefix: &str) -> Result<Option<Vec<Key>>> {
-        // A list that is disabled or filtered is empty, not an error. It counts only if it shows a lock that is known to be held.
+        // If a table is disabled or filtered, the server returns no rows instead of an error. So a result is trusted only if
+        // it includes the probe lock, which this session holds during the query.
         let probe = format!("{PROBE}{}", self.id());
         let (begin, chars) = (hex(prefix), prefix.chars().count());
         for (column, list) in LISTS {
@@ -242,14 +249,16 @@ impl LockConnection {
                     }
                 }
                 Err(why) if self.session.is_over() => return Err(why),
-                // It has no such table, or does not show it.
+                // The server lacks this table, or this user may not read it. The error has skipped the release of the probe
+                // lock, so release it now.
                 Err(_) => drop(self.session.tell(format!("DO RELEASE_LOCK('{probe}')")).await?),
             }
         }
         Ok(None)
     }
 
-    /// Whether another session waits for this key. Its number may be another's by now: servers count from the start again.
+    /// Whether the session `other` is waiting for this key. The statement's text is compared too, because the id may belong
+    /// to a different session by now: a restarted server reuses connection ids.
     pub(super) async fn waits(&self, other: u64, key: &Key) -> Result<bool> {
         let waits = "SELECT COUNT(*) FROM information_schema.processlist WHERE id = ? AND info = ?";
         let values = vec![other.into(), wait_for(key).into()];
@@ -257,7 +266,7 @@ impl LockConnection {
         get::<u64>(&row, 0).map(|count| count > 0).map_err(|e| self.session.unread(e))
     }
 
-    /// Interrupts another session's statement if that waits for this key.
+    /// Interrupts the statement of the session `other`, if that statement is waiting for this key.
     pub(super) async fn end_wait(&self, other: u64, key: &Key) -> Result<()> {
         if self.waits(other, key).await? {
             self.session.tell(format!("KILL QUERY {other}")).await?;
@@ -265,21 +274,22 @@ impl LockConnection {
         Ok(())
     }
 
-    /// Ends another session, by its number in the server.
+    /// Terminates the session with the connection id `other`.
     pub(super) async fn kill(&self, other: u64) -> Result<()> {
         self.session.tell(format!("KILL {other}")).await.map(drop)
     }
 
-    /// A heartbeat.
+    /// Sends a heartbeat, which restarts the server's idle timer and checks that the session is still the same.
     pub(super) async fn beat(&self) -> Result<()> {
         let sent = self.session.tell("DO 0".into()).await?;
         self.session.hear(sent);
         Ok(())
     }
 
-    /// Has the server keep it for so long after each request, at the least.
+    /// Raises the session's idle timeout to at least `time`.
     pub(super) async fn keep(&self, time: Duration) -> Result<()> {
-        // The last word counts in the server, and must be the longest.
+        // The server uses the value that was set last. Serialize the requests, so that a shorter timeout cannot replace a
+        // longer one.
         let _turn = self.session.keeping.lock().await;
         if session_lock::Session::kept(self) >= time {
             return Ok(());
@@ -291,12 +301,13 @@ impl LockConnection {
         Ok(())
     }
 
-    /// Its number in the server.
+    /// The session's `CONNECTION_ID()`.
     pub(super) fn id(&self) -> u64 {
         self.session.id
     }
 
-    /// Whether it holds a lock and awaits no response, so that the loss of that lock would go unnoticed.
+    /// Whether the session holds a lock and has no request in flight. In that state, the client would not notice the loss of
+    /// the lock without a heartbeat.
     pub(super) fn holds_idly(&self) -> bool {
         self.session.locks.load(Ordering::Relaxed) > 0 && self.session.conn.try_lock().is_ok()
     }
@@ -327,10 +338,10 @@ impl session_lock::Session for LockConnection {
 }
 
 impl Session {
-    /// All that was asked meanwhile, from left to right.
+    /// Runs a batch of commands as one statement, whose expressions the server evaluates from left to right.
     async fn batch(&self, asks: &[Command]) -> Vec<Result<Done>> {
-        // What one caller asks is always the same few words, which the server reads once: to read them anew takes it longer than
-        // to do them.
+        // A single command is sent as a prepared statement, because it always has one of a few forms, and parsing it takes
+        // the server longer than executing it.
         let mut answer = self.ask(asks, asks.len() == 1).await;
         if answer.as_ref().is_err_and(error::is_not_prepared) {
             answer = self.ask(asks, false).await;
@@ -342,7 +353,8 @@ impl Session {
                 asks.iter().map(|ask| self.done(ask, &rows, &mut column)).collect()
             }
             Err(why) => {
-                // What it did before it failed, nobody knows: the session must not keep a key.
+                // It is unknown which commands took effect before the failure. End the session, so that it cannot keep a key
+                // that no claim would release.
                 self.fail(&why);
                 asks.iter().map(|_| Err(why.clone())).collect()
             }
@@ -351,8 +363,8 @@ impl Session {
 
     fn ask(&self, asks: &[Command], prepared: bool) -> impl Future<Output = Result<(Vec<Row>, Moment)>> {
         let (mut sql, mut keys) = (String::with_capacity(64 * asks.len()), Vec::new());
-        // A row costs both sides more than the release of which it would tell.
-        // `DO` would swallow the failure of the session check.
+        // A batch that only unlocks uses `SET`, which returns no row: a result row costs the client and the server more than
+        // the unlock itself. `DO` returns no row either, but it would hide a failure of the session check.
         let takes = asks.iter().any(|ask| ask.take.is_some());
         let (verb, target) = if takes { ("SELECT ", "") } else { ("SET ", "@leasehold_checked=") };
         sql.push_str(verb);
@@ -382,13 +394,13 @@ impl Session {
         Ok(Done { token: drawn.and_then(token) })
     }
 
-    /// The row that a statement answers, and when it was sent.
+    /// Runs a query after the session check. Returns its first row, and the time at which it was sent.
     async fn query(&self, sql: String) -> Result<(Row, Moment)> {
         let (rows, sent) = self.checked(&sql).await?;
         Ok((rows.into_iter().next().ok_or_else(|| self.unanswered())?, sent))
     }
 
-    /// When a statement was sent that answers nothing.
+    /// Runs a statement that returns no rows, after the session check. Returns the time at which it was sent.
     async fn tell(&self, sql: String) -> Result<Moment> {
         self.checked(&sql).await.map(|(_, sent)| sent)
     }
@@ -404,8 +416,11 @@ impl Session {
         Ok((rows.into_iter().next().ok_or_else(|| self.unanswered())?, sent))
     }
 
-    /// With values for its question marks it is prepared. A connection that is silent for this time is over, but not as long as
-    /// somebody may hold by it.
+    /// Sends one request, as a prepared statement if there are `values` for its placeholders. Returns its rows, and the time
+    /// at which it was sent.
+    ///
+    /// If no response arrives within `time`, this ends the session, but not before the server's idle timeout may have
+    /// passed. Until then a holder may still have a valid lease, and closing the connection would free its lock.
     async fn run(&self, sql: String, values: Vec<Value>, time: Duration) -> Result<(Vec<Row>, Moment)> {
         let mut server = self.conn.lock().await;
         let Some(mut conn) = server.take().filter(|_| !self.is_over()) else { return Err(self.lost()) };
@@ -459,13 +474,15 @@ impl Session {
         self.end();
     }
 
-    /// It is over: whoever holds by it hears of that, and the server, when its connection is closed.
+    /// Ends the session, and notifies the holders of its locks that they are lost. The server releases the locks when the
+    /// connection closes.
     fn end(&self) {
         if self.over.swap(true, Ordering::AcqRel) {
             return;
         }
         self.ended.notify_one();
-        // Closing says good-bye, in a task. Whoever is using the connection closes it.
+        // Dropping the connection spawns a task that disconnects, so it needs the runtime. If a request is using the
+        // connection, that request drops it instead.
         let _runtime = self.server.runtime.enter();
         drop(self.conn.try_lock().ok().and_then(|mut conn| conn.take()));
         if let Some(sessions) = self.sessions.upgrade() {
@@ -486,7 +503,8 @@ impl Session {
         self.unread(mysql_async::Error::Other("the response has no row".into()))
     }
 
-    /// An answer that cannot be read: what was done, nobody knows.
+    /// Ends the session because a response could not be decoded, which leaves the request's effect unknown. Returns the
+    /// error.
     fn unread(&self, cause: mysql_async::Error) -> Error {
         let error = error::request("request", &self.server.name, cause);
         self.fail(&error);
@@ -494,7 +512,8 @@ impl Session {
     }
 }
 
-/// A connection, and the few statements that are prepared on it: the library would parse the text each time to find them.
+/// A connection and its few prepared statements. They are cached here because `mysql_async` parses the SQL text on every
+/// lookup in its own cache.
 struct Wire {
     conn: Connection,
     prepared: Vec<(String, Statement)>,
@@ -515,7 +534,8 @@ impl Wire {
     }
 }
 
-/// A request that is dropped half-way leaves an answer behind, which would be taken for the next one's.
+/// Ends the session if a request is dropped in flight. Its unread response would otherwise be mistaken for the response to
+/// the next request.
 struct Halfway<'a>(Option<&'a Session>);
 
 impl Drop for Halfway<'_> {
@@ -526,12 +546,12 @@ impl Drop for Halfway<'_> {
     }
 }
 
-/// What waits for a key.
+/// The statement that blocks until it has locked the key.
 fn wait_for(key: &Key) -> String {
     format!("SELECT GET_LOCK({}, {WAIT})", literal(key))
 }
 
-/// Names are sent as numbers: no setting of the server gives them another meaning.
+/// The key as a hexadecimal literal, so that no server setting can change how the name is interpreted.
 fn literal(key: &Key) -> String {
     format!("_utf8mb4 x'{}'", hex(key.as_str()))
 }
