@@ -80,15 +80,16 @@ impl Drop for Part {
 struct TtlCap {
     /// The shortest of the capped TTLs; `None` if the call uses the usual ones.
     ttl: Option<Duration>,
-    has_expired: bool,
+    /// Until then, the call has the time for another round with the cap. It gets only one.
+    retry_until: Moment,
 }
 
 impl TtlCap {
-    /// Records that a lock has expired while the call took free ones, whose last grant was `silence` ago. A single stall of the engine
-    /// can cause that too, so after a long silence only the second expiry lifts the cap.
-    fn record_expiry(&mut self, silence: Duration) {
-        self.ttl = self.ttl.filter(|ttl| !self.has_expired && silence > *ttl / 2);
-        self.has_expired = true;
+    /// Records that a lock has expired while the call took free ones, and lifts the cap. But if no lock was granted for half of the TTL,
+    /// the cause may be a single stall of the engine, so the cap stays for one more round.
+    fn record_expiry(&mut self, last_grant: Moment, now: Moment) {
+        self.ttl = self.ttl.filter(|ttl| now.since(last_grant) > *ttl / 2 && now < self.retry_until);
+        self.retry_until = now;
     }
 }
 
@@ -96,7 +97,7 @@ impl Sequence<'_> {
     async fn acquire(&self) -> Result<Option<Vec<Part>>> {
         let (clock, lookahead) = (self.client.clock(), &self.client.shared().lookahead);
         let ttl = self.requests.iter().filter_map(|request| self.capped_ttl(request)).min();
-        let mut cap = TtlCap { ttl, has_expired: false };
+        let mut cap = TtlCap { ttl, retry_until: self.after_part_of_timeout(6) };
         'restart: loop {
             let (mut parts, mut losses) = (Vec::<Part>::new(), FuturesUnordered::new());
             // The number of free locks since the last wait; `None` if the next one must be awaited alone.
@@ -115,7 +116,7 @@ impl Sequence<'_> {
                         result = results.next() => result,
                         Some(lost) = losses.next() => {
                             if caps_ttl && self.has_expired(&lost) && !self.is_waiting.load(Relaxed) {
-                                cap.record_expiry(clock.now().since(asked));
+                                cap.record_expiry(asked, clock.now());
                                 drop(parts);
                                 // A try is withdrawn only after its answer, and the next round would find its lock taken.
                                 while group.len() > 1 && results.next().await.is_some() {}
@@ -156,7 +157,7 @@ impl Sequence<'_> {
                 return Ok(Some(parts));
             }
             if leases().any(|held| self.has_expired(held)) {
-                cap.record_expiry(clock.now().since(acquired));
+                cap.record_expiry(acquired, clock.now());
             }
         }
     }
@@ -164,9 +165,14 @@ impl Sequence<'_> {
     /// Waits until each lease that is at risk has been renewed or lost. It could otherwise end just after the caller's work has begun.
     async fn await_overdue_renewals(&self, leases: Vec<&Held>) {
         let (clock, now) = (self.client.clock(), self.client.clock().now());
-        let until = if let Timeout::After(span) = self.timeout { self.began + span } else { Moment::NEVER };
+        let until = self.after_part_of_timeout(1);
         let at_risk = leases.into_iter().filter(|held| !held.is_healthy(now));
         clock.in_time(until, join_all(at_risk.map(|held| held.renewed(held.deadline())))).await;
+    }
+
+    /// When the timeout, divided by `divisor`, has passed; never if the call has none.
+    fn after_part_of_timeout(&self, divisor: u32) -> Moment {
+        if let Timeout::After(span) = self.timeout { self.began + span / divisor } else { Moment::NEVER }
     }
 
     /// The TTL that the maximum hold allows for this request, if that is shorter than its usual TTL.

@@ -262,3 +262,18 @@ fn the_maximum_hold_still_caps_the_ttl_after_a_wait_and_after_stalls() {
         assert!(results.take()[0] <= SECOND, "with stalls of {stall:?} from {start:?} on");
     }
 }
+
+/// The stall ends the first round. The timeout leaves no time for a second one with the cap, which this link would also end.
+#[test]
+fn a_short_timeout_is_not_spent_on_a_second_round_with_the_cap() {
+    let (stage, results) = (distant(0, Duration::ZERO), Results::new());
+    let client = stage.client();
+    results.spawn(&stage, async move {
+        client.all(names(3)).unwrap().at_most(SECOND).lock_within(3200 * MS).await.is_ok()
+    });
+    stage.run_for(10 * MS);
+    stage.server.set_lag(Lag { all: 600 * MS, ..Lag::default() });
+    stage.server.stall(700 * MS);
+    stage.run_for(4 * SECOND);
+    assert_eq!(results.take(), [true]);
+}
