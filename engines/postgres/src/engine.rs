@@ -23,13 +23,16 @@ use leasehold_core::kit::sql_table::{Answer, Op, Renewals, Request, Sweeper, Wai
 use leasehold_core::{Batch, Claim, ClaimRef, Env, Moment, Name, Result};
 use tokio::sync::{mpsc, watch};
 
-use crate::batch::{self, RowWait};
 use crate::config::Config;
+use crate::connection::checks;
+use crate::connection::external_pooler;
+use crate::connection::pool::{LANES, Pool};
 use crate::connection::{Context, Session};
-use crate::jobs::Jobs;
-use crate::pool::{LANES, Pool};
-use crate::waiters::{Listen, Waiters};
-use crate::{error, examine, guarantees, inspect, pooler, setting};
+use crate::queue::batch::{self, RowWait};
+use crate::queue::waiters::{Listen, Waiters};
+use crate::records::jobs::Jobs;
+use crate::records::setting;
+use crate::{doctor, error, listing};
 
 /// The most claims in one request, and about the most in one transaction.
 const BATCH_MAX: usize = 1024;
@@ -129,7 +132,7 @@ impl Postgres {
         let random = (env.rng.next() >> 64) as u64;
         let context = Context::new(config, env, format!("leasehold_{random:016x}"))?;
         let mut first = context.connect().await.map_err(|e| context.config.with_warnings(e))?;
-        let pooled = match pooler::detect(&context, &mut first).await {
+        let pooled = match external_pooler::detect(&context, &mut first).await {
             // What works behind a transaction pooler also works behind a session pooler.
             Err(e) if error::is_full(&e) => true,
             pooled => pooled?,
@@ -152,10 +155,10 @@ impl Postgres {
             notice: Mutex::new(watch::channel(()).1),
             context: context.clone(),
         });
-        context.runtime.spawn(crate::watch::run(Arc::downgrade(&inner), changed));
+        context.runtime.spawn(crate::queue::watcher::run(Arc::downgrade(&inner), changed));
         let ((), (durability, findings), sweeper) = try_join3(
             first.prepare(&context, pooled),
-            context.step(guarantees::of_tables(&context, &first.connection.client, pooled)),
+            context.step(checks::of_tables(&context, &first.connection.client, pooled)),
             async { Ok(Sweeper::start(&inner, context.env.clone()).await) },
         )
         .await?;
@@ -296,7 +299,7 @@ impl Engine for Postgres {
 
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
         let inner = self.inner.clone();
-        Box::pin(async move { inspect::page(&inner, &query).await })
+        Box::pin(async move { listing::page(&inner, &query).await })
     }
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
@@ -310,7 +313,7 @@ impl Engine for Postgres {
 
     fn examine(&self) -> Work<Result<Vec<Finding>>> {
         let inner = self.inner.clone();
-        Box::pin(async move { examine::tables(&inner).await })
+        Box::pin(async move { doctor::tables(&inner).await })
     }
 
     fn alarms(&self) -> Alarms {

@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio_postgres::config::{Config, Host};
 use tokio_util::either::Either;
 
-use crate::passfile::SOCKET_DIRECTORIES;
+use crate::config::passfile::SOCKET_DIRECTORIES;
 
 #[cfg(unix)]
 pub(crate) type Socket = Either<TcpStream, tokio::net::UnixStream>;

@@ -17,8 +17,10 @@ use crate::advisory::keys::Key;
 use crate::advisory::limits::Allowance;
 use crate::advisory::server::AdvisoryServer;
 use crate::connection::{Connection, Context};
-use crate::tokens::{self, SERVER_START};
-use crate::{error, schema, sql};
+use crate::error;
+use crate::schema::install;
+use crate::schema::sql;
+use crate::schema::tokens::{self, SERVER_START};
 
 /// PostgreSQL 14, the first release that has `idle_session_timeout`.
 const VERSION_MIN: i64 = 140_000;
@@ -200,7 +202,7 @@ impl LockConnection {
         }
         error::despite_timeout(|| client.batch_execute(SETTINGS)).await.map_err(fail)?;
         drop(client.batch_execute(CHECK).await);
-        let location = schema::prepare_tokens(context, client).await?;
+        let location = install::prepare_tokens(context, client).await?;
         context.query(client, &tokens::raise(location, 0)).await.map_err(fail)?;
         let pid = i32::try_from(row.number("pid")).unwrap_or_default();
         let same = format!("pg_backend_pid() = {pid} AND {SERVER_START} = {} AS same", row.number("start"));

@@ -40,7 +40,7 @@ impl Key {
         let name = name.strip_prefix('#').unwrap_or(name);
         match name.split_once(',') {
             Some((high, low)) => Some(Self::Two(high.parse().ok()?, low.parse().ok()?)),
-            None => name.parse().ok().filter(|key| *key != crate::tokens::RAISING).map(Self::One),
+            None => name.parse().ok().filter(|key| *key != crate::schema::tokens::RAISING).map(Self::One),
         }
     }
 

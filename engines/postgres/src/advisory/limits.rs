@@ -10,7 +10,8 @@ use leasehold_core::{Error, ErrorKind, Moment, Result};
 use crate::advisory::connection::LockConnection;
 use crate::advisory::server::AdvisoryServer;
 use crate::connection::{Connection, Context};
-use crate::{error, sql};
+use crate::error;
+use crate::schema::sql;
 
 /// How many more keys a session may take before it counts the server's. This is the default of `max_locks_per_transaction`,
 /// which is each connection's share of the lock table.

@@ -2,11 +2,11 @@
 
 mod config;
 mod connection;
-mod examine;
+mod doctor;
 mod in_flight;
-mod inspect;
 mod keys;
 mod limits;
+mod listing;
 mod server;
 
 use std::fmt;
@@ -25,7 +25,8 @@ use leasehold_core::kit::session_lock::{KEPT, SessionDriver};
 use leasehold_core::{Claim, ClaimRef, Env, Error, ErrorKind, Result};
 
 use crate::connection::Context;
-use crate::{guarantees, pooler};
+use crate::connection::checks;
+use crate::connection::external_pooler;
 
 pub use config::Config;
 pub use keys::Keys;
@@ -92,7 +93,7 @@ impl Advisory {
             .tcp_user_timeout(KEPT);
         let context = Context::new(database, env, String::new())?;
         let mut main = context.connect().await.map_err(|e| context.config.with_warnings(e))?;
-        if pooler::detect(&context, &mut main).await? {
+        if external_pooler::detect(&context, &mut main).await? {
             let message = "transaction pooling detected, but advisory locks belong to a session; connect to the server \
                            directly, use session pooling, or use `postgres://`, which keeps locks in a table";
             return Err(
@@ -111,7 +112,7 @@ impl Advisory {
         let mut info = INFO.clone();
         info.warnings.clone_from(&context.config.warnings);
         if let Some(main) = driver.sessions().all().first() {
-            let findings = context.step(guarantees::of_advisory_locks(&context, main.client())).await?;
+            let findings = context.step(checks::of_advisory_locks(&context, main.client())).await?;
             info.warnings = Finding::warnings(&findings);
         }
         Ok(Self { driver, info })
@@ -145,12 +146,12 @@ impl Engine for Advisory {
 
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
         let sessions = Arc::clone(self.driver.sessions());
-        Box::pin(async move { inspect::page(&sessions, &query).await })
+        Box::pin(async move { listing::page(&sessions, &query).await })
     }
 
     fn examine(&self) -> Work<Result<Vec<Finding>>> {
         let sessions = Arc::clone(self.driver.sessions());
-        Box::pin(async move { examine::all(&sessions).await })
+        Box::pin(async move { doctor::all(&sessions).await })
     }
 
     fn alarms(&self) -> Alarms {

@@ -11,7 +11,7 @@ use tokio_postgres::Config;
 
 use super::parameters::{LOCK_SPACE_VARIABLES, Parameters, Source};
 use super::refuse;
-use crate::passfile;
+use crate::config::passfile;
 use crate::system::{default_host, home_file};
 
 /// Parameters that the driver parses, and their valid values.

@@ -204,7 +204,7 @@ fn without_a_host_or_a_user_the_defaults_are_libpqs() {
     let said = outcome("postgres:///app", "$HOME");
     let is_default =
         |directory| said.starts_with(&format!("{}@{directory}:5432/app", whoami::username().unwrap()));
-    assert!(crate::passfile::SOCKET_DIRECTORIES.into_iter().any(is_default), "{said}");
+    assert!(crate::config::passfile::SOCKET_DIRECTORIES.into_iter().any(is_default), "{said}");
     assert!(said.contains("warning: exclusion at risk: the URL names no host"), "{said}");
 }
 

@@ -7,7 +7,7 @@ use leasehold_core::engine::{Durability, Query};
 use leasehold_core::job::{Call, JobStore, Records};
 
 use crate::engine::Inner;
-use crate::reserved;
+use crate::records::reserved;
 
 const OPERATION: &str = "job";
 const PREFIX: &str = "job:";

@@ -15,8 +15,8 @@ use leasehold_core::{Batch, Claim, ClaimId, Error, ErrorKind, Moment, Name, Outc
 use crate::connection::Session;
 use crate::engine::Inner;
 use crate::error;
-use crate::reply::{Queued, Reply, Skipped, Status};
-use crate::wire::{self, Item, RequestKind};
+use crate::wire::reply::{Queued, Reply, Skipped, Status};
+use crate::wire::request::{self, Item, RequestKind};
 
 /// Up to this many locks, a statement for each costs less than one general statement for all.
 const FEW: usize = 6;
@@ -344,7 +344,7 @@ impl Inner {
             let session = replacement.as_ref().unwrap_or(session);
             let request = (kind, is_single, me, self.context.highest_token());
             let answer = {
-                let work = pin!(wire::work(&session.connection.client, &session.work, request, items));
+                let work = pin!(request::work(&session.connection.client, &session.work, request, items));
                 self.answer("request", session, work).await?
             };
             match answer {

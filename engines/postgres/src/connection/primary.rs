@@ -12,9 +12,11 @@ use leasehold_core::{Error, ErrorKind, Moment, Result};
 use tokio_postgres::config::Host;
 
 use crate::config::Config;
+use crate::config::passfile;
+use crate::connection::look_alike;
 use crate::connection::{Connection, Context};
-use crate::sql::Row;
-use crate::{error, look_alike, passfile, system};
+use crate::schema::sql::Row;
+use crate::{error, system};
 
 pub(crate) const READ_ONLY: &str =
     "SELECT pg_is_in_recovery() OR current_setting('transaction_read_only') = 'on' AS read_only";

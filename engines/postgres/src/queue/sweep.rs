@@ -6,9 +6,9 @@ use std::sync::Arc;
 use leasehold_core::kit::sql_table::{Op, Tables};
 use leasehold_core::{Batch, Leave};
 
-use crate::batch::{self, RowWait};
 use crate::engine::Inner;
-use crate::sql::literal;
+use crate::queue::batch::{self, RowWait};
+use crate::schema::sql::literal;
 
 impl Tables for Inner {
     const EXPIRED: [[&'static str; 3]; 2] = [

@@ -12,9 +12,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::Client;
 use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
 
+use crate::connection::checks::Answer;
 use crate::connection::{Connection, Context};
-use crate::guarantees::Answer;
-use crate::{error, sql};
+use crate::error;
+use crate::schema::sql;
 
 /// How long one connection is waited for while another is in a transaction.
 const MEANWHILE: Duration = Duration::from_millis(300);

@@ -1,5 +1,15 @@
 //! Connections that are opened on demand and reopened when lost, and the context that they share.
 
+pub(crate) mod checks;
+pub(crate) mod external_pooler;
+mod grants;
+mod login;
+mod look_alike;
+pub(crate) mod pool;
+pub(crate) mod primary;
+mod stall;
+mod transport;
+
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -18,15 +28,16 @@ use tokio::task::AbortHandle;
 use tokio_postgres::{AsyncMessage, Client};
 
 use crate::config::Config;
-use crate::connect::Endpoint;
-use crate::connector::{Connector, Driver};
-use crate::grants::Grants;
-use crate::reply::told;
-use crate::schema::{Installed, Location, Survey};
-use crate::schema_check::Limits;
-use crate::tokens::Baseline;
-use crate::wire::Statements;
-use crate::{error, schema};
+use crate::connection::grants::Grants;
+use crate::connection::login::{Connector, Driver};
+use crate::connection::primary::Endpoint;
+use crate::error;
+use crate::schema::install;
+use crate::schema::install::{Installed, Location, Survey};
+use crate::schema::locks_table::Limits;
+use crate::schema::tokens::Baseline;
+use crate::wire::reply::told;
+use crate::wire::request::Statements;
 use leasehold_core::kit::handoff::Handoff;
 
 /// For so long after a connection could not be made nobody tries again.
@@ -130,7 +141,7 @@ impl Context {
         true
     }
 
-    /// Notifies a claim of its grant, or has it poll if the grant [cannot be trusted](crate::grants) yet.
+    /// Notifies a claim of its grant, or has it poll if the grant [cannot be trusted](crate::connection::grants) yet.
     pub(crate) fn tell(&self, id: ClaimId, token: Token) {
         // Locked until the hint is delivered, so that a `Look` cannot replace a later `Held`.
         let mut grants = self.grants();
@@ -169,7 +180,7 @@ pub(crate) struct Connection {
     pub(crate) endpoint: Endpoint,
     /// The server process that answered its first query.
     pub(crate) pid: i64,
-    /// Whether its [transport](crate::transport) sends one request at a time.
+    /// Whether its [transport](crate::connection::transport) sends one request at a time.
     is_serial: Arc<AtomicBool>,
     /// Why the connection ended. The driver reports that once, and to later requests only that it is closed.
     reason: Arc<OnceLock<String>>,
@@ -308,9 +319,9 @@ impl Session {
                     let both = error::despite_timeout(|| try_join(set_up(), Survey::of(context, client)));
                     let ((), survey) = both.await.map_err(fail)?;
                     let (Installed { location, has_procedure, has_single }, limits) =
-                        schema::prepare(context, client, survey).await?;
+                        install::prepare(context, client, survey).await?;
                     let baseline = Baseline::raise(context, client, location).await.map_err(fail)?;
-                    let inspect = crate::inspect::statement(location, &baseline);
+                    let inspect = crate::listing::statement(location, &baseline);
                     let claims = location.qualified("leasehold_claim");
                     let has_fast_paths = has_procedure && has_single;
                     Ok(Checked { limits, baseline, inspect, claims, has_procedure, has_fast_paths })

@@ -10,7 +10,7 @@ use leasehold_core::{ClaimId, Token};
 use tokio_postgres::Row;
 use tokio_postgres::types::{FromSql, Type};
 
-use crate::wire::span;
+use crate::wire::request::span;
 
 /// The state of a claim in the database.
 #[derive(Clone, Debug)]

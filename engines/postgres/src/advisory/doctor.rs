@@ -8,8 +8,8 @@ use leasehold_core::kit::session_lock::Sessions;
 
 use crate::advisory::limits::LOCKS;
 use crate::advisory::server::AdvisoryServer;
-use crate::examine::{self, Check, DATABASES, SLOTS, judge_slots};
-use crate::guarantees;
+use crate::connection::checks;
+use crate::doctor::{self, Check, DATABASES, SLOTS, judge_slots};
 
 const ROOM: Check = Check {
     name: "limits",
@@ -39,8 +39,7 @@ const LOCK_TABLE: Check = Check {
 /// All checks, on the session that holds no locks.
 pub(super) async fn all(sessions: &Arc<Sessions<AdvisoryServer>>) -> Result<Vec<Finding>> {
     let (context, side) = (&sessions.server().context, sessions.side().await?);
-    let mut findings =
-        context.step_of("examine", guarantees::of_advisory_locks(context, side.client())).await?;
-    findings.extend(examine::run(context, side.client(), &[DATABASES, ROOM, LOCK_TABLE]).await?);
+    let mut findings = context.step_of("examine", checks::of_advisory_locks(context, side.client())).await?;
+    findings.extend(doctor::run(context, side.client(), &[DATABASES, ROOM, LOCK_TABLE]).await?);
     Ok(findings)
 }

@@ -4,11 +4,11 @@ use std::pin::pin;
 
 use leasehold_core::Result;
 
-use crate::connect::READ_ONLY;
 use crate::connection::Checked;
+use crate::connection::primary::READ_ONLY;
 use crate::engine::Inner;
 use crate::error;
-use crate::sql::{Row, literal};
+use crate::schema::sql::{Row, literal};
 
 /// A pooled session has the role's settings.
 const DURABLE: &str = "

@@ -10,11 +10,11 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Row, Statement};
 
 use crate::connection::Checked;
-use crate::guarantees::Answer;
-use crate::reply::{Reply, told};
-use crate::schema::Location;
-use crate::sql::literal;
-use crate::waiters::Poll;
+use crate::connection::checks::Answer;
+use crate::queue::waiters::Poll;
+use crate::schema::install::Location;
+use crate::schema::sql::literal;
+use crate::wire::reply::{Reply, told};
 
 /// A request for one claim.
 #[derive(Clone, Copy, Debug)]

@@ -3,6 +3,7 @@
 mod foreign;
 mod keywords;
 mod parameters;
+pub(crate) mod passfile;
 mod server;
 mod service;
 mod tls;
@@ -20,8 +21,7 @@ use leasehold_core::{Error, ErrorKind, Result};
 pub use self::keywords::url_from_keywords;
 use self::parameters::Parameters;
 use self::tls::{TlsSettings, UrlTls};
-use crate::connect::Endpoint;
-use crate::passfile;
+use crate::connection::primary::Endpoint;
 
 /// The default of [`Config::timeout`].
 const TIMEOUT: Duration = Duration::from_secs(5);

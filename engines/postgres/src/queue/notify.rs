@@ -16,9 +16,9 @@ use tokio_postgres::types::Type;
 
 use crate::connection::closed;
 use crate::engine::Inner;
-use crate::reply::Successor;
-use crate::schema::Location;
-use crate::waiters::Listen;
+use crate::queue::waiters::Listen;
+use crate::schema::install::Location;
+use crate::wire::reply::Successor;
 
 /// Sends each payload on its channel. It raises `lock_timeout` to 500 ms, because another transaction that notifies holds the
 /// server-wide lock for as long as its flush takes.

@@ -5,9 +5,9 @@ use leasehold_core::kit::sql_table::loss::{LOST, check_neighbours};
 use tokio_postgres::Client;
 
 use crate::connection::Context;
+use crate::connection::checks::Answer;
+use crate::doctor::Check;
 use crate::error;
-use crate::examine::Check;
-use crate::guarantees::Answer;
 
 const REMEDY: &str = "keep the tables in a schema of their own (`schema=leasehold`); docs/engines/postgres.md shows how to move them";
 

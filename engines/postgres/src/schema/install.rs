@@ -11,39 +11,41 @@ use tokio_postgres::Client;
 use tokio_postgres::types::Type;
 
 use crate::connection::Context;
-use crate::guarantees::Answer;
-use crate::schema_check::Limits;
-use crate::sql::{self, Row, literal};
-use crate::{error, loss, schema_check};
+use crate::connection::checks::Answer;
+use crate::error;
+use crate::schema::locks_table;
+use crate::schema::locks_table::Limits;
+use crate::schema::loss;
+use crate::schema::sql::{self, Row, literal};
 
 /// The script between `BEGIN` and `COMMIT`. Where a comment in these files says "above" or "below", it refers to this order.
 macro_rules! definitions {
     () => {
         concat!(
-            include_str!("schema/tables.sql"),
-            include_str!("schema/routines/work.sql"),
-            include_str!("schema/routines/line.sql"),
-            include_str!("schema/routines/turn.sql"),
-            include_str!("schema/routines/lock.sql"),
-            include_str!("schema/routines/unlock.sql"),
-            include_str!("schema/routines/enter.sql"),
-            include_str!("schema/routines/obstacle.sql"),
-            include_str!("schema/routines/try.sql"),
-            include_str!("schema/routines/request.sql"),
-            include_str!("schema/routines/pooled.sql"),
-            include_str!("schema/routines/acquire.sql"),
-            include_str!("schema/routines/release.sql"),
-            include_str!("schema/end.sql")
+            include_str!("tables.sql"),
+            include_str!("routines/work.sql"),
+            include_str!("routines/line.sql"),
+            include_str!("routines/turn.sql"),
+            include_str!("routines/lock.sql"),
+            include_str!("routines/unlock.sql"),
+            include_str!("routines/enter.sql"),
+            include_str!("routines/obstacle.sql"),
+            include_str!("routines/try.sql"),
+            include_str!("routines/request.sql"),
+            include_str!("routines/pooled.sql"),
+            include_str!("routines/acquire.sql"),
+            include_str!("routines/release.sql"),
+            include_str!("end.sql")
         )
     };
 }
 
 /// The SQL script that creates the engine's tables, sequence and functions, for an administrator to run. Running it again
 /// upgrades or repairs them, and keeps the locks that are held.
-pub const SCHEMA: &str = concat!(include_str!("schema/begin.sql"), definitions!(), "COMMIT;\n");
+pub const SCHEMA: &str = concat!(include_str!("begin.sql"), definitions!(), "COMMIT;\n");
 
 /// Begins the transaction that creates or changes the schema, for one client at a time.
-const BEGIN: &str = include_str!("schema/begin.sql");
+const BEGIN: &str = include_str!("begin.sql");
 const TABLES: &str = definitions!();
 
 /// The version of the schema that this release creates.
@@ -214,13 +216,13 @@ pub(crate) async fn prepare<'a>(
     client: &Client,
     survey: Survey,
 ) -> Result<(Installed<'a>, Limits)> {
-    let check = survey.session.text("locks_schema").map(|_| schema_check::check(context, client));
+    let check = survey.session.text("locks_schema").map(|_| locks_table::check(context, client));
     let (found, version) = join(OptionFuture::from(check), survey.version(context, client)).await;
     let found = found.transpose()?;
     let installed = install(context, client, survey, version, Needs::Everything).await?;
     match found {
         Some(limits) => Ok((installed, limits)),
-        None => Ok((installed, schema_check::check(context, client).await?)),
+        None => Ok((installed, locks_table::check(context, client).await?)),
     }
 }
 
@@ -356,7 +358,7 @@ async fn bring_up(context: &Context, client: &Client, repair: bool) -> Result<i6
             context.local_settings(),
             literal(context.config.schema.as_deref().unwrap_or_default()),
             context.location.get().is_some(),
-            include_str!("schema/namespace.sql")
+            include_str!("namespace.sql")
         );
         client.batch_execute(&BEGIN.replacen("COMMITTED;", &prelude, 1)).await?;
         let version =

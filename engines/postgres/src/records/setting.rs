@@ -4,7 +4,7 @@ use leasehold_core::Result;
 use leasehold_core::engine::Swap;
 
 use crate::engine::Inner;
-use crate::reserved;
+use crate::records::reserved;
 
 const KEY: &str = "setting";
 

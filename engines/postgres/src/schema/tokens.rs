@@ -3,8 +3,8 @@
 use tokio_postgres::Client;
 
 use crate::connection::Context;
-use crate::schema::Location;
-use crate::sql::literal;
+use crate::schema::install::Location;
+use crate::schema::sql::literal;
 
 /// The advisory lock that is shared to draw a token, and exclusive to raise the sequence.
 pub(crate) const RAISING: i64 = 7_810_774_602_817_235_315;

@@ -5,12 +5,12 @@ use leasehold_core::examine::{Finding, Severity};
 use tokio_postgres::Client;
 
 use crate::connection::Context;
+use crate::connection::checks::{self, Answer};
 use crate::engine::Inner;
 use crate::error;
-use crate::guarantees::{self, Answer};
-use crate::loss::MIGRATION_TOOLS;
-use crate::schema::{STORED_VERSION, VERSION};
-use crate::sql::Row;
+use crate::schema::install::{STORED_VERSION, VERSION};
+use crate::schema::loss::MIGRATION_TOOLS;
+use crate::schema::sql::Row;
 
 /// Fewer free connections than this are too few on any server.
 const FREE_MIN: i64 = 4;
@@ -207,7 +207,7 @@ pub(crate) async fn tables(inner: &Inner) -> Result<Vec<Finding>> {
     let (context, session) = (&inner.context, inner.pool.main().await?);
     let client = &session.connection.client;
     let (_, mut findings) =
-        context.step_of("examine", guarantees::of_tables(context, client, inner.pooled)).await?;
+        context.step_of("examine", checks::of_tables(context, client, inner.pooled)).await?;
     findings.extend(context.obstacle(client).await);
     let mut checks = vec![DATABASES, RIGHTS, UPGRADE, MIGRATION_TOOLS, AUTOVACUUM, SNAPSHOTS];
     checks.extend(if inner.pooled { vec![POOLED_ROOM, POOLED_TIMEOUT] } else { vec![ROOM] });

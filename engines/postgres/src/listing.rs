@@ -10,12 +10,12 @@ use leasehold_core::{ClaimId, Meta, Result, Token};
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
+use crate::connection::pool::Purpose;
 use crate::engine::Inner;
 use crate::error;
-use crate::pool::Purpose;
-use crate::schema::Location;
-use crate::tokens::Baseline;
-use crate::wire::span;
+use crate::schema::install::Location;
+use crate::schema::tokens::Baseline;
+use crate::wire::request::span;
 
 /// How many queues a page has at the most.
 const PAGE_QUEUES_MAX: usize = 1024;

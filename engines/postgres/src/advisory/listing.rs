@@ -16,7 +16,8 @@ use tokio_postgres::types::{ToSql, Type};
 use crate::advisory::connection::key_of;
 use crate::advisory::keys::Key;
 use crate::advisory::server::AdvisoryServer;
-use crate::{error, tokens};
+use crate::error;
+use crate::schema::tokens;
 
 /// What sessions that are not ours hold in this database. Of a session the client's address tells where it is.
 /// A prepared transaction holds locks without a process.

@@ -5,11 +5,12 @@ use leasehold_core::engine::Durability;
 use leasehold_core::examine::{Finding, Severity};
 use tokio_postgres::Client;
 
-use crate::connect::Endpoint;
 use crate::connection::Context;
-use crate::examine::Check;
-use crate::sql::{Row, literal};
-use crate::{error, loss};
+use crate::connection::primary::Endpoint;
+use crate::doctor::Check;
+use crate::error;
+use crate::schema::loss;
+use crate::schema::sql::{Row, literal};
 
 pub(crate) type Answer<T> = Result<T, tokio_postgres::Error>;
 

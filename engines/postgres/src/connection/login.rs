@@ -16,8 +16,8 @@ use tokio_postgres::{Client, Connection};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::config::Config;
+use crate::connection::transport::{self, Socket, Transport};
 use crate::error;
-use crate::transport::{self, Socket, Transport};
 
 type Encrypted = Transport<<MakeRustlsConnect as MakeTlsConnect<Socket>>::Stream>;
 

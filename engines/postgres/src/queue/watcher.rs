@@ -1,4 +1,4 @@
-//! The task that listens and polls for an engine's waiting claims, as [`Waiters`](crate::waiters::Waiters) plans it.
+//! The task that listens and polls for an engine's waiting claims, as [`Waiters`](crate::queue::waiters::Waiters) plans it.
 
 use std::future::pending;
 use std::sync::{Arc, Weak};
@@ -11,8 +11,8 @@ use tokio::sync::mpsc;
 
 use crate::connection::Session;
 use crate::engine::Inner;
-use crate::waiters::Poll;
-use crate::wire::{self, Position};
+use crate::queue::waiters::Poll;
+use crate::wire::request::{self, Position};
 
 /// The pauses after failures.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
@@ -75,7 +75,7 @@ impl Inner {
             Ok::<_, tokio_postgres::Error>(self.context.env.now())
         };
         // The server runs the poll after the `LISTEN`, so the two miss no grant.
-        let poll = wire::poll(&session.connection.client, &session.work, &polls);
+        let poll = request::poll(&session.connection.client, &session.work, &polls);
         let Some((switched, positions)) = self.context.in_time(join(switch, poll)).await else {
             self.pool.forget(&session);
             return None;

@@ -6,7 +6,7 @@ use tokio_postgres::Client;
 
 use crate::connection::Context;
 use crate::error;
-use crate::sql::Row;
+use crate::schema::sql::Row;
 
 /// `leasehold:` and the id of a claim.
 const OWNER_CHARS: usize = 42;

@@ -1,0 +1,5 @@
+pub(crate) mod batch;
+mod notify;
+mod sweep;
+pub(crate) mod waiters;
+pub(crate) mod watcher;

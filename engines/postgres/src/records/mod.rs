@@ -1,0 +1,3 @@
+pub(crate) mod jobs;
+mod reserved;
+pub(crate) mod setting;

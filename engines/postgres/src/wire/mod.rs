@@ -1,0 +1,2 @@
+pub(crate) mod reply;
+pub(crate) mod request;
