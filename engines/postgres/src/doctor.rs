@@ -2,14 +2,15 @@
 
 use leasehold_core::Result;
 use leasehold_core::examine::{Finding, Severity};
+use leasehold_core::kit::sql_table::loss::check_neighbours;
 use tokio_postgres::Client;
 
 use crate::connection::Context;
-use crate::connection::checks::{self, Answer};
-use crate::engine::Inner;
-use crate::error;
+use crate::connection::checks::{self, Check};
+use crate::error::PgResult;
+use crate::queue::Inner;
 use crate::schema::install::{STORED_VERSION, VERSION};
-use crate::schema::loss::MIGRATION_TOOLS;
+use crate::schema::loss;
 use crate::schema::sql::Row;
 
 /// Fewer free connections than this are too few on any server.
@@ -18,13 +19,6 @@ const FREE_MIN: i64 = 4;
 const SNAPSHOT_AGE_MAX: i64 = 100_000;
 /// A younger snapshot is reported if it may pin this many dead rows of the lock tables. Each use of a lock visits all of its own.
 const DEAD_ROWS_MAX: i64 = 500;
-
-/// One query, and how its row is judged.
-pub(crate) struct Check {
-    pub(crate) name: &'static str,
-    pub(crate) sql: &'static str,
-    pub(crate) judge: fn(&Row) -> Finding,
-}
 
 /// The limit with the fewest free slots. Superusers are exempt from those of a role and of a database.
 pub(crate) const SLOTS: &str = "
@@ -140,6 +134,15 @@ const UPGRADE: Check = Check {
     },
 };
 
+const MIGRATION_TOOLS: Check = Check {
+    name: "schema",
+    sql: "
+    SELECT string_agg(relname::text, chr(10) ORDER BY relname) AS tables FROM pg_class
+     WHERE relnamespace IN (SELECT relnamespace FROM pg_class WHERE oid IN (to_regclass('distributed_locks'), to_regclass('leasehold_claim')))
+       AND relkind = 'r'",
+    judge: |row| check_neighbours(row.text("tables").unwrap_or_default().lines(), "schema", loss::REMEDY),
+};
+
 const AUTOVACUUM: Check = Check {
     name: "compaction",
     sql: "
@@ -224,23 +227,11 @@ pub(crate) async fn run(context: &Context, client: &Client, checks: &[Check]) ->
     Ok(findings)
 }
 
-async fn clock(context: &Context, client: &Client) -> Answer<Finding> {
+async fn clock(context: &Context, client: &Client) -> PgResult<Finding> {
     let before = context.env.clock.wall_micros();
     let row = context
+        .db
         .query_one(client, "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint AS now")
         .await?;
     Ok(Finding::clock(before, row.number("now").try_into().unwrap_or(0), context.env.clock.wall_micros()))
-}
-
-impl Check {
-    pub(crate) async fn run(&self, context: &Context, client: &Client) -> Answer<Finding> {
-        match context.query_one(client, self.sql).await {
-            Err(e) if error::is_denied(&e) => {
-                let message =
-                    format!("a check cannot run: {}", e.as_db_error().map_or("", |said| said.message()));
-                Ok(Finding::new(self.name, Severity::Unknown, message, "grant this role access to it"))
-            }
-            row => Ok((self.judge)(&row?)),
-        }
-    }
 }

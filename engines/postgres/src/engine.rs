@@ -3,7 +3,7 @@
 use std::fmt;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
 use futures_util::future::try_join3;
@@ -24,12 +24,11 @@ use leasehold_core::{Batch, Claim, ClaimRef, Env, Moment, Name, Result};
 use tokio::sync::{mpsc, watch};
 
 use crate::config::Config;
-use crate::connection::checks;
-use crate::connection::external_pooler;
 use crate::connection::pool::{LANES, Pool};
-use crate::connection::{Context, Session};
+use crate::connection::{Context, Session, checks, external_pooler};
 use crate::queue::batch::{self, RowWait};
 use crate::queue::waiters::{Listen, Waiters};
+use crate::queue::{self, Inner};
 use crate::records::jobs::Jobs;
 use crate::records::setting;
 use crate::{doctor, error, listing};
@@ -84,35 +83,6 @@ impl fmt::Debug for Postgres {
     }
 }
 
-pub(crate) struct Inner {
-    pub(crate) context: Arc<Context>,
-    pub(crate) pool: Arc<Pool>,
-    /// Whether a transaction pooler is in between.
-    pub(crate) pooled: bool,
-    /// Whether hand-overs can be heard.
-    pub(crate) hears: bool,
-    waiters: Mutex<Waiters>,
-    watcher: mpsc::Sender<()>,
-    /// Whether the latest listing would have delayed the requests behind it.
-    pub(crate) lists_slowly: AtomicBool,
-    /// When the server last answered that a request must be retried, in nanoseconds.
-    pub(crate) skipped_at: AtomicU64,
-    /// Closed once the last `NOTIFY` is over, and with it all before.
-    pub(crate) notice: Mutex<watch::Receiver<()>>,
-}
-
-impl Inner {
-    pub(crate) fn waiters(&self) -> MutexGuard<'_, Waiters> {
-        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Tells the task that listens and polls that it may have new work.
-    pub(crate) fn wake_watcher(&self) {
-        // A full channel wakes it too.
-        let _ = self.watcher.try_send(());
-    }
-}
-
 impl Postgres {
     /// Connects, and creates the tables if they are missing.
     ///
@@ -155,7 +125,7 @@ impl Postgres {
             notice: Mutex::new(watch::channel(()).1),
             context: context.clone(),
         });
-        context.runtime.spawn(crate::queue::watcher::run(Arc::downgrade(&inner), changed));
+        context.runtime.spawn(queue::watcher::run(Arc::downgrade(&inner), changed));
         let ((), (durability, findings), sweeper) = try_join3(
             first.prepare(&context, pooled),
             context.step(checks::of_tables(&context, &first.connection.client, pooled)),

@@ -7,6 +7,9 @@ use leasehold_core::kit::sql_table::Stall;
 use leasehold_core::{Error, ErrorKind, Outcome};
 use tokio_postgres::error::{DbError, Severity, SqlState};
 
+/// The result of a call to the driver, before its error is converted.
+pub(crate) type PgResult<T> = Result<T, tokio_postgres::Error>;
+
 /// Marks an error of ours in `leasehold_work`: the isolation level is not the one that it needs.
 const WRONG_ISOLATION: &str = "LH001";
 /// Marks a refusal of `schema/namespace.sql`, whose message is complete.
@@ -21,6 +24,11 @@ pub(crate) const LOCAL_COMMIT: &str = "the wait for the synchronous standby was 
 /// translated.
 pub(crate) fn is_local_commit(notice: &DbError) -> bool {
     notice.routine() == Some("SyncRepWaitForLSN") && notice.parsed_severity() == Some(Severity::Warning)
+}
+
+/// The error for an engine URL or a configuration that cannot be used.
+pub(crate) fn bad_url(message: impl Into<String>) -> Error {
+    Error::new(ErrorKind::InvalidInput, "engine URL", message)
 }
 
 /// The row of a lock has stayed locked, so nothing was done.
@@ -176,9 +184,7 @@ fn by_state(operation: &'static str, said: &DbError) -> Error {
 
 /// Asks again what has been cancelled: before a session has its own `statement_timeout` it has its role's, which may be too short
 /// for the least request. Whoever calls sees to it that this ends.
-pub(crate) async fn despite_timeout<T, F: Future<Output = Result<T, tokio_postgres::Error>>>(
-    ask: impl Fn() -> F,
-) -> Result<T, tokio_postgres::Error> {
+pub(crate) async fn despite_timeout<T, F: Future<Output = PgResult<T>>>(ask: impl Fn() -> F) -> PgResult<T> {
     loop {
         match ask().await {
             Err(e) if is_cancelled(&e) => {}

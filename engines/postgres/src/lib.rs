@@ -1,5 +1,14 @@
 #![doc = include_str!("docs.md")]
 
+// The modules, from the top down. Each imports only from the lines below its own, or from later names on its line.
+// - `advisory`, `engine`: the public types of the advisory engine and of the table engine
+// - `doctor`, `listing`, `records`: `examine`; `inspect`; job records and the setting
+// - `queue`: joining, renewing and leaving, and waking waiters
+// - `connection`: opening, checking and pooling connections
+// - `wire`: requests and replies as plain data
+// - `schema`: the tables and routines, and how to create and check them
+// - `config`, `error`, `system`: options and URLs; the server's failures as leasehold errors; Unix and Windows
+
 pub mod advisory;
 mod config;
 mod connection;

@@ -9,7 +9,8 @@ use tokio::net::TcpStream;
 use tokio_postgres::config::{Config, Host};
 use tokio_util::either::Either;
 
-use crate::config::passfile::SOCKET_DIRECTORIES;
+/// libpq's default socket directory on Debian and Red Hat, and elsewhere. In a password file, `localhost` matches it.
+pub(crate) const SOCKET_DIRECTORIES: [&str; 2] = ["/var/run/postgresql", "/tmp"];
 
 #[cfg(unix)]
 pub(crate) type Socket = Either<TcpStream, tokio::net::UnixStream>;

@@ -3,7 +3,7 @@
 use leasehold_core::url::EngineUrl;
 use leasehold_core::{Error, ErrorKind, Result};
 
-use crate::advisory::Keys;
+use crate::advisory::keys::Keys;
 
 /// The default of [`Config::waiters`].
 const WAITERS: usize = 8;

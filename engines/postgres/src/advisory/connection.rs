@@ -6,21 +6,19 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
-use leasehold_core::kit::session_lock::{Session, Sessions};
+use leasehold_core::kit::session_lock::{Server, Session, Sessions};
 use leasehold_core::{Error, ErrorKind, Moment, Result, Token};
 use tokio::sync::OnceCell;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Row, Statement};
 
+use crate::advisory::allowance::Allowance;
 use crate::advisory::in_flight::InFlight;
 use crate::advisory::keys::Key;
-use crate::advisory::limits::Allowance;
-use crate::advisory::server::AdvisoryServer;
 use crate::connection::{Connection, Context};
-use crate::error;
-use crate::schema::install;
-use crate::schema::sql;
+use crate::error::{self, PgResult};
 use crate::schema::tokens::{self, SERVER_START};
+use crate::schema::{install, sql};
 
 /// PostgreSQL 14, the first release that has `idle_session_timeout`.
 const VERSION_MIN: i64 = 140_000;
@@ -86,7 +84,7 @@ impl Verb {
 
 /// One database session that takes advisory locks.
 pub(super) struct LockConnection {
-    connection: Connection,
+    pub(super) connection: Connection,
     context: Arc<Context>,
     /// The process id of the session's backend.
     pid: i32,
@@ -132,7 +130,7 @@ impl LockConnection {
     pub(super) async fn on(
         connection: Connection,
         context: &Arc<Context>,
-        sessions: Weak<Sessions<AdvisoryServer>>,
+        sessions: Weak<Sessions<impl Server>>,
     ) -> Result<Arc<Self>> {
         let ready = Self::look_over(&connection, context);
         let ready = context.answer(&connection, pin!(ready)).await;
@@ -192,7 +190,7 @@ impl LockConnection {
         let asked = format!(
             "SELECT pg_backend_pid() AS pid, {SERVER_START} AS start, current_setting('server_version_num') AS version"
         );
-        let row = context.query_one(client, &asked).await.map_err(fail)?;
+        let row = context.db.query_one(client, &asked).await.map_err(fail)?;
         if row.number("version") < VERSION_MIN {
             let message = "the engine `postgres+advisory` needs `idle_session_timeout`, which came with PostgreSQL 14; \
                            use `postgres://`, which keeps locks in a table";
@@ -202,8 +200,8 @@ impl LockConnection {
         }
         error::despite_timeout(|| client.batch_execute(SETTINGS)).await.map_err(fail)?;
         drop(client.batch_execute(CHECK).await);
-        let location = install::prepare_tokens(context, client).await?;
-        context.query(client, &tokens::raise(location, 0)).await.map_err(fail)?;
+        let location = install::prepare_tokens(&context.db, client).await?;
+        context.db.query(client, &tokens::raise(location, 0)).await.map_err(fail)?;
         let pid = i32::try_from(row.number("pid")).unwrap_or_default();
         let same = format!("pg_backend_pid() = {pid} AND {SERVER_START} = {} AS same", row.number("start"));
         Ok((pid, same, tokens::draw(location), sent))
@@ -440,7 +438,7 @@ impl Session for LockConnection {
 }
 
 /// Decodes a key from a row whose first columns are `classid`, `objid` and `objsubid` of `pg_locks`.
-pub(super) fn key_of(row: &Row) -> Result<Key, tokio_postgres::Error> {
+pub(super) fn key_of(row: &Row) -> PgResult<Key> {
     let (high, low, form): (u32, u32, i16) = (row.try_get(0)?, row.try_get(1)?, row.try_get(2)?);
     let bits = u64::from(high) << 32 | u64::from(low);
     Ok(if form == 1 { Key::One(bits.cast_signed()) } else { Key::two(bits) })

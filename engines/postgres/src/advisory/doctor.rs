@@ -6,10 +6,10 @@ use leasehold_core::Result;
 use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::kit::session_lock::Sessions;
 
-use crate::advisory::limits::LOCKS;
+use crate::advisory::allowance::LOCKS;
 use crate::advisory::server::AdvisoryServer;
-use crate::connection::checks;
-use crate::doctor::{self, Check, DATABASES, SLOTS, judge_slots};
+use crate::connection::checks::{self, Check};
+use crate::doctor::{self, DATABASES, SLOTS, judge_slots};
 
 const ROOM: Check = Check {
     name: "limits",

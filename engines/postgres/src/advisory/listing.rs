@@ -16,7 +16,7 @@ use tokio_postgres::types::{ToSql, Type};
 use crate::advisory::connection::key_of;
 use crate::advisory::keys::Key;
 use crate::advisory::server::AdvisoryServer;
-use crate::error;
+use crate::error::{self, PgResult};
 use crate::schema::tokens;
 
 /// What sessions that are not ours hold in this database. Of a session the client's address tells where it is.
@@ -86,7 +86,7 @@ fn of(claim: ClaimView, capacity: u32) -> ClaimView {
     ClaimView { weight: claim.weight.min(capacity), ..claim }
 }
 
-fn other(row: &Row) -> std::result::Result<(Key, ClaimView), tokio_postgres::Error> {
+fn other(row: &Row) -> PgResult<(Key, ClaimView)> {
     let claim = ClaimView {
         // Who it is and since when, only its client knows.
         id: ClaimId::of_session(row.try_get::<_, i32>(5)?.unsigned_abs().into()),

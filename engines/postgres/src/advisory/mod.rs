@@ -1,11 +1,19 @@
 #![doc = include_str!("docs.md")]
 
+// This file has the public engine, which forwards to core's `SessionDriver`. The other files:
+// - `server` implements the lock operations that the driver needs, and `connection` runs them on one database session.
+// - `in_flight` counts a session's unanswered requests.
+// - `allowance` and `headroom` leave room for other programs in the server's lock table and in its connection slots.
+// - `config` has the options, and `keys` maps lock names to advisory lock keys.
+// - `listing` implements `inspect`, and `doctor` implements `examine`.
+
+mod allowance;
 mod config;
 mod connection;
 mod doctor;
+mod headroom;
 mod in_flight;
 mod keys;
-mod limits;
 mod listing;
 mod server;
 
@@ -24,13 +32,11 @@ use leasehold_core::kit::Work;
 use leasehold_core::kit::session_lock::{KEPT, SessionDriver};
 use leasehold_core::{Claim, ClaimRef, Env, Error, ErrorKind, Result};
 
-use crate::connection::Context;
-use crate::connection::checks;
-use crate::connection::external_pooler;
+use crate::connection::{Context, checks, external_pooler};
 
 pub use config::Config;
+use headroom::Headroom;
 pub use keys::Keys;
-use limits::Headroom;
 use server::AdvisoryServer;
 
 static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {

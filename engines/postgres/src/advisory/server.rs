@@ -10,8 +10,8 @@ use leasehold_core::kit::session_lock::{Server, Session as _, Sessions, Waited};
 use leasehold_core::{Claim, Env, Error, ErrorKind, Name, Result, Token};
 
 use crate::advisory::connection::{Failure, LockConnection};
+use crate::advisory::headroom::Headroom;
 use crate::advisory::keys::{Key, Keys};
-use crate::advisory::limits::Headroom;
 use crate::connection::{Connection, Context};
 use crate::error;
 
@@ -46,7 +46,7 @@ impl AdvisoryServer {
 
     async fn try_lock(&self, session: &LockConnection, key: Key, shared: bool) -> Result<Option<Token>> {
         if !session.allowance.take() {
-            Box::pin(session.allowance.renew(&self.context, session)).await?;
+            Box::pin(session.allowance.renew(&self.context, &session.connection)).await?;
         }
         match session.try_lock(key, shared).await {
             Ok(None) => {
@@ -162,7 +162,10 @@ impl Server for AdvisoryServer {
         let first = self.first.lock().unwrap_or_else(PoisonError::into_inner).take();
         let connection = match first {
             Some(connection) => connection,
-            None => self.headroom.connect(&self.context, sessions).await?,
+            None => {
+                let open = sessions.upgrade().map(|sessions| sessions.all()).unwrap_or_default();
+                self.headroom.connect(&self.context, open).await?
+            }
         };
         LockConnection::on(connection, &self.context, sessions.clone()).await
     }

@@ -10,7 +10,7 @@ use std::str::Chars;
 use leasehold_core::Result;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::refuse;
+use crate::error::bad_url;
 
 /// Converts a connection string in libpq's keyword form to the equivalent `postgres://` URL. Returns `None` if `text` does not
 /// start with `KEYWORD=`.
@@ -27,7 +27,7 @@ pub fn url_from_keywords(text: &str) -> Result<Option<String>> {
     let mut chars = text.trim().chars().peekable();
     let mut url = String::from("postgres://");
     for position in 1.. {
-        let malformed = |why: &str| refuse(format!("parameter {position} of the connection string {why}"));
+        let malformed = |why: &str| bad_url(format!("parameter {position} of the connection string {why}"));
         let Some(keyword) = keyword(&mut chars) else {
             if position == 1 {
                 return Ok(None);

@@ -1,5 +1,12 @@
-//! The engine's options, and how a URL and the environment set them.
+//! The engine's options, and how a URL and the environment set them. This file has [`Config`].
+//!
+//! - [`parameters`] collects libpq's parameters from the URL, the [`service`] file and the environment. [`foreign`] lists the
+//!   options of other clients, which are ignored or refused.
+//! - [`server`] and [`tls`] turn those parameters into the driver's configuration and the TLS settings.
+//! - [`keywords`] converts libpq's keyword form to a URL, and [`passfile`] reads its password file.
+//! - [`endpoint`] is the address of one server.
 
+mod endpoint;
 mod foreign;
 mod keywords;
 mod parameters;
@@ -14,14 +21,15 @@ use std::time::Duration;
 
 use leasehold_core::credentials::Login;
 use leasehold_core::credentials::logins::Logins;
-use leasehold_core::tls::Tls;
+use leasehold_core::tls::{Mode, Tls};
 use leasehold_core::url::{EngineUrl, parse_duration};
-use leasehold_core::{Error, ErrorKind, Result};
+use leasehold_core::{Error, Result};
 
+pub(crate) use self::endpoint::Endpoint;
 pub use self::keywords::url_from_keywords;
 use self::parameters::Parameters;
 use self::tls::{TlsSettings, UrlTls};
-use crate::connection::primary::Endpoint;
+use crate::error::bad_url;
 
 /// The default of [`Config::timeout`].
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -64,10 +72,6 @@ pub struct Config {
     pub(crate) warnings: Vec<String>,
 }
 
-fn refuse(message: impl Into<String>) -> Error {
-    Error::new(ErrorKind::InvalidInput, "engine URL", message)
-}
-
 impl Config {
     /// The default configuration for this database. It reads no environment variable and no password file.
     pub fn new(server: tokio_postgres::Config) -> Self {
@@ -94,7 +98,7 @@ impl Config {
     /// no host. For libpq's keyword form, see [`url_from_keywords`].
     ///
     /// # Errors
-    /// [`ErrorKind::InvalidInput`] for a malformed URL, or an unknown or unsupported option.
+    /// [`ErrorKind::InvalidInput`](leasehold_core::ErrorKind::InvalidInput) for a malformed URL, or an unknown or unsupported option.
     pub fn from_url(mut url: EngineUrl) -> Result<Self> {
         let whole = url.clone();
         let url_tls = UrlTls::take(&mut url)?;
@@ -107,7 +111,7 @@ impl Config {
         if let Some(timeout) = url.take("timeout") {
             config.timeout = parse_duration(&timeout)?;
             if config.timeout.is_zero() {
-                return Err(refuse("`timeout` must be greater than zero, as in `timeout=5s`"));
+                return Err(bad_url("`timeout` must be greater than zero, as in `timeout=5s`"));
             }
         }
         let pooled = url.take_either("pgbouncer", "true", "false")?.unwrap_or(false);
@@ -137,20 +141,20 @@ impl Config {
 
     /// Refuses values that the public fields allow and the engine cannot use.
     pub(crate) fn check(&self) -> Result<()> {
-        if Endpoint::all(self).is_empty() {
-            return Err(refuse("the configuration names no server; add a host"));
+        if Endpoint::all(&self.server).is_empty() {
+            return Err(bad_url("the configuration names no server; add a host"));
         }
         if self.max_connections == 0 {
-            return Err(refuse(
+            return Err(bad_url(
                 "`max_connections` must be a number of at least 1, as in `max_connections=1`",
             ));
         }
         if self.search_path.as_ref().is_some_and(|path| path.is_empty() || path.contains('\0')) {
-            return Err(refuse("`search_path` must name a schema, as in `search_path=public`"));
+            return Err(bad_url("`search_path` must name a schema, as in `search_path=public`"));
         }
         match &self.schema {
             Some(name) if name.is_empty() || name.len() > SCHEMA_BYTES_MAX || name.contains('\0') => {
-                Err(refuse(format!(
+                Err(bad_url(format!(
                     "`schema` must be a name of 1 to {SCHEMA_BYTES_MAX} bytes without NUL, as in `schema=public`"
                 )))
             }
@@ -158,9 +162,20 @@ impl Config {
         }
     }
 
+    /// The mode and its files. The public field `tls` wins, because a program may have changed it after parsing a URL.
+    pub(crate) fn tls_in_effect(&self) -> (Mode, &Tls) {
+        let TlsSettings { mode, files, .. } = &self.tls_settings;
+        match (&self.tls, *mode) {
+            (Some(files), Mode::VerifyCa) => (Mode::VerifyCa, files),
+            (Some(files), _) => (Mode::VerifyFull, files),
+            (None, Mode::VerifyCa | Mode::VerifyFull) => (Mode::Disable, files),
+            (None, mode) => (mode, files),
+        }
+    }
+
     /// The servers, for messages.
     pub(crate) fn address(&self) -> String {
-        Endpoint::all(self).iter().map(Endpoint::address).collect::<Vec<_>>().join(",")
+        Endpoint::all(&self.server).iter().map(Endpoint::address).collect::<Vec<_>>().join(",")
     }
 
     /// Adds the warnings to the error of a first connection. They often explain it, and there is no engine to report them.

@@ -6,7 +6,8 @@ use leasehold_core::url::EngineUrl;
 use leasehold_core::{Error, Result};
 
 use super::foreign::{IGNORED, UNSUPPORTED, Unsupported};
-use super::{refuse, service};
+use super::service;
+use crate::error::bad_url;
 
 /// The parameters of a URL: libpq's name, then those of other clients.
 const NAMES: &[&[&str]] = &[
@@ -125,7 +126,7 @@ impl Parameters {
 
     /// The error for a bad value. It does not quote the value, which may be a misplaced password.
     pub(super) fn invalid(&self, name: &str, expected: &str) -> Error {
-        refuse(format!("{} has an invalid value; expected {expected}", self.label(name)))
+        bad_url(format!("{} has an invalid value; expected {expected}", self.label(name)))
     }
 
     /// The hosts in order. An empty one is the default socket.
@@ -148,7 +149,7 @@ impl Parameters {
         // The driver's error may quote the password.
         let written: tokio_postgres::Config = text
             .parse()
-            .map_err(|_| refuse(format!("the URL has an invalid host or port; write `{example}`")))?;
+            .map_err(|_| bad_url(format!("the URL has an invalid host or port; write `{example}`")))?;
         let mut database = written.get_dbname().unwrap_or_default();
         if text.ends_with('/')
             && let Some(trimmed) = database.strip_suffix('/')
@@ -221,7 +222,7 @@ impl Parameters {
             } else if let Some(option) = UNSUPPORTED.iter().find(|option| option.name == keyword) {
                 check(option, &value, &section)?;
             } else if !IGNORED.contains(&keyword.as_str()) {
-                return Err(refuse(format!("{section} has the unknown parameter `{keyword}`; remove it")));
+                return Err(bad_url(format!("{section} has the unknown parameter `{keyword}`; remove it")));
             }
         }
         Ok(())
@@ -232,7 +233,7 @@ fn check(option: &Unsupported, value: &str, source: &str) -> Result<()> {
     if option.accepts(value) {
         return Ok(());
     }
-    Err(refuse(format!("cannot honour `{}`: {}; remove it from {source}", option.name, option.reason)))
+    Err(bad_url(format!("cannot honour `{}`: {}; remove it from {source}", option.name, option.reason)))
 }
 
 /// Splits `HOST:PORT`. A socket directory and an IPv6 address without brackets have no port.

@@ -3,9 +3,6 @@
 use std::path::Path;
 use std::{fs, io};
 
-/// libpq's default socket directory on Debian and Red Hat, and elsewhere. In a password file, `localhost` matches it.
-pub(crate) const SOCKET_DIRECTORIES: [&str; 2] = ["/var/run/postgresql", "/tmp"];
-
 /// Reads a password file. As in libpq, it must be a regular file that only its owner can access.
 pub(crate) fn read(file: &Path) -> io::Result<Vec<u8>> {
     let metadata = fs::metadata(file)?;

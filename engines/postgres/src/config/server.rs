@@ -10,8 +10,8 @@ use leasehold_core::url::{EngineUrl, parse_duration};
 use tokio_postgres::Config;
 
 use super::parameters::{LOCK_SPACE_VARIABLES, Parameters, Source};
-use super::refuse;
-use crate::config::passfile;
+use super::passfile;
+use crate::error::bad_url;
 use crate::system::{default_host, home_file};
 
 /// Parameters that the driver parses, and their valid values.
@@ -30,8 +30,9 @@ pub(super) fn configure(parameters: &Parameters, url: &mut EngineUrl) -> Result<
     add_hosts(&mut server, parameters, url)?;
     let user = match parameters.get("user") {
         Some(user) => user.to_owned(),
-        None => whoami::username()
-            .map_err(|_| refuse("the URL names no user, and this process has no login name; set `PGUSER`"))?,
+        None => whoami::username().map_err(|_| {
+            bad_url("the URL names no user, and this process has no login name; set `PGUSER`")
+        })?,
     };
     match parameters.get("dbname") {
         // psql takes a whole URL as the database. Its password would appear in the server's error.

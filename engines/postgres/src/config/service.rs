@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use leasehold_core::Result;
 use leasehold_core::url::EngineUrl;
 
-use super::refuse;
+use crate::error::bad_url;
 use crate::system::{CONFIG_DIRECTORY, home_file};
 
 /// The parameters of a service, from the first file that defines it.
@@ -17,7 +17,7 @@ pub(super) fn read(url: &EngineUrl, service: &str) -> Result<Vec<(String, String
     let files: Vec<PathBuf> = own.into_iter().chain(system).collect();
     for file in &files {
         let unusable =
-            |why: String| refuse(format!("cannot use the service file `{}`: {why}", file.display()));
+            |why: String| bad_url(format!("cannot use the service file `{}`: {why}", file.display()));
         let contents = match url.read_secret_file(file) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => continue,
             contents => contents.map_err(|e| unusable(e.to_string()))?,
@@ -37,7 +37,7 @@ pub(super) fn read(url: &EngineUrl, service: &str) -> Result<Vec<(String, String
             .collect();
     }
     let files: Vec<String> = files.iter().map(|file| format!("`{}`", file.display())).collect();
-    Err(refuse(format!(
+    Err(bad_url(format!(
         "the service `{service}` is not defined in {}; add it, or name its file in `PGSERVICEFILE`",
         files.join(" or ")
     )))

@@ -3,6 +3,8 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
+use leasehold_core::ErrorKind;
+
 use super::*;
 
 /// `$HOME` in a form stands for a directory with these files.
@@ -204,13 +206,12 @@ fn without_a_host_or_a_user_the_defaults_are_libpqs() {
     let said = outcome("postgres:///app", "$HOME");
     let is_default =
         |directory| said.starts_with(&format!("{}@{directory}:5432/app", whoami::username().unwrap()));
-    assert!(crate::config::passfile::SOCKET_DIRECTORIES.into_iter().any(is_default), "{said}");
+    assert!(crate::system::SOCKET_DIRECTORIES.into_iter().any(is_default), "{said}");
     assert!(said.contains("warning: exclusion at risk: the URL names no host"), "{said}");
 }
 
 #[test]
 fn the_public_tls_field_overrides_the_url() {
-    use leasehold_core::tls::Mode;
     for (mode, tls, expected) in [
         ("disable", Some(Tls::default()), Mode::VerifyFull),
         ("no-verify", Some(Tls::default()), Mode::VerifyFull),

@@ -8,15 +8,15 @@ use leasehold_core::url::EngineUrl;
 use tokio_postgres::config::SslMode;
 
 use super::parameters::Parameters;
-use super::{Config, refuse};
+use crate::error::bad_url;
 use crate::system::home_file;
 
-/// The TLS settings that [`Config::tls`] cannot express.
+/// The TLS settings that [`Config::tls`](super::Config::tls) cannot express.
 #[derive(Clone)]
 pub(crate) struct TlsSettings {
-    mode: Mode,
+    pub(super) mode: Mode,
     /// The files of a mode that does not require verification.
-    files: Tls,
+    pub(super) files: Tls,
     /// The files in `~/.postgresql`. They may be meant for another server, so only a second attempt uses the client
     /// certificate, and the CA is not the only one that is trusted.
     pub(crate) default_files: Tls,
@@ -31,19 +31,6 @@ impl TlsSettings {
             _ => Mode::NoVerify,
         };
         Self { mode, files: Tls::default(), default_files: Tls::default(), sni: true }
-    }
-}
-
-impl Config {
-    /// The mode and its files. The public field `tls` wins, because a program may have changed it after parsing a URL.
-    pub(crate) fn tls_in_effect(&self) -> (Mode, &Tls) {
-        let TlsSettings { mode, files, .. } = &self.tls_settings;
-        match (&self.tls, *mode) {
-            (Some(files), Mode::VerifyCa) => (Mode::VerifyCa, files),
-            (Some(files), _) => (Mode::VerifyFull, files),
-            (None, Mode::VerifyCa | Mode::VerifyFull) => (Mode::Disable, files),
-            (None, mode) => (mode, files),
-        }
     }
 }
 
@@ -69,7 +56,7 @@ impl UrlTls {
         let factory = url.take_all(&["sslfactory"]).pop().map(|(_, class)| class).unwrap_or_default();
         let mut unverified = factory.ends_with(".NonValidatingFactory");
         if !unverified && !["", "DefaultJavaSSLFactory", "LibPQFactory"].contains(&class_name(&factory)) {
-            return Err(refuse(
+            return Err(bad_url(
                 "cannot honour `sslfactory`: it names a Java class; use `sslmode` and `sslrootcert`",
             ));
         }
@@ -96,7 +83,7 @@ impl UrlTls {
         })
     }
 
-    /// Adds the other sources. Returns the values of [`Config::tls`] and [`Config::tls_settings`].
+    /// Adds the other sources. Returns the values of the fields `tls` and `tls_settings` of `Config`.
     pub(super) fn complete(
         mut self,
         parameters: &Parameters,
@@ -119,7 +106,7 @@ impl UrlTls {
         };
         if names_identity && identity.is_none() {
             if !self.cert_may_be_ca || self.names_ca {
-                return Err(refuse(
+                return Err(bad_url(
                     "`sslcert` and `sslkey` go together: the client's certificate and its key, in PEM; the server's CA is \
                      `sslrootcert`",
                 ));
@@ -141,7 +128,7 @@ impl UrlTls {
         };
         if parameters.get("sslnegotiation") == Some("direct") && !mode.always_encrypts() {
             let label = parameters.label("sslnegotiation");
-            return Err(refuse(format!("{label} is `direct`, which needs TLS; add `sslmode=require`")));
+            return Err(bad_url(format!("{label} is `direct`, which needs TLS; add `sslmode=require`")));
         }
         let mut files = Tls { ca, identity };
         // A URL that can do without TLS must not fail on files that are meant for other programs.

@@ -5,14 +5,31 @@ use leasehold_core::engine::Durability;
 use leasehold_core::examine::{Finding, Severity};
 use tokio_postgres::Client;
 
+use crate::config::Endpoint;
 use crate::connection::Context;
-use crate::connection::primary::Endpoint;
-use crate::doctor::Check;
-use crate::error;
+use crate::error::{self, PgResult};
 use crate::schema::loss;
 use crate::schema::sql::{Row, literal};
 
-pub(crate) type Answer<T> = Result<T, tokio_postgres::Error>;
+/// One query, and how its row is judged.
+pub(crate) struct Check {
+    pub(crate) name: &'static str,
+    pub(crate) sql: &'static str,
+    pub(crate) judge: fn(&Row) -> Finding,
+}
+
+impl Check {
+    pub(crate) async fn run(&self, context: &Context, client: &Client) -> PgResult<Finding> {
+        match context.db.query_one(client, self.sql).await {
+            Err(e) if error::is_denied(&e) => {
+                let message =
+                    format!("a check cannot run: {}", e.as_db_error().map_or("", |said| said.message()));
+                Ok(Finding::new(self.name, Severity::Unknown, message, "grant this role access to it"))
+            }
+            row => Ok((self.judge)(&row?)),
+        }
+    }
+}
 
 /// The roles as which Supabase, Neon and PostgREST run requests from the web, as an SQL array.
 /// `schema/end.sql` has the same list.
@@ -76,15 +93,15 @@ pub(crate) async fn of_tables(
     context: &Context,
     client: &Client,
     pooled: bool,
-) -> Answer<(Durability, Vec<Finding>)> {
+) -> PgResult<(Durability, Vec<Finding>)> {
     let mut findings = of_url(context);
     findings.push(pooler(pooled));
     let split = "clients of different sets do not exclude each other";
     let (schemas, pause, server, replicas) = join4(
         other_schemas(context, client, "distributed_locks", split),
-        loss::pause(context, client),
-        context.query_one(client, SETTINGS),
-        context.query(client, STANDBYS),
+        loss::pause(&context.db, client),
+        context.db.query_one(client, SETTINGS),
+        context.db.query(client, STANDBYS),
     )
     .await;
     findings.push(schemas?);
@@ -93,7 +110,7 @@ pub(crate) async fn of_tables(
     if server.is("has_web_roles") {
         findings.push(WEB_ROLES.run(context, client).await?);
     }
-    if Endpoint::all(&context.config).len() > 1 && !server.is("waits") {
+    if Endpoint::all(&context.config.server).len() > 1 && !server.is("waits") {
         durability = Durability::AsyncReplicated;
         findings.push(Finding::new(
             "replication",
@@ -120,7 +137,7 @@ pub(crate) async fn of_tables(
 }
 
 /// Checks the server for the advisory engine, which refuses a transaction pooler before this.
-pub(crate) async fn of_advisory_locks(context: &Context, client: &Client) -> Answer<Vec<Finding>> {
+pub(crate) async fn of_advisory_locks(context: &Context, client: &Client) -> PgResult<Vec<Finding>> {
     let split = "advisory locks are shared between the sets, but only the server's clock orders their tokens";
     let mut findings = of_url(context);
     findings.extend([pooler(false), other_schemas(context, client, "leasehold_token", split).await?]);
@@ -165,7 +182,7 @@ fn losses(server: &Row) -> Vec<Finding> {
 }
 
 /// Finds standbys that may lack an acknowledged commit, in the results of [`SETTINGS`] and [`STANDBYS`].
-fn standbys(server: &Row, standbys: Answer<Vec<Row>>) -> Answer<Finding> {
+fn standbys(server: &Row, standbys: PgResult<Vec<Row>>) -> PgResult<Finding> {
     let unknown = |why: &str, remedy: &str| {
         let message = format!(
             "cannot read how the server replicates, so a failover may lose locks that are held: {why}"
@@ -231,7 +248,7 @@ async fn other_schemas(
     client: &Client,
     marker: &str,
     consequence: &str,
-) -> Answer<Finding> {
+) -> PgResult<Finding> {
     if let Some(schema) = context.config.schema.as_ref().filter(|schema| *schema != "leasehold") {
         return Ok(Finding::fine(
             "lock-space",
@@ -248,7 +265,7 @@ async fn other_schemas(
         literal(marker),
         context.config.schema.is_none()
     );
-    let sets = context.query_one(client, &sets).await?;
+    let sets = context.db.query_one(client, &sets).await?;
     let found =
         format!("this client uses the lock tables in schema `{}`", sets.text("ours").unwrap_or_default());
     Ok(match sets.text("others") {

@@ -12,9 +12,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::Client;
 use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
 
-use crate::connection::checks::Answer;
 use crate::connection::{Connection, Context};
-use crate::error;
+use crate::error::{self, PgResult};
 use crate::schema::sql;
 
 /// How long one connection is waited for while another is in a transaction.
@@ -51,7 +50,7 @@ pub(crate) async fn detect(context: &Arc<Context>, first: &mut Connection) -> Re
 }
 
 /// Whether the two connections do not keep one session each; `None` if transactions are refused.
-async fn share_sessions(context: &Context, one: &Connection, two: &Connection) -> Answer<Option<bool>> {
+async fn share_sessions(context: &Context, one: &Connection, two: &Connection) -> PgResult<Option<bool>> {
     let mut before = None;
     // Of several free sessions, a pooler picks the most or the least recently used one. So each connection is in a transaction
     // while the other asks, and one of them twice.
@@ -80,7 +79,7 @@ async fn share_sessions(context: &Context, one: &Connection, two: &Connection) -
 }
 
 /// The id of the server process that runs `statements`.
-async fn backend(connection: &Connection, statements: &str) -> Answer<i64> {
+async fn backend(connection: &Connection, statements: &str) -> PgResult<i64> {
     let rows = sql::rows(&connection.client, &format!("{statements}SELECT pg_backend_pid() AS pid")).await?;
     Ok(rows.last().map_or(0, |row| row.number("pid")))
 }

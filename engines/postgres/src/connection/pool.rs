@@ -1,13 +1,19 @@
 //! The table engine's connections: the main one, and optional ones that stay open only while they are needed.
 
+use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use leasehold_core::{Moment, Result};
+use leasehold_core::{Error, ErrorKind, Moment, Outcome, Result};
 
-use crate::connection::{ConnectionSlot, Context, Session};
+use crate::connection::stall::REPLICATION;
+use crate::connection::{Context, Session};
 use crate::error;
+use crate::schema::Checked;
+
+/// For so long after a connection could not be made nobody tries again.
+const PAUSE: Duration = Duration::from_millis(100);
 
 /// Lock names are divided among this many lanes, each with its own batches. Under load each lane has a connection, so that the
 /// server works for one while this process works for the other.
@@ -161,6 +167,27 @@ impl Pool {
         is_new
     }
 
+    /// Awaits a request on `session`, and ends the session after a timeout.
+    pub(crate) async fn answer<T>(
+        &self,
+        operation: &'static str,
+        session: &Arc<Session>,
+        request: Pin<&mut impl Future<Output = T>>,
+    ) -> Result<T> {
+        let stall = match self.context.answer(&session.connection, request).await {
+            Ok(answer) => return Ok(answer),
+            Err(stall) => stall,
+        };
+        if let Some(cause) = &stall.cause {
+            session.connection.set_end_reason(cause.to_string());
+        }
+        self.forget(session);
+        if !self.main.pooled && stall.cause.as_ref().is_some_and(|cause| cause.check == REPLICATION) {
+            Box::pin(self.context.end_commit_wait(&session.connection)).await;
+        }
+        Err(stall.error(operation, &self.context.address))
+    }
+
     /// Ends a session that is of no more use, with all its requests.
     pub(crate) fn forget(&self, session: &Arc<Session>) {
         session.connection.end();
@@ -179,5 +206,76 @@ impl Pool {
 
     fn retire_optional(&self, session: &Arc<Session>) -> bool {
         self.optional.iter().any(|optional| optional.slot.retire(session))
+    }
+}
+
+/// Holds one session, and replaces it when it is lost.
+struct ConnectionSlot {
+    context: Arc<Context>,
+    /// Whether a pooler is in between.
+    pooled: bool,
+    current: Mutex<Option<Arc<Session>>>,
+    /// Held by whoever connects; when the last try failed, and why.
+    connecting: tokio::sync::Mutex<Option<(Moment, Error)>>,
+}
+
+impl ConnectionSlot {
+    fn new(context: Arc<Context>, pooled: bool, session: Option<Arc<Session>>) -> Self {
+        Self { context, pooled, current: Mutex::new(session), connecting: tokio::sync::Mutex::new(None) }
+    }
+
+    fn current(&self) -> MutexGuard<'_, Option<Arc<Session>>> {
+        // Nothing in here panics half-way.
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The session, if there is one.
+    fn open(&self) -> Option<Arc<Session>> {
+        self.current().clone().filter(|session| !session.connection.client.is_closed())
+    }
+
+    /// The session; made if there is none.
+    async fn session(&self) -> Result<Arc<Session>> {
+        if let Some(session) = self.open() {
+            return Ok(session);
+        }
+        let mut failed = self.connecting.lock().await;
+        // Somebody else may have done it, or tried to, in the meantime.
+        if let Some(session) = self.open() {
+            return Ok(session);
+        }
+        if let Some((_, why)) = failed.as_ref().filter(|(when, _)| self.context.env.now() < *when + PAUSE) {
+            return Err(why.clone());
+        }
+        // Boxed, because the future is large and every request would carry it.
+        match Box::pin(self.reconnect(None)).await {
+            Ok(session) => {
+                *failed = None;
+                Ok(session)
+            }
+            Err(why) => {
+                // Whatever it is, the request that wants the session has not been sent.
+                let why = match why.kind() {
+                    ErrorKind::Unexpected => why.with_outcome(Outcome::NotApplied),
+                    _ => why,
+                };
+                *failed = Some((self.context.env.now(), why.clone()));
+                Err(why)
+            }
+        }
+    }
+
+    /// Opens a new session for later requests. On failure, the current one stays. `checked` is as for [`Session::on`].
+    async fn reconnect(&self, checked: Option<Checked>) -> Result<Arc<Session>> {
+        let session =
+            Arc::new(Session::on(self.context.connect().await?, &self.context, self.pooled, checked).await?);
+        session.prepare(&self.context, self.pooled).await?;
+        *self.current() = Some(session.clone());
+        Ok(session)
+    }
+
+    /// Sends no new requests on this session, and returns whether it was the current one. Requests in flight still get their answers.
+    fn retire(&self, session: &Arc<Session>) -> bool {
+        self.current().take_if(|current| Arc::ptr_eq(current, session)).is_some()
     }
 }

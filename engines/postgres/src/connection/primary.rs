@@ -1,22 +1,19 @@
 //! Opens a connection to the first address that is a writable primary.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use leasehold_core::credentials::Login;
 use leasehold_core::credentials::logins::Verdict;
 use leasehold_core::examine::{Finding, Severity, exclusion_at_risk};
 use leasehold_core::kit::failover::{first_ready, first_resolved};
-use leasehold_core::url::format_address;
 use leasehold_core::{Error, ErrorKind, Moment, Result};
 use tokio_postgres::config::Host;
 
-use crate::config::Config;
-use crate::config::passfile;
-use crate::connection::look_alike;
-use crate::connection::{Connection, Context};
+use crate::config::{Config, Endpoint, passfile};
+use crate::connection::{Connection, Context, look_alike};
+use crate::error::{self, PgResult};
 use crate::schema::sql::Row;
-use crate::{error, system};
+use crate::system;
 
 pub(crate) const READ_ONLY: &str =
     "SELECT pg_is_in_recovery() OR current_setting('transaction_read_only') = 'on' AS read_only";
@@ -26,36 +23,7 @@ const SUBSCRIBER: &str = "
     EXISTS (SELECT FROM pg_subscription_rel
              WHERE srrelid IN (to_regclass('distributed_locks'), to_regclass('leasehold_claim'))) AS subscriber";
 
-/// One server of the configuration.
-#[derive(Clone)]
-pub(crate) struct Endpoint {
-    /// TLS verifies the certificate against this name.
-    host: Host,
-    /// `None` for a Unix socket, and until the name is resolved.
-    ip: Option<IpAddr>,
-    port: u16,
-}
-
 impl Endpoint {
-    /// The configured servers, in order.
-    pub(crate) fn all(config: &Config) -> Vec<Self> {
-        let server = &config.server;
-        let (hosts, ips, ports) = (server.get_hosts(), server.get_hostaddrs(), server.get_ports());
-        let endpoints = (0..hosts.len().max(ips.len())).filter_map(|nth| {
-            let ip = ips.get(nth).copied();
-            let named = hosts.get(nth).filter(|host| ip.is_none() || matches!(host, Host::Tcp(_)));
-            let host = named.cloned().or_else(|| Some(Host::Tcp(ip?.to_string())))?;
-            Some(Self { host, ip, port: ports.get(nth).or(ports.first()).copied().unwrap_or(5432) })
-        });
-        endpoints.collect()
-    }
-
-    /// The host and port, for messages.
-    pub(crate) fn address(&self) -> String {
-        let (host, port) = (system::host_text(&self.host), self.port);
-        if system::is_socket(&self.host) { format!("{host}:{port}") } else { format_address(&host, port) }
-    }
-
     /// The driver's configuration for this server alone. The driver cannot remove hosts, so the other options are copied.
     fn options(&self, config: &Config, login: &Login) -> tokio_postgres::Config {
         let (from, mut to) = (&config.server, tokio_postgres::Config::new());
@@ -88,7 +56,7 @@ impl Endpoint {
 
     fn password_from_file(&self, config: &Config, login: &Login) -> Option<Vec<u8>> {
         let host = &*system::host_text(&self.host);
-        let alias = if passfile::SOCKET_DIRECTORIES.contains(&host) { "localhost" } else { host };
+        let alias = if system::SOCKET_DIRECTORIES.contains(&host) { "localhost" } else { host };
         let (database, user) = (database(config)?, login.user.as_ref()?);
         passfile::find(&login.password_file, &[host, alias], [&self.port.to_string(), database, user])
     }
@@ -113,7 +81,7 @@ impl Context {
             };
             first_resolved(&self.env, until, (name, endpoint.port), by_ip).await.unwrap_or_else(late)
         };
-        first_ready(&self.env, until, Endpoint::all(&self.config), by_host).await.unwrap_or_else(late)
+        first_ready(&self.env, until, Endpoint::all(&self.config.server), by_host).await.unwrap_or_else(late)
     }
 
     /// Opens another connection to the address that `first` has found.
@@ -182,11 +150,11 @@ impl Context {
     }
 
     /// Asks for the server's product and role, and for the connection's process.
-    async fn identify(&self, connection: &Connection) -> Result<Row, tokio_postgres::Error> {
+    async fn identify(&self, connection: &Connection) -> PgResult<Row> {
         let basics = format!("{READ_ONLY}, pg_backend_pid() AS pid, {}", look_alike::COLUMNS);
-        match self.query_one(&connection.client, &format!("{basics}, {SUBSCRIBER}")).await {
+        match self.db.query_one(&connection.client, &format!("{basics}, {SUBSCRIBER}")).await {
             // `info()` warns that subscriptions cannot be read.
-            Err(e) if error::is_denied(&e) => self.query_one(&connection.client, &basics).await,
+            Err(e) if error::is_denied(&e) => self.db.query_one(&connection.client, &basics).await,
             row => row,
         }
     }

@@ -8,10 +8,9 @@ use leasehold_core::kit::sql_table::Stall;
 use leasehold_core::{Error, ErrorKind, Result};
 use tokio_postgres::Client;
 
-use crate::connection::{Connection, Context, Session};
-use crate::engine::Inner;
+use crate::connection::{Connection, Context};
 
-const REPLICATION: &str = "replication";
+pub(super) const REPLICATION: &str = "replication";
 
 /// A request for a table lock blocks later statements even before it is granted. Without `pg_read_all_stats`, a role sees only
 /// its own sessions' waits, and no `sync_state`. Neon's standby is its storage, so only a wait counts there.
@@ -35,7 +34,7 @@ const CAUSES: &str = "
 impl Context {
     /// What blocks requests now, if this role can see it.
     pub(crate) async fn obstacle(&self, client: &Client) -> Option<Finding> {
-        let row = self.in_time(self.query_one(client, CAUSES)).await?.ok()?;
+        let row = self.in_time(self.db.query_one(client, CAUSES)).await?.ok()?;
         if row.is("unconfirmed") {
             let message = format!(
                 "commits wait for a synchronous standby that does not confirm them (`synchronous_standby_names = '{}'`), so \
@@ -80,7 +79,7 @@ impl Context {
 
     /// Ends the server process of `connection` if it waits for a standby. Such a process does not notice that its client has gone,
     /// so retries would use up the server's connections.
-    async fn end_commit_wait(self: &Arc<Self>, connection: &Connection) {
+    pub(super) async fn end_commit_wait(self: &Arc<Self>, connection: &Connection) {
         // A pooler that has escaped detection may have given the process to another program.
         let end = format!(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
@@ -88,30 +87,7 @@ impl Context {
             connection.pid
         );
         if let Ok(other) = self.connect_beside(connection).await {
-            drop(self.in_time(self.query(&other.client, &end)).await);
+            drop(self.in_time(self.db.query(&other.client, &end)).await);
         }
-    }
-}
-
-impl Inner {
-    /// Awaits a request on `session`, and ends the session after a timeout.
-    pub(crate) async fn answer<T>(
-        &self,
-        operation: &'static str,
-        session: &Arc<Session>,
-        request: Pin<&mut impl Future<Output = T>>,
-    ) -> Result<T> {
-        let stall = match self.context.answer(&session.connection, request).await {
-            Ok(answer) => return Ok(answer),
-            Err(stall) => stall,
-        };
-        if let Some(cause) = &stall.cause {
-            session.connection.set_end_reason(cause.to_string());
-        }
-        self.pool.forget(session);
-        if !self.pooled && stall.cause.as_ref().is_some_and(|cause| cause.check == REPLICATION) {
-            Box::pin(self.context.end_commit_wait(&session.connection)).await;
-        }
-        Err(stall.error(operation, &self.context.address))
     }
 }

@@ -13,8 +13,8 @@ use leasehold_core::kit::sql_table::{Answer, MISSING, Op, Request};
 use leasehold_core::{Batch, Claim, ClaimId, Error, ErrorKind, Moment, Name, Outcome, Result, Standing};
 
 use crate::connection::Session;
-use crate::engine::Inner;
-use crate::error;
+use crate::error::{self, PgResult};
+use crate::queue::Inner;
 use crate::wire::reply::{Queued, Reply, Skipped, Status};
 use crate::wire::request::{self, Item, RequestKind};
 
@@ -336,16 +336,16 @@ impl Inner {
         session: &Arc<Session>,
         kind: RequestKind,
         items: &[Item<'_>],
-    ) -> Result<std::result::Result<Reply, tokio_postgres::Error>> {
+    ) -> Result<PgResult<Reply>> {
         let me = if self.hears { self.context.channel.as_str() } else { "" };
         let is_single = matches!(items, [item] if !self.waiters().is_contended(item.name()));
         let mut replacement = None;
         loop {
             let session = replacement.as_ref().unwrap_or(session);
-            let request = (kind, is_single, me, self.context.highest_token());
+            let request = (kind, is_single, me, self.context.db.highest_token());
             let answer = {
                 let work = pin!(request::work(&session.connection.client, &session.work, request, items));
-                self.answer("request", session, work).await?
+                self.pool.answer("request", session, work).await?
             };
             match answer {
                 Err(e) if error::is_of_the_server(&e) => {
@@ -411,7 +411,7 @@ impl Inner {
                 Standing::Refused(why.clone())
             }
             Some(&Status::Held(token)) => {
-                self.context.saw_token(token.get().cast_signed());
+                self.context.db.saw_token(token.get().cast_signed());
                 Standing::Held { token, ttl }
             }
             Some(&Status::Queued(Queued { behind, token: position, foreign: false, .. }))

@@ -1,5 +1,52 @@
+//! Joins, renews and leaves the table engine's queues, and wakes their waiters. This file has [`Inner`], the engine's shared state.
+//!
+//! - [`batch`] sends joins, tries, renewals and leaves, and applies the replies.
+//! - [`notify`] notifies the claims that a request has granted the lock to.
+//! - [`waiters`] tracks this engine's waiting claims, and plans when to listen and when to poll. [`watcher`] is the task that
+//!   follows that plan.
+//! - [`sweep`] deletes rows that expired long ago.
+
 pub(crate) mod batch;
 mod notify;
 mod sweep;
 pub(crate) mod waiters;
 pub(crate) mod watcher;
+
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::{mpsc, watch};
+
+use self::waiters::Waiters;
+use crate::connection::Context;
+use crate::connection::pool::Pool;
+
+/// The state that the table engine shares with its background tasks and its requests in flight.
+pub(crate) struct Inner {
+    pub(crate) context: Arc<Context>,
+    pub(crate) pool: Arc<Pool>,
+    /// Whether a transaction pooler is in between.
+    pub(crate) pooled: bool,
+    /// Whether hand-overs can be heard.
+    pub(crate) hears: bool,
+    pub(crate) waiters: Mutex<Waiters>,
+    pub(crate) watcher: mpsc::Sender<()>,
+    /// Whether the latest listing would have delayed the requests behind it.
+    pub(crate) lists_slowly: AtomicBool,
+    /// When the server last answered that a request must be retried, in nanoseconds.
+    pub(crate) skipped_at: AtomicU64,
+    /// Closed once the last `NOTIFY` is over, and with it all before.
+    pub(crate) notice: Mutex<watch::Receiver<()>>,
+}
+
+impl Inner {
+    pub(crate) fn waiters(&self) -> MutexGuard<'_, Waiters> {
+        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Tells the task that listens and polls that it may have new work.
+    pub(crate) fn wake_watcher(&self) {
+        // A full channel wakes it too.
+        let _ = self.watcher.try_send(());
+    }
+}

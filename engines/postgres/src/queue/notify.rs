@@ -15,10 +15,11 @@ use tokio::sync::watch;
 use tokio_postgres::types::Type;
 
 use crate::connection::closed;
-use crate::engine::Inner;
+use crate::queue::Inner;
 use crate::queue::waiters::Listen;
-use crate::schema::install::Location;
+use crate::schema::Location;
 use crate::wire::reply::Successor;
+use crate::wire::request::Parameter;
 
 /// Sends each payload on its channel. It raises `lock_timeout` to 500 ms, because another transaction that notifies holds the
 /// server-wide lock for as long as its flush takes.
@@ -71,7 +72,7 @@ impl Inner {
         // by polling.
         self.context.runtime.spawn(async move {
             if let Ok(session) = inner.pool.main().await {
-                let parameters: [(&(dyn tokio_postgres::types::ToSql + Sync), Type); 2] =
+                let parameters: [Parameter<'_>; 2] =
                     [(&channels, Type::TEXT_ARRAY), (&payloads, Type::TEXT_ARRAY)];
                 let notify = session.connection.client.query_typed(NOTIFY, &parameters);
                 drop(inner.context.in_time(notify).await);
@@ -130,9 +131,9 @@ impl Inner {
     /// another engine was notified. Returns `None` if the request failed or changed nothing.
     async fn redirect(&self, claim: &ClaimRef) -> Option<bool> {
         let session = self.pool.main().await.ok()?;
-        let statement = redirect_statement(self.context.location.get()?);
+        let statement = redirect_statement(self.context.db.location.get()?);
         let (name, id) = (claim.name.as_str(), claim.id.to_string());
-        let parameters: [(&(dyn tokio_postgres::types::ToSql + Sync), Type); 3] =
+        let parameters: [Parameter<'_>; 3] =
             [(&name, Type::TEXT), (&id, Type::TEXT), (&self.context.channel, Type::TEXT)];
         let rows = self.context.in_time(session.connection.client.query_typed(&statement, &parameters)).await;
         rows?.ok()?.first()?.try_get(0).ok()

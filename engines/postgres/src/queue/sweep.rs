@@ -6,7 +6,7 @@ use std::sync::Arc;
 use leasehold_core::kit::sql_table::{Op, Tables};
 use leasehold_core::{Batch, Leave};
 
-use crate::engine::Inner;
+use crate::queue::Inner;
 use crate::queue::batch::{self, RowWait};
 use crate::schema::sql::literal;
 
@@ -28,8 +28,8 @@ impl Tables for Inner {
         let session = self.pool.main().await.ok()?;
         // Waiting for a table lock would delay the requests behind it, which report that lock.
         let queries = format!("SET LOCAL lock_timeout = '20ms'; {queries}");
-        let rows = pin!(self.context.query(&session.connection.client, &queries));
-        let rows = self.answer("sweep", &session, rows).await.ok()?.ok()?;
+        let rows = pin!(self.context.db.query(&session.connection.client, &queries));
+        let rows = self.pool.answer("sweep", &session, rows).await.ok()?.ok()?;
         rows.iter()
             .map(|row| {
                 Some((row.number("source").try_into().ok()?, row.text("name")?.into(), row.is("expired")))

@@ -13,6 +13,8 @@ use hashbrown::HashMap;
 use leasehold_core::claim::WAITING_TTL_MAX;
 use leasehold_core::{ClaimId, Moment, Name};
 
+use crate::wire::request::Poll;
+
 /// The shortest and the longest pause between two polls.
 const POLL_MIN: Duration = Duration::from_millis(1);
 const POLL_MAX: Duration = Duration::from_millis(500);
@@ -65,14 +67,6 @@ struct Queue {
     listens: bool,
     /// The next poll may be sent from the first time on, and is due at the second.
     poll: Option<(Moment, Moment)>,
-}
-
-/// A poll for a claim and those ahead of it.
-#[derive(Debug)]
-pub(crate) struct Poll {
-    pub(crate) name: Name,
-    pub(crate) id: ClaimId,
-    pub(crate) floor: i64,
 }
 
 impl Queue {

@@ -10,9 +10,8 @@ use leasehold_core::{Hint, Moment};
 use tokio::sync::mpsc;
 
 use crate::connection::Session;
-use crate::engine::Inner;
-use crate::queue::waiters::Poll;
-use crate::wire::request::{self, Position};
+use crate::queue::Inner;
+use crate::wire::request::{self, Poll, Position};
 
 /// The pauses after failures.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));

@@ -6,7 +6,7 @@ use leasehold_core::Name;
 use leasehold_core::engine::{Durability, Query};
 use leasehold_core::job::{Call, JobStore, Records};
 
-use crate::engine::Inner;
+use crate::queue::Inner;
 use crate::records::reserved;
 
 const OPERATION: &str = "job";

@@ -4,10 +4,10 @@ use std::pin::pin;
 
 use leasehold_core::Result;
 
-use crate::connection::Checked;
 use crate::connection::primary::READ_ONLY;
-use crate::engine::Inner;
 use crate::error;
+use crate::queue::Inner;
+use crate::schema::Checked;
 use crate::schema::sql::{Row, literal};
 
 /// A pooled session has the role's settings.
@@ -68,8 +68,9 @@ pub(crate) async fn query(
             statements(&session.checked),
             session.checked.baseline.unchanged
         );
-        let rows =
-            inner.answer(operation, &session, pin!(context.query(&session.connection.client, &sql))).await?;
+        let rows = pool
+            .answer(operation, &session, pin!(context.db.query(&session.connection.client, &sql)))
+            .await?;
         let rows = rows.or_else(|e| if error::is_dropped(&e) && !replaced { Ok(Vec::new()) } else { Err(e) });
         let mut rows = rows.map_err(|e| {
             if error::is_of_the_server(&e) {

@@ -3,7 +3,7 @@
 use leasehold_core::Result;
 use leasehold_core::engine::Swap;
 
-use crate::engine::Inner;
+use crate::queue::Inner;
 use crate::records::reserved;
 
 const KEY: &str = "setting";

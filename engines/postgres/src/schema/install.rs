@@ -1,6 +1,6 @@
 //! Finds, creates, upgrades or refuses the tables and functions.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use futures_util::future::{OptionFuture, join};
 use leasehold_core::examine::exclusion_at_risk;
@@ -10,11 +10,9 @@ use leasehold_core::{Error, ErrorKind, Result};
 use tokio_postgres::Client;
 use tokio_postgres::types::Type;
 
-use crate::connection::Context;
-use crate::connection::checks::Answer;
-use crate::error;
-use crate::schema::locks_table;
-use crate::schema::locks_table::Limits;
+use crate::error::{self, PgResult};
+use crate::schema::database::{Database, Location};
+use crate::schema::locks_table::{self, Limits};
 use crate::schema::loss;
 use crate::schema::sql::{self, Row, literal};
 
@@ -96,43 +94,6 @@ const SURVEY: &str = "
      WHERE proname = 'leasehold_work' AND pg_function_is_visible(oid) AND starts_with(setting, 'search_path=');
     SELECT to_regclass('distributed_locks')::oid || ' ' || to_regclass('leasehold_claim')::oid AS tables";
 
-/// Where an engine's first connection found the tables. The engine keeps to them, whatever `search_path` a later or pooled
-/// session has.
-pub(crate) struct Location {
-    /// The quoted schema of everything named `leasehold_*`.
-    schema: String,
-    /// The qualified name of `distributed_locks`, which another program may have put elsewhere.
-    pub(crate) locks: String,
-    pub(crate) search_path: String,
-    /// The OIDs of the two lock tables, separated by a space, as the latest connection found them.
-    tables: Mutex<String>,
-}
-
-impl Location {
-    pub(crate) fn qualified(&self, name: &str) -> String {
-        format!("{}.{name}", self.schema)
-    }
-
-    fn tables(&self) -> MutexGuard<'_, String> {
-        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// A query for whether the tables were `moved`, or could only be recreated in another schema.
-    fn moved(&self, creates_schema: bool) -> String {
-        let (schema, tables) = (literal(&self.schema), literal(&self.tables()));
-        format!(
-            "SELECT to_regnamespace({schema}) IS NULL AND NOT {creates_schema} OR EXISTS (
-                 SELECT FROM pg_class WHERE relname = 'leasehold_claim' AND oid::text = split_part({tables}, ' ', 2)
-                                        AND relnamespace IS DISTINCT FROM to_regnamespace({schema})) AS moved"
-        )
-    }
-
-    /// The token sequence, as an SQL expression.
-    pub(crate) fn sequence(&self) -> String {
-        format!("{}::regclass", literal(&self.qualified("leasehold_token")))
-    }
-}
-
 /// What an engine uses of the schema.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Needs {
@@ -147,15 +108,15 @@ pub(crate) struct Survey {
 }
 
 impl Survey {
-    pub(crate) async fn of(context: &Context, client: &Client) -> Answer<Self> {
-        let mut rows = context.query(client, SURVEY).await?.into_iter();
+    pub(crate) async fn of(db: &Database, client: &Client) -> PgResult<Self> {
+        let mut rows = db.query(client, SURVEY).await?.into_iter();
         Ok(Self { session: rows.next().unwrap_or_default(), function: rows.next_back().unwrap_or_default() })
     }
 
     /// The stored version, or 0 if its table is missing.
-    async fn version(&self, context: &Context, client: &Client) -> Answer<i64> {
+    async fn version(&self, db: &Database, client: &Client) -> PgResult<i64> {
         match self.session.text("schema") {
-            Some(_) => Ok(context.query_one(client, STORED_VERSION).await?.number("version")),
+            Some(_) => Ok(db.query_one(client, STORED_VERSION).await?.number("version")),
             None => Ok(0),
         }
     }
@@ -212,38 +173,37 @@ pub(crate) struct Installed<'a> {
 
 /// Finds, creates or repairs the tables, and checks them.
 pub(crate) async fn prepare<'a>(
-    context: &'a Context,
+    db: &'a Database,
     client: &Client,
     survey: Survey,
 ) -> Result<(Installed<'a>, Limits)> {
-    let check = survey.session.text("locks_schema").map(|_| locks_table::check(context, client));
-    let (found, version) = join(OptionFuture::from(check), survey.version(context, client)).await;
+    let check = survey.session.text("locks_schema").map(|_| locks_table::check(db, client));
+    let (found, version) = join(OptionFuture::from(check), survey.version(db, client)).await;
     let found = found.transpose()?;
-    let installed = install(context, client, survey, version, Needs::Everything).await?;
+    let installed = install(db, client, survey, version, Needs::Everything).await?;
     match found {
         Some(limits) => Ok((installed, limits)),
-        None => Ok((installed, locks_table::check(context, client).await?)),
+        None => Ok((installed, locks_table::check(db, client).await?)),
     }
 }
 
 /// The same for an engine that only draws tokens, whatever definition `distributed_locks` has.
-pub(crate) async fn prepare_tokens<'a>(context: &'a Context, client: &Client) -> Result<&'a Location> {
-    let survey =
-        Survey::of(context, client).await.map_err(|e| error::request("connect", &context.address, e))?;
-    let version = survey.version(context, client).await;
-    Ok(install(context, client, survey, version, Needs::Sequence).await?.location)
+pub(crate) async fn prepare_tokens<'a>(db: &'a Database, client: &Client) -> Result<&'a Location> {
+    let survey = Survey::of(db, client).await.map_err(|e| error::request("connect", &db.address, e))?;
+    let version = survey.version(db, client).await;
+    Ok(install(db, client, survey, version, Needs::Sequence).await?.location)
 }
 
 async fn install<'a>(
-    context: &'a Context,
+    db: &'a Database,
     client: &Client,
     mut survey: Survey,
-    version: Answer<i64>,
+    version: PgResult<i64>,
     needs: Needs,
 ) -> Result<Installed<'a>> {
-    let fail = |e| error::request("connect", &context.address, e);
+    let fail = |e| error::request("connect", &db.address, e);
     let refuse =
-        |kind, message: String| Err(Error::new(kind, "connect", message).with("database", &context.address));
+        |kind, message: String| Err(Error::new(kind, "connect", message).with("database", &db.address));
     if survey.session.number("server_version") < 120_000 {
         return refuse(ErrorKind::Unsupported, "leasehold needs PostgreSQL 12 or later".to_owned());
     }
@@ -252,13 +212,9 @@ async fn install<'a>(
             format!("the database's encoding is {encoding}, but lock names need UTF8; use a UTF8 database");
         return refuse(ErrorKind::Unsupported, message);
     }
-    let known = context.location.get();
+    let known = db.location.get();
     if let Some(known) = known.filter(|_| survey.tables().is_empty())
-        && context
-            .query_one(client, &known.moved(context.config.schema.is_some()))
-            .await
-            .map_err(fail)?
-            .is("moved")
+        && db.query_one(client, &known.moved(db.schema.is_some())).await.map_err(fail)?.is("moved")
     {
         let message = format!(
             "the schema {} was dropped, or its locks and job records were moved; create it again, or restart this client with \
@@ -278,12 +234,12 @@ async fn install<'a>(
     // An attempt that must fail would put an error into the server's log at every start.
     let is_usable = era(version) == era(VERSION) && survey.damage(needs).is_none();
     if (version < VERSION || repair) && !(is_usable && survey.session.is("cannot_upgrade")) {
-        match bring_up(context, client, repair).await {
+        match bring_up(db, client, repair).await {
             Ok(brought) => {
-                (version, survey) = (brought, Survey::of(context, client).await.map_err(fail)?);
+                (version, survey) = (brought, Survey::of(db, client).await.map_err(fail)?);
                 // The table engine reports the pause among its checks.
                 if needs == Needs::Sequence
-                    && let Some(pause) = loss::pause(context, client).await.map_err(fail)?
+                    && let Some(pause) = loss::pause(db, client).await.map_err(fail)?
                 {
                     Reporter::default().warn(pause);
                 }
@@ -327,11 +283,10 @@ async fn install<'a>(
             std::mem::replace(&mut *known.tables(), survey.tables().to_owned()) != survey.tables()
         })
     {
-        Reporter::default()
-            .warn(loss::pause(context, client).await.map_err(fail)?.unwrap_or_else(loss::replaced));
+        Reporter::default().warn(loss::pause(db, client).await.map_err(fail)?.unwrap_or_else(loss::replaced));
     }
     Ok(Installed {
-        location: context.location.get_or_init(|| survey.location()),
+        location: db.location.get_or_init(|| survey.location()),
         has_procedure: version >= first_with_procedure(survey.session.number("server_version"))
             && survey.session.is("may_call"),
         has_single: survey.session.is("has_single"),
@@ -349,15 +304,15 @@ const RUN_SCRIPT: &str = "
 
 /// Adds what is missing, all of it or nothing; tells which version it is then, for somebody else may have been faster.
 /// With `repair`, it also runs on tables of this release's version.
-async fn bring_up(context: &Context, client: &Client, repair: bool) -> Result<i64, tokio_postgres::Error> {
+async fn bring_up(db: &Database, client: &Client, repair: bool) -> PgResult<i64> {
     let one =
         |sql| async move { sql::rows(client, sql).await.map(|mut rows| rows.pop().unwrap_or_default()) };
     let added = async {
         let prelude = format!(
             "COMMITTED; {} SELECT set_config('leasehold.schema', {}, true), set_config('leasehold.existed', '{}', true); {}",
-            context.local_settings(),
-            literal(context.config.schema.as_deref().unwrap_or_default()),
-            context.location.get().is_some(),
+            db.local_settings(),
+            literal(db.schema.as_deref().unwrap_or_default()),
+            db.location.get().is_some(),
             include_str!("namespace.sql")
         );
         client.batch_execute(&BEGIN.replacen("COMMITTED;", &prelude, 1)).await?;

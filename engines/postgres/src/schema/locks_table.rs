@@ -4,8 +4,8 @@
 use leasehold_core::{Error, ErrorKind, Result};
 use tokio_postgres::Client;
 
-use crate::connection::Context;
 use crate::error;
+use crate::schema::database::Database;
 use crate::schema::sql::Row;
 
 /// `leasehold:` and the id of a claim.
@@ -48,9 +48,9 @@ pub(crate) struct Limits {
 }
 
 /// Looks the table over. It is never altered.
-pub(crate) async fn check(context: &Context, client: &Client) -> Result<Limits> {
-    let address = &context.address;
-    let rows = context.query(client, &format!("{COLUMNS}; {HAZARDS}; {TABLE}")).await;
+pub(crate) async fn check(db: &Database, client: &Client) -> Result<Limits> {
+    let address = &db.address;
+    let rows = db.query(client, &format!("{COLUMNS}; {HAZARDS}; {TABLE}")).await;
     let mut rows = rows.map_err(|e| error::request("connect", address, e))?;
     let table = rows.pop().unwrap_or_default();
     if let Some((kind, message)) = rows.iter().find_map(hazard) {

@@ -1,24 +1,13 @@
 //! Reports lock tables that were lost, or that a migration tool may drop. The schema's script stores the pause. See ADR 60.
 
 use leasehold_core::examine::{Finding, Severity};
-use leasehold_core::kit::sql_table::loss::{LOST, check_neighbours};
+use leasehold_core::kit::sql_table::loss::LOST;
 use tokio_postgres::Client;
 
-use crate::connection::Context;
-use crate::connection::checks::Answer;
-use crate::doctor::Check;
-use crate::error;
+use crate::error::{self, PgResult};
+use crate::schema::database::Database;
 
-const REMEDY: &str = "keep the tables in a schema of their own (`schema=leasehold`); docs/engines/postgres.md shows how to move them";
-
-pub(crate) const MIGRATION_TOOLS: Check = Check {
-    name: "schema",
-    sql: "
-    SELECT string_agg(relname::text, chr(10) ORDER BY relname) AS tables FROM pg_class
-     WHERE relnamespace IN (SELECT relnamespace FROM pg_class WHERE oid IN (to_regclass('distributed_locks'), to_regclass('leasehold_claim')))
-       AND relkind = 'r'",
-    judge: |row| check_neighbours(row.text("tables").unwrap_or_default().lines(), "schema", REMEDY),
-};
+pub(crate) const REMEDY: &str = "keep the tables in a schema of their own (`schema=leasehold`); docs/engines/postgres.md shows how to move them";
 
 /// The warning of a client whose tables are not those of its previous connection.
 pub(crate) fn replaced() -> Finding {
@@ -26,10 +15,10 @@ pub(crate) fn replaced() -> Finding {
 }
 
 /// A warning, while the pause after a loss lasts.
-pub(crate) async fn pause(context: &Context, client: &Client) -> Answer<Option<Finding>> {
+pub(crate) async fn pause(db: &Database, client: &Client) -> PgResult<Option<Finding>> {
     let sql = "SET LOCAL lock_timeout = '20ms';
                SELECT ceil(extract(epoch FROM keep_until - now())) AS seconds FROM leasehold_claim WHERE name = chr(1) || 'pause'";
-    let seconds = match context.query_one(client, sql).await {
+    let seconds = match db.query_one(client, sql).await {
         // Other checks report a missing privilege and a locked table.
         Err(e) if error::is_denied(&e) || error::is_conflict(&e) => 0,
         row => row?.number("seconds"),

@@ -2,8 +2,8 @@
 
 use tokio_postgres::Client;
 
-use crate::connection::Context;
-use crate::schema::install::Location;
+use crate::error::PgResult;
+use crate::schema::database::{Database, Location};
 use crate::schema::sql::literal;
 
 /// The advisory lock that is shared to draw a token, and exclusive to raise the sequence.
@@ -50,17 +50,13 @@ pub(crate) struct Baseline {
 
 impl Baseline {
     /// Raises the sequence to the clock and to the highest token that this engine has seen.
-    pub(crate) async fn raise(
-        context: &Context,
-        client: &Client,
-        location: &Location,
-    ) -> Result<Self, tokio_postgres::Error> {
+    pub(crate) async fn raise(db: &Database, client: &Client, location: &Location) -> PgResult<Self> {
         let fingerprint = fingerprint(location);
         // All joins wait for this transaction, so it does not flush. The flush of the first grant covers it.
-        let raise = raise(location, context.highest_token());
+        let raise = raise(location, db.highest_token());
         let raise = format!("SET LOCAL synchronous_commit = off; {raise}, {fingerprint} AS fingerprint");
-        let row = context.query_one(client, &raise).await?;
-        context.saw_token(row.number("token"));
+        let row = db.query_one(client, &raise).await?;
+        db.saw_token(row.number("token"));
         let found = literal(row.text("fingerprint").unwrap_or_default());
         Ok(Self { unchanged: format!("{fingerprint} = {found}"), found, sequence: location.sequence() })
     }

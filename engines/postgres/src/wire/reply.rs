@@ -10,7 +10,7 @@ use leasehold_core::{ClaimId, Token};
 use tokio_postgres::Row;
 use tokio_postgres::types::{FromSql, Type};
 
-use crate::wire::request::span;
+use crate::error::PgResult;
 
 /// The state of a claim in the database.
 #[derive(Clone, Debug)]
@@ -67,7 +67,7 @@ pub(crate) struct Reply {
 }
 
 /// The values of a column. A function returns one in each row, and `leasehold_request` an array in its only row.
-fn column<'a, T: FromSql<'a>>(rows: &'a [Row], nth: usize) -> Result<Vec<Option<T>>, tokio_postgres::Error> {
+fn column<'a, T: FromSql<'a>>(rows: &'a [Row], nth: usize) -> PgResult<Vec<Option<T>>> {
     match rows {
         [row] if row.columns().first().is_some_and(|first| *first.type_() == Type::TEXT_ARRAY) => {
             Ok(row.try_get::<_, Option<_>>(nth)?.unwrap_or_default())
@@ -77,7 +77,7 @@ fn column<'a, T: FromSql<'a>>(rows: &'a [Row], nth: usize) -> Result<Vec<Option<
 }
 
 impl Reply {
-    pub(crate) fn of(rows: &[Row]) -> Result<Self, tokio_postgres::Error> {
+    pub(crate) fn of(rows: &[Row]) -> PgResult<Self> {
         let mut reply = Self::default();
         if let [row] = rows
             && row.len() == 1
@@ -153,4 +153,9 @@ impl Queued {
 pub(crate) fn told(text: &str) -> Option<(ClaimId, Token)> {
     let (id, number) = text.split_once(':')?;
     Some((id.parse().ok()?, Token::new(number.parse().ok()?)?))
+}
+
+/// A duration in microseconds; zero if it is missing or negative.
+pub(crate) fn span(micros: Option<i64>) -> Duration {
+    Duration::from_micros(micros.unwrap_or_default().max(0).unsigned_abs())
 }

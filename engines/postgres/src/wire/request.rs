@@ -9,11 +9,9 @@ use leasehold_core::{Name, Token};
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Row, Statement};
 
-use crate::connection::Checked;
-use crate::connection::checks::Answer;
-use crate::queue::waiters::Poll;
-use crate::schema::install::Location;
+use crate::error::PgResult;
 use crate::schema::sql::literal;
+use crate::schema::{Checked, Location};
 use crate::wire::reply::{Reply, told};
 
 /// A request for one claim.
@@ -88,10 +86,11 @@ struct Query {
     prepared: OnceLock<Statement>,
 }
 
-type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
+/// A statement's argument, with its SQL type.
+pub(crate) type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
 impl Query {
-    async fn run(&self, client: &Client, parameters: &[Parameter<'_>]) -> Answer<Vec<Row>> {
+    async fn run(&self, client: &Client, parameters: &[Parameter<'_>]) -> PgResult<Vec<Row>> {
         match self.prepared.get() {
             Some(statement) => {
                 client.query(statement, &parameters.iter().map(|(value, _)| *value).collect::<Vec<_>>()).await
@@ -151,7 +150,7 @@ impl Statements {
     }
 
     /// Prepares those that this database supports, in one round trip.
-    pub(crate) async fn prepare(&self, client: &Client, checked: &Checked) -> Answer<()> {
+    pub(crate) async fn prepare(&self, client: &Client, checked: &Checked) -> PgResult<()> {
         let all = [&self.any, &self.poll, &self.acquire, &self.release, &self.lock, &self.unlock];
         let used = if checked.has_fast_paths { &all[..] } else { &all[..2] };
         let statements =
@@ -177,6 +176,14 @@ fn poll_statement(claims: &str) -> String {
     )
 }
 
+/// A poll for a claim and those ahead of it.
+#[derive(Debug)]
+pub(crate) struct Poll {
+    pub(crate) name: Name,
+    pub(crate) id: ClaimId,
+    pub(crate) floor: i64,
+}
+
 /// The result of a [`Poll`].
 pub(crate) struct Position {
     /// The least number of releases before the claim fits; `None` if it was not found.
@@ -188,7 +195,11 @@ pub(crate) struct Position {
 }
 
 /// One position for each poll, in order.
-pub(crate) async fn poll(client: &Client, statements: &Statements, polls: &[Poll]) -> Answer<Vec<Position>> {
+pub(crate) async fn poll(
+    client: &Client,
+    statements: &Statements,
+    polls: &[Poll],
+) -> PgResult<Vec<Position>> {
     if polls.is_empty() {
         return Ok(Vec::new());
     }
@@ -216,7 +227,7 @@ pub(crate) async fn work(
     statements: &Statements,
     (kind, is_single, me, highest): (RequestKind, bool, &str, i64),
     items: &[Item<'_>],
-) -> Answer<Reply> {
+) -> PgResult<Reply> {
     let trying = items.iter().any(Item::is_try);
     if let (RequestKind::Lock, true, [Item::Join(claim) | Item::Try(claim)]) = (kind, is_single, items) {
         let parameters: [Parameter<'_>; 9] = [
@@ -323,9 +334,4 @@ impl<'a> Arrays<'a> {
 
 pub(crate) fn micros(span: Duration) -> i64 {
     i64::try_from(span.as_micros()).unwrap_or(i64::MAX)
-}
-
-/// A duration in microseconds; zero if it is missing or negative.
-pub(crate) fn span(micros: Option<i64>) -> Duration {
-    Duration::from_micros(micros.unwrap_or_default().max(0).unsigned_abs())
 }

@@ -1,0 +1,114 @@
+//! The state that all connections of an engine share, and the delivery of grants to waiting claims.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use leasehold_core::clock::InTime;
+use leasehold_core::kit::handoff::Handoff;
+use leasehold_core::kit::inbox::Inbox;
+use leasehold_core::kit::sql_table::Stalls;
+use leasehold_core::warnings::Reporter;
+use leasehold_core::{ClaimId, Env, Hint, Moment, Result, Token};
+use tokio::runtime::Handle;
+
+use crate::config::Config;
+use crate::connection::grants::Grants;
+use crate::connection::login::Connector;
+use crate::error::{self, PgResult};
+use crate::schema::Database;
+
+/// What all connections of an engine share.
+pub(crate) struct Context {
+    pub(crate) config: Config,
+    /// The servers, for messages.
+    pub(crate) address: String,
+    pub(crate) env: Env,
+    pub(crate) connector: Connector,
+    pub(crate) inbox: Inbox,
+    pub(crate) stalls: Stalls,
+    pub(crate) handoff: Handoff,
+    grants: Mutex<Grants>,
+    pub(crate) runtime: Handle,
+    /// The channel on which this engine is told.
+    pub(crate) channel: String,
+    /// Where the tables are, and the highest token that this engine has seen.
+    pub(crate) db: Database,
+    /// Warns of a changed user whose default database is another.
+    pub(crate) other_database: Reporter,
+    pub(crate) server_is_full: Reporter,
+}
+
+impl Context {
+    pub(crate) fn new(mut config: Config, env: Env, channel: String) -> Result<Arc<Self>> {
+        config.check()?;
+        config.logins = config.logins.opened(config.login());
+        Ok(Arc::new(Self {
+            address: config.address(),
+            connector: Connector::new(&config)?,
+            inbox: Inbox::default(),
+            stalls: Stalls::new(env.clone(), config.timeout),
+            handoff: Handoff::default(),
+            grants: Mutex::default(),
+            runtime: Handle::current(),
+            db: Database::new(&config),
+            other_database: Reporter::default(),
+            server_is_full: Reporter::default(),
+            channel,
+            config,
+            env,
+        }))
+    }
+
+    /// Runs a step of opening the engine within the timeout.
+    pub(crate) async fn step<T>(&self, step: impl Future<Output = PgResult<T>>) -> Result<T> {
+        self.step_of("connect", step).await
+    }
+
+    /// Runs a step of `operation` within the timeout.
+    pub(crate) async fn step_of<T>(
+        &self,
+        operation: &'static str,
+        step: impl Future<Output = PgResult<T>>,
+    ) -> Result<T> {
+        let answer = self.in_time(step).await.ok_or_else(|| error::late(operation, &self.address))?;
+        answer.map_err(|e| error::request(operation, &self.address, e))
+    }
+
+    /// What comes in time, or `None`.
+    pub(crate) fn in_time<F: Future>(&self, event: F) -> InTime<'_, F> {
+        self.env.clock.in_time(self.env.now() + self.config.timeout, event)
+    }
+
+    /// Hands the lock of a released claim to its local successor. Returns whether one is known.
+    pub(crate) fn pass_on(&self, id: ClaimId) -> bool {
+        let Some((next, token)) = self.handoff.goes(id, self.env.now()) else { return false };
+        self.inbox.deliver(next, Hint::Held(token));
+        true
+    }
+
+    /// Notifies a claim of its grant, or has it poll if the grant [cannot be trusted](super::grants) yet.
+    pub(crate) fn tell(&self, id: ClaimId, token: Token) {
+        // Locked until the hint is delivered, so that a `Look` cannot replace a later `Held`.
+        let mut grants = self.grants();
+        if grants.notified(id, token, self.env.now()) {
+            self.deliver_grant(id, token);
+        } else {
+            self.inbox.deliver(id, Hint::Look);
+        }
+    }
+
+    /// Records a waiter's durable position, from the reply to a request that was `sent` then.
+    pub(crate) fn acknowledge(&self, id: ClaimId, token: Token, (sent, now): (Moment, Moment)) {
+        if self.grants().acknowledged(id, token, (sent, now)) {
+            self.deliver_grant(id, token);
+        }
+    }
+
+    fn deliver_grant(&self, id: ClaimId, token: Token) {
+        self.handoff.holds(id, token, self.env.now());
+        self.inbox.deliver(id, Hint::Held(token));
+    }
+
+    fn grants(&self) -> MutexGuard<'_, Grants> {
+        self.grants.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

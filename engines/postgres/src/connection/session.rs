@@ -1,0 +1,98 @@
+//! Turns a new connection into a session of the table engine: applies the settings, checks the database and prepares the
+//! statements.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use futures_util::future::try_join;
+use leasehold_core::Result;
+
+use crate::connection::{Connection, Context};
+use crate::error;
+use crate::schema::Checked;
+use crate::schema::install::{self, Installed, Survey};
+use crate::schema::tokens::Baseline;
+use crate::wire::listing;
+use crate::wire::request::Statements;
+
+/// What the routines rely on; `leasehold_pooled` makes the same settings for a transaction. They force index scans, because the
+/// tables may be empty when a plan is cached and large when it is used.
+const SETTINGS: &str = "
+    SET default_transaction_isolation = 'read committed'; SET TimeZone = 'UTC';
+    SET standard_conforming_strings = on; SET row_security = on; SET exit_on_error = off; SET client_min_messages = warning;
+    SET plan_cache_mode = force_generic_plan; SET enable_seqscan = off; SET enable_bitmapscan = off; SET enable_hashjoin = off;
+    SET enable_mergejoin = off; SET enable_indexscan = on; SET enable_tidscan = on; SET enable_nestloop = on; SET jit = off;
+    SET max_parallel_workers_per_gather = 0;
+    SELECT set_config('synchronous_commit', coalesce(nullif(current_setting('synchronous_commit'), 'off'), 'on'), false);
+    SELECT set_config(name, '0', false) FROM unnest(ARRAY['idle_session_timeout', 'transaction_timeout']) name
+     WHERE current_setting(name, true) IS NOT NULL";
+
+/// How long a statement waits for a locked row. It is short, because the requests for all other locks wait behind it.
+const LOCK_TIMEOUT: &str = "SET lock_timeout = '20ms'";
+
+/// A connection that has been looked over and set up.
+pub(crate) struct Session {
+    pub(crate) connection: Connection,
+    pub(crate) work: Statements,
+    pub(crate) checked: Checked,
+}
+
+impl Session {
+    /// Sets a new connection up. Behind a pooler it is not ours to set anything in. The database is checked unless another
+    /// session has just done that. Requests must follow [`prepare`](Self::prepare).
+    pub(crate) async fn on(
+        connection: Connection,
+        context: &Arc<Context>,
+        pooled: bool,
+        checked: Option<Checked>,
+    ) -> Result<Self> {
+        connection.is_serial.store(pooled, Ordering::Relaxed);
+        let fail = |e| connection.error("connect", &context.address, e);
+        let ready = async {
+            let client = &connection.client;
+            let timeout = format!("SET statement_timeout = {}", context.db.timeout_millis);
+            let set_up = || async {
+                if !pooled {
+                    try_join(client.batch_execute(&timeout), client.batch_execute(SETTINGS)).await?;
+                }
+                Ok(())
+            };
+            match checked {
+                Some(checked) => error::despite_timeout(set_up).await.map(|()| checked).map_err(fail),
+                None => {
+                    // The survey reads the settings, so it is repeated with them.
+                    let both = error::despite_timeout(|| try_join(set_up(), Survey::of(&context.db, client)));
+                    let ((), survey) = both.await.map_err(fail)?;
+                    let (Installed { location, has_procedure, has_single }, limits) =
+                        install::prepare(&context.db, client, survey).await?;
+                    let baseline = Baseline::raise(&context.db, client, location).await.map_err(fail)?;
+                    let inspect = listing::statement(location, &baseline);
+                    let claims = location.qualified("leasehold_claim");
+                    let has_fast_paths = has_procedure && has_single;
+                    Ok(Checked { limits, baseline, inspect, claims, has_procedure, has_fast_paths })
+                }
+            }
+        };
+        let ready = context.answer(&connection, pin!(ready)).await;
+        let checked = ready.map_err(|stall| stall.error("connect", &context.address))??;
+        let work = Statements::new(&checked, context.db.location.get().filter(|_| pooled));
+        Ok(Self { connection, work, checked })
+    }
+
+    /// Makes the last settings and prepares the statements, except behind a pooler. The first poll sends all of that.
+    pub(crate) async fn prepare(&self, context: &Arc<Context>, pooled: bool) -> Result<()> {
+        if pooled {
+            return Ok(());
+        }
+        let Self { connection, work, checked } = self;
+        let (client, fail) = (&connection.client, |e| connection.error("connect", &context.address, e));
+        let set = format!("{} {LOCK_TIMEOUT}", context.db.set_search_path(false));
+        let both = pin!(try_join(client.batch_execute(&set), work.prepare(client, checked)));
+        match context.answer(connection, both).await {
+            Err(stall) => Err(stall.error("connect", &context.address)),
+            Ok(Err(e)) if error::is_conflict(&e) => Err(context.explain(client, fail(e)).await),
+            Ok(prepared) => prepared.map(drop).map_err(fail),
+        }
+    }
+}
