@@ -1,4 +1,5 @@
-//! `examine`: the checks at connect, and those that are too costly or too minor to run there.
+//! Implements `examine`, which `leasehold doctor` calls. It repeats the checks that run when an engine opens, and adds those
+//! that are too costly or too minor to run then.
 
 use leasehold_core::Result;
 use leasehold_core::examine::{Finding, Severity};
@@ -13,14 +14,17 @@ use crate::schema::install::{STORED_VERSION, VERSION};
 use crate::schema::loss;
 use crate::schema::sql::Row;
 
-/// Fewer free connections than this are too few on any server.
+/// With fewer free connection slots than this, the check warns, however small the server is.
 const FREE_MIN: i64 = 4;
-/// Every change of a lock is a transaction that leaves dead rows, so a snapshot of this age can pin that many.
+/// A snapshot that is this many transactions old is always reported. Every change of a lock is a transaction that leaves
+/// dead rows, so the snapshot can keep vacuum from removing about as many rows.
 const SNAPSHOT_AGE_MAX: i64 = 100_000;
-/// A younger snapshot is reported if it may pin this many dead rows of the lock tables. Each use of a lock visits all of its own.
+/// A younger snapshot is reported if it may keep this many dead rows in the lock tables. They slow locks down, because each
+/// request for a lock visits all the dead rows of that lock.
 const DEAD_ROWS_MAX: i64 = 500;
 
-/// The limit with the fewest free slots. Superusers are exempt from those of a role and of a database.
+/// Finds the connection limit that has the fewest free slots. Superusers are exempt from the limits of a role and of a
+/// database.
 pub(crate) const SLOTS: &str = "
     SELECT * FROM (
         SELECT '`max_connections`' AS setting, (SELECT sum(numbackends) FROM pg_stat_database) AS used,
@@ -48,13 +52,13 @@ pub(crate) fn judge_slots(row: &Row, room: fn(i64) -> String) -> Finding {
     Finding::new("limits", Severity::Warning, message, format!("raise {setting}, or run fewer clients"))
 }
 
-const ROOM: Check = Check {
+const FREE_SLOTS: Check = Check {
     name: "limits",
     sql: SLOTS,
     judge: |row| judge_slots(row, |free| format!("which leaves room for {free} more clients")),
 };
 
-const POOLED_ROOM: Check = Check {
+const POOLED_SLOTS: Check = Check {
     name: "limits",
     sql: SLOTS,
     judge: |row| {
@@ -64,7 +68,8 @@ const POOLED_ROOM: Check = Check {
     },
 };
 
-/// A session cannot see the tables of another database, but it sees that database's clients.
+/// Warns of leasehold clients that use another database on this server. It looks for their sessions, because a session
+/// cannot see the tables of another database.
 pub(crate) const DATABASES: Check = Check {
     name: "lock-space",
     sql: "
@@ -89,7 +94,8 @@ pub(crate) const DATABASES: Check = Check {
     },
 };
 
-/// Connecting has already used the sequence and `leasehold_schema`.
+/// Finds missing privileges. Those on the sequence and on `leasehold_schema` are not checked, because connecting has already
+/// used them.
 const RIGHTS: Check = Check {
     name: "rights",
     sql: "
@@ -164,7 +170,8 @@ const AUTOVACUUM: Check = Check {
     },
 };
 
-/// Every new snapshot is as old as the oldest transaction that has written, so that one comes first among equals.
+/// Finds the oldest snapshot. Every new snapshot is as old as the oldest open transaction that has written, so a tie is
+/// resolved in favour of that transaction, which is the real cause.
 const SNAPSHOTS: Check = Check {
     name: "compaction",
     sql: "
@@ -189,7 +196,8 @@ const SNAPSHOTS: Check = Check {
     },
 };
 
-/// Only a pooled session keeps the role's timeout; `reset_val` is the value without this transaction's settings.
+/// Warns if the role's `statement_timeout` is too short. That matters only behind a pooler, because other sessions override
+/// it. `reset_val` is the value without this transaction's settings.
 const POOLED_TIMEOUT: Check = Check {
     name: "limits",
     sql: "SELECT reset_val AS millis, setting AS wanted FROM pg_settings WHERE name = 'statement_timeout'",
@@ -205,7 +213,7 @@ const POOLED_TIMEOUT: Check = Check {
     },
 };
 
-/// All checks of the table engine. They use an open connection, because the server may have no slot for another.
+/// Runs all checks of the table engine. They use the main connection, because the server may have no slot for another.
 pub(crate) async fn tables(inner: &Inner) -> Result<Vec<Finding>> {
     let (context, session) = (&inner.context, inner.pool.main().await?);
     let client = &session.connection.client;
@@ -213,12 +221,12 @@ pub(crate) async fn tables(inner: &Inner) -> Result<Vec<Finding>> {
         context.step_of("examine", checks::of_tables(context, client, inner.pooled)).await?;
     findings.extend(context.obstacle(client).await);
     let mut checks = vec![DATABASES, RIGHTS, UPGRADE, MIGRATION_TOOLS, AUTOVACUUM, SNAPSHOTS];
-    checks.extend(if inner.pooled { vec![POOLED_ROOM, POOLED_TIMEOUT] } else { vec![ROOM] });
+    checks.extend(if inner.pooled { vec![POOLED_SLOTS, POOLED_TIMEOUT] } else { vec![FREE_SLOTS] });
     findings.extend(run(context, client, &checks).await?);
     Ok(findings)
 }
 
-/// Compares the clocks, and runs `checks`.
+/// Compares the server's clock with this machine's, and runs `checks`.
 pub(crate) async fn run(context: &Context, client: &Client, checks: &[Check]) -> Result<Vec<Finding>> {
     let mut findings = vec![context.step_of("examine", clock(context, client)).await?];
     for check in checks {

@@ -33,11 +33,12 @@ use crate::records::jobs::Jobs;
 use crate::records::setting;
 use crate::{doctor, error, listing};
 
-/// The most claims in one request, and about the most in one transaction.
+/// The maximum number of claims in one request, and roughly the maximum in one transaction.
 const BATCH_MAX: usize = 1024;
 
-/// The hedge of a waiter's renewal is postponed until the server has been silent for this part of the waiter's lease.
-const SILENCE_PART: u32 = 8;
+/// A slow renewal is hedged: it is sent again on a new connection. For a waiter, that is postponed until the server has not
+/// replied for the waiter's TTL divided by this number.
+const SILENCE_DIVISOR: u32 = 8;
 
 static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     let mut info = EngineInfo::least("postgres");
@@ -48,7 +49,8 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     info.validity = Validity::Estimated;
     info.ttl_min = Duration::from_millis(100);
     info.batch_max = BATCH_MAX;
-    // A local handoff needs successors that have already joined, and many of them to cover a round trip.
+    // Let many claims of one client join at once. A local handoff needs a successor that has already joined, and many
+    // handoffs can happen during one round trip.
     info.window = 128;
     info.shared = true;
     info.at_least = true;
@@ -65,12 +67,13 @@ pub fn info() -> &'static EngineInfo {
 /// Locks in a PostgreSQL database.
 pub struct Postgres {
     inner: Arc<Inner>,
-    /// Two for each lane, of which one is for leaves. They share the lane's connection, so a release is sent without waiting for the
-    /// answer to an earlier join.
+    /// Two batchers for each lane: the second for leaves, and the first for all other requests. Both use the lane's
+    /// connection, so a release is sent without waiting for the reply to an earlier join.
     batchers: [[Batcher<Request, Answer<Request>>; 2]; LANES],
-    /// Retries the requests that found their rows locked, while the lanes go on.
+    /// Retries the requests that found their rows locked, so that the lanes can meanwhile serve other requests.
     waiting: Arc<Waiting<Request>>,
-    /// Releases in flight. Joins have another batcher, and could overtake them.
+    /// The releases in flight. A join of the same lock waits for them, because it uses another batcher and could overtake
+    /// them.
     releases: Releases,
     renewals: Arc<Renewals<Request>>,
     sweeper: Sweeper,
@@ -103,26 +106,27 @@ impl Postgres {
         let context = Context::new(config, env, format!("leasehold_{random:016x}"))?;
         let mut first = context.connect().await.map_err(|e| context.config.with_warnings(e))?;
         let pooled = match external_pooler::detect(&context, &mut first).await {
-            // What works behind a transaction pooler also works behind a session pooler.
+            // Detection needs a second connection, which was refused. Assume a transaction pooler, because that mode also
+            // works behind a session pooler.
             Err(e) if error::is_full(&e) => true,
             pooled => pooled?,
         };
-        let first = Arc::new(Session::on(first, &context, pooled, None).await?);
-        let hears = context.config.listen && !pooled;
+        let first = Arc::new(Session::set_up(first, &context, pooled, None).await?);
+        let can_listen = context.config.listen && !pooled;
         let mut info = INFO.clone();
-        if !hears {
+        if !can_listen {
             info.wakeups = Wakeups::Poll;
         }
         let (watcher, changed) = mpsc::channel(1);
         let inner = Arc::new(Inner {
             pool: Pool::new(&context, pooled, Arc::clone(&first)),
             pooled,
-            hears,
-            waiters: Mutex::new(Waiters::new(if hears { Listen::NearTheHead } else { Listen::Never })),
+            can_listen,
+            waiters: Mutex::new(Waiters::new(if can_listen { Listen::NearTheHead } else { Listen::Never })),
             watcher,
-            lists_slowly: AtomicBool::new(false),
+            listing_is_slow: AtomicBool::new(false),
             skipped_at: AtomicU64::new(0),
-            notice: Mutex::new(watch::channel(()).1),
+            last_notify: Mutex::new(watch::channel(()).1),
             context: context.clone(),
         });
         context.runtime.spawn(queue::watcher::run(Arc::downgrade(&inner), changed));
@@ -134,20 +138,20 @@ impl Postgres {
         .await?;
         (info.durability, info.warnings) = (durability, Finding::warnings(&findings));
         let worker = inner.clone();
-        let batcher = move |patience| {
+        let batcher = move |row_wait| {
             let (worker, context) = (worker.clone(), worker.context.clone());
             Batcher::new(
                 BATCH_MAX,
                 move |requests: Vec<Request>| {
                     let inner = worker.clone();
-                    Box::pin(async move { batch::run(&inner, patience, requests).await })
+                    Box::pin(async move { batch::run(&inner, row_wait, requests).await })
                 },
                 move |rest| drop(context.runtime.spawn(rest)),
             )
         };
-        let batchers = std::array::from_fn(|lane| [(); 2].map(|()| batcher(RowWait::None(lane))));
+        let batchers = std::array::from_fn(|lane| [(); 2].map(|()| batcher(RowWait::Once(lane))));
         let waiting =
-            Waiting::new(batcher(RowWait::Some), inner.context.env.clone(), inner.context.runtime.clone());
+            Waiting::new(batcher(RowWait::Retry), inner.context.env.clone(), inner.context.runtime.clone());
         let shared = inner.clone();
         let reconnect = move || -> Work<bool> {
             let inner = shared.clone();
@@ -157,7 +161,7 @@ impl Postgres {
                 is_new
             })
         };
-        let renewals = Renewals::new(move || batcher(RowWait::Some), reconnect, context.env.clone());
+        let renewals = Renewals::new(move || batcher(RowWait::Retry), reconnect, context.env.clone());
         Ok(Self {
             inner,
             batchers,
@@ -169,8 +173,9 @@ impl Postgres {
         })
     }
 
-    /// The requests for one lock share a lane, because in two they would wait for each other's row lock. The exception is the
-    /// renewals of a long queue, which keep no row locked and would delay its handoffs.
+    /// Chooses the batcher for a request. All requests for one lock use the same lane, because in different lanes they would
+    /// wait for each other's row lock. The exception is renewals in a long queue, which use the other lane: they do not keep
+    /// the row locked, and they would delay that lock's handoffs.
     fn batcher(&self, request: &Request) -> &Batcher<Request, Answer<Request>> {
         let is_refresh = matches!(request, Request::Op(Op::Refresh(_)));
         let lane = request
@@ -187,7 +192,7 @@ impl Postgres {
     }
 
     /// Submits the join or try of `claims`, after this engine's earlier releases of the lock.
-    fn enter(&self, claims: &[Claim], request: Request) -> Reply<Standing> {
+    fn submit_join(&self, claims: &[Claim], request: Request) -> Reply<Standing> {
         if let [claim] = claims
             && let Some(released) = self.releases.before(claim, &self.inner.context.env)
         {
@@ -201,7 +206,7 @@ impl Postgres {
     }
 }
 
-/// By the bytes of the name, as in FNV-1a.
+/// The lane of a lock, from the FNV-1a hash of its name.
 fn lane_of(name: &Name) -> usize {
     let mix = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
     name.as_str().bytes().fold(0x811c_9dc5, mix) as usize % LANES
@@ -213,24 +218,25 @@ impl Engine for Postgres {
     }
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
-        self.enter(claims, Op::Join(claims.into()).into())
+        self.submit_join(claims, Op::Join(claims.into()).into())
     }
 
     fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
-        self.enter(claims, Request::Try(claims.into()))
+        self.submit_join(claims, Request::Try(claims.into()))
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
         let mut first = self.submit(Op::Refresh(claims.into()));
-        if claims.iter().any(|ask| self.inner.waiters().joined_at(&ask.claim.name, ask.claim.id).is_none()) {
+        if claims.iter().any(|one| self.inner.waiters().joined_at(&one.claim.name, one.claim.id).is_none()) {
             return self.renewals.reply(claims, first);
         }
-        // In a crowd, every waiter's renewal is slow. Hedges would make that worse, because each new session plans its statements
-        // while it has the row locked.
+        // All these claims are waiters, so postpone the hedge for as long as the server keeps replying. Under high
+        // contention every waiter's renewal is slow, and hedges would make that worse, because each new session plans its
+        // statements while it has the row locked.
         let (inner, renewals, claims) = (self.inner.clone(), self.renewals.clone(), claims.to_vec());
         Reply::later(async move {
             let (env, silence) =
-                (&inner.context.env, shortest_ttl(&claims).min(WAITING_TTL_MAX) / SILENCE_PART);
+                (&inner.context.env, shortest_ttl(&claims).min(WAITING_TTL_MAX) / SILENCE_DIVISOR);
             let mut until = env.now() + silence;
             while env.now() < until {
                 if let Some(standings) = env.clock.in_time(until, &mut first).await {
@@ -247,18 +253,18 @@ impl Engine for Postgres {
     }
 
     fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
-        let (before, answer) = (self.inner.notice().clone(), self.submit(Op::Leave(claims.into())));
+        let (before, answer) = (self.inner.last_notify().clone(), self.submit(Op::Leave(claims.into())));
         let mut releases = Batch::new();
-        for ask in claims.iter().filter(|ask| ask.manner == Manner::Release) {
-            if !self.inner.context.pass_on(ask.claim.id) {
-                releases.push(self.releases.begin(&ask.claim));
+        for one in claims.iter().filter(|one| one.manner == Manner::Release) {
+            if !self.inner.context.hand_off_locally(one.claim.id) {
+                releases.push(self.releases.begin(&one.claim));
             }
         }
         let inner = self.inner.clone();
         Reply::later(async move {
             let answers = answer.await;
             drop(releases);
-            inner.notified_since(before).await;
+            inner.await_notifications(before).await;
             left(answers)
         })
     }

@@ -10,9 +10,9 @@ use tokio_postgres::error::{DbError, Severity, SqlState};
 /// The result of a call to the driver, before its error is converted.
 pub(crate) type PgResult<T> = Result<T, tokio_postgres::Error>;
 
-/// Marks an error of ours in `leasehold_work`: the isolation level is not the one that it needs.
+/// The SQLSTATE that leasehold's routines raise if the isolation level is not `read committed`.
 const WRONG_ISOLATION: &str = "LH001";
-/// Marks a refusal of `schema/namespace.sql`, whose message is complete.
+/// The SQLSTATE with which `schema/namespace.sql` refuses a schema. Its message is shown unchanged.
 const NO_SCHEMA: &str = "LH005";
 
 const ROW_LOCKED: &str = "another transaction has locked a row of `distributed_locks`; check `pg_stat_activity` for an open transaction";
@@ -20,8 +20,8 @@ const ROW_LOCKED: &str = "another transaction has locked a row of `distributed_l
 pub(crate) const LOCAL_COMMIT: &str = "the wait for the synchronous standby was cancelled, so the commit is only local and a \
                                        failover may undo it; restore the standby, or change `synchronous_standby_names`";
 
-/// Whether the server warns that it has stopped waiting for a standby. The warning has no code of its own, and its text is
-/// translated.
+/// Whether this is the server's warning that it has stopped waiting for a synchronous standby. It is recognized by the
+/// routine that raises it, because it has no SQLSTATE of its own and its text may be translated.
 pub(crate) fn is_local_commit(notice: &DbError) -> bool {
     notice.routine() == Some("SyncRepWaitForLSN") && notice.parsed_severity() == Some(Severity::Warning)
 }
@@ -31,25 +31,25 @@ pub(crate) fn bad_url(message: impl Into<String>) -> Error {
     Error::new(ErrorKind::InvalidInput, "engine URL", message)
 }
 
-/// The row of a lock has stayed locked, so nothing was done.
+/// The error for a request that did nothing because another transaction kept the lock's row locked.
 pub(crate) fn row_locked(address: &str) -> Error {
     Error::new(ErrorKind::Unavailable, "request", ROW_LOCKED)
         .with_outcome(Outcome::NotApplied)
         .with("database", address)
 }
 
-/// Other requests of leasehold have kept a request from its lock, so nothing was done.
-pub(crate) fn crowded(address: &str) -> Error {
+/// The error for a request that did nothing because it waited too long behind other leasehold requests for the same lock.
+pub(crate) fn overloaded(address: &str) -> Error {
     let message = "the database is overloaded with requests for this lock; retry later";
     Error::new(ErrorKind::Unavailable, "request", message)
         .with_outcome(Outcome::NotApplied)
         .with("database", address)
 }
 
-/// An error of a request, or of connecting.
+/// Converts the driver's error for a request or a connection attempt.
 pub(crate) fn request(operation: &'static str, address: &str, cause: tokio_postgres::Error) -> Error {
     let error = match cause.as_db_error() {
-        Some(said) => by_state(operation, said),
+        Some(report) => from_sqlstate(operation, report),
         None if operation == "connect" => not_reached(&describe(&cause)),
         None if cause.is_closed() || is_io(&cause) => {
             Error::new(ErrorKind::Unavailable, operation, "the connection to the database was lost")
@@ -67,18 +67,18 @@ pub(crate) fn request(operation: &'static str, address: &str, cause: tokio_postg
 
 /// Records why a connection ended, if `cause` says that.
 pub(crate) fn remember_end(reason: &OnceLock<String>, cause: &tokio_postgres::Error) {
-    let said = match cause.as_db_error() {
-        Some(said) => ends_the_session(said).then(|| said.message().to_owned()),
+    let report = match cause.as_db_error() {
+        Some(report) => ends_the_session(report).then(|| report.message().to_owned()),
         None => std::error::Error::source(cause).filter(|_| is_io(cause)).map(ToString::to_string),
     };
-    if let Some(said) = said {
-        reason.get_or_init(|| said);
+    if let Some(report) = report {
+        reason.get_or_init(|| report);
     }
 }
 
-/// A pooler does not say whether it ends the session.
-fn ends_the_session(said: &DbError) -> bool {
-    said.parsed_severity().is_none_or(|severity| matches!(severity, Severity::Fatal | Severity::Panic))
+/// Whether the error ends the session. A pooler's error has no severity that the driver can parse, and is assumed to end it.
+fn ends_the_session(report: &DbError) -> bool {
+    report.parsed_severity().is_none_or(|severity| matches!(severity, Severity::Fatal | Severity::Panic))
 }
 
 fn is_io(cause: &tokio_postgres::Error) -> bool {
@@ -91,28 +91,28 @@ pub(crate) fn describe(cause: &tokio_postgres::Error) -> String {
     causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
-/// The connection could not be opened, so no request was sent.
-pub(crate) fn not_reached(said: &str) -> Error {
-    let (kind, hint) = if said.contains("does not support TLS") {
+/// The error for a connection that could not be opened. No request was sent.
+pub(crate) fn not_reached(cause: &str) -> Error {
+    let (kind, hint) = if cause.contains("does not support TLS") {
         (
             ErrorKind::InvalidInput,
             "enable `ssl` on the server, or connect in plain text with `sslmode=disable`",
         )
-    } else if said.contains("password") {
+    } else if cause.contains("password") {
         (ErrorKind::Denied, "put the password in `PGPASSWORD`, in `~/.pgpass` or in the URL")
-    } else if said.contains("channel binding") {
+    } else if cause.contains("channel binding") {
         (ErrorKind::Denied, "`channel_binding=require` needs TLS and `scram-sha-256` in `pg_hba.conf`")
     } else {
         (ErrorKind::Unavailable, "check that the server is running and listens on this address")
     };
-    Error::new(kind, "connect", format!("cannot connect to the database: {said}; {hint}"))
+    Error::new(kind, "connect", format!("cannot connect to the database: {cause}; {hint}"))
 }
 
-fn by_state(operation: &'static str, said: &DbError) -> Error {
-    let state = said.code();
-    let message = said.message();
+fn from_sqlstate(operation: &'static str, report: &DbError) -> Error {
+    let state = report.code();
+    let message = report.message();
     let class = &state.code()[..2];
-    let hint = said.hint().map_or_else(String::new, |hint| format!("; hint: {hint}"));
+    let hint = report.hint().map_or_else(String::new, |hint| format!("; hint: {hint}"));
     let (kind, text) = if *state == SqlState::READ_ONLY_SQL_TRANSACTION {
         (
             ErrorKind::Unavailable,
@@ -146,7 +146,7 @@ fn by_state(operation: &'static str, said: &DbError) -> Error {
         );
         (ErrorKind::Unavailable, text)
     } else if class == "28" || message.contains("authentication failed") {
-        // PgBouncer has but one code for all that fails.
+        // The message is checked too, because PgBouncer uses one SQLSTATE for all its errors.
         (ErrorKind::Denied, format!("the database refused the login: {message}"))
     } else if message.contains("statement pooling") {
         let text = "statement pooling allows no transaction, which creating or upgrading the tables needs; connect to the server \
@@ -176,28 +176,29 @@ fn by_state(operation: &'static str, said: &DbError) -> Error {
     } else {
         (ErrorKind::Unexpected, format!("unexpected database error: {message} ({}){hint}", state.code()))
     };
-    // Whatever a statement fails with, its transaction is undone; a session may be ended behind its commit.
-    let ended = ends_the_session(said);
+    // A statement that fails rolls its transaction back. But an error that ends the session can arrive after the commit, so
+    // the outcome is then unknown.
+    let ended = ends_the_session(report);
     let outcome = if ended && operation != "connect" { Outcome::Unknown } else { Outcome::NotApplied };
     Error::new(kind, operation, text).with_outcome(outcome)
 }
 
-/// Asks again what has been cancelled: before a session has its own `statement_timeout` it has its role's, which may be too short
-/// for the least request. Whoever calls sees to it that this ends.
-pub(crate) async fn despite_timeout<T, F: Future<Output = PgResult<T>>>(ask: impl Fn() -> F) -> PgResult<T> {
+/// Repeats a request for as long as the server cancels it. Until a session has set its own `statement_timeout`, the role's
+/// applies, which may be too short for even the smallest request. The caller must limit the total time.
+pub(crate) async fn retry_cancelled<T, F: Future<Output = PgResult<T>>>(send: impl Fn() -> F) -> PgResult<T> {
     loop {
-        match ask().await {
+        match send().await {
             Err(e) if is_cancelled(&e) => {}
             answer => return answer,
         }
     }
 }
 
-/// Whether a connection was refused because the database, or PgBouncer, takes no more of them.
+/// Whether a connection was refused because the server or PgBouncer has reached its connection limit.
 pub(crate) fn is_full(error: &Error) -> bool {
     let cause = std::error::Error::source(error).and_then(|e| e.downcast_ref::<tokio_postgres::Error>());
-    cause.and_then(tokio_postgres::Error::as_db_error).is_some_and(|said| {
-        *said.code() == SqlState::TOO_MANY_CONNECTIONS || said.message().contains("max_client_conn")
+    cause.and_then(tokio_postgres::Error::as_db_error).is_some_and(|report| {
+        *report.code() == SqlState::TOO_MANY_CONNECTIONS || report.message().contains("max_client_conn")
     })
 }
 
@@ -206,12 +207,13 @@ pub(crate) fn is_denied(cause: &tokio_postgres::Error) -> bool {
     cause.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE)
 }
 
-/// Whether a prepared statement is gone, because a proxy has moved the connection to another session, or names a procedure that
-/// was dropped. Some server versions do not resolve a prepared `CALL` again.
+/// Whether a prepared statement is no longer usable. Either a proxy has moved the connection to another session, or the
+/// statement calls a procedure that was dropped: some server versions do not look up the procedure of a prepared `CALL`
+/// again.
 pub(crate) fn is_unprepared(cause: &tokio_postgres::Error) -> bool {
-    cause.as_db_error().is_some_and(|said| {
-        let is_missing = matches!(*said.code(), SqlState::UNDEFINED_FUNCTION | SqlState::INTERNAL_ERROR);
-        *said.code() == SqlState::INVALID_SQL_STATEMENT_NAME || is_missing && said.where_().is_none()
+    cause.as_db_error().is_some_and(|report| {
+        let is_missing = matches!(*report.code(), SqlState::UNDEFINED_FUNCTION | SqlState::INTERNAL_ERROR);
+        *report.code() == SqlState::INVALID_SQL_STATEMENT_NAME || is_missing && report.where_().is_none()
     })
 }
 
@@ -223,19 +225,20 @@ pub(crate) fn is_dropped(cause: &tokio_postgres::Error) -> bool {
     )
 }
 
-/// Whether `leasehold_request` can fail in this way after its first commit: by a cancellation or a failure of the server.
+/// Whether this error can occur after `leasehold_request` has made its first commit. That is true of a cancellation and of a
+/// failure of the server.
 pub(crate) fn may_follow_commit(cause: &tokio_postgres::Error) -> bool {
     cause.code().is_some_and(|state| matches!(&state.code()[..2], "53" | "57" | "58" | "XX"))
 }
 
-/// The database behind a connection changed again right after it had been checked.
+/// The error for a connection whose database has changed again, right after a new session had checked it.
 pub(crate) fn unstable(operation: &'static str, address: &str) -> Error {
     let message = "the server or session behind this connection keeps changing; a proxy must send all requests to one primary";
     Error::new(ErrorKind::Unavailable, operation, message).with("database", address)
 }
 
-/// Whether a request of many failed for what only some of them may have done: each is to be asked for alone.
-pub(crate) fn is_of_one(cause: &tokio_postgres::Error) -> bool {
+/// Whether just one of a statement's locks may have caused this error. The caller then retries the locks separately.
+pub(crate) fn is_per_lock(cause: &tokio_postgres::Error) -> bool {
     cause.code().is_some_and(|state| matches!(&state.code()[..2], "22" | "23" | "40" | "53" | "54" | "55"))
 }
 
@@ -244,19 +247,20 @@ pub(crate) fn is_conflict(cause: &tokio_postgres::Error) -> bool {
     cause.code().is_some_and(|state| &state.code()[..2] == "40" || *state == SqlState::LOCK_NOT_AVAILABLE)
 }
 
-/// Whether the server was asked to cancel what this was about.
+/// Whether the statement was cancelled, by a request or by `statement_timeout`.
 pub(crate) fn is_cancelled(cause: &tokio_postgres::Error) -> bool {
     cause.code().is_some_and(|state| *state == SqlState::QUERY_CANCELED)
 }
 
-/// Whether the connection that this came over is of no more use: the server is not the primary any more.
-pub(crate) fn is_of_the_server(cause: &tokio_postgres::Error) -> bool {
+/// Whether the connection must be replaced after this error: it has broken, or the server has become read-only, is shutting
+/// down or has cancelled the statement (class 57).
+pub(crate) fn needs_reconnect(cause: &tokio_postgres::Error) -> bool {
     cause
         .code()
         .is_none_or(|state| *state == SqlState::READ_ONLY_SQL_TRANSACTION || &state.code()[..2] == "57")
 }
 
-/// No answer in time.
-pub(crate) fn late(operation: &'static str, address: &str) -> Error {
+/// The error for a request or a connection attempt that has timed out.
+pub(crate) fn timed_out(operation: &'static str, address: &str) -> Error {
     dns::explain(Stall { cause: None }.error(operation, address), address)
 }

@@ -16,17 +16,17 @@ use crate::queue::Inner;
 use crate::wire::reply::span;
 use crate::wire::request::Parameter;
 
-/// How many queues a page has at the most.
+/// The maximum number of queues on a page.
 const PAGE_QUEUES_MAX: usize = 1024;
 
 /// After a statement that takes this long, listings get their own connection, so that they do not delay locks.
 const SLOW: Duration = Duration::from_millis(200);
 
-/// A page of queues.
+/// Reads one page of the queues that match `query`.
 pub(crate) async fn page(inner: &Inner, query: &Query) -> Result<Page> {
-    let is_slow = inner.lists_slowly.load(Ordering::Relaxed);
-    let own = if is_slow { inner.pool.optional(Purpose::SlowListings).await } else { None };
-    let mut session = match own {
+    let is_slow = inner.listing_is_slow.load(Ordering::Relaxed);
+    let dedicated = if is_slow { inner.pool.optional(Purpose::SlowListings).await } else { None };
+    let mut session = match dedicated {
         Some(session) => session,
         None => inner.pool.main().await?,
     };
@@ -39,13 +39,14 @@ pub(crate) async fn page(inner: &Inner, query: &Query) -> Result<Page> {
         let after = pager.after().and_then(|name| std::str::from_utf8(name).ok());
         let parameters: [Parameter<'_>; 3] =
             [(&query.prefix, Type::TEXT), (&after, Type::TEXT), (&one_more, Type::INT8)];
-        let asked = session.connection.client.query_typed(&session.checked.inspect, &parameters);
+        let request = session.connection.client.query_typed(&session.checked.inspect, &parameters);
         let (sent, rows) =
-            (inner.context.env.now(), inner.pool.answer("inspect", &session, pin!(asked)).await);
+            (inner.context.env.now(), inner.pool.await_reply("inspect", &session, pin!(request)).await);
         let was_slow = inner.context.env.now().since(sent) >= SLOW;
-        // A quick look at one lock says nothing about the next listing.
+        // A fast query for a single lock does not show that the next full listing will be fast, so it does not reset the
+        // flag.
         if was_slow || limit > 1 {
-            inner.lists_slowly.store(was_slow, Ordering::Relaxed);
+            inner.listing_is_slow.store(was_slow, Ordering::Relaxed);
         }
         let rows = match rows? {
             Err(e) if error::is_dropped(&e) && !replaced => Vec::new(),
@@ -75,7 +76,7 @@ pub(crate) async fn page(inner: &Inner, query: &Query) -> Result<Page> {
 fn claim(row: &Row) -> PgResult<ClaimView> {
     let (id, weight, token): (&str, i32, Option<i64>) = (row.try_get(1)?, row.try_get(3)?, row.try_get(4)?);
     Ok(ClaimView {
-        // Another client's lock has none.
+        // Another program's lock has no claim id.
         id: id.parse().unwrap_or(ClaimId(0)),
         weight: weight.unsigned_abs(),
         token: token.and_then(|token| Token::new(token.unsigned_abs())),

@@ -1,4 +1,4 @@
-//! What differs between Unix and Windows: sockets, and where libpq has its files.
+//! What differs between Unix and Windows: sockets, and the locations of libpq's files.
 
 use std::borrow::Cow;
 use std::io;
@@ -9,7 +9,8 @@ use tokio::net::TcpStream;
 use tokio_postgres::config::{Config, Host};
 use tokio_util::either::Either;
 
-/// libpq's default socket directory on Debian and Red Hat, and elsewhere. In a password file, `localhost` matches it.
+/// libpq's default socket directories: the first on Debian and Red Hat, and the second elsewhere. In a password file,
+/// `localhost` matches them.
 pub(crate) const SOCKET_DIRECTORIES: [&str; 2] = ["/var/run/postgresql", "/tmp"];
 
 #[cfg(unix)]
@@ -63,7 +64,7 @@ pub(crate) fn default_host() -> &'static str {
     existing.unwrap_or(SOCKET_DIRECTORIES[0])
 }
 
-/// One of the user's files, by its name in a Unix home directory.
+/// The path of one of the user's libpq files. `name` is the file's name in a Unix home directory.
 pub(crate) fn home_file(url: &EngineUrl, name: &str) -> Option<PathBuf> {
     if cfg!(unix) {
         return Some(Path::new(&url.variable("HOME")?).join(name));

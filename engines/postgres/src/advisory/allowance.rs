@@ -7,21 +7,22 @@ use leasehold_core::{Error, ErrorKind, Moment, Result};
 use crate::connection::{Connection, Context};
 use crate::schema::sql;
 
-/// How many more keys a session may take before it counts the server's. This is the default of `max_locks_per_transaction`,
-/// which is each connection's share of the lock table.
+/// How many more keys a session may lock before it counts the server's advisory locks again. This is the default of
+/// `max_locks_per_transaction`, which is each connection's share of the lock table.
 const BLOCK: usize = 64;
 
-/// Advisory locks may fill half of the lock table. When it is full, every statement on the server can fail.
+/// Counts the server's advisory locks, and computes their limit: half of the lock table. When that table is full, every
+/// statement on the server can fail.
 pub(super) const LOCKS: &str = "
     SELECT count(*) AS used,
            current_setting('max_locks_per_transaction')::bigint
                * (current_setting('max_connections')::int + current_setting('max_prepared_transactions')::int) / 2 AS most
       FROM pg_locks WHERE locktype = 'advisory'";
 
-/// The entries of the lock table that a session may still take without asking.
+/// How many more entries of the server's lock table a session may use before it must count the server's locks again.
 pub(super) struct Allowance {
     left: AtomicUsize,
-    /// Held while counting. The last refusal, and when it was made.
+    /// Locked while the server's locks are being counted. It holds the time and the error of the last refusal.
     refusal: tokio::sync::Mutex<Option<(Moment, Error)>>,
 }
 
@@ -43,14 +44,15 @@ impl Allowance {
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| (left < BLOCK).then_some(left + 1));
     }
 
-    /// Counts the advisory locks of all clients, and takes an entry of a new block if there is room.
+    /// Counts the advisory locks of all clients. If they are below the limit, refills the allowance with up to [`BLOCK`]
+    /// entries and takes one of them.
     pub(super) async fn renew(&self, context: &Context, connection: &Connection) -> Result<()> {
         let arrived = context.env.now();
         let mut refusal = self.refusal.lock().await;
         if self.take() {
             return Ok(());
         }
-        // Requests that waited for one count share its result.
+        // If a count ended in a refusal while this request waited for the mutex, reuse that result.
         if let Some((_, error)) = refusal.as_ref().filter(|(when, _)| arrived <= *when) {
             return Err(error.clone());
         }

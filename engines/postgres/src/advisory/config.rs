@@ -16,7 +16,8 @@ pub struct Config {
     pub database: crate::Config,
     /// How a lock name is mapped to an advisory lock key.
     pub keys: Keys,
-    /// `keys=number`: a numeric name is its own key, and `keys` maps the others. [`Keys`] is exhaustive, so it cannot gain a variant.
+    /// Set by `keys=number`: a numeric name is its own key, and `keys` maps the other names. This is a separate flag because
+    /// [`Keys`] is an exhaustive public enum, which cannot gain a variant.
     pub(super) has_numeric_keys: bool,
     /// The most connections that wait in the server, or hold a lock that they waited for. Further waiters poll.
     pub waiters: usize,
@@ -48,9 +49,9 @@ impl Config {
         let waiters = match url.take("waiters").map(|count| (count.parse(), count)) {
             None => WAITERS,
             Some((Ok(count @ 1..=1000), _)) => count,
-            Some((_, said)) => {
+            Some((_, text)) => {
                 return refuse(format!(
-                    "`waiters={said}` is not a valid number of connections; use 1 to 1000"
+                    "`waiters={text}` is not a valid number of connections; use 1 to 1000"
                 ));
             }
         };
@@ -93,7 +94,7 @@ mod tests {
 
     #[test]
     fn bad_urls_say_what_to_do() {
-        let said: Vec<String> = [
+        let text: Vec<String> = [
             "postgres+advisory://me@h?pgbouncer=true",
             "postgres+advisory://me@h?keys=md5",
             "postgres+advisory://me@h?waiters=0",
@@ -105,6 +106,6 @@ mod tests {
         .iter()
         .map(|url| format!("{url}: {}", parse(url).unwrap_err()))
         .collect();
-        insta::assert_debug_snapshot!(said);
+        insta::assert_debug_snapshot!(text);
     }
 }

@@ -33,10 +33,10 @@ const SETTINGS: &str = "
 
 /// Makes the server notice that the client of a waiting session has disconnected. The idle timeout does not cover that,
 /// because a waiting session is not idle. Some operating systems do not support this setting, so an error is ignored.
-const CHECK: &str = "SET client_connection_check_interval = '1s'";
+const CLIENT_CHECK: &str = "SET client_connection_check_interval = '1s'";
 
 /// Lists the advisory locks that the session with the process id `$1` holds.
-const KEYS: &str = "
+const HELD_KEYS: &str = "
     SELECT classid, objid, objsubid FROM pg_locks
      WHERE locktype = 'advisory' AND granted AND pid = $1
        AND database = (SELECT oid FROM pg_database WHERE datname = current_database())";
@@ -53,7 +53,7 @@ const OBSTRUCTS: &str = "
 
 /// An operation on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verb {
+enum KeyOp {
     /// Locks the key if it is free, and then draws a token.
     Try,
     /// Locks the key in shared mode, unlocks it again and draws a token. It draws none if another session holds the key
@@ -64,7 +64,7 @@ enum Verb {
     Unlock,
 }
 
-impl Verb {
+impl KeyOp {
     fn sql(self, shared: bool, pair: bool, draw: &str) -> String {
         let mode = if shared { "_shared" } else { "" };
         let key = if pair { "$1, $2" } else { "$1" };
@@ -97,17 +97,17 @@ pub(super) struct LockConnection {
     pub(super) allowance: Allowance,
     /// Whether this session has tried to lock a key without waiting, which only the main session does.
     is_main: AtomicBool,
-    given_up: AtomicBool,
+    is_abandoned: AtomicBool,
     in_flight: InFlight,
     statements: [OnceCell<Statement>; 16],
     draw: OnceCell<Statement>,
     /// When the latest answered request was sent, in nanoseconds.
-    heard: AtomicU64,
+    last_answered: AtomicU64,
     /// The idle timeout, in nanoseconds: how long the server keeps the session after it receives a request. It is 0 until
-    /// [`keep`](Self::keep) has set it.
-    kept: AtomicU64,
+    /// [`raise_timeout`](Self::raise_timeout) has set it.
+    idle_timeout: AtomicU64,
     /// Serializes the requests that raise the idle timeout.
-    keeping: tokio::sync::Mutex<()>,
+    raising_timeout: tokio::sync::Mutex<()>,
 }
 
 /// Why a request failed.
@@ -123,21 +123,21 @@ impl From<tokio_postgres::Error> for Failure {
     }
 }
 
-type Answer<T> = std::result::Result<T, Failure>;
+type Reply<T> = std::result::Result<T, Failure>;
 
 impl LockConnection {
     /// Sets up a new connection, and spawns a task that reports the session's end to `sessions`.
-    pub(super) async fn on(
+    pub(super) async fn start(
         connection: Connection,
         context: &Arc<Context>,
         sessions: Weak<Sessions<impl Server>>,
     ) -> Result<Arc<Self>> {
-        let ready = Self::look_over(&connection, context);
-        let ready = context.answer(&connection, pin!(ready)).await;
+        let ready = Self::set_up(&connection, context);
+        let ready = context.await_reply(&connection, pin!(ready)).await;
         let (pid, same, next_token, sent) =
             ready.map_err(|stall| stall.error("connect", &context.address))??;
         let lost = connection.lost();
-        let link = Arc::new(Self {
+        let session = Arc::new(Self {
             in_flight: InFlight::default(),
             connection,
             context: Arc::clone(context),
@@ -146,51 +146,53 @@ impl LockConnection {
             next_token,
             allowance: Allowance::default(),
             is_main: AtomicBool::new(false),
-            given_up: AtomicBool::new(false),
+            is_abandoned: AtomicBool::new(false),
             statements: Default::default(),
             draw: OnceCell::new(),
-            heard: AtomicU64::new(sent.as_nanos()),
-            kept: AtomicU64::new(0),
-            keeping: tokio::sync::Mutex::default(),
+            last_answered: AtomicU64::new(sent.as_nanos()),
+            idle_timeout: AtomicU64::new(0),
+            raising_timeout: tokio::sync::Mutex::default(),
         });
-        let silent = Self::give_up_if_silent(Arc::downgrade(&link));
+        let unresponsive = Self::close_if_unresponsive(Arc::downgrade(&session));
         context.runtime.spawn(async move {
             tokio::select! {
                 () = lost => {}
-                () = silent => {}
+                () = unresponsive => {}
             }
             if let Some(sessions) = sessions.upgrade() {
                 sessions.bury();
             }
         });
-        Ok(link)
+        Ok(session)
     }
 
     /// Closes the session once a request has gone unanswered for the request timeout and the server's idle timeout may have
     /// passed too. That fails all its pending requests. They could otherwise hang forever, because a proxy may keep the
     /// connection open after the session has ended.
-    async fn give_up_if_silent(link: Weak<Self>) {
-        while let Some(link) = link.upgrade() {
-            let (now, since, heard) = (link.context.env.now(), link.in_flight.since(), link.heard());
-            let asked = since.unwrap_or(now).max(heard);
-            let until = (heard + link.kept()).max(asked + link.context.config.timeout);
+    async fn close_if_unresponsive(session: Weak<Self>) {
+        while let Some(session) = session.upgrade() {
+            let (now, since, heard) = (session.context.env.now(), session.in_flight.since(), session.heard());
+            let sent = since.unwrap_or(now).max(heard);
+            let until = (heard + session.kept()).max(sent + session.context.config.timeout);
             if now >= until {
-                return link.give_up();
+                return session.give_up();
             }
-            let sleep = link.context.env.clock.sleep_until(until);
-            drop(link);
+            let sleep = session.context.env.clock.sleep_until(until);
+            drop(session);
             sleep.await;
         }
     }
 
-    async fn look_over(connection: &Connection, context: &Context) -> Result<(i32, String, String, Moment)> {
+    /// Checks the server's version, applies the settings and raises the token sequence. Returns the values for `pid`, `same`
+    /// and `next_token`, and the time before the first request.
+    async fn set_up(connection: &Connection, context: &Context) -> Result<(i32, String, String, Moment)> {
         let fail = |e| connection.error("connect", &context.address, e);
         let client = &connection.client;
         let sent = context.env.now();
-        let asked = format!(
+        let request = format!(
             "SELECT pg_backend_pid() AS pid, {SERVER_START} AS start, current_setting('server_version_num') AS version"
         );
-        let row = context.db.query_one(client, &asked).await.map_err(fail)?;
+        let row = context.db.query_one(client, &request).await.map_err(fail)?;
         if row.number("version") < VERSION_MIN {
             let message = "the engine `postgres+advisory` needs `idle_session_timeout`, which came with PostgreSQL 14; \
                            use `postgres://`, which keeps locks in a table";
@@ -198,8 +200,8 @@ impl LockConnection {
                 Error::new(ErrorKind::Unsupported, "connect", message).with("database", &context.address)
             );
         }
-        error::despite_timeout(|| client.batch_execute(SETTINGS)).await.map_err(fail)?;
-        drop(client.batch_execute(CHECK).await);
+        error::retry_cancelled(|| client.batch_execute(SETTINGS)).await.map_err(fail)?;
+        drop(client.batch_execute(CLIENT_CHECK).await);
         let location = install::prepare_tokens(&context.db, client).await?;
         context.db.query(client, &tokens::raise(location, 0)).await.map_err(fail)?;
         let pid = i32::try_from(row.number("pid")).unwrap_or_default();
@@ -219,7 +221,7 @@ impl LockConnection {
     }
 
     /// Closes the session and returns [`Failure::Moved`], unless the server has confirmed that it is still the same session.
-    fn confirm(&self, same: bool) -> Answer<()> {
+    fn confirm(&self, same: bool) -> Reply<()> {
         if same {
             return Ok(());
         }
@@ -228,7 +230,7 @@ impl LockConnection {
     }
 
     /// Runs a prepared statement whose second column is `same`, and checks that column.
-    async fn run(&self, statement: &Statement, parameters: &[&(dyn ToSql + Sync)]) -> Answer<Option<Row>> {
+    async fn run(&self, statement: &Statement, parameters: &[&(dyn ToSql + Sync)]) -> Reply<Option<Row>> {
         let rows = self.client().query_raw(statement, parameters.iter().copied()).await;
         self.confirm(!rows.as_ref().is_err_and(error::is_unprepared))?;
         // The first row proves that the statement has taken effect, so the rest of the response is not awaited. Even if the
@@ -239,12 +241,12 @@ impl LockConnection {
     }
 
     /// Runs statements, each of which must end with a semicolon, and checks that the session is still the same.
-    async fn execute(&self, statements: &str) -> Answer<()> {
-        let asked = pin!(async {
+    async fn execute(&self, statements: &str) -> Reply<()> {
+        let request = pin!(async {
             let rows = sql::rows(self.client(), &format!("{statements} SELECT {}", self.same)).await?;
             self.confirm(rows.last().is_some_and(|row| row.is("same")))
         });
-        self.answered(asked).await
+        self.track(request).await
     }
 
     pub(super) fn is_main(&self) -> bool {
@@ -252,97 +254,97 @@ impl LockConnection {
     }
 
     /// Locks a key without waiting. Returns a token, or `None` if the key is busy.
-    pub(super) async fn try_lock(&self, key: Key, shared: bool) -> Answer<Option<Token>> {
+    pub(super) async fn try_lock(&self, key: Key, shared: bool) -> Reply<Option<Token>> {
         self.is_main.store(true, Ordering::Relaxed);
-        token(self.ask(Verb::Try, key, shared).await?)
+        token(self.run_on_key(KeyOp::Try, key, shared).await?)
     }
 
     /// Draws a token for one more reader, or returns `None` if a writer holds the key or waits for it. This session must not
     /// hold the key itself, because the server would then let it overtake a waiting writer.
-    pub(super) async fn probe(&self, key: Key) -> Answer<Option<Token>> {
-        token(self.ask(Verb::Probe, key, true).await?)
+    pub(super) async fn probe(&self, key: Key) -> Reply<Option<Token>> {
+        token(self.run_on_key(KeyOp::Probe, key, true).await?)
     }
 
     /// Blocks until this session has locked the key.
-    pub(super) async fn lock(&self, key: Key, shared: bool) -> Answer<()> {
-        self.ask(Verb::Lock, key, shared).await.map(drop)
+    pub(super) async fn lock(&self, key: Key, shared: bool) -> Reply<()> {
+        self.run_on_key(KeyOp::Lock, key, shared).await.map(drop)
     }
 
     /// Unlocks a key.
-    pub(super) async fn unlock(&self, key: Key, shared: bool) -> Answer<()> {
-        self.ask(Verb::Unlock, key, shared).await.map(drop)
+    pub(super) async fn unlock(&self, key: Key, shared: bool) -> Reply<()> {
+        self.run_on_key(KeyOp::Unlock, key, shared).await.map(drop)
     }
 
     /// Unlocks every key that this session holds.
-    pub(super) async fn unlock_all(&self) -> Answer<()> {
+    pub(super) async fn unlock_all(&self) -> Reply<()> {
         self.execute("SELECT pg_advisory_unlock_all();").await
     }
 
     /// Prepares the statement that unlocks this key. A later [`unlock`](Self::unlock) then sends its request at its first
     /// poll, so it reaches the server before any request that is started after it.
-    pub(super) async fn get_ready_to_unlock(&self, key: Key, shared: bool) -> Answer<()> {
-        self.statement(Verb::Unlock, key, shared).await.map(drop)
+    pub(super) async fn prepare_unlock(&self, key: Key, shared: bool) -> Reply<()> {
+        self.statement(KeyOp::Unlock, key, shared).await.map(drop)
     }
 
-    async fn statement(&self, verb: Verb, key: Key, shared: bool) -> Answer<&Statement> {
+    async fn statement(&self, op: KeyOp, key: Key, shared: bool) -> Reply<&Statement> {
         let pair = matches!(key, Key::Two(..));
         let types: &[Type] = if pair { &[Type::INT4, Type::INT4] } else { &[Type::INT8] };
-        let statement = &self.statements[verb as usize * 4 + usize::from(pair) * 2 + usize::from(shared)];
+        let statement = &self.statements[op as usize * 4 + usize::from(pair) * 2 + usize::from(shared)];
         let client = &self.connection.client;
         if let Some(statement) = statement.get() {
             return Ok(statement);
         }
-        let sql = format!("{}, {}", verb.sql(shared, pair, &self.next_token), self.same);
+        let sql = format!("{}, {}", op.sql(shared, pair, &self.next_token), self.same);
         Ok(Box::pin(statement.get_or_try_init(|| client.prepare_typed(&sql, types))).await?)
     }
 
     /// Draws a token for a key that this session already holds.
-    pub(super) async fn draw(&self) -> Answer<Option<Token>> {
+    pub(super) async fn draw(&self) -> Reply<Option<Token>> {
         let sql = format!("SELECT {}, {}", self.next_token, self.same);
-        let asked = pin!(async {
+        let request = pin!(async {
             let statement = self.draw.get_or_try_init(|| self.client().prepare_typed(&sql, &[])).await?;
             self.run(statement, &[]).await
         });
-        token(self.answered(asked).await?)
+        token(self.track(request).await?)
     }
 
-    async fn ask(&self, verb: Verb, key: Key, shared: bool) -> Answer<Option<Row>> {
-        let asked = pin!(async {
-            let statement = self.statement(verb, key, shared).await?;
+    async fn run_on_key(&self, op: KeyOp, key: Key, shared: bool) -> Reply<Option<Row>> {
+        let request = pin!(async {
+            let statement = self.statement(op, key, shared).await?;
             let parameters: &[&(dyn ToSql + Sync)] = match &key {
                 Key::One(key) => &[key],
                 Key::Two(high, low) => &[high, low],
             };
             self.run(statement, parameters).await
         });
-        if verb == Verb::Lock {
-            // A blocking wait bypasses `answered`. The session is not idle while it waits, so the missing reply is not
+        if op == KeyOp::Lock {
+            // A blocking wait bypasses `track`. The session is not idle while it waits, so the missing reply is not
             // overdue. Its idle timer restarts when the wait ends, and only the server knows that time.
-            return asked.await;
+            return request.await;
         }
-        self.answered(asked).await
+        self.track(request).await
     }
 
     /// Awaits a request that does not block on a key, and counts it as in flight meanwhile. If it succeeds, records when it
     /// was sent, because the server's idle timer restarted no earlier than that.
-    async fn answered<T>(&self, request: Pin<&mut impl Future<Output = Answer<T>>>) -> Answer<T> {
+    async fn track<T>(&self, request: Pin<&mut impl Future<Output = Reply<T>>>) -> Reply<T> {
         let sent = self.context.env.now();
         let _in_flight = self.in_flight.begin(sent);
         let answer = request.await?;
-        self.heard.fetch_max(sent.as_nanos(), Ordering::AcqRel);
+        self.last_answered.fetch_max(sent.as_nanos(), Ordering::AcqRel);
         Ok(answer)
     }
 
     /// Sends a heartbeat, which restarts the server's idle timer and checks that the session is still the same.
-    pub(super) async fn beat(&self) -> Answer<()> {
+    pub(super) async fn heartbeat(&self) -> Reply<()> {
         self.execute("").await
     }
 
     /// Raises the session's idle timeout to at least `time`.
-    pub(super) async fn keep(&self, time: Duration) -> Answer<()> {
+    pub(super) async fn raise_timeout(&self, time: Duration) -> Reply<()> {
         // The server uses the value that was set last. Serialize the requests, so that a shorter timeout cannot replace a
         // longer one.
-        let _turn = self.keeping.lock().await;
+        let _guard = self.raising_timeout.lock().await;
         if self.kept() >= time {
             return Ok(());
         }
@@ -355,7 +357,7 @@ impl LockConnection {
              SET tcp_keepalives_count = 2; SET tcp_user_timeout = 0;"
         );
         self.execute(&set).await?;
-        self.kept.fetch_max(nanos(time), Ordering::AcqRel);
+        self.idle_timeout.fetch_max(nanos(time), Ordering::AcqRel);
         Ok(())
     }
 
@@ -372,13 +374,13 @@ impl LockConnection {
 
     /// Terminates the session `pid` if it holds a key for which `is_it` is true. Waits for that session to end, for at most
     /// the request timeout.
-    pub(super) async fn evict(&self, pid: i32, is_it: impl Fn(Key) -> bool) -> Answer<()> {
-        let rows = self.client().query_typed(KEYS, &[(&pid, Type::INT4)]).await?;
+    pub(super) async fn evict(&self, pid: i32, is_target: impl Fn(Key) -> bool) -> Reply<()> {
+        let rows = self.client().query_typed(HELD_KEYS, &[(&pid, Type::INT4)]).await?;
         let keys = rows.iter().map(key_of).collect::<Result<Vec<Key>, _>>()?;
         // Check that the session is still the same. If a proxy had moved the connection to another server, the key would
         // wrongly appear to be released.
-        self.beat().await?;
-        if keys.into_iter().any(is_it) {
+        self.heartbeat().await?;
+        if keys.into_iter().any(is_target) {
             let timeout = i64::try_from(self.context.config.timeout.as_millis()).unwrap_or(i64::MAX);
             let end = "SELECT pg_terminate_backend($1, $2)";
             self.client().query_typed(end, &[(&pid, Type::INT4), (&timeout, Type::INT8)]).await?;
@@ -387,40 +389,39 @@ impl LockConnection {
     }
 
     /// Whether the session `pid` is waiting for a lock.
-    pub(super) async fn waits(&self, pid: i32) -> Answer<bool> {
+    pub(super) async fn waits(&self, pid: i32) -> Reply<bool> {
         let waits = "SELECT EXISTS (SELECT FROM pg_locks WHERE pid = $1 AND NOT granted)";
         Ok(self.client().query_typed_one(waits, &[(&pid, Type::INT4)]).await?.try_get(0)?)
     }
 
     /// Whether the session `pid` is waiting with a snapshot that blocks another statement. See [`OBSTRUCTS`].
     pub(super) async fn obstructs(&self, pid: i32) -> Result<bool> {
-        let asked = self.client().query_typed_one(OBSTRUCTS, &[(&pid, Type::INT4)]).await;
-        asked.and_then(|row| row.try_get(0)).map_err(|e| self.error("join", e.into()))
+        let row = self.client().query_typed_one(OBSTRUCTS, &[(&pid, Type::INT4)]).await;
+        row.and_then(|row| row.try_get(0)).map_err(|e| self.error("join", e.into()))
     }
 
     /// Cancels the current statement of the session `pid`, which ends its wait. Returns whether that session exists.
     pub(super) async fn cancel(&self, pid: i32) -> Result<bool> {
-        let asked =
-            self.client().query_typed_one("SELECT pg_cancel_backend($1)", &[(&pid, Type::INT4)]).await;
-        asked.and_then(|row| row.try_get(0)).map_err(|e| self.error("cancel", e.into()))
+        let row = self.client().query_typed_one("SELECT pg_cancel_backend($1)", &[(&pid, Type::INT4)]).await;
+        row.and_then(|row| row.try_get(0)).map_err(|e| self.error("cancel", e.into()))
     }
 }
 
 impl Session for LockConnection {
     fn is_over(&self) -> bool {
-        self.given_up.load(Ordering::Acquire) || self.connection.client.is_closed()
+        self.is_abandoned.load(Ordering::Acquire) || self.connection.client.is_closed()
     }
 
     fn heard(&self) -> Moment {
-        Moment::from_nanos(self.heard.load(Ordering::Acquire))
+        Moment::from_nanos(self.last_answered.load(Ordering::Acquire))
     }
 
     fn kept(&self) -> Duration {
-        Duration::from_nanos(self.kept.load(Ordering::Acquire))
+        Duration::from_nanos(self.idle_timeout.load(Ordering::Acquire))
     }
 
     fn give_up(&self) {
-        self.given_up.store(true, Ordering::Release);
+        self.is_abandoned.store(true, Ordering::Release);
         self.connection.end();
     }
 
@@ -444,7 +445,7 @@ pub(super) fn key_of(row: &Row) -> PgResult<Key> {
     Ok(if form == 1 { Key::One(bits.cast_signed()) } else { Key::two(bits) })
 }
 
-fn token(row: Option<Row>) -> Answer<Option<Token>> {
+fn token(row: Option<Row>) -> Reply<Option<Token>> {
     let number: Option<i64> = row.map_or(Ok(None), |row| row.try_get(0))?;
     Ok(number.and_then(|number| Token::new(number.unsigned_abs())))
 }

@@ -11,7 +11,7 @@ use crate::advisory::server::AdvisoryServer;
 use crate::connection::checks::{self, Check};
 use crate::doctor::{self, DATABASES, SLOTS, judge_slots};
 
-const ROOM: Check = Check {
+const FREE_SLOTS: Check = Check {
     name: "limits",
     sql: SLOTS,
     judge: |row| {
@@ -36,10 +36,10 @@ const LOCK_TABLE: Check = Check {
     },
 };
 
-/// All checks, on the session that holds no locks.
+/// Runs all checks on the side session, which holds no locks.
 pub(super) async fn all(sessions: &Arc<Sessions<AdvisoryServer>>) -> Result<Vec<Finding>> {
     let (context, side) = (&sessions.server().context, sessions.side().await?);
     let mut findings = context.step_of("examine", checks::of_advisory_locks(context, side.client())).await?;
-    findings.extend(doctor::run(context, side.client(), &[DATABASES, ROOM, LOCK_TABLE]).await?);
+    findings.extend(doctor::run(context, side.client(), &[DATABASES, FREE_SLOTS, LOCK_TABLE]).await?);
     Ok(findings)
 }

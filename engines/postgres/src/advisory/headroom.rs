@@ -9,10 +9,10 @@ use crate::advisory::connection::LockConnection;
 use crate::connection::{Connection, Context};
 use crate::error;
 
-/// The main session, the side session and one that waits. Further ones are optional.
+/// The sessions that a client needs: the main session, the side session and one waiting session. Further ones are optional.
 const ESSENTIAL_SESSIONS: usize = 3;
 
-/// Optional connections leave a fifth of the slots free.
+/// Whether more than four fifths of the server's connection slots are in use. No optional connection is kept then.
 const CROWDED: &str = "
     SELECT sum(numbackends) * 5
                > (current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int) * 4
@@ -25,9 +25,10 @@ const CROWDED_FOR: Duration = Duration::from_secs(5);
 /// Opens optional connections only while the server has slots to spare. Waiters that get none poll.
 #[derive(Default)]
 pub(super) struct Headroom {
-    /// Has one more reference for each session that is being opened.
+    /// Counts the sessions that are being opened: each holds one clone of this `Arc`.
     opening: Arc<()>,
-    /// Held while a further connection is opened, so that a burst of waiters cannot overshoot. With whether the server refused it.
+    /// Locked while a further connection is opened, so that a burst of waiters cannot exceed the limit. It holds the time
+    /// until which the server counts as crowded, and whether the server itself refused the last connection.
     crowded_until: tokio::sync::Mutex<Option<(Moment, bool)>>,
 }
 
@@ -37,7 +38,8 @@ impl Headroom {
         Arc::clone(&self.opening)
     }
 
-    /// Connects for a session that is counted by [`opening`](Self::opening).
+    /// Opens the connection for a new session, which [`opening`](Self::opening) must already count. `open` lists this
+    /// client's existing sessions.
     pub(super) async fn connect(
         &self,
         context: &Arc<Context>,
@@ -56,7 +58,8 @@ impl Headroom {
                 Err(e) if error::is_full(&e) => true,
                 Err(e) => return Err(e),
                 Ok(connection) if is_essential => return Ok(connection),
-                // Counting after connecting lets clients that connect at the same time see each other.
+                // Count the server's connections only after connecting, so that clients that connect at the same time count
+                // each other.
                 Ok(connection) => {
                     if !context.step(context.db.query_one(&connection.client, CROWDED)).await?.is("crowded") {
                         return Ok(connection);

@@ -4,16 +4,16 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use leasehold_core::Moment;
 
-/// How many requests are under way, and since when there have been some.
+/// The number of requests in flight, and since when that number has been above zero.
 #[derive(Default)]
 pub(super) struct InFlight(Mutex<Option<(usize, Moment)>>);
 
-/// One of them, until it is dropped.
+/// Counts one request as in flight, until this guard is dropped.
 pub(super) struct InFlightGuard<'a>(&'a InFlight);
 
 impl InFlight {
     fn lock(&self) -> MutexGuard<'_, Option<(usize, Moment)>> {
-        // Nothing in here panics half-way.
+        // Poisoning is harmless: no code under this mutex can panic partway through an update.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn something_is_owed_until_the_last_answer() {
+    fn the_start_time_is_kept_until_the_last_request_ends() {
         let (in_flight, at) = (InFlight::default(), Moment::from_nanos);
         let (first, second) = (in_flight.begin(at(1)), in_flight.begin(at(2)));
         drop(first);

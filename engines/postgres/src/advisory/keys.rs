@@ -16,11 +16,11 @@ pub enum Keys {
     Madelson,
 }
 
-/// What the database locks.
+/// The key of an advisory lock: one 64-bit number, or two 32-bit numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Key {
     One(i64),
-    /// Of a space of its own.
+    /// The server keeps these keys apart from the 64-bit keys, even if the bits are equal.
     Two(i32, i32),
 }
 
@@ -35,7 +35,8 @@ impl Keys {
 }
 
 impl Key {
-    /// Reads `4200` or `1,2`, also with the `#` of a listing. The key that guards the token sequence is not available.
+    /// Parses `4200` or `1,2`, with or without the leading `#` that listings show. It refuses the key that guards the token
+    /// sequence.
     pub(crate) fn parse(name: &str) -> Option<Self> {
         let name = name.strip_prefix('#').unwrap_or(name);
         match name.split_once(',') {
@@ -44,7 +45,8 @@ impl Key {
         }
     }
 
-    /// Whether the name is a list of integers, but no key. Hashing it would silently lock something else.
+    /// Whether the name looks like a list of integers but is not a valid key. Hashing such a name would silently lock a
+    /// different key than the user meant.
     pub(crate) fn is_malformed(name: &str) -> bool {
         let is_integer = |part: &str| {
             part.trim_matches([' ', '#', '(', ')', '[', ']', '+', '-'])
@@ -54,13 +56,13 @@ impl Key {
         name.split(',').all(is_integer) && Self::parse(name).is_none()
     }
 
-    /// One of two numbers from their 64 bits.
+    /// Splits 64 bits into a key of two numbers.
     pub(crate) const fn two(bits: u64) -> Self {
         Self::Two((bits >> 32) as i32, bits as i32)
     }
 }
 
-/// As it is shown where nobody knows the name.
+/// The form in which listings show a key whose lock name is unknown.
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -95,7 +97,7 @@ const ASCII_MAX: usize = 9;
 
 fn madelson(name: &str) -> Key {
     if name.len() <= ASCII_MAX && name.is_ascii() {
-        // Seven bits each; then a zero, and ones for what is left.
+        // Pack seven bits for each character, then a zero bit, and fill the remaining bits with ones.
         let characters = name.bytes().fold(0, |bits, byte| bits << 7 | u64::from(byte));
         let left = 7 * (ASCII_MAX - name.len());
         return Key::two(characters << 1 << left | ((1 << left) - 1));
@@ -122,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn madelsons_names() {
+    fn madelson_keys_match_distributed_lock() {
         let bits = |key| match key {
             Key::Two(high, low) => u64::from(high.cast_unsigned()) << 32 | u64::from(low.cast_unsigned()),
             one @ Key::One(_) => panic!("{one:?} is one number"),
@@ -140,7 +142,7 @@ mod tests {
         assert_eq!(Keys::Madelson.key(&"漢".repeat(18)), Key::One(-5_707_277_204_051_710_361));
         assert_eq!(Keys::Madelson.key("00000003,ffffffff"), Key::Two(3, -1));
         assert_eq!(Keys::Madelson.key(&"\0".repeat(9)), Key::Two(0, 0));
-        // A sign is no digit, and what looks like a number of another length is a name.
+        // A name with a sign, or with the wrong number of digits, is hashed like any other name.
         assert!(matches!(Keys::Madelson.key("+0000000000000ff"), Key::One(key) if key != 255));
         assert!(matches!(Keys::Madelson.key("00000001,fffffff"), Key::One(_)));
     }

@@ -89,8 +89,8 @@ impl Advisory {
     /// Dropping the future closes its connections. The tables may have been created.
     pub async fn open(config: Config, env: Env) -> Result<Self> {
         let Config { mut database, keys, has_numeric_keys, waiters } = config;
-        // A peer that has vanished while we wait for it sends nothing, and is sent nothing; one that is sent something does not
-        // confirm it.
+        // Detect a server that has vanished. While a session waits for a lock, neither side sends anything, so only
+        // keepalive probes can detect that. While sent data is unacknowledged, the TCP user timeout does.
         database
             .server
             .keepalives_idle(KEPT / 3)
@@ -110,7 +110,7 @@ impl Advisory {
             context: Arc::clone(&context),
             keys,
             has_numeric_keys,
-            last: Mutex::default(),
+            last_key: Mutex::default(),
             first: Mutex::new(Some(main)),
             headroom: Headroom::default(),
         };

@@ -15,8 +15,8 @@ use crate::advisory::keys::{Key, Keys};
 use crate::connection::{Connection, Context};
 use crate::error;
 
-/// How long a cancel has time to do its work before the next.
-const PAUSE: Duration = Duration::from_millis(100);
+/// How long to wait for a cancellation to take effect before sending another.
+const CANCEL_PAUSE: Duration = Duration::from_millis(100);
 
 /// How often a waiter checks whether its snapshot blocks a statement.
 const SNAPSHOT_CHECK: Duration = Duration::from_secs(1);
@@ -26,17 +26,17 @@ pub(super) struct AdvisoryServer {
     pub(super) context: Arc<Context>,
     pub(super) keys: Keys,
     pub(super) has_numeric_keys: bool,
-    /// The last key that was made: that takes a hash or several, and a lock is often taken again.
-    pub(super) last: Mutex<Option<(Name, Key)>>,
-    /// The connection that has checked for a pooler, until the first session takes it.
+    /// Caches the last name's key, because computing a key takes one or more hashes and the same lock is often taken again.
+    pub(super) last_key: Mutex<Option<(Name, Key)>>,
+    /// The connection that was opened to detect a pooler. The first session takes it over.
     pub(super) first: Mutex<Option<Connection>>,
     pub(super) headroom: Headroom,
 }
 
 impl AdvisoryServer {
-    /// Lets go of a key. Whatever an error was, the session must not keep it.
+    /// Unlocks a key. On any error it closes the session, because the session must not keep the key.
     async fn unlock(&self, session: &LockConnection, key: Key, shared: bool) -> Result<()> {
-        // Before the answer, so that a hand-over sent right behind it can use the entry.
+        // Return the entry before the reply arrives, so that a lock request that is pipelined behind this one can use it.
         session.allowance.give_back();
         session.unlock(key, shared).await.map_err(|e| {
             session.give_up();
@@ -55,7 +55,8 @@ impl AdvisoryServer {
             }
             Ok(token) => Ok(token),
             Err(e) => {
-                // If it was the token that could not be had, the key may have been: an error does not undo that.
+                // If drawing the token failed, the key may already be locked, and an error does not release a session's
+                // lock. So unlock it.
                 let error = session.error("join", e);
                 drop(Box::pin(self.unlock(session, key, shared)).await);
                 Err(error)
@@ -63,32 +64,33 @@ impl AdvisoryServer {
         }
     }
 
-    async fn hand_over(
+    async fn unlock_then_try(
         &self,
         session: &LockConnection,
         (free, was_shared): (Key, bool),
         (take, shared): (Key, bool),
     ) -> Result<Option<Token>> {
-        if let Err(e) = session.get_ready_to_unlock(free, was_shared).await {
+        if let Err(e) = session.prepare_unlock(free, was_shared).await {
             drop(self.unlock(session, free, was_shared).await);
             return Err(session.error("join", e));
         }
-        // Both are sent before the first is answered, in this order.
+        // Pipeline the two requests, with the unlock first.
         let (left, token) =
             join(self.unlock(session, free, was_shared), self.try_lock(session, take, shared)).await;
         left?;
         token
     }
 
-    /// Returns when a wait must be cancelled: because it is over, or to start again with a new snapshot. The holder may be running
-    /// the statement that the old one blocks, on another connection, and the server cannot see that deadlock.
+    /// Returns when a wait must be cancelled: either no claim needs it any more, or its snapshot blocks another statement
+    /// and it must start again with a new one. The lock's holder may be running that statement on another connection, which
+    /// is a deadlock that the server cannot detect.
     async fn interruption(sessions: &Arc<Sessions<Self>>, pid: i32, pending: &PendingWait) -> Waited {
         let env = sessions.server().env();
         let obstructs = async {
             loop {
                 env.clock.sleep_until(env.now() + SNAPSHOT_CHECK).await;
-                let asked = sessions.on_main(move |main| async move { main.obstructs(pid).await });
-                if matches!(asked.await, Some(Ok(true))) {
+                let reply = sessions.on_main(move |main| async move { main.obstructs(pid).await });
+                if matches!(reply.await, Some(Ok(true))) {
                     break;
                 }
             }
@@ -100,7 +102,8 @@ impl AdvisoryServer {
         }
     }
 
-    /// Has the server cancel what a session waits for; whether it knows that session.
+    /// Asks the server, through the main session, to cancel the wait of `session`. Returns whether that session still exists
+    /// on the server.
     async fn cancel(sessions: &Arc<Sessions<Self>>, session: &LockConnection) -> Result<bool> {
         let pid = session.pid();
         let cancelled = sessions.on_main(move |main| async move { main.cancel(pid).await }).await;
@@ -139,7 +142,7 @@ impl Server for AdvisoryServer {
     }
 
     fn key(&self, name: &Name) -> Key {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_key.lock().unwrap_or_else(PoisonError::into_inner);
         last.take_if(|(known, _)| known != name);
         let number = || Key::parse(name.as_str()).filter(|_| self.has_numeric_keys);
         last.get_or_insert_with(|| (name.clone(), number().unwrap_or_else(|| self.keys.key(name.as_str())))).1
@@ -154,28 +157,26 @@ impl Server for AdvisoryServer {
     }
 
     fn late(&self, operation: &'static str) -> Error {
-        error::late(operation, &self.context.address)
+        error::timed_out(operation, &self.context.address)
     }
 
     async fn open(&self, sessions: &Weak<Sessions<Self>>) -> Result<Arc<LockConnection>> {
         let _opening = self.headroom.opening();
         let first = self.first.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let open = || sessions.upgrade().map(|sessions| sessions.all()).unwrap_or_default();
         let connection = match first {
             Some(connection) => connection,
-            None => {
-                let open = sessions.upgrade().map(|sessions| sessions.all()).unwrap_or_default();
-                self.headroom.connect(&self.context, open).await?
-            }
+            None => self.headroom.connect(&self.context, open()).await?,
         };
-        LockConnection::on(connection, &self.context, sessions.clone()).await
+        LockConnection::start(connection, &self.context, sessions.clone()).await
     }
 
     async fn keep(&self, session: &LockConnection, time: Duration) -> Result<()> {
-        session.keep(time).await.map_err(|e| session.error("refresh", e))
+        session.raise_timeout(time).await.map_err(|e| session.error("refresh", e))
     }
 
     async fn beat(&self, session: &LockConnection) -> Result<()> {
-        session.beat().await.map_err(|e| session.error("refresh", e))
+        session.heartbeat().await.map_err(|e| session.error("refresh", e))
     }
 
     async fn exchange(
@@ -188,8 +189,8 @@ impl Server for AdvisoryServer {
             (None, None) => Ok(None),
             (Some((key, shared)), None) => self.unlock(session, key, shared).await.map(|()| None),
             (None, Some((key, shared))) => self.try_lock(session, key, shared).await,
-            // Boxed, for it is twice as much, and each request would be moved with it.
-            (Some(free), Some(take)) => Box::pin(self.hand_over(session, free, take)).await,
+            // Boxed, because this future is twice as large as the others, and every request would otherwise carry that size.
+            (Some(free), Some(take)) => Box::pin(self.unlock_then_try(session, free, take)).await,
         }
     }
 
@@ -212,25 +213,27 @@ impl Server for AdvisoryServer {
             outcome = Self::interruption(sessions, session.pid(), pending) => {
                 let until = context.env.now() + context.config.timeout;
                 loop {
-                    // One that comes before the server has begun to wait cancels nothing.
-                    let is_there = Self::cancel(sessions, session).await?;
+                    // Repeat the cancellation, because one that arrives before the server has begun to wait has no effect.
+                    let exists = Self::cancel(sessions, session).await?;
                     tokio::select! {
                         biased;
                         waited = &mut waiting => match waited {
                             Err(Failure::Database(e)) if error::is_cancelled(&e) => {
-                                // It may have got the key in the same moment, and an error does not undo that.
+                                // The server may have granted the key just as the wait was cancelled, and the error does not
+                                // release it. So unlock, or close the session if that fails.
                                 if !matches!(sessions.server().in_time(session.unlock_all()).await, Some(Ok(()))) {
                                     session.give_up();
                                 }
                                 return Ok(outcome);
                             }
-                            // It was faster, or is lost.
+                            // The lock was granted before the cancellation arrived, or the session has failed.
                             waited => break waited,
                         },
-                        () = context.env.clock.sleep_until(context.env.now() + PAUSE) => {}
+                        () = context.env.clock.sleep_until(context.env.now() + CANCEL_PAUSE) => {}
                     }
-                    if !is_there || context.env.now() >= until {
-                        // Its answers do not come, and its number may be another's by now.
+                    if !exists || context.env.now() >= until {
+                        // The session is gone or does not respond. Close it and stop cancelling, because its process id may
+                        // belong to another session by now.
                         session.give_up();
                         return Ok(outcome);
                     }
@@ -245,9 +248,9 @@ impl Server for AdvisoryServer {
     }
 
     async fn evict(&self, side: &LockConnection, name: &Name, session: u64) -> Result<()> {
-        // By the name that we give it, or by the one that it is listed by.
-        let is_it = |key: Key| key == self.key(name) || key.to_string() == name.as_str();
-        let evicted = side.evict(session as i32, is_it).await;
+        // The caller may give the lock's name, or the `#KEY` form in which listings show it.
+        let is_target = |key: Key| key == self.key(name) || key.to_string() == name.as_str();
+        let evicted = side.evict(session as i32, is_target).await;
         evicted.map_err(|e| side.error("unlock", e))
     }
 

@@ -1,6 +1,6 @@
 //! Options of libpq and of other clients that leasehold does not implement.
 
-/// Options that mean nothing to a lock. They are matched in any case.
+/// Options that do not affect locking. They are matched case-insensitively.
 #[rustfmt::skip]
 pub(super) const IGNORED: &[&str] = &[
     // libpq. Only one host accepts writes, so there is no load to balance.

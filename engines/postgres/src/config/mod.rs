@@ -34,7 +34,7 @@ use crate::error::bad_url;
 /// The default of [`Config::timeout`].
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The default of [`Config::max_connections`], and the most that an engine has a use for.
+/// The default of [`Config::max_connections`]. An engine never needs more.
 const MAX_CONNECTIONS: usize = 3;
 
 /// PostgreSQL truncates longer identifiers.
@@ -162,7 +162,8 @@ impl Config {
         }
     }
 
-    /// The mode and its files. The public field `tls` wins, because a program may have changed it after parsing a URL.
+    /// The TLS mode and the files to use. The public field `tls` takes precedence, because a program may have changed it
+    /// after parsing a URL.
     pub(crate) fn tls_in_effect(&self) -> (Mode, &Tls) {
         let TlsSettings { mode, files, .. } = &self.tls_settings;
         match (&self.tls, *mode) {
@@ -173,12 +174,13 @@ impl Config {
         }
     }
 
-    /// The servers, for messages.
+    /// The servers' addresses, for error messages.
     pub(crate) fn address(&self) -> String {
         Endpoint::all(&self.server).iter().map(Endpoint::address).collect::<Vec<_>>().join(",")
     }
 
-    /// Adds the warnings to the error of a first connection. They often explain it, and there is no engine to report them.
+    /// Adds the configuration's warnings to the error of an engine's first connection. They often explain the error, and no
+    /// engine exists yet that could report them.
     pub(crate) fn with_warnings(&self, error: Error) -> Error {
         self.warnings.iter().fold(error, |error, warning| error.with("warning", warning))
     }

@@ -9,7 +9,7 @@ use super::foreign::{IGNORED, UNSUPPORTED, Unsupported};
 use super::service;
 use crate::error::bad_url;
 
-/// The parameters of a URL: libpq's name, then those of other clients.
+/// The supported URL parameters. Each entry has libpq's name first, followed by the names that other clients use.
 const NAMES: &[&[&str]] = &[
     &["host"],
     &["hostaddr"],
@@ -34,7 +34,8 @@ const NAMES: &[&[&str]] = &[
     &["sslcertmode"],
 ];
 
-/// Variables that select the lock space. A URL that names a host must reach the same locks in every environment.
+/// Variables that select the lock space. They are ignored if the URL names a host, because such a URL must reach the same
+/// locks in every environment.
 pub(super) const LOCK_SPACE_VARIABLES: &[(&str, &str)] = &[
     ("service", "PGSERVICE"),
     ("host", "PGHOST"),
@@ -72,7 +73,8 @@ pub(super) enum Source {
 #[derive(Default)]
 pub(super) struct Parameters {
     values: BTreeMap<&'static str, (String, Source)>,
-    /// The hosts before the URL's path. Unlike in `host`, a comma in one of them is not a separator.
+    /// The hosts in the URL's authority part. They are kept as a list because one of them may contain a comma, which would
+    /// be a separator in the parameter `host`.
     url_hosts: Vec<String>,
     /// Whether the URL itself names a host.
     pub(super) names_host: bool,
@@ -82,7 +84,7 @@ impl Parameters {
     /// Takes the parameters out of the URL, and adds those of the other sources.
     pub(super) fn collect(url: &mut EngineUrl) -> Result<Self> {
         let mut all = Self::default();
-        all.read_before_options(url)?;
+        all.read_authority_and_path(url)?;
         all.take_options(url)?;
         all.names_host = all.get("host").or(all.get("hostaddr")).is_some();
         let lock_space = if all.names_host { &[] } else { LOCK_SPACE_VARIABLES };
@@ -95,7 +97,7 @@ impl Parameters {
                 all.values.entry(name).or_insert((value, Source::Variable(variable)));
             }
         }
-        // These may be meant for other programs, so they are not refused.
+        // Unsupported variables only cause a warning, because they may be meant for other programs.
         for option in UNSUPPORTED {
             if let Some(variable) = option.variable
                 && url.variable(variable).is_some_and(|value| !option.accepts(&value))
@@ -115,7 +117,7 @@ impl Parameters {
         self.get(name).and(self.values.get(name)).map(|(_, source)| *source)
     }
 
-    /// The parameter as the user has set it, for messages.
+    /// Names the parameter by where the user has set it, for error messages.
     pub(super) fn label(&self, name: &str) -> String {
         match self.source(name) {
             Some(Source::Variable(variable)) => format!("`{variable}`"),
@@ -143,7 +145,7 @@ impl Parameters {
     }
 
     /// Reads `USER:PASSWORD@HOST:PORT/DATABASE` with the driver's parser.
-    fn read_before_options(&mut self, url: &mut EngineUrl) -> Result<()> {
+    fn read_authority_and_path(&mut self, url: &mut EngineUrl) -> Result<()> {
         let example = format!("{}://USER:PASSWORD@HOST:5432/DATABASE", url.scheme());
         let text = format!("postgres://{}", url.behind_slashes(&example)?);
         // The driver's error may quote the password.

@@ -35,7 +35,8 @@ pub(super) fn configure(parameters: &Parameters, url: &mut EngineUrl) -> Result<
         })?,
     };
     match parameters.get("dbname") {
-        // psql takes a whole URL as the database. Its password would appear in the server's error.
+        // psql accepts a whole URL as the database name. Refuse that here, because the server's error would show the URL's
+        // password.
         Some(name) if name.contains("://") => {
             return Err(parameters.invalid("dbname", "the name of a database, not a URL"));
         }

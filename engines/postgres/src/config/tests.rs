@@ -200,14 +200,14 @@ fn connection_forms() {
     insta::assert_snapshot!(table.join("\n"));
 }
 
-/// The user and the socket directory differ between machines.
+/// This case is not in the snapshot, because the user and the socket directory differ between machines.
 #[test]
-fn without_a_host_or_a_user_the_defaults_are_libpqs() {
-    let said = outcome("postgres:///app", "$HOME");
+fn a_missing_host_and_user_get_libpq_defaults() {
+    let text = outcome("postgres:///app", "$HOME");
     let is_default =
-        |directory| said.starts_with(&format!("{}@{directory}:5432/app", whoami::username().unwrap()));
-    assert!(crate::system::SOCKET_DIRECTORIES.into_iter().any(is_default), "{said}");
-    assert!(said.contains("warning: exclusion at risk: the URL names no host"), "{said}");
+        |directory| text.starts_with(&format!("{}@{directory}:5432/app", whoami::username().unwrap()));
+    assert!(crate::system::SOCKET_DIRECTORIES.into_iter().any(is_default), "{text}");
+    assert!(text.contains("warning: exclusion at risk: the URL names no host"), "{text}");
 }
 
 #[test]
@@ -224,7 +224,7 @@ fn the_public_tls_field_overrides_the_url() {
 }
 
 #[test]
-fn the_urls_of_sqlx_mean_the_same_as_libpqs() {
+fn sqlx_urls_parse_like_their_libpq_equivalents() {
     use sqlx::ConnectOptions;
 
     let own = "postgres://u:hunter2@h:7/app?sslmode=verify-full&sslrootcert=/a%20b%2Bc.pem&sslcert=/c.pem&sslkey=/c.key";

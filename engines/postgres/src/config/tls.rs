@@ -15,10 +15,10 @@ use crate::system::home_file;
 #[derive(Clone)]
 pub(crate) struct TlsSettings {
     pub(super) mode: Mode,
-    /// The files of a mode that does not require verification.
+    /// The certificate files for a mode that does not require verification. In the other modes they are in `Config::tls`.
     pub(super) files: Tls,
-    /// The files in `~/.postgresql`. They may be meant for another server, so only a second attempt uses the client
-    /// certificate, and the CA is not the only one that is trusted.
+    /// The files in `~/.postgresql`. They may be meant for another server, so the client certificate is used only in a
+    /// second attempt, and the CA is trusted in addition to the system's.
     pub(crate) default_files: Tls,
     pub(crate) sni: bool,
 }
@@ -38,7 +38,7 @@ impl TlsSettings {
 pub(super) struct UrlTls {
     mode: Option<Mode>,
     ca: Option<PathBuf>,
-    /// Also true for `sslrootcert=system`.
+    /// Whether the URL names a CA. That includes `sslrootcert=system`, for which `ca` is `None`.
     names_ca: bool,
     cert: Option<PathBuf>,
     key: Option<PathBuf>,
@@ -51,8 +51,8 @@ impl UrlTls {
         let written = |names: &[&str]| url.clone().take_all(names).pop().map(|(_, value)| value);
         let names_ca = written(&["ca", "sslrootcert", "ssl-root-cert"]).is_some();
         let cert_may_be_ca = written(&["sslcert"]).is_some();
-        let insists = written(&["sslmode"]).is_some_and(|mode| mode.starts_with("verify"));
-        // JDBC and Prisma turn verification off beside `sslmode=require`.
+        let demands_verify = written(&["sslmode"]).is_some_and(|mode| mode.starts_with("verify"));
+        // JDBC and Prisma have their own options that turn verification off, which they combine with `sslmode=require`.
         let factory = url.take_all(&["sslfactory"]).pop().map(|(_, class)| class).unwrap_or_default();
         let mut unverified = factory.ends_with(".NonValidatingFactory");
         if !unverified && !["", "DefaultJavaSSLFactory", "LibPQFactory"].contains(&class_name(&factory)) {
@@ -60,15 +60,15 @@ impl UrlTls {
                 "cannot honour `sslfactory`: it names a Java class; use `sslmode` and `sslrootcert`",
             ));
         }
-        if !insists && url.clone().take("sslaccept").as_deref() == Some("accept_invalid_certs") {
+        if !demands_verify && url.clone().take("sslaccept").as_deref() == Some("accept_invalid_certs") {
             url.ignore(&["sslaccept"]);
             unverified = true;
         }
-        // The environment may supply the other one of these two.
+        // Take the certificate and the key separately, because the URL may name one of them and the environment the other.
         let [cert, key] = [["cert", "sslcert"], ["key", "sslkey"]]
             .map(|names| url.take_all(&names).pop().map(|(_, file)| file).filter(|file| !file.is_empty()));
         let Options { mut mode, files, .. } = Options::take(url)?;
-        if unverified && !insists && mode == Some(Mode::VerifyFull) {
+        if unverified && !demands_verify && mode == Some(Mode::VerifyFull) {
             mode = Some(Mode::NoVerify);
             url.warn(Options::NO_VERIFY_WARNING);
         }
@@ -160,7 +160,8 @@ fn class_name(class: &str) -> &str {
     class.rsplit('.').next().unwrap_or(class)
 }
 
-/// The mode of a URL that names none. The service file and the environment are shared with libpq, so `require` has its meaning.
+/// The TLS mode for a URL that sets none. The service file and the environment are shared with libpq, so `require` there has
+/// libpq's meaning: the certificate is verified only if there is a CA file.
 fn shared_mode(parameters: &Parameters, url: &mut EngineUrl, system: bool, has_ca: bool) -> Result<Mode> {
     let expected = "`disable`, `allow`, `prefer`, `require`, `verify-ca` or `verify-full`";
     let mode = match parameters.get("sslmode") {

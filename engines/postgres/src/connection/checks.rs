@@ -1,4 +1,5 @@
-//! The checks that run at connect: they decide the durability and the warnings in `EngineInfo`. `examine` repeats them.
+//! The checks of the server that run when an engine opens. They decide the durability and the warnings in `EngineInfo`, and
+//! `examine` repeats them.
 
 use futures_util::future::join4;
 use leasehold_core::engine::Durability;
@@ -11,7 +12,7 @@ use crate::error::{self, PgResult};
 use crate::schema::loss;
 use crate::schema::sql::{Row, literal};
 
-/// One query, and how its row is judged.
+/// A check of the server: a query, and the function that turns its row into a finding.
 pub(crate) struct Check {
     pub(crate) name: &'static str,
     pub(crate) sql: &'static str,
@@ -23,7 +24,7 @@ impl Check {
         match context.db.query_one(client, self.sql).await {
             Err(e) if error::is_denied(&e) => {
                 let message =
-                    format!("a check cannot run: {}", e.as_db_error().map_or("", |said| said.message()));
+                    format!("a check cannot run: {}", e.as_db_error().map_or("", |report| report.message()));
                 Ok(Finding::new(self.name, Severity::Unknown, message, "grant this role access to it"))
             }
             row => Ok((self.judge)(&row?)),
@@ -39,8 +40,9 @@ macro_rules! web_roles {
     };
 }
 
-/// `synchronous_commit = off` counts as `on`, because leasehold overrides it. Neon runs with `fsync = off`, because its commits wait
-/// for the standby `walproposer`, which has flushed them on a quorum of storage nodes.
+/// Reads the settings that affect durability. `synchronous_commit = off` counts as `on`, because leasehold overrides it.
+/// Neon is durable although it runs with `fsync = off`, because its commits wait for the standby `walproposer`, which
+/// flushes them on a quorum of storage nodes.
 const SETTINGS: &str = concat!("
     SELECT current_setting('fsync') = 'on' AS fsync,
            (SELECT relpersistence <> 'p' FROM pg_class WHERE oid = to_regclass('leasehold_claim')) AS unlogged,
@@ -63,7 +65,8 @@ const STANDBYS: &str = "
 /// Neon's storage appears as this standby and this slot.
 const NEON_STORAGE: [&str; 2] = ["walproposer", "wal_proposer_slot"];
 
-/// The tables that web roles may change. Row-level security without a policy keeps them out.
+/// Reports the lock tables that the roles of a web API may change. A table that has row-level security and no policy for
+/// those roles is safe from them.
 const WEB_ROLES: Check = Check {
     name: "rights",
     sql: concat!("
@@ -136,7 +139,7 @@ pub(crate) async fn of_tables(
     Ok((durability, findings))
 }
 
-/// Checks the server for the advisory engine, which refuses a transaction pooler before this.
+/// Checks the server for the advisory engine. There is no transaction pooler, because that engine has already refused one.
 pub(crate) async fn of_advisory_locks(context: &Context, client: &Client) -> PgResult<Vec<Finding>> {
     let split = "advisory locks are shared between the sets, but only the server's clock orders their tokens";
     let mut findings = of_url(context);
@@ -155,15 +158,11 @@ fn pooler(pooled: bool) -> Finding {
     }
     let message =
         "transaction pooling detected: LISTEN is unavailable, so waiters poll and handoffs are slower";
-    Finding::new(
-        "pooler",
-        Severity::Warning,
-        message,
-        "connect to the server directly, or use session pooling",
-    )
+    let remedy = "connect to the server directly, or use session pooling";
+    Finding::new("pooler", Severity::Warning, message, remedy)
 }
 
-/// The settings with which a crash loses commits.
+/// Reports each setting with which a crash can lose commits.
 fn losses(server: &Row) -> Vec<Finding> {
     let settings = [
         (
@@ -192,7 +191,7 @@ fn standbys(server: &Row, standbys: PgResult<Vec<Row>>) -> PgResult<Finding> {
     let mut standbys = match standbys {
         Err(e) if error::is_denied(&e) => {
             return Ok(unknown(
-                e.as_db_error().map_or("", |said| said.message()),
+                e.as_db_error().map_or("", |report| report.message()),
                 "grant this role access to it",
             ));
         }
@@ -241,8 +240,9 @@ fn quorum(names: &str) -> (usize, usize) {
     (required.unwrap_or(1), unquoted.split(',').count())
 }
 
-/// Finds other schemas that have a relation named `marker`, unless the configuration chooses one. The manual's `schema=leasehold`
-/// may have been copied, so that is still compared with `public`, where clients without the option usually are.
+/// Warns of other schemas that have a relation named `marker`, and so a separate set of locks. The check is skipped if the
+/// configuration names a schema, except for `schema=leasehold`. A user may have copied that from the manual, so it is still
+/// compared with `public`, where clients without the option usually have their tables.
 async fn other_schemas(
     context: &Context,
     client: &Client,

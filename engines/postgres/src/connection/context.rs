@@ -19,20 +19,22 @@ use crate::schema::Database;
 /// What all connections of an engine share.
 pub(crate) struct Context {
     pub(crate) config: Config,
-    /// The servers, for messages.
+    /// The servers' addresses, for error messages.
     pub(crate) address: String,
     pub(crate) env: Env,
     pub(crate) connector: Connector,
+    /// Delivers hints to the claims that are being watched.
     pub(crate) inbox: Inbox,
     pub(crate) stalls: Stalls,
+    /// The known successors of this engine's claims, for local handoffs.
     pub(crate) handoff: Handoff,
     grants: Mutex<Grants>,
     pub(crate) runtime: Handle,
-    /// The channel on which this engine is told.
+    /// The `NOTIFY` channel on which this engine learns of grants.
     pub(crate) channel: String,
     /// Where the tables are, and the highest token that this engine has seen.
     pub(crate) db: Database,
-    /// Warns of a changed user whose default database is another.
+    /// Warns if the login has changed to a user who has a different default database.
     pub(crate) other_database: Reporter,
     pub(crate) server_is_full: Reporter,
 }
@@ -58,36 +60,39 @@ impl Context {
         }))
     }
 
-    /// Runs a step of opening the engine within the timeout.
+    /// Awaits a request that is part of connecting, for at most the request timeout, and converts its error.
     pub(crate) async fn step<T>(&self, step: impl Future<Output = PgResult<T>>) -> Result<T> {
         self.step_of("connect", step).await
     }
 
-    /// Runs a step of `operation` within the timeout.
+    /// Awaits a request that is part of `operation`, for at most the request timeout, and converts its error.
     pub(crate) async fn step_of<T>(
         &self,
         operation: &'static str,
         step: impl Future<Output = PgResult<T>>,
     ) -> Result<T> {
-        let answer = self.in_time(step).await.ok_or_else(|| error::late(operation, &self.address))?;
+        let answer = self.in_time(step).await.ok_or_else(|| error::timed_out(operation, &self.address))?;
         answer.map_err(|e| error::request(operation, &self.address, e))
     }
 
-    /// What comes in time, or `None`.
+    /// Awaits `event`, or returns `None` after the request timeout.
     pub(crate) fn in_time<F: Future>(&self, event: F) -> InTime<'_, F> {
         self.env.clock.in_time(self.env.now() + self.config.timeout, event)
     }
 
-    /// Hands the lock of a released claim to its local successor. Returns whether one is known.
-    pub(crate) fn pass_on(&self, id: ClaimId) -> bool {
+    /// Hands the lock of the released claim `id` to its successor, if the successor waits in this engine. Returns whether it
+    /// did.
+    pub(crate) fn hand_off_locally(&self, id: ClaimId) -> bool {
         let Some((next, token)) = self.handoff.goes(id, self.env.now()) else { return false };
         self.inbox.deliver(next, Hint::Held(token));
         true
     }
 
-    /// Notifies a claim of its grant, or has it poll if the grant [cannot be trusted](super::grants) yet.
-    pub(crate) fn tell(&self, id: ClaimId, token: Token) {
-        // Locked until the hint is delivered, so that a `Look` cannot replace a later `Held`.
+    /// Notifies a claim of its grant. If the grant [cannot be trusted](super::grants) yet, it tells the claim to recheck
+    /// with the server instead.
+    pub(crate) fn notify_grant(&self, id: ClaimId, token: Token) {
+        // Keep `grants` locked until the hint is delivered. Otherwise this `Look` could overwrite a `Held` that
+        // `acknowledge` delivers in between.
         let mut grants = self.grants();
         if grants.notified(id, token, self.env.now()) {
             self.deliver_grant(id, token);
@@ -96,7 +101,8 @@ impl Context {
         }
     }
 
-    /// Records a waiter's durable position, from the reply to a request that was `sent` then.
+    /// Records a waiter's durable queue position, from the reply to a request that was sent at the time `sent`. If the grant
+    /// for that position has already been notified, this delivers it now.
     pub(crate) fn acknowledge(&self, id: ClaimId, token: Token, (sent, now): (Moment, Moment)) {
         if self.grants().acknowledged(id, token, (sent, now)) {
             self.deliver_grant(id, token);

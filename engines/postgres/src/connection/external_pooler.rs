@@ -16,13 +16,14 @@ use crate::connection::{Connection, Context};
 use crate::error::{self, PgResult};
 use crate::schema::sql;
 
-/// How long one connection is waited for while another is in a transaction.
-const MEANWHILE: Duration = Duration::from_millis(300);
+/// How long detection waits for one connection's reply while it keeps the other connection in a transaction.
+const REPLY_WAIT: Duration = Duration::from_millis(300);
 
 /// Whether `first` leads to a transaction pooler.
 ///
-/// A server announces its process id at login, and a pooler makes one up. Only then is a second connection opened for a moment,
-/// to tell transaction pooling from session pooling. A statement pooler closes `first` during that test, so it is replaced.
+/// A server announces its real process id at login, whereas a pooler invents one. Only if the id is not real does this
+/// briefly open a second connection, to tell transaction pooling from session pooling. A statement pooler closes `first`
+/// during that test, so `first` is then replaced.
 pub(crate) async fn detect(context: &Arc<Context>, first: &mut Connection) -> Result<bool> {
     if announced_backend(&first.client).await == Some(first.pid) {
         return Ok(false);
@@ -30,13 +31,13 @@ pub(crate) async fn detect(context: &Arc<Context>, first: &mut Connection) -> Re
     if context.config.max_connections == 1 {
         return Ok(true);
     }
-    let second = context.connect_beside(first).await?;
-    let compared = error::despite_timeout(|| async {
+    let second = context.connect_same(first).await?;
+    let compared = error::retry_cancelled(|| async {
         let shared = share_sessions(context, first, &second).await;
         if shared.is_err() {
             // A cancelled statement may have left a transaction open.
             for connection in [&*first, &second] {
-                drop(error::despite_timeout(|| connection.client.batch_execute("ROLLBACK")).await);
+                drop(error::retry_cancelled(|| connection.client.batch_execute("ROLLBACK")).await);
             }
         }
         shared
@@ -44,27 +45,28 @@ pub(crate) async fn detect(context: &Arc<Context>, first: &mut Connection) -> Re
     let shared = context.step(compared).await?;
     drop(second);
     if shared.is_none() {
-        *first = context.connect_beside(first).await?;
+        *first = context.connect_same(first).await?;
     }
     Ok(shared.unwrap_or(true))
 }
 
-/// Whether the two connections do not keep one session each; `None` if transactions are refused.
+/// Whether the two connections share a server session, or either changes its session. Returns `None` if the pooler refuses
+/// transactions.
 async fn share_sessions(context: &Context, one: &Connection, two: &Connection) -> PgResult<Option<bool>> {
     let mut before = None;
-    // Of several free sessions, a pooler picks the most or the least recently used one. So each connection is in a transaction
-    // while the other asks, and one of them twice.
+    // Among several free sessions, a pooler picks either the most or the least recently used one. To expose both policies,
+    // each connection in turn stays in a transaction while the other queries its process id, and the first does so twice.
     for swapped in [false, false, true] {
-        let (inside, meanwhile) = if swapped { (two, one) } else { (one, two) };
+        let (inside, outside) = if swapped { (two, one) } else { (one, two) };
         let first = match backend(inside, "BEGIN; SET LOCAL idle_in_transaction_session_timeout = 0; ").await
         {
             // Statement pooling allows no transactions.
-            Err(e) if !error::is_of_the_server(&e) => return Ok(None),
+            Err(e) if !error::needs_reconnect(&e) => return Ok(None),
             first => first?,
         };
-        let mut second = pin!(backend(meanwhile, ""));
-        // A pool without another free session answers only after the transaction.
-        let early = context.env.clock.in_time(context.env.now() + MEANWHILE, &mut second).await;
+        let mut second = pin!(backend(outside, ""));
+        // If the pool has no other free session, the reply comes only after the transaction has ended.
+        let early = context.env.clock.in_time(context.env.now() + REPLY_WAIT, &mut second).await;
         inside.client.batch_execute("COMMIT").await?;
         let second = match early {
             Some(answer) => answer?,
@@ -84,7 +86,8 @@ async fn backend(connection: &Connection, statements: &str) -> PgResult<i64> {
     Ok(rows.last().map_or(0, |row| row.number("pid")))
 }
 
-/// The process id that was announced at login. The driver reveals it only in a cancel request, so one is written to memory.
+/// The process id that the server announced at login. The driver reveals it only inside a cancel request, so this writes
+/// such a request to a buffer instead of a socket.
 async fn announced_backend(client: &Client) -> Option<i64> {
     let mut written = Vec::new();
     client.cancel_token().cancel_query_raw(Recorder(&mut written), Unencrypted).await.ok()?;

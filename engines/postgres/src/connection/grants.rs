@@ -1,14 +1,15 @@
 //! Checks the notification of a grant against the claim's durable position in its queue.
 //!
-//! Other transactions see a join before it is flushed, so a release can grant a claim that a crash then loses. The repeated join
-//! gets a new position, perhaps behind another holder. So a grant counts only if the server has acknowledged that position, which
-//! is also the token. A notification that comes before the acknowledgement is kept until then.
+//! Other transactions can see a join before it is flushed, so a release can grant the lock to a claim that a crash then
+//! loses. When the client repeats the join, the claim gets a new position, perhaps behind another holder. So a grant is
+//! trusted only if the server has acknowledged, in a reply, the position that was granted. A position is identified by its
+//! token. A notification that arrives before the acknowledgement is kept until then.
 
 use hashbrown::HashMap;
 use leasehold_core::claim::WAITING_TTL_MAX;
 use leasehold_core::{ClaimId, Moment, Token};
 
-/// Old entries are not removed while there are fewer than these.
+/// The number of entries at which outdated ones are first removed.
 const SWEEP_MIN: usize = 64;
 
 #[derive(Default)]
@@ -35,7 +36,8 @@ impl Grants {
         is_known
     }
 
-    /// Records the position in the reply to a request that was `sent` then. Returns whether its grant was notified meanwhile.
+    /// Records the position in the reply to a request that was sent at the time `sent`. Returns whether a grant of that
+    /// position was notified while the request was in flight.
     pub(crate) fn acknowledged(&mut self, id: ClaimId, token: Token, (sent, now): (Moment, Moment)) -> bool {
         let earlier = self.insert(id, Entry { token, is_acknowledged: true, at: now });
         earlier.is_some_and(|entry| !entry.is_acknowledged && entry.token == token && entry.at >= sent)
@@ -75,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn the_grant_of_a_lost_join_does_not_count_for_its_repetition() {
+    fn a_repeated_join_ignores_the_grant_of_a_lost_one() {
         for (position, sent) in [(8, 0), (7, 2)] {
             let mut grants = Grants::default();
             grants.notified(ID, token(7), at(1));

@@ -1,4 +1,5 @@
-//! Logs in to one server, with or without TLS. Like libpq, it tries the other way if `sslmode` allows both.
+//! Logs in to one server, with or without TLS. Like libpq, if `sslmode` allows both and the first attempt fails, it tries
+//! the other.
 
 use std::io;
 use std::sync::Arc;
@@ -24,11 +25,12 @@ type Encrypted = Transport<<MakeRustlsConnect as MakeTlsConnect<Socket>>::Stream
 /// The half of a connection that does the I/O.
 pub(crate) type Driver = Connection<Transport<Socket>, Encrypted>;
 
-/// The ways to connect, in order. Every connection of an engine uses the same ones.
+/// The login attempts, with and without TLS, in the order in which they are made. Every connection of an engine uses the
+/// same ones.
 pub(crate) struct Connector {
     tcp: Vec<Attempt>,
     plain: Attempt,
-    /// Only in the mode `prefer`.
+    /// Records a fallback from TLS to plain text. It exists only with `sslmode=prefer`.
     fallback: Option<Fallback>,
 }
 
@@ -48,12 +50,8 @@ impl Connector {
                 && let Err(error) = setup.add_native_ca(ca, "`~/.postgresql/root.crt`")
             {
                 let message = format!("the CAs that psql would verify the server with are ignored: {error}");
-                unusable_ca.warn(Finding::new(
-                    "tls",
-                    Severity::Warning,
-                    message,
-                    "repair or remove the file",
-                ));
+                let remedy = "repair or remove the file";
+                unusable_ca.warn(Finding::new("tls", Severity::Warning, message, remedy));
             }
             let mut tls = setup.config();
             tls.enable_sni = config.tls_settings.sni;
@@ -74,7 +72,7 @@ impl Connector {
         let driver_mode = if mode == Mode::Prefer { SslMode::Prefer } else { SslMode::Require };
         let mut tcp = vec![attempt(driver_mode, mode, files)?];
         if files.identity.is_none() && defaults.identity.is_some() {
-            // No setting names these files, so unusable ones are not an error.
+            // The user has not asked for these default files, so it is not an error if they are unusable.
             let with_identity = Tls { identity: defaults.identity.clone(), ..files.clone() };
             tcp.extend(attempt(SslMode::Require, mode, &with_identity).ok());
         }
@@ -91,7 +89,8 @@ impl Connector {
         self.fallback.as_ref()?.finding()
     }
 
-    /// Logs in to the one host of `server`. If every attempt fails, returns the most telling error, with the others as context.
+    /// Logs in to the only host of `server`. If every attempt fails, returns the most informative error, with the others as
+    /// context.
     pub(crate) async fn connect(
         &self,
         mut server: tokio_postgres::Config,
@@ -152,7 +151,7 @@ impl Connector {
     }
 }
 
-/// Why an attempt failed, from the most telling reason to the least.
+/// Why an attempt failed, ordered from the most informative reason to the least.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Failure {
     /// Encryption makes no difference: the server is down, starting or full, or lacks the database.
@@ -169,10 +168,10 @@ enum Failure {
 
 impl Failure {
     fn of(cause: &tokio_postgres::Error) -> Self {
-        if let Some(said) = cause.as_db_error() {
+        if let Some(report) = cause.as_db_error() {
             // PgBouncer reports every failure in class 08.
-            return match &said.code().code()[..2] {
-                "28" if said.message().contains("pg_hba.conf") => Self::Rejected,
+            return match &report.code().code()[..2] {
+                "28" if report.message().contains("pg_hba.conf") => Self::Rejected,
                 "28" | "08" => Self::Login,
                 _ => Self::Final,
             };
@@ -209,13 +208,14 @@ fn explain(cause: tokio_postgres::Error, names_ca: bool, address: &str) -> Error
         rustls::Error::InvalidCertificate(_) => ErrorKind::InvalidInput,
         _ => ErrorKind::Unavailable,
     };
-    // libpq's spelling works in psql too.
+    // Name the option as libpq does, because that spelling works in psql too.
     let remedy = remedy.replace("ca=FILE", "sslrootcert=FILE");
     let message = format!("cannot connect to the database: {}; {remedy}", error::describe(&cause));
     Error::new(kind, "connect", message).with("database", address).with_source(cause)
 }
 
-/// Puts TLS under the [`Transport`], and records whether the driver starts a handshake, which it does not report.
+/// Runs TLS underneath the [`Transport`], and records whether the driver has started a handshake, because the driver does
+/// not report that.
 struct Handshake {
     tls: <MakeRustlsConnect as MakeTlsConnect<Socket>>::TlsConnect,
     started: Arc<AtomicBool>,

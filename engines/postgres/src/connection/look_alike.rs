@@ -2,7 +2,7 @@
 
 use leasehold_core::{Error, ErrorKind, Result};
 
-/// The columns for [`check`].
+/// The SQL columns whose values [`check`] takes.
 pub(crate) const COLUMNS: &str = "version() AS product,
     current_setting('yb_silence_advisory_locks_not_supported_error', true) = 'on' AS silenced";
 

@@ -38,24 +38,25 @@ use self::login::Driver;
 pub(crate) use self::session::Session;
 use crate::config::Endpoint;
 use crate::error;
-use crate::wire::reply::told;
+use crate::wire::reply::parse_id_token;
 
-/// Returns once the sender is gone.
+/// Waits until the channel's sender has been dropped.
 pub(crate) async fn closed(mut sender: watch::Receiver<()>) {
     while sender.changed().await.is_ok() {}
 }
 
-/// A connection, which ends with this.
+/// A connection to the server. Dropping it closes the socket.
 pub(crate) struct Connection {
     pub(crate) client: Client,
     pub(crate) endpoint: Endpoint,
-    /// The server process that answered its first query.
+    /// The id of the server process that answered the connection's first query.
     pub(crate) pid: i64,
-    /// Whether its [transport](crate::connection::transport) sends one request at a time.
+    /// Whether its [`transport`] sends one request at a time.
     is_serial: Arc<AtomicBool>,
-    /// Why the connection ended. The driver reports that once, and to later requests only that it is closed.
+    /// Why the connection ended. It is kept here because the driver reports the reason only once, and tells later requests
+    /// only that the connection is closed.
     reason: Arc<OnceLock<String>>,
-    /// Closed with the connection.
+    /// This channel closes when the connection ends.
     closed: watch::Receiver<()>,
     task: AbortHandle,
 }
@@ -77,11 +78,15 @@ impl Connection {
             while let Some(message) = poll_fn(|cx| socket.poll_message(cx)).await {
                 match message {
                     Ok(AsyncMessage::Notification(note)) => {
-                        if let (Some((id, token)), Some(context)) = (told(note.payload()), weak.upgrade()) {
-                            context.tell(id, token);
+                        if let (Some((id, token)), Some(context)) =
+                            (parse_id_token(note.payload()), weak.upgrade())
+                        {
+                            context.notify_grant(id, token);
                         }
                     }
-                    // The warning precedes the reply's end, so the request fails with an unknown outcome.
+                    // The commit has not reached the synchronous standby, so a failover may undo it. This warning arrives
+                    // before the end of the reply, so closing the connection now makes the request fail with an unknown
+                    // outcome.
                     Ok(AsyncMessage::Notice(notice)) if error::is_local_commit(&notice) => {
                         ended.get_or_init(|| error::LOCAL_COMMIT.to_owned());
                         break;
@@ -93,7 +98,7 @@ impl Connection {
                     }
                 }
             }
-            // Whoever is told that it is closed finds it so.
+            // Drop the socket before `_alive`, so that a task that `closed` wakes already finds the client closed.
             drop(socket);
         });
         Self { client, endpoint, pid: 0, is_serial, reason, closed, task: task.abort_handle() }
@@ -115,7 +120,7 @@ impl Connection {
         }
     }
 
-    /// Why the connection ended, if the server or the network has said so.
+    /// Why the connection ended, if a reason has been recorded.
     pub(crate) fn end_reason(&self) -> Option<&str> {
         self.reason.get().map(String::as_str)
     }
@@ -130,7 +135,7 @@ impl Connection {
         closed(self.closed.clone())
     }
 
-    /// Ends it at once. One that does not answer any more would not end by itself.
+    /// Closes the connection at once. A connection whose server has stopped responding would never close by itself.
     pub(crate) fn end(&self) {
         self.task.abort();
     }

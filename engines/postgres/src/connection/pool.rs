@@ -12,18 +12,20 @@ use crate::connection::{Context, Session};
 use crate::error;
 use crate::schema::Checked;
 
-/// For so long after a connection could not be made nobody tries again.
-const PAUSE: Duration = Duration::from_millis(100);
+/// After a failed attempt to connect, requests fail with the same error for this long before the next attempt.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Lock names are divided among this many lanes, each with its own batches. Under load each lane has a connection, so that the
-/// server works for one while this process works for the other.
+/// The number of lanes. A lane is an independent stream of batches, and each lock name belongs to one lane. Under load each
+/// lane has its own connection, so that the server can work on one lane's batch while this process prepares the other's.
 pub(crate) const LANES: usize = 2;
 
-/// The load is sustained if a lane finds the other one busy this often within [`LOAD_WINDOW`].
+/// The load counts as sustained if, this many times within [`LOAD_WINDOW`], one lane starts a batch while the other has one
+/// in flight.
 const OVERLAPS: u32 = 16;
 const LOAD_WINDOW: Duration = Duration::from_millis(250);
 
-/// An optional connection is closed when it has not been needed for this long. One that is refused is tried again after it.
+/// An optional connection is closed when it has not been needed for this long. If opening one fails, this is also the delay
+/// before the next attempt.
 const IDLE: Duration = Duration::from_secs(5);
 
 /// What an optional connection is for, in the order in which `max_connections` allows them.
@@ -35,9 +37,9 @@ pub(crate) enum Purpose {
 
 struct Optional {
     slot: ConnectionSlot,
-    /// In nanoseconds.
+    /// When the connection was last needed, in nanoseconds.
     needed_at: AtomicU64,
-    /// No attempt to connect starts before this. Locked during an attempt.
+    /// The earliest time for the next attempt to connect. The mutex is locked during an attempt.
     retry_at: tokio::sync::Mutex<Moment>,
 }
 
@@ -50,7 +52,7 @@ pub(crate) struct Pool {
     overlaps: Mutex<(Moment, u32)>,
 }
 
-/// A lane's batch in flight, until it is dropped.
+/// Counts one batch of a lane as in flight, until this guard is dropped.
 pub(crate) struct InFlight<'a>(&'a AtomicUsize);
 
 impl Drop for InFlight<'_> {
@@ -104,7 +106,7 @@ impl Pool {
         InFlight(&self.in_flight[lane])
     }
 
-    /// Returns whether a window of sustained load has just ended.
+    /// Counts one overlap of the two lanes. Returns whether a window with sustained load has just ended.
     fn count_overlap(&self) -> bool {
         let now = self.context.env.now();
         let mut overlaps = self.overlaps.lock().unwrap_or_else(PoisonError::into_inner);
@@ -147,10 +149,10 @@ impl Pool {
         });
     }
 
-    /// Opens a session beside the main one.
+    /// Opens a new session in `slot`, reusing the main session's check of the database.
     async fn connect(&self, slot: &ConnectionSlot) -> Option<Arc<Session>> {
-        // Checking the database again would wait for the disk, behind every other client that connects. A request notices a
-        // changed database by itself.
+        // Checking the database again would wait for the disk, behind every other client that is connecting. Skipping it is
+        // safe, because each request detects a changed database itself.
         let connected = slot.reconnect(self.main.open().map(|main| main.checked.clone())).await;
         if connected.as_ref().is_err_and(error::is_full) {
             self.context.warn_of_limit();
@@ -158,7 +160,8 @@ impl Pool {
         connected.ok()
     }
 
-    /// Moves all later requests to a new main connection, because an open one may have died silently. Returns whether it has.
+    /// Moves all later requests to a new main connection, because the open connections may have died silently. Returns
+    /// whether a new one was opened.
     pub(crate) async fn reconnect(&self) -> bool {
         let is_new = self.connect(&self.main).await.is_some();
         for Optional { slot, .. } in self.optional.iter().filter(|_| is_new) {
@@ -168,13 +171,13 @@ impl Pool {
     }
 
     /// Awaits a request on `session`, and ends the session after a timeout.
-    pub(crate) async fn answer<T>(
+    pub(crate) async fn await_reply<T>(
         &self,
         operation: &'static str,
         session: &Arc<Session>,
         request: Pin<&mut impl Future<Output = T>>,
     ) -> Result<T> {
-        let stall = match self.context.answer(&session.connection, request).await {
+        let stall = match self.context.await_reply(&session.connection, request).await {
             Ok(answer) => return Ok(answer),
             Err(stall) => stall,
         };
@@ -188,16 +191,17 @@ impl Pool {
         Err(stall.error(operation, &self.context.address))
     }
 
-    /// Ends a session that is of no more use, with all its requests.
+    /// Closes a session that can no longer be used, which fails all its requests in flight.
     pub(crate) fn forget(&self, session: &Arc<Session>) {
         session.connection.end();
         self.main.retire(session);
         self.retire_optional(session);
     }
 
-    /// Replaces a session whose database has changed by a main session that checks the database and raises the tokens.
+    /// Retires a session whose database has changed, and returns a main session instead. A new main session checks the
+    /// database and raises the token sequence.
     pub(crate) async fn replace(&self, session: &Arc<Session>) -> Result<Arc<Session>> {
-        // An optional session has its checks from the main one.
+        // An optional session reused the main session's check, so the main session is out of date too.
         let main = if self.retire_optional(session) { self.main.open() } else { None };
         self.main.retire(main.as_ref().unwrap_or(session));
         drop(main);
@@ -212,10 +216,10 @@ impl Pool {
 /// Holds one session, and replaces it when it is lost.
 struct ConnectionSlot {
     context: Arc<Context>,
-    /// Whether a pooler is in between.
+    /// Whether the connection goes through a transaction pooler.
     pooled: bool,
     current: Mutex<Option<Arc<Session>>>,
-    /// Held by whoever connects; when the last try failed, and why.
+    /// Locked by the task that is connecting. It holds the time and the error of the last attempt, if that attempt failed.
     connecting: tokio::sync::Mutex<Option<(Moment, Error)>>,
 }
 
@@ -225,26 +229,28 @@ impl ConnectionSlot {
     }
 
     fn current(&self) -> MutexGuard<'_, Option<Arc<Session>>> {
-        // Nothing in here panics half-way.
+        // Poisoning is harmless: no code under this mutex can panic partway through an update.
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The session, if there is one.
+    /// The current session, unless there is none or its connection has closed.
     fn open(&self) -> Option<Arc<Session>> {
         self.current().clone().filter(|session| !session.connection.client.is_closed())
     }
 
-    /// The session; made if there is none.
+    /// The current session. If none is open, this connects first.
     async fn session(&self) -> Result<Arc<Session>> {
         if let Some(session) = self.open() {
             return Ok(session);
         }
         let mut failed = self.connecting.lock().await;
-        // Somebody else may have done it, or tried to, in the meantime.
+        // While this task waited for the mutex, another may have connected, or failed to.
         if let Some(session) = self.open() {
             return Ok(session);
         }
-        if let Some((_, why)) = failed.as_ref().filter(|(when, _)| self.context.env.now() < *when + PAUSE) {
+        if let Some((_, why)) =
+            failed.as_ref().filter(|(when, _)| self.context.env.now() < *when + RECONNECT_PAUSE)
+        {
             return Err(why.clone());
         }
         // Boxed, because the future is large and every request would carry it.
@@ -254,7 +260,7 @@ impl ConnectionSlot {
                 Ok(session)
             }
             Err(why) => {
-                // Whatever it is, the request that wants the session has not been sent.
+                // Whatever the error was, the request that needs this session has not been sent, so it was not applied.
                 let why = match why.kind() {
                     ErrorKind::Unexpected => why.with_outcome(Outcome::NotApplied),
                     _ => why,
@@ -265,10 +271,11 @@ impl ConnectionSlot {
         }
     }
 
-    /// Opens a new session for later requests. On failure, the current one stays. `checked` is as for [`Session::on`].
+    /// Opens a new session for later requests. On failure, the current one stays. `checked` is as for [`Session::set_up`].
     async fn reconnect(&self, checked: Option<Checked>) -> Result<Arc<Session>> {
-        let session =
-            Arc::new(Session::on(self.context.connect().await?, &self.context, self.pooled, checked).await?);
+        let session = Arc::new(
+            Session::set_up(self.context.connect().await?, &self.context, self.pooled, checked).await?,
+        );
         session.prepare(&self.context, self.pooled).await?;
         *self.current() = Some(session.clone());
         Ok(session)

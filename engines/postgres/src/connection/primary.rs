@@ -18,7 +18,8 @@ use crate::system;
 pub(crate) const READ_ONLY: &str =
     "SELECT pg_is_in_recovery() OR current_setting('transaction_read_only') = 'on' AS read_only";
 
-/// A logical subscriber accepts writes, but its publisher never sees them.
+/// Whether a logical subscription writes to the lock tables. Such a server accepts writes, but its publisher never sees
+/// them, so it must not be used.
 const SUBSCRIBER: &str = "
     EXISTS (SELECT FROM pg_subscription_rel
              WHERE srrelid IN (to_regclass('distributed_locks'), to_regclass('leasehold_claim'))) AS subscriber";
@@ -62,16 +63,17 @@ impl Endpoint {
     }
 }
 
-/// The database, which by default is named like the user. It stays when the user changes, because it has the locks.
+/// The database's name, which defaults to the configured user's name. It does not follow a later change of user, because the
+/// locks are in that database.
 fn database(config: &Config) -> Option<&str> {
     config.server.get_dbname().or(config.server.get_user())
 }
 
 impl Context {
-    /// Connects to the first server that can serve.
+    /// Connects to the first configured server that is a reachable, writable primary.
     pub(crate) async fn connect(self: &Arc<Self>) -> Result<Connection> {
         let until = self.connect_deadline();
-        let late = || Err(error::late("connect", &self.address));
+        let late = || Err(error::timed_out("connect", &self.address));
         let by_host = |endpoint: Endpoint| async move {
             let (Host::Tcp(name), None) = (&endpoint.host, endpoint.ip) else {
                 return self.attempt(endpoint).await;
@@ -84,18 +86,19 @@ impl Context {
         first_ready(&self.env, until, Endpoint::all(&self.config.server), by_host).await.unwrap_or_else(late)
     }
 
-    /// Opens another connection to the address that `first` has found.
-    pub(crate) async fn connect_beside(self: &Arc<Self>, first: &Connection) -> Result<Connection> {
+    /// Opens another connection to the same address as `first`.
+    pub(crate) async fn connect_same(self: &Arc<Self>, first: &Connection) -> Result<Connection> {
         let connected =
             self.env.clock.in_time(self.connect_deadline(), self.attempt(first.endpoint.clone())).await;
-        connected.unwrap_or_else(|| Err(error::late("connect", &self.address)))
+        connected.unwrap_or_else(|| Err(error::timed_out("connect", &self.address)))
     }
 
     fn connect_deadline(&self) -> Moment {
         self.env.now() + *self.config.server.get_connect_timeout().unwrap_or(&self.config.timeout)
     }
 
-    /// A process that starts with this user would take its default database. With a callback, it would not.
+    /// Warns if the user has changed and the URL names no database. A process that started now would use the new user's
+    /// default database, and so would not share this one's locks. That cannot happen if a callback supplies the login.
     fn warn_of_other_database(&self, login: &Login) {
         let Config { server, logins, .. } = &self.config;
         if server.get_dbname().is_none()
@@ -115,12 +118,8 @@ impl Context {
             "the database at {} is at or near its connection limit, so this client works on with the connections that it has",
             self.address
         );
-        self.server_is_full.warn(Finding::new(
-            "limits",
-            Severity::Warning,
-            message,
-            "raise the limit, or run fewer clients",
-        ));
+        let remedy = "raise the limit, or run fewer clients";
+        self.server_is_full.warn(Finding::new("limits", Severity::Warning, message, remedy));
     }
 
     async fn attempt(self: &Arc<Self>, endpoint: Endpoint) -> Result<Connection> {
@@ -134,7 +133,7 @@ impl Context {
                 break result?;
             }
         };
-        // The first query may already fail on CockroachDB.
+        // Check for CockroachDB before the first query, because that query may already fail there.
         look_alike::check(socket.parameter("crdb_version"), false, &address)?;
         let mut connection = Connection::spawn(self, endpoint, client, socket, is_serial);
         let server =
@@ -149,11 +148,11 @@ impl Context {
         }
     }
 
-    /// Asks for the server's product and role, and for the connection's process.
+    /// Queries the server's product and role, and the id of the connection's server process.
     async fn identify(&self, connection: &Connection) -> PgResult<Row> {
         let basics = format!("{READ_ONLY}, pg_backend_pid() AS pid, {}", look_alike::COLUMNS);
         match self.db.query_one(&connection.client, &format!("{basics}, {SUBSCRIBER}")).await {
-            // `info()` warns that subscriptions cannot be read.
+            // This role may not read the subscriptions, so skip that check. `info()` warns of it.
             Err(e) if error::is_denied(&e) => self.db.query_one(&connection.client, &basics).await,
             row => row,
         }

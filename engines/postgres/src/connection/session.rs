@@ -16,8 +16,8 @@ use crate::schema::tokens::Baseline;
 use crate::wire::listing;
 use crate::wire::request::Statements;
 
-/// What the routines rely on; `leasehold_pooled` makes the same settings for a transaction. They force index scans, because the
-/// tables may be empty when a plan is cached and large when it is used.
+/// The session settings that the SQL routines rely on. Behind a pooler, `leasehold_pooled` applies them to each transaction.
+/// The planner settings force index scans, because the tables may be empty when a plan is cached and large when it is used.
 const SETTINGS: &str = "
     SET default_transaction_isolation = 'read committed'; SET TimeZone = 'UTC';
     SET standard_conforming_strings = on; SET row_security = on; SET exit_on_error = off; SET client_min_messages = warning;
@@ -31,17 +31,18 @@ const SETTINGS: &str = "
 /// How long a statement waits for a locked row. It is short, because the requests for all other locks wait behind it.
 const LOCK_TIMEOUT: &str = "SET lock_timeout = '20ms'";
 
-/// A connection that has been looked over and set up.
+/// A connection of the table engine that has been set up, and whose database has been checked.
 pub(crate) struct Session {
     pub(crate) connection: Connection,
-    pub(crate) work: Statements,
+    pub(crate) statements: Statements,
     pub(crate) checked: Checked,
 }
 
 impl Session {
-    /// Sets a new connection up. Behind a pooler it is not ours to set anything in. The database is checked unless another
-    /// session has just done that. Requests must follow [`prepare`](Self::prepare).
-    pub(crate) async fn on(
+    /// Sets up a new connection. Behind a pooler, no session setting is changed, because other clients share the server's
+    /// sessions. The database is checked, unless `checked` has the result of another session's check. Call
+    /// [`prepare`](Self::prepare) before sending requests.
+    pub(crate) async fn set_up(
         connection: Connection,
         context: &Arc<Context>,
         pooled: bool,
@@ -52,17 +53,18 @@ impl Session {
         let ready = async {
             let client = &connection.client;
             let timeout = format!("SET statement_timeout = {}", context.db.timeout_millis);
-            let set_up = || async {
+            let configure = || async {
                 if !pooled {
                     try_join(client.batch_execute(&timeout), client.batch_execute(SETTINGS)).await?;
                 }
                 Ok(())
             };
             match checked {
-                Some(checked) => error::despite_timeout(set_up).await.map(|()| checked).map_err(fail),
+                Some(checked) => error::retry_cancelled(configure).await.map(|()| checked).map_err(fail),
                 None => {
-                    // The survey reads the settings, so it is repeated with them.
-                    let both = error::despite_timeout(|| try_join(set_up(), Survey::of(&context.db, client)));
+                    // The survey depends on the settings, so a retry repeats both.
+                    let both =
+                        error::retry_cancelled(|| try_join(configure(), Survey::of(&context.db, client)));
                     let ((), survey) = both.await.map_err(fail)?;
                     let (Installed { location, has_procedure, has_single }, limits) =
                         install::prepare(&context.db, client, survey).await?;
@@ -74,22 +76,23 @@ impl Session {
                 }
             }
         };
-        let ready = context.answer(&connection, pin!(ready)).await;
+        let ready = context.await_reply(&connection, pin!(ready)).await;
         let checked = ready.map_err(|stall| stall.error("connect", &context.address))??;
-        let work = Statements::new(&checked, context.db.location.get().filter(|_| pooled));
-        Ok(Self { connection, work, checked })
+        let statements = Statements::new(&checked, context.db.location.get().filter(|_| pooled));
+        Ok(Self { connection, statements, checked })
     }
 
-    /// Makes the last settings and prepares the statements, except behind a pooler. The first poll sends all of that.
+    /// Sets `search_path` and `lock_timeout`, and prepares the statements. Does nothing behind a pooler. All these requests
+    /// are sent when the future is first polled.
     pub(crate) async fn prepare(&self, context: &Arc<Context>, pooled: bool) -> Result<()> {
         if pooled {
             return Ok(());
         }
-        let Self { connection, work, checked } = self;
+        let Self { connection, statements, checked } = self;
         let (client, fail) = (&connection.client, |e| connection.error("connect", &context.address, e));
         let set = format!("{} {LOCK_TIMEOUT}", context.db.set_search_path(false));
-        let both = pin!(try_join(client.batch_execute(&set), work.prepare(client, checked)));
-        match context.answer(connection, both).await {
+        let both = pin!(try_join(client.batch_execute(&set), statements.prepare(client, checked)));
+        match context.await_reply(connection, both).await {
             Err(stall) => Err(stall.error("connect", &context.address)),
             Ok(Err(e)) if error::is_conflict(&e) => Err(context.explain(client, fail(e)).await),
             Ok(prepared) => prepared.map(drop).map_err(fail),

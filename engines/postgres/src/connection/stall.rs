@@ -1,4 +1,4 @@
-//! Names what blocks all requests: a table lock, or a synchronous standby that does not confirm commits.
+//! Finds out what blocks all requests: a table lock, or a synchronous standby that does not confirm commits.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,8 +12,9 @@ use crate::connection::{Connection, Context};
 
 pub(super) const REPLICATION: &str = "replication";
 
-/// A request for a table lock blocks later statements even before it is granted. Without `pg_read_all_stats`, a role sees only
-/// its own sessions' waits, and no `sync_state`. Neon's standby is its storage, so only a wait counts there.
+/// Looks for both causes. Table locks that are not yet granted count too, because they already block later statements.
+/// Without `pg_read_all_stats`, a role sees only its own sessions' waits, and no `sync_state`. On Neon the standby is the
+/// storage service, so only a commit that actually waits counts there.
 const CAUSES: &str = "
     SELECT l.*, current_setting('synchronous_standby_names') AS standbys,
            current_setting('synchronous_standby_names') <> '' AND current_setting('synchronous_commit') <> 'local' AND (
@@ -41,12 +42,8 @@ impl Context {
                  locks cannot be taken or renewed",
                 row.text("standbys")?
             );
-            return Some(Finding::new(
-                REPLICATION,
-                Severity::Warning,
-                message,
-                "restore the standby, or change that setting",
-            ));
+            let remedy = "restore the standby, or change that setting";
+            return Some(Finding::new(REPLICATION, Severity::Warning, message, remedy));
         }
         let (holder, name, mode) = (row.text("holder")?, row.text("name")?, row.text("mode")?);
         let verb =
@@ -58,7 +55,8 @@ impl Context {
         Some(Finding::new("table-lock", Severity::Warning, message, "wait for that transaction, or end it"))
     }
 
-    /// Replaces the error of a request that has waited for a database lock in vain, if there is an [obstacle](Self::obstacle).
+    /// Takes the error of a request that gave up waiting for a database lock. If an [obstacle](Self::obstacle) is found,
+    /// returns an error that names it instead.
     pub(crate) async fn explain(&self, client: &Client, error: Error) -> Error {
         let Some(cause) = self.obstacle(client).await else { return error };
         Error::new(ErrorKind::Unavailable, error.operation(), cause.to_string())
@@ -66,27 +64,28 @@ impl Context {
             .with("database", &self.address)
     }
 
-    /// Awaits a request on `connection` until the timeout.
-    pub(crate) fn answer<T>(
+    /// Awaits a request on `connection`, for at most the request timeout. If the request is slow, this looks for the cause
+    /// on a second connection.
+    pub(crate) fn await_reply<T>(
         self: &Arc<Self>,
         connection: &Connection,
         request: Pin<&mut impl Future<Output = T>>,
     ) -> impl Future<Output = Result<T, Stall>> {
         self.stalls.in_time(request, move || async move {
-            self.obstacle(&self.connect_beside(connection).await.ok()?.client).await
+            self.obstacle(&self.connect_same(connection).await.ok()?.client).await
         })
     }
 
-    /// Ends the server process of `connection` if it waits for a standby. Such a process does not notice that its client has gone,
-    /// so retries would use up the server's connections.
+    /// Terminates the server process of `connection` if it is waiting for a standby. Such a process does not notice that its
+    /// client has disconnected, so retries would use up the server's connections.
     pub(super) async fn end_commit_wait(self: &Arc<Self>, connection: &Connection) {
-        // A pooler that has escaped detection may have given the process to another program.
+        // Match the query text too, because an undetected pooler may have given this process to another program.
         let end = format!(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
               WHERE pid = {} AND wait_event = 'SyncRep' AND query ~ 'leasehold_(acquire|release|request|work|lock|unlock|claim)'",
             connection.pid
         );
-        if let Ok(other) = self.connect_beside(connection).await {
+        if let Ok(other) = self.connect_same(connection).await {
             drop(self.in_time(self.db.query(&other.client, &end)).await);
         }
     }

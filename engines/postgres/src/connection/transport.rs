@@ -1,7 +1,7 @@
 //! The stream under the driver, which can hold each request back until the previous one is answered.
 //!
-//! A transaction pooler may lose the replies to pipelined requests. A mutex around the driver's calls would not prevent those, because
-//! a call that fails or is dropped ends before its reply does.
+//! A transaction pooler may lose the replies to pipelined requests. A mutex around the driver's calls would not prevent
+//! pipelining, because a call that fails or is dropped returns before its whole reply has arrived.
 
 use std::io;
 use std::pin::Pin;
@@ -22,7 +22,8 @@ pub(crate) use crate::system::Socket;
 const REQUEST_ENDS: &[u8] = b"QS";
 const REPLY_ENDS: &[u8] = b"Z";
 
-/// Connects to the one resolved address of `server`. The driver cannot wrap a socket that it has opened itself.
+/// Connects to the only address of `server`, which must be resolved. The socket is opened here because one that the driver
+/// opens cannot be wrapped in a [`Transport`].
 pub(crate) async fn open(server: &Config) -> io::Result<Socket> {
     let port = server.get_ports()[0];
     if let Some(socket) = crate::system::connect_socket(server).await? {
@@ -95,7 +96,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Transport<S> {
             for &byte in &to.filled()[before..] {
                 if self.read.advance(byte, REPLY_ENDS) {
                     self.awaits_reply = false;
-                    // The task that reads also writes.
+                    // Wake this task, because it also writes and may have held back the next request.
                     cx.waker().wake_by_ref();
                 }
             }

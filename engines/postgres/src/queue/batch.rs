@@ -18,72 +18,77 @@ use crate::queue::Inner;
 use crate::wire::reply::{Queued, Reply, Skipped, Status};
 use crate::wire::request::{self, Item, RequestKind};
 
-/// Up to this many locks, a statement for each costs less than one general statement for all.
-const FEW: usize = 6;
-/// How often the first waiter behind another program's lock is refreshed, because that program notifies nobody.
-const LOOK_FOREIGN: Duration = Duration::from_millis(250);
-/// How long a request is repeated while its row stays locked, and the pauses, in which the connection serves other locks.
+/// Each contended lock gets its own statement if a batch has at most this many of them. With more, one general statement for
+/// all of them costs less.
+const SEPARATE_MAX: usize = 6;
+/// How often the first waiter behind another program's lock is refreshed. It must poll, because that program sends no
+/// notification when it releases the lock.
+const FOREIGN_POLL: Duration = Duration::from_millis(250);
+/// How long a request is retried while another transaction keeps its row locked, and the pauses between the retries. During
+/// a pause, the connection serves other locks.
 const ROW_WAIT: Duration = Duration::from_secs(1);
 const ROW_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(100));
 
 /// How long a batch waits for rows that another transaction has locked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RowWait {
-    /// For one statement, in this lane.
-    None(usize),
-    /// For up to [`ROW_WAIT`].
-    Some,
+    /// The batch is sent once, in the lane with this index. A request whose row is locked gets no result.
+    Once(usize),
+    /// Requests whose rows are locked are retried, for up to [`ROW_WAIT`].
+    Retry,
 }
 
 /// Runs a batch in as few statements as possible, which are pipelined.
 pub(crate) async fn run(
     inner: &Arc<Inner>,
-    patience: RowWait,
+    row_wait: RowWait,
     requests: Vec<Request>,
 ) -> Vec<Answer<Request>> {
     let mut items = Vec::with_capacity(requests.len());
     for request in &requests {
         match request {
             Request::Op(Op::Join(claims)) => items.extend(claims.iter().map(Item::Join)),
-            Request::Op(Op::Refresh(asks)) => items.extend(asks.iter().map(Item::Refresh)),
-            Request::Op(Op::Leave(asks)) => items.extend(asks.iter().map(Item::Leave)),
+            Request::Op(Op::Refresh(batch)) => items.extend(batch.iter().map(Item::Refresh)),
+            Request::Op(Op::Leave(batch)) => items.extend(batch.iter().map(Item::Leave)),
             Request::Try(claims) => items.extend(claims.iter().map(|claim| inner.begin_try(claim))),
         }
     }
     let mut answers: Vec<Option<Result<Standing>>> = Vec::new();
     answers.resize_with(items.len(), || None);
-    // Once an item is skipped or has waited in vain, later items of its lock get the same result, which keeps them in order.
-    let mut settled: HashMap<_, Option<Error>> = HashMap::new();
+    // The locks for which an item was skipped (`None`) or has run out of retries (the error). Later items of such a lock are
+    // not sent and get the same result, so that they cannot overtake the earlier item.
+    let mut stopped: HashMap<_, Option<Error>> = HashMap::new();
     for mut round in rounds(&items) {
-        round.retain(|&at| match settled.get(items[at].name()) {
+        round.retain(|&at| match stopped.get(items[at].name()) {
             Some(why) => {
                 answers[at] = why.clone().map(Err);
                 false
             }
             None => true,
         });
-        let these: Vec<Item<'_>> = round.iter().map(|&at| items[at]).collect();
-        let mut told = match patience {
-            RowWait::None(lane) => inner.ask(lane, &these).await,
-            RowWait::Some => Box::pin(inner.wait(these)).await,
+        let sending: Vec<Item<'_>> = round.iter().map(|&at| items[at]).collect();
+        let mut replies = match row_wait {
+            RowWait::Once(lane) => inner.send_once(lane, &sending).await,
+            RowWait::Retry => Box::pin(inner.retry_busy(sending)).await,
         };
         for at in round {
-            answers[at] = told.remove(&items[at].id());
+            answers[at] = replies.remove(&items[at].id());
             match &answers[at] {
-                None => settled.insert(items[at].name(), None),
-                Some(Err(why)) if patience == RowWait::Some && why.is_transient() => {
-                    settled.insert(items[at].name(), Some(why.clone()))
+                None => stopped.insert(items[at].name(), None),
+                Some(Err(why)) if row_wait == RowWait::Retry && why.is_transient() => {
+                    stopped.insert(items[at].name(), Some(why.clone()))
                 }
                 Some(_) => None,
             };
         }
     }
-    drop(settled);
+    drop(stopped);
     let mut results = items.iter().zip(answers);
     let mut standings_of = |request: &Request| -> Batch<_> {
         let is_try = matches!(request, Request::Try(_));
         let standing = |(item, answer): (&Item<'_>, _)| match answer {
-            // This try was sent as a join, but its claim has lost its position since its handoff. It is repeated as a try.
+            // This try was sent as a join because its claim had received a local handoff, but the claim has since lost that
+            // queue position. Forget the handoff and return no result, so that the request is repeated as a real try.
             Some(Ok(Standing::Queued { .. })) if is_try && !item.is_try() => {
                 inner.context.handoff.gone(item.id());
                 None
@@ -96,8 +101,8 @@ pub(crate) async fn run(
     requests.into_iter().zip(standings).map(|(request, standings)| request.answered(standings)).collect()
 }
 
-/// Splits the items into rounds in which no claim occurs twice. A statement applies leaves first, so it would reorder the requests
-/// of one claim.
+/// Splits the items into consecutive rounds in which no claim occurs twice, and returns their indexes. A statement applies
+/// its leaves first, so it could reorder two requests for the same claim.
 fn rounds(items: &[Item<'_>]) -> Vec<Vec<usize>> {
     let mut rounds = vec![Vec::with_capacity(items.len())];
     if items.len() < 2 {
@@ -116,8 +121,9 @@ fn rounds(items: &[Item<'_>]) -> Vec<Vec<usize>> {
     rounds
 }
 
-/// Divides items among statements. Simple requests for distinct locks go together. A lock with several joins and releases or with
-/// a long queue gets its own statement, which can take a fast path, if there are few such locks. All else goes together.
+/// Divides items among statements. Simple joins of distinct locks share one statement, and simple releases share another. A
+/// lock that has several joins and releases, or a long queue, gets its own statement, because the server has a fast path for
+/// a single lock. That is done for at most [`SEPARATE_MAX`] locks. All other items share one general statement.
 fn statements<'a>(
     items: &[Item<'a>],
     session: &Session,
@@ -126,7 +132,7 @@ fn statements<'a>(
     let (mut locks, mut unlocks, mut queues, mut rest) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for items in by_name(items) {
         let kind = match &items[..] {
-            [item] if session.checked.has_fast_paths => item.kind_alone(session.checked.limits.owner),
+            [item] if session.checked.has_fast_paths => item.fast_path_kind(session.checked.limits.owner),
             _ => RequestKind::Any,
         };
         let is_contended = items.len() > 1 && !items.iter().any(|item| matches!(item, Item::Refresh(_)));
@@ -137,16 +143,16 @@ fn statements<'a>(
             RequestKind::Any => rest.extend(items),
         }
     }
-    if queues.len() > FEW {
+    if queues.len() > SEPARATE_MAX {
         rest.extend(queues.drain(..).flat_map(|(_, items)| items));
     }
-    // Inserts in name order cannot deadlock.
+    // Sort by name, because transactions that insert their rows in the same order cannot deadlock.
     locks.sort_unstable_by(|one, other| one.name().cmp(other.name()));
     queues.extend([(RequestKind::Lock, locks), (RequestKind::Unlock, unlocks), (RequestKind::Any, rest)]);
     queues
 }
 
-/// The items of each lock, in order.
+/// Groups the items by lock, keeping their order within each lock.
 fn by_name<'a>(items: &[Item<'a>]) -> Vec<Vec<Item<'a>>> {
     let mut named: HashMap<&str, Vec<Item<'a>>> = HashMap::with_capacity(items.len());
     for item in items {
@@ -155,31 +161,33 @@ fn by_name<'a>(items: &[Item<'a>]) -> Vec<Vec<Item<'a>>> {
     named.into_values().collect()
 }
 
-fn is_one_lock(items: &[Item<'_>]) -> bool {
+/// Whether all items are for the same lock.
+fn one_lock(items: &[Item<'_>]) -> bool {
     items.iter().all(|item| item.name() == items[0].name())
 }
 
-/// Answers by claim.
+/// The result for each claim.
 type Answers = HashMap<ClaimId, Result<Standing>>;
 
-/// The items of a batch, by what has become of them.
+/// The state of a batch: which items have a result, and which must be sent again.
 #[derive(Default)]
 struct Progress<'a> {
     answers: Answers,
-    /// Another transaction has locked their rows.
+    /// Items to retry because another transaction has locked their rows.
     busy: Vec<Item<'a>>,
-    /// Their statement has failed, perhaps because of only one of its locks.
+    /// Items whose statement has failed as a whole, although only one of its locks may be the cause.
     failed: Vec<Item<'a>>,
     /// The latest error that another transaction has caused.
     conflict: Option<Error>,
-    /// Whether a statement was kept waiting by other requests of leasehold.
+    /// Whether a statement gave up because it waited too long behind other leasehold requests.
     crowded: bool,
 }
 
 impl<'a> Progress<'a> {
-    /// Keeps the items of a statement that met another transaction for a retry.
+    /// Records, for a retry, the items of a statement that another transaction has blocked. If the statement covered several
+    /// locks, it is not known which of them is busy.
     fn blocked(&mut self, items: Vec<Item<'a>>) {
-        if is_one_lock(&items) { &mut self.busy } else { &mut self.failed }.extend(items);
+        if one_lock(&items) { &mut self.busy } else { &mut self.failed }.extend(items);
     }
 
     fn fail(&mut self, items: &[Item<'_>], why: &Error) {
@@ -188,8 +196,9 @@ impl<'a> Progress<'a> {
 }
 
 impl Inner {
-    /// The item for a try. The database removes a claim that it sees waiting, so that claim must get no local handoff from now on.
-    /// One that already has the lock is only renewed.
+    /// Builds the item for a try. If the database finds the try's claim waiting, it removes the claim, so that claim must
+    /// not receive a local handoff from now on. A claim that has already been granted the lock is sent as a join instead,
+    /// which only renews it.
     fn begin_try<'a>(&self, claim: &'a Claim) -> Item<'a> {
         let (mut waiters, handoff) = (self.waiters(), &self.context.handoff);
         if waiters.begin_try(&claim.name, claim.id) {
@@ -201,8 +210,9 @@ impl Inner {
         }
     }
 
-    /// Sends items that name no claim twice. Those without an answer have to [`wait`](Self::wait).
-    async fn ask(self: &Arc<Self>, lane: usize, items: &[Item<'_>]) -> Answers {
+    /// Sends items, in which no claim may occur twice, on a lane's connection. An item whose row is locked gets no result,
+    /// and must be passed to [`retry_busy`](Self::retry_busy).
+    async fn send_once(self: &Arc<Self>, lane: usize, items: &[Item<'_>]) -> Answers {
         let (mut progress, _in_flight) = (Progress::default(), self.pool.begin(lane));
         let session = match self.pool.of_lane(lane).await {
             Ok(session) => session,
@@ -218,20 +228,22 @@ impl Inner {
         let statements = statements(&fit, &session, |name| self.waiters().is_long(name));
         self.send_all(&session, statements, &mut progress).await;
         if !progress.failed.is_empty() {
-            // The usual cause is one uncommitted row, which the general function skips.
+            // The usual cause is that another transaction has an uncommitted row for one of the locks. The general function
+            // skips that lock and serves the others.
             let again = vec![(RequestKind::Any, std::mem::take(&mut progress.failed))];
             Box::pin(self.send_all(&session, again, &mut progress)).await;
         }
         progress.answers
     }
 
-    /// Repeats items whose rows were locked, and answers each of them.
+    /// Retries items whose rows were locked, until each has a result or an error.
     ///
-    /// A statement waits for a row only if it has one name. So each round sends one name alone, and the others together behind it,
-    /// because one transaction has usually locked them all, and a statement for each would flush each time.
-    async fn wait(self: &Arc<Self>, mut busy: Vec<Item<'_>>) -> Answers {
-        let (env, patience) = (&self.context.env, ROW_WAIT.min(self.context.config.timeout));
-        let (mut progress, mut backoff, mut until) = (Progress::default(), ROW_BACKOFF, env.now() + patience);
+    /// The server waits for a locked row only in a statement for a single lock. So each round sends one lock in its own
+    /// statement, followed by one statement for all the others. Usually the same transaction has locked all the rows, so one
+    /// wait is enough, and a statement for each lock would cost a flush for each.
+    async fn retry_busy(self: &Arc<Self>, mut busy: Vec<Item<'_>>) -> Answers {
+        let (env, row_wait) = (&self.context.env, ROW_WAIT.min(self.context.config.timeout));
+        let (mut progress, mut backoff, mut until) = (Progress::default(), ROW_BACKOFF, env.now() + row_wait);
         let crowded_until = env.now() + self.context.config.timeout;
         while let Some(&head) = busy.first() {
             let (answered, began) = (progress.answers.len(), env.now());
@@ -246,19 +258,15 @@ impl Inner {
             let round = vec![(RequestKind::Any, first), (RequestKind::Any, rest)];
             self.send_all(&session, round, &mut progress).await;
             let alone = by_name(&std::mem::take(&mut progress.failed));
-            self.send_all(
-                &session,
-                alone.into_iter().map(|items| (RequestKind::Any, items)).collect(),
-                &mut progress,
-            )
-            .await;
+            let alone = alone.into_iter().map(|items| (RequestKind::Any, items)).collect();
+            self.send_all(&session, alone, &mut progress).await;
             busy = std::mem::take(&mut progress.busy);
             busy.append(&mut progress.failed);
-            // The next round waits for another name.
+            // Move this lock's items to the end, so that the next round waits for a different lock's row.
             busy.sort_by_key(|item| item.name() == head.name());
             let crowded = std::mem::take(&mut progress.crowded);
             if progress.answers.len() > answered || crowded && env.now() < crowded_until {
-                (backoff, until) = (ROW_BACKOFF, env.now() + patience);
+                (backoff, until) = (ROW_BACKOFF, env.now() + row_wait);
             } else if env.now() < until {
                 // The time for which the server has waited counts towards the pause.
                 let next = began + backoff.next_delay();
@@ -266,7 +274,7 @@ impl Inner {
                     env.clock.sleep_until(next).await;
                 }
             } else {
-                let why = if crowded { error::crowded } else { error::row_locked };
+                let why = if crowded { error::overloaded } else { error::row_locked };
                 let why = progress.conflict.take().unwrap_or_else(|| why(&self.context.address));
                 progress.fail(&busy, &self.context.explain(&session.connection.client, why).await);
                 break;
@@ -275,7 +283,8 @@ impl Inner {
         progress.answers
     }
 
-    /// Sends statements without waiting for the answers in between. The tries among a list's items follow in their own statement.
+    /// Sends one statement for each list, pipelined, and records the results in `progress`. A list's tries are sent in a
+    /// separate statement, after its other items.
     async fn send_all<'a>(
         self: &Arc<Self>,
         session: &Arc<Session>,
@@ -302,18 +311,19 @@ impl Inner {
                     let (busy, done): (Vec<Item<'_>>, Vec<Item<'_>>) = items
                         .into_iter()
                         .partition(|item| reply.busy.iter().any(|name| name == item.name().as_str()));
-                    self.settle(&done, &reply, sent, &mut progress.answers);
+                    self.apply_reply(&done, &reply, sent, &mut progress.answers);
                     progress.busy.extend(busy);
                 }
                 Ok(Err(e)) if error::is_conflict(&e) => {
                     progress.conflict = Some(self.failure(session, e));
                     progress.blocked(items);
                 }
-                // A repeated leave could report the claim that it has removed as missing.
+                // The statement may have committed before it failed. Do not retry it, because a repeated leave would report
+                // the claim that it has already removed as missing.
                 Ok(Err(e)) if error::may_follow_commit(&e) && items.iter().any(Item::is_leave) => {
                     progress.fail(&items, &self.failure(session, e));
                 }
-                Ok(Err(e)) if error::is_of_one(&e) && (kind != RequestKind::Any || !is_one_lock(&items)) => {
+                Ok(Err(e)) if error::is_per_lock(&e) && (kind != RequestKind::Any || !one_lock(&items)) => {
                     progress.failed.extend(items);
                 }
                 Ok(Err(e)) => progress.fail(&items, &self.failure(session, e)),
@@ -322,33 +332,34 @@ impl Inner {
         }
     }
 
-    /// Converts the error of a statement.
+    /// Converts the error of a statement. The outcome is unknown if the procedure may have committed before it failed.
     fn failure(&self, session: &Session, cause: tokio_postgres::Error) -> Error {
         let is_unknown = session.checked.has_procedure && error::may_follow_commit(&cause);
         let error = session.connection.error("request", &self.context.address, cause);
         if is_unknown { error.with_outcome(Outcome::Unknown) } else { error }
     }
 
-    /// One statement; the inner error is the database's own. If the database behind the connection has changed, the statement
-    /// did nothing and is sent again on a new session.
+    /// Sends one statement. The inner error is the driver's, which the caller classifies. If the connection now leads to a
+    /// different database, or a table or prepared statement is missing, the statement did nothing and is sent once more on a
+    /// new session.
     async fn send(
         &self,
         session: &Arc<Session>,
         kind: RequestKind,
         items: &[Item<'_>],
     ) -> Result<PgResult<Reply>> {
-        let me = if self.hears { self.context.channel.as_str() } else { "" };
+        let channel = if self.can_listen { self.context.channel.as_str() } else { "" };
         let is_single = matches!(items, [item] if !self.waiters().is_contended(item.name()));
         let mut replacement = None;
         loop {
             let session = replacement.as_ref().unwrap_or(session);
-            let request = (kind, is_single, me, self.context.db.highest_token());
+            let args = (kind, is_single, channel, self.context.db.highest_token());
             let answer = {
-                let work = pin!(request::work(&session.connection.client, &session.work, request, items));
-                self.pool.answer("request", session, work).await?
+                let work = pin!(request::send(&session.connection.client, &session.statements, args, items));
+                self.pool.await_reply("request", session, work).await?
             };
             match answer {
-                Err(e) if error::is_of_the_server(&e) => {
+                Err(e) if error::needs_reconnect(&e) => {
                     let error = self.failure(session, e);
                     self.pool.forget(session);
                     return Err(error);
@@ -365,15 +376,17 @@ impl Inner {
         }
     }
 
-    /// Converts the reply to items that were `sent` then, and notifies the new holders.
-    fn settle(self: &Arc<Self>, items: &[Item<'_>], reply: &Reply, sent: Moment, answers: &mut Answers) {
+    /// Applies the reply to `items`, which were sent at the time `sent`: stores each item's result in `answers`, updates
+    /// this engine's waiters, and notifies the claims that the request has granted the lock to.
+    fn apply_reply(self: &Arc<Self>, items: &[Item<'_>], reply: &Reply, sent: Moment, answers: &mut Answers) {
         let (mut has_work, now) = (false, self.context.env.now());
         let mut waiters = self.waiters();
         for item in items {
             let (name, id) = (item.name(), item.id());
             let mut status = reply.statuses.get(&id).cloned();
             if let Some(Status::Queued(queued)) = &mut status {
-                // A reply that is older than a try of the claim must not restore its local handoff.
+                // If a try has been sent for this claim, this reply may predate it. Drop the predecessor, so that the reply
+                // does not link the claim for a local handoff again.
                 queued.behind.take_if(|_| waiters.is_tried(name, id));
             }
             let standing = self.standing(item, status.as_ref(), now);
@@ -382,7 +395,7 @@ impl Inner {
                     if let Some(token) = token {
                         self.context.acknowledge(id, token, (sent, now));
                     }
-                    waiters.waits(name, id, handoffs, !matches!(item, Item::Refresh(_)), (sent, now))
+                    waiters.record_waiting(name, id, handoffs, !matches!(item, Item::Refresh(_)), (sent, now))
                 }
                 _ => waiters.remove(name, id, now),
             };
@@ -392,13 +405,15 @@ impl Inner {
         if has_work {
             self.wake_watcher();
         }
-        self.hand_over(&reply.successors);
+        self.notify_successors(&reply.successors);
     }
 
+    /// Converts a claim's status in a reply to its standing, and keeps the record of local handoffs up to date. A claim that
+    /// the server reports as waiting is returned as held if it has already been granted the lock at that same position.
     fn standing(&self, item: &Item<'_>, status: Option<&Status>, now: Moment) -> Standing {
         let ttl = match item {
             Item::Join(claim) | Item::Try(claim) => claim.ttl,
-            Item::Refresh(ask) => ask.ttl,
+            Item::Refresh(refresh) => refresh.ttl,
             Item::Leave(_) => Duration::ZERO,
         };
         match status {
@@ -426,7 +441,7 @@ impl Inner {
                     self.context.handoff.cut_off(item.id());
                 }
                 if foreign && ahead == 1 {
-                    look_again = look_again.min(LOOK_FOREIGN);
+                    look_again = look_again.min(FOREIGN_POLL);
                 }
                 Standing::Queued { ahead, ttl: ttl.min(WAITING_TTL_MAX), look_again }
             }

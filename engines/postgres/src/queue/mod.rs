@@ -25,18 +25,18 @@ use crate::connection::pool::Pool;
 pub(crate) struct Inner {
     pub(crate) context: Arc<Context>,
     pub(crate) pool: Arc<Pool>,
-    /// Whether a transaction pooler is in between.
+    /// Whether the connections go through a transaction pooler.
     pub(crate) pooled: bool,
-    /// Whether hand-overs can be heard.
-    pub(crate) hears: bool,
+    /// Whether this engine can use `LISTEN` to learn of grants.
+    pub(crate) can_listen: bool,
     pub(crate) waiters: Mutex<Waiters>,
     pub(crate) watcher: mpsc::Sender<()>,
-    /// Whether the latest listing would have delayed the requests behind it.
-    pub(crate) lists_slowly: AtomicBool,
+    /// Whether the latest listing was slow enough to delay other requests on its connection.
+    pub(crate) listing_is_slow: AtomicBool,
     /// When the server last answered that a request must be retried, in nanoseconds.
     pub(crate) skipped_at: AtomicU64,
-    /// Closed once the last `NOTIFY` is over, and with it all before.
-    pub(crate) notice: Mutex<watch::Receiver<()>>,
+    /// This channel closes when the most recently started `NOTIFY` and all earlier ones have ended.
+    pub(crate) last_notify: Mutex<watch::Receiver<()>>,
 }
 
 impl Inner {
@@ -46,7 +46,7 @@ impl Inner {
 
     /// Tells the task that listens and polls that it may have new work.
     pub(crate) fn wake_watcher(&self) {
-        // A full channel wakes it too.
+        // If the channel is full, a wakeup is already pending.
         let _ = self.watcher.try_send(());
     }
 }

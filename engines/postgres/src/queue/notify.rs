@@ -43,7 +43,7 @@ fn redirect_statement(location: &Location) -> String {
 
 /// The longest time that a release waits for its `NOTIFY` to complete. The wait is limited because the release itself has
 /// already been applied.
-const NOTIFIED_BY: Duration = Duration::from_millis(500);
+const NOTIFY_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// If a claim is watched this soon after it joined through this engine, it is assumed to still name this engine's channel,
 /// and is not redirected.
@@ -52,11 +52,11 @@ const JUST_JOINED: Duration = Duration::from_millis(250);
 impl Inner {
     /// Notifies the claims that a request has granted the lock to: directly if they wait in this engine, and otherwise with
     /// a `NOTIFY` from a background task.
-    pub(crate) fn hand_over(self: &Arc<Self>, successors: &[Successor]) {
+    pub(crate) fn notify_successors(self: &Arc<Self>, successors: &[Successor]) {
         let (mut channels, mut payloads) = (Vec::new(), Vec::new());
         for successor in successors {
             if successor.peer == self.context.channel {
-                self.context.tell(successor.id, successor.token);
+                self.context.notify_grant(successor.id, successor.token);
             } else if !successor.peer.is_empty() {
                 channels.push(successor.peer.clone());
                 payloads.push(format!("{}:{}", successor.id, successor.token));
@@ -66,8 +66,8 @@ impl Inner {
             return;
         }
         let inner = self.clone();
-        let (under_way, over) = watch::channel(());
-        let before = std::mem::replace(&mut *self.notice(), over);
+        let (in_flight, done) = watch::channel(());
+        let before = std::mem::replace(&mut *self.last_notify(), done);
         // Later requests need not wait for the `NOTIFY`, because it is only a hint: a waiter that misses it finds its grant
         // by polling.
         self.context.runtime.spawn(async move {
@@ -78,24 +78,24 @@ impl Inner {
                 drop(inner.context.in_time(notify).await);
             }
             closed(before).await;
-            drop(under_way);
+            drop(in_flight);
         });
     }
 
     /// The receiver for the most recently started `NOTIFY`. Its channel closes when that one and all earlier ones have
     /// ended.
-    pub(crate) fn notice(&self) -> MutexGuard<'_, watch::Receiver<()>> {
+    pub(crate) fn last_notify(&self) -> MutexGuard<'_, watch::Receiver<()>> {
         // Poisoning is harmless: no code under this mutex can panic partway through an update.
-        self.notice.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last_notify.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until every `NOTIFY` that was started after `before` has ended, for at most [`NOTIFIED_BY`]. A release waits
+    /// Waits until every `NOTIFY` that was started after `before` has ended, for at most [`NOTIFY_WAIT_MAX`]. A release waits
     /// for this because its caller may exit the process as soon as the release returns, and a pending `NOTIFY` would then
     /// never be sent.
-    pub(crate) async fn notified_since(&self, before: watch::Receiver<()>) {
-        let last = self.notice().clone();
+    pub(crate) async fn await_notifications(&self, before: watch::Receiver<()>) {
+        let last = self.last_notify().clone();
         if !last.same_channel(&before) {
-            self.context.env.clock.in_time(self.context.env.now() + NOTIFIED_BY, closed(last)).await;
+            self.context.env.clock.in_time(self.context.env.now() + NOTIFY_WAIT_MAX, closed(last)).await;
         }
     }
 
@@ -107,15 +107,15 @@ impl Inner {
             return hints;
         }
         let (now, mut waiters) = (self.context.env.now(), self.waiters());
-        if self.hears {
+        if self.can_listen {
             waiters.listen = Listen::Always;
         }
         let joined_at = waiters.joined_at(&claim.name, claim.id);
-        if joined_at.is_none() && waiters.waits(&claim.name, claim.id, 1, false, (now, now)) {
+        if joined_at.is_none() && waiters.record_waiting(&claim.name, claim.id, 1, false, (now, now)) {
             self.wake_watcher();
         }
         drop(waiters);
-        if self.hears && joined_at.flatten().is_none_or(|at| now.since(at) > JUST_JOINED) {
+        if self.can_listen && joined_at.flatten().is_none_or(|at| now.since(at) > JUST_JOINED) {
             let (inner, claim) = (Arc::clone(self), claim.clone());
             self.context.runtime.spawn(async move {
                 // If the redirection fails, the waiter learns of its grant at its next refresh.

@@ -26,10 +26,11 @@ impl Tables for Inner {
 
     async fn select(&self, queries: String) -> Option<Vec<(usize, Vec<u8>, bool)>> {
         let session = self.pool.main().await.ok()?;
-        // Waiting for a table lock would delay the requests behind it, which report that lock.
+        // Give up quickly on a table lock, because waiting would delay the requests behind this one on the connection. Those
+        // requests report the table lock themselves.
         let queries = format!("SET LOCAL lock_timeout = '20ms'; {queries}");
         let rows = pin!(self.context.db.query(&session.connection.client, &queries));
-        let rows = self.pool.answer("sweep", &session, rows).await.ok()?.ok()?;
+        let rows = self.pool.await_reply("sweep", &session, rows).await.ok()?.ok()?;
         rows.iter()
             .map(|row| {
                 Some((row.number("source").try_into().ok()?, row.text("name")?.into(), row.is("expired")))
@@ -38,6 +39,6 @@ impl Tables for Inner {
     }
 
     async fn leave(self: Arc<Self>, leaves: Batch<Leave>) {
-        batch::run(&self, RowWait::None(0), vec![Op::Leave(leaves).into()]).await;
+        batch::run(&self, RowWait::Once(0), vec![Op::Leave(leaves).into()]).await;
     }
 }

@@ -1,10 +1,11 @@
 //! Decides when an engine listens for handoffs, and when it polls for them.
 //!
-//! PostgreSQL wakes every listening session for every `NOTIFY`, whatever its channel. So in a queue that moves fast, a client
-//! listens only near the head. Until then it polls, each time when about two thirds of the claims ahead should have left.
-//! Without `LISTEN`, it polls in that way until it holds.
+//! PostgreSQL wakes every listening session for every `NOTIFY`, whatever its channel. So in a queue that moves fast, an
+//! engine listens only once its waiter is near the head. Until then it polls, and times each poll for when about two thirds
+//! of the claims ahead should have left. An engine that cannot use `LISTEN` polls in that way until the claim is granted.
 //!
-//! A position here counts handoffs, not claims: the first waiter of a full semaphore has one ahead, however many hold it.
+//! In this file, a waiter's position (`ahead`) is the number of handoffs that it waits for, not the number of claims ahead
+//! of it. The first waiter of a full semaphore has position 1, however many holders there are.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,13 +19,14 @@ use crate::wire::request::Poll;
 /// The shortest and the longest pause between two polls.
 const POLL_MIN: Duration = Duration::from_millis(1);
 const POLL_MAX: Duration = Duration::from_millis(500);
-/// A client listens with at most this many claims ahead, because polling would cost the server more.
+/// An engine listens once its waiter's position is at most this, because from there on polling would cost the server more
+/// than listening.
 const NEAR: u32 = 8;
-/// If handoffs are this far apart, all waiters may listen.
+/// If handoffs are at least this far apart, notifications are rare enough that a waiter listens at any position.
 const SLOW: Duration = Duration::from_millis(50);
 /// How long a queue's pace is remembered, and the engine keeps listening, after the last waiter has left.
 const LINGER: Duration = Duration::from_secs(2);
-/// A queue of this length is costly for the general function.
+/// A queue of at least this length counts as long: the general function `leasehold_work` is slow on it.
 const LONG: usize = 32;
 
 /// When an engine listens.
@@ -32,29 +34,30 @@ const LONG: usize = 32;
 pub(crate) enum Listen {
     Never,
     NearTheHead,
-    /// In the lock service, whose waiters may be refreshed through another replica.
+    /// Used by the lock service. Its waiters may be renewed through another replica, so this engine does not know their
+    /// positions.
     Always,
 }
 
 /// The waiting claims of one engine.
 pub(crate) struct Waiters {
     pub(crate) listen: Listen,
-    /// Since when notifications arrive without a break.
+    /// Since when the engine has been listening without interruption. `None` while it does not listen.
     pub(crate) listening_since: Option<Moment>,
     queues: HashMap<Name, Queue>,
 }
 
 struct Waiter {
     id: ClaimId,
-    /// When the server last said that it waits.
+    /// When the server last reported the claim as waiting.
     seen_at: Moment,
-    /// When it joined, if it did so through this engine.
+    /// When the claim joined. `None` if it joined through another engine.
     joined_at: Option<Moment>,
-    /// Whether a try has been sent for it, which may remove it.
+    /// Whether a try has been sent for the claim. The server may then remove the claim from the queue.
     is_tried: bool,
 }
 
-/// This engine's waiters for one lock. The position is that of the first.
+/// This engine's waiters for one lock. Only the first waiter's position is tracked, in `ahead`.
 struct Queue {
     waiters: VecDeque<Waiter>,
     ahead: u32,
@@ -62,22 +65,22 @@ struct Queue {
     moved_at: Moment,
     /// The estimated time between two handoffs.
     pace: Duration,
-    /// No claim ahead has a lower `seq`.
+    /// A lower bound on the `seq` of the claims ahead. A poll starts its scan there.
     floor: i64,
     listens: bool,
-    /// The next poll may be sent from the first time on, and is due at the second.
+    /// The earliest time at which the next poll may be sent, and the time at which it is due. `None` if no poll is planned.
     poll: Option<(Moment, Moment)>,
 }
 
 impl Queue {
     fn advance(&mut self, handoffs: u32, now: Moment) {
-        // One long hold says little about the next.
+        // The estimate at most doubles, because one long hold says little about the next.
         self.pace = (now.since(self.moved_at) / handoffs).min(self.pace * 2).max(POLL_MIN / 10);
         self.moved_at = now;
     }
 
     /// Records the first waiter's position, and schedules its next poll.
-    fn stands(&mut self, ahead: u32, listen: Listen, now: Moment) {
+    fn set_position(&mut self, ahead: u32, listen: Listen, now: Moment) {
         let ahead = ahead.max(1);
         if ahead < self.ahead {
             self.advance(self.ahead - ahead, now);
@@ -99,7 +102,7 @@ impl Queue {
         self.waiters.remove(at);
         if at == 0 {
             self.advance(self.ahead + 1, now);
-            // The next waiter may be right behind.
+            // This engine's next waiter may be directly behind the removed one, so assume that it is now first.
             self.ahead = 1;
             self.poll = self.poll.map(|_| (now, now));
         }
@@ -111,8 +114,9 @@ impl Waiters {
         Self { listen, listening_since: None, queues: HashMap::new() }
     }
 
-    /// Records that a request, which was `sent` then, found the claim waiting. Returns whether [`plan`](Self::plan) has new work.
-    pub(crate) fn waits(
+    /// Records that a request, which was sent at the time `sent`, found the claim waiting. `joined` is whether that request
+    /// joined the claim. Returns whether [`plan`](Self::plan) has new work.
+    pub(crate) fn record_waiting(
         &mut self,
         name: &Name,
         id: ClaimId,
@@ -142,16 +146,16 @@ impl Waiters {
             }),
         }
         if queue.waiters[0].id == id {
-            queue.stands(ahead, self.listen, now);
+            queue.set_position(ahead, self.listen, now);
         }
-        // The claim may have been granted before the engine listened.
+        // If the engine was not yet listening when the request was sent, it may have missed the claim's grant. Poll at once.
         if queue.listens && self.listening_since.is_none_or(|since| since > sent) {
             queue.poll = Some((now, now));
         }
         queue.poll.is_some()
     }
 
-    /// The claim holds, or has ended. Returns whether [`plan`](Self::plan) has new work.
+    /// Forgets a claim that has been granted or has ended. Returns whether [`plan`](Self::plan) has new work.
     pub(crate) fn remove(&mut self, name: &Name, id: ClaimId, now: Moment) -> bool {
         self.queues.get_mut(name).is_some_and(|queue| {
             queue.remove(id, now);
@@ -159,18 +163,19 @@ impl Waiters {
         })
     }
 
-    /// Records the result of a poll that was `sent` then, and found the claim waiting.
+    /// Records that a poll, which was sent at the time `sent`, found its claim waiting.
     pub(crate) fn polled(&mut self, poll: &Poll, ahead: u32, floor: i64, (sent, now): (Moment, Moment)) {
         let is_first = |queue: &&mut Queue| queue.waiters.front().is_some_and(|first| first.id == poll.id);
         let Some(queue) = self.queues.get_mut(&poll.name).filter(is_first) else { return };
         queue.floor = floor;
-        queue.stands(ahead, self.listen, now);
+        queue.set_position(ahead, self.listen, now);
         if queue.listens && self.listening_since.is_none_or(|since| since > sent) {
             queue.poll = Some((now, now));
         }
     }
 
-    /// A poll has not found its claim. The queue may have started again with lower positions.
+    /// Records that a poll did not find its claim. This resets the floor, because the queue may have been recreated with
+    /// lower `seq` values.
     pub(crate) fn missed(&mut self, poll: &Poll, now: Moment) {
         if let Some(queue) = self.queues.get_mut(&poll.name) {
             queue.floor = 0;
@@ -178,13 +183,14 @@ impl Waiters {
         }
     }
 
-    /// When the claim joined through this engine; `Some(None)` if it waits here but did not.
+    /// When the claim joined through this engine. Returns `Some(None)` for a waiter that joined through another engine, and
+    /// `None` for a claim that is not one of this engine's waiters.
     pub(crate) fn joined_at(&self, name: &Name, id: ClaimId) -> Option<Option<Moment>> {
         let waiter = self.queues.get(name)?.waiters.iter().rev().find(|waiter| waiter.id == id)?;
         Some(waiter.joined_at)
     }
 
-    /// Records that a try is sent for the claim. Returns whether it waits here.
+    /// Records that a try is being sent for the claim. Returns whether the claim is one of this engine's waiters.
     pub(crate) fn begin_try(&mut self, name: &Name, id: ClaimId) -> bool {
         let waiter = self
             .queues
@@ -208,7 +214,8 @@ impl Waiters {
         self.queues.get(name).is_some_and(|queue| queue.ahead as usize + queue.waiters.len() >= LONG)
     }
 
-    /// Whether the engine should listen, and the polls to send once it does so.
+    /// Returns whether the engine should be listening, and the polls that are due. The caller must start to listen before it
+    /// sends those polls.
     pub(crate) fn plan(&mut self, now: Moment) -> (bool, Vec<Poll>) {
         self.queues.retain(|_, queue| {
             queue.waiters.retain(|waiter| now < waiter.seen_at + WAITING_TTL_MAX);
@@ -217,7 +224,8 @@ impl Waiters {
         let is_due =
             |queue: &Queue| !queue.waiters.is_empty() && queue.poll.is_some_and(|(from, _)| from <= now);
         for queue in self.queues.values_mut().filter(|queue| is_due(queue)) {
-            // It should be near by now, and listening first saves a poll.
+            // The waiter has probably come near the head by now. Starting to listen before this poll saves the extra poll
+            // that must follow a `LISTEN`.
             queue.listens |= self.listen != Listen::Never && queue.ahead <= 4 * NEAR;
         }
         let listen = self.listen == Listen::Always || self.queues.values().any(|queue| queue.listens);
@@ -225,7 +233,7 @@ impl Waiters {
         let polls = self.queues.iter_mut().filter(|(_, queue)| is_due(queue) || starts && queue.listens);
         let polls = polls.filter_map(|(name, queue)| {
             let id = queue.waiters.front()?.id;
-            // This stands if the poll fails.
+            // Schedule a retry in case this poll fails. A successful poll replaces it.
             queue.poll = Some((now + POLL_MAX, now + POLL_MAX));
             Some(Poll { name: name.clone(), id, floor: queue.floor })
         });
@@ -252,11 +260,11 @@ mod tests {
         Moment::BOOT + Duration::from_millis(millis)
     }
 
-    /// Waits behind `ahead` claims, of which one leaves each `pace` ms. Returns how many claims were ahead at each poll, until
-    /// the engine listens or the claim holds.
+    /// Simulates a waiter behind `ahead` claims, of which one leaves every `pace` ms, until the engine listens or the claim
+    /// is granted. Returns how many claims were ahead at each poll, and the elapsed time.
     fn polls(listen: Listen, ahead: u32, pace: u32) -> (Vec<u32>, Duration) {
         let (mut waiters, name, mut now) = (Waiters::new(listen), Name::new("m").unwrap(), at(0));
-        waiters.waits(&name, ID, ahead, true, (now, now));
+        waiters.record_waiting(&name, ID, ahead, true, (now, now));
         let mut seen = Vec::new();
         loop {
             now = waiters.next_due(now);
@@ -283,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn without_listen_the_delay_is_a_small_part_of_the_wait() {
+    fn polling_adds_only_a_small_delay_to_the_wait() {
         for (ahead, pace) in [(1, 20), (1, 60_000), (10, 100), (200, 5)] {
             let (seen, waited) = polls(Listen::Never, ahead, pace);
             let needed = Duration::from_millis(u64::from(ahead * pace));
@@ -296,18 +304,18 @@ mod tests {
     fn a_request_that_preceded_listen_is_followed_by_a_poll() {
         let (mut waiters, name) = (Waiters::new(Listen::NearTheHead), Name::new("m").unwrap());
         waiters.listening_since = Some(at(10));
-        assert!(!waiters.waits(&name, ID, 1, true, (at(10), at(11))));
-        assert!(waiters.waits(&name, ClaimId(2), 2, true, (at(9), at(11))));
+        assert!(!waiters.record_waiting(&name, ID, 1, true, (at(10), at(11))));
+        assert!(waiters.record_waiting(&name, ClaimId(2), 2, true, (at(9), at(11))));
         assert_eq!(waiters.plan(at(11)).1.len(), 1);
     }
 
     #[test]
-    fn an_engine_stops_listening_when_its_waiters_have_left_or_lapsed() {
+    fn listening_stops_when_all_waiters_have_left_or_expired() {
         let (mut waiters, name) = (Waiters::new(Listen::NearTheHead), Name::new("m").unwrap());
-        waiters.waits(&name, ID, 1, true, (at(0), at(0)));
+        waiters.record_waiting(&name, ID, 1, true, (at(0), at(0)));
         waiters.remove(&name, ID, at(1));
         assert_eq!([1000, 3000].map(|millis| waiters.plan(at(millis)).0), [true, false]);
-        waiters.waits(&name, ID, 1, true, (at(4000), at(4000)));
+        waiters.record_waiting(&name, ID, 1, true, (at(4000), at(4000)));
         assert_eq!([8000, 9000].map(|millis| waiters.plan(at(millis)).0), [true, false]);
         assert_eq!(waiters.next_due(at(9000)), Moment::NEVER);
     }

@@ -18,7 +18,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_
 
 /// Runs until the engine is dropped. A message on `changed` means that there may be new work.
 pub(crate) async fn run(engine: Weak<Inner>, mut changed: mpsc::Receiver<()>) {
-    // The last session that has listened.
+    // `listener` is the session on which the engine last ran `LISTEN`.
     let (mut listener, mut backoff) = (Weak::new(), BACKOFF);
     while let Some(inner) = engine.upgrade() {
         let clock = inner.context.env.clock.clone();
@@ -44,14 +44,14 @@ pub(crate) async fn run(engine: Weak<Inner>, mut changed: mpsc::Receiver<()>) {
         tokio::select! {
             _ = changed.recv() => {}
             () = clock.sleep_until(due) => {}
-            // What broke the connection may take a while.
+            // Pause before reconnecting, because the cause of the lost connection may persist for a while.
             () = lost => clock.sleep_until(clock.now() + backoff.delay()).await,
         }
     }
 }
 
 impl Inner {
-    /// Starts or stops listening, and sends the polls that are due. `None` if that has failed.
+    /// Starts or stops listening, and sends the polls that are due. Returns `None` if a request has failed.
     async fn watch_once(&self, listener: &mut Weak<Session>) -> Option<()> {
         let is_current = self.pool.is_main(listener);
         let (listens, (listen, polls)) = {
@@ -73,8 +73,9 @@ impl Inner {
             }
             Ok::<_, tokio_postgres::Error>(self.context.env.now())
         };
-        // The server runs the poll after the `LISTEN`, so the two miss no grant.
-        let poll = request::poll(&session.connection.client, &session.work, &polls);
+        // The server runs the poll after the `LISTEN`, so no grant is missed: the poll finds an earlier one, and a later one
+        // is notified.
+        let poll = request::poll(&session.connection.client, &session.statements, &polls);
         let Some((switched, positions)) = self.context.in_time(join(switch, poll)).await else {
             self.pool.forget(&session);
             return None;
@@ -84,7 +85,8 @@ impl Inner {
             self.waiters().listening_since = Some(switched_at);
             *listener = Arc::downgrade(&session);
             if !is_current {
-                // The previous session may have been lost with more than notifications.
+                // Make every watched claim recheck. The loss of the previous session may have cost more than notifications:
+                // the server may also have lost claims.
                 self.context.inbox.look();
             }
         }
@@ -97,9 +99,9 @@ impl Inner {
         let now = self.context.env.now();
         for (poll, Position { handoffs, floor, holders }) in polls.iter().zip(positions) {
             let mut waiters = self.waiters();
-            let ours: Vec<_> =
+            let granted: Vec<_> =
                 holders.into_iter().filter(|(id, _)| waiters.joined_at(&poll.name, *id).is_some()).collect();
-            for (id, _) in &ours {
+            for (id, _) in &granted {
                 waiters.remove(&poll.name, *id, now);
             }
             match handoffs {
@@ -107,7 +109,7 @@ impl Inner {
                 None => waiters.missed(poll, now),
             }
             drop(waiters);
-            ours.into_iter().for_each(|(id, token)| self.context.tell(id, token));
+            granted.into_iter().for_each(|(id, token)| self.context.notify_grant(id, token));
             if handoffs.is_none() {
                 self.context.inbox.deliver(poll.id, Hint::Look);
             }

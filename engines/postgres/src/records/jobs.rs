@@ -12,7 +12,7 @@ use crate::records::reserved;
 const OPERATION: &str = "job";
 const PREFIX: &str = "job:";
 
-/// The most records on a page, which bounds the size of a reply.
+/// The maximum number of records on a page, which bounds the size of a reply.
 const PAGE_MAX: usize = 256;
 
 pub(crate) struct Jobs {
@@ -45,7 +45,8 @@ impl JobStore for Jobs {
 
     fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
         Box::pin(async move {
-            // A statement cannot contain NUL, and neither can a name.
+            // No name contains NUL, so nothing matches. The prefix must not be sent, because a statement cannot contain NUL
+            // either.
             if query.prefix.contains('\0') {
                 return Ok(Records::default());
             }

@@ -8,7 +8,7 @@ use crate::records::reserved;
 
 const KEY: &str = "setting";
 
-/// Applies `change` and returns the value.
+/// Applies the compare-and-swap `change`, if there is one, and returns the setting's current value.
 pub(crate) async fn swap(inner: &Inner, change: Option<&Swap>) -> Result<Option<String>> {
     let rows = reserved::query(inner, "setting", |checked| {
         let write =

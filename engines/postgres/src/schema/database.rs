@@ -39,7 +39,8 @@ impl Database {
         }
     }
 
-    /// The highest token that the database has returned. A sequence below it has been set back.
+    /// The highest token that the database has returned to this engine. If the sequence is below it, the sequence has been
+    /// set back.
     pub(crate) fn highest_token(&self) -> i64 {
         self.highest_token.load(Ordering::Relaxed)
     }
@@ -48,7 +49,8 @@ impl Database {
         self.highest_token.fetch_max(token, Ordering::Relaxed);
     }
 
-    /// A statement that selects the engine's tables, for the transaction or for the session. It returns no row.
+    /// A statement that sets the `search_path` to the engine's tables: for the transaction if `local`, and otherwise for the
+    /// session. It returns no row.
     pub(crate) fn set_search_path(&self, local: bool) -> String {
         let found = self.location.get().map(|location| location.search_path.clone());
         let configured = || self.schema.as_deref().map(identifier).or_else(|| self.search_path.clone());
@@ -71,7 +73,7 @@ impl Database {
     /// Runs statements in one transaction under [`local_settings`](Self::local_settings). The caller bounds the time.
     pub(crate) async fn query(&self, client: &Client, sql: &str) -> PgResult<Vec<Row>> {
         let sql = self.local_settings() + sql;
-        error::despite_timeout(|| sql::rows(client, &sql)).await
+        error::retry_cancelled(|| sql::rows(client, &sql)).await
     }
 
     /// The last row of [`query`](Self::query).
@@ -80,8 +82,8 @@ impl Database {
     }
 }
 
-/// Where an engine's first connection found the tables. The engine keeps to them, whatever `search_path` a later or pooled
-/// session has.
+/// Where an engine's first connection found the tables. The engine keeps using those tables, whatever `search_path` a later
+/// or pooled session has.
 pub(crate) struct Location {
     /// The quoted schema of everything named `leasehold_*`.
     pub(super) schema: String,
@@ -101,7 +103,8 @@ impl Location {
         self.tables.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A query for whether the tables were `moved`, or could only be recreated in another schema.
+    /// A query whose column `moved` is true if the tables were moved to another schema, or if their schema was dropped and
+    /// this client will not create it again.
     pub(super) fn moved(&self, creates_schema: bool) -> String {
         let (schema, tables) = (literal(&self.schema), literal(&self.tables()));
         format!(

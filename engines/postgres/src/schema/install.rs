@@ -44,12 +44,13 @@ pub const SCHEMA: &str = concat!(include_str!("begin.sql"), definitions!(), "COM
 
 /// Begins the transaction that creates or changes the schema, for one client at a time.
 const BEGIN: &str = include_str!("begin.sql");
-const TABLES: &str = definitions!();
+const DEFINITIONS: &str = definitions!();
 
 /// The version of the schema that this release creates.
 pub(crate) const VERSION: i64 = 108;
 
-/// The first version with a `leasehold_request` that works on this server. That of 107 needs PostgreSQL 14.
+/// The first schema version whose `leasehold_request` works on this server. The procedure of version 107 needs PostgreSQL
+/// 14.
 fn first_with_procedure(server_version: i64) -> i64 {
     if server_version >= 140_000 { 107 } else { 108 }
 }
@@ -57,20 +58,23 @@ fn first_with_procedure(server_version: i64) -> i64 {
 /// Before this version, `leasehold_work` misreads its own records under `standard_conforming_strings = off`.
 const WITHOUT_BACKSLASHES: i64 = 105;
 
-/// Programs use tables of any version of their own era, and refuse those of a later one. So within an era none may need what its
-/// first tables lack: a change that does begins the next hundred.
+/// The compatibility group of a schema version: its hundreds. A client uses tables of any version in its own era, and
+/// refuses those of a later era. So a client must not require anything that the first version of its era lacks. A change
+/// that does require something new must start the next hundred.
 fn era(version: i64) -> i64 {
     version / 100
 }
 
-/// Whether somebody has made it meanwhile. `to_regclass` may go on saying no for the rest of a transaction.
-const MADE: &str = "
+/// Whether `leasehold_schema` exists, because another client may have created it in the meantime. This reads `pg_class`,
+/// since `to_regclass` can keep reporting a table as missing for the rest of a transaction.
+const SCHEMA_EXISTS: &str = "
     SELECT EXISTS (SELECT FROM pg_class WHERE relname = 'leasehold_schema' AND pg_table_is_visible(oid)) AS made";
 
-/// The table is empty after a restore without data.
+/// Reads the schema version. The result is null if the table is empty, as after a restore without data.
 pub(crate) const STORED_VERSION: &str = "SELECT max(version) AS version FROM leasehold_schema";
 
-/// What exists on the search path. `may_call` is null if a part of the procedure is missing. The last row has the tables that `leasehold_work` finds on its own path.
+/// Finds out which of leasehold's objects exist on the search path. `may_call` is null if `leasehold_request` or a function
+/// that it needs is missing. The last row has the tables that `leasehold_work` finds on its own search path.
 const SURVEY: &str = "
     SELECT current_setting('server_encoding') AS encoding, current_setting('server_version_num') AS server_version,
            current_setting('standard_conforming_strings') = 'on' AS standard_strings,
@@ -94,7 +98,7 @@ const SURVEY: &str = "
      WHERE proname = 'leasehold_work' AND pg_function_is_visible(oid) AND starts_with(setting, 'search_path=');
     SELECT to_regclass('distributed_locks')::oid || ' ' || to_regclass('leasehold_claim')::oid AS tables";
 
-/// What an engine uses of the schema.
+/// Which parts of the schema an engine needs. The advisory engine needs only the token sequence.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Needs {
     Sequence,
@@ -121,7 +125,7 @@ impl Survey {
         }
     }
 
-    /// What running the schema again would repair.
+    /// Describes a defect that running the schema script again would repair, if there is one.
     fn damage(&self, needs: Needs) -> Option<&'static str> {
         let Self { session, function } = self;
         if session.text("ordered").is_none() {
@@ -143,7 +147,7 @@ impl Survey {
         }
     }
 
-    /// Empty if a lock table is missing.
+    /// The OIDs of the two lock tables, or an empty string if either is missing.
     fn tables(&self) -> &str {
         self.session.text("tables").unwrap_or_default()
     }
@@ -167,7 +171,7 @@ pub(crate) struct Installed<'a> {
     pub(crate) location: &'a Location,
     /// Whether a working `leasehold_request` exists, and this role may call it.
     pub(crate) has_procedure: bool,
-    /// The same for `leasehold_pooled`, `leasehold_acquire` and `leasehold_release`.
+    /// Whether `leasehold_pooled`, `leasehold_acquire` and `leasehold_release` exist, and this role may call them.
     pub(crate) has_single: bool,
 }
 
@@ -187,7 +191,8 @@ pub(crate) async fn prepare<'a>(
     }
 }
 
-/// The same for an engine that only draws tokens, whatever definition `distributed_locks` has.
+/// Like [`prepare`], for the advisory engine. That engine only draws tokens, so the definition of `distributed_locks` is not
+/// checked.
 pub(crate) async fn prepare_tokens<'a>(db: &'a Database, client: &Client) -> Result<&'a Location> {
     let survey = Survey::of(db, client).await.map_err(|e| error::request("connect", &db.address, e))?;
     let version = survey.version(db, client).await;
@@ -230,14 +235,16 @@ async fn install<'a>(
         needs == Needs::Everything && survey.tables().is_empty() && (has_remains || known.is_some());
     let is_incomplete = survey.damage(needs).is_some()
         || survey.session.text("may_call").and(survey.session.text("has_single")).is_none();
-    let (repair, mut obstacle) = (version == VERSION && is_incomplete, String::new());
-    // An attempt that must fail would put an error into the server's log at every start.
+    let (repair, mut failure) = (version == VERSION && is_incomplete, String::new());
+    // If the tables are usable and this role may not upgrade them, do not try. The failure would put an error into the
+    // server's log at every start.
     let is_usable = era(version) == era(VERSION) && survey.damage(needs).is_none();
     if (version < VERSION || repair) && !(is_usable && survey.session.is("cannot_upgrade")) {
-        match bring_up(db, client, repair).await {
-            Ok(brought) => {
-                (version, survey) = (brought, Survey::of(db, client).await.map_err(fail)?);
-                // The table engine reports the pause among its checks.
+        match run_script(db, client, repair).await {
+            Ok(upgraded) => {
+                (version, survey) = (upgraded, Survey::of(db, client).await.map_err(fail)?);
+                // If the tables were lost, warn of the pause in granting locks. The table engine does that later, in its
+                // checks.
                 if needs == Needs::Sequence
                     && let Some(pause) = loss::pause(db, client).await.map_err(fail)?
                 {
@@ -245,17 +252,17 @@ async fn install<'a>(
                 }
             }
             Err(e) => match e.as_db_error() {
-                Some(said) if is_lost && error::is_denied(&e) => {
+                Some(report) if is_lost && error::is_denied(&e) => {
                     let message = format!(
                         "{LOST}, and this role cannot recreate them ({}); ask an administrator to run the output of \
                          `leasehold schema postgres`, including the grants",
-                        said.message()
+                        report.message()
                     );
                     return refuse(ErrorKind::Denied, exclusion_at_risk(message));
                 }
                 // A role that may not change the tables uses them as they are.
-                Some(said) if era(version) == era(VERSION) => {
-                    obstacle = format!(", and this client could not repair that ({})", said.message());
+                Some(report) if era(version) == era(VERSION) => {
+                    failure = format!(", and this client could not repair that ({})", report.message());
                 }
                 _ => return Err(fail(e)),
             },
@@ -274,7 +281,7 @@ async fn install<'a>(
         misreads.then_some("the installed functions are unsafe with `standard_conforming_strings = off`");
     if let Some(damage) = survey.damage(needs).or(outdated) {
         let message = format!(
-            "{damage}{obstacle}; ask the owner of the tables to run the output of `leasehold schema postgres`"
+            "{damage}{failure}; ask the owner of the tables to run the output of `leasehold schema postgres`"
         );
         return refuse(ErrorKind::Corrupt, message);
     }
@@ -293,7 +300,8 @@ async fn install<'a>(
     })
 }
 
-/// The server logs a failed statement in full. So the script is passed as a value, and its error is raised again without it.
+/// The server logs a failed statement in full, and the script is long. So the script is passed as a parameter and run from a
+/// `DO` block, which raises any error again without the script's text.
 const STORE_SCRIPT: &str = "SELECT set_config('leasehold.script', $1, true) IS NULL";
 const RUN_SCRIPT: &str = "
     DO $$ BEGIN
@@ -302,12 +310,12 @@ const RUN_SCRIPT: &str = "
         RAISE USING ERRCODE = SQLSTATE, MESSAGE = SQLERRM;
     END $$";
 
-/// Adds what is missing, all of it or nothing; tells which version it is then, for somebody else may have been faster.
-/// With `repair`, it also runs on tables of this release's version.
-async fn bring_up(db: &Database, client: &Client, repair: bool) -> PgResult<i64> {
+/// Creates or upgrades the schema in one transaction. Returns the resulting version, which can be later than [`VERSION`] if
+/// a newer client got there first. With `repair`, the script also runs on tables that already have this release's version.
+async fn run_script(db: &Database, client: &Client, repair: bool) -> PgResult<i64> {
     let one =
         |sql| async move { sql::rows(client, sql).await.map(|mut rows| rows.pop().unwrap_or_default()) };
-    let added = async {
+    let result = async {
         let prelude = format!(
             "COMMITTED; {} SELECT set_config('leasehold.schema', {}, true), set_config('leasehold.existed', '{}', true); {}",
             db.local_settings(),
@@ -317,18 +325,19 @@ async fn bring_up(db: &Database, client: &Client, repair: bool) -> PgResult<i64>
         );
         client.batch_execute(&BEGIN.replacen("COMMITTED;", &prelude, 1)).await?;
         let version =
-            if one(MADE).await?.is("made") { one(STORED_VERSION).await?.number("version") } else { 0 };
+            if one(SCHEMA_EXISTS).await?.is("made") { one(STORED_VERSION).await?.number("version") } else { 0 };
         if version < VERSION || repair && version == VERSION {
-            client.query_typed(STORE_SCRIPT, &[(&TABLES, Type::TEXT)]).await?;
+            client.query_typed(STORE_SCRIPT, &[(&DEFINITIONS, Type::TEXT)]).await?;
             client.batch_execute(RUN_SCRIPT).await?;
         }
         client.batch_execute("COMMIT").await?;
         Ok(version.max(VERSION))
     }
     .await;
-    if added.is_err() {
-        // What it fails with is told; a session in which this fails too is of no more use, and found to be so.
+    if result.is_err() {
+        // The caller gets the original error. If the rollback fails too, the session is broken, and its next request will
+        // show that.
         drop(client.batch_execute("ROLLBACK").await);
     }
-    added
+    result
 }

@@ -8,10 +8,11 @@ use crate::error;
 use crate::schema::database::Database;
 use crate::schema::sql::Row;
 
-/// `leasehold:` and the id of a claim.
+/// The minimum width of `owner_id`, which must hold `leasehold:` and a claim id.
 const OWNER_CHARS: usize = 42;
 
-/// Under another collation, names could not be compared with those in `leasehold_claim`, or two names would share a row.
+/// Reads the columns. The collation of `lock_name` must be the default or `C`. Under another, its names could not be
+/// compared with those in `leasehold_claim`, or two different names would share a row.
 const COLUMNS: &str = "
     SELECT attname AS column, format_type(atttypid, atttypmod) AS type, attnotnull AND NOT atthasdef AS required,
            (SELECT collname FROM pg_collation WHERE oid = attcollation AND collname NOT IN ('default', 'C')) AS collation
@@ -24,7 +25,8 @@ const TABLE: &str = "
            AND i.indimmediate AND i.indisvalid AND a.attname = 'lock_name') AS keyed,
            (SELECT relpersistence = 'p' FROM pg_class WHERE oid = 'distributed_locks'::regclass) AS logged";
 
-/// What an administrator may have done to any of the tables. Row-level security is accepted if it provably hides nothing.
+/// Finds changes to any of the tables that break locking: partitioning, row-level security, and publication without a
+/// replica identity. Row-level security is accepted if it provably hides nothing.
 const HAZARDS: &str = "
     SELECT relname AS table, relkind <> 'r' OR EXISTS (SELECT FROM pg_inherits WHERE inhparent = c.oid) AS split,
            row_security_active(c.oid) AND (
@@ -40,14 +42,14 @@ const HAZARDS: &str = "
       FROM pg_class c
      WHERE relname IN ('distributed_locks', 'leasehold_claim', 'leasehold_schema') AND pg_table_is_visible(c.oid)";
 
-/// How many characters the columns take.
+/// The maximum number of characters in the columns `lock_name` and `owner_id`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     pub(crate) name: usize,
     pub(crate) owner: usize,
 }
 
-/// Looks the table over. It is never altered.
+/// Checks the table's definition, and returns its columns' limits. It never alters the table.
 pub(crate) async fn check(db: &Database, client: &Client) -> Result<Limits> {
     let address = &db.address;
     let rows = db.query(client, &format!("{COLUMNS}; {HAZARDS}; {TABLE}")).await;
@@ -58,22 +60,22 @@ pub(crate) async fn check(db: &Database, client: &Client) -> Result<Limits> {
     }
     let column = |row: &Row| Some((row.text("column")?.into(), row.text("type")?.into(), row.is("required")));
     let columns: Vec<(String, String, bool)> = rows.iter().filter_map(column).collect();
-    let mut wrong = wrongs(&columns);
+    let mut flaws = column_flaws(&columns);
     let name = rows.iter().find(|row| row.text("column") == Some("lock_name"));
     if let Some(collation) = name.and_then(|row| row.text("collation")) {
-        wrong.push(format!("`lock_name` has the collation `{collation}` and not the default or `C`"));
+        flaws.push(format!("`lock_name` has the collation `{collation}` and not the default or `C`"));
     }
     if !table.is("keyed") {
-        wrong.push("`lock_name` alone is not its primary key".to_owned());
+        flaws.push("`lock_name` alone is not its primary key".to_owned());
     }
     if !table.is("logged") {
-        wrong.push("it is not `LOGGED`, so a crash of the database empties it".to_owned());
+        flaws.push("it is not `LOGGED`, so a crash of the database empties it".to_owned());
     }
-    if !wrong.is_empty() {
+    if !flaws.is_empty() {
         let message = format!(
             "the table `distributed_locks` has an incompatible definition, and was not changed: {}; compare it with the \
              output of `leasehold schema postgres`, or use another database or schema",
-            wrong.join("; ")
+            flaws.join("; ")
         );
         return Err(Error::new(ErrorKind::Corrupt, "connect", message).with("database", address));
     }
@@ -110,13 +112,13 @@ fn hazard(row: &Row) -> Option<(ErrorKind, String)> {
     }
 }
 
-/// How many characters a type takes, if it is one of text and has a limit.
+/// The length limit of a `varchar(N)` type. `None` for any other type.
 fn limit(kind: &str) -> Option<usize> {
     kind.strip_prefix("character varying(")?.strip_suffix(')')?.parse().ok()
 }
 
-fn wrongs(columns: &[(String, String, bool)]) -> Vec<String> {
-    let mut wrong = Vec::new();
+fn column_flaws(columns: &[(String, String, bool)]) -> Vec<String> {
+    let mut flaws = Vec::new();
     for (name, wants) in [
         ("lock_name", "text"),
         ("owner_id", "text"),
@@ -124,7 +126,7 @@ fn wrongs(columns: &[(String, String, bool)]) -> Vec<String> {
         ("created_at", "timestamp with time zone"),
     ] {
         let Some((_, kind, _)) = columns.iter().find(|(column, ..)| column == name) else {
-            wrong.push(format!("there is no column `{name}` ({wants})"));
+            flaws.push(format!("there is no column `{name}` ({wants})"));
             continue;
         };
         let fits = match wants {
@@ -132,14 +134,14 @@ fn wrongs(columns: &[(String, String, bool)]) -> Vec<String> {
             wants => kind == wants,
         };
         if !fits {
-            wrong.push(format!("`{name}` is {kind} and not {wants}"));
+            flaws.push(format!("`{name}` is {kind} and not {wants}"));
         } else if name == "owner_id" && limit(kind).is_some_and(|most| most < OWNER_CHARS) {
-            wrong.push(format!("`owner_id` is {kind} and too short: an owner has {OWNER_CHARS} characters"));
+            flaws.push(format!("`owner_id` is {kind} and too short: an owner has {OWNER_CHARS} characters"));
         }
     }
     let known = |name: &str| ["lock_name", "owner_id", "expires_at", "created_at"].contains(&name);
-    for (name, ..) in columns.iter().filter(|(name, _, must)| *must && !known(name)) {
-        wrong.push(format!("`{name}` is NOT NULL and has no default"));
+    for (name, ..) in columns.iter().filter(|(name, _, required)| *required && !known(name)) {
+        flaws.push(format!("`{name}` is NOT NULL and has no default"));
     }
-    wrong
+    flaws
 }

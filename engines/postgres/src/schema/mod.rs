@@ -19,16 +19,17 @@ pub(crate) use self::database::{Database, Location};
 use self::locks_table::Limits;
 use self::tokens::Baseline;
 
-/// What checking the database has found.
+/// What a session has learned by checking the database.
 #[derive(Clone)]
 pub(crate) struct Checked {
     pub(crate) limits: Limits,
     pub(crate) baseline: Baseline,
-    /// The statement of `inspect`.
+    /// The SQL statement that `inspect` runs.
     pub(crate) inspect: String,
     /// The qualified name of `leasehold_claim`.
     pub(crate) claims: String,
     /// Whether requests go through `leasehold_request`.
     pub(crate) has_procedure: bool,
+    /// Whether simple joins and releases can use their own, cheaper routines.
     pub(crate) has_fast_paths: bool,
 }

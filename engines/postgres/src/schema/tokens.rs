@@ -6,16 +6,19 @@ use crate::error::PgResult;
 use crate::schema::database::{Database, Location};
 use crate::schema::sql::literal;
 
-/// The advisory lock that is shared to draw a token, and exclusive to raise the sequence.
+/// The key of the advisory lock that guards the sequence. A transaction takes it in shared mode to draw a token, and
+/// exclusively to raise the sequence.
 pub(crate) const RAISING: i64 = 7_810_774_602_817_235_315;
 
 /// The server's clock in microseconds, capped so that a wrong clock cannot use up all tokens.
 const CLOCK: &str = "least((extract(epoch FROM clock_timestamp()) * 1000000)::bigint, 4503599627370496)";
 
-/// Identifies one run of one server. A primary cannot become a standby without a restart.
+/// The server's start time, which identifies one run of one server. It also reveals a demotion, because a primary cannot
+/// become a standby without a restart.
 pub(crate) const SERVER_START: &str = "(date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint";
 
-/// An advisory lock's draw raises a sequence that is this many microseconds behind the clock.
+/// When the advisory engine draws a token, it first raises the sequence if that is more than this many microseconds behind
+/// the clock.
 const LAG_MAX: i64 = 100_000;
 
 /// An expression that draws a token no lower than the clock and `floor`. It needs [`RAISING`] exclusively.
@@ -26,8 +29,8 @@ fn raised(location: &Location, floor: i64) -> String {
     )
 }
 
-/// An expression that changes with the server, with recreated tables, with a recreated or altered sequence, and with row-level security.
-/// `leasehold_acquire` computes the same.
+/// An expression whose value changes if the server is restarted or replaced, the tables are recreated, the sequence is
+/// recreated or altered, or row-level security starts to apply. `leasehold_acquire` computes the same value.
 fn fingerprint(location: &Location) -> String {
     format!(
         "concat_ws(' ', {SERVER_START}, pg_relation_filenode({0}), row_security_active({1}::regclass),
@@ -38,7 +41,7 @@ fn fingerprint(location: &Location) -> String {
     )
 }
 
-/// The database as it was when a session raised the sequence.
+/// The database's [`fingerprint`] at the time when a session raised the sequence. Requests compare it with the current one.
 #[derive(Clone)]
 pub(crate) struct Baseline {
     /// An SQL condition that is true while the fingerprint is the same.
@@ -52,7 +55,8 @@ impl Baseline {
     /// Raises the sequence to the clock and to the highest token that this engine has seen.
     pub(crate) async fn raise(db: &Database, client: &Client, location: &Location) -> PgResult<Self> {
         let fingerprint = fingerprint(location);
-        // All joins wait for this transaction, so it does not flush. The flush of the first grant covers it.
+        // Do not wait for a flush, because all joins are blocked until this transaction ends. The flush of the next grant
+        // makes this change durable too.
         let raise = raise(location, db.highest_token());
         let raise = format!("SET LOCAL synchronous_commit = off; {raise}, {fingerprint} AS fingerprint");
         let row = db.query_one(client, &raise).await?;
@@ -61,7 +65,8 @@ impl Baseline {
         Ok(Self { unchanged: format!("{fingerprint} = {found}"), found, sequence: location.sequence() })
     }
 
-    /// An SQL condition that is true while tokens can be drawn. Parameter number `highest` is the highest token seen.
+    /// An SQL condition that is true while it is safe to draw tokens: the fingerprint is unchanged, and the sequence has not
+    /// gone below the highest token seen. `highest` is the number of the statement parameter that holds that token.
     pub(crate) fn may_draw(&self, highest: usize) -> String {
         format!("({} AND pg_sequence_last_value({}) >= ${highest}) IS TRUE", self.unchanged, self.sequence)
     }
@@ -74,8 +79,10 @@ pub(crate) fn raise(location: &Location, floor: i64) -> String {
 
 /// An expression that draws a token for an advisory lock.
 ///
-/// Advisory locks span schemas, and a role may have no access to another schema's sequence. If there is one, the clock is the
-/// only common order, so every draw raises to it. Otherwise a draw raises a lagging sequence if that needs no wait.
+/// Advisory locks are shared by the whole database, but each schema may have its own sequence, which other roles may be
+/// unable to access. If there is a second sequence, only the clock orders all tokens, so every draw raises the sequence to
+/// the clock. Otherwise a draw raises the sequence only if it lags behind the clock and [`RAISING`] can be taken without
+/// waiting.
 pub(crate) fn draw(location: &Location) -> String {
     let sequence = location.sequence();
     format!(

@@ -3,8 +3,9 @@
 use crate::schema::Location;
 use crate::schema::tokens::Baseline;
 
-/// Claims that live, and of those that hold only those whose row says so; and the rows that are others'. There is always
-/// at least one row, whose last column says whether the database is still the one that the session has checked.
+/// The statement that lists unexpired claims, and the rows that other programs have in `distributed_locks`. A holder is
+/// listed only if its lock's row in `distributed_locks` confirms it. The result always has at least one row, whose last
+/// column says whether the database is still the one that the session has checked.
 pub(crate) fn statement(location: &Location, baseline: &Baseline) -> String {
     let (locks, claims, unchanged) =
         (&location.locks, location.qualified("leasehold_claim"), &baseline.unchanged);

@@ -18,21 +18,22 @@ pub(crate) enum Status {
     Held(Token),
     Queued(Queued),
     Refused(Refusal),
-    /// A leave has not found it.
+    /// The request was a leave, and the claim did not exist.
     Missing,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Queued {
     pub(crate) ahead: u32,
-    /// The least number of releases before the claim fits.
+    /// The minimum number of releases before the claim can be granted.
     pub(crate) handoffs: u32,
     pub(crate) look_again: Duration,
     /// Whether another program holds the lock. Its release sends no notification.
     pub(crate) foreign: bool,
-    /// The token under which the claim will hold. Schemas before 107 return it only with `behind`.
+    /// The token that the claim will have when it is granted. Schema versions before 107 return it only together with
+    /// `behind`.
     pub(crate) token: Option<Token>,
-    /// Its predecessor, if all claims up to this one are exclusive.
+    /// The claim's predecessor. It is known only if this claim and all claims ahead of it are exclusive.
     pub(crate) behind: Option<QueuePosition>,
 }
 
@@ -50,23 +51,25 @@ pub(crate) struct Successor {
 pub(crate) enum Skipped {
     /// The database is not the one that the session has checked.
     Changed,
-    /// Other requests of leasehold were ahead for too long.
+    /// The statement waited too long behind other leasehold requests.
     Crowded,
     /// Another transaction keeps a row locked.
     Blocked,
 }
 
-/// The result of one statement. A claim that is not in it is gone.
+/// The result of one statement. A requested claim that has no status here no longer exists, unless its lock is `busy` or the
+/// statement was `skipped`.
 #[derive(Debug, Default)]
 pub(crate) struct Reply {
     pub(crate) statuses: HashMap<ClaimId, Status>,
-    /// Names that were left out, because another transaction has locked their rows.
+    /// The names of the locks that the statement skipped because another transaction has locked their rows.
     pub(crate) busy: Vec<String>,
     pub(crate) successors: Vec<Successor>,
     pub(crate) skipped: Option<Skipped>,
 }
 
-/// The values of a column. A function returns one in each row, and `leasehold_request` an array in its only row.
+/// The values of the result column `nth`. A function returns one value in each row, whereas the procedure
+/// `leasehold_request` returns them all as an array in its only row.
 fn column<'a, T: FromSql<'a>>(rows: &'a [Row], nth: usize) -> PgResult<Vec<Option<T>>> {
     match rows {
         [row] if row.columns().first().is_some_and(|first| *first.type_() == Type::TEXT_ARRAY) => {
@@ -136,7 +139,8 @@ impl Reply {
 impl Queued {
     /// `detail` is `PREVIOUS_ID:TOKEN`, `TOKEN HANDOFFS` or empty.
     fn new(ahead: u32, look_again: Duration, foreign: bool, detail: &str) -> Self {
-        let position = told(detail).map(|(before, token)| QueuePosition { before, first: ahead == 1, token });
+        let position =
+            parse_id_token(detail).map(|(before, token)| QueuePosition { before, first: ahead == 1, token });
         let (token, handoffs) = detail.split_once(' ').unwrap_or_default();
         Self {
             ahead,
@@ -150,12 +154,12 @@ impl Queued {
 }
 
 /// Parses `ID:TOKEN`.
-pub(crate) fn told(text: &str) -> Option<(ClaimId, Token)> {
+pub(crate) fn parse_id_token(text: &str) -> Option<(ClaimId, Token)> {
     let (id, number) = text.split_once(':')?;
     Some((id.parse().ok()?, Token::new(number.parse().ok()?)?))
 }
 
-/// A duration in microseconds; zero if it is missing or negative.
+/// Converts microseconds to a duration, which is zero if the number is missing or negative.
 pub(crate) fn span(micros: Option<i64>) -> Duration {
     Duration::from_micros(micros.unwrap_or_default().max(0).unsigned_abs())
 }

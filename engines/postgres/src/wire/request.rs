@@ -12,7 +12,7 @@ use tokio_postgres::{Client, Row, Statement};
 use crate::error::PgResult;
 use crate::schema::sql::literal;
 use crate::schema::{Checked, Location};
-use crate::wire::reply::{Reply, told};
+use crate::wire::reply::{Reply, parse_id_token};
 
 /// A request for one claim.
 #[derive(Clone, Copy, Debug)]
@@ -27,16 +27,16 @@ impl Item<'_> {
     pub(crate) fn id(&self) -> ClaimId {
         match self {
             Self::Join(claim) | Self::Try(claim) => claim.id,
-            Self::Refresh(ask) => ask.claim.id,
-            Self::Leave(ask) => ask.claim.id,
+            Self::Refresh(item) => item.claim.id,
+            Self::Leave(item) => item.claim.id,
         }
     }
 
     pub(crate) fn name(&self) -> &Name {
         match self {
             Self::Join(claim) | Self::Try(claim) => &claim.name,
-            Self::Refresh(ask) => &ask.claim.name,
-            Self::Leave(ask) => &ask.claim.name,
+            Self::Refresh(item) => &item.claim.name,
+            Self::Leave(item) => &item.claim.name,
         }
     }
 
@@ -48,8 +48,9 @@ impl Item<'_> {
         matches!(self, Self::Leave(_))
     }
 
-    /// Its statement if it is the only item for its lock. `owner_id` has room for `owner_max` characters.
-    pub(crate) fn kind_alone(&self, owner_max: usize) -> RequestKind {
+    /// The kind of statement that carries this item if the batch has no other item for its lock. A join or try can take the
+    /// fast path only if its whole record fits into the column `owner_id`, which has room for `owner_max` characters.
+    pub(crate) fn fast_path_kind(&self, owner_max: usize) -> RequestKind {
         match self {
             Self::Join(Claim { at_least, meta, .. }) | Self::Try(Claim { at_least, meta, .. })
                 if at_least.is_zero()
@@ -64,14 +65,14 @@ impl Item<'_> {
     }
 }
 
-/// The most characters that an uncontended claim needs in `owner_id`, besides its owner's label.
+/// The maximum number of characters that an uncontended claim's record needs in `owner_id`, not counting its owner's label.
 const RECORD_CHARS: usize =
     "leasehold:".len() + 32 + " 9007199254740991 2147483647 2147483647 9223372036854775807 ".len();
 
-/// Which statement carries a list of items. Tries never share one with other items.
+/// Which statement carries a list of items. Tries never share a statement with other kinds of items.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestKind {
-    /// [Simple](Item::kind_alone) joins or tries of distinct locks.
+    /// [Simple](Item::fast_path_kind) joins or tries of distinct locks.
     Lock,
     /// Releases of distinct locks.
     Unlock,
@@ -79,7 +80,8 @@ pub(crate) enum RequestKind {
     Any,
 }
 
-/// A statement is not prepared behind a transaction pooler, because each transaction may run in another session.
+/// A statement's text, and its prepared form if it has one. Behind a transaction pooler it is not prepared, because each
+/// transaction may run in another session.
 struct Query {
     text: String,
     types: &'static [Type],
@@ -111,7 +113,8 @@ pub(crate) struct Statements {
 }
 
 impl Statements {
-    /// `pooled` is given behind a transaction pooler. [`work`] lists the parameters.
+    /// Builds the statements' texts. `pooled` is the tables' location if the session is behind a transaction pooler, and
+    /// otherwise `None`. [`send`] lists the parameters.
     pub(crate) fn new(checked: &Checked, pooled: Option<&Location>) -> Self {
         const LOCK: &str = "$4, $5, $6, $7, $8, '{}', $9, '{}', '{}', '{}', '{}', '{}', '{}', '{}'";
         const ANY: &str = "$1, $4, $5, $6, $7, $8, $10, $9, $11, $12, $13, $14, $15, $16, $17";
@@ -127,7 +130,8 @@ impl Statements {
         let any = if checked.has_procedure {
             call(format!("false, $2, {ANY}"))
         } else {
-            // The first argument is always false. A pooled session may otherwise hide the warning that a commit is only local.
+            // The first argument evaluates to false, and exists for its side effect on `client_min_messages`. A pooled
+            // session may otherwise hide the warning that a commit has not reached the synchronous standby.
             format!(
                 "WITH unchanged AS MATERIALIZED (SELECT {unchanged})
                  SELECT * FROM {schema}leasehold_work(set_config('client_min_messages', 'warning', true) IS NULL, {ANY})
@@ -149,7 +153,7 @@ impl Statements {
         }
     }
 
-    /// Prepares those that this database supports, in one round trip.
+    /// Prepares the statements that this database supports, in one round trip.
     pub(crate) async fn prepare(&self, client: &Client, checked: &Checked) -> PgResult<()> {
         let all = [&self.any, &self.poll, &self.acquire, &self.release, &self.lock, &self.unlock];
         let used = if checked.has_fast_paths { &all[..] } else { &all[..2] };
@@ -162,10 +166,11 @@ impl Statements {
     }
 }
 
-/// The server infers the types of the other parameters.
+/// The types of the first three parameters. The server infers the others.
 const FIRST_TYPES: &[Type] = &[Type::TEXT, Type::BOOL, Type::INT8];
 
-/// Reads each claim and those ahead of it, and locks and writes nothing. The floor skips the index entries of earlier holders.
+/// The statement that reads each polled claim and the claims ahead of it, without locking or writing. Its scan starts at the
+/// poll's `floor`, to skip the dead index entries of earlier holders.
 fn poll_statement(claims: &str) -> String {
     format!(
         "SELECT q.nth, s.* FROM unnest($1::text[], $2::text[], $3::bigint[]) WITH ORDINALITY q (name, id, floor, nth), LATERAL (
@@ -186,7 +191,7 @@ pub(crate) struct Poll {
 
 /// The result of a [`Poll`].
 pub(crate) struct Position {
-    /// The least number of releases before the claim fits; `None` if it was not found.
+    /// The minimum number of releases before the claim can be granted. `None` if the claim was not found.
     pub(crate) handoffs: Option<u32>,
     /// The `seq` of the first claim in the queue.
     pub(crate) floor: i64,
@@ -194,7 +199,7 @@ pub(crate) struct Position {
     pub(crate) holders: Vec<(ClaimId, Token)>,
 }
 
-/// One position for each poll, in order.
+/// Sends the polls in one statement, and returns their results in the same order.
 pub(crate) async fn poll(
     client: &Client,
     statements: &Statements,
@@ -215,14 +220,15 @@ pub(crate) async fn poll(
         Ok(Position {
             handoffs: row.try_get::<_, Option<i64>>(1)?.map(|count| u32::try_from(count).unwrap_or(0)),
             floor: row.try_get::<_, Option<i64>>(2)?.unwrap_or(0),
-            holders: holders.into_iter().flatten().filter_map(told).collect(),
+            holders: holders.into_iter().flatten().filter_map(parse_id_token).collect(),
         })
     };
     rows.iter().map(position).collect()
 }
 
-/// Sends one statement. `me` is the engine's channel, and `highest` the highest token that it has seen.
-pub(crate) async fn work(
+/// Sends `items` in one statement. `is_single` is whether there is just one item, for a lock that this engine has not
+/// recently waited for. `me` is the engine's notification channel, and `highest` is the highest token that it has seen.
+pub(crate) async fn send(
     client: &Client,
     statements: &Statements,
     (kind, is_single, me, highest): (RequestKind, bool, &str, i64),
@@ -278,7 +284,7 @@ pub(crate) async fn work(
     Reply::of(&query.run(client, parameters).await?)
 }
 
-/// The items as the database takes them.
+/// The items as parallel arrays, which is how the SQL routines take them.
 #[derive(Default)]
 struct Arrays<'a> {
     join_names: Vec<&'a str>,
@@ -312,15 +318,15 @@ impl<'a> Arrays<'a> {
                     arrays.join_owners.push(&claim.meta.owner);
                     arrays.join_payloads.push(claim.meta.payload.as_deref());
                 }
-                Item::Refresh(ask) => {
-                    arrays.refresh_names.push(ask.claim.name.as_str());
-                    arrays.refresh_ids.push(ask.claim.id.to_string());
-                    arrays.refresh_ttls.push(micros(ask.ttl));
+                Item::Refresh(item) => {
+                    arrays.refresh_names.push(item.claim.name.as_str());
+                    arrays.refresh_ids.push(item.claim.id.to_string());
+                    arrays.refresh_ttls.push(micros(item.ttl));
                 }
-                Item::Leave(ask) => {
-                    arrays.leave_names.push(ask.claim.name.as_str());
-                    arrays.leave_ids.push(ask.claim.id.to_string());
-                    arrays.leave_manners.push(match ask.manner {
+                Item::Leave(item) => {
+                    arrays.leave_names.push(item.claim.name.as_str());
+                    arrays.leave_ids.push(item.claim.id.to_string());
+                    arrays.leave_manners.push(match item.manner {
                         Manner::Release => 0,
                         Manner::Revoke => 1,
                         Manner::Evict => 2,

@@ -1,4 +1,4 @@
-//! An address that cannot serve does not hide the next one.
+//! If one of the URL's servers is unusable, the client tries the next.
 
 use std::net::SocketAddr;
 
@@ -42,7 +42,7 @@ async fn silent_starting_and_full_servers_are_skipped() {
 async fn the_error_has_the_reason_of_every_address() {
     let starting = rejecting("57P03", "the database system is starting up").await;
     let full = rejecting("53300", "sorry, too many clients already").await;
-    let said = refused(&format!("postgres://leasehold@{starting},{full}/postgres?timeout=60s")).await;
-    assert_says(&said, "is starting up");
-    assert_says(&said, "too many clients");
+    let message = refused(&format!("postgres://leasehold@{starting},{full}/postgres?timeout=60s")).await;
+    assert_says(&message, "is starting up");
+    assert_says(&message, "too many clients");
 }

@@ -55,7 +55,8 @@ impl Observer {
         }
     }
 
-    /// Checks cases of a URL, its variables, and whether it encrypts or the words of its error.
+    /// Checks each case: a URL, its environment variables, and the expected result. That is either whether the connection is
+    /// encrypted, or a part of the error message.
     async fn check(&self, cases: &[(String, Variables<'_>, Result<bool, &str>)]) {
         for (url, variables, expected) in cases {
             match (self.encrypts(url, variables).await, expected) {
@@ -67,7 +68,7 @@ impl Observer {
     }
 }
 
-const BOTH_WAYS_OUT: &str = "`sslrootcert=FILE`, or encrypt without verifying with `sslmode=no-verify`";
+const BOTH_REMEDIES: &str = "`sslrootcert=FILE`, or encrypt without verifying with `sslmode=no-verify`";
 
 #[tokio::test]
 async fn modes_fallbacks_sockets_and_passwords() {
@@ -112,11 +113,11 @@ async fn modes_fallbacks_sockets_and_passwords() {
         (url("plain_only", ""), &[], Ok(false)),
         (url("trusted_in_plain", ""), &[], Ok(false)),
         (url("plain_only", "sslmode=no-verify"), &[], Err("pg_hba.conf rejects")),
-        (url("leasehold", "sslmode=require"), &[], Err(BOTH_WAYS_OUT)),
+        (url("leasehold", "sslmode=require"), &[], Err(BOTH_REMEDIES)),
         (url("leasehold", "sslmode=verify-full"), &[("HOME", home)], Ok(true)),
         (url("leasehold", "sslmode=require&ca=/nonexistent"), &[], Err("/nonexistent")),
         (url("leasehold", &format!("sslmode=require&ca={cert}")), &[], Err("the CA file holds neither")),
-        (url("leasehold", ""), &[("PGSSLMODE", "verify-full")], Err(BOTH_WAYS_OUT)),
+        (url("leasehold", ""), &[("PGSSLMODE", "verify-full")], Err(BOTH_REMEDIES)),
         (other_name("verify-ca"), &[], Ok(true)),
         (other_name("verify-full"), &[], Err("skip the name with `sslmode=verify-ca`")),
         (url("client", &format!("sslrootcert={ca}&sslcert={cert}&sslkey={key}")), &[], Ok(true)),
@@ -149,7 +150,7 @@ async fn a_self_signed_certificate_works_when_it_is_named() {
         format!("postgres://leasehold@localhost:{}/postgres?hostaddr=127.0.0.1&{options}", server.port())
     };
     let cases: &[(_, Variables<'_>, _)] = &[
-        (url("sslmode=require"), &[], Err(BOTH_WAYS_OUT)),
+        (url("sslmode=require"), &[], Err(BOTH_REMEDIES)),
         (url(&format!("sslmode=require&sslrootcert={}", certificate.display())), &[], Ok(true)),
         (url(""), &[("PGSSLMODE", "require")], Ok(true)),
     ];
@@ -157,7 +158,7 @@ async fn a_self_signed_certificate_works_when_it_is_named() {
 }
 
 #[tokio::test]
-async fn a_failed_handshake_falls_back_to_plain_text_and_a_search_path_selects_the_tables() {
+async fn failed_handshakes_fall_back_and_search_paths_select_tables() {
     // rustls with `ring` has no key exchange on this curve.
     let server = Server::builder().tls().option("ssl_ecdh_curve", "secp521r1").start().unwrap();
     server.sql("CREATE SCHEMA one; CREATE SCHEMA two").unwrap();
@@ -173,7 +174,7 @@ async fn a_failed_handshake_falls_back_to_plain_text_and_a_search_path_selects_t
 }
 
 #[tokio::test]
-async fn direct_negotiation_starts_with_a_handshake_that_names_the_protocol() {
+async fn direct_negotiation_starts_with_a_handshake_naming_the_protocol() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!(
         "postgres://me@{}/db?sslmode=no-verify&sslnegotiation=direct&timeout=60s",

@@ -53,9 +53,9 @@ async fn one_connection_holds_renews_waits_lists_and_passes_a_locked_row() {
     assert!(matches!(within("it is notified", hints.next()).await, Some(Hint::Held(_))));
     token(&engine.look(&key("m", 3)).await);
 
-    let mut keeper = PgConnection::connect(&url).await.unwrap();
+    let mut blocker = PgConnection::connect(&url).await.unwrap();
     let keep = "BEGIN; SELECT FROM distributed_locks WHERE lock_name = 'm' FOR UPDATE";
-    sqlx::raw_sql(keep).execute(&mut keeper).await.unwrap();
+    sqlx::raw_sql(keep).execute(&mut blocker).await.unwrap();
     let mut blocked = tokio::spawn(engine.join(&[claim("m", 4)]));
     let refusal = loop {
         assert_eq!(token(&engine.look(&key("held", 1)).await), held);
@@ -78,7 +78,7 @@ async fn sustained_load_opens_a_second_connection_which_closes_when_idle() {
 }
 
 #[tokio::test]
-async fn after_a_slow_listing_the_next_has_its_own_connection_if_the_url_allows() {
+async fn slow_listings_get_their_own_connection_if_allowed() {
     let server = Server::builder().option("log_connections", "on").start().unwrap();
     for (max, all_logins) in [(2, 1), (3, 3)] {
         let engine = open(&format!("{}?max_connections={max}&timeout=60s", server.url())).await;
@@ -95,7 +95,7 @@ async fn after_a_slow_listing_the_next_has_its_own_connection_if_the_url_allows(
 
 #[tokio::test]
 #[ignore = "long: seconds of full load"]
-async fn at_its_own_limit_or_the_servers_a_client_works_on() {
+async fn a_client_keeps_working_at_a_connection_limit() {
     let server = Server::builder().option("fsync", "off").option("log_connections", "on").start().unwrap();
     let limited = open(&format!("{}?max_connections=1", server.url())).await;
     server.sql(&format!("CREATE USER clerk CONNECTION LIMIT 1; {}", grants("clerk").concat())).unwrap();

@@ -1,4 +1,6 @@
-//! Requests of one lock beside slow commits and other waiters.
+//! Concurrent requests for one lock while commits are slow or other waiters are joining.
+//!
+//! A lock's gate is the advisory lock that joins and waiters' renewals take before they lock its row. See `leasehold_enter`.
 
 use std::sync::Arc;
 
@@ -12,7 +14,7 @@ use crate::support::*;
 const LOCK_GATE: &str = "SELECT pg_advisory_xact_lock(hashtextextended('m', 7810774602817235315))";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_wait_for_their_commits_together_and_with_the_row_unlocked() {
+async fn requests_await_their_commits_concurrently_with_the_row_unlocked() {
     let server = Server::builder().fake_clock().option("synchronous_commit", "off").start().unwrap();
     server.stop_clock().unwrap();
     let pooler = Pooler::before(&server).unwrap();
@@ -52,9 +54,9 @@ async fn requests_wait_for_their_commits_together_and_with_the_row_unlocked() {
     assert_eq!(held, [true, false, false, true]);
 }
 
-/// A crash could still lose the join, and its repetition could be queued behind another holder.
+/// Until the join is flushed, a crash could lose it, and the repeated join could be queued behind another holder.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_grant_is_not_passed_on_before_the_join_is_durable() {
+async fn a_grant_is_withheld_until_the_join_is_durable() {
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock().unwrap();
     let engine = try_open_in(&server.url(), without_hedges()).await.unwrap();
@@ -91,7 +93,7 @@ async fn a_grant_is_not_passed_on_before_the_join_is_durable() {
 }
 
 #[tokio::test]
-async fn holders_and_withdrawals_pass_the_joins_at_the_gate() {
+async fn holders_and_withdrawals_overtake_joins_blocked_at_the_gate() {
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock().unwrap();
     let holder = try_open_in(&server.url(), without_hedges()).await.unwrap();
@@ -110,7 +112,7 @@ async fn holders_and_withdrawals_pass_the_joins_at_the_gate() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_renewal_of_a_removed_waiter_waits_at_the_gate_and_does_not_flush() {
+async fn renewing_a_removed_waiter_takes_the_gate_without_flushing() {
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock().unwrap();
     let engine = try_open_in(&server.url(), without_hedges()).await.unwrap();
@@ -127,7 +129,7 @@ async fn the_renewal_of_a_removed_waiter_waits_at_the_gate_and_does_not_flush() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_waiter_keeps_its_connection_while_the_gate_is_crowded() {
+async fn a_waiter_does_not_reconnect_while_the_gate_is_busy() {
     let server = Server::builder().option("log_statement", "all").start().unwrap();
     let clock = Arc::new(ManualClock::new(Moment::BOOT, 1));
     let env = Env { clock: clock.clone(), ..Env::system() };
@@ -150,7 +152,7 @@ async fn a_waiter_keeps_its_connection_while_the_gate_is_crowded() {
 }
 
 #[tokio::test]
-async fn a_request_that_waits_in_vain_logs_no_error() {
+async fn a_row_lock_timeout_logs_no_server_error() {
     let server = Server::start().unwrap();
     let engine = open(&format!("{}?timeout=2s", server.url())).await;
     engine.join(&[claim("m", 1), claim("m", 2)]).await;

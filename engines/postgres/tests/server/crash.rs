@@ -15,12 +15,12 @@ use tokio::task::JoinSet;
 use crate::support::*;
 
 const LOCKS: u128 = 200;
-/// How often locks change hands between two crashes, at least; as often again while the earlier visitors go.
+/// The minimum number of acquisitions between two crashes.
 const TURNS: u64 = 1000;
 
 #[tokio::test]
 #[ignore = "long: crash test"]
-async fn no_acknowledged_hold_is_given_away_by_a_crash() {
+async fn acknowledged_holds_survive_a_crash() {
     let server = Server::builder().option("synchronous_commit", "off").start().unwrap();
     let url = server.url();
     let highest = holds_survive(&server, async || open(&url).await).await;
@@ -28,7 +28,7 @@ async fn no_acknowledged_hold_is_given_away_by_a_crash() {
 }
 
 #[tokio::test]
-async fn who_holds_by_a_release_that_a_crash_undoes_goes_on() {
+async fn a_local_handoff_survives_a_crash_that_undoes_the_release() {
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock().unwrap();
     // The engine forgets a local handoff after a waiter's TTL, and a restart on a busy machine can take longer than that.
@@ -42,66 +42,68 @@ async fn who_holds_by_a_release_that_a_crash_undoes_goes_on() {
     for answer in engine.join(&claims(2000)).await {
         assert_eq!(ahead(&answer.unwrap()), 1);
     }
-    // Nothing from here on waits for the disk: their places are there already, or lost.
+    // No request from here on waits for the disk. The waiters' positions are already durable, but the crash may lose the
+    // releases.
     let releases: Vec<_> =
         (0..LOCKS).map(|n| Leave { claim: key(&name(n), 1000 + n), manner: Manner::Release }).collect();
     let releasing = engine.leave(&releases);
     let mut held = Vec::new();
     for n in 0..LOCKS {
         let hint = within("the next one is told", engine.watch(&key(&name(n), 2000 + n)).next()).await;
-        let Some(Hint::Held(told)) = hint else { panic!("{hint:?}") };
-        held.push(told);
+        let Some(Hint::Held(token)) = hint else { panic!("{hint:?}") };
+        held.push(token);
     }
     server.kill().unwrap();
     drop(releasing);
     server.restart().unwrap();
 
-    // All at once: those who wait have not been heard of since they came.
+    // Send everything in one batch, because the waiters have not been renewed since they joined and would soon expire.
     let newcomer = open(&server.url()).await;
     for standing in newcomer.join(&claims(3000)).await {
         assert!(ahead(&standing.unwrap()) >= 1);
     }
-    let asks: Vec<_> = claims(2000)
+    let renewals: Vec<_> = claims(2000)
         .iter()
         .map(|claim| Refresh { claim: claim.key(), ttl: claim.ttl, raise: None })
         .collect();
-    let standings = ask(async || engine.refresh(&asks).await.into_iter().collect::<Result<Vec<_>>>()).await;
+    let standings =
+        ask(async || engine.refresh(&renewals).await.into_iter().collect::<Result<Vec<_>>>()).await;
     assert_eq!(standings.iter().map(token).collect::<Vec<_>>(), held);
 }
 
-/// What a lock protects: whether somebody is in there, and the highest token that was.
+/// The resource that a lock protects. It records whether a holder is using it, and the highest token that it has seen.
 #[derive(Default)]
-struct Room {
+struct Resource {
     inside: AtomicBool,
     highest: AtomicU64,
-    /// Two were in there at once.
-    clash: AtomicBool,
-    /// Somebody stood still in there until its time was over: then another may come in.
-    late: AtomicBool,
+    /// Whether two holders have used the resource at the same time.
+    overlapped: AtomicBool,
+    /// Whether a holder's lease ran out while it used the resource. Another holder may then legitimately overlap with it.
+    expired: AtomicBool,
 }
 
-impl Room {
-    /// Goes in and out again as often as it gets the lock, until there was `enough` of that.
-    async fn visit(
-        rooms: Arc<Vec<Self>>,
+impl Resource {
+    /// Repeatedly takes the lock, uses the resource and releases the lock, until `stop` is set.
+    async fn work(
+        resources: Arc<Vec<Self>>,
         n: usize,
         lock: Mutex,
         turns: Arc<AtomicU64>,
-        enough: Arc<AtomicBool>,
+        stop: Arc<AtomicBool>,
     ) {
-        let room = &rooms[n];
-        while !enough.load(Ordering::Relaxed) {
-            // While the database is down, and for as long as it then takes, there is no answer.
+        let resource = &resources[n];
+        while !stop.load(Ordering::Relaxed) {
+            // Requests fail while the database is down or recovering, so retry them.
             let guard = match lock.lock().await {
                 Err(e) if e.is_transient() => continue,
                 got => got.unwrap(),
             };
-            room.clash.fetch_or(room.inside.swap(true, Ordering::SeqCst), Ordering::SeqCst);
+            resource.overlapped.fetch_or(resource.inside.swap(true, Ordering::SeqCst), Ordering::SeqCst);
             let (token, last) =
-                (guard.token().get(), room.highest.fetch_max(guard.token().get(), Ordering::SeqCst));
+                (guard.token().get(), resource.highest.fetch_max(guard.token().get(), Ordering::SeqCst));
             tokio::task::yield_now().await;
-            room.inside.store(false, Ordering::SeqCst);
-            room.late.fetch_or(!guard.is_valid(), Ordering::SeqCst);
+            resource.inside.store(false, Ordering::SeqCst);
+            resource.expired.fetch_or(!guard.is_valid(), Ordering::SeqCst);
             assert!(last < token || !guard.is_valid(), "lock {n}: token {token} after {last}");
             drop(guard.release().await);
             turns.fetch_add(1, Ordering::Relaxed);
@@ -109,28 +111,28 @@ impl Room {
     }
 }
 
-/// Those who came after the same crash.
+/// The tasks that were started after the same crash.
 #[derive(Default)]
-struct Visitors {
+struct Workers {
     tasks: JoinSet<()>,
-    /// Whether they shall come no more.
-    enough: Arc<AtomicBool>,
+    /// Tells the tasks to stop.
+    stop: Arc<AtomicBool>,
 }
 
-impl Visitors {
-    async fn go(mut self) {
-        self.enough.store(true, Ordering::Relaxed);
+impl Workers {
+    async fn finish(mut self) {
+        self.stop.store(true, Ordering::Relaxed);
         while let Some(done) = within("all have had their turns", self.tasks.join_next()).await {
             done.unwrap();
         }
     }
 }
 
-/// Awaits so many turns from now on.
-async fn go_round(turns: &AtomicU64) {
-    let enough = turns.load(Ordering::Relaxed) + TURNS;
+/// Waits until [`TURNS`] more acquisitions have happened.
+async fn await_turns(turns: &AtomicU64) {
+    let target = turns.load(Ordering::Relaxed) + TURNS;
     within("locks go round", async {
-        while turns.load(Ordering::Relaxed) < enough {
+        while turns.load(Ordering::Relaxed) < target {
             BootClock.sleep_until(BootClock.now() + SECOND / 20).await;
         }
     })
@@ -139,40 +141,41 @@ async fn go_round(turns: &AtomicU64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: crash test"]
-async fn a_crash_while_locks_go_round_lets_nobody_in_beside_a_holder() {
+async fn crashes_under_contention_never_admit_two_holders() {
     let server = Server::start().unwrap();
-    let rooms: Arc<Vec<Room>> = Arc::new((0..LOCKS).map(|_| Room::default()).collect());
+    let resources: Arc<Vec<Resource>> = Arc::new((0..LOCKS).map(|_| Resource::default()).collect());
     let turns = Arc::new(AtomicU64::new(0));
     let newcomer = async || {
-        // After a crash it may take the database a while.
+        // Retry, because the database may still be recovering from the crash.
         let engine = ask(async || try_open(&server.url()).await).await;
         Client::builder(engine).ttl(5 * SECOND).spawn().unwrap()
     };
-    let mut before = Visitors::default();
+    let mut before = Workers::default();
     for _ in 0..3 {
-        // Newcomers each time: nobody waits in their stead.
+        // Use new clients in each round, so that they have no claims from before the crash.
         let (one, two) = (newcomer().await, newcomer().await);
-        let mut visitors = Visitors::default();
-        for n in 0..rooms.len() {
-            // Two neighbours of one client, between whom a lock goes without a word of the database, and one of another.
+        let mut workers = Workers::default();
+        for n in 0..resources.len() {
+            // Two tasks of one client, which pass the lock by local handoff, and one task of another client.
             for locks in [&one, &one, &two] {
                 let lock = locks.mutex(&format!("round {n}")).unwrap();
-                let visit = Room::visit(rooms.clone(), n, lock, turns.clone(), visitors.enough.clone());
-                visitors.tasks.spawn(visit);
+                let work = Resource::work(resources.clone(), n, lock, turns.clone(), workers.stop.clone());
+                workers.tasks.spawn(work);
             }
         }
-        go_round(&turns).await;
-        // They have met the newcomers. Did they stay, there would be more after each crash than a busy machine can serve.
-        before.go().await;
+        await_turns(&turns).await;
+        // The previous round's tasks have now competed with the new ones. Stop them, because otherwise the load would grow
+        // with each crash beyond what a busy machine can serve.
+        before.finish().await;
         server.kill().unwrap();
         server.restart().unwrap();
-        before = visitors;
+        before = workers;
     }
-    go_round(&turns).await;
-    before.go().await;
-    for (n, room) in rooms.iter().enumerate() {
+    await_turns(&turns).await;
+    before.finish().await;
+    for (n, resource) in resources.iter().enumerate() {
         assert!(
-            !room.clash.load(Ordering::SeqCst) || room.late.load(Ordering::SeqCst),
+            !resource.overlapped.load(Ordering::SeqCst) || resource.expired.load(Ordering::SeqCst),
             "lock {n}: two at once"
         );
     }
@@ -180,7 +183,7 @@ async fn a_crash_while_locks_go_round_lets_nobody_in_beside_a_holder() {
 
 #[tokio::test]
 #[ignore = "long: needs a cluster"]
-async fn after_a_fail_over_who_holds_and_who_waits_go_on_at_the_new_primary() {
+async fn holders_and_waiters_continue_after_a_failover() {
     let primary = Server::start().unwrap();
     let standby = Server::builder().start_standby_of(&primary).unwrap();
     let both = primary.url().replace('@', &format!("@{},", standby.addr()));
@@ -190,28 +193,30 @@ async fn after_a_fail_over_who_holds_and_who_waits_go_on_at_the_new_primary() {
         assert_eq!(standby.sql("SELECT pg_promote()").unwrap(), "t");
     };
     let (_, _next) = failover_keeps_holder_and_waiter(&locks, |query| standby.sql(query), fail_over).await;
-    // The release may still be on its way: the next one need not wait for it.
+    // The release may still be in flight, because a local handoff does not wait for it.
     until_query(&standby, "SELECT count(*) FROM leasehold_claim", "1").await;
 }
 
 #[tokio::test]
 #[ignore = "long: needs a cluster"]
-async fn a_fail_over_that_loses_a_hold_lets_another_in_and_a_fence_refuses_the_first() {
+async fn a_fence_rejects_a_holder_lost_in_a_failover() {
     let primary = Server::start().unwrap();
     let standby = Server::builder().start_standby_of(&primary).unwrap();
     let both = primary.url().replace('@', &format!("@{},", standby.addr()));
-    // The first asks again after 200 s: it believes as long as that.
+    // The first client renews only after 200 s, and considers its lease valid until then.
     let (first, second) = (client(&both, 600 * SECOND).await, client(&both, 600 * SECOND).await);
     let seen = "SELECT count(*) FROM distributed_locks";
     let at_standby = async |query: &str, answer: &str| {
-        until("the standby is so far", async || standby.sql(query).is_ok_and(|said| said == answer)).await;
+        until("the standby is so far", async || standby.sql(query).is_ok_and(|output| output == answer))
+            .await;
     };
     at_standby(seen, "0").await;
     standby.sql("ALTER SYSTEM SET primary_conninfo = ''").unwrap();
     standby.sql("SELECT pg_reload_conf()").unwrap();
     at_standby("SELECT count(*) FROM pg_stat_wal_receiver", "0").await;
 
-    // A sequence is written down some numbers ahead; the hold's token is beyond what the standby has of it.
+    // PostgreSQL logs a sequence some values in advance. Skip past those, so that the holder's token is above the standby's
+    // copy of the sequence.
     primary.sql("SELECT nextval('leasehold_token') FROM generate_series(1, 100)").unwrap();
     let lose = || {
         primary.kill().unwrap();

@@ -14,8 +14,8 @@ async fn newest_token(server: &Server, id: u128) -> Token {
     held
 }
 
-/// Switches servers before each kind of request that draws tokens. The new server's sequence is above all that the engine has
-/// seen, and below the old server's.
+/// Switches servers before each kind of request that draws tokens. The new server's sequence is above every token that the
+/// engine has seen, but below the old server's sequence.
 async fn assert_tokens_rise(url: &str, servers: [&Server; 2], switch: impl Fn(&Server, &Server)) {
     let requests = [
         vec![claim("one", 1)],

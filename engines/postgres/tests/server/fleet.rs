@@ -21,7 +21,7 @@ fn renewal(id: u128) -> String {
 }
 
 #[tokio::test]
-async fn a_release_reads_only_the_head_and_other_requests_read_the_queue_once() {
+async fn releases_read_the_head_and_other_requests_scan_once() {
     for capacity in [1, 5] {
         assert_rows_read(capacity).await;
     }
@@ -59,7 +59,7 @@ async fn assert_rows_read(capacity: u32) {
 }
 
 #[tokio::test]
-async fn a_waiters_uncommitted_renewal_blocks_no_release_and_outlives_no_row() {
+async fn an_uncommitted_renewal_neither_blocks_releases_nor_outlives_the_row() {
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock_at(2_000_000_000_000_000).unwrap();
     let engine = try_open_in(&server.url(), without_hedges()).await.unwrap();
@@ -77,7 +77,7 @@ async fn a_waiters_uncommitted_renewal_blocks_no_release_and_outlives_no_row() {
 }
 
 #[tokio::test]
-async fn a_waiter_far_back_polls_first_and_a_client_without_waiters_stops_listening() {
+async fn distant_waiters_poll_first_and_idle_clients_stop_listening() {
     let server = Server::builder().option("log_statement", "all").start().unwrap();
     let engine = open(&format!("{}?timeout=60s", server.url())).await;
     // The repeated join moves the holder into the queue.
@@ -111,7 +111,7 @@ async fn the_first_waiter_of_a_large_semaphore_listens_at_once() {
     );
 }
 
-/// On the released functions too, for a role that may not upgrade them.
+/// This also runs on the previous release's functions, as a role that may not upgrade them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn separate_clients_take_turns() {
     let server = Server::builder().option("fsync", "off").start().unwrap();

@@ -14,7 +14,7 @@ async fn assessed(url: &str) -> (Durability, String) {
 }
 
 #[tokio::test]
-async fn what_can_lose_a_commit_is_warned_of() {
+async fn settings_that_can_lose_commits_cause_warnings() {
     let server = Server::start().unwrap();
     let url = server.url();
     assert_eq!(assessed(&url).await, (Durability::SingleNode, String::new()));
@@ -44,7 +44,7 @@ async fn what_can_lose_a_commit_is_warned_of() {
 
 /// Nothing is written after the standbys are named, because a commit would wait for them.
 #[tokio::test]
-async fn neon_is_durable_without_fsync_and_a_quorum_of_standbys_is_warned_of() {
+async fn neon_counts_as_durable_and_standby_quorums_cause_warnings() {
     let server =
         Server::builder().option("fsync", "off").option("neon.timeline_id", "0123abcd").start().unwrap();
     let engine = open(&format!("{}?timeout=60s", server.url())).await;
@@ -66,7 +66,7 @@ async fn neon_is_durable_without_fsync_and_a_quorum_of_standbys_is_warned_of() {
 }
 
 #[tokio::test]
-async fn web_roles_get_no_rights_on_new_tables_and_are_reported_on_existing_ones() {
+async fn web_role_rights_are_revoked_at_creation_or_reported() {
     let server = Server::start().unwrap();
     server
         .sql(

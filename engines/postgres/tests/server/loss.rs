@@ -42,7 +42,7 @@ async fn a_running_client_recreates_lost_tables_with_a_pause() {
 }
 
 #[tokio::test]
-async fn new_clients_and_the_script_find_the_remains() {
+async fn new_clients_and_the_script_detect_lost_tables() {
     let server = Server::start().unwrap();
     let url = server.url();
     server.sql(RELEASED).unwrap();

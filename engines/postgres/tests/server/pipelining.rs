@@ -25,7 +25,7 @@ struct Relay {
 }
 
 impl Relay {
-    /// Returns it with its URL.
+    /// Starts a relay in front of `port`, and returns the relay and its URL.
     async fn before(port: u16, url: &str) -> (Arc<Self>, String) {
         let (relay, listener) = (Arc::new(Self::default()), TcpListener::bind("127.0.0.1:0").await.unwrap());
         let url = url.replace(&port.to_string(), &listener.local_addr().unwrap().port().to_string());
@@ -81,7 +81,7 @@ fn listing(prefix: &str) -> Query {
 }
 
 #[tokio::test]
-async fn requests_are_pipelined_only_without_a_pooler_even_if_they_fail_or_are_dropped() {
+async fn requests_are_pipelined_only_without_a_pooler() {
     let server = Server::start().unwrap();
     drop(open(&server.url()).await);
     before_each("INSERT", &server, "IF NEW.lock_name LIKE 'bad%' THEN RAISE check_violation; END IF");
@@ -105,7 +105,7 @@ async fn requests_are_pipelined_only_without_a_pooler_even_if_they_fail_or_are_d
 }
 
 #[tokio::test]
-async fn a_renewal_passes_requests_that_occupy_the_connection() {
+async fn a_renewal_overtakes_requests_that_block_the_connection() {
     let server = Server::start().unwrap();
     let pooler = Pooler::before(&server).unwrap();
     let (relay, url) = Relay::before(pooler.port(), &pooler.url()).await;

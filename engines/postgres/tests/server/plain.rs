@@ -1,13 +1,14 @@
-//! This server's quirks beside clients of the common SQL recipe. The conformance suite checks that both exclude each other.
+//! PostgreSQL-specific cases of sharing `distributed_locks` with plain clients: programs that lock by inserting a row. The
+//! conformance suite checks that leasehold and such clients exclude each other.
 
 use leasehold_core::Claim;
 use leasehold_testkit::postgres::Postgres as Server;
 
 use crate::support::*;
 
-/// Plain clients wait until a row expires.
+/// Plain clients wait until the row expires, so it must not keep the long expiry of a holder that has left.
 #[tokio::test]
-async fn a_row_lives_no_longer_than_those_who_are_left() {
+async fn a_release_shortens_the_row_expiry_to_the_remaining_claims() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     token(&engine.join_one(Claim { ttl: 3600 * SECOND, ..claim("m", 1) }).await);
@@ -18,9 +19,9 @@ async fn a_row_lives_no_longer_than_those_who_are_left() {
     assert_eq!(server.sql(soon).unwrap(), "t");
 }
 
-/// Some have made the table without `NOT NULL`.
+/// Some programs create the table without `NOT NULL`.
 #[tokio::test]
-async fn a_plain_lock_without_an_end_is_held_until_it_is_given_up() {
+async fn a_plain_lock_without_expiry_is_held_until_deleted() {
     let server = Server::start().unwrap();
     let table =
         "CREATE TABLE distributed_locks (lock_name text PRIMARY KEY, owner_id text, expires_at timestamptz,

@@ -1,4 +1,4 @@
-//! Behind a pooler that hands out the database by transactions.
+//! The table engine behind a transaction pooler.
 
 use futures_util::StreamExt;
 use leasehold_core::engine::Wakeups;
@@ -12,7 +12,7 @@ use sqlx::postgres::{PgConnectOptions, PgConnection};
 use crate::support::*;
 
 #[tokio::test]
-async fn a_pooler_by_transactions_is_noticed_and_those_who_wait_look() {
+async fn a_transaction_pooler_is_detected_and_waiters_poll() {
     let server = Server::start().unwrap();
     let pooler = Pooler::before(&server).unwrap();
     let engine = open(&pooler.url()).await;
@@ -36,7 +36,7 @@ async fn a_pooler_by_transactions_is_noticed_and_those_who_wait_look() {
 }
 
 #[tokio::test]
-async fn a_free_lock_is_one_durable_row_and_leaves_no_setting_in_the_pool() {
+async fn an_uncontended_lock_is_durable_and_leaks_no_setting() {
     let server = Server::builder().option("synchronous_commit", "off").start().unwrap();
     let pooler = Pooler::with(&server, "default_pool_size = 1").unwrap();
     let engine = open(&format!("{}?schema=locks&timeout=60s", pooler.url())).await;
@@ -66,14 +66,14 @@ async fn a_statement_pooler_that_closes_the_probed_connection_serves_locks() {
     assert!(token(&engine.join_one(claim("n", 2)).await) > first);
 }
 
-/// Without a setting that PgBouncer does not know.
+/// Options for sqlx, without `extra_float_digits`, which PgBouncer does not accept.
 fn settings(pooler: &Pooler) -> PgConnectOptions {
     pooler.url().parse::<PgConnectOptions>().unwrap().extra_float_digits(None)
 }
 
-/// Of a pool in which several are free, two connections get one each.
+/// If the pool has several free sessions, two connections can get a different one each, which resembles session pooling.
 #[tokio::test]
-async fn a_pooler_is_noticed_that_has_been_used_by_others() {
+async fn a_pooler_is_detected_with_any_number_of_sessions() {
     let server = Server::start().unwrap();
     for pooler in [Pooler::before(&server).unwrap(), Pooler::with(&server, "server_round_robin = 1").unwrap()]
     {
@@ -88,7 +88,7 @@ async fn a_pooler_is_noticed_that_has_been_used_by_others() {
         }
         assert_eq!(open(&pooler.url()).await.info().wakeups, Wakeups::Poll);
     }
-    // While one connection has the only one that there is, no other is answered.
+    // With a pool of one session, no other connection gets a reply while one is in a transaction.
     let narrow = Pooler::with(&server, "default_pool_size = 1").unwrap();
     assert_eq!(open(&narrow.url()).await.info().wakeups, Wakeups::Poll);
 }
@@ -101,14 +101,14 @@ async fn session_pooling_keeps_notifications_unless_it_cannot_be_verified() {
     let first = open(&url).await;
     assert_eq!(first.info().wakeups, Wakeups::Push);
     let second = ask(async || try_open(&format!("{url}?max_connections=1")).await).await;
-    // The pooler refuses the second connection of this one.
+    // The pooler refuses the second connection that this client opens for detection.
     let third = ask(async || try_open(&url).await).await;
     assert_eq!([second.info().wakeups, third.info().wakeups], [Wakeups::Poll; 2]);
     token(&third.join_one(claim("m", 1)).await);
 }
 
 #[tokio::test]
-async fn a_pooler_with_another_isolation_is_refused() {
+async fn a_pooled_session_with_another_isolation_level_is_refused() {
     let server = Server::start().unwrap();
     server.sql("ALTER ROLE leasehold SET default_transaction_isolation = 'serializable'").unwrap();
     let pooler = Pooler::before(&server).unwrap();
@@ -117,9 +117,9 @@ async fn a_pooler_with_another_isolation_is_refused() {
     insta::assert_snapshot!(error.to_string().replace(&pooler.port().to_string(), "PORT"));
 }
 
-/// What it hands out is not ours to set up.
+/// The engine must not change the settings of a pooled session, because other clients share it.
 #[tokio::test]
-async fn behind_a_pooler_the_roles_time_for_a_statement_counts() {
+async fn the_role_statement_timeout_applies_behind_a_pooler() {
     let server = Server::start().unwrap();
     drop(open(&server.url()).await);
     before_each("INSERT", &server, "PERFORM pg_sleep(600)");
@@ -132,9 +132,9 @@ async fn behind_a_pooler_the_roles_time_for_a_statement_counts() {
     insta::assert_snapshot!(error.to_string().replace(&pooler.port().to_string(), "PORT"));
 }
 
-/// All that goes wrong behind PgBouncer is a violation of the protocol, as it says.
+/// PgBouncer reports every failure of the server as a protocol violation.
 #[tokio::test]
-async fn behind_a_pooler_who_waits_does_so_through_a_restart_of_the_database() {
+async fn a_waiter_behind_a_pooler_survives_a_server_restart() {
     let server = Server::start().unwrap();
     let pooler = Pooler::with(&server, "server_login_retry = 1").unwrap();
     let locks = client(&pooler.url(), 30 * SECOND).await;
@@ -146,24 +146,24 @@ async fn behind_a_pooler_who_waits_does_so_through_a_restart_of_the_database() {
     let refused = "closing because: server login has been failing";
     until("it looks, and is told so", async || pooler.log().contains(refused)).await;
     server.restart().unwrap();
-    // Asked again for as long as it takes: the first answer may be that the database is not there.
+    // Ignore the result: the release is retried, but may still report that the database is unavailable.
     within("the database is there again", guard.release()).await.ok();
     within("the next one gets it", waits).await.unwrap().unwrap().release().await.unwrap();
 }
 
-/// It may have been done, and PgBouncer does not say whether the session is over.
+/// The request may have been applied, and PgBouncer does not say whether the session has ended.
 #[tokio::test]
-async fn what_is_lost_behind_a_pooler_has_an_unknown_outcome() {
+async fn a_request_lost_behind_a_pooler_has_an_unknown_outcome() {
     let server = Server::start().unwrap();
     drop(open(&server.url()).await);
     before_each("INSERT", &server, "PERFORM pg_sleep(600)");
     let pooler = Pooler::before(&server).unwrap();
-    // There is time enough to kill it.
+    // The long timeout leaves time to kill the server while the request is in flight.
     let engine = open(&format!("{}?timeout=60s", pooler.url())).await;
-    let asked = tokio::spawn(engine.join(&[claim("m", 1)]));
+    let joining = tokio::spawn(engine.join(&[claim("m", 1)]));
     let sleeps = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
     until("it is at it", async || server.sql(sleeps).unwrap() == "1").await;
     server.kill().unwrap();
-    let error = within("it fails", asked).await.unwrap().remove(0).unwrap_err();
+    let error = within("it fails", joining).await.unwrap().remove(0).unwrap_err();
     assert_eq!((error.is_transient(), error.outcome()), (true, Outcome::Unknown), "{error:?}");
 }

@@ -1,4 +1,4 @@
-//! Queues between engines: who is told, who is passed, and what is not in whose way.
+//! Queues that several engines share: notifications, queue order, and locked rows.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use leasehold_testkit::postgres::Postgres as Server;
 use crate::support::*;
 
 #[tokio::test]
-async fn a_hand_over_between_engines_is_told_with_its_token() {
+async fn a_handoff_between_engines_notifies_with_the_token() {
     let server = Server::start().unwrap();
     let (one, two) = (open(&server.url()).await, open(&server.url()).await);
     let first = token(&one.join_one(claim("m", 1)).await);
@@ -19,26 +19,26 @@ async fn a_hand_over_between_engines_is_told_with_its_token() {
     // The first hint means that the listener has started.
     assert_eq!(within("the listener starts", hints.next()).await, Some(Hint::Look));
     one.release(&key("m", 1)).await;
-    let Some(Hint::Held(told)) = within("the waiter is notified", hints.next()).await else {
+    let Some(Hint::Held(notified)) = within("the waiter is notified", hints.next()).await else {
         panic!("not held")
     };
-    assert!(told > first);
-    assert_eq!(token(&two.look(&key("m", 2)).await), told);
+    assert!(notified > first);
+    assert_eq!(token(&two.look(&key("m", 2)).await), notified);
     assert_eq!(server.sql("SELECT COUNT(*) FROM distributed_locks").unwrap(), "1");
 }
 
-/// As `leasehold run` does, and many a small program.
+/// `leasehold run` and many small programs exit right after their release.
 #[test]
-fn whose_runtime_ends_with_the_release_has_told_the_next_one() {
+fn a_release_notifies_the_successor_before_it_returns() {
     let server = Server::start().unwrap();
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let (ends, goes_on) = (runtime(), runtime());
+    let (ends, continues) = (runtime(), runtime());
     let one = ends.block_on(async {
         let one = try_open_in(&server.url(), without_hedges()).await.unwrap();
         token(&one.join_one(claim("m", 1)).await);
         one
     });
-    let (_two, mut hints) = goes_on.block_on(async {
+    let (_two, mut hints) = continues.block_on(async {
         let two = open(&server.url()).await;
         ahead(&two.join_one(claim("m", 2)).await);
         let mut hints = two.watch(&key("m", 2));
@@ -47,13 +47,14 @@ fn whose_runtime_ends_with_the_release_has_told_the_next_one() {
     });
     ends.block_on(one.release(&key("m", 1)));
     drop(ends);
-    let told = goes_on.block_on(within("it is told", hints.next()));
-    assert!(matches!(told, Some(Hint::Held(_))), "{told:?}");
+    let notified = continues.block_on(within("it is told", hints.next()));
+    assert!(matches!(notified, Some(Hint::Held(_))), "{notified:?}");
 }
 
-/// Who joins behind a plain client may be seen by nobody until another of ours has had the lock, under a higher token.
+/// A claim that joins behind a plain client's row may be committed only after another leasehold claim has taken the lock
+/// with a higher token. The overtaken claim must then never be granted.
 #[tokio::test]
-async fn who_was_overtaken_unseen_does_not_hold_under_its_lower_token() {
+async fn an_overtaken_waiter_is_never_granted_its_lower_token() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     for alone in [true, false] {
@@ -75,7 +76,7 @@ async fn who_was_overtaken_unseen_does_not_hold_under_its_lower_token() {
 }
 
 #[tokio::test]
-async fn a_token_is_drawn_anew_where_another_was_drawn_before_the_row_was_there() {
+async fn a_token_is_drawn_after_the_row_is_inserted() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     server.sql("CREATE TABLE drawn (token bigint)").unwrap();
@@ -86,21 +87,21 @@ async fn a_token_is_drawn_anew_where_another_was_drawn_before_the_row_was_there(
 }
 
 #[tokio::test]
-async fn who_came_into_the_queue_just_before_the_row_was_there_is_not_passed() {
+async fn a_waiter_queued_just_before_the_insert_is_not_overtaken() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
-    let comes = "
+    let late_join = "
         INSERT INTO leasehold_claim (name, seq, id, peer, capacity, weight, ttl, at_least, joined, deadline, keep_until, revoked, owner)
         SELECT 'm', nextval('leasehold_token'), lpad('2', 32, '0'), '', 1, 1, '1 h', '0', now(), now() + '1 h', '-infinity', false, ''
          WHERE NOT EXISTS (SELECT FROM leasehold_claim)";
-    before_each("INSERT", &server, comes);
+    before_each("INSERT", &server, late_join);
     assert_eq!(ahead(&engine.join_one(claim("m", 1)).await), 1);
     token(&engine.look(&key("m", 2)).await);
 }
 
-/// By the functions themselves, for a session of the engine waits only for a moment.
+/// This calls the SQL functions directly, because the engine's sessions wait only briefly for a row.
 #[tokio::test]
-async fn a_lone_request_waits_for_the_row_of_a_queue_and_is_not_told_that_it_is_busy() {
+async fn a_single_request_waits_for_a_locked_queue_row() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     let join = "leasehold_lock('', '{m}', ARRAY[lpad('3', 32, '0')], '{1}', '{1}', '{30000000}', '{them}')";
@@ -126,7 +127,7 @@ async fn a_lone_request_waits_for_the_row_of_a_queue_and_is_not_told_that_it_is_
 }
 
 #[tokio::test]
-async fn of_an_engine_that_has_listened_no_connection_is_left() {
+async fn dropping_a_listening_engine_closes_its_connections() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     token(&engine.join_one(claim("m", 1)).await);
@@ -138,11 +139,11 @@ async fn of_an_engine_that_has_listened_no_connection_is_left() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_row_that_somebody_keeps_is_in_nobody_elses_way() {
+async fn a_locked_row_does_not_block_other_locks() {
     let server = Server::start().unwrap();
     let engine = Arc::new(open(&server.url()).await);
     token(&engine.join_one(claim("kept", 1)).await);
-    let keeper = std::thread::scope(|scope| {
+    let results = std::thread::scope(|scope| {
         let keep =
             "BEGIN; SELECT 1 FROM distributed_locks WHERE lock_name = 'kept' FOR UPDATE; SELECT pg_sleep(60)";
         let kept = scope.spawn(|| server.sql(keep));
@@ -151,7 +152,7 @@ async fn a_row_that_somebody_keeps_is_in_nobody_elses_way() {
         while server.sql(look).unwrap() != "1" {}
         let runtime = tokio::runtime::Handle::current();
         let engine = engine.clone();
-        // Together in one statement, and the one does not hold up the others.
+        // The three joins share one statement, and the locked row must not block the other two.
         let batch = [claim("a", 10), claim("kept", 11), claim("z", 12)];
         let answers = scope.spawn(move || runtime.block_on(engine.join(&batch))).join().unwrap();
         server
@@ -160,17 +161,17 @@ async fn a_row_that_somebody_keeps_is_in_nobody_elses_way() {
         drop(kept.join().unwrap());
         answers
     });
-    token(keeper[0].as_ref().unwrap());
-    token(keeper[2].as_ref().unwrap());
+    token(results[0].as_ref().unwrap());
+    token(results[2].as_ref().unwrap());
     insta::assert_snapshot!(
-        keeper[1].as_ref().unwrap_err().to_string().replace(&server.port().to_string(), "PORT")
+        results[1].as_ref().unwrap_err().to_string().replace(&server.port().to_string(), "PORT")
     );
-    assert!(keeper[1].as_ref().unwrap_err().is_transient());
+    assert!(results[1].as_ref().unwrap_err().is_transient());
     assert_eq!(ahead(&engine.join_one(claim("kept", 11)).await), 1);
 }
 
 #[tokio::test]
-async fn after_deadlocks_and_serialization_failures_the_same_claim_is_asked_for_again() {
+async fn deadlocks_and_serialization_failures_retry_the_same_claim() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     server.sql("CREATE SEQUENCE tries").unwrap();
@@ -183,16 +184,17 @@ async fn after_deadlocks_and_serialization_failures_the_same_claim_is_asked_for_
     assert_eq!(token(&engine.look(&key("m", 1)).await), held);
 }
 
-/// Within an engine the next in line holds before the database has heard of the release.
+/// Queue order must hold even then, because a local handoff grants the lock to the next waiter before the database sees the
+/// release.
 #[tokio::test]
-async fn who_joins_is_the_last_though_the_sequence_was_set_back() {
+async fn joins_queue_last_even_after_the_sequence_is_reset() {
     let server = Server::start().unwrap();
     let (one, two) = (open(&server.url()).await, open(&server.url()).await);
     let first = token(&one.join_one(claim("m", 1)).await);
     server.sql("ALTER SEQUENCE leasehold_token RESTART").unwrap();
     assert_eq!(ahead(&one.join_one(claim("m", 2)).await), 1);
     server.sql("ALTER SEQUENCE leasehold_token RESTART").unwrap();
-    // Alone, several at once, and what is not simple.
+    // Cover a single join, a batch of joins, and joins that cannot take the fast path.
     assert_eq!(ahead(&two.join_one(claim("m", 3)).await), 2);
     for (answer, before) in two.join(&[claim("m", 4), claim("m", 5)]).await.into_iter().zip(3..) {
         assert_eq!(ahead(&answer.unwrap()), before);
@@ -207,7 +209,7 @@ async fn who_joins_is_the_last_though_the_sequence_was_set_back() {
         let next = token(&one.look(&key("m", id + 1)).await);
         assert!(next > last, "{next} after {last}");
         last = next;
-        // The others, too, are to live until it is their turn.
+        // Renew the remaining waiters, so that they do not expire before their turn.
         for waits in id + 2..=7 {
             assert_eq!(ahead(&two.look(&key("m", waits)).await), (waits - id - 1) as u32);
         }
@@ -215,7 +217,7 @@ async fn who_joins_is_the_last_though_the_sequence_was_set_back() {
 }
 
 #[tokio::test]
-async fn in_a_crowd_no_join_overtakes_a_release() {
+async fn no_join_overtakes_a_release_under_contention() {
     let server = Server::start().unwrap();
     let engine = try_open_in(&server.url(), without_hedges()).await.unwrap();
     for turn in 1..4 {

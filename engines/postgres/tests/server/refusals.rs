@@ -1,4 +1,4 @@
-//! What cannot be used is refused, with what to do about it.
+//! Unusable servers, tables and requests are refused, with an error that names the remedy.
 
 use leasehold_core::engine::Durability;
 use leasehold_core::{Engine, ErrorKind};
@@ -6,20 +6,20 @@ use leasehold_testkit::postgres::Postgres as Server;
 
 use crate::support::*;
 
-/// The error without what differs from run to run.
-fn plain(server: &Server, said: &str) -> String {
-    said.replace(&server.port().to_string(), "PORT")
+/// Replaces the server's port, which differs from run to run.
+fn redact_port(server: &Server, message: &str) -> String {
+    message.replace(&server.port().to_string(), "PORT")
 }
 
 #[tokio::test]
-async fn a_table_of_another_shape_is_named_column_by_column_and_left_alone() {
+async fn an_incompatible_table_is_reported_and_left_unchanged() {
     let server = Server::start().unwrap();
     let table = "CREATE UNLOGGED TABLE distributed_locks (lock_name char(10), owner_id varchar(20), expires_at timestamp, \
                  region text NOT NULL)";
     server.sql(table).unwrap();
-    insta::assert_snapshot!(plain(&server, &refused(&server.url()).await));
+    insta::assert_snapshot!(redact_port(&server, &refused(&server.url()).await));
     assert_eq!(server.sql("SELECT count(*) FROM pg_class WHERE relname LIKE 'leasehold%'").unwrap(), "0");
-    // The common recipe's own is fine, and keeps its limits.
+    // The table that plain clients commonly create is accepted, and its column widths are enforced.
     let table = "DROP TABLE distributed_locks; CREATE TABLE distributed_locks (lock_name varchar(10) PRIMARY KEY, \
                  owner_id varchar(255) NOT NULL, expires_at timestamptz NOT NULL, created_at timestamptz DEFAULT now())";
     server.sql(table).unwrap();
@@ -35,21 +35,21 @@ async fn tables_of_a_later_release_are_refused() {
     let server = Server::start().unwrap();
     drop(open(&server.url()).await);
     server.sql("UPDATE leasehold_schema SET version = 201").unwrap();
-    insta::assert_snapshot!(plain(&server, &refused(&server.url()).await));
+    insta::assert_snapshot!(redact_port(&server, &refused(&server.url()).await));
 }
 
 #[tokio::test]
 #[ignore = "long: needs a cluster"]
-async fn a_standby_is_refused_and_the_primary_is_found_beside_it() {
+async fn a_standby_is_refused_and_the_primary_is_found() {
     let primary = Server::start().unwrap();
     let standby = Server::builder().start_standby_of(&primary).unwrap();
-    insta::assert_snapshot!(plain(&standby, &refused(&standby.url()).await));
+    insta::assert_snapshot!(redact_port(&standby, &refused(&standby.url()).await));
     let both = primary.url().replace('@', &format!("@{},", standby.addr()));
     let engine = open(&both).await;
     token(&engine.join_one(claim("m", 1)).await);
     assert_eq!(engine.info().durability, Durability::AsyncReplicated);
     insta::assert_snapshot!(engine.info().warnings.concat());
-    // Nobody waits for it here, but the database would.
+    // Make commits wait for the standby. This test writes nothing more, but the reported durability must change.
     primary.sql("ALTER SYSTEM SET synchronous_standby_names = '*'").unwrap();
     primary.sql("SELECT pg_reload_conf()").unwrap();
     until("the standby is waited for", async || {
@@ -59,7 +59,7 @@ async fn a_standby_is_refused_and_the_primary_is_found_beside_it() {
 }
 
 #[tokio::test]
-async fn a_server_that_becomes_read_only_is_said_to_be_and_comes_back() {
+async fn a_read_only_server_is_reported_until_it_is_writable() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     token(&engine.join_one(claim("m", 1)).await);
@@ -75,7 +75,7 @@ async fn a_server_that_becomes_read_only_is_said_to_be_and_comes_back() {
         }
     })
     .await;
-    insta::assert_snapshot!(plain(&server, &error.to_string()));
+    insta::assert_snapshot!(redact_port(&server, &error.to_string()));
     server
         .sql("SET default_transaction_read_only = off; ALTER SYSTEM RESET default_transaction_read_only")
         .unwrap_err();
@@ -87,7 +87,7 @@ async fn a_server_that_becomes_read_only_is_said_to_be_and_comes_back() {
 }
 
 #[tokio::test]
-async fn a_limit_of_connections_is_named_and_one_connection_does() {
+async fn the_connection_limit_is_reported_and_one_connection_suffices() {
     let options =
         [("max_connections", "3"), ("superuser_reserved_connections", "0"), ("max_wal_senders", "0")];
     let builder = options.iter().fold(Server::builder(), |b, (name, value)| b.option(name, value));
@@ -96,14 +96,14 @@ async fn a_limit_of_connections_is_named_and_one_connection_does() {
     let next = async || ask(async || try_open(&server.url()).await).await;
     let (one, two, three) = (next().await, next().await, next().await);
     token(&three.join_one(claim("o", 1)).await);
-    insta::assert_snapshot!(plain(&server, &refused(&server.url()).await));
+    insta::assert_snapshot!(redact_port(&server, &refused(&server.url()).await));
     drop(one);
     token(&next().await.join_one(claim("m", 1)).await);
     drop((two, three));
 }
 
 #[tokio::test]
-async fn settings_of_the_database_do_no_harm() {
+async fn role_settings_do_not_affect_locks() {
     let server = Server::start().unwrap();
     server
         .sql(
@@ -120,18 +120,18 @@ async fn settings_of_the_database_do_no_harm() {
 }
 
 #[tokio::test]
-async fn what_the_database_cannot_keep_fails_alone() {
+async fn an_unstorable_claim_does_not_fail_its_batch() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     let mut bad = claim("bad", 2);
     bad.meta.payload = Some("a\0b".into());
     let error = unstorable_claim_fails_alone(&engine, bad).await;
-    insta::assert_snapshot!(plain(&server, &error.to_string()));
+    insta::assert_snapshot!(redact_port(&server, &error.to_string()));
 }
 
 #[tokio::test]
-async fn nobody_there_is_said() {
+async fn a_stopped_server_is_reported() {
     let server = Server::start().unwrap();
     server.stop().unwrap();
-    insta::assert_snapshot!(plain(&server, &refused(&server.url()).await));
+    insta::assert_snapshot!(redact_port(&server, &refused(&server.url()).await));
 }

@@ -6,7 +6,7 @@ use leasehold_testkit::postgres::{Pooler, Postgres as Server};
 use crate::support::*;
 
 #[tokio::test]
-async fn another_set_is_warned_of_and_used_only_when_named() {
+async fn tables_in_another_schema_are_used_only_when_named() {
     let server = Server::start().unwrap();
     server.sql(WEB_AND_CRON).unwrap();
     let web = open(&server.url_of("web")).await;
@@ -35,7 +35,7 @@ async fn another_set_is_warned_of_and_used_only_when_named() {
 }
 
 #[tokio::test]
-async fn a_named_schema_is_used_behind_a_pooler_and_no_setting_stays_in_the_pool() {
+async fn a_named_schema_works_behind_a_pooler_without_leaking_settings() {
     let server = Server::start().unwrap();
     drop(open(&server.url()).await);
     server.sql(r#"CREATE SCHEMA "A'b""c\, d""#).unwrap();
@@ -54,7 +54,7 @@ async fn a_named_schema_is_used_behind_a_pooler_and_no_setting_stays_in_the_pool
                  WHERE source = 'session' AND setting <> reset_val AND name NOT IN ('application_name', 'client_encoding')";
     assert_eq!(client.query_typed_one(left, &[]).await.unwrap().get::<_, Option<&str>>(0), None);
 
-    // Nor does another client's setting lead to other tables.
+    // A `search_path` that another client leaves in the pooled session must not redirect the engine to other tables.
     let default = open(&pooler.url()).await;
     client.batch_execute(r#"SET search_path = "A'b""c\, d""#).await.unwrap();
     token(&default.join_one(claim("n", 3)).await);
@@ -63,7 +63,7 @@ async fn a_named_schema_is_used_behind_a_pooler_and_no_setting_stays_in_the_pool
 }
 
 #[tokio::test]
-async fn a_schema_that_cannot_be_named_is_refused_before_connecting() {
+async fn an_invalid_schema_name_is_refused_before_connecting() {
     for name in ["", "a%00b", &"s".repeat(64)] {
         let error = try_open(&format!("postgres://me@%2Fnowhere/db?schema={name}")).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidInput);
@@ -105,7 +105,7 @@ async fn a_missing_schema_is_created_unless_that_would_split_the_locks() {
 }
 
 #[tokio::test]
-async fn the_manual_moves_the_tables_away_from_a_migration_tool() {
+async fn the_documented_script_moves_the_tables_to_another_schema() {
     let server = Server::start().unwrap();
     server.sql("CREATE USER app SUPERUSER; CREATE TABLE alembic_version ()").unwrap();
     let warns = async |engine: &leasehold_postgres::Postgres| {

@@ -28,7 +28,7 @@ async fn the_setting_needs_no_further_grant_and_survives_a_crash() {
 }
 
 #[tokio::test]
-async fn the_setting_works_behind_a_pooler_and_is_not_read_from_a_demoted_server() {
+async fn the_setting_works_when_pooled_but_not_after_demotion() {
     let server = Server::start().unwrap();
     let pooler = Pooler::before(&server).unwrap();
     let direct = open(&server.url()).await;

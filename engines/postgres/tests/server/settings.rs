@@ -22,7 +22,7 @@ async fn backslash_escapes_do_not_hide_a_holder() {
 }
 
 #[tokio::test]
-async fn released_functions_that_cannot_be_replaced_are_not_run_with_backslash_escapes() {
+async fn old_functions_never_run_with_backslash_escapes() {
     let server = Server::start().unwrap();
     server.sql(RELEASED).unwrap();
     let clerk = "CREATE USER clerk; ALTER ROLE clerk SET standard_conforming_strings = off;";
@@ -51,7 +51,7 @@ async fn locks_work_under_odd_settings() {
 }
 
 #[tokio::test]
-async fn requests_behind_the_one_that_ends_a_session_name_the_reason() {
+async fn pipelined_requests_report_why_their_session_ended() {
     let server = Server::start().unwrap();
     let engine = open(&format!("{}?timeout=60s", server.url())).await;
     before_each("INSERT", &server, "PERFORM pg_terminate_backend(pg_backend_pid()), pg_sleep(60)");

@@ -10,7 +10,7 @@ use leasehold_testkit::postgres::{Pooler, Postgres as Server};
 
 use crate::support::*;
 
-/// Cancels the request's wait for the standby.
+/// Cancels the request's wait for the standby, and asserts that the request fails with an unknown outcome.
 async fn assert_unknown<T: Debug>(server: &Server, request: impl Future<Output = Result<T>>) {
     let cancel = "SELECT count(pg_cancel_backend(pid)) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
     let (error, ()) = tokio::join!(async { request.await.unwrap_err() }, until_query(server, cancel, "1"));

@@ -1,4 +1,4 @@
-//! A server, and engines and clients on it.
+//! Helpers that open engines and clients on a test server, and that observe or disturb that server.
 
 use leasehold_core::engine::Refusal;
 use leasehold_core::url::EngineUrl;
@@ -30,13 +30,13 @@ impl Isolated {
 pub(crate) const CONNECTIONS: &str =
     "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'leasehold'";
 
-/// What the schema says that a user needs.
+/// The `GRANT` statements that the schema script's header lists, for `user`.
 pub(crate) fn grants(user: &str) -> Vec<String> {
     let grants = leasehold_postgres::SCHEMA.lines().filter_map(|line| line.strip_prefix("--   GRANT"));
     grants.map(|rest| format!("GRANT{rest}").replace("USER", user)).collect()
 }
 
-/// The schema of the released commit, with locks in it.
+/// A dump of the previous release's schema, with locks in it.
 pub(crate) const RELEASED: &str = include_str!("../../../../dev/compat/fixtures/postgres/dump.sql");
 
 /// Two roles with schemas of their own, which the default `search_path` selects.
@@ -48,10 +48,11 @@ pub(crate) fn assert_says(message: &str, words: &str) {
     assert!(message.contains(words), "`{words}` is missing from: {message}");
 }
 
-/// Has the database do this before each such change of a row of `distributed_locks`: `INSERT`, `INSERT OR DELETE`.
-pub(crate) fn before_each(change: &str, server: &Server, this: &str) {
+/// Installs a trigger that runs the statement `body` before each `change` of a row of `distributed_locks`. `change` is a
+/// trigger event, such as `INSERT` or `INSERT OR DELETE`.
+pub(crate) fn before_each(change: &str, server: &Server, body: &str) {
     let trigger = format!(
-        "CREATE FUNCTION meddle() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {this}; RETURN NEW; END $$;
+        "CREATE FUNCTION meddle() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {body}; RETURN NEW; END $$;
          CREATE TRIGGER meddle BEFORE {change} ON distributed_locks FOR EACH ROW EXECUTE FUNCTION meddle()"
     );
     server.sql(&trigger).unwrap();
@@ -75,21 +76,23 @@ pub(crate) async fn open_transaction(server: &Server, statements: &str) -> PgCon
     connection
 }
 
-/// How many statements the engines have executed, on a server with `log_statement = all`. Those of the test are not prepared.
-pub(crate) fn asked(server: &Server) -> usize {
+/// How many statements the engines have executed, on a server with `log_statement = all`. The test's own statements are not
+/// counted, because they are not prepared.
+pub(crate) fn executed(server: &Server) -> usize {
     server.log().matches("LOG:  execute ").count()
 }
 
 pub(crate) const COMMITTING: &str = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
 
-/// Makes each durable commit wait for a standby that does not exist, or ends that.
+/// With `stall`, makes each durable commit wait for a standby that does not exist. Without it, lets commits proceed again.
 pub(crate) fn stall_commits(server: &Server, stall: bool) {
     let standby = if stall { "missing" } else { "" };
     server.sql(&format!("ALTER SYSTEM SET synchronous_standby_names = '{standby}'")).unwrap();
     server.sql("SELECT pg_reload_conf()").unwrap();
 }
 
-/// The setting takes effect when the checkpointer has read it, and a commit shows that.
+/// Waits until [`stall_commits`] has taken effect, which happens once the checkpointer has read the setting. It commits
+/// until one commit hangs.
 pub(crate) async fn until_commits_stall(server: &Server) {
     let url = server.url();
     let probe = tokio::spawn(async move {

@@ -42,7 +42,7 @@ async fn an_existing_table_that_cannot_work_is_refused() {
 }
 
 #[tokio::test]
-async fn rows_that_a_policy_hides_do_not_read_as_free() {
+async fn locks_hidden_by_a_policy_do_not_look_free() {
     let server = Server::start().unwrap();
     let owner = open(&server.url()).await;
     server.sql(&format!("CREATE USER clerk; {}", grants("clerk").concat())).unwrap();

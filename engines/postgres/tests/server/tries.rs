@@ -21,16 +21,16 @@ async fn fill(engine: &leasehold_postgres::Postgres) -> [Claim; 3] {
 async fn a_try_is_one_request_whether_it_wins_or_is_refused() {
     let server = Server::builder().option("log_statement", "all").start().unwrap();
     let engine = open(&server.url()).await;
-    let before = asked(&server);
+    let before = executed(&server);
     for claim in fill(&engine).await {
         assert_eq!(try_one(&engine, claim).await, BUSY);
     }
-    assert_eq!(asked(&server), before + 9);
+    assert_eq!(executed(&server), before + 9);
     let many: Vec<_> = (0..200).map(|nth| claim(&format!("lock {nth}"), 100 + nth)).collect();
     for standing in engine.try_claim(&many).await {
         token(&standing.unwrap());
     }
-    assert_eq!(asked(&server), before + 10);
+    assert_eq!(executed(&server), before + 10);
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use leasehold_testkit::postgres::Postgres as Server;
 
 use crate::support::*;
 
-/// What an earlier release left behind, with a lock held in it.
+/// Installs the schema as an earlier release left it, with one lock held.
 fn earlier_version(server: &Server) {
     server.sql(SCHEMA).unwrap();
     let lock = "SELECT kind FROM leasehold_work(false, '', '{old}', ARRAY[repeat('0', 31) || '1'], '{1}', '{1}', '{30000000}', \
@@ -18,18 +18,18 @@ fn earlier_version(server: &Server) {
 }
 
 #[tokio::test]
-async fn tables_of_an_earlier_release_are_brought_up_and_keep_their_locks() {
+async fn upgrading_old_tables_keeps_their_locks() {
     let server = Server::start().unwrap();
     earlier_version(&server);
     let waits = "
         INSERT INTO leasehold_claim (name, seq, id, peer, capacity, weight, ttl, at_least, joined, deadline, keep_until, revoked, owner)
         VALUES ('old', 2, lpad('2', 32, '0'), '', 1, 1, '30 s', '0', now(), now() + '30 s', '-infinity', false, '')";
     server.sql(waits).unwrap();
-    // Several start at once, as they do after an update.
+    // Several clients start at once, as they do after a deployment.
     let url = server.url();
     let engines = futures_util::future::join_all((0..4).map(|_| open(&url))).await;
     assert_eq!(server.sql("SELECT version FROM leasehold_schema").unwrap(), "108");
-    // Whoever goes lets nobody in but after who held.
+    // A waiter that leaves must not cause a grant while the earlier release's holder still has the lock.
     assert_eq!(ahead(&engines[1].join_one(claim("old", 4)).await), 2);
     engines[1].release(&key("old", 4)).await;
     assert_eq!(ahead(&engines[0].look(&key("old", 2)).await), 1);
@@ -39,7 +39,8 @@ async fn tables_of_an_earlier_release_are_brought_up_and_keep_their_locks() {
     token(&engines[1].look(&key("old", 2)).await);
 }
 
-/// That client draws before it inserts, and calls the function in the same transaction if another token was drawn in between.
+/// A client of the first release draws its token before it inserts the row. If another token was drawn in between, it calls
+/// the function in the same transaction.
 #[test]
 fn an_overtaken_token_of_the_first_release_is_drawn_again() {
     let server = Server::start().unwrap();
@@ -58,7 +59,7 @@ const SCHEMA_106: &str = include_str!("../../../../dev/compat/fixtures/postgres-
 
 /// A role that may not upgrade calls the functions directly, as a released client does.
 #[tokio::test]
-async fn a_client_that_connected_before_the_upgrade_shares_locks_with_later_ones() {
+async fn clients_from_before_and_after_an_upgrade_share_locks() {
     let server = Server::start().unwrap();
     server.sql(SCHEMA_106).unwrap();
     let clerk = format!(
@@ -72,7 +73,7 @@ async fn a_client_that_connected_before_the_upgrade_shares_locks_with_later_ones
     token(&old.join_one(permit(2)).await);
     // Without the procedure, a try is a join.
     assert_eq!(ahead(&try_one(&old, permit(3)).await), 2);
-    // The new routines are of no use to the first client.
+    // The first client may not execute the routines that the upgrade adds.
     server.sql("ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON ROUTINES FROM PUBLIC").unwrap();
     let new = open(&server.url()).await;
     assert_eq!(server.sql("SELECT version FROM leasehold_schema").unwrap(), "108");
@@ -88,7 +89,7 @@ async fn a_client_that_connected_before_the_upgrade_shares_locks_with_later_ones
 
 /// The procedure of schema 107 fails on PostgreSQL 12 and 13, where `.ci/versions` runs this test too.
 #[tokio::test]
-async fn schema_107_works_for_a_role_that_cannot_upgrade_it_and_for_its_owner() {
+async fn schema_107_works_with_and_without_an_upgrade() {
     let server = Server::start().unwrap();
     server.sql(include_str!("../../../../dev/compat/fixtures/postgres-107/dump.sql")).unwrap();
     server.sql(&format!("CREATE USER clerk; {}", grants("clerk").concat())).unwrap();
@@ -118,7 +119,7 @@ async fn a_client_upgrades_again_after_the_script_of_an_earlier_release() {
 }
 
 #[tokio::test]
-async fn programs_of_one_era_use_the_same_tables_and_who_may_brings_them_up() {
+async fn compatible_versions_are_used_and_upgraded_if_permitted() {
     let server = Server::start().unwrap();
     drop(open(&server.url()).await);
     server.sql(&format!("CREATE ROLE clerk LOGIN; {}", grants("clerk").concat())).unwrap();
@@ -132,28 +133,28 @@ async fn programs_of_one_era_use_the_same_tables_and_who_may_brings_them_up() {
     }
 }
 
-/// New ones in the user's own schema would hide those in which all others lock.
+/// New tables in the user's own schema would hide the tables that all other clients use.
 #[tokio::test]
-async fn tables_are_made_and_brought_up_beside_those_that_are_there() {
-    let places = "SELECT DISTINCT schemaname FROM pg_tables WHERE tablename IN ('distributed_locks', 'leasehold_claim')";
+async fn tables_are_created_and_upgraded_in_the_existing_schema() {
+    let schemas = "SELECT DISTINCT schemaname FROM pg_tables WHERE tablename IN ('distributed_locks', 'leasehold_claim')";
     let server = Server::start().unwrap();
     let plain = "CREATE TABLE distributed_locks (lock_name text PRIMARY KEY, owner_id text NOT NULL,
                                                  expires_at timestamptz NOT NULL, created_at timestamptz NOT NULL)";
     server.sql(plain).unwrap();
     server.sql("CREATE SCHEMA leasehold").unwrap();
     drop(open(&server.url()).await);
-    assert_eq!(server.sql(places).unwrap(), "public");
+    assert_eq!(server.sql(schemas).unwrap(), "public");
     server.sql("UPDATE leasehold_schema SET version = 100").unwrap();
     let engine = open(&server.url()).await;
-    assert_eq!(server.sql(places).unwrap(), "public");
-    // Also by hand.
+    assert_eq!(server.sql(schemas).unwrap(), "public");
+    // The same holds when an administrator runs the script.
     server.sql(SCHEMA).unwrap();
-    assert_eq!(server.sql(places).unwrap(), "public");
+    assert_eq!(server.sql(schemas).unwrap(), "public");
     token(&engine.join_one(claim("m", 1)).await);
 }
 
 #[tokio::test]
-async fn many_that_start_at_once_make_them_once() {
+async fn concurrent_clients_create_the_tables_once() {
     let server = Server::start().unwrap();
     let url = server.url();
     let engines = futures_util::future::join_all((0..8).map(|_| open(&url))).await;
@@ -163,7 +164,7 @@ async fn many_that_start_at_once_make_them_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_connects_waits_for_those_who_draw_tokens_longer_than_a_request_would() {
+async fn connecting_waits_for_token_draws_beyond_the_lock_timeout() {
     let server = Server::start().unwrap();
     let url = server.url();
     drop(open(&url).await);
@@ -187,13 +188,13 @@ async fn who_connects_waits_for_those_who_draw_tokens_longer_than_a_request_woul
 }
 
 #[tokio::test]
-async fn a_user_who_may_not_do_that_is_told_who_may() {
+async fn a_denied_upgrade_says_to_ask_an_administrator() {
     let server = Server::start().unwrap();
     earlier_version(&server);
     // PostgreSQL 14 and earlier grant this by default.
     server.sql("REVOKE CREATE ON SCHEMA public FROM PUBLIC").unwrap();
     server.sql("CREATE ROLE clerk LOGIN; GRANT SELECT ON leasehold_schema TO clerk").unwrap();
-    let said = refused(&server.url_of("clerk")).await;
-    insta::assert_snapshot!(said.replace(&server.port().to_string(), "PORT"));
+    let message = refused(&server.url_of("clerk")).await;
+    insta::assert_snapshot!(message.replace(&server.port().to_string(), "PORT"));
     assert_eq!(server.sql("SELECT version FROM leasehold_schema").unwrap(), "1");
 }

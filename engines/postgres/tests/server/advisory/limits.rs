@@ -9,7 +9,7 @@ use super::*;
 use crate::support::{CONNECTIONS, assert_says, claim, grants, key, token, until, within};
 
 #[tokio::test]
-async fn clients_together_fill_half_of_the_lock_table_and_no_more() {
+async fn clients_fill_at_most_half_of_the_lock_table() {
     let server = Server::start().unwrap();
     let url = format!("{}?timeout=60s", url(&server));
     let engines = [open(&url).await, open(&url).await];
@@ -32,9 +32,9 @@ async fn clients_together_fill_half_of_the_lock_table_and_no_more() {
 }
 
 #[tokio::test]
-async fn waiters_leave_connection_slots_free_and_still_get_their_locks() {
+async fn waiters_leave_connection_slots_free_and_still_acquire() {
     const WAITERS: u128 = 10;
-    // Twelve slots are not reserved, and nine of them may be taken by waiting.
+    // Twelve slots are not reserved, and waiters may open connections until nine of them are in use.
     let server = Server::builder().option("max_connections", "15").start().unwrap();
     let url = format!("{}?waiters=100&timeout=60s", url(&server));
     let (holder, waiter) = (open(&url).await, client(&url).await);
@@ -47,11 +47,13 @@ async fn waiters_leave_connection_slots_free_and_still_get_their_locks() {
         let mutex = waiter.mutex(&name(id)).unwrap();
         waits.push(tokio::spawn(async move { mutex.lock().await.map(drop) }));
     }
-    // Connections that are given back count as abandoned.
+    // The server counts a connection that the client closes again as abandoned.
     let settled = "SELECT sessions_abandoned > 0 AND numbackends <= 10 AND EXISTS (SELECT FROM pg_locks WHERE NOT granted)
                      FROM pg_stat_database WHERE datname = current_database()";
-    until("the waiters give connections back", async || server.sql(settled).is_ok_and(|said| said == "t"))
-        .await;
+    until("the waiters give connections back", async || {
+        server.sql(settled).is_ok_and(|output| output == "t")
+    })
+    .await;
     drop(holder);
     for wait in waits {
         within("every waiter gets its lock", wait).await.unwrap().unwrap();
@@ -59,7 +61,7 @@ async fn waiters_leave_connection_slots_free_and_still_get_their_locks() {
 }
 
 #[tokio::test]
-async fn a_client_that_gets_one_connection_holds_and_waits_on_it() {
+async fn a_client_limited_to_one_connection_holds_and_polls() {
     let server = Server::start().unwrap();
     let holder = open(&url(&server)).await;
     token(&holder.join_one(Claim { ttl: 600 * SECOND, ..claim("m", 1) }).await);

@@ -1,4 +1,4 @@
-//! Sessions that end, and servers that do.
+//! What happens to advisory locks when their session ends or their server fails.
 
 use std::process::Command;
 use std::time::Duration;
@@ -19,7 +19,7 @@ const END_ALL: &str = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_acti
                        WHERE application_name = 'leasehold' AND pid IN (SELECT pid FROM pg_locks WHERE locktype = 'advisory')";
 
 #[tokio::test]
-async fn who_holds_by_a_session_that_is_ended_hears_of_it_at_once() {
+async fn terminating_a_session_notifies_its_holders_at_once() {
     let server = Server::start().unwrap();
     let locks = client(&url(&server)).await;
     let guards = [
@@ -35,9 +35,9 @@ async fn who_holds_by_a_session_that_is_ended_hears_of_it_at_once() {
     }
 }
 
-/// While somebody waits in the server neither end sends anything, and only the kernels ask whether the other is there.
+/// While a session waits for a lock, neither side sends anything. Only TCP keepalive probes can then detect a dead peer.
 #[tokio::test]
-async fn both_ends_of_a_silent_link_look_for_each_other() {
+async fn both_ends_of_an_idle_connection_send_keepalives() {
     let server = Server::start().unwrap();
     let engine = open(&url(&server)).await;
     token(&engine.join_one(claim("m", 1)).await);
@@ -46,14 +46,14 @@ async fn both_ends_of_a_silent_link_look_for_each_other() {
     let port: u16 = server.sql(holder).unwrap().parse().unwrap();
     for ends in [(port, server.port()), (server.port(), port)] {
         until("it would look within the time that a session is kept", async || {
-            looks_in(ends).is_some_and(|time| time <= KEPT)
+            next_keepalive(ends).is_some_and(|time| time <= KEPT)
         })
         .await;
     }
 }
 
-/// In what time the kernel asks the other end of a connection whether it is there, if nothing is on its way; by the two ports.
-fn looks_in((own, other): (u16, u16)) -> Option<Duration> {
+/// The time until the kernel sends its next keepalive probe on the idle connection with these local and remote ports.
+fn next_keepalive((own, other): (u16, u16)) -> Option<Duration> {
     const KEEPALIVE: &str = "02";
     let connections = std::fs::read_to_string("/proc/net/tcp").unwrap();
     let ends_with = |address: &str, port: u16| address.ends_with(&format!(":{port:04X}"));
@@ -65,12 +65,12 @@ fn looks_in((own, other): (u16, u16)) -> Option<Duration> {
     })
 }
 
-/// Whoever carries the link may keep it open for ever.
+/// A proxy may keep a dead connection open forever.
 #[tokio::test]
-async fn who_waits_behind_one_whose_link_is_silent_gets_it_by_another() {
+async fn a_waiter_behind_an_unresponsive_holder_acquires_after_reconnecting() {
     let server = Server::start().unwrap();
     let proxy = Proxy::before(server.addr(), 1).unwrap();
-    // New links find the server itself.
+    // New connections go directly to the server, once the proxy refuses them.
     let both =
         url(&server).replace(&server.addr().to_string(), &format!("{},{}", proxy.addr(), server.addr()));
     let mark = if both.contains('?') { '&' } else { '?' };
@@ -85,9 +85,9 @@ async fn who_waits_behind_one_whose_link_is_silent_gets_it_by_another() {
     assert!(!held.is_valid() && next.token() > held.token());
 }
 
-/// The server gives a key to a session whose process has not yet heard that it is to wait no longer.
+/// The server grants the key to a session whose backend has not yet processed the cancellation of its wait.
 #[tokio::test]
-async fn who_gives_up_in_the_moment_of_getting_it_keeps_nothing() {
+async fn a_wait_cancelled_during_its_grant_keeps_no_lock() {
     let server = Server::start().unwrap();
     let other = client(&url(&server)).await;
     let held = other.mutex("m").unwrap().lock().await.unwrap();
@@ -120,9 +120,9 @@ async fn who_gives_up_in_the_moment_of_getting_it_keeps_nothing() {
     drop(within("it is free", other.mutex("m").unwrap().lock()).await.unwrap());
 }
 
-/// A session that waits cannot be asked whether it is there.
+/// A waiting session cannot answer a heartbeat.
 #[tokio::test]
-async fn who_waits_by_a_link_that_has_gone_silent_gets_it_by_another() {
+async fn a_waiter_on_an_unresponsive_connection_acquires_after_reconnecting() {
     let server = Server::start().unwrap();
     let proxy = Proxy::before(server.addr(), 1).unwrap();
     let other = client(&url(&server)).await;
@@ -141,9 +141,9 @@ async fn who_waits_by_a_link_that_has_gone_silent_gets_it_by_another() {
     drop(within("it is had by another link", next).await.unwrap());
 }
 
-/// A second connection is made to look the database over, and is kept for whoever needs one.
+/// A spare connection that the engine has kept must not be reused after the server has restarted.
 #[tokio::test]
-async fn a_connection_that_was_kept_is_not_used_once_it_is_lost() {
+async fn a_lost_spare_connection_is_not_reused() {
     let server = Server::start().unwrap();
     let engine = open(&url(&server)).await;
     token(&engine.join_one(claim("m", 1)).await);
@@ -154,7 +154,7 @@ async fn a_connection_that_was_kept_is_not_used_once_it_is_lost() {
 }
 
 #[tokio::test]
-async fn who_held_when_the_server_was_killed_hears_of_it_and_tokens_go_on_above() {
+async fn a_server_crash_notifies_holders_and_tokens_keep_rising() {
     const LOCKS: u128 = 200;
     let server = Server::start().unwrap();
     let (engine, other) = (open(&url(&server)).await, open(&url(&server)).await);
@@ -167,7 +167,7 @@ async fn who_held_when_the_server_was_killed_hears_of_it_and_tokens_go_on_above(
         ahead(&other.join_one(claim(&name(id), 1001 + id)).await);
     }
     server.kill().unwrap();
-    // No lock outlives the server, so nobody may hold any when it is there again.
+    // No advisory lock survives a restart, so every holder must learn of its loss before the server is back.
     for id in 0..LOCKS {
         within("the loss is heard of", async {
             let claim = key(&name(id), 1 + id);
@@ -178,14 +178,14 @@ async fn who_held_when_the_server_was_killed_hears_of_it_and_tokens_go_on_above(
     server.restart().unwrap();
     let newcomer = open(&url(&server)).await;
     for id in 0..LOCKS {
-        // Those that waited have not been heard of since.
+        // The earlier waiters have not been refreshed since the crash, so they are not ahead of the new client.
         let standing = ask(async || newcomer.try_join(claim(&name(id), 2001 + id)).await).await;
         assert!(Some(token(&standing)) > last, "{standing:?} after {last:?}");
     }
 }
 
 #[tokio::test]
-async fn set_back_the_servers_clock_ends_no_hold_and_tokens_rise_over_it() {
+async fn setting_the_clock_back_keeps_holds_and_token_order() {
     let server = Server::builder().fake_clock().start().unwrap();
     let (engine, other) = (open(&url(&server)).await, open(&url(&server)).await);
     let first = token(&engine.join_one(claim("m", 1)).await);
@@ -201,9 +201,10 @@ async fn set_back_the_servers_clock_ends_no_hold_and_tokens_rise_over_it() {
     assert!(third > second, "{third} after {second}");
 }
 
-/// Whoever is not heard of between a step and the server's next look counts as idle.
+/// If the clock jumps forward and the server checks the idle timeout before the session's next request, the session counts
+/// as idle.
 #[tokio::test]
-async fn set_forward_it_may_end_a_session_that_lives_and_the_next_token_is_higher() {
+async fn a_clock_jump_may_end_a_session_but_tokens_rise() {
     let server = Server::builder().fake_clock().start().unwrap();
     let locks = client(&url(&server)).await;
     let guard = locks.mutex("m").unwrap().lock().await.unwrap();
@@ -218,8 +219,9 @@ async fn set_forward_it_may_end_a_session_that_lives_and_the_next_token_is_highe
     assert!(next.token() > guard.token());
 }
 
-/// The tokens before and after a fail-over to a standby that lacks the latest ones, and whose clock is off by so many seconds.
-async fn tokens_around_a_fail_over(seconds: f64) -> (Token, Token) {
+/// Returns the tokens before and after a failover to a standby that lacks the latest tokens, and whose clock is off by
+/// `seconds`.
+async fn tokens_around_a_failover(seconds: f64) -> (Token, Token) {
     let primary = Server::start().unwrap();
     let standby = Server::builder().fake_clock().start_standby_of(&primary).unwrap();
     standby.sql("ALTER SYSTEM SET primary_conninfo = ''").unwrap();
@@ -237,14 +239,14 @@ async fn tokens_around_a_fail_over(seconds: f64) -> (Token, Token) {
 
 #[tokio::test]
 #[ignore = "long: needs a cluster"]
-async fn a_fail_over_ends_a_hold_and_the_next_token_is_higher() {
-    let (before, after) = tokens_around_a_fail_over(0.0).await;
+async fn a_failover_ends_a_hold_and_tokens_rise() {
+    let (before, after) = tokens_around_a_failover(0.0).await;
     assert!(after > before, "{after} after {before}");
 }
 
 #[tokio::test]
 #[ignore = "long: needs a cluster"]
-async fn but_not_if_the_clock_of_the_standby_is_behind() {
-    let (before, after) = tokens_around_a_fail_over(-HOUR).await;
+async fn a_failover_to_a_slow_clock_lowers_tokens() {
+    let (before, after) = tokens_around_a_failover(-HOUR).await;
     assert!(after < before, "{after} after {before}");
 }

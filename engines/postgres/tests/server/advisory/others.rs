@@ -1,4 +1,4 @@
-//! Other programs that lock the same keys, and other clients of ours.
+//! Sharing advisory locks with other programs and with other leasehold clients.
 
 use leasehold_core::engine::Query;
 use leasehold_core::{Engine, Name};
@@ -12,7 +12,7 @@ use crate::support::{ahead, claim, key, share, token, until, within};
 const ALL: u32 = leasehold_core::claim::CAPACITY_MAX;
 
 #[tokio::test]
-async fn sqlx_is_kept_out_and_keeps_out() {
+async fn sqlx_and_leasehold_exclude_each_other() {
     let server = Server::start().unwrap();
     let engine = open(&url(&server)).await;
     let mut theirs = PgConnection::connect(&server.url()).await.unwrap();
@@ -21,7 +21,7 @@ async fn sqlx_is_kept_out_and_keeps_out() {
         let Ok(ours) = Name::new(name) else { continue };
         let guard = lock.acquire(&mut theirs).await.unwrap();
         ahead(&engine.join_one(claim(name, 1)).await);
-        // It says by itself when it is its turn.
+        // The engine notifies the waiter without being polled.
         let mut hints = engine.watch(&key(name, 1));
         guard.release_now().await.unwrap();
         within("we are told", futures_util::StreamExt::next(&mut hints)).await;
@@ -60,12 +60,13 @@ async fn numeric_names_are_keys_only_on_request() {
 }
 
 #[tokio::test]
-async fn madelsons_keys_are_locked() {
+async fn madelson_names_lock_the_expected_keys() {
     let server = Server::start().unwrap();
     let engine = open(&format!("{}?keys=madelson", url(&server))).await;
-    // `a` and a zero, and ones behind it; a number; two numbers; the SHA-1 of the name.
+    // The four forms of key: a packed ASCII name, one hexadecimal number, two hexadecimal numbers, and the SHA-1 of the
+    // name.
     let locked = "SELECT string_agg(concat_ws(' ', classid, objid, objsubid), ', ') FROM pg_locks WHERE locktype = 'advisory'";
-    for (nth, (name, key_of_it)) in [
+    for (nth, (name, expected)) in [
         ("a", "3271557119 4294967295 2"),
         ("00000000000000ff", "0 255 1"),
         ("00000001,ffffffff", "1 4294967295 2"),
@@ -75,23 +76,23 @@ async fn madelsons_keys_are_locked() {
     .enumerate()
     {
         token(&engine.join_one(claim(name, nth as u128 + 1)).await);
-        assert_eq!(server.sql(locked).unwrap(), key_of_it, "{name}");
+        assert_eq!(server.sql(locked).unwrap(), expected, "{name}");
         engine.release(&key(name, nth as u128 + 1)).await;
     }
-    // Two names of one number are one lock.
+    // Two names that map to the same key are one lock.
     token(&engine.join_one(claim("00000000000000ff", 10)).await);
     ahead(&engine.join_one(claim("00000000000000FF", 11)).await);
 }
 
 #[tokio::test]
-async fn readers_of_several_clients_share_and_a_writer_comes_between() {
+async fn readers_share_across_clients_and_queue_behind_a_writer() {
     let server = Server::start().unwrap();
     let (one, two) = (open(&url(&server)).await, open(&url(&server)).await);
     let reader = |id| share("rw", id, (1, ALL));
     let first = token(&one.join_one(reader(1)).await);
     token(&two.join_one(reader(2)).await);
     token(&one.join_one(reader(3)).await);
-    // A writer of another client waits in the server, and from then on no reader joins those of ours.
+    // Once another client's writer waits in the server, a new reader may not join this client's existing readers.
     ahead(&two.join_one(share("rw", 4, (ALL, ALL))).await);
     two.release(&key("rw", 2)).await;
     let mut hints = two.watch(&key("rw", 4));
@@ -117,7 +118,7 @@ async fn readers_of_several_clients_share_and_a_writer_comes_between() {
 }
 
 #[tokio::test]
-async fn what_others_hold_is_shown_by_key_or_by_the_name_that_is_asked_for() {
+async fn foreign_locks_are_listed_by_key_or_requested_name() {
     let server = Server::start().unwrap();
     let (one, two) = (open(&url(&server)).await, open(&url(&server)).await);
     token(&one.join_one(claim("m", 1)).await);
@@ -131,7 +132,7 @@ async fn what_others_hold_is_shown_by_key_or_by_the_name_that_is_asked_for() {
 }
 
 #[tokio::test]
-async fn waiters_keep_their_places_until_they_block_a_concurrent_index() {
+async fn waits_restart_only_if_they_block_a_concurrent_index() {
     let server = Server::builder().option("log_statement", "all").start().unwrap();
     server.sql("CREATE TABLE orders (id int)").unwrap();
     let guard = client(&url(&server)).await.mutex("migrate").unwrap().lock().await.unwrap();

@@ -1,4 +1,4 @@
-//! What cannot be used is refused, with what to do about it.
+//! Unusable servers and requests are refused, with an error that names the remedy.
 
 use leasehold_core::{Engine, ErrorKind, Standing};
 use leasehold_testkit::postgres::{Pooler, Postgres as Server};
@@ -14,20 +14,20 @@ async fn refused(server: &Server, url: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_pooler_by_transactions_is_refused() {
+async fn a_transaction_pooler_is_refused() {
     let server = Server::start().unwrap();
     let pooler = Pooler::before(&server).unwrap();
-    let said = refused(&server, &pooler.url()).await;
-    insta::assert_snapshot!(said.replace(&pooler.port().to_string(), "PORT"));
+    let message = refused(&server, &pooler.url()).await;
+    insta::assert_snapshot!(message.replace(&pooler.port().to_string(), "PORT"));
     let by_statements = Pooler::with(&server, "pool_mode = statement").unwrap();
     let also = refused(&server, &by_statements.url()).await;
-    assert_eq!(also.replace(&by_statements.port().to_string(), &pooler.port().to_string()), said);
+    assert_eq!(also.replace(&by_statements.port().to_string(), &pooler.port().to_string()), message);
 }
 
 #[tokio::test]
-async fn a_server_that_goes_meanwhile_is_not_taken_for_a_pooler() {
+async fn a_terminated_session_is_not_mistaken_for_a_pooler() {
     let server = Server::start().unwrap();
-    // Whoever asks for its session loses it.
+    // Any session that calls `pg_backend_pid()` is terminated.
     let ending = "CREATE SCHEMA ending; CREATE FUNCTION ending.pg_backend_pid() RETURNS int LANGUAGE sql AS $$
                       SELECT pg_terminate_backend(pg_catalog.pg_backend_pid()); SELECT pg_sleep(60); SELECT 0 $$;
                   ALTER ROLE leasehold SET search_path = ending, pg_catalog, public";
@@ -48,15 +48,15 @@ async fn wrong_passwords_and_standbys_are_refused() {
 }
 
 #[tokio::test]
-async fn a_limit_of_connections_is_named() {
+async fn the_connection_limit_is_reported_and_waiters_poll() {
     let options =
         [("max_connections", "2"), ("superuser_reserved_connections", "0"), ("max_wal_senders", "0")];
     let builder = options.iter().fold(Server::builder(), |b, (name, value)| b.option(name, value));
     let server = builder.start().unwrap();
     let (one, two) = (open(&url(&server)).await, open(&url(&server)).await);
-    let said = refused(&server, &server.url()).await;
-    assert!(said.contains("the database has reached its connection limit"), "{said}");
-    // None is left to wait with: those who wait look.
+    let message = refused(&server, &server.url()).await;
+    assert!(message.contains("the database has reached its connection limit"), "{message}");
+    // No connection slot is left for a waiting session, so the waiter polls.
     token(&one.join_one(claim("m", 1)).await);
     let (mutex, waiting) = (key("m", 2), claim("m", 2));
     crate::support::ahead(&two.join_one(waiting).await);
@@ -76,7 +76,7 @@ async fn semaphores_are_refused() {
 }
 
 #[tokio::test]
-async fn settings_of_the_database_and_a_strange_table_do_no_harm() {
+async fn role_timeouts_and_an_incompatible_table_do_not_affect_locks() {
     let server = Server::start().unwrap();
     server.sql("CREATE TABLE distributed_locks (id int)").unwrap();
     let set = ["idle_session_timeout", "lock_timeout", "statement_timeout"]
@@ -91,10 +91,10 @@ async fn settings_of_the_database_and_a_strange_table_do_no_harm() {
     let waiting = || server.sql(since).unwrap();
     until("it waits in the server", async || !waiting().is_empty()).await;
     let begun = waiting();
-    // Whoever has not set these anew is cut off meanwhile, twice.
+    // Let the role's timeout pass twice. It cancels any session that has not overridden it, such as this one.
     for _ in 0..2 {
-        let said = server.sql("SELECT pg_sleep(600)").unwrap_err().to_string();
-        assert!(said.contains("statement timeout"), "{said}");
+        let message = server.sql("SELECT pg_sleep(600)").unwrap_err().to_string();
+        assert!(message.contains("statement timeout"), "{message}");
     }
     assert_eq!(waiting(), begun, "it has waited all the time");
     token(&one.look(&key("m", 1)).await);
@@ -103,7 +103,7 @@ async fn settings_of_the_database_and_a_strange_table_do_no_harm() {
 }
 
 #[tokio::test]
-async fn a_user_needs_the_last_two_grants_and_is_refused_without_them() {
+async fn a_user_needs_only_the_sequence_and_version_grants() {
     let server = Server::start().unwrap();
     drop(open(&url(&server)).await);
     server.sql("CREATE ROLE clerk LOGIN").unwrap();
@@ -139,7 +139,7 @@ async fn cockroachdb_is_refused_before_the_first_query() {
 }
 
 #[tokio::test]
-async fn look_alikes_are_refused_only_if_their_locks_may_do_nothing() {
+async fn compatible_products_are_refused_only_if_they_fake_locks() {
     let server = Server::start().unwrap();
     server.sql("ALTER ROLE leasehold SET search_path = public, pg_catalog").unwrap();
     let pose_as = |version: &str, silenced: &str| {
