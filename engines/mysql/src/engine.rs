@@ -23,14 +23,17 @@ use leasehold_core::warnings::Reporter;
 use leasehold_core::{Batch, Claim, ClaimRef, Env, Result};
 use tokio::runtime::Handle;
 
-use crate::batch;
 use crate::config::Config;
-use crate::connection::Context;
-use crate::endpoint::Endpoint;
-use crate::jobs::Jobs;
-use crate::notify::Notifications;
-use crate::pool::{Lane, Pool};
-use crate::{examine, guarantees, inspect, setting};
+use crate::connection::context::Context;
+use crate::connection::endpoint::Endpoint;
+use crate::connection::guarantees;
+use crate::connection::pool::{Lane, Pool};
+use crate::doctor;
+use crate::listing;
+use crate::queue::batch;
+use crate::queue::notify::Notifications;
+use crate::records::jobs::Jobs;
+use crate::records::setting;
 
 /// The most claims in one request, and about the most in one transaction. A contended claim costs the server a millisecond of CPU,
 /// and a batch must be answered within a waiter's TTL even on a busy machine.
@@ -210,7 +213,7 @@ impl Engine for MySql {
 
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
         let inner = self.inner.clone();
-        Box::pin(async move { inspect::page(&inner, &query).await })
+        Box::pin(async move { listing::page(&inner, &query).await })
     }
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
@@ -224,7 +227,7 @@ impl Engine for MySql {
 
     fn examine(&self) -> Work<Result<Vec<Finding>>> {
         let inner = self.inner.clone();
-        Box::pin(async move { examine::tables(&inner).await })
+        Box::pin(async move { doctor::tables(&inner).await })
     }
 
     fn alarms(&self) -> Alarms {

@@ -9,7 +9,7 @@ use leasehold_core::warnings::Reporter;
 use leasehold_core::{Error, ErrorKind, Outcome, tls};
 use mysql_async::{DriverError, Error as Cause, IoError, ServerError};
 
-use crate::connect::SESSION_VARIABLE;
+use crate::wire::session_setup::SESSION_VARIABLE;
 
 /// An error of a request, or of connecting.
 pub(crate) fn request(operation: &'static str, address: &str, cause: Cause) -> Error {
@@ -65,7 +65,7 @@ pub(crate) fn is_not_prepared(error: &Error) -> bool {
     matches!(cause(error), Some(Cause::Server(said)) if said.code == 1461)
 }
 
-/// Whether the [session check](crate::connect::Connection::session_check) failed, or the session does not know a statement that was
+/// Whether the [session check](crate::wire::session_setup::Connection::session_check) failed, or the session does not know a statement that was
 /// prepared on this connection.
 pub(crate) fn is_session_replaced(cause: &Cause) -> bool {
     let Cause::Server(said) = cause else { return false };

@@ -12,13 +12,14 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row, Statement, Value};
 use tokio::sync::Notify;
 
-use crate::connect::Connection;
+use crate::connection::guarantees;
+use crate::connection::topology::Topology;
+use crate::error;
 use crate::getlock::keys::Key;
 use crate::getlock::server::GetLockServer;
-use crate::schema::is_before;
-use crate::topology::Topology;
-use crate::wire::{get, hex, rows};
-use crate::{error, guarantees};
+use crate::schema::install::is_before;
+use crate::wire::procedures::{get, hex, rows};
+use crate::wire::session_setup::Connection;
 
 /// The interval at which a new connection polls a server that is still in its first second of uptime.
 const PAUSE: Duration = Duration::from_millis(100);

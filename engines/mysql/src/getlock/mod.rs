@@ -2,9 +2,9 @@
 
 mod config;
 mod connection;
-mod examine;
-mod inspect;
+mod doctor;
 mod keys;
+mod listing;
 mod monitor;
 mod server;
 
@@ -29,8 +29,8 @@ pub use config::Config;
 use server::GetLockServer;
 
 use crate::config::refuse;
-use crate::endpoint::Endpoint;
-use crate::guarantees;
+use crate::connection::endpoint::Endpoint;
+use crate::connection::guarantees;
 
 static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     let mut info = EngineInfo::least("mysql+getlock");
@@ -142,7 +142,7 @@ impl Engine for GetLock {
 
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
         let sessions = Arc::clone(self.driver.sessions());
-        Box::pin(async move { inspect::page(&sessions, &query).await })
+        Box::pin(async move { listing::page(&sessions, &query).await })
     }
 
     fn name_warning(&self, name: &Name) -> Option<String> {
@@ -151,7 +151,7 @@ impl Engine for GetLock {
 
     fn examine(&self) -> Work<Result<Vec<Finding>>> {
         let (server, url) = (self.driver.sessions().server().clone(), self.url.clone());
-        Box::pin(async move { Ok([examine::server(&server).await?, url].concat()) })
+        Box::pin(async move { Ok([doctor::server(&server).await?, url].concat()) })
     }
 
     fn alarms(&self) -> Alarms {

@@ -11,11 +11,11 @@ use leasehold_core::warnings::Reporter;
 use leasehold_core::{Claim, Env, Error, ErrorKind, Name, Result, Token};
 use tokio::runtime::Handle;
 
-use crate::connect::{Connection, first_server};
-use crate::endpoint::Endpoint;
+use crate::connection::endpoint::Endpoint;
 use crate::error;
 use crate::getlock::connection::{Command, LockConnection};
 use crate::getlock::keys::Key;
+use crate::wire::session_setup::{Connection, first_server};
 
 /// How long an interrupted wait may take to answer before it is interrupted again.
 const PAUSE: Duration = Duration::from_millis(100);

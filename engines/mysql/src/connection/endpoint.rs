@@ -1,0 +1,204 @@
+//! Logs in to one server: chooses between TLS and plain text, and whether to send a default password.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use leasehold_core::clock::BootClock;
+use leasehold_core::credentials::Login;
+use leasehold_core::credentials::logins::{Logins, Verdict};
+use leasehold_core::tls::Fallback;
+use leasehold_core::{Clock, Env, Error, Moment, Result};
+use mysql_async::{Conn, DriverError, Error as Cause, IoError, Opts, OptsBuilder};
+
+use crate::config::{Config, refuse};
+use crate::connection::transport::{Plan, Transport};
+use crate::error;
+
+/// The idle time before the first TCP keepalive probe.
+pub(crate) const KEEPALIVE: Duration = Duration::from_secs(10);
+/// How long connections start in plain text after TLS has failed. The server may have been repaired since.
+const TLS_RETRY: Duration = Duration::from_secs(30);
+
+/// One server of a [`Config`], and what earlier logins have shown about it. A failed attempt counts toward the server's
+/// `max_connect_errors`, so later connections start with the attempt that worked.
+pub(crate) struct Endpoint {
+    opts: Opts,
+    logins: Logins,
+    /// All servers of the configuration, for messages.
+    address: String,
+    first: Transport,
+    fallback: Option<Transport>,
+    /// When `first` has failed and `fallback` has worked, if that was the latest outcome.
+    fell_back: Mutex<Option<Moment>>,
+    /// Whether the password is not the URL's own. It may belong to another server, where this account has none.
+    is_password_optional: bool,
+    starts_without_password: AtomicBool,
+    /// Shared by all servers, so that a failover to one without TLS is noticed.
+    plain_text: Arc<Fallback>,
+    /// The first server reports for all.
+    is_first: bool,
+}
+
+impl Endpoint {
+    /// One for each server of `config`.
+    pub(crate) fn all(config: &Config) -> Result<Vec<Self>> {
+        if config.servers.is_empty() {
+            return Err(refuse("`Config::servers` is empty; add a server"));
+        }
+        let (plan, plain_text) = (Plan::of(config)?, Arc::default());
+        let logins = config.logins.opened(config.login());
+        let common = OptsBuilder::default()
+            .socket(config.socket.clone())
+            // The socket path that a server reports may exist on this machine and belong to another server.
+            .prefer_socket(false)
+            // RDS IAM and Entra ID send their tokens with this plug-in, which has no protection of its own.
+            .enable_cleartext_plugin(config.socket.is_none() && config.effective_sslmode().always_encrypts())
+            .db_name(Some(&config.database).filter(|name| !name.is_empty()))
+            .tcp_keepalive(Some(KEEPALIVE));
+        let endpoint = |(nth, (host, port)): (usize, &(String, u16))| {
+            let (first, fallback) = plan.transports();
+            Self {
+                opts: common.clone().ip_or_hostname(host).tcp_port(*port).into(),
+                logins: logins.clone(),
+                address: config.address(),
+                first,
+                fallback,
+                fell_back: Mutex::default(),
+                is_password_optional: config.password.is_none() && config.default_password.is_some(),
+                starts_without_password: AtomicBool::new(false),
+                plain_text: Arc::clone(&plain_text),
+                is_first: nth == 0,
+            }
+        };
+        Ok(config.servers.iter().enumerate().map(endpoint).collect())
+    }
+
+    /// The host and port to resolve, or `None` for a Unix socket.
+    pub(crate) fn host(&self) -> Option<(&str, u16)> {
+        self.opts.socket().is_none().then(|| (self.opts.ip_or_hostname(), self.opts.tcp_port()))
+    }
+
+    /// The warning if the engine's first connection has fallen back to plain text although the server offers TLS.
+    pub(crate) fn warning(&self) -> Option<String> {
+        self.plain_text.finding().filter(|_| self.is_first).map(|finding| finding.to_string())
+    }
+
+    /// Logs in at one of the resolved addresses of [`host`](Self::host), or at the socket.
+    pub(crate) async fn log_in(&self, env: &Env, at: Option<SocketAddr>) -> Result<Conn> {
+        let mut login = self.logins.for_connection(env).await?;
+        loop {
+            let result = self.log_in_as(&login, at).await;
+            if !login.retry_after(Verdict::of(&result)).await? {
+                return result;
+            }
+        }
+    }
+
+    async fn log_in_as(&self, login: &Login, at: Option<SocketAddr>) -> Result<Conn> {
+        // The host name stays in the options, because TLS verifies it.
+        let with = OptsBuilder::from_opts(self.opts.clone()).resolved_ips(at.map(|at| vec![at.ip()]));
+        let with = with.user(login.user.as_ref()).pass(login.password.as_ref());
+        let without = with.clone().pass(None::<String>);
+        let swapped = self.starts_without_password.load(Ordering::Relaxed);
+        let (one, other) = if swapped { (without, with) } else { (with, without) };
+        match self.negotiate(one.into(), at).await {
+            Err(denied) if self.is_password_optional && error::cause(&denied).is_some_and(is_denied) => {
+                let conn = self.negotiate(other.into(), at).await.map_err(|_| denied)?;
+                self.starts_without_password.store(!swapped, Ordering::Relaxed);
+                Ok(conn)
+            }
+            done => done,
+        }
+    }
+
+    /// Tries one transport, and the other if that could help.
+    async fn negotiate(&self, opts: Opts, at: Option<SocketAddr>) -> Result<Conn> {
+        let swapped = self.starts_with_fallback();
+        let (one, other) = match &self.fallback {
+            Some(fallback) if swapped => (fallback, Some(&self.first)),
+            fallback => (&self.first, fallback.as_ref()),
+        };
+        let failure = match one.connect(&opts, at).await {
+            Ok(conn) => {
+                if !swapped {
+                    self.record(one, None);
+                }
+                return Ok(conn);
+            }
+            Err(failure) => failure,
+        };
+        self.set_fell_back(None);
+        let Some(other) = other.filter(|other| could_help(one, &failure, other)) else {
+            return Err(self.fail(failure));
+        };
+        let has_no_tls = matches!(failure, Cause::Driver(DriverError::NoClientSslFlagFromServer));
+        let handshake = (matches!(other, Transport::Plain) && !has_no_tls).then(|| error::describe(&failure));
+        match other.connect(&opts, at).await {
+            Ok(conn) => {
+                // A connection that merely broke says nothing about the next handshake.
+                if !swapped && (!matches!(failure, Cause::Io(_)) || error::of_rustls(&failure).is_some()) {
+                    self.set_fell_back(Some(BootClock.now()));
+                }
+                self.record(other, handshake);
+                Ok(conn)
+            }
+            Err(second @ Cause::Server(_)) => Err(match handshake {
+                Some(why) => self.fail(second).with("TLS was tried first", why),
+                None => self.fail(second),
+            }),
+            Err(_) if matches!(one, Transport::Plain) => Err(self.fail(failure)),
+            Err(second) => Err(self.fail(second)),
+        }
+    }
+
+    fn starts_with_fallback(&self) -> bool {
+        let fell_back = *self.fell_back.lock().unwrap_or_else(PoisonError::into_inner);
+        fell_back
+            .is_some_and(|at| matches!(self.first, Transport::Plain) || BootClock.now().since(at) < TLS_RETRY)
+    }
+
+    fn set_fell_back(&self, at: Option<Moment>) {
+        *self.fell_back.lock().unwrap_or_else(PoisonError::into_inner) = at;
+    }
+
+    /// Records a login by this transport, if TLS is preferred. `tls_failure` is why a handshake before it has failed.
+    fn record(&self, transport: &Transport, tls_failure: Option<String>) {
+        match (&self.fallback, transport) {
+            (Some(Transport::Plain), Transport::Plain) => self.plain_text.plain(tls_failure),
+            (Some(Transport::Plain), Transport::Tls(_)) => self.plain_text.encrypted(),
+            _ => {}
+        }
+    }
+
+    pub(crate) fn fail(&self, cause: Cause) -> Error {
+        error::request("connect", &self.address, cause)
+    }
+}
+
+/// Whether `other` could succeed after `one` has failed. A login that was denied over TLS is not repeated in plain text.
+fn could_help(one: &Transport, failure: &Cause, other: &Transport) -> bool {
+    use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
+    match (one, other) {
+        (_, Transport::Plain) => match failure {
+            Cause::Io(IoError::Io(e)) => {
+                !matches!(e.kind(), ConnectionRefused | HostUnreachable | NetworkUnreachable | TimedOut)
+            }
+            Cause::Io(_) | Cause::Driver(DriverError::NoClientSslFlagFromServer) => true,
+            // `ER_HANDSHAKE_ERROR`
+            Cause::Server(said) => said.code == 1043,
+            _ => false,
+        },
+        // 3159 is `ER_SECURE_TRANSPORT_REQUIRED`. An account with `REQUIRE SSL` is denied like a wrong password.
+        (Transport::Plain, _) => {
+            is_denied(failure) || matches!(failure, Cause::Server(said) if said.code == 3159)
+        }
+        (Transport::Tls(_), _) => false,
+    }
+}
+
+fn is_denied(cause: &Cause) -> bool {
+    matches!(cause, Cause::Server(said) if matches!(said.code, 1045 | 1698))
+}

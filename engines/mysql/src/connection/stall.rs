@@ -1,0 +1,102 @@
+//! Names what blocks all requests: a table lock, a backup's global lock, or a semi-synchronous replica that does not answer.
+
+use std::pin::Pin;
+
+use futures_util::TryFutureExt;
+use leasehold_core::examine::{Finding, Severity};
+use leasehold_core::{Error, ErrorKind, Result};
+use mysql_async::{Conn, Error as Cause};
+
+use crate::connection::context::Context;
+use crate::connection::pool::Lane;
+use crate::connection::topology::Topology;
+use crate::engine::Inner;
+use crate::error;
+use crate::wire::procedures::{get, if_permitted, rows};
+use crate::wire::session_setup::{Connection, first_server};
+
+/// A wait that concerns every write, or leasehold's tables. Without `PROCESS`, a user sees only its own sessions.
+const WAIT: &str = "
+    SELECT state FROM information_schema.processlist
+     WHERE db = DATABASE() AND time > 0
+       AND (state LIKE 'Waiting for semi-sync%'
+            OR state IN ('Waiting for backup lock', 'Waiting for commit lock', 'Waiting for global read lock')
+            OR state LIKE 'Waiting for table%' AND (info LIKE '%leasehold%' OR info LIKE '%distributed_locks%'))
+     LIMIT 1";
+
+/// Opens the tables for writing and locks no row, so only a table lock makes it time out. MySQL's shortest timeout is a second.
+const OPEN: &str = "
+    /*M!100300 SET STATEMENT lock_wait_timeout = 0 FOR */ SELECT /*+ SET_VAR(lock_wait_timeout = 1) */ 1
+      FROM distributed_locks, leasehold_claim, leasehold_note WHERE FALSE FOR UPDATE";
+
+/// What blocks requests now, if this user can see it.
+pub(crate) async fn obstacle(conn: &mut Conn) -> Result<Option<Finding>, Cause> {
+    if let Some(row) = if_permitted(conn, WAIT.to_owned()).await?.and_then(|mut rows| rows.pop()) {
+        let is_replica = get::<String>(&row, 0)?.contains("semi-sync");
+        return Ok(Some(if is_replica { absent_replica() } else { table_lock() }));
+    }
+    match rows(conn, OPEN.to_owned()).await {
+        Err(e) if error::is_of_the_connection(&e) => Err(e),
+        opened => Ok(opened.is_err_and(|e| error::is_lock_wait_timeout(&e)).then(table_lock)),
+    }
+}
+
+fn table_lock() -> Finding {
+    Finding::new(
+        "table-lock",
+        Severity::Warning,
+        "a table lock blocks the lock tables, as during a dump or backup, `LOCK TABLES`, `FLUSH TABLES WITH READ LOCK` or \
+         `ALTER TABLE`, so locks cannot be taken or renewed",
+        "find its session with `SHOW PROCESSLIST`, and dump with `--single-transaction`",
+    )
+}
+
+fn absent_replica() -> Finding {
+    Finding::new(
+        "replication",
+        Severity::Warning,
+        "commits wait for a semi-synchronous replica that does not confirm them, so locks cannot be taken or renewed",
+        "restore the replica, or wait until replication becomes asynchronous",
+    )
+}
+
+impl Context {
+    /// Awaits a request until the timeout.
+    pub(crate) fn answer<T>(
+        &self,
+        operation: &'static str,
+        request: Pin<&mut impl Future<Output = T>>,
+    ) -> impl Future<Output = Result<T>> {
+        self.stalls
+            .in_time(request, || self.diagnose())
+            .map_err(move |stall| stall.error(operation, &self.address))
+    }
+
+    /// Looks for an obstacle on a new connection to the primary.
+    pub(crate) async fn diagnose(&self) -> Option<Finding> {
+        let on_primary = |_, mut conn: Connection| async move {
+            Topology::read(&mut conn, &self.address).await?.require_primary(&self.address)?;
+            Ok(obstacle(&mut conn).await.ok().flatten())
+        };
+        first_server(&self.env, self.config.timeout, (&self.servers, &self.address), on_primary).await.ok()?
+    }
+}
+
+impl Inner {
+    /// The error for a lock's row that could not be locked. A wait for its table ends in the same way.
+    pub(crate) async fn blocked(&self) -> Error {
+        let cause = async {
+            let mut session = self.session(Lane::Side).await.ok()?;
+            let cause = self.context.in_time(obstacle(&mut session.conn)).await?.ok()?;
+            session.keep();
+            cause
+        };
+        let address = &self.context.address;
+        match cause.await {
+            Some(cause) => {
+                Error::new(ErrorKind::Unavailable, "request", cause.to_string()).with("database", address)
+            }
+            None => error::kept(address),
+        }
+    }
+}

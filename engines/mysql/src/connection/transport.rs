@@ -1,0 +1,135 @@
+//! Translates the TLS mode into the transports to try, and into the driver's TLS options.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use leasehold_core::Result;
+use leasehold_core::tls::{Contents, Mode, Setup, host_cas, system_cas};
+use mysql_async::{ClientIdentity, Conn, Error as Cause, IoError, Opts, OptsBuilder, SslOpts, TlsError};
+use rustls::{CertificateError, RootCertStore};
+
+use crate::config::Config;
+use crate::error;
+use crate::system;
+
+/// How a connection reaches the server.
+pub(crate) enum Transport {
+    Plain,
+    Tls(Box<Encryption>),
+}
+
+impl Transport {
+    /// `at` is `None` for a Unix socket.
+    pub(crate) async fn connect(&self, opts: &Opts, at: Option<SocketAddr>) -> mysql_async::Result<Conn> {
+        match (self, at) {
+            (Self::Tls(encryption), Some(at)) => Box::pin(encryption.connect(opts, at)).await,
+            _ => Conn::new(opts.clone()).await,
+        }
+    }
+}
+
+/// The transports that a configuration allows.
+pub(crate) struct Plan {
+    mode: Mode,
+    /// `None` if nothing is encrypted.
+    setup: Option<Setup>,
+    names_ca: bool,
+}
+
+impl Plan {
+    pub(crate) fn of(config: &Config) -> Result<Self> {
+        if config.socket.is_some() {
+            leasehold_core::system::check_unix_socket()?;
+        }
+        let (mode, files) = (config.effective_sslmode(), config.tls.clone().unwrap_or_default());
+        let encrypts = mode != Mode::Disable && config.socket.is_none();
+        if encrypts {
+            // The driver uses the process's default provider, and panics if a build has two and none is installed. An installed one
+            // stays.
+            let _ = leasehold_core::tls::provider().install_default();
+        }
+        let setup = encrypts.then(|| Setup::load(mode, &files)).transpose()?;
+        Ok(Self { mode, setup, names_ca: files.ca.is_some() })
+    }
+
+    /// For one server: the transport to try first, and the one to fall back to.
+    pub(crate) fn transports(&self) -> (Transport, Option<Transport>) {
+        let Some(setup) = self.setup.clone() else { return (Transport::Plain, None) };
+        let tls = Transport::Tls(Box::new(Encryption {
+            setup,
+            verifies: matches!(self.mode, Mode::VerifyCa | Mode::VerifyFull),
+            names_ca: self.names_ca,
+            // The optional modes verify against a named CA, without the host name.
+            needs_tunnel: AtomicBool::new(self.names_ca && !self.mode.always_encrypts()),
+        }));
+        match self.mode {
+            Mode::Allow => (Transport::Plain, Some(tls)),
+            Mode::Prefer => (tls, Some(Transport::Plain)),
+            _ => (tls, None),
+        }
+    }
+}
+
+/// TLS to one server. The driver's own is faster, but it cannot skip the check of the host name, and rejects a certificate that is
+/// marked as a CA or is of X.509 version 1. For those there is the [`tunnel`](crate::system::tunnel).
+pub(crate) struct Encryption {
+    setup: Setup,
+    verifies: bool,
+    names_ca: bool,
+    needs_tunnel: AtomicBool,
+}
+
+impl Encryption {
+    async fn connect(&self, opts: &Opts, at: SocketAddr) -> mysql_async::Result<Conn> {
+        let by_tunnel = || system::connect_by_tunnel(opts, at, Arc::new(self.setup.config()));
+        if self.needs_tunnel.load(Ordering::Relaxed) {
+            return by_tunnel().await;
+        }
+        let with_tls = OptsBuilder::from_opts(opts.clone()).ssl_opts(self.driver_options());
+        match Conn::new(with_tls).await {
+            Err(failure) if self.tunnel_could_help(&failure) => {
+                by_tunnel().await.inspect(|_| self.needs_tunnel.store(true, Ordering::Relaxed))
+            }
+            // The driver does not show the server's certificate. The examination goes on without it if this login fails.
+            Ok(conn) if self.setup.is_examined() => {
+                if let Ok(second) = by_tunnel().await {
+                    let _ = second.disconnect().await;
+                }
+                Ok(conn)
+            }
+            connected => connected,
+        }
+    }
+
+    fn tunnel_could_help(&self, failure: &Cause) -> bool {
+        match (failure, error::of_rustls(failure)) {
+            // The driver has refused one of the client's files.
+            (Cause::Io(IoError::Tls(TlsError::Tls(_))), _) => true,
+            (_, Some(rustls::Error::InvalidCertificate(fault))) => {
+                let may_accept = !self.verifies || !host_cas().is_empty();
+                self.names_ca || may_accept && matches!(fault, CertificateError::Other(_))
+            }
+            _ => false,
+        }
+    }
+
+    /// The options for one connection, with what the files hold now.
+    fn driver_options(&self) -> SslOpts {
+        let Contents { ca, identity, .. } = self.setup.contents();
+        let identity = identity.map(|[cert, key]| ClientIdentity::new(cert.into(), key.into()));
+        let options = SslOpts::default().with_client_identity(identity);
+        match ca {
+            _ if !self.verifies => options.with_danger_accept_invalid_certs(true),
+            Some(ca) => options.with_disable_built_in_roots(true).with_root_certs(vec![ca.into()]),
+            // The driver's built-in Mozilla list stays, because a container may have no CA store.
+            None => options.with_root_certs(system_roots().map(Into::into).collect()),
+        }
+    }
+}
+
+/// The system's CAs, without those that rustls cannot parse: one of them would fail every connection.
+fn system_roots() -> impl Iterator<Item = Vec<u8>> {
+    let all = system_cas().into_iter();
+    all.filter(|ca| RootCertStore::empty().add(ca.clone()).is_ok()).map(|ca| ca.to_vec())
+}

@@ -1,0 +1,139 @@
+//! `inspect`: reads the holders and waiters of locks, including those of other programs.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use leasehold_core::engine::{ClaimView, Page, Query};
+use leasehold_core::kit::sql_table::Pager;
+use leasehold_core::{ClaimId, Meta, Result, Token};
+use mysql_async::{Error, Row};
+
+use crate::connection::pool::Lane;
+use crate::engine::Inner;
+use crate::error;
+use crate::wire::procedures::{self, get, hex, span};
+use crate::wire::session_setup::Connection;
+
+/// How many queues a page has at the most.
+const PAGE_QUEUES_MAX: usize = 1024;
+/// The main connection lists only prefixes with fewer rows than this in each table.
+const FEW_ROWS: usize = 100;
+
+/// Claims that live, and of those that hold only those whose row says so; and the rows that are others'.
+/// With `only_few`, it fails with an overflow instead of reading [many rows](FEW_ROWS).
+fn look(conn: &Connection, query: &Query, after: Option<&[u8]>, limit: usize, only_few: bool) -> String {
+    let prefix = hex(&query.prefix);
+    let after = after.map(hex);
+    let wanted = |column: &str| {
+        let after = after.as_ref().map_or(String::new(), |after| format!(" AND {column} > x'{after}'"));
+        format!("{column} >= x'{prefix}' AND {column} <= x'{prefix}ff'{after}")
+    };
+    let (claims, rows) = (wanted("c.name"), wanted("l.lock_name"));
+    let bound = |rows| {
+        format!(
+            "SELECT ~0 + COUNT(*) DIV {FEW_ROWS} INTO @leasehold_checked FROM (SELECT 1 FROM {rows} LIMIT {FEW_ROWS}) r;"
+        )
+    };
+    let tables = [format!("leasehold_claim c WHERE {claims}"), format!("distributed_locks l WHERE {rows}")];
+    let bounds = if only_few { tables.map(bound).concat() } else { String::new() };
+    let one_more = limit + 1;
+    let Connection { consistent_reads, session_check, .. } = conn;
+    format!(
+        "{consistent_reads} {bounds}
+         SET @leasehold_checked = {session_check}, @leasehold_clock = CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS SIGNED);
+         WITH ours AS (
+             SELECT c.* FROM leasehold_claim c
+               LEFT JOIN distributed_locks l
+                 ON l.lock_name = c.name AND l.expires_at > FROM_UNIXTIME(@leasehold_clock * 0.000001)
+              WHERE {claims} AND c.deadline > @leasehold_clock
+                AND (NOT c.held OR l.owner_id = CONCAT('leasehold:', LOWER(HEX(c.id))) OR l.owner_id = 'leasehold:shared')
+         ), stands AS (
+             SELECT name, seq, id, capacity, weight, held, joined,
+                    LEAST(deadline, @leasehold_clock + GREATEST(ttl, at_least)) AS until, revoked, owner, payload
+               FROM ours
+             UNION ALL
+             SELECT l.lock_name, CAST(SUBSTRING(l.owner_id, 72, 16) AS SIGNED), UNHEX(SUBSTRING(l.owner_id, 11, 32)),
+                    CAST(SUBSTRING(l.owner_id, 61, 10) AS SIGNED), CAST(SUBSTRING(l.owner_id, 61, 10) AS SIGNED), TRUE,
+                    CAST(UNIX_TIMESTAMP(l.created_at) * 1000000 AS SIGNED),
+                    LEAST(CAST(UNIX_TIMESTAMP(l.expires_at) * 1000000 AS SIGNED),
+                          @leasehold_clock + CAST(SUBSTRING(l.owner_id, 44, 16) AS SIGNED)), FALSE,
+                    CONVERT(SUBSTRING(l.owner_id, 89) USING utf8mb4) COLLATE utf8mb4_bin, NULL
+               FROM distributed_locks l
+              WHERE {rows} AND l.expires_at > FROM_UNIXTIME(@leasehold_clock * 0.000001) AND l.owner_id LIKE 'leasehold:% %'
+             UNION ALL
+             SELECT l.lock_name, 0, x'00000000000000000000000000000000',
+                    COALESCE((SELECT MIN(o.capacity) FROM ours o WHERE o.name = l.lock_name), 1),
+                    COALESCE((SELECT MIN(o.capacity) FROM ours o WHERE o.name = l.lock_name), 1), FALSE,
+                    CAST(UNIX_TIMESTAMP(l.created_at) * 1000000 AS SIGNED),
+                    CAST(UNIX_TIMESTAMP(l.expires_at) * 1000000 AS SIGNED), FALSE,
+                    CONVERT(l.owner_id USING utf8mb4) COLLATE utf8mb4_bin, NULL
+               FROM distributed_locks l
+              WHERE {rows} AND l.expires_at > FROM_UNIXTIME(@leasehold_clock * 0.000001) AND l.owner_id NOT LIKE 'leasehold:% %'
+                AND NOT EXISTS (SELECT 1 FROM ours o WHERE o.name = l.lock_name AND o.held)
+         )
+         SELECT s.name, HEX(s.id), s.capacity, s.weight, IF(s.held, s.seq, NULL), @leasehold_clock - s.joined,
+                s.until - @leasehold_clock, s.revoked, s.owner, s.payload
+           FROM stands s JOIN (SELECT DISTINCT name FROM stands ORDER BY name LIMIT {one_more}) p ON p.name = s.name
+          ORDER BY s.name, s.seq"
+    )
+}
+
+/// A page of queues.
+pub(crate) async fn page(inner: &Arc<Inner>, query: &Query) -> Result<Page> {
+    let limit = query.limit.min(PAGE_QUEUES_MAX);
+    let fail = |e| error::request("inspect", &inner.context.address, e);
+    let mut pager = Pager::new(query.after.as_ref(), limit);
+    let mut reconnected = false;
+    loop {
+        let rows = match on_idle_main(inner, |conn| look(conn, query, pager.after(), limit, true)).await? {
+            Some(rows) => rows,
+            None => {
+                let mut session = inner.pool.session(Lane::Side).await?;
+                let sql = look(&session.conn, query, pager.after(), limit, false);
+                let looking = procedures::rows(&mut session.conn, sql);
+                let answer = inner.context.answer("inspect", pin!(looking)).await?;
+                match answer {
+                    Err(e) if error::is_dropped(&e) && !std::mem::replace(&mut reconnected, true) => continue,
+                    rows => rows.map_err(fail).inspect(|_| session.keep())?,
+                }
+            }
+        };
+        for row in rows {
+            let name: Vec<u8> = get(&row, 0).map_err(fail)?;
+            pager.add(&name, get(&row, 2).map_err(fail)?, claim(&row).map_err(fail)?);
+        }
+        if let Some(page) = pager.page() {
+            return Ok(page);
+        }
+    }
+}
+
+/// The rows of a query, or `None` if it needs the second connection. It has a task, so that a caller that is dropped or not polled
+/// neither closes nor blocks the main connection.
+async fn on_idle_main(
+    inner: &Arc<Inner>,
+    sql: impl FnOnce(&Connection) -> String,
+) -> Result<Option<Vec<Row>>> {
+    let Some(mut session) = inner.pool.idle_main() else { return Ok(None) };
+    let (sql, engine) = (sql(&session.conn), Arc::clone(inner));
+    let task = inner.context.runtime.spawn(async move {
+        let rows = engine.context.answer("inspect", pin!(procedures::rows(&mut session.conn, sql))).await?;
+        Ok(engine.finish(session, Ok(rows)).ok())
+    });
+    task.await.unwrap_or(Ok(None))
+}
+
+fn claim(row: &Row) -> std::result::Result<ClaimView, Error> {
+    let (id, token): (String, Option<u64>) = (get(row, 1)?, get(row, 4)?);
+    let (owner, payload): (String, Option<String>) = (get(row, 8)?, get(row, 9)?);
+    Ok(ClaimView {
+        // Another client's lock has none.
+        id: id.parse().unwrap_or(ClaimId(0)),
+        weight: get(row, 3)?,
+        token: token.and_then(Token::new),
+        age: span(get(row, 5)?),
+        ttl_left: span(get(row, 6)?),
+        revoked: get(row, 7)?,
+        meta: Meta { owner: owner.into(), payload: payload.map(Into::into) },
+    })
+}

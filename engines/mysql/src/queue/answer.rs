@@ -1,0 +1,102 @@
+//! Converts the server's results into answers, and records what they show about the engine's locks and waiters.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_core::claim::WAITING_TTL_MAX;
+use leasehold_core::engine::Refusal;
+use leasehold_core::kit::sql_table::MISSING;
+use leasehold_core::ledger::QUEUE_CLAIMS_MAX;
+use leasehold_core::{Error, Result, Standing};
+
+use crate::engine::Inner;
+use crate::queue::waiters::{Estimate, PAUSE_MAX};
+use crate::wire::item::Item;
+use crate::wire::procedures::{Reply, Status};
+
+/// How often the first waiter polls behind another program's lock, whose release sends no notification.
+const POLL_FOREIGN: Duration = Duration::from_millis(250);
+
+/// One entry for each item. `None` means that the item has not been applied, and needs another attempt.
+pub(crate) type Answers = Vec<Option<Result<Standing>>>;
+
+/// The same error for each item.
+pub(crate) fn fail_all(items: &[Item<'_>], error: &Error) -> Answers {
+    vec![Some(Err(error.clone())); items.len()]
+}
+
+/// The items that have no answer yet.
+pub(crate) fn unanswered<'a>(items: &[Item<'a>], answers: &Answers) -> Vec<Item<'a>> {
+    items.iter().zip(answers).filter(|(_, answer)| answer.is_none()).map(|(item, _)| *item).collect()
+}
+
+/// Stores the answers to the [`unanswered`] items.
+pub(crate) fn fill(answers: &mut Answers, new: Answers) {
+    for (slot, answer) in answers.iter_mut().filter(|answer| answer.is_none()).zip(new) {
+        *slot = answer;
+    }
+}
+
+impl Inner {
+    /// The answers in a reply of `leasehold_work`. It also notifies this engine's claims that were granted.
+    pub(crate) fn answers(self: &Arc<Self>, items: &[Item<'_>], reply: Reply) -> Answers {
+        let answers = items.iter().zip(reply.statuses).map(|(item, status)| self.answer(item, status));
+        let answers = answers.collect();
+        reply.successors.into_iter().for_each(|successor| self.notify(successor));
+        answers
+    }
+
+    /// The answer for a status that a procedure has reported.
+    pub(crate) fn answer(self: &Arc<Self>, item: &Item<'_>, status: Status) -> Option<Result<Standing>> {
+        let (name, id, ttl) = (item.name(), item.id(), item.ttl().unwrap_or_default());
+        if item.claim().is_some() && matches!(status, Status::Held(_) | Status::Queued { .. }) {
+            self.contended.set(name, matches!(status, Status::Queued { .. }) || self.is_waiting(id));
+            self.in_claim_table.set(name, true);
+        }
+        Some(Ok(match status {
+            Status::RowLocked => return None,
+            Status::Held(token) => {
+                self.holds(id);
+                Standing::Held { token, ttl }
+            }
+            Status::Queued { ahead, mut look_again, foreign } => {
+                let ttl = ttl.min(WAITING_TTL_MAX);
+                // Only for a mutex does `ahead` show the number of waiters. The claim that expires first is usually the oldest.
+                let is_mutex = item.claim().is_some_and(|claim| claim.capacity == 1);
+                let estimate =
+                    Estimate { turns: ahead.saturating_sub(1), wait: ttl.saturating_sub(look_again) };
+                self.waits(name, id, is_mutex.then_some(estimate));
+                if foreign && ahead == 1 {
+                    look_again = look_again.min(POLL_FOREIGN);
+                }
+                if !self.context.config.listen {
+                    look_again = look_again.min(PAUSE_MAX);
+                }
+                Standing::Queued { ahead, ttl, look_again }
+            }
+            Status::Gone | Status::Missing => {
+                self.is_gone(name, id);
+                // In a cluster, a transaction that seems rolled back is repeated, although it may have committed.
+                if matches!(status, Status::Missing) && !self.clustered { MISSING } else { Standing::Gone }
+            }
+            Status::Taken => {
+                self.contended.set(name, true);
+                if self.is_waiting(id) {
+                    self.is_gone(name, id);
+                }
+                Standing::Refused(Refusal::Busy)
+            }
+            Status::Capacity(current) => Standing::Refused(Refusal::Capacity { current }),
+            Status::Full => Standing::Refused(Refusal::QueueFull { max: QUEUE_CLAIMS_MAX as u32 }),
+        }))
+    }
+
+    /// The answer for an item that the fast path has applied.
+    pub(crate) fn fast_answer(&self, item: &Item<'_>, standing: Standing) -> Result<Standing> {
+        if item.claim().is_some() {
+            self.contended.set(item.name(), false);
+            self.in_claim_table.set(item.name(), false);
+        }
+        Ok(standing)
+    }
+}

@@ -1,0 +1,102 @@
+//! Job records, each in a [reserved row](crate::records::reserved) whose `owner` is the job's name.
+
+use std::sync::Arc;
+
+use leasehold_core::engine::Query;
+use leasehold_core::job::{Call, JobStore, Records};
+use leasehold_core::kit::Work;
+use leasehold_core::kit::batcher::Batcher;
+use leasehold_core::{Name, Result};
+use ring::digest::{SHA256, digest};
+
+use crate::engine::Inner;
+use crate::records::reserved::{self, Access, Reserved};
+use crate::wire::procedures::hex;
+
+/// Begins each key. It is not UTF-8, so no lock has such a name. It sorts last, because cleanup reads only the table's first rows.
+const PREFIX: &[u8] = b"\xffjob:";
+/// The most records in one page.
+const PAGE_MAX: usize = 1024;
+/// The most records in one batch of reads.
+const READS_MAX: usize = 16;
+
+/// The name is hashed, because the longest would leave no room for the prefix.
+fn key(name: &Name) -> Vec<u8> {
+    [PREFIX, digest(&SHA256, name.as_str().as_bytes()).as_ref()].concat()
+}
+
+pub(crate) struct Jobs {
+    inner: Arc<Inner>,
+    /// Takes a query for each record, because a connection cannot pipeline requests.
+    reads: Batcher<String, Result<Option<String>>>,
+}
+
+impl Jobs {
+    pub(crate) fn new(inner: Arc<Inner>) -> Self {
+        let (reader, runtime) = (Arc::clone(&inner), inner.context.runtime.clone());
+        let read = move |queries: Vec<String>| -> Work<Vec<_>> {
+            let inner = Arc::clone(&reader);
+            Box::pin(async move {
+                match reserved::request(&inner, "job", Access::Read, &queries.join(";")).await {
+                    Ok(records) => records.into_iter().map(Ok).collect(),
+                    Err(error) => vec![Err(error); queries.len()],
+                }
+            })
+        };
+        Self { inner, reads: Batcher::new(READS_MAX, read, move |rest| drop(runtime.spawn(rest))) }
+    }
+}
+
+impl JobStore for Jobs {
+    fn read<'a>(&'a self, name: &'a Name) -> Call<'a, Option<String>> {
+        Box::pin(async move {
+            let select = Reserved { key: &key(name), label: name.as_str() }.select();
+            // As a subquery it returns one row, even if the record is missing.
+            let record = self.reads.submit(format!("SELECT ({select})"), 1);
+            // The caller's other reads join the batch.
+            tokio::task::yield_now().await;
+            record.await
+        })
+    }
+
+    fn swap<'a>(&'a self, name: &'a Name, expected: Option<&'a str>, new: Option<&'a str>) -> Call<'a, bool> {
+        Box::pin(async move {
+            let row = Reserved { key: &key(name), label: name.as_str() };
+            let write = match (expected, new) {
+                (None, Some(new)) => row.insert(new),
+                (Some(expected), new) if new != Some(expected) => row.replace(expected, new),
+                // The server counts only rows that change.
+                _ => return Ok(self.read(name).await?.as_deref() == expected),
+            };
+            let statements = format!("{write}; SELECT ROW_COUNT()");
+            Ok(reserved::request::<i64>(&self.inner, "job", Access::Write(row.key), &statements).await?
+                == [1])
+        })
+    }
+
+    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
+        Box::pin(async move {
+            let query = Query { limit: query.limit.min(PAGE_MAX), ..query.clone() };
+            let after = query.after.as_ref().map_or("", Name::as_str);
+            // The names are sorted without their records, which could exceed the sort buffer.
+            let select = format!(
+                "SELECT p.job, CAST(c.payload AS BINARY)
+                   FROM (SELECT name, CAST(LEFT(owner, 255) AS BINARY) AS job FROM leasehold_claim
+                          WHERE name > x'{keys}' AND name < x'{keys}{highest}'
+                         HAVING LEFT(job, {}) = x'{}' AND job > x'{}' ORDER BY job LIMIT {}) p
+                   JOIN leasehold_claim c FORCE INDEX (PRIMARY) ON c.name = p.name",
+                query.prefix.len(),
+                hex(&query.prefix),
+                hex(after),
+                query.limit + 1,
+                keys = hex(PREFIX),
+                highest = hex([0xff; 33]),
+            );
+            let rows: Vec<(String, String)> =
+                reserved::request(&self.inner, "job", Access::Read, &select).await?;
+            let records =
+                rows.into_iter().filter_map(|(name, record)| Some((Name::new(&name).ok()?, record)));
+            Ok(Records::page(&query, records))
+        })
+    }
+}

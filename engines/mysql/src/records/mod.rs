@@ -1,0 +1,3 @@
+pub(crate) mod jobs;
+pub(crate) mod reserved;
+pub(crate) mod setting;

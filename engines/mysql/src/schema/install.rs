@@ -1,0 +1,292 @@
+//! The tables: found, made, or refused.
+
+use leasehold_core::examine::{Finding, Severity, exclusion_at_risk};
+use leasehold_core::kit::sql_table::loss::LOST;
+use leasehold_core::{Error, ErrorKind, Result};
+use mysql_async::prelude::Queryable;
+use mysql_async::{Conn, Error as Cause, Row};
+
+use crate::connection::topology::Topology;
+use crate::error;
+use crate::schema::check;
+use crate::schema::loss::{self, Loss};
+use crate::wire::procedures::{NO_ROW_WAIT, first_column, get, if_permitted, result_sets};
+
+/// The engine's tables and procedures, as SQL for the command-line client. An administrator runs it once, and again after an
+/// upgrade. Existing tables and the locks in them are kept.
+pub const SCHEMA: &str = concat!(
+    include_str!("tables.sql"),
+    include_str!("routines/await.sql"),
+    include_str!("routines/work.sql"),
+    include_str!("routines/renew.sql"),
+    include_str!("routines/follow.sql"),
+    include_str!("routines/hear.sql"),
+    include_str!("end.sql")
+);
+
+/// What MariaDB says of itself in its version.
+const MARIADB: &str = "MariaDB";
+
+/// The version of the schema that this release makes.
+const VERSION: u32 = 105;
+
+/// Programs use tables of any version of their own era, and refuse those of a later one. So within an era none may need what its
+/// first tables lack: a change that does begins the next hundred.
+fn era(version: u32) -> u32 {
+    version / 100
+}
+
+/// How this engine's transactions run, whatever the server's defaults are.
+const TRANSACTIONS: &str = "
+    SET SESSION innodb_lock_wait_timeout = 1;
+    SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED;
+    SET SESSION TRANSACTION READ WRITE";
+
+const STORED_VERSION: &str = "SELECT COALESCE(MAX(version), 0) FROM leasehold_schema";
+
+const PROCEDURES: [&str; 5] =
+    ["leasehold_await", "leasehold_work", "leasehold_renew", "leasehold_follow", "leasehold_hear"];
+
+/// Who makes the schema does so alone, and waits for that as long as it may.
+const ALONE: &str = "DO GET_LOCK(CONCAT('leasehold schema ', LEFT(SHA2(DATABASE(), 256), 40)), 3600)";
+const NOT_ALONE: &str = "DO RELEASE_LOCK(CONCAT('leasehold schema ', LEFT(SHA2(DATABASE(), 256), 40)))";
+
+/// The server's clock in microseconds, capped so that a wrong clock cannot use up all tokens.
+pub(crate) const CLOCK: &str =
+    "LEAST(CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS SIGNED), 4503599627370496)";
+
+/// Deletes the notifications that no client has read within a minute.
+const CLEAN: &str = "DELETE FROM leasehold_note WHERE written < @leasehold_clock - 60000000";
+
+/// Raises the tokens to the clock. A lower number changes nothing. It takes no variables.
+const RAISE: &str = "EXECUTE IMMEDIATE CONCAT('DO SETVAL(leasehold_token, ', @leasehold_clock, ')')";
+
+/// The same without sequences: a number that is put raises the counter for good, also where the row is undone.
+const RAISE_BY_ROW: &str = "
+    BEGIN;
+    INSERT INTO leasehold_claim (name, seq, id, peer, capacity, weight, ttl, at_least, joined, deadline, keep_until, held,
+                                 revoked, owner)
+    VALUES ('', @leasehold_clock, '', '', 1, 1, 0, 0, 0, 0, 0, FALSE, FALSE, '');
+    ROLLBACK";
+
+/// The schema that a database has.
+pub(crate) struct Installed {
+    /// How many bytes a name may have.
+    pub(crate) name_max: usize,
+    /// Whether `leasehold_work` can serve a waiter under a shared row lock.
+    pub(crate) has_shared_mode: bool,
+    /// The warning that the tables were lost a moment ago.
+    pub(crate) pause: Option<Finding>,
+    /// Whether a claim may be waiting for any lock. It selects the fast path's first statement.
+    pub(crate) has_waiters: bool,
+}
+
+/// What a database has of the schema.
+struct Survey {
+    /// `None` if `distributed_locks` is missing.
+    name_max: Option<usize>,
+    visible: Vec<String>,
+    version: u32,
+}
+
+impl Survey {
+    /// Sets [`TRANSACTIONS`] and checks the tables, in one round trip.
+    async fn of(conn: &mut Conn, address: &str) -> Result<Self> {
+        let fail = |e| error::request("connect", address, e);
+        let (checks, objects) = (check::QUERIES.join(";"), loss::visible_objects());
+        let sql = format!("{TRANSACTIONS}; {checks}; {objects}; {STORED_VERSION}");
+        let ([checks @ .., visible], version) = result_sets::<5>(conn, sql).await.map_err(fail)?;
+        let name_max = check::check(checks, address)?;
+        let visible: Vec<String> = first_column(&visible).map_err(fail)?;
+        let version = match visible.iter().any(|name| name == "leasehold_schema") {
+            true => version.and_then(|rows| first_column(&rows)).map_err(fail)?.pop().unwrap_or(0),
+            false => 0,
+        };
+        Ok(Self { name_max, visible, version })
+    }
+}
+
+/// Finds, creates or upgrades the schema, raises the tokens to the clock, and leaves the session ready for requests. The schema
+/// has `existed` if this engine has used it.
+pub(crate) async fn prepare(
+    conn: &mut Conn,
+    server: &Topology,
+    address: &str,
+    existed: bool,
+) -> Result<Installed> {
+    let fail = |e| error::request("connect", address, e);
+    let refuse = |kind, message: String| Error::new(kind, "connect", message).with("database", address);
+    let version = server.version();
+    // Before these, rows could not be skipped that somebody else has locked, or lists be taken for tables.
+    if is_before(version, (10, 6, 0), (8, 0, 4)) {
+        let message = format!("leasehold needs MySQL 8.0.4 or MariaDB 10.6, or later; this is {version}");
+        return Err(refuse(ErrorKind::Unsupported, message));
+    }
+    let mut survey = Survey::of(conn, address).await?;
+    let (known, sequences) = (survey.version, server.is_mariadb());
+    let usable = era(known) == era(VERSION);
+    // MySQL would forget who may use the procedures.
+    let upgrades = known < VERSION && (sequences || !usable);
+    let lost = loss::detect(conn, &survey.visible, sequences, existed).await.map_err(fail)?;
+    if upgrades || lost.is_some() && era(known) <= era(VERSION) {
+        match make(conn, sequences, existed).await {
+            Err(Cause::Server(said))
+                if lost == Some(Loss::Tables) && matches!(said.code, 1044 | 1142 | 1227 | 1370) =>
+            {
+                let message = format!(
+                    "{LOST}, and this user cannot recreate them ({}); ask an administrator to run the output of \
+                     `leasehold schema mysql` and the grants, once the longest TTL has passed",
+                    said.message
+                );
+                return Err(refuse(ErrorKind::Denied, exclusion_at_risk(message)));
+            }
+            // Who may not change them uses them as they are.
+            Err(_) if usable && lost.is_none() => {}
+            made => made.map_err(fail)?,
+        }
+        survey = Survey::of(conn, address).await?;
+    } else if survey.name_max.is_none() {
+        // Another client may have created the table meanwhile.
+        survey = Survey::of(conn, address).await?;
+    }
+    let Survey { name_max, visible, version: known } = survey;
+    if era(known) > era(VERSION) {
+        let message = format!(
+            "the tables have schema version {known}, but this release supports {VERSION}; upgrade leasehold, or use another \
+             database"
+        );
+        return Err(refuse(ErrorKind::Unsupported, message));
+    }
+    restore_procedures(conn, &visible, address).await?;
+    let raise = if sequences { RAISE } else { RAISE_BY_ROW };
+    let mut sql =
+        format!("SET @leasehold_clock = {CLOCK}; {CLEAN}; {raise}; {NO_ROW_WAIT}; {}", loss::pause_query());
+    if sequences && !server.is_cluster_node() {
+        sql += "; SELECT NEXTVAL(leasehold_wait) >= UNIX_TIMESTAMP() * 1000000";
+    }
+    let ([pause], waits) = result_sets(conn, sql).await.map_err(fail)?;
+    let has_waiters = waits.and_then(|rows| first_column::<bool>(&rows)).is_ok_and(|waits| waits == [true]);
+    let (has_shared_mode, pause) = (known >= 105, loss::pause_in(&pause).map_err(fail)?);
+    name_max.map(|name_max| Installed { name_max, has_shared_mode, pause, has_waiters }).ok_or_else(|| {
+        refuse(
+            ErrorKind::Corrupt,
+            "the table `distributed_locks` is missing although `leasehold_schema` exists; run the output of `leasehold schema mysql`".into(),
+        )
+    })
+}
+
+/// Whether the procedures are this release's. Connecting cannot replace them on MySQL, or without the privilege.
+pub(crate) async fn finding(conn: &mut Conn) -> std::result::Result<Finding, Cause> {
+    let known = version_of(conn).await?;
+    if known >= VERSION {
+        return Ok(Finding::fine("schema", format!("the tables and procedures have schema version {known}")));
+    }
+    Ok(Finding::new(
+        "schema",
+        Severity::Warning,
+        format!(
+            "the procedures have schema version {known}; locks work, but handoffs and timeouts are slower than with version {VERSION}, \
+             and frequent tries can keep a free lock idle"
+        ),
+        "ask an administrator to run the output of `leasehold schema mysql`, and on MySQL to repeat the grants",
+    ))
+}
+
+/// Creates the procedures that are missing, as they are after restoring a dump without routines. Otherwise a lock could be taken and
+/// not renewed.
+async fn restore_procedures(conn: &mut Conn, visible: &[String], address: &str) -> Result<()> {
+    let fail = |e| error::request("connect", address, e);
+    let missing: Vec<&str> =
+        PROCEDURES.into_iter().filter(|name| !visible.iter().any(|found| found == name)).collect();
+    let creates =
+        |statement: &&str| missing.iter().any(|name| statement.contains(&format!("PROCEDURE {name}(")));
+    for statement in statements().filter(creates).collect::<Vec<_>>() {
+        match conn.query_drop(statement.replace("/*M!100300 OR REPLACE */", "")).await {
+            // Another client has just created it.
+            Err(Cause::Server(said)) if said.code == 1304 => {}
+            Err(Cause::Server(said)) if matches!(said.code, 1044 | 1142 | 1227 | 1370) => {
+                let message = format!(
+                    "the procedures {} are missing or not granted to this user, and creating them failed ({}); ask an \
+                     administrator to run the output of `leasehold schema mysql`, including the grants for this user",
+                    missing.join(", "),
+                    said.message
+                );
+                return Err(Error::new(ErrorKind::Denied, "connect", message).with("database", address));
+            }
+            created => created.map_err(fail)?,
+        }
+    }
+    Ok(())
+}
+
+/// Repairs a loss and runs the script, unless another client has done so meanwhile.
+async fn make(conn: &mut Conn, sequences: bool, existed: bool) -> std::result::Result<(), Cause> {
+    // Some Galera releases refuse `GET_LOCK`. Every statement of the schema can be repeated.
+    if_permitted(conn, ALONE.to_owned()).await?;
+    let made = async {
+        let visible: Vec<String> = conn.query(loss::visible_objects()).await?;
+        if let Some(lost) = loss::detect(conn, &visible, sequences, existed).await? {
+            loss::repair(conn, lost).await?;
+        }
+        // Of a table that is not there no version is known.
+        if version_of(conn).await.unwrap_or(0) < VERSION {
+            for statement in statements() {
+                conn.query_drop(statement).await?;
+            }
+        }
+        Ok(())
+    }
+    .await;
+    if_permitted(conn, NOT_ALONE.to_owned()).await?;
+    made
+}
+
+/// The version of the tables; 0 for those that somebody began to make.
+async fn version_of(conn: &mut Conn) -> std::result::Result<u32, Cause> {
+    get(&one(conn, STORED_VERSION).await?, 0)
+}
+
+/// The statements of the schema, without what only the command line client knows.
+pub(crate) fn statements() -> impl Iterator<Item = &'static str> {
+    SCHEMA
+        .split("\n;;\n")
+        .map(|piece| piece.split_once("DELIMITER ;;\n").map_or(piece, |(_, rest)| rest))
+        .filter(|piece| !piece.starts_with("DELIMITER"))
+}
+
+pub(crate) async fn one(conn: &mut Conn, query: &str) -> std::result::Result<Row, Cause> {
+    conn.query_first(query).await?.ok_or_else(|| Cause::Other("it did not answer".into()))
+}
+
+/// Whether a server is older than this release of MariaDB, or of MySQL.
+pub(crate) fn is_before(version: &str, mariadb: (u32, u32, u32), mysql: (u32, u32, u32)) -> bool {
+    let mut numbers = version.split(|c: char| !c.is_ascii_digit()).map(|part| part.parse().unwrap_or(0u32));
+    let mut next = || numbers.next().unwrap_or_default();
+    let version_of = (next(), next(), next());
+    version_of < if version.contains(MARIADB) { mariadb } else { mysql }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_schema_falls_into_its_statements() {
+        let heads: Vec<&str> = statements()
+            .map(|statement| statement.lines().find(|line| !line.starts_with("--")).unwrap())
+            .collect();
+        insta::assert_debug_snapshot!(heads);
+    }
+
+    #[test]
+    fn old_servers_are_known_by_their_version() {
+        for old in ["5.7.44-log", "8.0.0-dmr", "10.5.29-MariaDB-1", "5.5.68-MariaDB"] {
+            assert!(is_before(old, (10, 6, 0), (8, 0, 4)), "{old}");
+        }
+        for new in
+            ["8.0.4", "8.4.7", "9.5.0", "10.6.0-MariaDB", "10.11.19-MariaDB-0+deb12u1", "12.1.2-MariaDB-log"]
+        {
+            assert!(!is_before(new, (10, 6, 0), (8, 0, 4)), "{new}");
+        }
+    }
+}

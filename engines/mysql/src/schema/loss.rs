@@ -1,0 +1,141 @@
+//! Lock tables that another tool has dropped: detects that, and recreates them with a pause. See ADR 60.
+
+use leasehold_core::client::TTL_DEFAULT;
+use leasehold_core::examine::{Finding, Severity};
+use leasehold_core::kit::sql_table::loss::{LOST, check_neighbours};
+use mysql_async::prelude::Queryable;
+use mysql_async::{Conn, Result, Row};
+
+use crate::error;
+use crate::schema::install::{CLOCK, one, statements};
+use crate::wire::procedures::{get, if_permitted};
+
+const REMEDY: &str =
+    "keep the tables in a database of their own; docs/engines/mysql.md shows how to move them";
+
+/// The reserved `peer` in `leasehold_note` whose `token` is the end of the pause.
+const PAUSE: &str = "_binary 'leasehold: pause'";
+
+/// In the order in which the script creates them, so an unfinished installation has a prefix of them.
+const OBJECTS: [&str; 7] = [
+    "distributed_locks",
+    "leasehold_token",
+    "leasehold_wait",
+    "leasehold_claim",
+    "leasehold_note",
+    "leasehold_work",
+    "leasehold_schema",
+];
+
+/// What is missing from an installation that was complete.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Loss {
+    /// Only MariaDB's sequences, so every holder is still recorded.
+    Sequences,
+    Tables,
+}
+
+/// The query for the engine's tables, sequences and procedures. The server lists only those on which the user has a privilege.
+pub(crate) fn visible_objects() -> String {
+    format!(
+        "SELECT CAST(table_name AS BINARY) FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name IN ('{}')
+         UNION ALL
+         SELECT CAST(routine_name AS BINARY) FROM information_schema.routines
+          WHERE routine_schema = DATABASE() AND routine_name LIKE 'leasehold%'",
+        OBJECTS.join("', '")
+    )
+}
+
+/// Looks for a missing object beside `visible` remains. If the tables have `existed` for this client, it needs no remains.
+pub(crate) async fn detect(
+    conn: &mut Conn,
+    visible: &[String],
+    has_sequences: bool,
+    existed: bool,
+) -> Result<Option<Loss>> {
+    let is_visible = |name: &&str| visible.iter().any(|found| found == name);
+    let created = if existed { OBJECTS.len() } else { OBJECTS.iter().rposition(is_visible).unwrap_or(0) };
+    let mut found = None;
+    for name in OBJECTS.into_iter().take(created).filter(|name| !is_visible(name)) {
+        let loss = match name {
+            "distributed_locks" | "leasehold_claim" | "leasehold_note" => Loss::Tables,
+            "leasehold_token" | "leasehold_wait" if has_sequences => found.unwrap_or(Loss::Sequences),
+            _ => continue,
+        };
+        // The list lacks what this user may not use, and what a concurrent installation has just created.
+        match conn.query_drop(format!("SELECT 1 FROM {name} LIMIT 0")).await {
+            Err(e) if error::is_dropped(&e) => found = Some(loss),
+            Err(mysql_async::Error::Server(said)) if said.code == 1142 => {}
+            read => read?,
+        }
+    }
+    Ok(found)
+}
+
+/// Creates what is missing. Running clients use each object as soon as it exists, so the pause and the procedure that observes it
+/// come first, and the counters start at the clock.
+pub(crate) async fn repair(conn: &mut Conn, loss: Loss) -> Result<()> {
+    let clock =
+        one(conn, &format!("SELECT {CLOCK}, CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS SIGNED)")).await?;
+    let (token, now): (u64, u64) = (get(&clock, 0)?, get(&clock, 1)?);
+    let end = now + TTL_DEFAULT.as_secs() * 1_000_000;
+    let with = |words| statements().filter(move |statement| statement.contains::<&str>(words));
+    let mut steps: Vec<String> = with("CREATE SEQUENCE")
+        .map(|create| create.replace("MAXVALUE", &format!("START WITH {token} MAXVALUE")))
+        .collect();
+    if loss == Loss::Tables {
+        let note: String = with("EXISTS leasehold_note").collect();
+        let pause = format!("SELECT {PAUSE} AS peer, {end} AS token, '' AS id, {end} AS written");
+        // An earlier pause may have been dropped, so the table should never be seen empty. With GTIDs, MySQL before 8.0.21 refuses this.
+        drop(conn.query_drop(format!("{note} {pause}")).await);
+        steps.extend([note, format!("INSERT IGNORE INTO leasehold_note (peer, token, id, written) {pause}")]);
+        let observes = "SELECT 1 FROM information_schema.routines
+                         WHERE routine_schema = DATABASE() AND routine_name = 'leasehold_work' AND routine_comment = 'observes the pause'";
+        // On MySQL, replacing a procedure drops its grants.
+        if conn.query_first::<u8, _>(observes).await?.is_none() {
+            steps.extend(with(" PROCEDURE ").map(str::to_owned));
+        }
+        steps.extend(
+            with("EXISTS leasehold_claim").map(|create| format!("{create} AUTO_INCREMENT = {token}")),
+        );
+        // The fast path calls no procedure. The cast fails with error 1292, after which clients use `leasehold_work`.
+        let check = format!(
+            "/*M!100300 , CONSTRAINT leasehold_pause CHECK (
+                 UNIX_TIMESTAMP(created_at) > {} OR owner_id NOT LIKE 'leasehold:% %' OR CAST(owner_id AS SIGNED)) */) ENGINE",
+            end.div_ceil(1_000_000)
+        );
+        steps.extend(with("EXISTS distributed_locks").map(|create| create.replace(") ENGINE", &check)));
+        steps.extend(with(" leasehold_schema ").map(str::to_owned));
+    }
+    for step in steps {
+        conn.query_drop(step).await?;
+    }
+    Ok(())
+}
+
+/// A warning, while the pause after a loss lasts.
+pub(crate) async fn pause(conn: &mut Conn) -> Result<Option<Finding>> {
+    pause_in(&if_permitted(conn, pause_query()).await?.unwrap_or_default())
+}
+
+pub(crate) fn pause_query() -> String {
+    format!(
+        "SELECT DATE_FORMAT(FROM_UNIXTIME(token DIV 1000000 + 1), '%T') FROM leasehold_note
+          WHERE peer = {PAUSE} AND token > UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 ORDER BY token"
+    )
+}
+
+/// The warning for the result of [`pause_query`].
+pub(crate) fn pause_in(rows: &[Row]) -> Result<Option<Finding>> {
+    let Some(row) = rows.last() else { return Ok(None) };
+    let message =
+        format!("{LOST}. They were recreated, and locks are paused until {} UTC", get::<String>(row, 0)?);
+    Ok(Some(Finding::new("lock-space", Severity::Warning, message, REMEDY)))
+}
+
+/// Looks for the tables in which migration tools keep their history.
+pub(crate) async fn migration_tools(conn: &mut Conn) -> Result<Finding> {
+    let sql = "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE() ORDER BY 1";
+    let tables: Vec<String> = conn.query(sql).await?;
+    Ok(check_neighbours(tables.iter().map(String::as_str), "database", REMEDY))
+}

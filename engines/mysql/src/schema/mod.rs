@@ -1,0 +1,3 @@
+pub(crate) mod check;
+pub(crate) mod install;
+pub(crate) mod loss;

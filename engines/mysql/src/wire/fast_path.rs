@@ -1,0 +1,347 @@
+//! The fast path for uncontended locks, on MariaDB. Such a lock is one row of `distributed_locks`, whose `owner_id` describes the
+//! claim. One statement acquires a batch of them, and one releases it.
+
+use std::fmt::Display;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use hashbrown::HashMap;
+use leasehold_core::claim::{Claim, ClaimId, Manner};
+use leasehold_core::kit::sql_table::MISSING;
+use leasehold_core::{Standing, Token};
+use mysql_async::prelude::Queryable;
+use mysql_async::{Error, Row, Statement};
+
+use crate::error;
+use crate::wire::item::Item;
+use crate::wire::procedures::{self, Reply, get, hex, micros};
+use crate::wire::session_setup::Connection;
+
+/// The parts of an uncontended claim's `owner_id`.
+const ID: &str = "SUBSTRING(owner_id, 11, 32)";
+const TOKEN: &str = "SUBSTRING(owner_id, 72, 16)";
+/// The longest owner that fits into `owner_id`.
+const OWNER_MAX: usize = 255 - 88;
+
+/// Whether the engine is *alone*: no other token has been drawn since this row's, and no claim waits in the database. Integers
+/// cost the server less than text and fractions. The clock is rounded down, which is the safe direction.
+const IS_ALONE: &str = "NEXTVAL(leasehold_token) = LAST_INSERT_ID() + 1 AND NEXTVAL(leasehold_wait) < UNIX_TIMESTAMP() * 1000000";
+
+/// Zero if [`IS_ALONE`] holds. Otherwise an unsigned difference is negative, which is an error. `IF` would cost 5 µs more.
+const REQUIRE_ALONE: &str = "((CAST(LAST_INSERT_ID() AS UNSIGNED) + 1 - NEXTVAL(leasehold_token))
+    + (CAST(UNIX_TIMESTAMP() AS UNSIGNED) * 1000000 - NEXTVAL(leasehold_wait))) DIV 1000000000000000000";
+
+/// The errors of [`insert_alone`] that call for [`upsert`]: `ER_DATA_OUT_OF_RANGE` and `ER_DUP_ENTRY`.
+const NOT_ALONE: [u16; 2] = [1690, 1062];
+
+/// The cheapest statement that acquires free locks. It returns their tokens.
+///
+/// It draws a token before it has the row, so another client could have held the lock in between under a higher token. It also
+/// does not check for a queue. So it fails, without effect, unless the engine [is alone](IS_ALONE) and no row exists.
+fn insert_alone(rows: &str, session_check: &str) -> String {
+    format!(
+        "INSERT INTO distributed_locks (lock_name, owner_id, expires_at, created_at) VALUES {rows}
+         RETURNING LAST_INSERT_ID() + {session_check} + {REQUIRE_ALONE}"
+    )
+}
+
+/// The statement that acquires free locks while other clients are active.
+///
+/// Each claim's row follows an [expired placeholder](with_placeholder), so it always finds a duplicate, and is evaluated with that
+/// row locked. It then draws its token, and takes the row over if that has expired and has no queue. `@leasehold_free` shows
+/// whether the last row did. A row of the same claim is renewed, but never shortened.
+fn upsert(rows: &str) -> String {
+    const IS_SAME_CLAIM: &str = "LEFT(owner_id, 42) = LEFT(VALUES(owner_id), 42)";
+    format!(
+        "INSERT INTO distributed_locks (lock_name, owner_id, expires_at, created_at) VALUES {rows}
+             ON DUPLICATE KEY UPDATE
+                owner_id = IF(@leasehold_free := expires_at <= SYSDATE(6) AND VALUES(owner_id) <> '' AND NOT {IS_SAME_CLAIM}
+                                                 AND NOT EXISTS (SELECT 1 FROM leasehold_claim FORCE INDEX (PRIMARY) WHERE name = lock_name),
+                              VALUES(owner_id), owner_id),
+                created_at = IF(@leasehold_free, VALUES(created_at), created_at),
+                expires_at = IF(@leasehold_free OR expires_at > SYSDATE(6) AND VALUES(expires_at) > expires_at AND {IS_SAME_CLAIM},
+                                VALUES(expires_at), expires_at)"
+    )
+}
+
+/// An [`upsert`] that returns an [`Upserted`] for each row.
+fn upsert_returning(rows: &str, session_check: &str) -> String {
+    let upsert = upsert(rows);
+    format!(
+        "{upsert} RETURNING IF(expires_at > SYSDATE(6), {TOKEN}, ''), {ID}, {session_check} + ({IS_ALONE})"
+    )
+}
+
+/// A row's token (empty if it has expired), its claim's id, and whether the engine [is alone](IS_ALONE).
+type Upserted = (String, String, bool);
+
+/// The statement that answers a try in one round trip. If a read without locks finds no row, it runs `upsert`. Unless that has
+/// acquired the lock, it runs the general procedure in `transaction`. It returns the upsert's token or NULL, and the procedure's
+/// result.
+///
+/// The upsert has no `RETURNING`, because the driver cannot parse a result set that the handler has cut short.
+fn try_statement(upsert: &str, transaction: &str, session_check: &str) -> String {
+    format!(
+        "BEGIN NOT ATOMIC
+             SELECT COUNT(*) = {session_check} INTO @leasehold_free FROM distributed_locks WHERE lock_name = ?;
+             IF @leasehold_free THEN
+                 BEGIN
+                     DECLARE EXIT HANDLER FOR 1205 SET @leasehold_free = FALSE;
+                     {upsert};
+                 END;
+             END IF;
+             IF @leasehold_free THEN
+                 SELECT LASTVAL(leasehold_token), '';
+             ELSE
+                 {transaction};
+                 SELECT NULL, @leasehold_told;
+             END IF;
+         END"
+    )
+}
+
+/// Releases a lock, unless its claim has moved to `leasehold_claim`.
+const DELETE: &str = "DELETE FROM distributed_locks WHERE lock_name = ? AND owner_id LIKE ?";
+
+/// The same for a JSON list of `[NAME, ID]`, both in hexadecimal.
+const DELETE_MANY: &str = "
+    DELETE l FROM JSON_TABLE(?, '$[*]' COLUMNS (name VARCHAR(510) PATH '$[0]', id CHAR(32) PATH '$[1]')) j
+      STRAIGHT_JOIN distributed_locks l
+        ON l.lock_name = UNHEX(j.name) AND l.owner_id LIKE CONCAT('leasehold:', CONVERT(j.id USING utf8mb4), ' %') COLLATE utf8mb4_bin";
+
+/// The claims of such a list that are in `leasehold_claim`. The others were just deleted, or did not exist.
+const IN_CLAIM_TABLE: &str = "
+    SELECT j.id FROM JSON_TABLE(?, '$[*]' COLUMNS (name VARCHAR(510) PATH '$[0]', id CHAR(32) PATH '$[1]')) j
+     WHERE EXISTS (SELECT 1 FROM leasehold_claim FORCE INDEX (PRIMARY) WHERE name = UNHEX(j.name) AND id = UNHEX(j.id))";
+
+impl Item<'_> {
+    /// Whether the fast path can apply this item if its lock is uncontended.
+    pub(crate) fn is_fast_path(&self) -> bool {
+        match self {
+            Self::Join(claim) | Self::Try(claim) => {
+                let Claim { capacity, weight, at_least, meta, .. } = claim;
+                let is_plain = weight == capacity && at_least.is_zero() && meta.payload.is_none();
+                is_plain && meta.owner.is_ascii() && meta.owner.len() <= OWNER_MAX
+            }
+            Self::Leave(leave) => leave.manner == Manner::Release,
+            Self::Refresh(_) => false,
+        }
+    }
+}
+
+/// What the fast path has done for a single item.
+pub(crate) enum Outcome {
+    Applied(Standing),
+    /// A try has continued in the general procedure.
+    Procedure(Reply),
+    /// Nothing, because the lock is contended.
+    Contended,
+}
+
+/// A statement that is prepared at its first use, because preparing costs a round trip.
+#[derive(Debug)]
+struct Lazy(String, Option<Statement>);
+
+impl Lazy {
+    async fn on(&mut self, conn: &mut Connection) -> Result<&Statement, Error> {
+        match &mut self.1 {
+            Some(statement) => Ok(statement),
+            none => Ok(none.insert(conn.prep(&*self.0).await?)),
+        }
+    }
+}
+
+/// The statements for single items on one connection.
+#[derive(Debug)]
+pub(crate) struct Prepared {
+    insert_alone: Lazy,
+    upsert: Lazy,
+    try_claim: Lazy,
+    delete: Lazy,
+    /// The TTL and capacity of the last claim, which the next usually shares, and their [`terms`].
+    last_terms: Option<((Duration, u32), String)>,
+}
+
+impl Prepared {
+    pub(crate) fn new(conn: &Connection, peer: ClaimId) -> Self {
+        let row = row("?", "?", "?", "?");
+        let (rows, check) = (with_placeholder("?", &row), conn.session_check.clone());
+        let call = format!("CALL leasehold_work('join','none',x'{peer}',?,?,?,?,?,0,?,NULL);");
+        let try_claim =
+            try_statement(&upsert(&rows), &procedures::work_transaction(conn, true, &call), &check);
+        Self {
+            insert_alone: Lazy(insert_alone(&row, &check), None),
+            upsert: Lazy(upsert_returning(&rows, &check), None),
+            try_claim: Lazy(try_claim, None),
+            delete: Lazy(DELETE.to_owned(), None),
+            last_terms: None,
+        }
+    }
+
+    /// Runs one [fast-path](Item::is_fast_path) item. `alone` remembers whether the engine [was alone](IS_ALONE) last time.
+    pub(crate) async fn run(
+        &mut self,
+        conn: &mut Connection,
+        item: &Item<'_>,
+        alone: &AtomicBool,
+    ) -> Result<Outcome, Error> {
+        let name = item.name().as_str();
+        let Some(claim) = item.claim() else {
+            let pattern = [b"leasehold:", &item.id().hex()[..], b" %"].concat();
+            let statement = self.delete.on(conn).await?;
+            let is_deleted = conn.exec_iter(statement, (name, pattern)).await?.affected_rows() == 1;
+            return Ok(if is_deleted { Outcome::Applied(Standing::Gone) } else { Outcome::Contended });
+        };
+        if item.is_try() {
+            return Box::pin(self.try_claim(conn, claim)).await;
+        }
+        let (owner, ttl) = (&*claim.meta.owner, micros(claim.ttl));
+        if alone.load(Ordering::Relaxed) {
+            let parameters = (name, self.owner_prefix(claim), owner, ttl);
+            let statement = self.insert_alone.on(conn).await?;
+            match conn.exec_first(statement, parameters).await {
+                Err(e) if is_not_alone(&e) => {}
+                token => return Ok(outcome(claim, token?.and_then(Token::new))),
+            }
+        }
+        let parameters = (name, name, self.owner_prefix(claim), owner, ttl);
+        let statement = self.upsert.on(conn).await?;
+        let rows: Vec<Upserted> = conn.exec(statement, parameters).await?;
+        Ok(outcome(claim, holders(&rows, alone).find(|(id, _)| *id == claim.id).map(|(_, token)| token)))
+    }
+
+    async fn try_claim(&mut self, conn: &mut Connection, claim: &Claim) -> Result<Outcome, Error> {
+        let (name, owner, ttl) = (claim.name.as_str(), &*claim.meta.owner, micros(claim.ttl));
+        let (prefix, id, capacity) = (self.owner_prefix(claim), claim.id.to_string(), claim.capacity);
+        // One for the read, five for the upsert, and six for the call.
+        let parameters = (name, name, name, prefix, owner, ttl, name, id, ttl, capacity, capacity, owner);
+        let statement = self.try_claim.on(conn).await?;
+        let result = async { procedures::collect(conn.exec_iter(statement, parameters).await?).await }.await;
+        let rows = procedures::roll_back_on_error(conn, result).await?;
+        let row = rows.first().ok_or_else(procedures::missing_result)?;
+        match get::<Option<u64>>(row, 0)? {
+            Some(token) => Ok(outcome(claim, Token::new(token))),
+            None => {
+                procedures::parse_reply(&get::<String>(row, 1)?, &[Item::Try(claim)]).map(Outcome::Procedure)
+            }
+        }
+    }
+
+    /// The claim's `owner_id` up to its token.
+    fn owner_prefix(&mut self, claim: &Claim) -> Vec<u8> {
+        let key = (claim.ttl, claim.capacity);
+        self.last_terms.take_if(|(last, _)| *last != key);
+        let (_, terms) = self.last_terms.get_or_insert_with(|| (key, terms(claim)));
+        [b"leasehold:", &claim.id.hex()[..], terms.as_bytes()].concat()
+    }
+}
+
+fn outcome(claim: &Claim, token: Option<Token>) -> Outcome {
+    token.map_or(Outcome::Contended, |token| Outcome::Applied(Standing::Held { token, ttl: claim.ttl }))
+}
+
+/// The holders that [`upsert_returning`] has returned. It also records whether the engine was `alone`.
+fn holders(rows: &[Upserted], alone: &AtomicBool) -> impl Iterator<Item = (ClaimId, Token)> {
+    alone.store(rows.iter().any(|(.., is_alone)| *is_alone), Ordering::Relaxed);
+    rows.iter().filter_map(|(token, id, _)| holder(token, id))
+}
+
+fn holder(token: &str, id: &str) -> Option<(ClaimId, Token)> {
+    Some((id.parse().ok()?, Token::new(token.parse().ok()?)?))
+}
+
+/// Runs [fast-path](Item::is_fast_path) items of distinct locks, usually in one round trip. The leaves come first.
+///
+/// It sets the standings of the items that it has applied, even if it then fails, because a repeated leave would find its claim missing.
+pub(crate) async fn many(
+    conn: &mut Connection,
+    items: &[Item<'_>],
+    alone: &AtomicBool,
+    standings: &mut [Option<Standing>],
+) -> Result<(), Error> {
+    let claims: Vec<&Claim> = items.iter().filter_map(Item::claim).collect();
+    let leaves = &items[..items.len() - claims.len()];
+    let (left, joined) = standings.split_at_mut(leaves.len());
+    let entry = |item: &Item<'_>| format!("[\"{}\",\"{}\"]", hex(item.name().as_str()), item.id());
+    let list = format!("[{}]", leaves.iter().map(entry).collect::<Vec<_>>().join(","));
+    let with_list = |sql: &str| sql.replace('?', &format!("'{list}'"));
+    let mut is_alone = alone.load(Ordering::Relaxed);
+    let acquire = if claims.is_empty() { String::new() } else { acquire_many(conn, &claims, is_alone) };
+    let (deleted, mut rows) = if leaves.is_empty() {
+        (0, conn.query(acquire).await)
+    } else if claims.is_empty() {
+        // The prepared statement saves the server about 50 µs.
+        (conn.exec_iter(DELETE_MANY, (&list,)).await?.affected_rows(), Ok(Vec::new()))
+    } else {
+        let results = conn.query_iter(with_list(DELETE_MANY) + ";" + &acquire).await?;
+        (results.affected_rows(), procedures::collect(results).await)
+    };
+    if is_alone && rows.as_ref().is_err_and(is_not_alone) {
+        is_alone = false;
+        let upsert = acquire_many(conn, &claims, is_alone);
+        rows = conn.query(upsert).await;
+    }
+    let acquired = rows.and_then(|rows| {
+        let parse = |row: &Row| Ok((get(row, 0)?, get(row, 1)?, is_alone || get(row, 2)?));
+        rows.iter().map(parse).collect::<Result<Vec<Upserted>, Error>>()
+    });
+    if let Ok(rows @ [_, ..]) = acquired.as_deref() {
+        let held: HashMap<ClaimId, Token> = holders(rows, alone).collect();
+        for (standing, claim) in joined.iter_mut().zip(claims) {
+            *standing = held.get(&claim.id).map(|&token| Standing::Held { token, ttl: claim.ttl });
+        }
+    }
+    let mut remaining = Vec::new();
+    if deleted < leaves.len() as u64 {
+        let ids: Vec<String> = match conn.query(with_list(IN_CLAIM_TABLE)).await {
+            Ok(ids) => ids,
+            // The joins' error comes first, because their outcome may be unknown.
+            Err(e) => return acquired.and(Err(e)),
+        };
+        remaining.extend(ids.iter().filter_map(|id| id.parse::<ClaimId>().ok()));
+    }
+    // The server does not say which rows it has deleted.
+    let ended = if deleted == 0 { MISSING } else { Standing::Gone };
+    for (standing, leave) in left.iter_mut().zip(leaves) {
+        *standing = (!remaining.contains(&leave.id())).then(|| ended.clone());
+    }
+    acquired.map(drop)
+}
+
+/// The statement that acquires the claims' locks. It returns a token and an id for each row.
+fn acquire_many(conn: &Connection, claims: &[&Claim], is_alone: bool) -> String {
+    let name = |claim: &Claim| format!("x'{}'", hex(claim.name.as_str()));
+    let plain_row = |claim: &&Claim| {
+        let (prefix, owner) =
+            (format_args!("'leasehold:{}{}'", claim.id, terms(claim)), hex(&*claim.meta.owner));
+        row(name(claim), prefix, format_args!("_utf8mb4 x'{owner}'"), micros(claim.ttl))
+    };
+    if is_alone {
+        let rows = claims.iter().map(plain_row).collect::<Vec<_>>().join(",");
+        return format!("{}, {ID}", insert_alone(&rows, &conn.session_check));
+    }
+    let rows = claims.iter().map(|claim| with_placeholder(name(claim), &plain_row(claim)));
+    upsert_returning(&rows.collect::<Vec<_>>().join(","), &conn.session_check)
+}
+
+fn is_not_alone(e: &Error) -> bool {
+    matches!(e, Error::Server(e) if NOT_ALONE.contains(&e.code)) && !error::is_session_replaced(e)
+}
+
+/// The values of a claim's row. `prefix` is its `owner_id` up to the token, which the server draws.
+fn row(name: impl Display, prefix: impl Display, owner: impl Display, ttl: impl Display) -> String {
+    format!(
+        "({name},CONCAT({prefix},LPAD(LAST_INSERT_ID(NEXTVAL(leasehold_token)),16,'0'),' ',{owner}),\
+         SYSDATE(6)+INTERVAL {ttl} MICROSECOND,SYSDATE(6))"
+    )
+}
+
+/// A row that has expired, followed by `row`.
+fn with_placeholder(name: impl Display, row: &str) -> String {
+    format!("({name},'',FROM_UNIXTIME(1),FROM_UNIXTIME(1)),{row}")
+}
+
+/// The part of `owner_id` between the claim's id and its token.
+fn terms(Claim { ttl, capacity, .. }: &Claim) -> String {
+    format!(" {:016} {capacity:010} ", micros(*ttl))
+}

@@ -1,0 +1,387 @@
+//! The SQL that calls the procedures, and the parsing of their results.
+
+use std::fmt::Write;
+use std::time::Duration;
+
+use hashbrown::HashMap;
+use leasehold_core::claim::{Claim, ClaimId, Refresh};
+use leasehold_core::{Name, Token};
+use mysql_async::prelude::{FromValue, Protocol, Queryable};
+use mysql_async::{Conn, Error, QueryResult, Row};
+
+use crate::error;
+use crate::wire::item::{Item, by_lock};
+use crate::wire::session_setup::Connection;
+
+/// How a transaction locks the row of its first lock. It never waits for the rows of the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RowLock {
+    /// Skips the row if it is locked. Tries lock it only if they may succeed.
+    NoWait,
+    /// Waits this long for a shared lock, which suffices to add, renew or remove a waiter. Only for a single item.
+    Shared(Duration),
+    /// Waits this long for the exclusive lock.
+    Exclusive(Duration),
+}
+
+/// A claim's state, as a procedure reports it.
+#[derive(Clone, Debug)]
+pub(crate) enum Status {
+    Held(Token),
+    Queued {
+        ahead: u32,
+        look_again: Duration,
+        /// Whether another program holds the lock. Its release sends no notification.
+        foreign: bool,
+    },
+    /// A try was refused.
+    Taken,
+    Capacity(u32),
+    Full,
+    Gone,
+    /// A leave has not found the claim.
+    Missing,
+    /// Nothing was done, because another transaction has locked the row.
+    RowLocked,
+}
+
+/// A waiting claim of this engine that has been granted.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Successor {
+    pub(crate) id: ClaimId,
+    pub(crate) token: Token,
+}
+
+/// The result of one transaction.
+#[derive(Debug, Default)]
+pub(crate) struct Reply {
+    /// One for each item.
+    pub(crate) statuses: Vec<Status>,
+    pub(crate) successors: Vec<Successor>,
+}
+
+/// The session's setting between transactions: single statements do not wait for rows. Procedures need a timeout above zero, or
+/// `SKIP LOCKED` fails in MariaDB 10.11.
+pub(crate) const NO_ROW_WAIT: &str = "SET SESSION innodb_lock_wait_timeout = /*M!100300 0 * */ 1"; // MySQL's minimum is 1
+
+/// The `SET` statement that precedes calls of procedures: it lets them wait for rows, and checks the session.
+fn preamble(conn: &Connection) -> String {
+    format!("SET SESSION innodb_lock_wait_timeout = 1, @leasehold_checked = {}", conn.session_check)
+}
+
+/// The statements that begin and commit a transaction.
+///
+/// Galera can roll a transaction back without an error, and run the remaining statements as if nothing had happened. There, a
+/// savepoint keeps these from being committed, and a marker row, written first and deleted afterwards, proves the commit.
+fn transaction(conn: &Connection) -> (&'static str, &'static str) {
+    match conn.is_galera {
+        true => (
+            "SET autocommit = 0, @leasehold_marker = UNHEX(REPLACE(UUID(), '-', '')); BEGIN; SAVEPOINT leasehold_begun;
+             INSERT INTO leasehold_note (peer, token, id, written) VALUES (@leasehold_marker, 0, '', UNIX_TIMESTAMP() * 1000000)",
+            "RELEASE SAVEPOINT leasehold_begun; COMMIT; SET autocommit = 1;
+             DELETE FROM leasehold_note WHERE peer = @leasehold_marker AND token = 0;
+             SET @leasehold_begun = ROW_COUNT(); SET @leasehold_checked = ~0 + (@leasehold_begun <> 1)",
+        ),
+        false => ("START TRANSACTION", "COMMIT"),
+    }
+}
+
+/// Runs statements in one transaction and one round trip, and returns their rows. They may wait for row locks.
+pub(crate) async fn atomically(conn: &mut Connection, statements: &str) -> Result<Vec<Row>, Error> {
+    let (begin, commit) = transaction(conn);
+    let sql = format!(
+        "{} {}; {begin}; {statements}; {commit}; {NO_ROW_WAIT}",
+        conn.consistent_reads,
+        preamble(conn)
+    );
+    let answers = rows(conn, sql).await;
+    roll_back_on_error(conn, answers).await
+}
+
+/// Runs items through `leasehold_work`, in one transaction and one round trip, together with the statements in `extra`, whose
+/// rows it also returns.
+///
+/// The items of one lock must be adjacent. Adjacent items that are [alike](Item::is_like) are one call, which must not name a
+/// claim twice.
+pub(crate) async fn work(
+    conn: &mut Connection,
+    peer: ClaimId,
+    mut row_lock: RowLock,
+    extra: &str,
+    items: &[Item<'_>],
+) -> Result<(Reply, Vec<Row>), Error> {
+    let mut sql = String::with_capacity(384 + 64 * items.len());
+    let starts_with_try = items.first().is_some_and(Item::is_try);
+    let mut is_try = starts_with_try;
+    for of_lock in by_lock(items) {
+        let name = of_lock[0].name();
+        // `same` keeps the items of one lock in order: if the first finds the row locked, the others are skipped too.
+        let (mut mode, next_mode) = match std::mem::replace(&mut row_lock, RowLock::NoWait) {
+            RowLock::Shared(limit) => {
+                lock_row(&mut sql, name, "LOCK IN SHARE MODE", limit);
+                ("read", "same")
+            }
+            RowLock::Exclusive(limit) => {
+                lock_row(&mut sql, name, "FOR UPDATE", limit);
+                ("wait", "same")
+            }
+            // A node of a cluster may not have applied a release yet, which only a write would reveal.
+            RowLock::NoWait if of_lock.iter().all(Item::is_try) && !conn.certifies => ("none", "none"),
+            RowLock::NoWait => ("skip", "same"),
+        };
+        for alike in of_lock.chunk_by(Item::is_like) {
+            if alike[0].is_try() != is_try {
+                is_try = !is_try;
+                let _ = write!(sql, "SET @leasehold_try = {is_try};");
+            }
+            call(&mut sql, peer, std::mem::replace(&mut mode, next_mode), alike);
+        }
+        if conn.certifies {
+            touch(&mut sql, name);
+        }
+    }
+    // `extra` comes last, because the mode `read` may roll back what precedes it.
+    sql.push_str(extra);
+    let sql = work_transaction(conn, starts_with_try, &sql) + "; SELECT @leasehold_told";
+    let result = rows(conn, sql).await;
+    let mut rows = roll_back_on_error(conn, result).await?;
+    Ok((parse_reply(&get::<String>(&rows.pop().ok_or_else(missing_result)?, 0)?, items)?, rows))
+}
+
+/// Wraps calls of `leasehold_work` in a transaction, which leaves their results in `@leasehold_told`.
+pub(crate) fn work_transaction(conn: &Connection, is_try: bool, calls: &str) -> String {
+    let (begin, commit) = transaction(conn);
+    format!(
+        "{}, @leasehold_told = '', @leasehold_try = {is_try}; {begin}; {calls}{commit}; {NO_ROW_WAIT}",
+        preamble(conn)
+    )
+}
+
+/// Locks a lock's row, or fails with a [statement timeout](error::is_statement_timeout). Lock timeouts are whole seconds, and
+/// statement timeouts do not work in procedures.
+fn lock_row(sql: &mut String, name: &Name, clause: &str, limit: Duration) {
+    let millis = limit.as_millis();
+    let _ = write!(
+        sql,
+        "/*M!100300 SET STATEMENT max_statement_time = {millis}e-3 FOR */ SELECT /*+ MAX_EXECUTION_TIME({millis}) */ 0 \
+         INTO @leasehold_checked FROM distributed_locks WHERE lock_name = x'{}' {clause};",
+        hex(name.as_str())
+    );
+}
+
+/// Changes a lock's row and changes it back. Row locks do not reach other nodes of a cluster, but of two transactions that write one
+/// row only the first commits. Without this, two nodes could each admit a claim to the last free permit.
+fn touch(sql: &mut String, name: &Name) {
+    let name = hex(name.as_str());
+    for sign in ['+', '-'] {
+        let _ = write!(
+            sql,
+            "UPDATE distributed_locks SET expires_at = expires_at {sign} INTERVAL 1 SECOND \
+             WHERE lock_name = x'{name}' AND NOT @leasehold_busy;"
+        );
+    }
+}
+
+/// Passes on the result of a transaction. If a statement failed, it first rolls back the ones before it.
+pub(crate) async fn roll_back_on_error<T>(conn: &mut Conn, result: Result<T, Error>) -> Result<T, Error> {
+    // A connection that is closed next needs no rollback, and its failure would hide the server's reason.
+    if result.as_ref().is_err_and(|e| !error::is_of_the_connection(e)) {
+        conn.query_drop(format!("ROLLBACK; {NO_ROW_WAIT}, autocommit = 1")).await?;
+    }
+    result
+}
+
+/// Parses the result of a [`work_transaction`]. `schema/routines/work.sql` describes its format.
+pub(crate) fn parse_reply(text: &str, items: &[Item<'_>]) -> Result<Reply, Error> {
+    let (mut reply, mut results) = (Reply::default(), text.split(';'));
+    for alike in by_lock(items).flat_map(|of_lock| of_lock.chunk_by(Item::is_like)) {
+        let mut fields = results.next().ok_or_else(missing_result)?.split(',');
+        let mut field = || fields.next().unwrap_or_default();
+        let (kind, number, mut granted, states) = (field(), field(), by_claim(field()), by_claim(field()));
+        for item in alike {
+            reply.statuses.push(match (granted.remove(&item.id()), states.get(&item.id())) {
+                (Some(token), _) => status("held", token.parse().unwrap_or_default(), None)?,
+                (None, Some(state)) => {
+                    let mut parts = state.split(':');
+                    let mut part = || parts.next().unwrap_or_default();
+                    status(part(), part().parse().unwrap_or_default(), part().parse().ok())?
+                }
+                (None, None) => status(kind, number.parse().unwrap_or_default(), None)?,
+            });
+        }
+        let successor =
+            |(id, token): (ClaimId, &str)| Some(Successor { id, token: Token::new(token.parse().ok()?)? });
+        reply.successors.extend(granted.into_iter().filter_map(successor));
+    }
+    Ok(reply)
+}
+
+/// Parses `ID:VALUE ID:VALUE ...`.
+fn by_claim(list: &str) -> HashMap<ClaimId, &str> {
+    let entries = list.split(' ').filter_map(|entry| entry.split_once(':'));
+    entries.filter_map(|(id, value)| Some((id.parse().ok()?, value))).collect()
+}
+
+pub(crate) fn missing_result() -> Error {
+    Error::Other("the response lacks the result of a call".into())
+}
+
+/// Runs statements, and returns the rows of all of them.
+pub(crate) async fn rows(conn: &mut Conn, sql: String) -> Result<Vec<Row>, Error> {
+    collect(conn.query_iter(sql).await?).await
+}
+
+/// The rows of all result sets.
+pub(crate) async fn collect(mut answers: QueryResult<'_, 'static, impl Protocol>) -> Result<Vec<Row>, Error> {
+    let mut rows = Vec::new();
+    while !answers.is_empty() {
+        rows.extend(answers.collect::<Row>().await?);
+    }
+    // Until this call, a failed statement looks like the end of the results.
+    answers.drop_result().await?;
+    Ok(rows)
+}
+
+/// Runs statements, and returns the rows of each of the first `N` queries. The server may refuse what follows them, so that has a
+/// result of its own.
+pub(crate) async fn result_sets<const N: usize>(
+    conn: &mut Conn,
+    sql: String,
+) -> Result<([Vec<Row>; N], Result<Vec<Row>, Error>), Error> {
+    let (mut answers, mut sets) = (conn.query_iter(sql).await?, Vec::new());
+    while sets.len() < N && !answers.is_empty() {
+        let is_query = !answers.columns_ref().is_empty();
+        sets.extend(is_query.then_some(answers.collect().await?));
+    }
+    match (collect(answers).await, sets.try_into()) {
+        (Err(e), _) if error::is_of_the_connection(&e) => Err(e),
+        (rest, Ok(sets)) => Ok((sets, rest)),
+        (rest, Err(_)) => Err(rest.err().unwrap_or_else(missing_result)),
+    }
+}
+
+/// The first column of each row.
+pub(crate) fn first_column<T: FromValue>(rows: &[Row]) -> Result<Vec<T>, Error> {
+    rows.iter().map(|row| get(row, 0)).collect()
+}
+
+/// The rows of a statement, or `None` if the server or a proxy refuses it.
+pub(crate) async fn if_permitted(conn: &mut Conn, statement: String) -> Result<Option<Vec<Row>>, Error> {
+    match rows(conn, statement).await {
+        Err(e) if !error::is_of_the_connection(&e) => Ok(None),
+        answer => answer.map(Some),
+    }
+}
+
+/// Renews claims of distinct locks through `leasehold_renew`. Returns `None` for those that need [`work`].
+pub(crate) async fn renew(
+    conn: &mut Connection,
+    renewals: &[&Refresh],
+) -> Result<Vec<Option<Status>>, Error> {
+    let entry = |renewal: &&Refresh| {
+        format!("[\"{}\",\"{}\",{}]", hex(renewal.claim.name.as_str()), renewal.claim.id, micros(renewal.ttl))
+    };
+    let list = renewals.iter().map(entry).collect::<Vec<_>>().join(",");
+    call_with_list(conn, renewals.len(), &format!("leasehold_renew('[{list}]')")).await
+}
+
+/// Queues claims of distinct locks behind uncontended holders, through `leasehold_follow`. The claims must be
+/// [alike](Item::is_like). Returns `None` for those that need [`work`].
+pub(crate) async fn follow(
+    conn: &mut Connection,
+    peer: ClaimId,
+    claims: &[&Claim],
+) -> Result<Vec<Option<Status>>, Error> {
+    let [Claim { ttl, capacity, meta, .. }, ..] = claims else { return Ok(Vec::new()) };
+    let entry = |claim: &&Claim| format!("[\"{}\",\"{}\"]", hex(claim.name.as_str()), claim.id);
+    let (list, ttl) = (claims.iter().map(entry).collect::<Vec<_>>().join(","), micros(*ttl));
+    let call =
+        format!("leasehold_follow(x'{peer}','[{list}]',{ttl},{capacity},_utf8mb4 x'{}')", hex(&*meta.owner));
+    call_with_list(conn, claims.len(), &call).await
+}
+
+/// Calls a procedure that takes a list of `count` claims, and returns the states of some of them by their index.
+async fn call_with_list(
+    conn: &mut Connection,
+    count: usize,
+    call: &str,
+) -> Result<Vec<Option<Status>>, Error> {
+    let (begin, commit) = transaction(conn);
+    let sql = format!("{}; {begin}; CALL {call}; {commit}; {NO_ROW_WAIT}", preamble(conn));
+    let result = rows(conn, sql).await;
+    let mut statuses = vec![None; count];
+    for row in roll_back_on_error(conn, result).await? {
+        let (nth, kind): (usize, String) = (get(&row, 0)?, get(&row, 1)?);
+        if let Some(slot) = statuses.get_mut(nth.wrapping_sub(1)) {
+            *slot = Some(status(&kind, get(&row, 2)?, get(&row, 3)?)?);
+        }
+    }
+    Ok(statuses)
+}
+
+/// Appends one call of `leasehold_work`. Names and free text are sent in hexadecimal, which no server setting reinterprets.
+fn call(sql: &mut String, peer: ClaimId, mode: &str, alike: &[Item<'_>]) {
+    let [first, others @ ..] = alike else { return };
+    let (verb, name, id) = (first.verb(), hex(first.name().as_str()), first.id());
+    let _ = write!(sql, "CALL leasehold_work('{verb}','{mode}',x'{peer}',x'{name}','{id}");
+    for other in others {
+        let _ = write!(sql, ",{}", other.id());
+    }
+    let _ = write!(sql, "',{},", first.ttl().map_or(0, micros));
+    let Some(Claim { capacity, weight, at_least, meta, .. }) = first.claim() else {
+        return sql.push_str("0,0,0,NULL,NULL);");
+    };
+    let (at_least, owner) = (micros(*at_least), hex(&*meta.owner));
+    let payload =
+        meta.payload.as_ref().map_or("NULL".to_owned(), |text| format!("_utf8mb4 x'{}'", hex(&**text)));
+    let _ = write!(sql, "{capacity},{weight},{at_least},_utf8mb4 x'{owner}',{payload});");
+}
+
+/// The digits of a hexadecimal literal.
+pub(crate) fn hex(text: impl AsRef<[u8]>) -> String {
+    let text = text.as_ref();
+    let mut digits = String::with_capacity(2 * text.len());
+    for byte in text {
+        for digit in [byte >> 4, byte & 15] {
+            digits.push(char::from_digit(digit.into(), 16).expect("four bits"));
+        }
+    }
+    digits
+}
+
+fn status(kind: &str, number: u64, span: Option<i64>) -> Result<Status, Error> {
+    let small = u32::try_from(number).unwrap_or(u32::MAX);
+    Ok(match kind {
+        "held" => Status::Held(Token::new(number).ok_or_else(|| {
+            Error::Other(
+                "the fencing tokens of this database are exhausted: the counter has reached 2^53".into(),
+            )
+        })?),
+        "queued" | "behind" => {
+            Status::Queued { ahead: small, look_again: self::span(span), foreign: kind == "behind" }
+        }
+        "capacity" => Status::Capacity(small),
+        "full" => Status::Full,
+        "taken" => Status::Taken,
+        "missing" => Status::Missing,
+        "busy" => Status::RowLocked,
+        _ => Status::Gone,
+    })
+}
+
+/// A column of a row.
+pub(crate) fn get<T: FromValue>(row: &Row, column: usize) -> Result<T, Error> {
+    match row.get_opt(column) {
+        Some(Ok(value)) => Ok(value),
+        _ => Err(Error::Other(format!("column {column} of the response cannot be read").into())),
+    }
+}
+
+pub(crate) fn micros(span: Duration) -> i64 {
+    i64::try_from(span.as_micros()).unwrap_or(i64::MAX)
+}
+
+/// Converts microseconds. A missing or negative value is zero.
+pub(crate) fn span(micros: Option<i64>) -> Duration {
+    Duration::from_micros(micros.unwrap_or_default().max(0).unsigned_abs())
+}

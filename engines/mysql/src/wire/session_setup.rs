@@ -1,0 +1,99 @@
+//! Opens a connection for either engine: tries the addresses, sets the session up and gives it a fingerprint.
+
+use std::ops::{Deref, DerefMut};
+use std::time::Duration;
+
+use leasehold_core::kit::failover::{first_ready, first_resolved};
+use leasehold_core::{Env, Result};
+use mysql_async::Conn;
+
+use crate::connection::endpoint::Endpoint;
+use crate::error;
+use crate::wire::procedures::{get, rows};
+
+/// Overrides the settings that would change the meaning of either engine's statements. `/*M! */` is for MariaDB. The fast path and
+/// the session check rely on overflow errors, which the mode `NO_UNSIGNED_SUBTRACTION` suppresses. `COMMIT` ends a transaction
+/// that `init_connect` has begun.
+const SETTINGS: &str = "
+    SET NAMES utf8mb4 COLLATE utf8mb4_general_ci;
+    SET SESSION sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', autocommit = 1, completion_type = 0,
+        time_zone = '+00:00', wait_timeout = 31536000, sql_safe_updates = 0, sql_auto_is_null = 0, unique_checks = 1,
+        sql_select_limit = 18446744073709551615, max_join_size = 18446744073709551615, sql_big_selects = 1,
+        max_sort_length = 1024, group_concat_max_len = 16777216
+        /*M!100100 , max_statement_time = 0 */ /*!50708 , max_execution_time = 0 */;
+    COMMIT";
+
+/// Holds the time at which the session was set up. A proxy that moves the connection to another session either loses the variable
+/// or repeats the assignment, which gives another value.
+pub(crate) const SESSION_VARIABLE: &str = "leasehold_session";
+
+/// Changes when the session is replaced or the server is demoted.
+const FINGERPRINT: &str = "CRC32(CONCAT_WS(' ', @leasehold_session, @@global.server_id, @@global.read_only))";
+
+/// A connection whose session has been set up.
+pub(crate) struct Connection {
+    conn: Conn,
+    /// An SQL expression that is 0 in the session that was set up, and fails with an overflow once the fingerprint differs. Requests
+    /// include it, so the check costs no round trip.
+    pub(crate) session_check: String,
+    /// Statements that make the session's reads wait for commits on other nodes of a cluster.
+    pub(crate) consistent_reads: &'static str,
+    /// Whether the server is a cluster node, where only written rows conflict with other nodes' transactions.
+    pub(crate) certifies: bool,
+    /// Whether the server is a Galera node, which does not report every rollback.
+    pub(crate) is_galera: bool,
+}
+
+impl Connection {
+    /// Sets the session up. The server ends waits for a table after `timeout`, when the client has given up anyway.
+    async fn set_up(mut conn: Conn, timeout: Duration) -> mysql_async::Result<Self> {
+        let seconds = timeout.as_secs().saturating_add(1).min(31_536_000);
+        let setup = format!(
+            "{SETTINGS};
+             SET SESSION lock_wait_timeout = {seconds}, @{SESSION_VARIABLE} = CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS SIGNED);
+             SELECT {FINGERPRINT}"
+        );
+        let rows = rows(&mut conn, setup).await?;
+        let row = rows.first().ok_or_else(|| mysql_async::Error::Other("the response has no row".into()))?;
+        let session_check = format!("(~(~0 + ({FINGERPRINT} <> {})))", get::<u64>(row, 0)?);
+        Ok(Self { conn, session_check, consistent_reads: "", certifies: false, is_galera: false })
+    }
+}
+
+impl Deref for Connection {
+    type Target = Conn;
+
+    fn deref(&self) -> &Conn {
+        &self.conn
+    }
+}
+
+impl DerefMut for Connection {
+    fn deref_mut(&mut self) -> &mut Conn {
+        &mut self.conn
+    }
+}
+
+/// Connects to each IP address of each server until `accept` succeeds, which also gets the server's index. `address` names the
+/// servers in errors.
+pub(crate) async fn first_server<T, F: Future<Output = Result<T>>>(
+    env: &Env,
+    timeout: Duration,
+    (servers, address): (&[Endpoint], &str),
+    accept: impl Fn(usize, Connection) -> F,
+) -> Result<T> {
+    let (until, accept) = (env.now() + timeout, &accept);
+    let late = || Err(error::late("connect", address));
+    let server = |nth: usize| async move {
+        let server = &servers[nth];
+        let attempt = |at| async move {
+            let conn = Connection::set_up(server.log_in(env, at).await?, timeout).await;
+            accept(nth, conn.map_err(|e| server.fail(e))?).await
+        };
+        match server.host() {
+            Some(host) => first_resolved(env, until, host, |at| attempt(Some(at))).await.unwrap_or_else(late),
+            None => attempt(None).await,
+        }
+    };
+    first_ready(env, until, 0..servers.len(), server).await.unwrap_or_else(late)
+}
