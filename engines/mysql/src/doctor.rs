@@ -7,17 +7,13 @@ use leasehold_core::{Env, Result};
 use mysql_async::prelude::{FromRow, Queryable};
 use mysql_async::{Conn, Error as Cause};
 
-use crate::connection::guarantees;
 use crate::connection::pool::Lane;
-use crate::connection::stall;
 use crate::connection::topology::Topology;
-use crate::engine::Inner;
+use crate::connection::{guarantees, stall};
 use crate::error;
-use crate::schema::install;
-use crate::schema::loss;
-use crate::wire::procedures::{get, if_permitted, rows};
-
-type Answer<T> = std::result::Result<T, Cause>;
+use crate::queue::state::Inner;
+use crate::schema::sql::{get, if_permitted, rows};
+use crate::schema::{install, loss};
 
 /// With fewer free connections than this, the server counts as full.
 const FREE_MIN: u64 = 3;
@@ -60,7 +56,7 @@ pub(crate) async fn tables(inner: &Inner) -> Result<Vec<Finding>> {
 }
 
 /// The checks that both engines share: clock, proxy and connection slots, of which a client needs `per_client`.
-pub(crate) async fn of_session(conn: &mut Conn, env: &Env, per_client: u64) -> Answer<[Finding; 3]> {
+pub(crate) async fn of_session(conn: &mut Conn, env: &Env, per_client: u64) -> Result<[Finding; 3], Cause> {
     let before = env.clock.wall_micros();
     let (now, id): (u64, u64) =
         one(conn, "SELECT CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS UNSIGNED), CONNECTION_ID()").await?;
@@ -81,7 +77,7 @@ fn proxy(announced: u32, session: u64) -> Finding {
     )
 }
 
-async fn slots(conn: &mut Conn, per_client: u64) -> Answer<Finding> {
+async fn slots(conn: &mut Conn, per_client: u64) -> Result<Finding, Cause> {
     let Some(connected) = rows(conn, "SHOW GLOBAL STATUS LIKE 'Threads_connected'".to_owned()).await?.pop()
     else {
         let message = "the server does not report `Threads_connected`, so its free connections are unknown";
@@ -119,11 +115,11 @@ async fn slots(conn: &mut Conn, per_client: u64) -> Answer<Finding> {
     Ok(Finding::new("limits", Severity::Warning, message, format!("raise `{setting}`, or run fewer clients")))
 }
 
-async fn other_databases(conn: &mut Conn) -> Answer<Finding> {
+async fn other_databases(conn: &mut Conn) -> Result<Finding, Cause> {
     let ours: String = one(conn, "SELECT DATABASE()").await?;
     let list = "SELECT table_schema FROM information_schema.tables WHERE table_name = 'distributed_locks' ORDER BY 1";
     let mut others: Vec<String> =
-        rows(conn, list.to_owned()).await?.iter().map(|row| get(row, 0)).collect::<Answer<_>>()?;
+        rows(conn, list.to_owned()).await?.iter().map(|row| get(row, 0)).collect::<Result<_, Cause>>()?;
     others.retain(|database| *database != ours);
     let found = format!("this client uses the lock tables in the database `{ours}`");
     if others.is_empty() {
@@ -138,7 +134,7 @@ async fn other_databases(conn: &mut Conn) -> Answer<Finding> {
 }
 
 /// `EXPLAIN` needs the privileges of its statement, whichever role or pattern grants them, and does not run it.
-async fn rights(conn: &mut Conn, server: &Topology) -> Answer<Finding> {
+async fn rights(conn: &mut Conn, server: &Topology) -> Result<Finding, Cause> {
     let mut missing = Vec::new();
     for (table, updated, deletes) in
         TABLES.into_iter().filter(|(table, ..)| server.is_mariadb() || *table != "leasehold_wait")
@@ -174,7 +170,7 @@ async fn rights(conn: &mut Conn, server: &Topology) -> Answer<Finding> {
     ))
 }
 
-async fn purge(conn: &mut Conn, server: &Topology) -> Answer<Finding> {
+async fn purge(conn: &mut Conn, server: &Topology) -> Result<Finding, Cause> {
     let sql = match server.is_mariadb() {
         true => "SHOW GLOBAL STATUS LIKE 'Innodb_history_list_length'",
         false => {
@@ -200,7 +196,7 @@ async fn purge(conn: &mut Conn, server: &Topology) -> Answer<Finding> {
     ))
 }
 
-async fn one<T: FromRow>(conn: &mut Conn, sql: &str) -> Answer<T> {
+async fn one<T: FromRow>(conn: &mut Conn, sql: &str) -> Result<T, Cause> {
     let row = rows(conn, sql.to_owned()).await?.pop().and_then(|row| T::from_row_opt(row).ok());
     row.ok_or_else(|| Cause::Other("the response has no row of the expected form".into()))
 }

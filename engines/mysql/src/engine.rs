@@ -28,12 +28,11 @@ use crate::connection::context::Context;
 use crate::connection::endpoint::Endpoint;
 use crate::connection::guarantees;
 use crate::connection::pool::{Lane, Pool};
-use crate::doctor;
-use crate::listing;
 use crate::queue::batch;
-use crate::queue::notify::Notifications;
+use crate::queue::state::Inner;
 use crate::records::jobs::Jobs;
 use crate::records::setting;
+use crate::{doctor, listing};
 
 /// The most claims in one request, and about the most in one transaction. A contended claim costs the server a millisecond of CPU,
 /// and a batch must be answered within a waiter's TTL even on a busy machine.
@@ -76,29 +75,6 @@ impl fmt::Debug for MySql {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("MySql").field("database", &self.inner.context.address).finish_non_exhaustive()
     }
-}
-
-pub(crate) struct Inner {
-    pub(crate) context: Arc<Context>,
-    pub(crate) pool: Pool,
-    pub(crate) notifications: Arc<Notifications>,
-    /// How many bytes a name may have.
-    pub(crate) name_max: usize,
-    /// Whether tokens come from a sequence, which a single statement can draw from. Not in a cluster, where that statement
-    /// would return its rows before the commit is certified.
-    pub(crate) sequences: bool,
-    /// Whether the server is a node of a cluster.
-    pub(crate) clustered: bool,
-    /// Whether the last response showed no other active client and no waiter in the database.
-    pub(crate) alone: AtomicBool,
-    /// Whether waiters' requests take a shared row lock. Not in a cluster, where each transaction writes the row.
-    pub(crate) shares_rows: bool,
-    /// Locks on which this engine's last claim had to wait or was refused.
-    pub(crate) contended: Contended,
-    /// Locks whose last claim of this engine was stored in `leasehold_claim`, so that the fast path cannot release it.
-    pub(crate) in_claim_table: Contended,
-    /// The shortest TTL that this engine has been asked for, in milliseconds.
-    pub(crate) shortest_ttl: AtomicU64,
 }
 
 impl MySql {

@@ -9,7 +9,9 @@ use leasehold_core::warnings::Reporter;
 use leasehold_core::{Error, ErrorKind, Outcome, tls};
 use mysql_async::{DriverError, Error as Cause, IoError, ServerError};
 
-use crate::wire::session_setup::SESSION_VARIABLE;
+/// Holds the time at which the session was set up. A proxy that moves the connection to another session either loses the variable
+/// or repeats the assignment, which gives another value.
+pub(crate) const SESSION_VARIABLE: &str = "leasehold_session";
 
 /// An error of a request, or of connecting.
 pub(crate) fn request(operation: &'static str, address: &str, cause: Cause) -> Error {

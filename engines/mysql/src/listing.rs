@@ -9,9 +9,9 @@ use leasehold_core::{ClaimId, Meta, Result, Token};
 use mysql_async::{Error, Row};
 
 use crate::connection::pool::Lane;
-use crate::engine::Inner;
 use crate::error;
-use crate::wire::procedures::{self, get, hex, span};
+use crate::queue::state::Inner;
+use crate::schema::sql::{self, get, hex, span};
 use crate::wire::session_setup::Connection;
 
 /// How many queues a page has at the most.
@@ -90,7 +90,7 @@ pub(crate) async fn page(inner: &Arc<Inner>, query: &Query) -> Result<Page> {
             None => {
                 let mut session = inner.pool.session(Lane::Side).await?;
                 let sql = look(&session.conn, query, pager.after(), limit, false);
-                let looking = procedures::rows(&mut session.conn, sql);
+                let looking = sql::rows(&mut session.conn, sql);
                 let answer = inner.context.answer("inspect", pin!(looking)).await?;
                 match answer {
                     Err(e) if error::is_dropped(&e) && !std::mem::replace(&mut reconnected, true) => continue,
@@ -117,7 +117,7 @@ async fn on_idle_main(
     let Some(mut session) = inner.pool.idle_main() else { return Ok(None) };
     let (sql, engine) = (sql(&session.conn), Arc::clone(inner));
     let task = inner.context.runtime.spawn(async move {
-        let rows = engine.context.answer("inspect", pin!(procedures::rows(&mut session.conn, sql))).await?;
+        let rows = engine.context.answer("inspect", pin!(sql::rows(&mut session.conn, sql))).await?;
         Ok(engine.finish(session, Ok(rows)).ok())
     });
     task.await.unwrap_or(Ok(None))

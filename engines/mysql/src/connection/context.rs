@@ -1,9 +1,11 @@
 //! Opens the table engine's connections, and holds the context that they share.
 
 use std::future::pending;
+use std::pin::Pin;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures_util::TryFutureExt;
 use leasehold_core::clock::InTime;
 use leasehold_core::examine::Finding;
 use leasehold_core::kit::inbox::Inbox;
@@ -13,10 +15,11 @@ use leasehold_core::{ClaimId, Env, Error, ErrorKind, Outcome, Result};
 use tokio::runtime::Handle;
 
 use crate::config::Config;
-use crate::connection::endpoint::Endpoint;
+use crate::connection::endpoint::{Endpoint, first_server};
+use crate::connection::stall::obstacle;
 use crate::connection::topology::Topology;
 use crate::schema::install::{self, Installed};
-use crate::wire::session_setup::{Connection, first_server};
+use crate::wire::session_setup::Connection;
 
 /// What all connections of an engine share.
 pub(crate) struct Context {
@@ -43,6 +46,26 @@ impl Context {
     /// What comes in time, or `None`.
     pub(crate) fn in_time<F: Future>(&self, event: F) -> InTime<'_, F> {
         self.env.clock.in_time(self.env.now() + self.config.timeout, event)
+    }
+
+    /// Awaits a request until the timeout.
+    pub(crate) fn answer<T>(
+        &self,
+        operation: &'static str,
+        request: Pin<&mut impl Future<Output = T>>,
+    ) -> impl Future<Output = Result<T>> {
+        self.stalls
+            .in_time(request, || self.diagnose())
+            .map_err(move |stall| stall.error(operation, &self.address))
+    }
+
+    /// Looks for an obstacle on a new connection to the primary.
+    async fn diagnose(&self) -> Option<Finding> {
+        let on_primary = |_, mut conn: Connection| async move {
+            Topology::read(&mut conn, &self.address).await?.require_primary(&self.address)?;
+            Ok(obstacle(&mut conn).await.ok().flatten())
+        };
+        first_server(&self.env, self.config.timeout, (&self.servers, &self.address), on_primary).await.ok()?
     }
 
     /// Connects to the first server that is a primary and takes writes.
@@ -91,8 +114,9 @@ impl Context {
             self.diagnose().await.map(|found| cause.set(found));
             pending().await
         };
+        let server = (topology.version(), topology.is_cluster_node());
         let schema = tokio::select! {
-            schema = install::prepare(&mut conn, &topology, &self.address, self.loss.get().is_some()) => schema?,
+            schema = install::prepare(&mut conn, server, &self.address, self.loss.get().is_some()) => schema?,
             never = Box::pin(diagnosis) => never,
         };
         if let (Some((reporter, first)), Some(pause)) = (self.loss.get(), &schema.pause)

@@ -9,6 +9,7 @@ use std::time::Duration;
 use leasehold_core::clock::BootClock;
 use leasehold_core::credentials::Login;
 use leasehold_core::credentials::logins::{Logins, Verdict};
+use leasehold_core::kit::failover::{first_ready, first_resolved};
 use leasehold_core::tls::Fallback;
 use leasehold_core::{Clock, Env, Error, Moment, Result};
 use mysql_async::{Conn, DriverError, Error as Cause, IoError, Opts, OptsBuilder};
@@ -16,9 +17,9 @@ use mysql_async::{Conn, DriverError, Error as Cause, IoError, Opts, OptsBuilder}
 use crate::config::{Config, refuse};
 use crate::connection::transport::{Plan, Transport};
 use crate::error;
+use crate::system::KEEPALIVE;
+use crate::wire::session_setup::Connection;
 
-/// The idle time before the first TCP keepalive probe.
-pub(crate) const KEEPALIVE: Duration = Duration::from_secs(10);
 /// How long connections start in plain text after TLS has failed. The server may have been repaired since.
 const TLS_RETRY: Duration = Duration::from_secs(30);
 
@@ -77,7 +78,7 @@ impl Endpoint {
     }
 
     /// The host and port to resolve, or `None` for a Unix socket.
-    pub(crate) fn host(&self) -> Option<(&str, u16)> {
+    fn host(&self) -> Option<(&str, u16)> {
         self.opts.socket().is_none().then(|| (self.opts.ip_or_hostname(), self.opts.tcp_port()))
     }
 
@@ -87,7 +88,7 @@ impl Endpoint {
     }
 
     /// Logs in at one of the resolved addresses of [`host`](Self::host), or at the socket.
-    pub(crate) async fn log_in(&self, env: &Env, at: Option<SocketAddr>) -> Result<Conn> {
+    async fn log_in(&self, env: &Env, at: Option<SocketAddr>) -> Result<Conn> {
         let mut login = self.logins.for_connection(env).await?;
         loop {
             let result = self.log_in_as(&login, at).await;
@@ -173,9 +174,33 @@ impl Endpoint {
         }
     }
 
-    pub(crate) fn fail(&self, cause: Cause) -> Error {
+    fn fail(&self, cause: Cause) -> Error {
         error::request("connect", &self.address, cause)
     }
+}
+
+/// Connects to each IP address of each server until `accept` succeeds, which also gets the server's index. `address` names the
+/// servers in errors.
+pub(crate) async fn first_server<T, F: Future<Output = Result<T>>>(
+    env: &Env,
+    timeout: Duration,
+    (servers, address): (&[Endpoint], &str),
+    accept: impl Fn(usize, Connection) -> F,
+) -> Result<T> {
+    let (until, accept) = (env.now() + timeout, &accept);
+    let late = || Err(error::late("connect", address));
+    let server = |nth: usize| async move {
+        let server = &servers[nth];
+        let attempt = |at| async move {
+            let conn = Connection::set_up(server.log_in(env, at).await?, timeout).await;
+            accept(nth, conn.map_err(|e| server.fail(e))?).await
+        };
+        match server.host() {
+            Some(host) => first_resolved(env, until, host, |at| attempt(Some(at))).await.unwrap_or_else(late),
+            None => attempt(None).await,
+        }
+    };
+    first_ready(env, until, 0..servers.len(), server).await.unwrap_or_else(late)
 }
 
 /// Whether `other` could succeed after `one` has failed. A login that was denied over TLS is not repeated in plain text.

@@ -1,19 +1,10 @@
 //! Names what blocks all requests: a table lock, a backup's global lock, or a semi-synchronous replica that does not answer.
 
-use std::pin::Pin;
-
-use futures_util::TryFutureExt;
 use leasehold_core::examine::{Finding, Severity};
-use leasehold_core::{Error, ErrorKind, Result};
 use mysql_async::{Conn, Error as Cause};
 
-use crate::connection::context::Context;
-use crate::connection::pool::Lane;
-use crate::connection::topology::Topology;
-use crate::engine::Inner;
 use crate::error;
-use crate::wire::procedures::{get, if_permitted, rows};
-use crate::wire::session_setup::{Connection, first_server};
+use crate::schema::sql::{get, if_permitted, rows};
 
 /// A wait that concerns every write, or leasehold's tables. Without `PROCESS`, a user sees only its own sessions.
 const WAIT: &str = "
@@ -58,45 +49,4 @@ fn absent_replica() -> Finding {
         "commits wait for a semi-synchronous replica that does not confirm them, so locks cannot be taken or renewed",
         "restore the replica, or wait until replication becomes asynchronous",
     )
-}
-
-impl Context {
-    /// Awaits a request until the timeout.
-    pub(crate) fn answer<T>(
-        &self,
-        operation: &'static str,
-        request: Pin<&mut impl Future<Output = T>>,
-    ) -> impl Future<Output = Result<T>> {
-        self.stalls
-            .in_time(request, || self.diagnose())
-            .map_err(move |stall| stall.error(operation, &self.address))
-    }
-
-    /// Looks for an obstacle on a new connection to the primary.
-    pub(crate) async fn diagnose(&self) -> Option<Finding> {
-        let on_primary = |_, mut conn: Connection| async move {
-            Topology::read(&mut conn, &self.address).await?.require_primary(&self.address)?;
-            Ok(obstacle(&mut conn).await.ok().flatten())
-        };
-        first_server(&self.env, self.config.timeout, (&self.servers, &self.address), on_primary).await.ok()?
-    }
-}
-
-impl Inner {
-    /// The error for a lock's row that could not be locked. A wait for its table ends in the same way.
-    pub(crate) async fn blocked(&self) -> Error {
-        let cause = async {
-            let mut session = self.session(Lane::Side).await.ok()?;
-            let cause = self.context.in_time(obstacle(&mut session.conn)).await?.ok()?;
-            session.keep();
-            cause
-        };
-        let address = &self.context.address;
-        match cause.await {
-            Some(cause) => {
-                Error::new(ErrorKind::Unavailable, "request", cause.to_string()).with("database", address)
-            }
-            None => error::kept(address),
-        }
-    }
 }

@@ -5,8 +5,8 @@ use leasehold_core::{Error, ErrorKind, Result};
 use mysql_async::{Conn, Error as Cause, Row};
 
 use crate::error;
-use crate::schema::install::is_before;
-use crate::wire::procedures::{get, hex, if_permitted, rows};
+use crate::schema::server_version::is_before;
+use crate::schema::sql::{get, hex, if_permitted, rows};
 
 /// `SHOW` needs no privilege, returns text, and omits what this server does not have.
 const SHOW: &str = "

@@ -14,14 +14,14 @@ use crate::error;
 use crate::system;
 
 /// How a connection reaches the server.
-pub(crate) enum Transport {
+pub(super) enum Transport {
     Plain,
     Tls(Box<Encryption>),
 }
 
 impl Transport {
     /// `at` is `None` for a Unix socket.
-    pub(crate) async fn connect(&self, opts: &Opts, at: Option<SocketAddr>) -> mysql_async::Result<Conn> {
+    pub(super) async fn connect(&self, opts: &Opts, at: Option<SocketAddr>) -> mysql_async::Result<Conn> {
         match (self, at) {
             (Self::Tls(encryption), Some(at)) => Box::pin(encryption.connect(opts, at)).await,
             _ => Conn::new(opts.clone()).await,
@@ -30,7 +30,7 @@ impl Transport {
 }
 
 /// The transports that a configuration allows.
-pub(crate) struct Plan {
+pub(super) struct Plan {
     mode: Mode,
     /// `None` if nothing is encrypted.
     setup: Option<Setup>,
@@ -38,7 +38,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    pub(crate) fn of(config: &Config) -> Result<Self> {
+    pub(super) fn of(config: &Config) -> Result<Self> {
         if config.socket.is_some() {
             leasehold_core::system::check_unix_socket()?;
         }
@@ -54,7 +54,7 @@ impl Plan {
     }
 
     /// For one server: the transport to try first, and the one to fall back to.
-    pub(crate) fn transports(&self) -> (Transport, Option<Transport>) {
+    pub(super) fn transports(&self) -> (Transport, Option<Transport>) {
         let Some(setup) = self.setup.clone() else { return (Transport::Plain, None) };
         let tls = Transport::Tls(Box::new(Encryption {
             setup,
@@ -73,7 +73,7 @@ impl Plan {
 
 /// TLS to one server. The driver's own is faster, but it cannot skip the check of the host name, and rejects a certificate that is
 /// marked as a CA or is of X.509 version 1. For those there is the [`tunnel`](crate::system::tunnel).
-pub(crate) struct Encryption {
+pub(super) struct Encryption {
     setup: Setup,
     verifies: bool,
     names_ca: bool,

@@ -1,7 +1,9 @@
 //! The options of the `GET_LOCK` engine.
 
+use leasehold_core::Result;
 use leasehold_core::url::EngineUrl;
-use leasehold_core::{Error, ErrorKind, Result};
+
+use crate::config::refuse;
 
 /// The default of [`Config::waiters`].
 const WAITERS: usize = 8;
@@ -26,21 +28,20 @@ impl Config {
     /// those of [`crate::Config::from_url`] except `listen` and `max_connections`.
     ///
     /// # Errors
-    /// [`ErrorKind::InvalidInput`] for a malformed URL or an unknown option.
+    /// [`ErrorKind::InvalidInput`](leasehold_core::ErrorKind::InvalidInput) for a malformed URL or an unknown option.
     pub fn from_url(mut url: EngineUrl) -> Result<Self> {
-        let refuse = |message: String| Err(Error::new(ErrorKind::InvalidInput, "engine URL", message));
         let waiters = match url.take("waiters").map(|count| (count.parse(), count)) {
             None => WAITERS,
             Some((Ok(count @ 1..=1000), _)) => count,
             Some((_, said)) => {
-                return refuse(format!("`waiters={said}` is not a number from 1 to 1000"));
+                return Err(refuse(format!("`waiters={said}` is not a number from 1 to 1000")));
             }
         };
         if url.take("listen").is_some() {
-            return refuse("`listen` applies only to `mysql://`; remove it".into());
+            return Err(refuse("`listen` applies only to `mysql://`; remove it"));
         }
         if url.take("max_connections").is_some() {
-            return refuse("`max_connections` applies only to `mysql://`; use `waiters`".into());
+            return Err(refuse("`max_connections` applies only to `mysql://`; use `waiters`"));
         }
         Ok(Self { waiters, ..Self::new(crate::Config::read(url, false)?) })
     }

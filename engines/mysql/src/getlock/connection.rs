@@ -17,8 +17,8 @@ use crate::connection::topology::Topology;
 use crate::error;
 use crate::getlock::keys::Key;
 use crate::getlock::server::GetLockServer;
-use crate::schema::install::is_before;
-use crate::wire::procedures::{get, hex, rows};
+use crate::schema::server_version::is_before;
+use crate::schema::sql::{get, hex, rows};
 use crate::wire::session_setup::Connection;
 
 /// The interval at which a new connection polls a server that is still in its first second of uptime.
@@ -61,17 +61,10 @@ pub(super) struct Command {
     pub(super) take: Option<Key>,
 }
 
-/// The result of a [`Command`].
-#[derive(Debug)]
-pub(super) struct Done {
-    /// The token for `take`. `None` if the command had no key to take, or another session holds that key.
-    pub(super) token: Option<Token>,
-}
-
 /// One server session that takes `GET_LOCK` locks, and the batcher for its commands.
 pub(super) struct LockConnection {
     session: Arc<Session>,
-    batcher: Batcher<Command, Result<Done>>,
+    batcher: Batcher<Command, Result<Option<Token>>>,
 }
 
 struct Session {
@@ -187,8 +180,9 @@ impl LockConnection {
         &self.session.findings
     }
 
-    /// Runs a command in the next batch: it first unlocks one key, and then tries to lock one.
-    pub(super) async fn ask(&self, ask: Command) -> Result<Done> {
+    /// Runs a command in the next batch: it first unlocks one key, and then tries to lock one. Returns the token
+    /// for `take`, or `None` if the command had no key to take or another session holds that key.
+    pub(super) async fn ask(&self, ask: Command) -> Result<Option<Token>> {
         self.batcher.submit(ask, 2).await
     }
 
@@ -340,7 +334,7 @@ impl session_lock::Session for LockConnection {
 
 impl Session {
     /// Runs a batch of commands as one statement, whose expressions the server evaluates from left to right.
-    async fn batch(&self, asks: &[Command]) -> Vec<Result<Done>> {
+    async fn batch(&self, asks: &[Command]) -> Vec<Result<Option<Token>>> {
         // A single command is sent as a prepared statement, because it always has one of a few forms, and parsing it takes
         // the server longer than executing it.
         let mut answer = self.ask(asks, asks.len() == 1).await;
@@ -385,14 +379,14 @@ impl Session {
         self.run(sql, keys, self.server.timeout)
     }
 
-    fn done(&self, ask: &Command, rows: &[Row], column: &mut usize) -> Result<Done> {
+    fn done(&self, ask: &Command, rows: &[Row], column: &mut usize) -> Result<Option<Token>> {
         *column += usize::from(ask.free.is_some()) + usize::from(ask.take.is_some());
         self.locks.fetch_sub(ask.free.is_some().into(), Ordering::Relaxed);
-        let Some(_) = &ask.take else { return Ok(Done { token: None }) };
+        let Some(_) = &ask.take else { return Ok(None) };
         let row = rows.first().ok_or_else(|| self.unanswered())?;
         let drawn: Option<u64> = get(row, *column - 1).map_err(|e| self.unread(e))?;
         self.locks.fetch_add(drawn.is_some().into(), Ordering::Relaxed);
-        Ok(Done { token: drawn.and_then(token) })
+        Ok(drawn.and_then(token))
     }
 
     /// Runs a query after the session check. Returns its first row, and the time at which it was sent.

@@ -11,11 +11,11 @@ use leasehold_core::warnings::Reporter;
 use leasehold_core::{Claim, Env, Error, ErrorKind, Name, Result, Token};
 use tokio::runtime::Handle;
 
-use crate::connection::endpoint::Endpoint;
+use crate::connection::endpoint::{Endpoint, first_server};
 use crate::error;
 use crate::getlock::connection::{Command, LockConnection};
 use crate::getlock::keys::Key;
-use crate::wire::session_setup::{Connection, first_server};
+use crate::wire::session_setup::Connection;
 
 /// How long an interrupted wait may take to answer before it is interrupted again.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -111,7 +111,7 @@ impl Server for GetLockServer {
                 let message = format!("the lock was lost before it was released: the session ended: {error}");
                 Err(Error::new(ErrorKind::Lost, "release", message).with_source(error))
             }
-            done => Ok(done?.token),
+            result => result,
         }
     }
 

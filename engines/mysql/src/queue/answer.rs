@@ -9,7 +9,7 @@ use leasehold_core::kit::sql_table::MISSING;
 use leasehold_core::ledger::QUEUE_CLAIMS_MAX;
 use leasehold_core::{Error, Result, Standing};
 
-use crate::engine::Inner;
+use crate::queue::state::Inner;
 use crate::queue::waiters::{Estimate, PAUSE_MAX};
 use crate::wire::item::Item;
 use crate::wire::procedures::{Reply, Status};
@@ -18,20 +18,20 @@ use crate::wire::procedures::{Reply, Status};
 const POLL_FOREIGN: Duration = Duration::from_millis(250);
 
 /// One entry for each item. `None` means that the item has not been applied, and needs another attempt.
-pub(crate) type Answers = Vec<Option<Result<Standing>>>;
+pub(super) type Answers = Vec<Option<Result<Standing>>>;
 
 /// The same error for each item.
-pub(crate) fn fail_all(items: &[Item<'_>], error: &Error) -> Answers {
+pub(super) fn fail_all(items: &[Item<'_>], error: &Error) -> Answers {
     vec![Some(Err(error.clone())); items.len()]
 }
 
 /// The items that have no answer yet.
-pub(crate) fn unanswered<'a>(items: &[Item<'a>], answers: &Answers) -> Vec<Item<'a>> {
+pub(super) fn unanswered<'a>(items: &[Item<'a>], answers: &Answers) -> Vec<Item<'a>> {
     items.iter().zip(answers).filter(|(_, answer)| answer.is_none()).map(|(item, _)| *item).collect()
 }
 
 /// Stores the answers to the [`unanswered`] items.
-pub(crate) fn fill(answers: &mut Answers, new: Answers) {
+pub(super) fn fill(answers: &mut Answers, new: Answers) {
     for (slot, answer) in answers.iter_mut().filter(|answer| answer.is_none()).zip(new) {
         *slot = answer;
     }
@@ -39,7 +39,7 @@ pub(crate) fn fill(answers: &mut Answers, new: Answers) {
 
 impl Inner {
     /// The answers in a reply of `leasehold_work`. It also notifies this engine's claims that were granted.
-    pub(crate) fn answers(self: &Arc<Self>, items: &[Item<'_>], reply: Reply) -> Answers {
+    pub(super) fn answers(self: &Arc<Self>, items: &[Item<'_>], reply: Reply) -> Answers {
         let answers = items.iter().zip(reply.statuses).map(|(item, status)| self.answer(item, status));
         let answers = answers.collect();
         reply.successors.into_iter().for_each(|successor| self.notify(successor));
@@ -47,7 +47,7 @@ impl Inner {
     }
 
     /// The answer for a status that a procedure has reported.
-    pub(crate) fn answer(self: &Arc<Self>, item: &Item<'_>, status: Status) -> Option<Result<Standing>> {
+    pub(super) fn answer(self: &Arc<Self>, item: &Item<'_>, status: Status) -> Option<Result<Standing>> {
         let (name, id, ttl) = (item.name(), item.id(), item.ttl().unwrap_or_default());
         if item.claim().is_some() && matches!(status, Status::Held(_) | Status::Queued { .. }) {
             self.contended.set(name, matches!(status, Status::Queued { .. }) || self.is_waiting(id));
@@ -92,7 +92,7 @@ impl Inner {
     }
 
     /// The answer for an item that the fast path has applied.
-    pub(crate) fn fast_answer(&self, item: &Item<'_>, standing: Standing) -> Result<Standing> {
+    pub(super) fn fast_answer(&self, item: &Item<'_>, standing: Standing) -> Result<Standing> {
         if item.claim().is_some() {
             self.contended.set(item.name(), false);
             self.in_claim_table.set(item.name(), false);

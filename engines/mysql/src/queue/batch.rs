@@ -15,9 +15,8 @@ use leasehold_core::kit::sql_table::{Answer, Op, Request};
 use leasehold_core::{Batch, Claim, Error, ErrorKind, Result, Standing};
 
 use crate::connection::pool::{Lane, Session};
-use crate::engine::Inner;
 use crate::queue::answer::{Answers, fail_all, fill, unanswered};
-use crate::queue::transaction::Failure;
+use crate::queue::state::{Failure, Inner};
 use crate::wire::fast_path::{self, Outcome, Prepared};
 use crate::wire::item::{Item, by_lock};
 use crate::wire::procedures;

@@ -5,39 +5,23 @@
 //! connection, at the pace that [`Waiters`] sets. Each call of the general procedure reads the table too, which saves a poll.
 
 use std::fmt::Write;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 
 use leasehold_core::kit::backoff::Backoff;
 use leasehold_core::kit::forward::is_forwarding;
 use leasehold_core::{ClaimId, ClaimRef, Env, Hint, Hints, Moment, Name, Token};
 use mysql_async::{Error as Cause, Row};
-use tokio::sync::Notify;
 
 use crate::connection::pool::Lane;
-use crate::engine::Inner;
 use crate::error;
+use crate::queue::state::{Inner, Notifications};
 use crate::queue::waiters::{Estimate, Position, Waiters};
-use crate::wire::procedures::{Successor, atomically, get, hex, rows};
+use crate::schema::sql::{get, hex, rows};
+use crate::wire::procedures::{Successor, atomically};
 
 /// The pauses after failed polls.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
-
-/// What an engine shares with its polling task.
-#[derive(Default)]
-pub(crate) struct Notifications {
-    waiters: Mutex<Waiters>,
-    /// A poll has become due earlier.
-    earlier: Notify,
-    /// Held during a poll or a batch, so that no poll comes between the round trips of one batch.
-    pub(crate) turn: tokio::sync::Mutex<()>,
-}
-
-impl Notifications {
-    fn waiters(&self) -> MutexGuard<'_, Waiters> {
-        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 impl Inner {
     /// In the lock service, the claim may name another replica as its peer, and is redirected to this one.
@@ -78,24 +62,24 @@ impl Inner {
     }
 
     /// Polls for the notification of a claim that waits.
-    pub(crate) fn waits(self: &Arc<Self>, name: &Name, id: ClaimId, estimate: Option<Estimate>) {
+    pub(super) fn waits(self: &Arc<Self>, name: &Name, id: ClaimId, estimate: Option<Estimate>) {
         let mut waiters = self.notifications.waiters();
         let due = waiters.add(name, id, estimate, self.context.env.now());
         self.poll_at(waiters, due);
     }
 
     /// Whether the last response showed this claim waiting.
-    pub(crate) fn is_waiting(&self, id: ClaimId) -> bool {
+    pub(super) fn is_waiting(&self, id: ClaimId) -> bool {
         self.notifications.waiters().has(id)
     }
 
     /// Stops polling for a claim that holds.
-    pub(crate) fn holds(&self, id: ClaimId) {
+    pub(super) fn holds(&self, id: ClaimId) {
         self.notifications.waiters().granted(id, self.context.env.now());
     }
 
     /// Stops polling for a claim that has ended. The next one of this engine may now be near its turn.
-    pub(crate) fn is_gone(self: &Arc<Self>, name: &Name, id: ClaimId) {
+    pub(super) fn is_gone(self: &Arc<Self>, name: &Name, id: ClaimId) {
         let mut waiters = self.notifications.waiters();
         if let Some(due) = waiters.left(name, id, self.context.env.now()) {
             self.poll_at(waiters, due);
@@ -103,7 +87,7 @@ impl Inner {
     }
 
     /// Notifies a claim of this engine that it holds.
-    pub(crate) fn notify(&self, successor: Successor) {
+    pub(super) fn notify(&self, successor: Successor) {
         self.holds(successor.id);
         self.context.inbox.deliver(successor.id, Hint::Held(successor.token));
     }
@@ -138,13 +122,13 @@ impl Inner {
     }
 
     /// The statements that a transaction includes in place of a poll. Pass their rows to [`record_poll`](Self::record_poll).
-    pub(crate) fn included_poll(&self) -> String {
+    pub(super) fn included_poll(&self) -> String {
         let is_wanted = self.context.config.listen && !self.notifications.waiters().is_empty();
         self.acknowledgement() + &if is_wanted { self.read_notes() + ";" } else { String::new() }
     }
 
     /// See [`Waiters::rest`].
-    pub(crate) fn postpone_poll(&self, sent: Moment) {
+    pub(super) fn postpone_poll(&self, sent: Moment) {
         self.notifications.waiters().rest(sent, self.context.env.now());
     }
 
@@ -183,7 +167,7 @@ impl Inner {
     }
 
     /// `rows` has the position of each name, and then the notifications.
-    pub(crate) fn record_poll(&self, names: &[Name], rows: &[Row]) -> Result<(), Cause> {
+    pub(super) fn record_poll(&self, names: &[Name], rows: &[Row]) -> Result<(), Cause> {
         let now = self.context.env.now();
         for (name, row) in names.iter().zip(rows) {
             self.notifications.waiters().position(

@@ -7,9 +7,9 @@ use leasehold_core::kit::sql_table::{Op, Tables};
 use leasehold_core::{Batch, Leave};
 
 use crate::connection::pool::Lane;
-use crate::engine::Inner;
 use crate::queue::batch;
-use crate::wire::procedures::{hex, rows};
+use crate::queue::state::Inner;
+use crate::schema::sql::{hex, rows};
 
 impl Tables for Inner {
     const EXPIRED: [[&'static str; 3]; 2] = [

@@ -10,13 +10,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use leasehold_core::claim::Manner;
-use leasehold_core::{Error, Moment};
-use mysql_async::Error as Cause;
+use leasehold_core::{Error, ErrorKind, Moment};
 
-use crate::connection::pool::{Lane, Session};
-use crate::engine::Inner;
+use crate::connection::pool::Lane;
+use crate::connection::stall::obstacle;
 use crate::error;
 use crate::queue::answer::{Answers, fail_all, fill, unanswered};
+use crate::queue::state::{Failure, Inner};
 use crate::wire::item::{Item, by_lock};
 use crate::wire::procedures::{self, RowLock};
 
@@ -30,16 +30,6 @@ const LONG_WAIT: Duration = Duration::from_millis(900);
 const RETRY_FOR: Duration = Duration::from_secs(1);
 /// The pause between attempts that cannot wait for a row.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
-
-/// Why a request has failed.
-pub(crate) enum Failure {
-    /// The wait for the first lock's row has timed out. Nothing was applied.
-    RowLocked,
-    /// The server has rolled the request back. It may succeed if it is repeated, or if it is split by lock.
-    RolledBack(Cause),
-    /// The error for all of its items.
-    Final(Error),
-}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Attempt {
@@ -55,7 +45,7 @@ fn is_one_lock(items: &[Item<'_>]) -> bool {
 
 impl Inner {
     /// The first attempt, on the main connection. The items are sorted by name.
-    pub(crate) async fn call_procedure(self: &Arc<Self>, items: &[Item<'_>]) -> Answers {
+    pub(super) async fn call_procedure(self: &Arc<Self>, items: &[Item<'_>]) -> Answers {
         if items.is_empty() {
             return Vec::new();
         }
@@ -77,7 +67,7 @@ impl Inner {
 
     /// Retries items until each has an answer. An attempt waits only for the first row. The same transaction has usually locked
     /// the others, so they become free with it and share one commit. The retries have `began` at this time.
-    pub(crate) async fn retry(self: &Arc<Self>, items: &[Item<'_>], began: Moment) -> Answers {
+    pub(super) async fn retry(self: &Arc<Self>, items: &[Item<'_>], began: Moment) -> Answers {
         let (env, address) = (&self.context.env, &self.context.address);
         let elapsed = || env.now().since(began);
         let attempt = if elapsed() < RETRY_FOR { Attempt::Retry } else { Attempt::NoWait };
@@ -207,26 +197,20 @@ impl Inner {
         items.iter().all(|item| item.is_try() && !self.is_waiting(item.id()))
     }
 
-    /// A connection for one request, which [`finish`](Self::finish) takes back.
-    pub(crate) async fn session(&self, lane: Lane) -> Result<Session, Failure> {
-        self.pool.session(lane).await.map_err(Failure::Final)
-    }
-
-    /// Classifies the result of a request, whose outer error is a timeout. Keeps the connection if it is still usable.
-    pub(crate) fn finish<T>(
-        &self,
-        session: Session,
-        result: Result<Result<T, Cause>, Error>,
-    ) -> Result<T, Failure> {
-        let address = &self.context.address;
-        let result = result.map_err(Failure::Final)?;
-        if !result.as_ref().is_err_and(|e| error::is_of_the_connection(e) || error::is_dropped(e)) {
+    /// The error for a lock's row that could not be locked. A wait for its table ends in the same way.
+    async fn blocked(&self) -> Error {
+        let cause = async {
+            let mut session = self.session(Lane::Side).await.ok()?;
+            let cause = self.context.in_time(obstacle(&mut session.conn)).await?.ok()?;
             session.keep();
+            cause
+        };
+        let address = &self.context.address;
+        match cause.await {
+            Some(cause) => {
+                Error::new(ErrorKind::Unavailable, "request", cause.to_string()).with("database", address)
+            }
+            None => error::kept(address),
         }
-        result.map_err(|cause| match cause {
-            _ if error::is_statement_timeout(&cause) => Failure::RowLocked,
-            _ if error::is_of_one(&cause) || error::is_dropped(&cause) => Failure::RolledBack(cause),
-            _ => Failure::Final(error::request("request", address, cause)),
-        })
     }
 }

@@ -13,7 +13,7 @@ const PAUSE_MIN: Duration = Duration::from_micros(500);
 /// The longest pause of the next claim, and for each turn ahead of another.
 const PAUSE_NEXT: Duration = Duration::from_millis(10);
 /// The longest pause of all.
-pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(500);
+pub(super) const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// The least time between two polls, for each of up to 1,000 locks.
 const REST: Duration = Duration::from_micros(10);
 /// A claim is forgotten if no response has shown it waiting for this long. Waiters refresh more often.
@@ -23,38 +23,38 @@ const POSITIONS_MAX: usize = 16;
 
 /// What the response to a join says about the wait.
 #[derive(Clone, Copy)]
-pub(crate) struct Estimate {
-    pub(crate) turns: u32,
+pub(super) struct Estimate {
+    pub(super) turns: u32,
     /// About how long the oldest claim ahead has been in the queue.
-    pub(crate) wait: Duration,
+    pub(super) wait: Duration,
 }
 
 /// What is ahead of a waiting claim.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Position {
+pub(super) struct Position {
     /// About how many releases must precede the one that admits the claim: the weight of the waiters ahead, divided by the
     /// largest weight ahead. For a mutex or a semaphore that is the number of waiters. Readers behind a writer share a turn.
-    pub(crate) turns: u32,
-    pub(crate) waiters: u32,
+    pub(super) turns: u32,
+    pub(super) waiters: u32,
 }
 
 #[derive(Default)]
-pub(crate) struct Waiters {
+pub(super) struct Waiters {
     /// Each claim's lock, and when the claim is forgotten.
     claims: HashMap<ClaimId, (Name, Moment)>,
     /// How many of the claims each lock has, and the pace for the first of them.
     locks: HashMap<Name, (usize, Pace)>,
     /// No lock is due before this. `None` while no task polls.
-    pub(crate) due: Option<Moment>,
+    pub(super) due: Option<Moment>,
     /// No poll starts before this, because the work for each grows with the number of locks.
     rests_until: Moment,
     /// The tokens of notifications that were read and are not yet deleted.
-    pub(crate) read: Vec<u64>,
+    pub(super) read: Vec<u64>,
 }
 
 impl Waiters {
     /// Records that a claim waits. Returns when its lock is due.
-    pub(crate) fn add(
+    pub(super) fn add(
         &mut self,
         name: &Name,
         id: ClaimId,
@@ -70,38 +70,38 @@ impl Waiters {
         pace.due.max(self.rests_until)
     }
 
-    pub(crate) fn has(&self, id: ClaimId) -> bool {
+    pub(super) fn has(&self, id: ClaimId) -> bool {
         self.claims.contains_key(&id)
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.claims.is_empty()
     }
 
     /// Postpones the next poll, because a request has just read the notifications. The slower the link, the more a poll would delay
     /// the next request.
-    pub(crate) fn rest(&mut self, sent: Moment, now: Moment) {
+    pub(super) fn rest(&mut self, sent: Moment, now: Moment) {
         self.rests_until = self.rests_until.max(now + (now.since(sent) / 4).clamp(PAUSE_MIN, PAUSE_NEXT));
     }
 
-    pub(crate) fn is_resting(&self, now: Moment) -> bool {
+    pub(super) fn is_resting(&self, now: Moment) -> bool {
         now < self.rests_until
     }
 
     /// For an engine that does not listen: its task only has to forget old claims.
-    pub(crate) fn skip_polls(&mut self, now: Moment) {
+    pub(super) fn skip_polls(&mut self, now: Moment) {
         self.rests_until = now + LINGER;
     }
 
     /// Records that a claim holds. Its lock is unlikely to pass to this engine again before it leaves.
-    pub(crate) fn granted(&mut self, id: ClaimId, now: Moment) {
+    pub(super) fn granted(&mut self, id: ClaimId, now: Moment) {
         if let Some(name) = self.remove(id) {
             self.restart(&name, Pace::new(now, PAUSE_NEXT));
         }
     }
 
     /// Records that a claim has left. Returns when its lock is due, if other claims wait for it.
-    pub(crate) fn left(&mut self, name: &Name, id: ClaimId, now: Moment) -> Option<Moment> {
+    pub(super) fn left(&mut self, name: &Name, id: ClaimId, now: Moment) -> Option<Moment> {
         self.remove(id);
         self.restart(name, Pace::new(now, PAUSE_MIN))
     }
@@ -123,7 +123,7 @@ impl Waiters {
     }
 
     /// When the next poll is due; `None` if no claim waits.
-    pub(crate) fn next_poll(&mut self, now: Moment) -> Option<Moment> {
+    pub(super) fn next_poll(&mut self, now: Moment) -> Option<Moment> {
         let forgotten = self.claims.iter().filter(|(_, (_, until))| *until < now).map(|(id, _)| *id);
         for id in forgotten.collect::<Vec<_>>() {
             self.remove(id);
@@ -133,7 +133,7 @@ impl Waiters {
     }
 
     /// Begins a poll. Returns the locks whose positions it must read, and [record](Self::position).
-    pub(crate) fn begin_poll(&mut self, now: Moment) -> Vec<Name> {
+    pub(super) fn begin_poll(&mut self, now: Moment) -> Vec<Name> {
         let (are_many, mut unknown) = (self.locks.len() > POSITIONS_MAX, Vec::new());
         self.rests_until = now + REST * u32::try_from(self.locks.len()).unwrap_or(u32::MAX).min(1000);
         for (name, (_, pace)) in &mut self.locks {
@@ -147,7 +147,7 @@ impl Waiters {
     }
 
     /// Records the position of this engine's first waiting claim.
-    pub(crate) fn position(&mut self, name: &Name, position: Position, now: Moment) {
+    pub(super) fn position(&mut self, name: &Name, position: Position, now: Moment) {
         if let Some((_, pace)) = self.locks.get_mut(name) {
             pace.plan(position, now);
         }

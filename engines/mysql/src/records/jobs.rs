@@ -9,9 +9,9 @@ use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::{Name, Result};
 use ring::digest::{SHA256, digest};
 
-use crate::engine::Inner;
+use crate::queue::state::Inner;
 use crate::records::reserved::{self, Access, Reserved};
-use crate::wire::procedures::hex;
+use crate::schema::sql::hex;
 
 /// Begins each key. It is not UTF-8, so no lock has such a name. It sorts last, because cleanup reads only the table's first rows.
 const PREFIX: &[u8] = b"\xffjob:";

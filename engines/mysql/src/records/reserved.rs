@@ -10,27 +10,28 @@ use mysql_async::prelude::FromRow;
 use mysql_async::{Error as Cause, Row};
 
 use crate::connection::pool::Lane;
-use crate::engine::Inner;
 use crate::error;
-use crate::wire::procedures::{self, NO_ROW_WAIT, hex};
+use crate::queue::state::Inner;
+use crate::schema::sql::{NO_ROW_WAIT, hex, rows};
+use crate::wire::procedures;
 use crate::wire::session_setup::Connection;
 
 /// A reserved row, which holds one text in its `payload`.
-pub(crate) struct Reserved<'a> {
+pub(super) struct Reserved<'a> {
     /// The row's `name`. It must not be a valid lock name.
-    pub(crate) key: &'a [u8],
+    pub(super) key: &'a [u8],
     /// The row's `owner`.
-    pub(crate) label: &'a str,
+    pub(super) label: &'a str,
 }
 
 impl Reserved<'_> {
     /// The statement that reads the text.
-    pub(crate) fn select(&self) -> String {
+    pub(super) fn select(&self) -> String {
         format!("SELECT CAST(payload AS BINARY) FROM leasehold_claim WHERE name = x'{}'", hex(self.key))
     }
 
     /// The statement that creates the row. It changes no row if one exists.
-    pub(crate) fn insert(&self, new: &str) -> String {
+    pub(super) fn insert(&self, new: &str) -> String {
         let (key, label, new, never) = (hex(self.key), hex(self.label), hex(new), i64::MAX);
         // Listings skip a claim that is held and has no row in `distributed_locks`. Cleanup skips one that never expires.
         format!(
@@ -42,7 +43,7 @@ impl Reserved<'_> {
     }
 
     /// The statement that replaces the text `expected`, or deletes its row if `new` is `None`.
-    pub(crate) fn replace(&self, expected: &str, new: Option<&str>) -> String {
+    pub(super) fn replace(&self, expected: &str, new: Option<&str>) -> String {
         let change = match new {
             Some(new) => format!("UPDATE leasehold_claim SET payload = _utf8mb4 x'{}'", hex(new)),
             None => "DELETE FROM leasehold_claim".to_owned(),
@@ -58,14 +59,14 @@ impl Reserved<'_> {
 
 /// What a request does to reserved rows.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access<'a> {
+pub(super) enum Access<'a> {
     Read,
     /// The statements are one transaction on the row with this key, which is retried until it meets no other.
     Write(&'a [u8]),
 }
 
 /// Runs statements on the primary, and returns their rows.
-pub(crate) async fn request<T: FromRow>(
+pub(super) async fn request<T: FromRow>(
     inner: &Inner,
     operation: &'static str,
     access: Access<'_>,
@@ -110,7 +111,7 @@ async fn run(
             "{} SET @leasehold_checked = {}; {statements}",
             conn.consistent_reads, conn.session_check
         );
-        return procedures::rows(conn, sql).await;
+        return rows(conn, sql).await;
     };
     if !may_wait {
         let row = format!("FROM leasehold_claim WHERE name = x'{}' FOR UPDATE NOWAIT", hex(key));

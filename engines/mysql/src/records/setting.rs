@@ -3,7 +3,7 @@
 use leasehold_core::Result;
 use leasehold_core::engine::Swap;
 
-use crate::engine::Inner;
+use crate::queue::state::Inner;
 use crate::records::reserved::{self, Access, Reserved};
 
 /// No lock has a name with a control character.

@@ -5,7 +5,7 @@ use leasehold_core::{Error, ErrorKind, Result};
 use mysql_async::Row;
 
 use crate::error;
-use crate::wire::procedures::{first_column, get};
+use crate::schema::sql::{first_column, get};
 
 /// `leasehold:` and the id of a claim.
 const OWNER_CHARS: u64 = 42;
@@ -33,7 +33,7 @@ const OWN_NOT_INNODB: &str = "
     SELECT table_name FROM information_schema.tables
      WHERE table_schema = DATABASE() AND table_name IN ('leasehold_claim', 'leasehold_note') AND engine <> 'InnoDB'";
 
-pub(crate) const QUERIES: [&str; 4] = [COLUMNS, KEYED, INNODB, OWN_NOT_INNODB];
+pub(super) const QUERIES: [&str; 4] = [COLUMNS, KEYED, INNODB, OWN_NOT_INNODB];
 
 struct Column {
     name: String,
@@ -48,7 +48,7 @@ struct Column {
 }
 
 /// Checks the results of [`QUERIES`]. If the table exists, returns how many bytes a name may have in it.
-pub(crate) fn check(
+pub(super) fn check(
     [rows, keyed, innodb, not_innodb]: [Vec<Row>; 4],
     address: &str,
 ) -> Result<Option<usize>> {

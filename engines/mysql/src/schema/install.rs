@@ -4,28 +4,13 @@ use leasehold_core::examine::{Finding, Severity, exclusion_at_risk};
 use leasehold_core::kit::sql_table::loss::LOST;
 use leasehold_core::{Error, ErrorKind, Result};
 use mysql_async::prelude::Queryable;
-use mysql_async::{Conn, Error as Cause, Row};
+use mysql_async::{Conn, Error as Cause};
 
-use crate::connection::topology::Topology;
 use crate::error;
-use crate::schema::check;
 use crate::schema::loss::{self, Loss};
-use crate::wire::procedures::{NO_ROW_WAIT, first_column, get, if_permitted, result_sets};
-
-/// The engine's tables and procedures, as SQL for the command-line client. An administrator runs it once, and again after an
-/// upgrade. Existing tables and the locks in them are kept.
-pub const SCHEMA: &str = concat!(
-    include_str!("tables.sql"),
-    include_str!("routines/await.sql"),
-    include_str!("routines/work.sql"),
-    include_str!("routines/renew.sql"),
-    include_str!("routines/follow.sql"),
-    include_str!("routines/hear.sql"),
-    include_str!("end.sql")
-);
-
-/// What MariaDB says of itself in its version.
-const MARIADB: &str = "MariaDB";
+use crate::schema::server_version::{MARIADB, is_before};
+use crate::schema::sql::{NO_ROW_WAIT, first_column, get, if_permitted, one, result_sets};
+use crate::schema::{CLOCK, check, statements};
 
 /// The version of the schema that this release makes.
 const VERSION: u32 = 105;
@@ -50,10 +35,6 @@ const PROCEDURES: [&str; 5] =
 /// Who makes the schema does so alone, and waits for that as long as it may.
 const ALONE: &str = "DO GET_LOCK(CONCAT('leasehold schema ', LEFT(SHA2(DATABASE(), 256), 40)), 3600)";
 const NOT_ALONE: &str = "DO RELEASE_LOCK(CONCAT('leasehold schema ', LEFT(SHA2(DATABASE(), 256), 40)))";
-
-/// The server's clock in microseconds, capped so that a wrong clock cannot use up all tokens.
-pub(crate) const CLOCK: &str =
-    "LEAST(CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS SIGNED), 4503599627370496)";
 
 /// Deletes the notifications that no client has read within a minute.
 const CLEAN: &str = "DELETE FROM leasehold_note WHERE written < @leasehold_clock - 60000000";
@@ -110,20 +91,19 @@ impl Survey {
 /// has `existed` if this engine has used it.
 pub(crate) async fn prepare(
     conn: &mut Conn,
-    server: &Topology,
+    (version, is_cluster_node): (&str, bool),
     address: &str,
     existed: bool,
 ) -> Result<Installed> {
     let fail = |e| error::request("connect", address, e);
     let refuse = |kind, message: String| Error::new(kind, "connect", message).with("database", address);
-    let version = server.version();
     // Before these, rows could not be skipped that somebody else has locked, or lists be taken for tables.
     if is_before(version, (10, 6, 0), (8, 0, 4)) {
         let message = format!("leasehold needs MySQL 8.0.4 or MariaDB 10.6, or later; this is {version}");
         return Err(refuse(ErrorKind::Unsupported, message));
     }
     let mut survey = Survey::of(conn, address).await?;
-    let (known, sequences) = (survey.version, server.is_mariadb());
+    let (known, sequences) = (survey.version, version.contains(MARIADB));
     let usable = era(known) == era(VERSION);
     // MySQL would forget who may use the procedures.
     let upgrades = known < VERSION && (sequences || !usable);
@@ -161,7 +141,7 @@ pub(crate) async fn prepare(
     let raise = if sequences { RAISE } else { RAISE_BY_ROW };
     let mut sql =
         format!("SET @leasehold_clock = {CLOCK}; {CLEAN}; {raise}; {NO_ROW_WAIT}; {}", loss::pause_query());
-    if sequences && !server.is_cluster_node() {
+    if sequences && !is_cluster_node {
         sql += "; SELECT NEXTVAL(leasehold_wait) >= UNIX_TIMESTAMP() * 1000000";
     }
     let ([pause], waits) = result_sets(conn, sql).await.map_err(fail)?;
@@ -244,49 +224,4 @@ async fn make(conn: &mut Conn, sequences: bool, existed: bool) -> std::result::R
 /// The version of the tables; 0 for those that somebody began to make.
 async fn version_of(conn: &mut Conn) -> std::result::Result<u32, Cause> {
     get(&one(conn, STORED_VERSION).await?, 0)
-}
-
-/// The statements of the schema, without what only the command line client knows.
-pub(crate) fn statements() -> impl Iterator<Item = &'static str> {
-    SCHEMA
-        .split("\n;;\n")
-        .map(|piece| piece.split_once("DELIMITER ;;\n").map_or(piece, |(_, rest)| rest))
-        .filter(|piece| !piece.starts_with("DELIMITER"))
-}
-
-pub(crate) async fn one(conn: &mut Conn, query: &str) -> std::result::Result<Row, Cause> {
-    conn.query_first(query).await?.ok_or_else(|| Cause::Other("it did not answer".into()))
-}
-
-/// Whether a server is older than this release of MariaDB, or of MySQL.
-pub(crate) fn is_before(version: &str, mariadb: (u32, u32, u32), mysql: (u32, u32, u32)) -> bool {
-    let mut numbers = version.split(|c: char| !c.is_ascii_digit()).map(|part| part.parse().unwrap_or(0u32));
-    let mut next = || numbers.next().unwrap_or_default();
-    let version_of = (next(), next(), next());
-    version_of < if version.contains(MARIADB) { mariadb } else { mysql }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_schema_falls_into_its_statements() {
-        let heads: Vec<&str> = statements()
-            .map(|statement| statement.lines().find(|line| !line.starts_with("--")).unwrap())
-            .collect();
-        insta::assert_debug_snapshot!(heads);
-    }
-
-    #[test]
-    fn old_servers_are_known_by_their_version() {
-        for old in ["5.7.44-log", "8.0.0-dmr", "10.5.29-MariaDB-1", "5.5.68-MariaDB"] {
-            assert!(is_before(old, (10, 6, 0), (8, 0, 4)), "{old}");
-        }
-        for new in
-            ["8.0.4", "8.4.7", "9.5.0", "10.6.0-MariaDB", "10.11.19-MariaDB-0+deb12u1", "12.1.2-MariaDB-log"]
-        {
-            assert!(!is_before(new, (10, 6, 0), (8, 0, 4)), "{new}");
-        }
-    }
 }

@@ -7,8 +7,8 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Result, Row};
 
 use crate::error;
-use crate::schema::install::{CLOCK, one, statements};
-use crate::wire::procedures::{get, if_permitted};
+use crate::schema::sql::{get, if_permitted, one};
+use crate::schema::{CLOCK, statements};
 
 const REMEDY: &str =
     "keep the tables in a database of their own; docs/engines/mysql.md shows how to move them";

@@ -4,12 +4,15 @@
 mod tunnel;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use leasehold_core::url::EngineUrl;
 
 #[cfg(unix)]
 pub(crate) use crate::system::tunnel::connect as connect_by_tunnel;
 
+/// The idle time before the first TCP keepalive probe.
+pub(crate) const KEEPALIVE: Duration = Duration::from_secs(10);
 /// The tunnel needs a socket that only this user can reach.
 #[cfg(windows)]
 pub(crate) async fn connect_by_tunnel(

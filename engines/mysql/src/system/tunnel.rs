@@ -20,7 +20,7 @@ use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::connection::endpoint::KEEPALIVE;
+use crate::system::KEEPALIVE;
 
 /// The capability flag for TLS, in the second byte of the flags.
 const CLIENT_SSL: u8 = 0x08;

@@ -13,8 +13,9 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Error, Row, Statement};
 
 use crate::error;
+use crate::schema::sql::{collect, get, hex, micros, missing_result};
 use crate::wire::item::Item;
-use crate::wire::procedures::{self, Reply, get, hex, micros};
+use crate::wire::procedures::{self, Reply};
 use crate::wire::session_setup::Connection;
 
 /// The parts of an uncontended claim's `owner_id`.
@@ -216,9 +217,9 @@ impl Prepared {
         // One for the read, five for the upsert, and six for the call.
         let parameters = (name, name, name, prefix, owner, ttl, name, id, ttl, capacity, capacity, owner);
         let statement = self.try_claim.on(conn).await?;
-        let result = async { procedures::collect(conn.exec_iter(statement, parameters).await?).await }.await;
+        let result = async { collect(conn.exec_iter(statement, parameters).await?).await }.await;
         let rows = procedures::roll_back_on_error(conn, result).await?;
-        let row = rows.first().ok_or_else(procedures::missing_result)?;
+        let row = rows.first().ok_or_else(missing_result)?;
         match get::<Option<u64>>(row, 0)? {
             Some(token) => Ok(outcome(claim, Token::new(token))),
             None => {
@@ -274,7 +275,7 @@ pub(crate) async fn many(
         (conn.exec_iter(DELETE_MANY, (&list,)).await?.affected_rows(), Ok(Vec::new()))
     } else {
         let results = conn.query_iter(with_list(DELETE_MANY) + ";" + &acquire).await?;
-        (results.affected_rows(), procedures::collect(results).await)
+        (results.affected_rows(), collect(results).await)
     };
     if is_alone && rows.as_ref().is_err_and(is_not_alone) {
         is_alone = false;

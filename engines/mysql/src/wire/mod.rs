@@ -1,3 +1,10 @@
+//! Writes requests as SQL, sends them on a given connection, and parses the replies. It neither pools nor retries.
+//!
+//! - [`fast_path`] has the single statements that acquire and release uncontended locks.
+//! - [`procedures`] calls the stored procedures, and wraps statements in transactions.
+//! - [`item`] is the request for one claim.
+//! - [`session_setup`] sets up a new connection's session, and builds the check that detects a replaced session.
+
 pub(crate) mod fast_path;
 pub(crate) mod item;
 pub(crate) mod procedures;

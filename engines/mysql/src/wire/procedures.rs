@@ -6,10 +6,11 @@ use std::time::Duration;
 use hashbrown::HashMap;
 use leasehold_core::claim::{Claim, ClaimId, Refresh};
 use leasehold_core::{Name, Token};
-use mysql_async::prelude::{FromValue, Protocol, Queryable};
-use mysql_async::{Conn, Error, QueryResult, Row};
+use mysql_async::prelude::Queryable;
+use mysql_async::{Conn, Error, Row};
 
 use crate::error;
+use crate::schema::sql::{NO_ROW_WAIT, get, hex, micros, missing_result, rows, span};
 use crate::wire::item::{Item, by_lock};
 use crate::wire::session_setup::Connection;
 
@@ -59,10 +60,6 @@ pub(crate) struct Reply {
     pub(crate) statuses: Vec<Status>,
     pub(crate) successors: Vec<Successor>,
 }
-
-/// The session's setting between transactions: single statements do not wait for rows. Procedures need a timeout above zero, or
-/// `SKIP LOCKED` fails in MariaDB 10.11.
-pub(crate) const NO_ROW_WAIT: &str = "SET SESSION innodb_lock_wait_timeout = /*M!100300 0 * */ 1"; // MySQL's minimum is 1
 
 /// The `SET` statement that precedes calls of procedures: it lets them wait for rows, and checks the session.
 fn preamble(conn: &Connection) -> String {
@@ -222,57 +219,6 @@ fn by_claim(list: &str) -> HashMap<ClaimId, &str> {
     entries.filter_map(|(id, value)| Some((id.parse().ok()?, value))).collect()
 }
 
-pub(crate) fn missing_result() -> Error {
-    Error::Other("the response lacks the result of a call".into())
-}
-
-/// Runs statements, and returns the rows of all of them.
-pub(crate) async fn rows(conn: &mut Conn, sql: String) -> Result<Vec<Row>, Error> {
-    collect(conn.query_iter(sql).await?).await
-}
-
-/// The rows of all result sets.
-pub(crate) async fn collect(mut answers: QueryResult<'_, 'static, impl Protocol>) -> Result<Vec<Row>, Error> {
-    let mut rows = Vec::new();
-    while !answers.is_empty() {
-        rows.extend(answers.collect::<Row>().await?);
-    }
-    // Until this call, a failed statement looks like the end of the results.
-    answers.drop_result().await?;
-    Ok(rows)
-}
-
-/// Runs statements, and returns the rows of each of the first `N` queries. The server may refuse what follows them, so that has a
-/// result of its own.
-pub(crate) async fn result_sets<const N: usize>(
-    conn: &mut Conn,
-    sql: String,
-) -> Result<([Vec<Row>; N], Result<Vec<Row>, Error>), Error> {
-    let (mut answers, mut sets) = (conn.query_iter(sql).await?, Vec::new());
-    while sets.len() < N && !answers.is_empty() {
-        let is_query = !answers.columns_ref().is_empty();
-        sets.extend(is_query.then_some(answers.collect().await?));
-    }
-    match (collect(answers).await, sets.try_into()) {
-        (Err(e), _) if error::is_of_the_connection(&e) => Err(e),
-        (rest, Ok(sets)) => Ok((sets, rest)),
-        (rest, Err(_)) => Err(rest.err().unwrap_or_else(missing_result)),
-    }
-}
-
-/// The first column of each row.
-pub(crate) fn first_column<T: FromValue>(rows: &[Row]) -> Result<Vec<T>, Error> {
-    rows.iter().map(|row| get(row, 0)).collect()
-}
-
-/// The rows of a statement, or `None` if the server or a proxy refuses it.
-pub(crate) async fn if_permitted(conn: &mut Conn, statement: String) -> Result<Option<Vec<Row>>, Error> {
-    match rows(conn, statement).await {
-        Err(e) if !error::is_of_the_connection(&e) => Ok(None),
-        answer => answer.map(Some),
-    }
-}
-
 /// Renews claims of distinct locks through `leasehold_renew`. Returns `None` for those that need [`work`].
 pub(crate) async fn renew(
     conn: &mut Connection,
@@ -337,18 +283,6 @@ fn call(sql: &mut String, peer: ClaimId, mode: &str, alike: &[Item<'_>]) {
     let _ = write!(sql, "{capacity},{weight},{at_least},_utf8mb4 x'{owner}',{payload});");
 }
 
-/// The digits of a hexadecimal literal.
-pub(crate) fn hex(text: impl AsRef<[u8]>) -> String {
-    let text = text.as_ref();
-    let mut digits = String::with_capacity(2 * text.len());
-    for byte in text {
-        for digit in [byte >> 4, byte & 15] {
-            digits.push(char::from_digit(digit.into(), 16).expect("four bits"));
-        }
-    }
-    digits
-}
-
 fn status(kind: &str, number: u64, span: Option<i64>) -> Result<Status, Error> {
     let small = u32::try_from(number).unwrap_or(u32::MAX);
     Ok(match kind {
@@ -367,21 +301,4 @@ fn status(kind: &str, number: u64, span: Option<i64>) -> Result<Status, Error> {
         "busy" => Status::RowLocked,
         _ => Status::Gone,
     })
-}
-
-/// A column of a row.
-pub(crate) fn get<T: FromValue>(row: &Row, column: usize) -> Result<T, Error> {
-    match row.get_opt(column) {
-        Some(Ok(value)) => Ok(value),
-        _ => Err(Error::Other(format!("column {column} of the response cannot be read").into())),
-    }
-}
-
-pub(crate) fn micros(span: Duration) -> i64 {
-    i64::try_from(span.as_micros()).unwrap_or(i64::MAX)
-}
-
-/// Converts microseconds. A missing or negative value is zero.
-pub(crate) fn span(micros: Option<i64>) -> Duration {
-    Duration::from_micros(micros.unwrap_or_default().max(0).unsigned_abs())
 }

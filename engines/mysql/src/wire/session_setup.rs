@@ -3,13 +3,10 @@
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
-use leasehold_core::kit::failover::{first_ready, first_resolved};
-use leasehold_core::{Env, Result};
 use mysql_async::Conn;
 
-use crate::connection::endpoint::Endpoint;
-use crate::error;
-use crate::wire::procedures::{get, rows};
+use crate::error::SESSION_VARIABLE;
+use crate::schema::sql::{get, rows};
 
 /// Overrides the settings that would change the meaning of either engine's statements. `/*M! */` is for MariaDB. The fast path and
 /// the session check rely on overflow errors, which the mode `NO_UNSIGNED_SUBTRACTION` suppresses. `COMMIT` ends a transaction
@@ -22,10 +19,6 @@ const SETTINGS: &str = "
         max_sort_length = 1024, group_concat_max_len = 16777216
         /*M!100100 , max_statement_time = 0 */ /*!50708 , max_execution_time = 0 */;
     COMMIT";
-
-/// Holds the time at which the session was set up. A proxy that moves the connection to another session either loses the variable
-/// or repeats the assignment, which gives another value.
-pub(crate) const SESSION_VARIABLE: &str = "leasehold_session";
 
 /// Changes when the session is replaced or the server is demoted.
 const FINGERPRINT: &str = "CRC32(CONCAT_WS(' ', @leasehold_session, @@global.server_id, @@global.read_only))";
@@ -46,7 +39,7 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Sets the session up. The server ends waits for a table after `timeout`, when the client has given up anyway.
-    async fn set_up(mut conn: Conn, timeout: Duration) -> mysql_async::Result<Self> {
+    pub(crate) async fn set_up(mut conn: Conn, timeout: Duration) -> mysql_async::Result<Self> {
         let seconds = timeout.as_secs().saturating_add(1).min(31_536_000);
         let setup = format!(
             "{SETTINGS};
@@ -72,28 +65,4 @@ impl DerefMut for Connection {
     fn deref_mut(&mut self) -> &mut Conn {
         &mut self.conn
     }
-}
-
-/// Connects to each IP address of each server until `accept` succeeds, which also gets the server's index. `address` names the
-/// servers in errors.
-pub(crate) async fn first_server<T, F: Future<Output = Result<T>>>(
-    env: &Env,
-    timeout: Duration,
-    (servers, address): (&[Endpoint], &str),
-    accept: impl Fn(usize, Connection) -> F,
-) -> Result<T> {
-    let (until, accept) = (env.now() + timeout, &accept);
-    let late = || Err(error::late("connect", address));
-    let server = |nth: usize| async move {
-        let server = &servers[nth];
-        let attempt = |at| async move {
-            let conn = Connection::set_up(server.log_in(env, at).await?, timeout).await;
-            accept(nth, conn.map_err(|e| server.fail(e))?).await
-        };
-        match server.host() {
-            Some(host) => first_resolved(env, until, host, |at| attempt(Some(at))).await.unwrap_or_else(late),
-            None => attempt(None).await,
-        }
-    };
-    first_ready(env, until, 0..servers.len(), server).await.unwrap_or_else(late)
 }
