@@ -1,6 +1,5 @@
 #![doc = include_str!("docs.md")]
 
-mod arn;
 mod aws;
 mod config;
 mod connection;

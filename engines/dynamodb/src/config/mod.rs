@@ -1,5 +1,7 @@
 //! The engine's settings, and how a URL gives them.
 
+mod arn;
+
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,7 +14,7 @@ use leasehold_core::credentials::logins::Logins;
 use leasehold_core::tls::{Mode, Tls};
 use leasehold_core::url::{EngineUrl, decode, parse_duration};
 
-use crate::arn::Arn;
+use arn::Arn;
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(3);
 const POLL_DEFAULT: Duration = Duration::from_millis(200);
