@@ -20,7 +20,7 @@ use leasehold_core::Meta;
 use leasehold_core::kit::record::StoredClaim;
 use serde_json::{Value, json};
 
-use crate::wire::{Item, Update, decode, maybe, number, text};
+use crate::item::{Item, Other, Update, decode, maybe, number, text};
 
 /// Where other clients keep the version.
 const VERSIONS: [&str; 2] = ["recordVersionNumber", "record_version_number"];
@@ -30,13 +30,6 @@ pub(crate) const RELEASED: &str = "isReleased";
 const OBSERVED: &str = "observed";
 /// Their items are deleted then, ours are to stay: the end of the year 9999.
 const NEVER: u64 = 253_402_300_799;
-
-/// Somebody else's item.
-#[derive(Clone, PartialEq, Debug)]
-pub(crate) struct Other {
-    attribute: &'static str,
-    version: String,
-}
 
 /// Reads an item that may be another client's. One that holds is the first claim of the queue.
 pub(crate) fn read(value: &Value) -> Result<Item, String> {

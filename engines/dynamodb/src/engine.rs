@@ -23,8 +23,6 @@ use crate::{examine, schema};
 
 /// No lock is held for longer without a renewal.
 const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
-/// What has not been used for so long is not held, by clocks that are not more than a day apart.
-pub(crate) const FORGET_MIN: Duration = Duration::from_secs(2 * 24 * 3600);
 /// Several times the duration of a write within a region, so that most of the holder's renewals meet no waiter's.
 const WRITE_SPACING: Duration = Duration::from_millis(50);
 

@@ -8,8 +8,7 @@ use crate::config::Config;
 use crate::connection::Http;
 use crate::error;
 use crate::schema::{self, Description, Replication};
-use crate::store::TableStore;
-use crate::wire::FORGET;
+use crate::wire::{FORGET, Table};
 
 /// The units a second that five waiting processes read, at the default `poll`.
 const CAPACITY_MIN: u64 = 25;
@@ -66,15 +65,14 @@ fn replication(replication: &Replication) -> Finding {
 }
 
 /// All checks.
-pub(crate) async fn all(store: &TableStore) -> Result<Vec<Finding>> {
-    let TableStore { http, config, .. } = store;
+pub(crate) async fn all(http: &Http, config: &Config, table: &Table) -> Result<Vec<Finding>> {
     let before = http.env.clock.wall_micros();
-    let table = schema::check_or_probe(http, config).await?;
-    let mut findings = at_open(http, config, &table);
+    let description = schema::check_or_probe(http, config).await?;
+    let mut findings = at_open(http, config, &description);
     let clock =
         http.client.clock_finding(before, "`takeover_margin`, `forget` and the tokens of `layout=aws`");
-    findings.extend([clock, capacity(&table)]);
-    findings.extend([time_to_live(store).await?, listing(store).await?]);
+    findings.extend([clock, capacity(&description)]);
+    findings.extend([time_to_live(http, table).await?, listing(http, table).await?]);
     Ok(findings)
 }
 
@@ -101,9 +99,9 @@ fn capacity(table: &Description) -> Finding {
     }
 }
 
-async fn time_to_live(store: &TableStore) -> Result<Finding> {
-    let request = json!({ "TableName": store.table.name });
-    let answer = match store.http.ask("DescribeTimeToLive", &request).await {
+async fn time_to_live(http: &Http, table: &Table) -> Result<Finding> {
+    let request = json!({ "TableName": table.name });
+    let answer = match http.ask("DescribeTimeToLive", &request).await {
         Err(denied) if error::is_forbidden(&denied) => {
             let message =
                 "cannot check whether DynamoDB's Time to Live deletes items, and with them their tokens";
@@ -152,7 +150,7 @@ async fn time_to_live(store: &TableStore) -> Result<Finding> {
             "Time to Live deletes the unused locks of clients with `forget`; their tokens then restart, and a fence refuses them",
             "if these locks are fenced, remove `forget` from all URLs and disable Time to Live",
         ),
-        _ if store.table.forget.is_some() => Finding::new(
+        _ if table.forget.is_some() => Finding::new(
             "eviction",
             Severity::Warning,
             format!(
@@ -164,9 +162,9 @@ async fn time_to_live(store: &TableStore) -> Result<Finding> {
     })
 }
 
-async fn listing(store: &TableStore) -> Result<Finding> {
-    let request = json!({ "TableName": store.table.name, "Limit": 1, "Select": "COUNT" });
-    match store.http.ask("Scan", &request).await {
+async fn listing(http: &Http, table: &Table) -> Result<Finding> {
+    let request = json!({ "TableName": table.name, "Limit": 1, "Select": "COUNT" });
+    match http.ask("Scan", &request).await {
         Err(denied) if error::is_forbidden(&denied) => {
             let message = "these credentials may not scan the table, so `ls`, `watch` and `top` fail";
             Ok(Finding::new("rights", Severity::Warning, message, "allow dynamodb:Scan"))

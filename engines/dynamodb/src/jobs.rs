@@ -21,7 +21,7 @@ pub(crate) struct Jobs(pub(crate) Arc<RecordEngine<TableStore>>);
 
 impl Jobs {
     fn cell<'a>(&'a self, key: &'a str) -> Cell<'a> {
-        Cell { store: self.0.store(), key, attribute: ATTRIBUTE }
+        Cell { http: &self.0.store().http, table: &self.0.store().table, key, attribute: ATTRIBUTE }
     }
 }
 

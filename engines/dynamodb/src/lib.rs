@@ -6,6 +6,7 @@ mod connection;
 mod engine;
 mod error;
 mod examine;
+mod item;
 mod jobs;
 mod schema;
 mod setting;

@@ -71,10 +71,9 @@ pub async fn create(config: &Config, env: Env) -> Result<()> {
     ours_to_make(config)?;
     let http = Http::new(config, env)?;
     match http.ask("CreateTable", &to_make(config)).await {
-        Ok(_) => {}
+        Err(error) if !error::is_there_already(&error) => return Err(error),
         // Or an earlier attempt has made it; what it is like is looked at below.
-        Err(error) if error::is_there_already(&error) => {}
-        Err(error) => return Err(error),
+        _ => {}
     }
     // What has just been made is not known everywhere at once.
     let known_by = http.env.now() + KNOWN_BY;
@@ -92,9 +91,8 @@ pub async fn create(config: &Config, env: Env) -> Result<()> {
     }
     if config.forget.is_some() {
         match http.ask("UpdateTimeToLive", &to_forget(config)).await {
-            Ok(_) => {}
-            Err(error) if error::is_enabled_already(&error) => {}
-            Err(error) => return Err(error),
+            Err(error) if !error::is_enabled_already(&error) => return Err(error),
+            _ => {}
         }
     }
     Ok(())

@@ -5,24 +5,24 @@ use leasehold_core::engine::Swap;
 use leasehold_core::kit::retry::Attempts;
 use serde_json::{Value, json};
 
-use crate::aws;
 use crate::config::Layout;
-use crate::connection::Answer;
-use crate::error;
-use crate::store::TableStore;
-use crate::wire::{Update, maybe, text};
+use crate::connection::{Answer, Http};
+use crate::item::{Update, maybe, text};
+use crate::wire::Table;
+use crate::{aws, error};
 
 /// A text that never expires.
 pub(crate) struct Cell<'a> {
-    pub(crate) store: &'a TableStore,
+    pub(crate) http: &'a Http,
+    pub(crate) table: &'a Table,
     /// It begins with a control character. No lock's name has one, and listings of locks skip such keys.
     pub(crate) key: &'a str,
     pub(crate) attribute: &'static str,
 }
 
 /// Applies `change` and returns the value.
-pub(crate) async fn setting(store: &TableStore, change: Option<Swap>) -> Result<Option<String>> {
-    let cell = Cell { store, key: "\u{1}setting", attribute: "setting" };
+pub(crate) async fn setting(http: &Http, table: &Table, change: Option<Swap>) -> Result<Option<String>> {
+    let cell = Cell { http, table, key: "\u{1}setting", attribute: "setting" };
     if let Some(Swap { expected, new }) = change {
         match cell.swap(expected.as_deref(), Some(&new)).await? {
             Answer::Done(_) => return Ok(Some(new)),
@@ -36,7 +36,7 @@ pub(crate) async fn setting(store: &TableStore, change: Option<Swap>) -> Result<
 
 impl Cell<'_> {
     pub(crate) async fn read(&self) -> Result<Option<String>> {
-        let answer = self.store.http.ask("GetItem", &self.store.table.get(self.key)).await?;
+        let answer = self.http.ask("GetItem", &self.table.get(self.key)).await?;
         answer.get("Item").map_or(Ok(None), |item| self.value(item))
     }
 
@@ -47,7 +47,7 @@ impl Cell<'_> {
 
     /// Replaces the value if it is `expected`. The item stays when its value is removed, because locking needs no `DeleteItem`.
     pub(crate) async fn swap(&self, expected: Option<&str>, new: Option<&str>) -> Result<Answer> {
-        let (TableStore { http, table, .. }, attribute) = (self.store, self.attribute);
+        let Self { http, table, key, attribute } = *self;
         let mut update = Update::default();
         match expected {
             None => update.only_if(format!("attribute_not_exists(#{attribute})")),
@@ -64,6 +64,7 @@ impl Cell<'_> {
             // Other clients that scan the table see a released lock that never expires.
             aws::tell(&mut update, attribute, None);
         }
-        http.ask_if(&Attempts::default(), "UpdateItem", &update.request(table, self.key, "NONE")).await
+        let request = update.request(&table.name, table.key(key), "NONE");
+        http.ask_if(&Attempts::default(), "UpdateItem", &request).await
     }
 }

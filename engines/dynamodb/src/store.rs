@@ -8,10 +8,10 @@ use leasehold_core::kit::record::{Read, Record, ServerClock, Store, StoredClaim,
 use leasehold_core::{Claim, Error, Meta, Name, Query, Result};
 use serde_json::Value;
 
-use crate::aws::Other;
 use crate::config::Config;
 use crate::connection::{Answer, Http};
-use crate::wire::{Item, Table};
+use crate::item::{Item, Other};
+use crate::wire::Table;
 use crate::{error, examine, setting, size};
 
 #[derive(Debug)]
@@ -129,10 +129,10 @@ impl Store for TableStore {
     }
 
     async fn setting(&self, change: Option<Swap>) -> Result<Option<String>> {
-        setting::setting(self, change).await
+        setting::setting(&self.http, &self.table, change).await
     }
 
     async fn examine(&self) -> Result<Vec<Finding>> {
-        examine::all(self).await
+        examine::all(&self.http, &self.config, &self.table).await
     }
 }

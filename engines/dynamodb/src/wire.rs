@@ -1,132 +1,19 @@
-//! The item of a lock and the requests about it, as DynamoDB has them.
-//!
-//! | attribute | type | what |
-//! |---|---|---|
-//! | `lock_name` | S | the key |
-//! | `revision` | S | random, another one with every change: the condition of the next |
-//! | `token` | N | the last token; stays when nobody holds |
-//! | `capacity` | N | of the resource, while somebody stands in its queue |
-//! | `claims` | L | the queue: a map a claim; absent when it is empty |
-//! | `forget_after` | N | where the URL says `forget`: when DynamoDB may delete the item, in seconds since 1970 |
-//!
-//! With `layout=aws` also those of [`aws`].
+//! Builds the requests that read, change and scan the items of locks.
 
-use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::kit::record::{Record, StoredClaim, Versioned};
-use leasehold_core::{Meta, Name, Token};
-use serde_json::{Map, Value, json};
+use leasehold_core::kit::record::Record;
+use leasehold_core::{Name, Token};
+use serde_json::{Value, json};
 
-use crate::aws::{self, Other};
+use crate::aws;
 use crate::config::Layout;
+use crate::item::{Item, LAST, Update, decode, encode_claim, number, text};
 
 /// The key of a table of ours.
 pub(crate) const KEY: &str = "lock_name";
 /// The attribute by which DynamoDB deletes what has not been used for long.
 pub(crate) const FORGET: &str = "forget_after";
-
-/// The token of a claim that came to an empty queue without a look at it: that of the whole item, which is the last one
-/// until somebody else changes the item and writes it out.
-const LAST: &str = "last";
-
-/// A lock's item. Its version is set if another program's client wrote it last.
-pub(crate) type Item = Versioned<Option<Other>>;
-
-pub(crate) fn text(value: &Value, key: &str) -> Result<String, String> {
-    value[key]["S"].as_str().map(str::to_owned).ok_or_else(|| format!("its `{key}` is not a string"))
-}
-
-pub(crate) fn number(value: &Value, key: &'static str) -> Result<u64, String> {
-    let digits = value[key]["N"].as_str().and_then(|digits| digits.parse().ok());
-    digits.ok_or_else(|| format!("its `{key}` is not a number"))
-}
-
-/// An attribute that may be missing.
-pub(crate) fn maybe<T: Default>(
-    value: &Value,
-    key: &'static str,
-    read: impl Fn(&Value, &'static str) -> Result<T, String>,
-) -> Result<T, String> {
-    if value.get(key).is_some() { read(value, key) } else { Ok(T::default()) }
-}
-
-fn small(value: &Value, key: &'static str) -> Result<u32, String> {
-    number(value, key)?.try_into().map_err(|_| format!("its `{key}` is too large"))
-}
-
-fn millis(span: Duration) -> u64 {
-    u64::try_from(span.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
-}
-
-/// Decodes leasehold's attributes of an item.
-pub(crate) fn decode(value: &Value, revision: String) -> Result<Record, String> {
-    let token = maybe(value, "token", number)?;
-    let claims = match value.get("claims") {
-        None => Vec::new(),
-        Some(claims) => {
-            let claims = claims["L"].as_array().ok_or("its `claims` are not a list")?;
-            claims.iter().map(|claim| decode_claim(&claim["M"], token)).collect::<Result<_, _>>()?
-        }
-    };
-    let capacity = maybe(value, "capacity", small)?;
-    Ok(Record { revision, token, capacity, claims })
-}
-
-fn decode_claim(value: &Value, last: u64) -> Result<StoredClaim, String> {
-    let token = match value.get("token") {
-        None => None,
-        Some(token) if token["S"] == LAST => Some(last),
-        Some(_) => Some(number(value, "token")?),
-    };
-    let token = token.map(|token| Token::new(token).ok_or("a claim's token is too large")).transpose()?;
-    let payload = value.get("payload").map(|_| text(value, "payload")).transpose()?;
-    let claim = StoredClaim {
-        id: text(value, "id")?.parse().map_err(|_| "a claim's id is invalid")?,
-        weight: small(value, "weight")?,
-        beat: number(value, "beat")?,
-        life: Duration::from_millis(number(value, "life_ms")?),
-        at_least: Duration::from_millis(maybe(value, "at_least_ms", number)?),
-        token,
-        revoked: value.get("revoked").is_some(),
-        since: number(value, "since_ms")?,
-        seen: number(value, "seen_s").ok(),
-        meta: Meta { owner: Arc::from(text(value, "owner")?), payload: payload.map(Arc::from) },
-    };
-    Ok(claim.with_released(value["released"]["BOOL"] == true))
-}
-
-/// `token` replaces the claim's own.
-fn encode_claim(claim: &StoredClaim, token: Option<Value>) -> Value {
-    let mut map = Map::new();
-    let number = |n: u64| json!({ "N": n.to_string() });
-    map.insert("id".into(), json!({ "S": claim.id.to_string() }));
-    map.insert("weight".into(), number(claim.weight.into()));
-    map.insert("beat".into(), number(claim.beat));
-    map.insert("life_ms".into(), number(millis(claim.life)));
-    map.insert("since_ms".into(), number(claim.since));
-    map.insert("owner".into(), json!({ "S": &*claim.meta.owner }));
-    if !claim.at_least.is_zero() {
-        map.insert("at_least_ms".into(), number(millis(claim.at_least)));
-    }
-    if let Some(token) = token.or_else(|| Some(number(claim.token?.get()))) {
-        map.insert("token".into(), token);
-    }
-    if let Some(seen) = claim.seen {
-        map.insert("seen_s".into(), number(seen));
-    }
-    if claim.revoked {
-        map.insert("revoked".into(), json!({ "BOOL": true }));
-    }
-    if claim.is_released() {
-        map.insert("released".into(), json!({ "BOOL": true }));
-    }
-    if let Some(payload) = &claim.meta.payload {
-        map.insert("payload".into(), json!({ "S": &**payload }));
-    }
-    json!({ "M": map })
-}
 
 /// The second key of locks in a table that has one; python-dynamodb-lock has it so if nothing is said.
 const NO_SORT: &str = "-";
@@ -145,7 +32,7 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    fn key(&self, name: &str) -> Value {
+    pub(crate) fn key(&self, name: &str) -> Value {
         let mut key = json!({ &self.hash: { "S": name } });
         if let Some(range) = &self.range {
             key[range] = json!({ "S": NO_SORT });
@@ -196,7 +83,7 @@ impl Table {
             aws::tell(&mut update, revision, Some((&claim.meta, claim.life)));
         }
         self.remember(&mut update, wall);
-        update.request(self, name.as_str(), "UPDATED_NEW")
+        update.request(&self.name, self.key(name.as_str()), "UPDATED_NEW")
     }
 
     /// The token that [`enter`](Self::enter) gave.
@@ -237,7 +124,7 @@ impl Table {
             update.put("claims", json!({ "L": claims }));
         }
         self.remember(&mut update, wall);
-        update.request(self, name.as_str(), "NONE")
+        update.request(&self.name, self.key(name.as_str()), "NONE")
     }
 
     fn remember(&self, update: &mut Update, wall: Duration) {
@@ -273,70 +160,10 @@ impl Table {
     }
 }
 
-/// An `UpdateItem` in the making.
-#[derive(Default)]
-pub(crate) struct Update {
-    /// All of these.
-    conditions: Vec<String>,
-    set: Vec<String>,
-    remove: Vec<String>,
-    names: HashMap<String, String>,
-    values: Map<String, Value>,
-}
-
-impl Update {
-    pub(crate) fn only_if(&mut self, condition: String) {
-        self.conditions.push(condition);
-    }
-
-    pub(crate) fn name(&mut self, attribute: &'static str) {
-        self.name_as(attribute, attribute);
-    }
-
-    pub(crate) fn name_as(&mut self, placeholder: &str, attribute: &str) {
-        self.names.insert(format!("#{placeholder}"), attribute.to_owned());
-    }
-
-    pub(crate) fn value(&mut self, placeholder: &str, value: Value) {
-        self.values.insert(format!(":{placeholder}"), value);
-    }
-
-    fn set(&mut self, attribute: &'static str, to: &str) {
-        self.name(attribute);
-        self.set.push(format!("#{attribute} = {to}"));
-    }
-
-    pub(crate) fn put(&mut self, attribute: &'static str, value: Value) {
-        self.set(attribute, &format!(":{attribute}"));
-        self.value(attribute, value);
-    }
-
-    pub(crate) fn remove(&mut self, attribute: &'static str) {
-        self.name(attribute);
-        self.remove.push(format!("#{attribute}"));
-    }
-
-    pub(crate) fn request(self, table: &Table, key: &str, returns: &str) -> Value {
-        let clauses =
-            [("SET", &self.set), ("REMOVE", &self.remove)].into_iter().filter(|(_, all)| !all.is_empty());
-        let expression =
-            clauses.map(|(verb, all)| format!("{verb} {}", all.join(", "))).collect::<Vec<_>>().join(" ");
-        json!({
-            "TableName": table.name,
-            "Key": table.key(key),
-            "UpdateExpression": expression,
-            "ConditionExpression": self.conditions.join(" AND "),
-            "ExpressionAttributeNames": self.names,
-            "ExpressionAttributeValues": self.values,
-            "ReturnValues": returns,
-            "ReturnValuesOnConditionCheckFailure": "ALL_OLD",
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use leasehold_core::ClaimId;
+    use leasehold_core::kit::record::StoredClaim;
+    use leasehold_core::{ClaimId, Meta};
 
     use super::*;
 

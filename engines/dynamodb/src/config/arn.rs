@@ -1,20 +1,19 @@
 //! A table's ARN: `arn:PARTITION:dynamodb:REGION:ACCOUNT:table/NAME`.
 
+use leasehold_aws::refuse;
 use leasehold_core::Result;
-
-use crate::config::refuse;
 
 /// The parts of an ARN before the table's name.
 #[derive(Clone, Debug)]
-pub(crate) struct Arn {
+pub(super) struct Arn {
     partition: String,
-    pub(crate) region: String,
+    pub(super) region: String,
     account: String,
 }
 
 impl Arn {
     /// Also returns the table's name, which is not checked.
-    pub(crate) fn parse(text: &str) -> Result<(Self, &str)> {
+    pub(super) fn parse(text: &str) -> Result<(Self, &str)> {
         let is_word =
             |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
         if let ["arn", partition, "dynamodb", region, account, resource] =
@@ -30,7 +29,7 @@ impl Arn {
         Err(refuse("expected the ARN of a DynamoDB table: `arn:aws:dynamodb:REGION:ACCOUNT:table/TABLE`"))
     }
 
-    pub(crate) fn of(&self, table: &str) -> String {
+    pub(super) fn of(&self, table: &str) -> String {
         format!("arn:{}:dynamodb:{}:{}:table/{table}", self.partition, self.region, self.account)
     }
 }

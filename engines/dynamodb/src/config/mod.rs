@@ -6,8 +6,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub(crate) use leasehold_aws::refuse;
-use leasehold_aws::{CA_BUNDLE, Endpoint, Options, Service, Settings, access_key, variable};
+use leasehold_aws::{CA_BUNDLE, Endpoint, Options, Service, Settings, access_key, refuse, variable};
 use leasehold_core::Result;
 use leasehold_core::credentials::Login;
 use leasehold_core::credentials::logins::Logins;
@@ -18,6 +17,8 @@ use arn::Arn;
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(3);
 const POLL_DEFAULT: Duration = Duration::from_millis(200);
+/// What has not been used for so long is not held, by clocks that are not more than a day apart.
+const FORGET_MIN: Duration = Duration::from_secs(2 * 24 * 3600);
 const SERVICE: Service = Service { id: "dynamodb", title: "DynamoDB", resource: "table" };
 
 /// The settings of a DynamoDB engine.
@@ -126,7 +127,7 @@ impl Config {
         config.strict_timeout = url.take_either("strict_timeout", "true", "false")?.unwrap_or(false);
         if let Some(forget) = url.take("forget") {
             let span = parse_duration(&forget)?;
-            if span < crate::engine::FORGET_MIN {
+            if span < FORGET_MIN {
                 return Err(refuse(format!(
                     "`forget={forget}` could delete a lock that is held; write at least `forget=48h`"
                 )));
