@@ -9,10 +9,9 @@ use leasehold_core::kit::backoff::Backoff;
 use leasehold_core::kit::record::document::Kind;
 use leasehold_core::kit::retry::{Attempts, jitter};
 
-use crate::connection::{Bucket, ETag, ETagForm};
-use crate::engine::TTL_MAX;
+use crate::config::TTL_MAX;
+use crate::connection::{Bucket, ETag, ETagForm, folder};
 use crate::error::{self, Action};
-use crate::store::folder;
 
 /// A write with a false condition also succeeds if the probe is missing: at first, and after a lifecycle rule has deleted it.
 const PROBE_ROUNDS: usize = 3;

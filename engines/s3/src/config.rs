@@ -14,6 +14,8 @@ use leasehold_core::credentials::logins::Logins;
 use leasehold_core::tls::{Mode, Tls};
 use leasehold_core::url::{EngineUrl, decode};
 
+/// The longest TTL.
+pub(crate) const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(3);
 const POLL_DEFAULT: Duration = Duration::from_millis(500);
 /// Leaves room for a folder and the longest key in S3's 1,024 bytes.

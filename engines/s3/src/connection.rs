@@ -8,6 +8,7 @@ use hyper::http::HeaderValue;
 use hyper::{HeaderMap, Request, StatusCode};
 use leasehold_aws::{Client, Fault, Settings};
 use leasehold_core::kit::http::Response;
+use leasehold_core::kit::record::document::Kind;
 use leasehold_core::kit::retry::Attempts;
 use leasehold_core::{Env, Result};
 use md5::{Digest, Md5};
@@ -21,6 +22,15 @@ use crate::error::{self, Action, Call};
 /// What a signature requires to be encoded in a query, and in a path.
 const QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const PATH: &AsciiSet = &QUERY.remove(b'/');
+
+/// The folder that has the documents of a kind.
+pub(crate) fn folder(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Lock => "locks",
+        Kind::Job => "jobs",
+        Kind::Setting => "meta",
+    }
+}
 
 /// The version of an object.
 pub(crate) type ETag = HeaderValue;

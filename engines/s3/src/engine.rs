@@ -14,12 +14,10 @@ use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{Env, Result};
 
 use crate::checks;
-use crate::config::Config;
+use crate::config::{Config, TTL_MAX};
 use crate::connection::Bucket;
 use crate::store::{BucketStore, Documents};
 
-/// The longest TTL.
-pub(crate) const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Several times the duration of a write, so that most of the holder's renewals meet no waiter's.
 const WRITE_SPACING: Duration = Duration::from_millis(500);
 

@@ -8,9 +8,8 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use crate::checks::{self, Checked, probe_path, write_probe};
-use crate::connection::{Bucket, ETagForm};
+use crate::connection::{Bucket, ETagForm, folder};
 use crate::error::{self, Action};
-use crate::store::folder;
 
 const OPERATION: &str = "examine";
 /// How often the write of a probe is tried. Another client may be writing it too.

@@ -11,7 +11,7 @@ use leasehold_core::kit::record::{Read, Record, ServerClock, Store, Versioned, W
 use leasehold_core::kit::retry::Attempts;
 use leasehold_core::{Claim, Error, ErrorKind, Meta, Name, Query, Result};
 
-use crate::connection::{Bucket, ETag, ETagForm, Object};
+use crate::connection::{Bucket, ETag, ETagForm, Object, folder};
 use crate::{checks, examine};
 
 /// The largest record. Every change and every poll transfers all of it.
@@ -20,15 +20,6 @@ const RECORD_BYTES_MAX: usize = 256 * 1024;
 const CLAIMED_BYTES_MIN: u64 = 190;
 /// How many objects a listing reads at a time. That leaves most of the client's connections to renewals.
 const READS_MAX: usize = 16;
-
-/// The folder that has the documents of a kind.
-pub(crate) fn folder(kind: Kind) -> &'static str {
-    match kind {
-        Kind::Lock => "locks",
-        Kind::Job => "jobs",
-        Kind::Setting => "meta",
-    }
-}
 
 fn path(kind: Kind, key: &str) -> String {
     format!("{}/{key}", folder(kind))
