@@ -1,4 +1,5 @@
-//! `examine`: the checks at connect, and those that are too costly or too minor to run there.
+//! The examination that `leasehold doctor` runs. It repeats the checks that connecting makes, and adds those that are too
+//! costly or too minor to run on every connect.
 
 use std::pin::pin;
 
@@ -7,7 +8,7 @@ use leasehold_core::{Env, Result};
 use mysql_async::prelude::{FromRow, Queryable};
 use mysql_async::{Conn, Error as Cause};
 
-use crate::connection::pool::Lane;
+use crate::connection::pool::Role;
 use crate::connection::topology::Topology;
 use crate::connection::{guarantees, stall};
 use crate::error;
@@ -17,11 +18,12 @@ use crate::schema::{install, loss};
 
 /// With fewer free connections than this, the server counts as full.
 const FREE_MIN: u64 = 3;
-/// Every change of a lock is a transaction that leaves old row versions, which reads must skip until they are purged.
+/// The purge backlog, in transactions, at which the examination warns. Every change of a lock is a transaction that leaves
+/// old row versions, which reads must skip until InnoDB has purged them.
 const HISTORY_MAX: u64 = 100_000;
 
-/// The tables, each with a column to update and whether rows are deleted. Connecting has already checked the procedures and
-/// the token counter.
+/// The tables whose privileges are checked. Each entry has the table, a column to test `UPDATE` on if the engine updates
+/// the table, and whether the engine deletes from it. Connecting has already checked the procedures and the token counter.
 const TABLES: [(&str, Option<&str>, bool); 4] = [
     ("distributed_locks", Some("owner_id"), true),
     ("leasehold_claim", Some("held"), true),
@@ -30,42 +32,45 @@ const TABLES: [(&str, Option<&str>, bool); 4] = [
 ];
 
 /// All checks of the table engine.
-pub(crate) async fn tables(inner: &Inner) -> Result<Vec<Finding>> {
+pub(crate) async fn examine(inner: &Inner) -> Result<Vec<Finding>> {
     let context = &inner.context;
-    let mut session = inner.pool.session(Lane::Side).await?;
+    let mut session = inner.pool.session(Role::Second).await?;
     let checks = async {
         let (conn, fail) = (&mut *session.conn, |e| error::request("examine", &context.address, e));
         let server = Topology::read(conn, &context.address).await?;
         server.require_primary(&context.address)?;
-        let (_, mut findings) = guarantees::of_tables(&server, context.servers.len());
+        let (_, mut findings) = guarantees::check_server(&server, context.servers.len());
         findings.extend(guarantees::of_url(&context.config.warnings, &context.servers));
-        findings.extend(of_session(conn, &context.env, 1).await.map_err(fail)?);
-        findings.extend(stall::obstacle(conn).await.map_err(fail)?);
+        findings.extend(check_common(conn, &context.env, 1).await.map_err(fail)?);
+        findings.extend(stall::find_blocker(conn).await.map_err(fail)?);
         findings.push(other_databases(conn).await.map_err(fail)?);
         findings.push(install::finding(conn).await.map_err(fail)?);
         findings.push(loss::migration_tools(conn).await.map_err(fail)?);
         findings.extend(loss::pause(conn).await.map_err(fail)?);
-        findings.push(rights(conn, &server).await.map_err(fail)?);
-        findings.push(purge(conn, &server).await.map_err(fail)?);
+        findings.push(privileges(conn, &server).await.map_err(fail)?);
+        findings.push(purge_lag(conn, &server).await.map_err(fail)?);
         Ok(findings)
     };
-    let findings: Result<_> = context.answer("examine", pin!(checks)).await?;
+    let findings: Result<_> = context.timed("examine", pin!(checks)).await?;
     let findings = findings?;
-    session.keep();
+    session.put_back();
     Ok(findings)
 }
 
-/// The checks that both engines share: clock, proxy and connection slots, of which a client needs `per_client`.
-pub(crate) async fn of_session(conn: &mut Conn, env: &Env, per_client: u64) -> Result<[Finding; 3], Cause> {
+/// The checks that both engines share: the server's clock, a proxy in between, and free connections. `per_client` is the
+/// number of connections that each client needs.
+pub(crate) async fn check_common(conn: &mut Conn, env: &Env, per_client: u64) -> Result<[Finding; 3], Cause> {
     let before = env.clock.wall_micros();
     let (now, id): (u64, u64) =
         one(conn, "SELECT CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS UNSIGNED), CONNECTION_ID()").await?;
     let clock = Finding::clock(before, now, env.clock.wall_micros());
-    Ok([clock, proxy(conn.id(), id), slots(conn, per_client).await?])
+    Ok([clock, check_proxy(conn.id(), id), free_slots(conn, per_client).await?])
 }
 
-/// A proxy that speaks the protocol announces a connection id of its own. The handshake has room for only 32 bits.
-fn proxy(announced: u32, session: u64) -> Finding {
+/// Detects a proxy that speaks the MySQL protocol. Such a proxy announces a connection id of its own in the handshake,
+/// which differs from the session's `CONNECTION_ID()`. Only the low 32 bits are compared, because the handshake has room
+/// for no more.
+fn check_proxy(announced: u32, session: u64) -> Finding {
     if u64::from(announced) == session & u64::from(u32::MAX) {
         return Finding::fine("pooler", "no proxy that pools sessions was detected");
     }
@@ -77,7 +82,7 @@ fn proxy(announced: u32, session: u64) -> Finding {
     )
 }
 
-async fn slots(conn: &mut Conn, per_client: u64) -> Result<Finding, Cause> {
+async fn free_slots(conn: &mut Conn, per_client: u64) -> Result<Finding, Cause> {
     let Some(connected) = rows(conn, "SHOW GLOBAL STATUS LIKE 'Threads_connected'".to_owned()).await?.pop()
     else {
         let message = "the server does not report `Threads_connected`, so its free connections are unknown";
@@ -89,15 +94,15 @@ async fn slots(conn: &mut Conn, per_client: u64) -> Result<Finding, Cause> {
         ));
     };
     let all: u64 = get(&connected, 1)?;
-    let (most, most_of_user, of_user): (u64, i64, u64) = one(
+    let (most, user_max, by_user): (u64, i64, u64) = one(
         conn,
         "SELECT @@max_connections, @@max_user_connections, COUNT(*) FROM information_schema.processlist
           WHERE user = (SELECT user FROM information_schema.processlist WHERE id = CONNECTION_ID())",
     )
     .await?;
-    let (setting, used, most) = match u64::try_from(most_of_user) {
-        Ok(limit @ 1..) if limit.saturating_sub(of_user) < most.saturating_sub(all) => {
-            ("max_user_connections", of_user, limit)
+    let (setting, used, most) = match u64::try_from(user_max) {
+        Ok(limit @ 1..) if limit.saturating_sub(by_user) < most.saturating_sub(all) => {
+            ("max_user_connections", by_user, limit)
         }
         _ => ("max_connections", all, most),
     };
@@ -133,8 +138,9 @@ async fn other_databases(conn: &mut Conn) -> Result<Finding, Cause> {
     Ok(Finding::new("lock-space", Severity::Warning, message, remedy))
 }
 
-/// `EXPLAIN` needs the privileges of its statement, whichever role or pattern grants them, and does not run it.
-async fn rights(conn: &mut Conn, server: &Topology) -> Result<Finding, Cause> {
+/// Finds missing privileges by running `EXPLAIN` on sample statements. `EXPLAIN` needs the same privileges as its
+/// statement, whichever role or pattern grants them, but does not run it.
+async fn privileges(conn: &mut Conn, server: &Topology) -> Result<Finding, Cause> {
     let mut missing = Vec::new();
     for (table, updated, deletes) in
         TABLES.into_iter().filter(|(table, ..)| server.is_mariadb() || *table != "leasehold_wait")
@@ -148,11 +154,12 @@ async fn rights(conn: &mut Conn, server: &Topology) -> Result<Finding, Cause> {
         for (privilege, statement) in statements {
             let Some(statement) = statement else { continue };
             match conn.query_drop(format!("EXPLAIN {statement}")).await {
-                Err(Cause::Server(said)) if matches!(said.code, 1142 | 1143) => {
+                Err(Cause::Server(err)) if matches!(err.code, 1142 | 1143) => {
                     missing.push(format!("{privilege} on `{table}`"));
                 }
-                // Strict mode objects to the missing values, after the privilege check.
-                Err(Cause::Server(said)) if said.code == 1364 => {}
+                // Strict mode rejects the `INSERT` because it has no values. That happens after the privilege check, so the
+                // user has the privilege.
+                Err(Cause::Server(err)) if err.code == 1364 => {}
                 explained => explained?,
             }
         }
@@ -170,7 +177,7 @@ async fn rights(conn: &mut Conn, server: &Topology) -> Result<Finding, Cause> {
     ))
 }
 
-async fn purge(conn: &mut Conn, server: &Topology) -> Result<Finding, Cause> {
+async fn purge_lag(conn: &mut Conn, server: &Topology) -> Result<Finding, Cause> {
     let sql = match server.is_mariadb() {
         true => "SHOW GLOBAL STATUS LIKE 'Innodb_history_list_length'",
         false => {

@@ -1,4 +1,4 @@
-//! The engine: concurrent requests are batched, and each batch is one transaction.
+//! The public table engine, [`MySql`]. It batches concurrent requests, and runs each batch as one transaction if it can.
 
 use std::fmt;
 use std::pin::Pin;
@@ -27,15 +27,16 @@ use crate::config::Config;
 use crate::connection::context::Context;
 use crate::connection::endpoint::Endpoint;
 use crate::connection::guarantees;
-use crate::connection::pool::{Lane, Pool};
+use crate::connection::pool::{Pool, Role};
 use crate::queue::batch;
 use crate::queue::state::Inner;
 use crate::records::jobs::Jobs;
 use crate::records::setting;
 use crate::{doctor, listing};
 
-/// The most claims in one request, and about the most in one transaction. A contended claim costs the server a millisecond of CPU,
-/// and a batch must be answered within a waiter's TTL even on a busy machine.
+/// The maximum number of claims in one request, and roughly the maximum in one transaction. It is this low because a
+/// contended claim costs the server a millisecond of CPU, and a batch must be answered within a waiter's TTL even on a busy
+/// machine.
 const BATCH_MAX: usize = 256;
 
 static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
@@ -65,6 +66,7 @@ pub struct MySql {
     batcher: Batcher<Request, Answer<Request>>,
     /// Retries requests whose rows are locked by another transaction, without delaying the others.
     waiting: Waiting<Request>,
+    /// Repeats an overdue renewal on a new connection, in case the main connection is dead.
     renewals: Arc<Renewals<Request>>,
     sweeper: Sweeper,
     jobs: Arc<Jobs>,
@@ -100,15 +102,15 @@ impl MySql {
             inbox: Inbox::default(),
             stalls: Stalls::new(env.clone(), config.timeout),
             runtime: Handle::current(),
-            random: env.rng.next(),
-            loss: OnceLock::new(),
+            instance_id: env.rng.next(),
+            loss_report: OnceLock::new(),
             config,
             env,
         });
         let (conn, found) = context.connect().await?;
-        context.loss.get_or_init(|| (Reporter::default(), found.schema.pause.clone()));
+        context.loss_report.get_or_init(|| (Reporter::default(), found.schema.pause.clone()));
         let mut info = INFO.clone();
-        let (durability, mut findings) = guarantees::of_tables(&found.topology, context.servers.len());
+        let (durability, mut findings) = guarantees::check_server(&found.topology, context.servers.len());
         findings.extend(guarantees::of_url(&context.config.warnings, &context.servers));
         findings.extend(found.schema.pause);
         (info.durability, info.warnings) = (durability, Finding::warnings(&findings));
@@ -119,10 +121,10 @@ impl MySql {
             pool: Pool::new(context.clone(), conn),
             notifications: Arc::default(),
             name_max: found.schema.name_max,
-            sequences: found.topology.is_mariadb() && !found.topology.is_cluster_node(),
-            clustered: found.topology.is_cluster_node(),
+            has_sequences: found.topology.is_mariadb() && !found.topology.is_cluster_node(),
+            is_clustered: found.topology.is_cluster_node(),
             alone: AtomicBool::new(!found.schema.has_waiters),
-            shares_rows: found.schema.has_shared_mode && !found.topology.is_cluster_node(),
+            uses_shared_locks: found.schema.has_shared_mode && !found.topology.is_cluster_node(),
             contended: Contended::default(),
             in_claim_table: Contended::default(),
             shortest_ttl: AtomicU64::new(u64::MAX),
@@ -130,21 +132,21 @@ impl MySql {
         });
         let sweeper = Sweeper::start(&inner, context.env.clone()).await;
         let worker = inner.clone();
-        let batcher = move |lane| {
+        let batcher = move |kind| {
             let (worker, context) = (worker.clone(), worker.context.clone());
             Batcher::new(
                 BATCH_MAX,
-                move |requests| batch::run(worker.clone(), lane, requests),
+                move |requests| batch::run(worker.clone(), kind, requests),
                 move |rest| drop(context.runtime.spawn(rest)),
             )
         };
-        let waiting = Waiting::new(batcher(Lane::Side), context.env.clone(), context.runtime.clone());
-        let (main, shared) = (batcher(Lane::Main), inner.clone());
+        let waiting = Waiting::new(batcher(Role::Second), context.env.clone(), context.runtime.clone());
+        let (main, shared) = (batcher(Role::Main), inner.clone());
         let reconnect = move || -> Work<bool> {
             let inner = shared.clone();
             Box::pin(async move { inner.pool.reconnect().await.is_ok() })
         };
-        let renewals = Renewals::new(move || batcher(Lane::Side), reconnect, context.env.clone());
+        let renewals = Renewals::new(move || batcher(Role::Second), reconnect, context.env.clone());
         let jobs = Arc::new(Jobs::new(inner.clone()));
         Ok(Self { batcher: main, waiting, renewals, sweeper, jobs, inner, info })
     }
@@ -203,7 +205,7 @@ impl Engine for MySql {
 
     fn examine(&self) -> Work<Result<Vec<Finding>>> {
         let inner = self.inner.clone();
-        Box::pin(async move { doctor::tables(&inner).await })
+        Box::pin(async move { doctor::examine(&inner).await })
     }
 
     fn alarms(&self) -> Alarms {

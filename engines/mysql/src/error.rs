@@ -9,11 +9,12 @@ use leasehold_core::warnings::Reporter;
 use leasehold_core::{Error, ErrorKind, Outcome, tls};
 use mysql_async::{DriverError, Error as Cause, IoError, ServerError};
 
-/// Holds the time at which the session was set up. A proxy that moves the connection to another session either loses the variable
-/// or repeats the assignment, which gives another value.
+/// The name of a session variable that holds the time at which the session was set up. If a proxy moves the connection to
+/// another session, it either loses the variable or repeats the assignment, which gives another value. The session check
+/// detects both, and its error quotes this name.
 pub(crate) const SESSION_VARIABLE: &str = "leasehold_session";
 
-/// An error of a request, or of connecting.
+/// Converts a failure of the driver, during a request or while connecting, into a leasehold error.
 pub(crate) fn request(operation: &'static str, address: &str, cause: Cause) -> Error {
     let error = match &cause {
         _ if is_session_replaced(&cause) => Error::new(
@@ -22,8 +23,8 @@ pub(crate) fn request(operation: &'static str, address: &str, cause: Cause) -> E
             "the server's `read_only` has changed, or a proxy has moved the connection to another session; a proxy must keep \
              each connection on one session",
         ),
-        Cause::Server(said) => by_code(operation, said),
-        _ if operation == "connect" => not_reached(&cause),
+        Cause::Server(err) => from_server_error(operation, err),
+        _ if operation == "connect" => connect_failed(&cause),
         _ if is_too_large(&cause) => {
             let message =
                 "a request or its response exceeds the server's `max_allowed_packet`; raise that setting";
@@ -32,7 +33,8 @@ pub(crate) fn request(operation: &'static str, address: &str, cause: Cause) -> E
         Cause::Io(_) | Cause::Driver(DriverError::ConnectionClosed) => Error::new(
             ErrorKind::Unavailable,
             operation,
-            // Only MySQL's `wait_timeout` comes with a notice, which the driver reports as a packet out of order.
+            // The message lists all possible causes, because the server gives no reason when it closes a connection. The
+            // exception is MySQL's `wait_timeout`, but the driver reports that notice only as a packet out of order.
             format!(
                 "the connection to the database was lost ({}); the server closes it after `KILL`, after `wait_timeout` and \
                  at shutdown",
@@ -53,44 +55,48 @@ pub(crate) fn describe(cause: &Cause) -> String {
         Cause::Io(IoError::Tls(e)) => e.to_string(),
         Cause::Driver(e) => e.to_string(),
         Cause::Other(e) => e.to_string(),
-        Cause::Server(said) => said.message.clone(),
+        Cause::Server(err) => err.message.clone(),
         Cause::Url(e) => e.to_string(),
     }
 }
 
+/// The driver's failure from which `error` was converted, if there is one.
 pub(crate) fn cause(error: &Error) -> Option<&Cause> {
     std::error::Error::source(error)?.downcast_ref()
 }
 
-/// Whether the server prepares no more statements (`ER_MAX_PREPARED_STMT_COUNT_REACHED`): nothing has been done.
-pub(crate) fn is_not_prepared(error: &Error) -> bool {
-    matches!(cause(error), Some(Cause::Server(said)) if said.code == 1461)
+/// Whether the server refused to prepare a statement because it has reached its limit
+/// (`ER_MAX_PREPARED_STMT_COUNT_REACHED`). The request then had no effect.
+pub(crate) fn is_prepare_refused(error: &Error) -> bool {
+    matches!(cause(error), Some(Cause::Server(err)) if err.code == 1461)
 }
 
 /// Whether the [session check](crate::wire::session_setup::Connection::session_check) failed, or the session does not know a statement that was
 /// prepared on this connection.
 pub(crate) fn is_session_replaced(cause: &Cause) -> bool {
-    let Cause::Server(said) = cause else { return false };
-    said.code == 1243 || said.code == 1690 && said.message.contains(SESSION_VARIABLE)
+    let Cause::Server(err) = cause else { return false };
+    err.code == 1243 || err.code == 1690 && err.message.contains(SESSION_VARIABLE)
 }
 
-/// The driver refuses a packet above the server's limit with an I/O error that only its text identifies.
+/// Whether a packet exceeded the server's size limit. The driver reports that as an I/O error, which only its text
+/// identifies.
 fn is_too_large(cause: &Cause) -> bool {
     matches!(cause, Cause::Io(e) if e.to_string().contains("max_allowed_packet"))
 }
 
-/// Whether the other end has closed the connection, says that it does, or has replaced its session.
+/// Whether the server or a proxy has closed the connection, has announced that it is ending the session, or has replaced
+/// the session.
 pub(crate) fn is_closed(error: &Error) -> bool {
     match cause(error) {
-        Some(cause @ Cause::Server(said)) => ends_the_session(said.code) || is_session_replaced(cause),
+        Some(cause @ Cause::Server(err)) => ends_the_session(err.code) || is_session_replaced(cause),
         Some(Cause::Io(_) | Cause::Driver(DriverError::ConnectionClosed)) => true,
         _ => false,
     }
 }
 
-/// Connecting failed, so no request was sent.
-fn not_reached(cause: &Cause) -> Error {
-    let (kind, hint) = match (cause, of_rustls(cause)) {
+/// The error for a connection that could not be opened. No request was sent.
+fn connect_failed(cause: &Cause) -> Error {
+    let (kind, hint) = match (cause, rustls_error(cause)) {
         (_, Some(failure)) => (ErrorKind::InvalidInput, tls::advice(failure)),
         (Cause::Io(IoError::Tls(_)) | Cause::Driver(DriverError::NoKeyFound), _) => {
             (ErrorKind::InvalidInput, "check the host name, and the PEM files in `ca`, `cert` and `key`")
@@ -119,7 +125,7 @@ fn not_reached(cause: &Cause) -> Error {
 }
 
 /// The error of a failed TLS handshake, which the driver wraps in I/O errors.
-pub(crate) fn of_rustls(cause: &Cause) -> Option<&rustls::Error> {
+pub(crate) fn rustls_error(cause: &Cause) -> Option<&rustls::Error> {
     let Cause::Io(IoError::Io(outer)) = cause else { return None };
     let mut inner = outer.get_ref()?;
     while let Some(wrapper) = inner.downcast_ref::<io::Error>() {
@@ -128,9 +134,10 @@ pub(crate) fn of_rustls(cause: &Cause) -> Option<&rustls::Error> {
     inner.downcast_ref()
 }
 
-fn by_code(operation: &'static str, said: &ServerError) -> Error {
-    let message = &said.message;
-    let (kind, text) = match said.code {
+/// Chooses the kind, message and outcome for an error that the server has returned.
+fn from_server_error(operation: &'static str, err: &ServerError) -> Error {
+    let message = &err.message;
+    let (kind, text) = match err.code {
         1036 | 1290 | 1792 | 1836 | 1874 | 3906 => {
             (ErrorKind::Unavailable, format!("the server has become read-only or a replica: {message}"))
         }
@@ -141,7 +148,7 @@ fn by_code(operation: &'static str, said: &ServerError) -> Error {
             ErrorKind::Denied,
             format!("this user's password has expired ({message}); set a new one with `ALTER USER`"),
         ),
-        // MySQL's codes, then MariaDB's.
+        // The first two codes are MySQL's, and the other two MariaDB's.
         3118 | 3955 | 4150 | 4151 if operation == "connect" => (
             ErrorKind::Denied,
             format!(
@@ -164,7 +171,7 @@ fn by_code(operation: &'static str, said: &ServerError) -> Error {
             ErrorKind::InvalidInput,
             format!("the database does not exist ({message}); create it, or correct the URL"),
         ),
-        _ if is_at_connection_limit(said) => (
+        _ if is_at_connection_limit(err) => (
             ErrorKind::Unavailable,
             format!("the connection limit is reached ({message}); raise it, or run fewer clients"),
         ),
@@ -172,8 +179,8 @@ fn by_code(operation: &'static str, said: &ServerError) -> Error {
             ErrorKind::Unavailable,
             format!("this user has reached an hourly limit ({message}); raise it with `ALTER USER`"),
         ),
-        1205 => return kept_by_another(operation),
-        _ if is_rolled_back(said) => {
+        1205 => return row_lock_timeout(operation),
+        _ if is_rolled_back(err) => {
             (ErrorKind::Unavailable, format!("the transaction was rolled back after a conflict: {message}"))
         }
         1054 | 1146 | 1305 | 1318 => (
@@ -200,59 +207,61 @@ fn by_code(operation: &'static str, said: &ServerError) -> Error {
         1037 | 1041 | 1047 | 1129 | 1135 | 1180 | 1206 | 3032 | 3100 | 3170 => {
             (ErrorKind::Unavailable, format!("the database is temporarily unavailable: {message}"))
         }
-        _ if ends_the_session(said.code) => {
+        _ if ends_the_session(err.code) => {
             (ErrorKind::Unavailable, format!("the database ended the connection: {message}"))
         }
         code => (ErrorKind::Unexpected, format!("database error {code}: {message}")),
     };
-    // Whatever a statement fails with, its transaction is undone; a session may be ended behind its commit, and a commit
-    // that fails on one node of a cluster may have reached the others.
-    let unknown = (ends_the_session(said.code) || matches!(said.code, 1180 | 3100)) && operation != "connect";
+    // When a statement fails, its transaction is rolled back, so the request was not applied. There are two exceptions: a
+    // session may be ended just after its commit, and a commit that fails on one node of a cluster may have reached the
+    // other nodes.
+    let unknown = (ends_the_session(err.code) || matches!(err.code, 1180 | 3100)) && operation != "connect";
     let outcome = if unknown { Outcome::Unknown } else { Outcome::NotApplied };
     Error::new(kind, operation, text).with_outcome(outcome)
 }
 
-fn kept_by_another(operation: &'static str) -> Error {
+fn row_lock_timeout(operation: &'static str) -> Error {
     let text = "another transaction has locked a row of `distributed_locks`; check whether the server is overloaded or a \
                 transaction was left open";
     Error::new(ErrorKind::Unavailable, operation, text)
 }
 
-/// A row lock was not granted in time.
-pub(crate) fn kept(address: &str) -> Error {
-    kept_by_another("request").with("database", address)
+/// The error for a request whose row lock was not granted in time.
+pub(crate) fn row_locked(address: &str) -> Error {
+    row_lock_timeout("request").with("database", address)
 }
 
-/// The server shuts down, or the session or its statement was killed.
+/// Whether the error code means that the server is shutting down, or that the session or its statement was killed.
 fn ends_the_session(code: u16) -> bool {
     matches!(code, 1053 | 1077 | 1079 | 1080 | 1152..=1161 | 1184 | 1317 | 1927 | 3169 | 4031)
 }
 
 fn code(cause: &Cause) -> Option<u16> {
     match cause {
-        Cause::Server(said) => Some(said.code),
+        Cause::Server(err) => Some(err.code),
         _ => None,
     }
 }
 
 /// Whether a batch failed for a reason that may concern only some of its locks, so that each should be retried separately.
-pub(crate) fn is_of_one(cause: &Cause) -> bool {
-    // Smaller requests also avoid what only the batch statements need: a prepared statement (1461), and on MySQL the
-    // procedures of schema 102, which fail in tables of some collations (1267).
-    is_passing(cause)
+pub(crate) fn is_splittable(cause: &Cause) -> bool {
+    // Splitting the batch also helps with two errors that only the batch statements can cause: the server refuses to
+    // prepare a statement (1461), or, on MySQL, a batch procedure of schema 102 fails because of the table's collation
+    // (1267).
+    is_retryable(cause)
         || is_too_large(cause)
         || matches!(code(cause), Some(1205 | 1048 | 1062 | 1206 | 1264 | 1267 | 1292 | 1366 | 1406 | 1461))
 }
 
 /// Whether the same request may succeed when it is made again at once.
-pub(crate) fn is_passing(cause: &Cause) -> bool {
-    matches!(cause, Cause::Server(said) if is_rolled_back(said))
+pub(crate) fn is_retryable(cause: &Cause) -> bool {
+    matches!(cause, Cause::Server(err) if is_rolled_back(err))
 }
 
 /// Whether one of the engine's tables, sequences or procedures is missing. A new connection recreates it.
 pub(crate) fn is_dropped(cause: &Cause) -> bool {
-    matches!(cause, Cause::Server(said) if matches!(said.code, 1146 | 1305 | 4091)
-        && [".leasehold_", "'leasehold_", ".distributed_locks"].iter().any(|name| said.message.contains(name)))
+    matches!(cause, Cause::Server(err) if matches!(err.code, 1146 | 1305 | 4091)
+        && [".leasehold_", "'leasehold_", ".distributed_locks"].iter().any(|name| err.message.contains(name)))
 }
 
 /// Whether a row lock was not granted in time. MySQL has its own code for `NOWAIT`.
@@ -260,17 +269,18 @@ pub(crate) fn is_lock_wait_timeout(cause: &Cause) -> bool {
     matches!(code(cause), Some(1205 | 3572))
 }
 
-/// Whether a statement exceeded its time limit. Sessions have none, so it is a wait for a lock's row.
+/// Whether a statement exceeded its time limit. The engine's sessions have no such limit, and it sets one only on the
+/// statement that waits for a lock's row, so this means that the row was still locked.
 pub(crate) fn is_statement_timeout(cause: &Cause) -> bool {
     matches!(code(cause), Some(1969 | 3024))
 }
 
 /// Whether connecting failed because the server, or this user, has no free connection.
 pub(crate) fn is_connection_limit(error: &Error) -> bool {
-    matches!(cause(error), Some(Cause::Server(said)) if is_at_connection_limit(said))
+    matches!(cause(error), Some(Cause::Server(err)) if is_at_connection_limit(err))
 }
 
-/// Warns, once, if the connection limit is `why` a further connection could not be opened.
+/// Warns, once, that the connection limit is reached, if `why` shows that the limit prevented an additional connection.
 pub(crate) fn report_connection_limit(reporter: &Reporter, address: &str, why: &Error) {
     if is_connection_limit(why) {
         let message = format!(
@@ -281,24 +291,24 @@ pub(crate) fn report_connection_limit(reporter: &Reporter, address: &str, why: &
     }
 }
 
-fn is_at_connection_limit(said: &ServerError) -> bool {
-    matches!(said.code, 1040 | 1203) || said.code == 1226 && said.message.contains("connections")
+fn is_at_connection_limit(err: &ServerError) -> bool {
+    matches!(err.code, 1040 | 1203) || err.code == 1226 && err.message.contains("connections")
 }
 
 /// Whether the transaction lost a conflict with another. On Galera, a missing savepoint or marker row may be the only sign of that.
-fn is_rolled_back(said: &ServerError) -> bool {
-    matches!(said.code, 1213 | 1020 | 1614 | 3101)
-        || matches!(said.code, 1305 | 1690) && said.message.contains("leasehold_begun")
+fn is_rolled_back(err: &ServerError) -> bool {
+    matches!(err.code, 1213 | 1020 | 1614 | 3101)
+        || matches!(err.code, 1305 | 1690) && err.message.contains("leasehold_begun")
 }
 
-/// Whether the connection that this came over is of no more use: it is broken, its session was replaced, or its server
-/// takes no writes any more.
-pub(crate) fn is_of_the_connection(cause: &Cause) -> bool {
+/// Whether the connection on which this failure occurred must be discarded: it is broken, its session was replaced, or its
+/// server no longer accepts writes.
+pub(crate) fn is_connection_broken(cause: &Cause) -> bool {
     let cannot_serve = |code| matches!(code, 1036 | 1047 | 1290 | 1792 | 1836 | 1874 | 3032 | 3100 | 3906);
     is_session_replaced(cause) || code(cause).is_none_or(|code| ends_the_session(code) || cannot_serve(code))
 }
 
-/// No answer in time.
-pub(crate) fn late(operation: &'static str, address: &str) -> Error {
+/// The error for an operation that got no response within the timeout.
+pub(crate) fn timed_out(operation: &'static str, address: &str) -> Error {
     dns::explain(Stall { cause: None }.error(operation, address), address)
 }

@@ -8,20 +8,22 @@ use leasehold_core::kit::sql_table::Pager;
 use leasehold_core::{ClaimId, Meta, Result, Token};
 use mysql_async::{Error, Row};
 
-use crate::connection::pool::Lane;
+use crate::connection::pool::Role;
 use crate::error;
 use crate::queue::state::Inner;
 use crate::schema::sql::{self, get, hex, span};
 use crate::wire::session_setup::Connection;
 
-/// How many queues a page has at the most.
+/// The maximum number of queues in a page.
 const PAGE_QUEUES_MAX: usize = 1024;
-/// The main connection lists only prefixes with fewer rows than this in each table.
+/// A listing may use the main connection only if its prefix matches fewer rows than this in each table, so that it cannot
+/// delay renewals.
 const FEW_ROWS: usize = 100;
 
-/// Claims that live, and of those that hold only those whose row says so; and the rows that are others'.
-/// With `only_few`, it fails with an overflow instead of reading [many rows](FEW_ROWS).
-fn look(conn: &Connection, query: &Query, after: Option<&[u8]>, limit: usize, only_few: bool) -> String {
+/// The SQL for one page. It selects the unexpired claims, but a holder only if the lock's row in `distributed_locks`
+/// confirms it. It also selects the rows of other programs. If `bounded` is set, the query fails with an overflow instead
+/// of reading [many rows](FEW_ROWS).
+fn select(conn: &Connection, query: &Query, after: Option<&[u8]>, limit: usize, bounded: bool) -> String {
     let prefix = hex(&query.prefix);
     let after = after.map(hex);
     let wanted = |column: &str| {
@@ -35,7 +37,7 @@ fn look(conn: &Connection, query: &Query, after: Option<&[u8]>, limit: usize, on
         )
     };
     let tables = [format!("leasehold_claim c WHERE {claims}"), format!("distributed_locks l WHERE {rows}")];
-    let bounds = if only_few { tables.map(bound).concat() } else { String::new() };
+    let bounds = if bounded { tables.map(bound).concat() } else { String::new() };
     let one_more = limit + 1;
     let Connection { consistent_reads, session_check, .. } = conn;
     format!(
@@ -85,22 +87,24 @@ pub(crate) async fn page(inner: &Arc<Inner>, query: &Query) -> Result<Page> {
     let mut pager = Pager::new(query.after.as_ref(), limit);
     let mut reconnected = false;
     loop {
-        let rows = match on_idle_main(inner, |conn| look(conn, query, pager.after(), limit, true)).await? {
+        let rows = match on_idle_main(inner, |conn| select(conn, query, pager.after(), limit, true)).await? {
             Some(rows) => rows,
             None => {
-                let mut session = inner.pool.session(Lane::Side).await?;
-                let sql = look(&session.conn, query, pager.after(), limit, false);
-                let looking = sql::rows(&mut session.conn, sql);
-                let answer = inner.context.answer("inspect", pin!(looking)).await?;
+                let mut session = inner.pool.session(Role::Second).await?;
+                let sql = select(&session.conn, query, pager.after(), limit, false);
+                let request = sql::rows(&mut session.conn, sql);
+                let answer = inner.context.timed("inspect", pin!(request)).await?;
                 match answer {
-                    Err(e) if error::is_dropped(&e) && !std::mem::replace(&mut reconnected, true) => continue,
-                    rows => rows.map_err(fail).inspect(|_| session.keep())?,
+                    Err(e) if error::is_dropped(&e) && !std::mem::replace(&mut reconnected, true) => {
+                        continue;
+                    }
+                    rows => rows.map_err(fail).inspect(|_| session.put_back())?,
                 }
             }
         };
         for row in rows {
             let name: Vec<u8> = get(&row, 0).map_err(fail)?;
-            pager.add(&name, get(&row, 2).map_err(fail)?, claim(&row).map_err(fail)?);
+            pager.add(&name, get(&row, 2).map_err(fail)?, claim_view(&row).map_err(fail)?);
         }
         if let Some(page) = pager.page() {
             return Ok(page);
@@ -108,8 +112,9 @@ pub(crate) async fn page(inner: &Arc<Inner>, query: &Query) -> Result<Page> {
     }
 }
 
-/// The rows of a query, or `None` if it needs the second connection. It has a task, so that a caller that is dropped or not polled
-/// neither closes nor blocks the main connection.
+/// Runs a query on the main connection if that is idle. Returns `None` if the caller must use the second connection
+/// instead. The query runs in a task of its own, so that a caller that is dropped or not polled neither closes nor blocks
+/// the main connection.
 async fn on_idle_main(
     inner: &Arc<Inner>,
     sql: impl FnOnce(&Connection) -> String,
@@ -117,17 +122,17 @@ async fn on_idle_main(
     let Some(mut session) = inner.pool.idle_main() else { return Ok(None) };
     let (sql, engine) = (sql(&session.conn), Arc::clone(inner));
     let task = inner.context.runtime.spawn(async move {
-        let rows = engine.context.answer("inspect", pin!(sql::rows(&mut session.conn, sql))).await?;
+        let rows = engine.context.timed("inspect", pin!(sql::rows(&mut session.conn, sql))).await?;
         Ok(engine.finish(session, Ok(rows)).ok())
     });
     task.await.unwrap_or(Ok(None))
 }
 
-fn claim(row: &Row) -> std::result::Result<ClaimView, Error> {
+fn claim_view(row: &Row) -> std::result::Result<ClaimView, Error> {
     let (id, token): (String, Option<u64>) = (get(row, 1)?, get(row, 4)?);
     let (owner, payload): (String, Option<String>) = (get(row, 8)?, get(row, 9)?);
     Ok(ClaimView {
-        // Another client's lock has none.
+        // A lock that another program holds has no claim id.
         id: id.parse().unwrap_or(ClaimId(0)),
         weight: get(row, 3)?,
         token: token.and_then(Token::new),

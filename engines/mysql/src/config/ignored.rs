@@ -1,7 +1,8 @@
 //! Other clients' URL options that do not affect which locks are used or how the server is verified.
 
-/// Separated by white space, and matched in any case. The paragraphs are MySQL Shell and sqlx, Connector/J, MariaDB Connector/J,
-/// Prisma, SQLAlchemy and its drivers, mysql2 for Node and Ruby, Doctrine, and Go.
+/// The option names, separated by white space. They are matched regardless of case. In order, the paragraphs have the
+/// options of MySQL Shell and sqlx, Connector/J, MariaDB Connector/J, Prisma, SQLAlchemy and its drivers, mysql2 for Node
+/// and Ruby, Doctrine, and Go.
 pub(super) const OPTIONS: &str = "
     charset collation compress compression compression-algorithms compression-level connect-timeout connection-attributes
     get-server-public-key statement-cache-capacity time-zone timezone

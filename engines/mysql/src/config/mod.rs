@@ -29,11 +29,13 @@ pub struct Config {
     pub socket: Option<String>,
     /// The user to log in as.
     pub user: String,
-    /// The user's password. Without one, a configuration from a URL uses that of `~/.my.cnf` or `MYSQL_PWD`.
+    /// The user's password. If it is `None`, a configuration that was parsed from a URL uses the password from `~/.my.cnf`
+    /// or `MYSQL_PWD`.
     pub password: Option<String>,
     /// The database that holds the tables. It may be empty for [`GetLock`](crate::getlock::GetLock), which has none.
     pub database: String,
-    /// The certificate files. With `Some`, TLS is required and fully verified, unless `sslmode` names another way to use it.
+    /// The certificate files. If this is `Some`, TLS is required and fully verified, unless `sslmode` selects another mode
+    /// that uses TLS.
     pub tls: Option<Tls>,
     /// Whether to encrypt, and what to verify. If this and `tls` are `None`, TLS is used when the server offers it.
     pub sslmode: Option<Mode>,
@@ -41,11 +43,12 @@ pub struct Config {
     pub timeout: Duration,
     /// Whether waiters are notified of handoffs. Without that, they refresh their claims every 500 ms.
     pub listen: bool,
-    /// The most connections to keep open; the engine has no use for more than 2. An overdue renewal may open one more.
+    /// The maximum number of connections to keep open. The engine never needs more than 2. An overdue renewal may open one
+    /// connection beyond this limit.
     pub max_connections: usize,
     /// The password of `~/.my.cnf` or `MYSQL_PWD`.
     pub(crate) default_password: Option<String>,
-    /// The current user and password.
+    /// Supplies the current user and password for each new connection.
     pub(crate) logins: Logins,
     /// Warnings about the URL.
     pub(crate) warnings: Vec<String>,
@@ -85,7 +88,7 @@ impl Config {
         Self::read(url, true)
     }
 
-    /// Like [`from_url`](Self::from_url). The database is required only if the engine `has_tables`.
+    /// Like [`from_url`](Self::from_url), but the URL must name a database only if `has_tables` is set.
     pub(crate) fn read(mut url: EngineUrl, has_tables: bool) -> Result<Self> {
         let whole = url.clone();
         let path = if has_tables { "/DATABASE" } else { "" };
@@ -97,7 +100,7 @@ impl Config {
         };
         let user = take_login(&mut url, &["user", "username"], Some(user).filter(|user| !user.is_empty()))?
             .filter(|user| !user.is_empty())
-            // A callback may name the user.
+            // With a credentials callback, the URL needs no user, because the callback may supply one.
             .or_else(|| url.has_callback().then(String::new))
             .ok_or_else(|| refuse(format!("the URL names no user; write `{example}`")))?;
         if has_tables && database.is_empty() || database.contains('/') {
@@ -137,7 +140,7 @@ impl Config {
         Login::new(Some(&self.user), self.password.as_deref().or(self.default_password.as_deref()))
     }
 
-    /// The mode that `sslmode` and `tls` amount to.
+    /// The TLS mode that results from `sslmode` and `tls` together.
     pub(crate) fn effective_sslmode(&self) -> Mode {
         match (self.sslmode, &self.tls) {
             (None | Some(Mode::Disable), Some(_)) => Mode::VerifyFull,
@@ -146,7 +149,7 @@ impl Config {
         }
     }
 
-    /// The servers, for messages.
+    /// The servers' addresses, as error messages show them.
     pub(crate) fn address(&self) -> String {
         let address = |(host, port): &(String, u16)| format_address(host, *port);
         let servers = || self.servers.iter().map(address).collect::<Vec<_>>().join(",");
@@ -159,7 +162,7 @@ fn enclosed<'a>(text: &'a str, open: &str) -> Option<&'a str> {
     text.strip_prefix(open)?.strip_suffix(')')
 }
 
-/// A part of the login, which may stand before the host or be an option.
+/// Takes the user or the password, which the URL may give before the host or as one of the options `names`.
 fn take_login(
     url: &mut EngineUrl,
     names: &[&'static str],

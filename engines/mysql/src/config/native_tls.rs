@@ -13,11 +13,12 @@ use super::option_file::{self, Entry};
 /// The groups that the command-line clients of MySQL and MariaDB read.
 const GROUPS: &[&str] = &["client", "client-server", "client-mariadb", "mysql", "mariadb-client"];
 
-/// `mode` and `files` are the URL's own. They override the option files, as the client's arguments do.
+/// Adds a warning to `url` for each stricter TLS setting in the option files. `mode` and `files` are the URL's own TLS
+/// settings. They take precedence over the option files, as the `mysql` client's command-line arguments do.
 pub(super) fn warn_if_stricter(url: &mut EngineUrl, mode: Option<Mode>, files: &Tls) {
     let entries = paths(url).into_iter().flat_map(|path| option_file::with_includes(&path, GROUPS));
     let settings: BTreeMap<_, _> = entries.map(setting).collect();
-    // The first of these options that is on.
+    // Finds the first of the given options that is set and not turned off.
     let find = |keys: &[&str]| {
         let is_on = |entry: &&Entry| !["", "0", "off", "false"].contains(&&*entry.value.to_ascii_lowercase());
         keys.iter().find_map(|key| settings.get(*key).filter(is_on))

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use leasehold_core::system::mode;
 use leasehold_core::url::EngineUrl;
 
-/// The `mysql` client's limit, which also ends a cycle of files.
+/// The maximum nesting of includes, as in the `mysql` client. It also stops files that include each other.
 const INCLUDE_DEPTH_MAX: u32 = 10;
 
 /// One option. It has no `Debug`, because it may be a password.
@@ -33,7 +33,8 @@ pub(super) fn with_includes(file: &Path, groups: &[&str]) -> Vec<Entry> {
     read(file, groups, INCLUDE_DEPTH_MAX)
 }
 
-/// Follows `depth` levels of includes. Like the `mysql` client, this skips a file that is unreadable or that every user can write.
+/// Reads the options of these groups from a file, following up to `depth` levels of includes. Like the `mysql` client, it
+/// skips a file that is unreadable or that every user can write.
 fn read(file: &Path, groups: &[&str], depth: u32) -> Vec<Entry> {
     let is_safe = fs::metadata(file)
         .is_ok_and(|found| found.is_file() && mode(&found).is_none_or(|mode| mode & 0o002 == 0));

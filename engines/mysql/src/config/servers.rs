@@ -6,7 +6,7 @@ use leasehold_core::url::{EngineUrl, decode, host_and_port};
 
 use super::{PORT, enclosed, refuse};
 
-/// JDBC's failover modes, as in `jdbc:mariadb:sequential://`. Locks need the primary in all of them.
+/// JDBC's failover modes, as in `jdbc:mariadb:sequential://`. They are ignored, because locks always need the primary.
 const FAILOVER_MODES: [&str; 6] =
     ["aurora:", "failover:", "load-balance-read:", "loadbalance:", "replication:", "sequential:"];
 

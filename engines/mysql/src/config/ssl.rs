@@ -6,9 +6,11 @@ use leasehold_core::url::EngineUrl;
 
 use super::{enclosed, native_tls, refuse};
 
-/// Takes out the values of [`Config::sslmode`](super::Config::sslmode) and [`Config::tls`](super::Config::tls).
+/// Removes the TLS options from the URL, and returns the values for [`Config::sslmode`](super::Config::sslmode) and
+/// [`Config::tls`](super::Config::tls).
 pub(super) fn take(url: &mut EngineUrl, is_socket: bool) -> Result<(Option<Mode>, Option<Tls>)> {
-    // In Prisma, `sslcert` is the CA. As a client certificate it would come with a key.
+    // In Prisma's URLs, `sslcert` names the CA. It is read that way if no key is given, because a client certificate would
+    // come with one.
     let prisma_ca =
         if Tls::take(&mut url.clone()).is_err() { url.take_all(&["sslcert"]).pop() } else { None };
     let Options { mut mode, mut files, .. } = Options::take(url)?;
@@ -70,7 +72,7 @@ pub(super) fn take(url: &mut EngineUrl, is_socket: bool) -> Result<(Option<Mode>
     })
 }
 
-/// Takes out a boolean option that has several names.
+/// Removes a boolean option, which has several names, from the URL and returns its value.
 fn flag(url: &mut EngineUrl, names: &[&str]) -> Result<Option<bool>> {
     let Some((name, value)) = url.take_all(names).pop() else { return Ok(None) };
     match value.to_ascii_lowercase().as_str() {

@@ -125,7 +125,7 @@ const REFUSED: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn connection_forms_on_both_engines() {
+fn both_engines_parse_the_same_url_forms() {
     let both = |form| {
         let by_sessions = url(form).and_then(getlock::Config::from_url).map(|config| config.server);
         [url(form).and_then(Config::from_url), by_sessions]
@@ -145,7 +145,7 @@ fn connection_forms_on_both_engines() {
 }
 
 #[test]
-fn options_of_one_engine() {
+fn each_engine_parses_only_its_own_options() {
     let tables = |form| Config::from_url(url(form).unwrap());
     let sessions = |form| getlock::Config::from_url(url(form).unwrap());
     let config = tables("mysql://u@h/app?timeout=500ms&listen=off").unwrap();
@@ -176,7 +176,7 @@ fn passwords_are_not_printed() {
 }
 
 #[test]
-fn setting_the_files_requires_verified_tls() {
+fn setting_certificate_files_requires_verified_tls() {
     for form in ["mysql://u@h/app", "mysql://u@h/app?sslmode=disable"] {
         let config = Config { tls: Some(Tls::default()), ..Config::from_url(url(form).unwrap()).unwrap() };
         assert_eq!(config.effective_sslmode(), Mode::VerifyFull);
@@ -184,7 +184,7 @@ fn setting_the_files_requires_verified_tls() {
 }
 
 #[test]
-fn the_option_file_has_the_password() {
+fn the_password_is_read_from_the_option_file() {
     let home = tempfile::tempdir().unwrap();
     let file = home.path().join(".my.cnf");
     let password = |text: &str, mode| {

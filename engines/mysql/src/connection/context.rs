@@ -1,4 +1,4 @@
-//! Opens the table engine's connections, and holds the context that they share.
+//! The context that all connections of a table engine share. It opens new connections, and applies the timeout to requests.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -16,7 +16,7 @@ use tokio::runtime::Handle;
 
 use crate::config::Config;
 use crate::connection::endpoint::{Endpoint, first_server};
-use crate::connection::stall::obstacle;
+use crate::connection::stall::find_blocker;
 use crate::connection::topology::Topology;
 use crate::schema::install::{self, Installed};
 use crate::wire::session_setup::Connection;
@@ -25,31 +25,36 @@ use crate::wire::session_setup::Connection;
 pub(crate) struct Context {
     pub(crate) config: Config,
     pub(crate) servers: Vec<Endpoint>,
-    /// The servers, for messages.
+    /// The servers' addresses, as error messages show them.
     pub(crate) address: String,
     pub(crate) env: Env,
+    /// Delivers notifications to the tasks that wait for this engine's claims.
     pub(crate) inbox: Inbox,
     pub(crate) stalls: Stalls,
     pub(crate) runtime: Handle,
-    /// Who this engine is to others.
-    pub(crate) random: u128,
-    /// Warns of lost tables, except for the pause that `info` has. It is set once the engine has found its tables.
-    pub(crate) loss: OnceLock<(Reporter, Option<Finding>)>,
+    /// A random number that identifies this engine instance to other instances. See [`peer`](Self::peer).
+    pub(crate) instance_id: u128,
+    /// The reporter that warns of lost tables, and the pause that was in effect when the engine was opened. That pause is
+    /// not reported again, because `EngineInfo::warnings` already has it. The field is set once the engine has found its
+    /// tables.
+    pub(crate) loss_report: OnceLock<(Reporter, Option<Finding>)>,
 }
 
 impl Context {
-    /// Whom others are to tell: an even one does not listen.
+    /// The id that this engine stores with its waiting claims, and to which other engines address notifications. Its lowest
+    /// bit is set if this engine polls for notifications. Otherwise no notification is written for it.
     pub(crate) fn peer(&self) -> ClaimId {
-        ClaimId(self.random << 1 | u128::from(self.config.listen))
+        ClaimId(self.instance_id << 1 | u128::from(self.config.listen))
     }
 
-    /// What comes in time, or `None`.
+    /// Awaits `event` for at most the configured timeout. Resolves to `None` if that expires.
     pub(crate) fn in_time<F: Future>(&self, event: F) -> InTime<'_, F> {
         self.env.clock.in_time(self.env.now() + self.config.timeout, event)
     }
 
-    /// Awaits a request until the timeout.
-    pub(crate) fn answer<T>(
+    /// Awaits a request for at most the configured timeout. After half of that time, it starts to
+    /// [diagnose](Self::diagnose) the delay, so that a timeout error can name the cause.
+    pub(crate) fn timed<T>(
         &self,
         operation: &'static str,
         request: Pin<&mut impl Future<Output = T>>,
@@ -59,17 +64,17 @@ impl Context {
             .map_err(move |stall| stall.error(operation, &self.address))
     }
 
-    /// Looks for an obstacle on a new connection to the primary.
+    /// Opens a new connection to the primary, and looks there for whatever is blocking requests.
     async fn diagnose(&self) -> Option<Finding> {
         let on_primary = |_, mut conn: Connection| async move {
             Topology::read(&mut conn, &self.address).await?.require_primary(&self.address)?;
-            Ok(obstacle(&mut conn).await.ok().flatten())
+            Ok(find_blocker(&mut conn).await.ok().flatten())
         };
         first_server(&self.env, self.config.timeout, (&self.servers, &self.address), on_primary).await.ok()?
     }
 
-    /// Connects to the first server that is a primary and takes writes.
-    pub(crate) async fn connect(&self) -> Result<(Connection, Found)> {
+    /// Connects to the first server that is a primary and accepts writes.
+    pub(crate) async fn connect(&self) -> Result<(Connection, ServerInfo)> {
         let servers = (&self.servers[..], self.address.as_str());
         let standbys: Vec<AtomicBool> = self.servers.iter().map(|_| AtomicBool::new(false)).collect();
         let cause = OnceLock::new();
@@ -80,22 +85,24 @@ impl Context {
             None => why,
         });
         ready.map_err(|why| match why.kind() {
-            // Whatever it is, the request that wants the connection has not been sent.
+            // However connecting has failed, the request that needs the connection has not been sent.
             ErrorKind::Unexpected | ErrorKind::Unavailable => why.with_outcome(Outcome::NotApplied),
             _ => why,
         })
     }
 
-    /// Checks the server's role and its tables.
-    /// `standby` records that this server is not the primary, and `earlier` the same of those before it in the URL. `cause` records
-    /// what blocks the tables, because the caller's timeout drops this future.
+    /// Checks that the server is the primary, and prepares its schema.
+    ///
+    /// It stores in `standby` whether this server is known not to be the primary. `earlier` has the same flags for the
+    /// servers that precede it in the URL. If preparing the schema is slow, it stores what blocks the tables in `cause`. It
+    /// cannot return that, because the caller's timeout drops this future.
     async fn accept(
         &self,
         mut conn: Connection,
         earlier: &[AtomicBool],
         standby: &AtomicBool,
         cause: &OnceLock<Finding>,
-    ) -> Result<(Connection, Found)> {
+    ) -> Result<(Connection, ServerInfo)> {
         let topology = Topology::read(&mut conn, &self.address).await?;
         standby.store(topology.is_standby(), Ordering::Relaxed);
         topology.require_primary(&self.address)?;
@@ -107,7 +114,7 @@ impl Context {
                 Error::new(ErrorKind::Unavailable, "connect", message).with("database", &self.address)
             );
         }
-        (conn.certifies, conn.consistent_reads) = (topology.is_cluster_node(), topology.consistent_reads());
+        (conn.in_cluster, conn.consistent_reads) = (topology.is_cluster_node(), topology.consistent_reads());
         conn.is_galera = topology.is_galera();
         let diagnosis = async {
             self.env.clock.sleep_until(self.env.now() + self.config.timeout / 2).await;
@@ -116,20 +123,20 @@ impl Context {
         };
         let server = (topology.version(), topology.is_cluster_node());
         let schema = tokio::select! {
-            schema = install::prepare(&mut conn, server, &self.address, self.loss.get().is_some()) => schema?,
+            schema = install::prepare(&mut conn, server, &self.address, self.loss_report.get().is_some()) => schema?,
             never = Box::pin(diagnosis) => never,
         };
-        if let (Some((reporter, first)), Some(pause)) = (self.loss.get(), &schema.pause)
+        if let (Some((reporter, first)), Some(pause)) = (self.loss_report.get(), &schema.pause)
             && *first != schema.pause
         {
             reporter.warn(pause.clone());
         }
-        Ok((conn, Found { schema, topology }))
+        Ok((conn, ServerInfo { schema, topology }))
     }
 }
 
-/// What connecting found out.
-pub(crate) struct Found {
+/// What the engine learned about the server and its schema while it connected.
+pub(crate) struct ServerInfo {
     pub(crate) schema: Installed,
     pub(crate) topology: Topology,
 }

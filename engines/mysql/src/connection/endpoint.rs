@@ -1,4 +1,5 @@
-//! Logs in to one server: chooses between TLS and plain text, and whether to send a default password.
+//! Tries the servers' addresses and logs in. For each server, it chooses between TLS and plain text, and decides whether to
+//! send a default password.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,31 +21,35 @@ use crate::error;
 use crate::system::KEEPALIVE;
 use crate::wire::session_setup::Connection;
 
-/// How long connections start in plain text after TLS has failed. The server may have been repaired since.
+/// For this long after TLS has failed, new connections start in plain text. They then try TLS again, because the server may
+/// have been repaired.
 const TLS_RETRY: Duration = Duration::from_secs(30);
 
-/// One server of a [`Config`], and what earlier logins have shown about it. A failed attempt counts toward the server's
-/// `max_connect_errors`, so later connections start with the attempt that worked.
+/// One server of a [`Config`], and what earlier logins have shown about it. Later connections start with the transport and
+/// password that worked last, because each failed attempt counts toward the server's `max_connect_errors`.
 pub(crate) struct Endpoint {
     opts: Opts,
     logins: Logins,
-    /// All servers of the configuration, for messages.
+    /// The addresses of all servers of the configuration, as error messages show them.
     address: String,
     first: Transport,
     fallback: Option<Transport>,
-    /// When `first` has failed and `fallback` has worked, if that was the latest outcome.
+    /// The time at which `first` failed and `fallback` worked. It is cleared when a login's first attempt fails again.
     fell_back: Mutex<Option<Moment>>,
-    /// Whether the password is not the URL's own. It may belong to another server, where this account has none.
+    /// Whether the password comes from `~/.my.cnf` or `MYSQL_PWD` instead of the URL. It may then be meant for another
+    /// server, while this account has no password, so a denied login is repeated without it.
     is_password_optional: bool,
     starts_without_password: AtomicBool,
-    /// Shared by all servers, so that a failover to one without TLS is noticed.
+    /// Tracks whether connections have fallen back to plain text. All servers share it, so that a failover to a server
+    /// without TLS is noticed.
     plain_text: Arc<Fallback>,
-    /// The first server reports for all.
+    /// Whether this is the first server of the configuration. Only that one returns the shared warning, so that it appears
+    /// once.
     is_first: bool,
 }
 
 impl Endpoint {
-    /// One for each server of `config`.
+    /// Creates an endpoint for each server of `config`.
     pub(crate) fn all(config: &Config) -> Result<Vec<Self>> {
         if config.servers.is_empty() {
             return Err(refuse("`Config::servers` is empty; add a server"));
@@ -53,9 +58,11 @@ impl Endpoint {
         let logins = config.logins.opened(config.login());
         let common = OptsBuilder::default()
             .socket(config.socket.clone())
-            // The socket path that a server reports may exist on this machine and belong to another server.
+            // Keep the driver from switching to the socket path that the server reports. That path may exist on this
+            // machine and belong to another server.
             .prefer_socket(false)
-            // RDS IAM and Entra ID send their tokens with this plug-in, which has no protection of its own.
+            // RDS IAM and Entra ID send their tokens with this plug-in. It does not protect them, so it is enabled only if
+            // TLS is enforced.
             .enable_cleartext_plugin(config.socket.is_none() && config.effective_sslmode().always_encrypts())
             .db_name(Some(&config.database).filter(|name| !name.is_empty()))
             .tcp_keepalive(Some(KEEPALIVE));
@@ -115,7 +122,8 @@ impl Endpoint {
         }
     }
 
-    /// Tries one transport, and the other if that could help.
+    /// Logs in over the preferred transport. If that fails in a way that the other transport could avoid, it tries the
+    /// other.
     async fn negotiate(&self, opts: Opts, at: Option<SocketAddr>) -> Result<Conn> {
         let swapped = self.starts_with_fallback();
         let (one, other) = match &self.fallback {
@@ -139,8 +147,9 @@ impl Endpoint {
         let handshake = (matches!(other, Transport::Plain) && !has_no_tls).then(|| error::describe(&failure));
         match other.connect(&opts, at).await {
             Ok(conn) => {
-                // A connection that merely broke says nothing about the next handshake.
-                if !swapped && (!matches!(failure, Cause::Io(_)) || error::of_rustls(&failure).is_some()) {
+                // Remember the fallback, unless the first attempt failed with a plain I/O error. A broken connection does
+                // not show that the next handshake will fail too.
+                if !swapped && (!matches!(failure, Cause::Io(_)) || error::rustls_error(&failure).is_some()) {
                     self.set_fell_back(Some(BootClock.now()));
                 }
                 self.record(other, handshake);
@@ -165,7 +174,8 @@ impl Endpoint {
         *self.fell_back.lock().unwrap_or_else(PoisonError::into_inner) = at;
     }
 
-    /// Records a login by this transport, if TLS is preferred. `tls_failure` is why a handshake before it has failed.
+    /// In the mode `prefer`, records whether a login was encrypted, for the warning about plain text. `tls_failure` is the
+    /// reason why a preceding TLS handshake failed.
     fn record(&self, transport: &Transport, tls_failure: Option<String>) {
         match (&self.fallback, transport) {
             (Some(Transport::Plain), Transport::Plain) => self.plain_text.plain(tls_failure),
@@ -179,8 +189,8 @@ impl Endpoint {
     }
 }
 
-/// Connects to each IP address of each server until `accept` succeeds, which also gets the server's index. `address` names the
-/// servers in errors.
+/// Tries each IP address of each server, and returns the first result for which `accept` succeeds. `accept` receives the
+/// server's index and the new connection. `address` names the servers in errors.
 pub(crate) async fn first_server<T, F: Future<Output = Result<T>>>(
     env: &Env,
     timeout: Duration,
@@ -188,7 +198,7 @@ pub(crate) async fn first_server<T, F: Future<Output = Result<T>>>(
     accept: impl Fn(usize, Connection) -> F,
 ) -> Result<T> {
     let (until, accept) = (env.now() + timeout, &accept);
-    let late = || Err(error::late("connect", address));
+    let late = || Err(error::timed_out("connect", address));
     let server = |nth: usize| async move {
         let server = &servers[nth];
         let attempt = |at| async move {
@@ -213,17 +223,18 @@ fn could_help(one: &Transport, failure: &Cause, other: &Transport) -> bool {
             }
             Cause::Io(_) | Cause::Driver(DriverError::NoClientSslFlagFromServer) => true,
             // `ER_HANDSHAKE_ERROR`
-            Cause::Server(said) => said.code == 1043,
+            Cause::Server(err) => err.code == 1043,
             _ => false,
         },
-        // 3159 is `ER_SECURE_TRANSPORT_REQUIRED`. An account with `REQUIRE SSL` is denied like a wrong password.
+        // 3159 is `ER_SECURE_TRANSPORT_REQUIRED`. TLS may also help after a denied login, because an account with `REQUIRE
+        // SSL` gets the same error in plain text as for a wrong password.
         (Transport::Plain, _) => {
-            is_denied(failure) || matches!(failure, Cause::Server(said) if said.code == 3159)
+            is_denied(failure) || matches!(failure, Cause::Server(err) if err.code == 3159)
         }
         (Transport::Tls(_), _) => false,
     }
 }
 
 fn is_denied(cause: &Cause) -> bool {
-    matches!(cause, Cause::Server(said) if matches!(said.code, 1045 | 1698))
+    matches!(cause, Cause::Server(err) if matches!(err.code, 1045 | 1698))
 }

@@ -1,4 +1,5 @@
-//! The checks that run at connect: they decide the durability and the warnings in `EngineInfo`. `examine` repeats them.
+//! The checks that run when an engine is opened. They decide the durability and the warnings in `EngineInfo`. `examine`
+//! repeats them.
 
 use leasehold_core::engine::Durability;
 use leasehold_core::examine::{Finding, Severity};
@@ -6,25 +7,26 @@ use leasehold_core::examine::{Finding, Severity};
 use crate::connection::endpoint::Endpoint;
 use crate::connection::topology::Topology;
 
-/// Checks the server for the table engine, and returns the durability that it gives. `listed` is the number of servers in the URL.
-pub(crate) fn of_tables(server: &Topology, listed: usize) -> (Durability, Vec<Finding>) {
-    let mut findings = replication(server, listed);
+/// Checks the server for the table engine, and returns the durability that the server provides. `url_servers` is the number
+/// of servers in the URL.
+pub(crate) fn check_server(server: &Topology, url_servers: usize) -> (Durability, Vec<Finding>) {
+    let mut findings = replication(server, url_servers);
     findings.extend(several_primaries(server));
-    let losses = losses(server);
+    let losses = flush_findings(server);
     if !losses.is_empty() {
         findings.extend(losses);
         return (Durability::Volatile, findings);
     }
     findings.push(Finding::fine("persistence", "the server flushes each commit"));
-    let is_replicated = listed > 1 || server.has_replicas == Some(true);
+    let is_replicated = url_servers > 1 || server.has_replicas == Some(true);
     (if is_replicated { Durability::AsyncReplicated } else { Durability::SingleNode }, findings)
 }
 
-/// What can put two holders on two servers.
-pub(crate) fn replication(server: &Topology, listed: usize) -> Vec<Finding> {
+/// Reports replication, because after a failover the new primary can grant a lock that is still held on the old one.
+pub(crate) fn replication(server: &Topology, url_servers: usize) -> Vec<Finding> {
     let mut findings = Vec::new();
     let evidence = match server.has_replicas {
-        _ if listed > 1 => Some("several servers are named"),
+        _ if url_servers > 1 => Some("several servers are named"),
         Some(true) => Some("the server has replicas"),
         _ => server.is_semi_synchronous().then_some("the server expects a replica"),
     };
@@ -46,7 +48,7 @@ pub(crate) fn replication(server: &Topology, listed: usize) -> Vec<Finding> {
     let monitor = if server.is_mariadb() { "SLAVE MONITOR" } else { "REPLICATION CLIENT" };
     let unknown = [
         (server.is_replica.is_none(), "is a replica", monitor),
-        (server.has_replicas.is_none() && listed == 1, "has replicas", "REPLICATION SLAVE"),
+        (server.has_replicas.is_none() && url_servers == 1, "has replicas", "REPLICATION SLAVE"),
     ];
     let (questions, privileges): (Vec<_>, Vec<_>) =
         unknown.into_iter().filter(|(unknown, ..)| *unknown).map(|(_, what, grant)| (what, grant)).unzip();
@@ -84,8 +86,9 @@ fn several_primaries(server: &Topology) -> Option<Finding> {
     })
 }
 
-/// The settings with which a power failure loses commits, or may. Crash recovery rolls back those that the binary log lacks.
-fn losses(server: &Topology) -> Vec<Finding> {
+/// Reports each setting with which a power failure can lose commits, and each such setting that the server does not reveal.
+/// `sync_binlog` counts too, because crash recovery rolls back the commits that the binary log lacks.
+fn flush_findings(server: &Topology) -> Vec<Finding> {
     let check = |name, flushes: fn(&str) -> bool, wanted| {
         let Some(value) = server.reported(name) else {
             return Some(unreported("persistence", name, "it is assumed not to flush each commit"));
@@ -121,17 +124,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_variable_is_neither_fine_nor_unsafe() {
+    fn an_unreported_variable_is_rated_unknown() {
         let sound = [
             ("innodb_flush_log_at_trx_commit", "1"),
             ("innodb_flush_method", "O_DIRECT"),
             ("sync_binlog", "1"),
             ("auto_increment_increment", "1"),
         ];
-        assert!(Finding::warnings(&of_tables(&Topology::reporting(&sound), 1).1).is_empty());
+        assert!(Finding::warnings(&check_server(&Topology::reporting(&sound), 1).1).is_empty());
         for (missing, _) in sound {
             let rest: Vec<_> = sound.into_iter().filter(|(name, _)| *name != missing).collect();
-            let (durability, findings) = of_tables(&Topology::reporting(&rest), 1);
+            let (durability, findings) = check_server(&Topology::reporting(&rest), 1);
             let worst = findings.iter().max_by_key(|finding| finding.severity).unwrap();
             assert!(worst.severity == Severity::Unknown && worst.message.contains(missing), "{findings:?}");
             assert_eq!(durability == Durability::Volatile, worst.check == "persistence");
@@ -139,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn semi_synchronous_replicas_can_lack_a_lock() {
+    fn semi_synchronous_replication_causes_a_warning() {
         let mut server = Topology::reporting(&[("rpl_semi_sync_source_enabled", "ON")]);
         server.has_replicas = Some(true);
         assert!(replication(&server, 1)[0].warning().unwrap().contains("semi-synchronous"));

@@ -15,28 +15,31 @@ use crate::error;
 use crate::wire::fast_path::Prepared;
 use crate::wire::session_setup::Connection;
 
-/// The pause after a failed attempt to connect.
-const PAUSE: Duration = Duration::from_millis(100);
-/// The pause after the server has refused a second connection.
-const PAUSE_REFUSED: Duration = Duration::from_secs(5);
+/// How long after a failed attempt to connect the next one may start.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How long after the server has refused the second connection the pool may try to open it again.
+const REFUSED_DELAY: Duration = Duration::from_secs(5);
 /// The second connection is closed when it has not been used for this long.
 const IDLE: Duration = Duration::from_secs(5);
 
-/// Which connection a request should use.
+/// Which of the engine's two connections a request should use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Lane {
+pub(crate) enum Role {
     /// For requests that end quickly.
     Main,
-    /// For waits for row locks, repeated renewals, `examine`, and what [`Pool::idle_main`] cannot serve.
-    Side,
+    /// For requests that may take long: waits for row locks, repeated renewals, `examine`, and the listings and writes of
+    /// records that [`Pool::idle_main`] cannot serve.
+    Second,
 }
 
 /// The connections. Each serves one request at a time.
 pub(crate) struct Pool {
     context: Arc<Context>,
     main: Arc<Mutex<Slot>>,
-    /// Replaced as a whole, because a request on a dead connection keeps it locked.
-    side: RwLock<Arc<Mutex<Slot>>>,
+    /// [`reconnect`](Self::reconnect) replaces the whole slot, because a request that hangs on a dead connection keeps the
+    /// old slot's mutex locked.
+    second: RwLock<Arc<Mutex<Slot>>>,
+    /// Warns once that the server's connection limit is reached.
     at_limit: Reporter,
 }
 
@@ -45,7 +48,7 @@ struct Slot {
     conn: Option<(Connection, Option<Box<Prepared>>)>,
     /// Why the last attempt to connect failed, and when the next may start.
     failed: Option<(Moment, Error)>,
-    /// When the second connection counts as idle.
+    /// The time at which the second connection is closed, unless it is used again.
     idle_at: Moment,
 }
 
@@ -55,46 +58,48 @@ impl Pool {
         Self {
             context,
             main: Arc::new(Mutex::new(main)),
-            side: RwLock::default(),
+            second: RwLock::default(),
             at_limit: Reporter::default(),
         }
     }
 
-    /// A connection for one request. It is that of the other lane if no further one can be opened.
-    pub(crate) async fn session(&self, lane: Lane) -> Result<Session> {
-        if lane == Lane::Side
-            && let Some(session) = Box::pin(self.side_session()).await?
+    /// Takes a connection for one request. If the requested one is not open and no further connection is allowed, this
+    /// returns the other one.
+    pub(crate) async fn session(&self, role: Role) -> Result<Session> {
+        if role == Role::Second
+            && let Some(session) = Box::pin(self.second_session()).await?
         {
             return Ok(session);
         }
         let mut slot = Arc::clone(&self.main).lock_owned().await;
         let (conn, prepared) = match slot.conn.take() {
             Some(open) => open,
-            None => match Box::pin(self.connect(&mut slot, PAUSE)).await {
+            None => match Box::pin(self.connect(&mut slot, RETRY_DELAY)).await {
                 Ok(conn) => (conn, None),
-                Err(why) if is_refusal(&why) => self.take_idle_side().ok_or(why)?,
+                Err(why) if is_refusal(&why) => self.take_idle_second().ok_or(why)?,
                 Err(why) => return Err(why),
             },
         };
-        Ok(Session { slot, lane: Lane::Main, conn, prepared })
+        Ok(Session { slot, role: Role::Main, conn, prepared })
     }
 
-    /// The main connection, if it is idle and that saves opening the second. The request must not wait for a row. On a cluster
-    /// node it would wait for the other nodes.
+    /// Takes the main connection if it is idle and the second one is closed, which saves opening the second. The caller's
+    /// request must not wait for a row lock. On a cluster node this always returns `None`, because the request would wait
+    /// for the other nodes.
     pub(crate) fn idle_main(&self) -> Option<Session> {
         let mut slot = Arc::clone(&self.main).try_lock_owned().ok()?;
-        let (conn, prepared) = slot.conn.take_if(|(conn, _)| !conn.certifies && !self.has_side())?;
-        Some(Session { slot, lane: Lane::Main, conn, prepared })
+        let (conn, prepared) = slot.conn.take_if(|(conn, _)| !conn.in_cluster && !self.has_second())?;
+        Some(Session { slot, role: Role::Main, conn, prepared })
     }
 
-    /// `None` if the URL or the server allows no second connection.
-    async fn side_session(&self) -> Result<Option<Session>> {
-        let shared = self.side();
+    /// Takes the second connection, and opens it if necessary. Returns `None` if the URL or the server does not allow it.
+    async fn second_session(&self) -> Result<Option<Session>> {
+        let shared = self.second();
         let mut slot = Arc::clone(&shared).lock_owned().await;
         let (conn, prepared) = match slot.conn.take() {
             Some(open) => open,
             None if self.context.config.max_connections < 2 => return Ok(None),
-            None => match self.connect(&mut slot, PAUSE_REFUSED).await {
+            None => match self.connect(&mut slot, REFUSED_DELAY).await {
                 Ok(conn) => {
                     self.close_when_idle(Arc::downgrade(&shared));
                     (conn, None)
@@ -107,43 +112,43 @@ impl Pool {
             },
         };
         slot.idle_at = self.context.env.now() + IDLE;
-        Ok(Some(Session { slot, lane: Lane::Side, conn, prepared }))
+        Ok(Some(Session { slot, role: Role::Second, conn, prepared }))
     }
 
     /// Whether the second connection is open or in use.
-    pub(crate) fn has_side(&self) -> bool {
-        self.side().try_lock().map_or(true, |slot| slot.conn.is_some())
+    pub(crate) fn has_second(&self) -> bool {
+        self.second().try_lock().map_or(true, |slot| slot.conn.is_some())
     }
 
     /// Opens a new second connection, because the existing ones may be dead.
     pub(crate) async fn reconnect(&self) -> Result<()> {
-        // Closing it first keeps the number of connections down.
-        drop(self.take_idle_side());
+        // Close the old second connection first, to keep the number of connections down.
+        drop(self.take_idle_second());
         let (conn, _) = self.context.connect().await.inspect_err(|why| self.report(why))?;
         let slot = Slot { conn: Some((conn, None)), failed: None, idle_at: self.context.env.now() + IDLE };
         let shared = Arc::new(Mutex::new(slot));
         self.close_when_idle(Arc::downgrade(&shared));
-        *self.side.write().unwrap_or_else(PoisonError::into_inner) = shared;
+        *self.second.write().unwrap_or_else(PoisonError::into_inner) = shared;
         Ok(())
     }
 
-    async fn connect(&self, slot: &mut Slot, pause_refused: Duration) -> Result<Connection> {
+    async fn connect(&self, slot: &mut Slot, refused_delay: Duration) -> Result<Connection> {
         if let Some((_, why)) = slot.failed.as_ref().filter(|(until, _)| self.context.env.now() < *until) {
             return Err(why.clone());
         }
         let connected = self.context.connect().await;
         slot.failed = connected.as_ref().err().map(|why| {
-            (self.context.env.now() + if is_refusal(why) { pause_refused } else { PAUSE }, why.clone())
+            (self.context.env.now() + if is_refusal(why) { refused_delay } else { RETRY_DELAY }, why.clone())
         });
         connected.map(|(conn, _)| conn)
     }
 
-    fn side(&self) -> Arc<Mutex<Slot>> {
-        Arc::clone(&self.side.read().unwrap_or_else(PoisonError::into_inner))
+    fn second(&self) -> Arc<Mutex<Slot>> {
+        Arc::clone(&self.second.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn take_idle_side(&self) -> Option<(Connection, Option<Box<Prepared>>)> {
-        self.side().try_lock().ok()?.conn.take()
+    fn take_idle_second(&self) -> Option<(Connection, Option<Box<Prepared>>)> {
+        self.second().try_lock().ok()?.conn.take()
     }
 
     fn close_when_idle(&self, slot: Weak<Mutex<Slot>>) {
@@ -168,22 +173,24 @@ impl Pool {
     }
 }
 
-/// Whether the server runs, but takes no further connection. An open one may outlast its password.
+/// Whether the server is running but refuses a further connection, so that an open one may still work. That includes a
+/// denied login, because an open connection outlasts a change of its password.
 fn is_refusal(why: &Error) -> bool {
     error::is_connection_limit(why) || why.kind() == ErrorKind::Denied
 }
 
-/// A connection in use. Dropping it closes the connection, because a request on it may be unfinished.
+/// A connection that was taken from the pool for one request. Unless the caller calls [`put_back`](Self::put_back),
+/// dropping it closes the connection, because a request on it may be unfinished.
 pub(crate) struct Session {
     slot: OwnedMutexGuard<Slot>,
-    pub(crate) lane: Lane,
+    pub(crate) role: Role,
     pub(crate) conn: Connection,
     pub(crate) prepared: Option<Box<Prepared>>,
 }
 
 impl Session {
-    /// Returns the connection for the next request.
-    pub(crate) fn keep(mut self) {
+    /// Returns the connection to the pool, for the next request.
+    pub(crate) fn put_back(mut self) {
         self.slot.conn = Some((self.conn, self.prepared));
     }
 }

@@ -1,4 +1,5 @@
-//! Names what blocks all requests: a table lock, a backup's global lock, or a semi-synchronous replica that does not answer.
+//! Finds out what blocks all requests: a table lock, a backup's global lock, or a semi-synchronous replica that does not
+//! respond.
 
 use leasehold_core::examine::{Finding, Severity};
 use mysql_async::{Conn, Error as Cause};
@@ -6,8 +7,9 @@ use mysql_async::{Conn, Error as Cause};
 use crate::error;
 use crate::schema::sql::{get, if_permitted, rows};
 
-/// A wait that concerns every write, or leasehold's tables. Without `PROCESS`, a user sees only its own sessions.
-const WAIT: &str = "
+/// Finds a session that is waiting for something that blocks every write, or that blocks leasehold's tables. Without the
+/// `PROCESS` privilege, a user sees only its own sessions.
+const BLOCKED_SESSION: &str = "
     SELECT state FROM information_schema.processlist
      WHERE db = DATABASE() AND time > 0
        AND (state LIKE 'Waiting for semi-sync%'
@@ -15,19 +17,20 @@ const WAIT: &str = "
             OR state LIKE 'Waiting for table%' AND (info LIKE '%leasehold%' OR info LIKE '%distributed_locks%'))
      LIMIT 1";
 
-/// Opens the tables for writing and locks no row, so only a table lock makes it time out. MySQL's shortest timeout is a second.
-const OPEN: &str = "
+/// Opens the tables for writing without locking a row, so it times out only if a table lock blocks it. On MySQL it waits
+/// for one second, which is the shortest timeout there.
+const PROBE_TABLES: &str = "
     /*M!100300 SET STATEMENT lock_wait_timeout = 0 FOR */ SELECT /*+ SET_VAR(lock_wait_timeout = 1) */ 1
       FROM distributed_locks, leasehold_claim, leasehold_note WHERE FALSE FOR UPDATE";
 
-/// What blocks requests now, if this user can see it.
-pub(crate) async fn obstacle(conn: &mut Conn) -> Result<Option<Finding>, Cause> {
-    if let Some(row) = if_permitted(conn, WAIT.to_owned()).await?.and_then(|mut rows| rows.pop()) {
+/// Returns what is blocking requests right now, if this user can see it.
+pub(crate) async fn find_blocker(conn: &mut Conn) -> Result<Option<Finding>, Cause> {
+    if let Some(row) = if_permitted(conn, BLOCKED_SESSION.to_owned()).await?.and_then(|mut rows| rows.pop()) {
         let is_replica = get::<String>(&row, 0)?.contains("semi-sync");
         return Ok(Some(if is_replica { absent_replica() } else { table_lock() }));
     }
-    match rows(conn, OPEN.to_owned()).await {
-        Err(e) if error::is_of_the_connection(&e) => Err(e),
+    match rows(conn, PROBE_TABLES.to_owned()).await {
+        Err(e) if error::is_connection_broken(&e) => Err(e),
         opened => Ok(opened.is_err_and(|e| error::is_lock_wait_timeout(&e)).then(table_lock)),
     }
 }

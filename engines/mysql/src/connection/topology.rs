@@ -8,7 +8,8 @@ use crate::error;
 use crate::schema::server_version::is_before;
 use crate::schema::sql::{get, hex, if_permitted, rows};
 
-/// `SHOW` needs no privilege, returns text, and omits what this server does not have.
+/// Reads the variables and counters with `SHOW`, because that needs no privilege, returns text, and omits the names that
+/// this server does not have.
 const SHOW: &str = "
     SHOW GLOBAL VARIABLES WHERE Variable_name IN (
         'version', 'read_only', 'super_read_only', 'innodb_read_only', 'transaction_read_only', 'tx_read_only',
@@ -28,9 +29,9 @@ const READ_ONLY: [&str; 5] =
 pub(crate) struct Topology {
     /// Variables and status counters, by their names in lower case.
     values: HashMap<String, String>,
-    /// `None` if the user may not ask, and nothing else settles it.
+    /// Whether the server is a replica. `None` if the user lacks the privilege to ask, and no other evidence settles it.
     pub(crate) is_replica: Option<bool>,
-    /// `None` if the user may not ask, or the server does not report it.
+    /// Whether the server has replicas. `None` if the user lacks the privilege to ask, or the server does not report it.
     pub(crate) has_replicas: Option<bool>,
 }
 
@@ -57,7 +58,7 @@ impl Topology {
                            primary, or finish promoting this server with `RESET REPLICA ALL`";
             return Err(unavailable(message).with("refused as", "replica"));
         }
-        if let Some(variable) = self.read_only_by() {
+        if let Some(variable) = self.read_only_variable() {
             let message = format!(
                 "the server is read-only (`{variable}` is on), so it may be a replica; name the primary"
             );
@@ -73,7 +74,7 @@ impl Topology {
 
     /// Whether the server is known not to be the primary.
     pub(crate) fn is_standby(&self) -> bool {
-        self.is_replica == Some(true) || self.read_only_by().is_some()
+        self.is_replica == Some(true) || self.read_only_variable().is_some()
     }
 
     /// Whether the server may be a writable replica: its role is unknown, and nothing suggests that it was promoted.
@@ -96,13 +97,16 @@ impl Topology {
             return Ok(Some(!channels.iter().all(of_group)));
         }
         if self.is_mariadb() {
-            // `CHANGE MASTER` sets the heartbeat period. It outlasts `RESET REPLICA ALL` until the next restart.
+            // Without the privilege, infer the role from status counters. `CHANGE MASTER` sets the heartbeat period, so a
+            // period shows that replication was configured. It stays set after `RESET REPLICA ALL` until the next restart,
+            // so it proves nothing once the server has run a `RESET`.
             let configured = self.is_positive("slave_heartbeat_period");
             let replica = self.is_positive("slaves_running") || configured && !self.is_positive("com_reset");
             let is_unconfigured = !configured && self.reported("slaves_running").is_some();
             return Ok((replica || is_unconfigured).then_some(replica));
         }
-        // The function needs no privilege. It is NULL unless replication runs from a binary log of the given name.
+        // Without the privilege, call `SOURCE_POS_WAIT` or its older equivalent, which needs none. It returns NULL unless
+        // the server is replicating from a binary log of the given name, so try the usual names.
         let own = self.value("log_bin_basename").rsplit(['/', '\\']).next().unwrap_or_default();
         let waits = [own, "binlog", "mysql-bin", "mysql-bin-changelog"]
             .map(|log| format!("{wait}(_utf8mb4 x'{}', 4, 0.01)", hex(format!("{log}.000000"))));
@@ -117,7 +121,7 @@ impl Topology {
                 Ok((replicates || independent).then_some(replicates))
             }
             // `ER_REPLICA_MULTIPLE_CHANNELS_CMD`
-            Err(Cause::Server(said)) => Ok((said.code == 3079 && !self.is_in_group()).then_some(true)),
+            Err(Cause::Server(err)) => Ok((err.code == 3079 && !self.is_in_group()).then_some(true)),
             Err(e) => Err(e),
         }
     }
@@ -141,8 +145,9 @@ impl Topology {
         self.version().contains("MariaDB")
     }
 
-    /// The variable that makes the server read-only. MariaDB 12 has more values than `ON` and `OFF`.
-    fn read_only_by(&self) -> Option<&'static str> {
+    /// The variable that makes the server read-only, if there is one. Every value but `OFF` counts, because MariaDB 12 has
+    /// more values than `ON` and `OFF`.
+    fn read_only_variable(&self) -> Option<&'static str> {
         READ_ONLY.into_iter().find(|variable| self.is_on(variable))
     }
 
@@ -175,7 +180,8 @@ impl Topology {
         }
     }
 
-    /// Percona XtraDB Cluster has no global `wsrep_on`.
+    /// Whether the server is a Galera node. The cluster size is checked too, because Percona XtraDB Cluster has no global
+    /// `wsrep_on`.
     pub(crate) fn is_galera(&self) -> bool {
         self.is_on("wsrep_on") || self.is_positive("wsrep_cluster_size")
     }
@@ -194,7 +200,7 @@ impl Topology {
         self.values.get(name).map(String::as_str)
     }
 
-    /// The same, but empty if the server does not report it.
+    /// A variable or counter, or the empty string if the server does not report it.
     fn value(&self, name: &str) -> &str {
         self.reported(name).unwrap_or_default()
     }
@@ -222,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_variable_and_value_that_means_read_only_is_refused() {
+    fn every_kind_of_read_only_server_is_refused() {
         for variable in
             ["read_only", "super_read_only", "innodb_read_only", "transaction_read_only", "tx_read_only"]
         {

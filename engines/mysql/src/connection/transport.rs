@@ -20,7 +20,7 @@ pub(super) enum Transport {
 }
 
 impl Transport {
-    /// `at` is `None` for a Unix socket.
+    /// Connects to the address `at`, or to the Unix socket if `at` is `None`.
     pub(super) async fn connect(&self, opts: &Opts, at: Option<SocketAddr>) -> mysql_async::Result<Conn> {
         match (self, at) {
             (Self::Tls(encryption), Some(at)) => Box::pin(encryption.connect(opts, at)).await,
@@ -32,9 +32,9 @@ impl Transport {
 /// The transports that a configuration allows.
 pub(super) struct Plan {
     mode: Mode,
-    /// `None` if nothing is encrypted.
+    /// The TLS setup, or `None` if connections are never encrypted.
     setup: Option<Setup>,
-    names_ca: bool,
+    has_ca: bool,
 }
 
 impl Plan {
@@ -45,12 +45,12 @@ impl Plan {
         let (mode, files) = (config.effective_sslmode(), config.tls.clone().unwrap_or_default());
         let encrypts = mode != Mode::Disable && config.socket.is_none();
         if encrypts {
-            // The driver uses the process's default provider, and panics if a build has two and none is installed. An installed one
-            // stays.
+            // The driver uses the process's default rustls provider, and panics if the build contains two providers and
+            // none is installed. This call does not replace a provider that is already installed.
             let _ = leasehold_core::tls::provider().install_default();
         }
         let setup = encrypts.then(|| Setup::load(mode, &files)).transpose()?;
-        Ok(Self { mode, setup, names_ca: files.ca.is_some() })
+        Ok(Self { mode, setup, has_ca: files.ca.is_some() })
     }
 
     /// For one server: the transport to try first, and the one to fall back to.
@@ -59,9 +59,10 @@ impl Plan {
         let tls = Transport::Tls(Box::new(Encryption {
             setup,
             verifies: matches!(self.mode, Mode::VerifyCa | Mode::VerifyFull),
-            names_ca: self.names_ca,
-            // The optional modes verify against a named CA, without the host name.
-            needs_tunnel: AtomicBool::new(self.names_ca && !self.mode.always_encrypts()),
+            has_ca: self.has_ca,
+            // If a CA is configured, `prefer` and `allow` verify the certificate against it but do not check the host name.
+            // Only the tunnel can do that.
+            needs_tunnel: AtomicBool::new(self.has_ca && !self.mode.always_encrypts()),
         }));
         match self.mode {
             Mode::Allow => (Transport::Plain, Some(tls)),
@@ -71,12 +72,13 @@ impl Plan {
     }
 }
 
-/// TLS to one server. The driver's own is faster, but it cannot skip the check of the host name, and rejects a certificate that is
-/// marked as a CA or is of X.509 version 1. For those there is the [`tunnel`](crate::system::tunnel).
+/// Opens TLS connections to one server. It prefers the driver's own TLS, which is faster. But the driver cannot skip the
+/// check of the host name, and rejects a certificate that is marked as a CA or is of X.509 version 1. Those cases use the
+/// tunnel in `system/tunnel.rs`.
 pub(super) struct Encryption {
     setup: Setup,
     verifies: bool,
-    names_ca: bool,
+    has_ca: bool,
     needs_tunnel: AtomicBool,
 }
 
@@ -91,7 +93,8 @@ impl Encryption {
             Err(failure) if self.tunnel_could_help(&failure) => {
                 by_tunnel().await.inspect(|_| self.needs_tunnel.store(true, Ordering::Relaxed))
             }
-            // The driver does not show the server's certificate. The examination goes on without it if this login fails.
+            // The examination wants to see the server's certificate, which the driver does not expose, so log in once more
+            // through the tunnel. If that fails, the examination continues without the certificate.
             Ok(conn) if self.setup.is_examined() => {
                 if let Ok(second) = by_tunnel().await {
                     let _ = second.disconnect().await;
@@ -103,18 +106,18 @@ impl Encryption {
     }
 
     fn tunnel_could_help(&self, failure: &Cause) -> bool {
-        match (failure, error::of_rustls(failure)) {
-            // The driver has refused one of the client's files.
+        match (failure, error::rustls_error(failure)) {
+            // The driver has rejected one of the client's certificate or key files.
             (Cause::Io(IoError::Tls(TlsError::Tls(_))), _) => true,
             (_, Some(rustls::Error::InvalidCertificate(fault))) => {
                 let may_accept = !self.verifies || !host_cas().is_empty();
-                self.names_ca || may_accept && matches!(fault, CertificateError::Other(_))
+                self.has_ca || may_accept && matches!(fault, CertificateError::Other(_))
             }
             _ => false,
         }
     }
 
-    /// The options for one connection, with what the files hold now.
+    /// The driver's TLS options for one connection, with the current contents of the certificate files.
     fn driver_options(&self) -> SslOpts {
         let Contents { ca, identity, .. } = self.setup.contents();
         let identity = identity.map(|[cert, key]| ClientIdentity::new(cert.into(), key.into()));
@@ -122,7 +125,8 @@ impl Encryption {
         match ca {
             _ if !self.verifies => options.with_danger_accept_invalid_certs(true),
             Some(ca) => options.with_disable_built_in_roots(true).with_root_certs(vec![ca.into()]),
-            // The driver's built-in Mozilla list stays, because a container may have no CA store.
+            // Add the system's CAs to the driver's built-in Mozilla list instead of replacing it, because a container may
+            // have no CA store.
             None => options.with_root_certs(system_roots().map(Into::into).collect()),
         }
     }

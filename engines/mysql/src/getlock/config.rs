@@ -8,13 +8,14 @@ use crate::config::refuse;
 /// The default of [`Config::waiters`].
 const WAITERS: usize = 8;
 
-/// Which server to use, and how many connections may wait in it.
+/// Which server to use, and how many connections may wait there for locks.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Config {
     /// The server. Its `database`, `listen` and `max_connections` do not affect the locks.
     pub server: crate::Config,
-    /// How many connections may wait in the server or hold a lock that they waited for. Further waiters poll.
+    /// The maximum number of connections that block in `GET_LOCK`, or hold a lock that they got that way. Any further
+    /// waiters poll.
     pub waiters: usize,
 }
 
@@ -33,8 +34,8 @@ impl Config {
         let waiters = match url.take("waiters").map(|count| (count.parse(), count)) {
             None => WAITERS,
             Some((Ok(count @ 1..=1000), _)) => count,
-            Some((_, said)) => {
-                return Err(refuse(format!("`waiters={said}` is not a number from 1 to 1000")));
+            Some((_, text)) => {
+                return Err(refuse(format!("`waiters={text}` is not a number from 1 to 1000")));
             }
         };
         if url.take("listen").is_some() {

@@ -22,18 +22,18 @@ use crate::schema::sql::{get, hex, rows};
 use crate::wire::session_setup::Connection;
 
 /// The interval at which a new connection polls a server that is still in its first second of uptime.
-const PAUSE: Duration = Duration::from_millis(100);
+const STARTUP_POLL: Duration = Duration::from_millis(100);
 /// The most lock operations in one request. Each takes one column, and a row has at most 4,096 columns.
 const BATCH_MAX: usize = 1000;
 /// The timeout of a blocking `GET_LOCK`, in seconds. One year is the longest that all supported servers accept.
-const WAIT: u32 = 31_536_000;
+const WAIT_SECONDS: u32 = 31_536_000;
 
 /// The prefix of the probe lock's name. A session takes that lock to check that the server's list of locks is complete.
 const PROBE: &str = "leasehold listing probe ";
 
 /// The tables that may list all `GET_LOCK` locks. Each entry is the column with the lock's name, and the table with its
 /// filter.
-const LISTS: [(&str, &str); 2] = [
+const LOCK_TABLES: [(&str, &str); 2] = [
     ("table_schema", "information_schema.metadata_lock_info WHERE lock_type = 'User lock'"),
     (
         "object_name",
@@ -42,11 +42,11 @@ const LISTS: [(&str, &str); 2] = [
 ];
 
 /// Tokens come from `UUID_SHORT()`, a counter whose first value the server builds from its server id and the second in which
-/// it started. Its values are unique, and a later one is higher. Masking with `COUNTED` removes the server id, and
-/// subtracting `STARTS` counts the seconds from the start of 2026. The result fits into a token if the server started
+/// it started. Its values are unique, and a later one is higher. Masking with `COUNTER_MASK` removes the server id, and
+/// subtracting `TOKEN_EPOCH` counts the seconds from the start of 2026. The result fits into a token if the server started
 /// between 2026 and 2042.
-const STARTS: u64 = 1_767_225_600 << 24;
-const COUNTED: u64 = (1 << 56) - 1;
+const TOKEN_EPOCH: u64 = 1_767_225_600 << 24;
+const COUNTER_MASK: u64 = (1 << 56) - 1;
 
 /// Whether the server is still in the second in which it started.
 async fn is_just_started(conn: &mut Conn) -> mysql_async::Result<bool> {
@@ -54,10 +54,10 @@ async fn is_just_started(conn: &mut Conn) -> mysql_async::Result<bool> {
     Ok(uptime.is_some_and(|(_, seconds)| seconds == "0"))
 }
 
-/// One caller's request: unlock `free`, and then try to lock `take` without waiting. At least one of the two is set.
+/// One caller's request: release the key `unlock`, and then try to lock `take` without waiting. At least one is set.
 #[derive(Debug)]
 pub(super) struct Command {
-    pub(super) free: Option<Key>,
+    pub(super) unlock: Option<Key>,
     pub(super) take: Option<Key>,
 }
 
@@ -77,8 +77,8 @@ struct Session {
     /// The findings about the server's replication, from when the session was opened.
     findings: Vec<Finding>,
     /// The connection. `None` while a request is using it, and after the session has ended.
-    conn: tokio::sync::Mutex<Option<Wire>>,
-    over: AtomicBool,
+    conn: tokio::sync::Mutex<Option<CachingConn>>,
+    has_ended: AtomicBool,
     /// How many locks the session holds.
     locks: AtomicI64,
     /// The failure that ended the session. Unset if this client ended it.
@@ -86,12 +86,12 @@ struct Session {
     /// Notified when the session ends, so that the request in flight stops waiting for its response.
     ended: Notify,
     /// When the latest answered request was sent, in nanoseconds.
-    heard: AtomicU64,
+    confirmed_at: AtomicU64,
     /// The idle timeout, in nanoseconds: how long the server keeps the session after it receives a request. It is 0 until
-    /// [`LockConnection::keep`] has set it.
-    kept: AtomicU64,
+    /// [`LockConnection::raise_idle_timeout`] has set it.
+    idle_timeout: AtomicU64,
     /// Serializes the requests that raise the idle timeout.
-    keeping: tokio::sync::Mutex<()>,
+    timeout_lock: tokio::sync::Mutex<()>,
 }
 
 impl LockConnection {
@@ -100,35 +100,35 @@ impl LockConnection {
         server: &GetLockServer,
         sessions: Weak<Sessions<GetLockServer>>,
     ) -> Result<Self> {
-        let (conn, id, sent, findings) = server.connect(|conn| Self::look_over(server, conn)).await?;
+        let (conn, id, sent, findings) = server.connect(|conn| Self::check_server(server, conn)).await?;
         let session = Arc::new(Session {
             server: server.clone(),
             sessions,
             id,
             check: conn.session_check.clone(),
             findings,
-            conn: tokio::sync::Mutex::new(Some(Wire { conn, prepared: Vec::new() })),
-            over: AtomicBool::new(false),
+            conn: tokio::sync::Mutex::new(Some(CachingConn { conn, prepared: Vec::new() })),
+            has_ended: AtomicBool::new(false),
             locks: AtomicI64::new(0),
             failure: OnceLock::new(),
             ended: Notify::new(),
-            heard: AtomicU64::new(sent.as_nanos()),
-            kept: AtomicU64::new(0),
-            keeping: tokio::sync::Mutex::default(),
+            confirmed_at: AtomicU64::new(sent.as_nanos()),
+            idle_timeout: AtomicU64::new(0),
+            timeout_lock: tokio::sync::Mutex::default(),
         });
         let (worker, runtime) = (Arc::clone(&session), server.runtime.clone());
         let batcher = Batcher::new(
             BATCH_MAX,
-            move |asks: Vec<Command>| {
+            move |commands: Vec<Command>| {
                 let session = Arc::clone(&worker);
-                Box::pin(async move { session.batch(&asks).await })
+                Box::pin(async move { session.batch(&commands).await })
             },
             move |rest| drop(runtime.spawn(rest)),
         );
         Ok(Self { session, batcher })
     }
 
-    async fn look_over(
+    async fn check_server(
         server: &GetLockServer,
         mut conn: Connection,
     ) -> Result<(Connection, u64, Moment, Vec<Finding>)> {
@@ -144,8 +144,8 @@ impl LockConnection {
                 "the server is TiDB before 6.1 ({version}), whose `GET_LOCK` locks nothing; use MySQL, MariaDB or another engine"
             )));
         }
-        let asked = "SELECT CONNECTION_ID(), UUID_SHORT()";
-        let row: Option<Row> = conn.query_first(asked).await.map_err(fail)?;
+        let sql = "SELECT CONNECTION_ID(), UUID_SHORT()";
+        let row: Option<Row> = conn.query_first(sql).await.map_err(fail)?;
         let row = row.ok_or_else(|| refuse("the server did not report its connection id".into()))?;
         if is_before(&version, (10, 0, 2), (5, 7, 5)) {
             return Err(refuse(format!(
@@ -170,7 +170,7 @@ impl LockConnection {
         // Draw no token during the server's first second. If it restarted within that same second, `UUID_SHORT()` would
         // return the same values again.
         while is_just_started(&mut conn).await.map_err(fail)? {
-            server.env.clock.sleep_until(server.env.now() + PAUSE).await;
+            server.env.clock.sleep_until(server.env.now() + STARTUP_POLL).await;
         }
         Ok((conn, get(&row, 0).map_err(fail)?, sent, guarantees::replication(&topology, 1)))
     }
@@ -182,51 +182,51 @@ impl LockConnection {
 
     /// Runs a command in the next batch: it first unlocks one key, and then tries to lock one. Returns the token
     /// for `take`, or `None` if the command had no key to take or another session holds that key.
-    pub(super) async fn ask(&self, ask: Command) -> Result<Option<Token>> {
-        self.batcher.submit(ask, 2).await
+    pub(super) async fn submit(&self, command: Command) -> Result<Option<Token>> {
+        self.batcher.submit(command, 2).await
     }
 
     /// Blocks until this session has locked the key, with no timeout on the client. Returns `false` if the server ended the
     /// wait without granting the lock.
     pub(super) async fn lock(&self, key: &Key) -> Result<bool> {
-        let asked = self.session.exec(wait_for(key), Vec::new(), Duration::MAX).await;
-        // This does not update `heard`. The session is not idle while it waits: its idle timer restarts when the wait ends,
+        let result = self.session.first_row(wait_statement(key), Vec::new(), Duration::MAX).await;
+        // This does not update `confirmed_at`. The session is not idle while it waits: its idle timer restarts when the wait ends,
         // and only the server knows that time.
-        let row = asked?.0;
-        let is_held = get::<Option<i64>>(&row, 0).map_err(|e| self.session.unread(e))? == Some(1);
+        let row = result?.0;
+        let is_held = get::<Option<i64>>(&row, 0).map_err(|e| self.session.decode_failed(e))? == Some(1);
         self.session.locks.fetch_add(is_held.into(), Ordering::Relaxed);
         Ok(is_held)
     }
 
     /// Draws a token.
-    pub(super) async fn draw(&self) -> Result<Option<Token>> {
+    pub(super) async fn draw_token(&self) -> Result<Option<Token>> {
         let (row, sent) = self.session.query("SELECT UUID_SHORT()".into()).await?;
-        self.session.hear(sent);
-        get(&row, 0).map(token).map_err(|e| self.session.unread(e))
+        self.session.confirm(sent);
+        get(&row, 0).map(token).map_err(|e| self.session.decode_failed(e))
     }
 
     /// For each key, the connection id of the session that holds it, or `None` if the key is free.
-    pub(super) async fn who_has(&self, keys: &[Key]) -> Result<Vec<Option<u64>>> {
+    pub(super) async fn holders_of(&self, keys: &[Key]) -> Result<Vec<Option<u64>>> {
         let mut holders = Vec::with_capacity(keys.len());
         for keys in keys.chunks(BATCH_MAX) {
             let columns: Vec<String> =
                 keys.iter().map(|key| format!("IS_USED_LOCK({})", literal(key))).collect();
             let (row, sent) = self.session.query(format!("SELECT {}", columns.join(","))).await?;
-            self.session.hear(sent);
+            self.session.confirm(sent);
             for column in 0..keys.len() {
-                holders.push(get(&row, column).map_err(|e| self.session.unread(e))?);
+                holders.push(get(&row, column).map_err(|e| self.session.decode_failed(e))?);
             }
         }
         Ok(holders)
     }
 
     /// The held keys that begin with `prefix`, or `None` if the server does not list them to this user.
-    pub(super) async fn taken(&self, prefix: &str) -> Result<Option<Vec<Key>>> {
+    pub(super) async fn held_keys(&self, prefix: &str) -> Result<Option<Vec<Key>>> {
         // If a table is disabled or filtered, the server returns no rows instead of an error. So a result is trusted only if
         // it includes the probe lock, which this session holds during the query.
         let probe = format!("{PROBE}{}", self.id());
         let (begin, chars) = (hex(prefix), prefix.chars().count());
-        for (column, list) in LISTS {
+        for (column, list) in LOCK_TABLES {
             let list = format!(
                 "DO GET_LOCK('{probe}', 0);
                  SELECT {column} FROM {list} AND (LEFT({column}, {chars}) = _utf8mb4 x'{begin}' OR {column} = '{probe}');
@@ -234,19 +234,19 @@ impl LockConnection {
             );
             match self.session.checked(&list).await {
                 Ok((rows, sent)) => {
-                    self.session.hear(sent);
+                    self.session.confirm(sent);
                     let names: mysql_async::Result<Vec<String>> =
                         rows.iter().map(|row| get(row, 0)).collect();
-                    let names = names.map_err(|e| self.session.unread(e))?;
+                    let names = names.map_err(|e| self.session.decode_failed(e))?;
                     if names.contains(&probe) {
                         let locks = names.iter().filter(|name| !name.starts_with(PROBE));
-                        return Ok(Some(locks.map(|name| Key::said(name)).collect()));
+                        return Ok(Some(locks.map(|name| Key::from_server(name)).collect()));
                     }
                 }
                 Err(why) if self.session.is_over() => return Err(why),
                 // The server lacks this table, or this user may not read it. The error has skipped the release of the probe
                 // lock, so release it now.
-                Err(_) => drop(self.session.tell(format!("DO RELEASE_LOCK('{probe}')")).await?),
+                Err(_) => drop(self.session.execute(format!("DO RELEASE_LOCK('{probe}')")).await?),
             }
         }
         Ok(None)
@@ -254,45 +254,45 @@ impl LockConnection {
 
     /// Whether the session `other` is waiting for this key. The statement's text is compared too, because the id may belong
     /// to a different session by now: a restarted server reuses connection ids.
-    pub(super) async fn waits(&self, other: u64, key: &Key) -> Result<bool> {
+    pub(super) async fn is_waiting(&self, other: u64, key: &Key) -> Result<bool> {
         let waits = "SELECT COUNT(*) FROM information_schema.processlist WHERE id = ? AND info = ?";
-        let values = vec![other.into(), wait_for(key).into()];
-        let (row, _) = self.session.exec(waits.into(), values, self.session.server.timeout).await?;
-        get::<u64>(&row, 0).map(|count| count > 0).map_err(|e| self.session.unread(e))
+        let values = vec![other.into(), wait_statement(key).into()];
+        let (row, _) = self.session.first_row(waits.into(), values, self.session.server.timeout).await?;
+        get::<u64>(&row, 0).map(|count| count > 0).map_err(|e| self.session.decode_failed(e))
     }
 
     /// Interrupts the statement of the session `other`, if that statement is waiting for this key.
     pub(super) async fn end_wait(&self, other: u64, key: &Key) -> Result<()> {
-        if self.waits(other, key).await? {
-            self.session.tell(format!("KILL QUERY {other}")).await?;
+        if self.is_waiting(other, key).await? {
+            self.session.execute(format!("KILL QUERY {other}")).await?;
         }
         Ok(())
     }
 
     /// Terminates the session with the connection id `other`.
     pub(super) async fn kill(&self, other: u64) -> Result<()> {
-        self.session.tell(format!("KILL {other}")).await.map(drop)
+        self.session.execute(format!("KILL {other}")).await.map(drop)
     }
 
     /// Sends a heartbeat, which restarts the server's idle timer and checks that the session is still the same.
-    pub(super) async fn beat(&self) -> Result<()> {
-        let sent = self.session.tell("DO 0".into()).await?;
-        self.session.hear(sent);
+    pub(super) async fn heartbeat(&self) -> Result<()> {
+        let sent = self.session.execute("DO 0".into()).await?;
+        self.session.confirm(sent);
         Ok(())
     }
 
     /// Raises the session's idle timeout to at least `time`.
-    pub(super) async fn keep(&self, time: Duration) -> Result<()> {
+    pub(super) async fn raise_idle_timeout(&self, time: Duration) -> Result<()> {
         // The server uses the value that was set last. Serialize the requests, so that a shorter timeout cannot replace a
         // longer one.
-        let _turn = self.session.keeping.lock().await;
+        let _guard = self.session.timeout_lock.lock().await;
         if session_lock::Session::kept(self) >= time {
             return Ok(());
         }
         let seconds = time.as_nanos().div_ceil(1_000_000_000).max(1);
-        let sent = self.session.tell(format!("SET SESSION wait_timeout = {seconds}")).await?;
-        self.session.kept.fetch_max(nanos(time), Ordering::AcqRel);
-        self.session.hear(sent);
+        let sent = self.session.execute(format!("SET SESSION wait_timeout = {seconds}")).await?;
+        self.session.idle_timeout.fetch_max(nanos(time), Ordering::AcqRel);
+        self.session.confirm(sent);
         Ok(())
     }
 
@@ -303,7 +303,7 @@ impl LockConnection {
 
     /// Whether the session holds a lock and has no request in flight. In that state, the client would not notice the loss of
     /// the lock without a heartbeat.
-    pub(super) fn holds_idly(&self) -> bool {
+    pub(super) fn is_idle_holder(&self) -> bool {
         self.session.locks.load(Ordering::Relaxed) > 0 && self.session.conn.try_lock().is_ok()
     }
 }
@@ -314,11 +314,11 @@ impl session_lock::Session for LockConnection {
     }
 
     fn heard(&self) -> Moment {
-        Moment::from_nanos(self.session.heard.load(Ordering::Acquire))
+        Moment::from_nanos(self.session.confirmed_at.load(Ordering::Acquire))
     }
 
     fn kept(&self) -> Duration {
-        Duration::from_nanos(self.session.kept.load(Ordering::Acquire))
+        Duration::from_nanos(self.session.idle_timeout.load(Ordering::Acquire))
     }
 
     fn give_up(&self) {
@@ -334,57 +334,58 @@ impl session_lock::Session for LockConnection {
 
 impl Session {
     /// Runs a batch of commands as one statement, whose expressions the server evaluates from left to right.
-    async fn batch(&self, asks: &[Command]) -> Vec<Result<Option<Token>>> {
+    async fn batch(&self, commands: &[Command]) -> Vec<Result<Option<Token>>> {
         // A single command is sent as a prepared statement, because it always has one of a few forms, and parsing it takes
         // the server longer than executing it.
-        let mut answer = self.ask(asks, asks.len() == 1).await;
-        if answer.as_ref().is_err_and(error::is_not_prepared) {
-            answer = self.ask(asks, false).await;
+        let mut answer = self.send(commands, commands.len() == 1).await;
+        if answer.as_ref().is_err_and(error::is_prepare_refused) {
+            answer = self.send(commands, false).await;
         }
         match answer {
             Ok((rows, sent)) => {
-                self.hear(sent);
+                self.confirm(sent);
                 let mut column = 0;
-                asks.iter().map(|ask| self.done(ask, &rows, &mut column)).collect()
+                commands.iter().map(|command| self.result_of(command, &rows, &mut column)).collect()
             }
             Err(why) => {
                 // It is unknown which commands took effect before the failure. End the session, so that it cannot keep a key
                 // that no claim would release.
                 self.fail(&why);
-                asks.iter().map(|_| Err(why.clone())).collect()
+                commands.iter().map(|_| Err(why.clone())).collect()
             }
         }
     }
 
-    fn ask(&self, asks: &[Command], prepared: bool) -> impl Future<Output = Result<(Vec<Row>, Moment)>> {
-        let (mut sql, mut keys) = (String::with_capacity(64 * asks.len()), Vec::new());
+    fn send(&self, commands: &[Command], prepared: bool) -> impl Future<Output = Result<(Vec<Row>, Moment)>> {
+        let (mut sql, mut keys) = (String::with_capacity(64 * commands.len()), Vec::new());
         // A batch that only unlocks uses `SET`, which returns no row: a result row costs the client and the server more than
         // the unlock itself. `DO` returns no row either, but it would hide a failure of the session check.
-        let takes = asks.iter().any(|ask| ask.take.is_some());
+        let takes = commands.iter().any(|command| command.take.is_some());
         let (verb, target) = if takes { ("SELECT ", "") } else { ("SET ", "@leasehold_checked=") };
         sql.push_str(verb);
-        let mut call = |before, key: &Option<Key>, behind| match key {
+        let mut call = |before, key: &Option<Key>, after| match key {
             Some(key) if prepared => {
                 keys.push(key.as_str().into());
-                sql.extend([target, before, "?", behind]);
+                sql.extend([target, before, "?", after]);
             }
-            Some(key) => sql.extend([target, before, &literal(key), behind]),
+            Some(key) => sql.extend([target, before, &literal(key), after]),
             None => {}
         };
-        for ask in asks {
-            call("RELEASE_LOCK(", &ask.free, "),");
-            call("IF(GET_LOCK(", &ask.take, ",0),UUID_SHORT(),NULL),");
+        for command in commands {
+            call("RELEASE_LOCK(", &command.unlock, "),");
+            call("IF(GET_LOCK(", &command.take, ",0),UUID_SHORT(),NULL),");
         }
         sql.extend([target, &self.check]);
         self.run(sql, keys, self.server.timeout)
     }
 
-    fn done(&self, ask: &Command, rows: &[Row], column: &mut usize) -> Result<Option<Token>> {
-        *column += usize::from(ask.free.is_some()) + usize::from(ask.take.is_some());
-        self.locks.fetch_sub(ask.free.is_some().into(), Ordering::Relaxed);
-        let Some(_) = &ask.take else { return Ok(None) };
-        let row = rows.first().ok_or_else(|| self.unanswered())?;
-        let drawn: Option<u64> = get(row, *column - 1).map_err(|e| self.unread(e))?;
+    /// Reads one command's result from the batch's row, advances `column` past it, and updates the count of held locks.
+    fn result_of(&self, command: &Command, rows: &[Row], column: &mut usize) -> Result<Option<Token>> {
+        *column += usize::from(command.unlock.is_some()) + usize::from(command.take.is_some());
+        self.locks.fetch_sub(command.unlock.is_some().into(), Ordering::Relaxed);
+        let Some(_) = &command.take else { return Ok(None) };
+        let row = rows.first().ok_or_else(|| self.missing_row())?;
+        let drawn: Option<u64> = get(row, *column - 1).map_err(|e| self.decode_failed(e))?;
         self.locks.fetch_add(drawn.is_some().into(), Ordering::Relaxed);
         Ok(drawn.and_then(token))
     }
@@ -392,11 +393,11 @@ impl Session {
     /// Runs a query after the session check. Returns its first row, and the time at which it was sent.
     async fn query(&self, sql: String) -> Result<(Row, Moment)> {
         let (rows, sent) = self.checked(&sql).await?;
-        Ok((rows.into_iter().next().ok_or_else(|| self.unanswered())?, sent))
+        Ok((rows.into_iter().next().ok_or_else(|| self.missing_row())?, sent))
     }
 
     /// Runs a statement that returns no rows, after the session check. Returns the time at which it was sent.
-    async fn tell(&self, sql: String) -> Result<Moment> {
+    async fn execute(&self, sql: String) -> Result<Moment> {
         self.checked(&sql).await.map(|(_, sent)| sent)
     }
 
@@ -406,9 +407,9 @@ impl Session {
             .await
     }
 
-    async fn exec(&self, sql: String, values: Vec<Value>, time: Duration) -> Result<(Row, Moment)> {
+    async fn first_row(&self, sql: String, values: Vec<Value>, time: Duration) -> Result<(Row, Moment)> {
         let (rows, sent) = self.run(sql, values, time).await?;
-        Ok((rows.into_iter().next().ok_or_else(|| self.unanswered())?, sent))
+        Ok((rows.into_iter().next().ok_or_else(|| self.missing_row())?, sent))
     }
 
     /// Sends one request, as a prepared statement if there are `values` for its placeholders. Returns its rows, and the time
@@ -419,28 +420,29 @@ impl Session {
     async fn run(&self, sql: String, values: Vec<Value>, time: Duration) -> Result<(Vec<Row>, Moment)> {
         let mut server = self.conn.lock().await;
         let Some(mut conn) = server.take().filter(|_| !self.is_over()) else { return Err(self.lost()) };
-        let mut halfway = Halfway(Some(self));
+        let mut in_flight = InFlight(Some(self));
         let sent = self.server.env.now();
-        let [heard, kept] = [&self.heard, &self.kept].map(|nanos| nanos.load(Ordering::Acquire));
-        let until = Moment::from_nanos(heard.saturating_add(kept)).max(sent + time);
-        let answering = self.server.env.clock.in_time(until, conn.run(sql, values));
+        let [confirmed_at, idle_timeout] =
+            [&self.confirmed_at, &self.idle_timeout].map(|nanos| nanos.load(Ordering::Acquire));
+        let until = Moment::from_nanos(confirmed_at.saturating_add(idle_timeout)).max(sent + time);
+        let response = self.server.env.clock.in_time(until, conn.run(sql, values));
         let answer = tokio::select! {
             biased;
-            answer = answering => answer,
+            answer = response => answer,
             () = self.ended.notified() => None,
         };
         let Some(answer) = answer else {
-            self.fail(&error::late("request", &self.server.name));
+            self.fail(&error::timed_out("request", &self.server.name));
             return Err(self.lost());
         };
-        halfway.0 = None;
+        in_flight.0 = None;
         match answer {
             Ok(rows) => {
                 *server = Some(conn).filter(|_| !self.is_over());
                 Ok((rows, sent))
             }
             Err(e) => {
-                let is_fatal = error::is_of_the_connection(&e);
+                let is_fatal = error::is_connection_broken(&e);
                 let error = error::request("request", &self.server.name, e);
                 if is_fatal {
                     drop(server);
@@ -453,12 +455,13 @@ impl Session {
         }
     }
 
-    fn hear(&self, sent: Moment) {
-        self.heard.fetch_max(sent.as_nanos(), Ordering::AcqRel);
+    /// Records that the server has answered a request that was sent at `sent`, so the session was still alive then.
+    fn confirm(&self, sent: Moment) {
+        self.confirmed_at.fetch_max(sent.as_nanos(), Ordering::AcqRel);
     }
 
     fn is_over(&self) -> bool {
-        self.over.load(Ordering::Acquire)
+        self.has_ended.load(Ordering::Acquire)
     }
 
     /// Ends the session and records why, unless it has already ended.
@@ -472,7 +475,7 @@ impl Session {
     /// Ends the session, and notifies the holders of its locks that they are lost. The server releases the locks when the
     /// connection closes.
     fn end(&self) {
-        if self.over.swap(true, Ordering::AcqRel) {
+        if self.has_ended.swap(true, Ordering::AcqRel) {
             return;
         }
         self.ended.notify_one();
@@ -494,13 +497,13 @@ impl Session {
         }
     }
 
-    fn unanswered(&self) -> Error {
-        self.unread(mysql_async::Error::Other("the response has no row".into()))
+    fn missing_row(&self) -> Error {
+        self.decode_failed(mysql_async::Error::Other("the response has no row".into()))
     }
 
     /// Ends the session because a response could not be decoded, which leaves the request's effect unknown. Returns the
     /// error.
-    fn unread(&self, cause: mysql_async::Error) -> Error {
+    fn decode_failed(&self, cause: mysql_async::Error) -> Error {
         let error = error::request("request", &self.server.name, cause);
         self.fail(&error);
         error
@@ -509,12 +512,12 @@ impl Session {
 
 /// A connection and its few prepared statements. They are cached here because `mysql_async` parses the SQL text on every
 /// lookup in its own cache.
-struct Wire {
+struct CachingConn {
     conn: Connection,
     prepared: Vec<(String, Statement)>,
 }
 
-impl Wire {
+impl CachingConn {
     async fn run(&mut self, sql: String, values: Vec<Value>) -> mysql_async::Result<Vec<Row>> {
         if values.is_empty() {
             return rows(&mut self.conn, sql).await;
@@ -531,9 +534,9 @@ impl Wire {
 
 /// Ends the session if a request is dropped in flight. Its unread response would otherwise be mistaken for the response to
 /// the next request.
-struct Halfway<'a>(Option<&'a Session>);
+struct InFlight<'a>(Option<&'a Session>);
 
-impl Drop for Halfway<'_> {
+impl Drop for InFlight<'_> {
     fn drop(&mut self) {
         if let Some(session) = self.0 {
             session.end();
@@ -542,8 +545,8 @@ impl Drop for Halfway<'_> {
 }
 
 /// The statement that blocks until it has locked the key.
-fn wait_for(key: &Key) -> String {
-    format!("SELECT GET_LOCK({}, {WAIT})", literal(key))
+fn wait_statement(key: &Key) -> String {
+    format!("SELECT GET_LOCK({}, {WAIT_SECONDS})", literal(key))
 }
 
 /// The key as a hexadecimal literal, so that no server setting can change how the name is interpreted.
@@ -551,8 +554,9 @@ fn literal(key: &Key) -> String {
     format!("_utf8mb4 x'{}'", hex(key.as_str()))
 }
 
+/// Converts a value of `UUID_SHORT()` into a token. Returns `None` if it is out of range. See [`TOKEN_EPOCH`].
 fn token(drawn: u64) -> Option<Token> {
-    (drawn & COUNTED).checked_sub(STARTS).and_then(Token::new)
+    (drawn & COUNTER_MASK).checked_sub(TOKEN_EPOCH).and_then(Token::new)
 }
 
 fn nanos(time: Duration) -> u64 {

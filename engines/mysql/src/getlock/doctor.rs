@@ -1,4 +1,4 @@
-//! `examine` for `GET_LOCK`.
+//! The examination that `leasehold doctor` runs for the `GET_LOCK` engine.
 
 use leasehold_core::Result;
 use leasehold_core::examine::Finding;
@@ -10,8 +10,8 @@ use crate::error;
 use crate::getlock::server::GetLockServer;
 use crate::wire::session_setup::Connection;
 
-/// Checks the server on a new connection, so that a failure ends no session that holds locks.
-pub(super) async fn server(server: &GetLockServer) -> Result<Vec<Finding>> {
+/// Checks the server on a new connection, so that a failed check cannot end a session that holds locks.
+pub(super) async fn examine(server: &GetLockServer) -> Result<Vec<Finding>> {
     server.connect(|conn| check(server, conn)).await
 }
 
@@ -19,7 +19,7 @@ async fn check(server: &GetLockServer, mut conn: Connection) -> Result<Vec<Findi
     let topology = Topology::read(&mut conn, &server.name).await?;
     topology.require_primary(&server.name)?;
     let mut findings = guarantees::replication(&topology, 1);
-    let shared = doctor::of_session(&mut conn, &server.env, 2).await;
+    let shared = doctor::check_common(&mut conn, &server.env, 2).await;
     findings.extend(shared.map_err(|e| error::request("examine", &server.name, e))?);
     Ok(findings)
 }

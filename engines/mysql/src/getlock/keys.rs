@@ -10,19 +10,19 @@ use std::sync::Arc;
 use leasehold_core::examine::respelled;
 use ring::digest::{SHA512, digest};
 
-/// What the server locks: lower-case ASCII, at most 64 of it.
+/// The name that is passed to `GET_LOCK`: at most 64 characters of lower-case ASCII.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) struct Key(Arc<str>);
 
 const CHARS_MAX: usize = 64;
-/// 160 bits of SHA-512, five in each.
+/// A hashed key ends in the first 160 bits of the name's SHA-512, written in base 32 with five bits in each character.
 const HASH_BYTES: usize = 20;
 const HASH_CHARS: usize = 32;
 const DIGITS: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
 
 impl Key {
-    /// The key of a name: for names of ASCII what madelson's `MySqlDistributedLock` makes of them, but for a space at the end,
-    /// which may be of no meaning to the server.
+    /// The key for a lock name. For ASCII names it is the same as in madelson's `MySqlDistributedLock`, except that a name
+    /// with a trailing space is hashed, because the server may ignore that space.
     pub(super) fn of(name: &str) -> Self {
         let plain = |byte: u8| byte.is_ascii() && !byte.is_ascii_uppercase();
         if name.len() <= CHARS_MAX && name.bytes().all(plain) && !name.ends_with(' ') {
@@ -45,14 +45,15 @@ impl Key {
         Self(key.into())
     }
 
-    /// Warns of a name that is hashed.
+    /// Returns a warning if the name is hashed, because a program that passes it to `GET_LOCK` directly then takes a
+    /// different lock.
     pub(super) fn name_warning(name: &str) -> Option<String> {
         let remedy = "to share the lock, use at most 64 lower-case ASCII characters without a trailing space";
         respelled(name, Self::of(name).as_str(), "a plain `GET_LOCK`", remedy)
     }
 
-    /// What the server itself says that it is called.
-    pub(super) fn said(name: &str) -> Self {
+    /// A key exactly as the server lists it, without any mapping.
+    pub(super) fn from_server(name: &str) -> Self {
         Self(name.into())
     }
 
@@ -61,7 +62,7 @@ impl Key {
     }
 }
 
-/// As it is shown where nobody knows the name.
+/// Shows the key itself, for messages where the lock's name is unknown.
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
@@ -72,16 +73,16 @@ impl fmt::Display for Key {
 mod tests {
     use super::*;
 
-    /// These are in the tests of madelson's `DistributedLock`.
+    /// The expected keys come from the tests of madelson's `DistributedLock`.
     #[test]
-    fn names_of_ascii_are_those_of_madelson() {
+    fn ascii_names_map_to_the_same_keys_as_in_distributedlock() {
         assert_eq!(Key::of("ABC").as_str(), "abczj4qr6tvn4a3kmgq4bukhowqyfrlxsb3");
         let long = format!("{}gkd2zq6c6ey6mhs45clqg7vij6ycgo43", "x".repeat(32));
         assert_eq!(Key::of(&"x".repeat(65)).as_str(), long);
     }
 
     #[test]
-    fn plain_names_are_as_they_are_and_all_others_are_told_apart() {
+    fn plain_names_are_unchanged_and_others_get_distinct_keys() {
         let long = "a".repeat(64);
         for plain in ["m", "inventory/42", "a b", "{}'\"\\", &long] {
             assert_eq!(Key::of(plain).as_str(), plain);

@@ -1,5 +1,8 @@
 #![doc = include_str!("docs.md")]
 
+// - `server` implements the `Server` trait of `kit::session_lock`, and `connection` is one session on that server.
+// - `monitor` sends heartbeats on idle sessions, and `keys` maps lock names to the names that `GET_LOCK` receives.
+// - `config` has the options, `doctor` examines the server, and `listing` lists the holders.
 mod config;
 mod connection;
 mod doctor;
@@ -109,8 +112,7 @@ impl GetLock {
             guarantees::of_url(&config.warnings, std::slice::from_ref(&driver.sessions().server().endpoint));
         findings.extend(url.iter().cloned());
         info.warnings = Finding::warnings(&findings);
-        let monitor =
-            Handle::current().spawn(monitor::keep(Arc::downgrade(driver.sessions()))).abort_handle();
+        let monitor = Handle::current().spawn(monitor::run(Arc::downgrade(driver.sessions()))).abort_handle();
         Ok(Self { driver, monitor, url, info })
     }
 }
@@ -151,7 +153,7 @@ impl Engine for GetLock {
 
     fn examine(&self) -> Work<Result<Vec<Finding>>> {
         let (server, url) = (self.driver.sessions().server().clone(), self.url.clone());
-        Box::pin(async move { Ok([doctor::server(&server).await?, url].concat()) })
+        Box::pin(async move { Ok([doctor::examine(&server).await?, url].concat()) })
     }
 
     fn alarms(&self) -> Alarms {

@@ -17,13 +17,13 @@ use crate::getlock::connection::{Command, LockConnection};
 use crate::getlock::keys::Key;
 use crate::wire::session_setup::Connection;
 
-/// How long an interrupted wait may take to answer before it is interrupted again.
-const PAUSE: Duration = Duration::from_millis(100);
+/// How long a blocked `GET_LOCK` may take to return after `KILL QUERY`, before the client interrupts it again.
+const INTERRUPT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The server that sessions are opened on.
 #[derive(Clone)]
 pub(super) struct GetLockServer {
-    /// The server, for messages.
+    /// The server's address, as error messages show it.
     pub(super) name: String,
     pub(super) endpoint: Arc<Endpoint>,
     /// How long a request may take before its outcome counts as unknown.
@@ -78,7 +78,7 @@ impl Server for GetLockServer {
     }
 
     fn late(&self, operation: &'static str) -> Error {
-        error::late(operation, &self.name)
+        error::timed_out(operation, &self.name)
     }
 
     async fn open(&self, sessions: &Weak<Sessions<Self>>) -> Result<Arc<LockConnection>> {
@@ -90,23 +90,24 @@ impl Server for GetLockServer {
     }
 
     async fn keep(&self, session: &LockConnection, time: Duration) -> Result<()> {
-        session.keep(time).await
+        session.raise_idle_timeout(time).await
     }
 
     async fn beat(&self, session: &LockConnection) -> Result<()> {
-        session.beat().await
+        session.heartbeat().await
     }
 
     async fn exchange(
         &self,
         session: &LockConnection,
-        free: Option<(Key, bool)>,
+        unlock: Option<(Key, bool)>,
         take: Option<(Key, bool)>,
     ) -> Result<Option<Token>> {
-        let [free, take] = [free, take].map(|key| key.map(|(key, _)| key));
+        let [unlock, take] = [unlock, take].map(|key| key.map(|(key, _)| key));
         let is_release = take.is_none();
-        match session.ask(Command { free, take }).await {
-            // An idle connection is not read from, so it may have been closed long ago, and the lock be another's since.
+        match session.submit(Command { unlock, take }).await {
+            // The driver does not read from an idle connection, so the connection may have been closed long ago, and
+            // another client may have held the lock since. Report the lock as lost.
             Err(error) if is_release && error::is_closed(&error) => {
                 let message = format!("the lock was lost before it was released: the session ended: {error}");
                 Err(Error::new(ErrorKind::Lost, "release", message).with_source(error))
@@ -116,7 +117,7 @@ impl Server for GetLockServer {
     }
 
     async fn admit(&self, _side: &LockConnection, _key: Key) -> Result<Option<Token>> {
-        // Nobody shares: that was refused.
+        // There are no readers to admit, because `check` refuses shared locks.
         Ok(None)
     }
 
@@ -130,12 +131,12 @@ impl Server for GetLockServer {
             return Ok(Waited::Over);
         }
         let mut waiting = pin!(session.lock(&key));
-        let had = tokio::select! {
+        let granted = tokio::select! {
             biased;
-            had = &mut waiting => Some(had?),
+            granted = &mut waiting => Some(granted?),
             () = pending.over.notified() => None,
         };
-        let waited = match had {
+        let waited = match granted {
             Some(true) => return Ok(Waited::Had),
             Some(false) => Waited::Missed,
             None => {
@@ -144,36 +145,38 @@ impl Server for GetLockServer {
                     let key = key.clone();
                     sessions.on_main(move |main| async move { main.end_wait(id, &key).await })
                 };
-                // An interruption that is not answered could still hit a later request of the session.
+                // Keep using the session only if the server has confirmed the interruption. An unconfirmed `KILL QUERY`
+                // could still arrive, and hit a later request of this session.
                 if let Some(Ok(())) = interrupt().await {
-                    match env.clock.in_time(env.now() + PAUSE, waiting).await {
+                    match env.clock.in_time(env.now() + INTERRUPT_TIMEOUT, waiting).await {
                         Some(Ok(true)) => return Ok(Waited::Had),
                         Some(_) => {}
-                        // The server had not begun to wait.
+                        // The statement had not started to wait when the first interruption arrived, so interrupt it again.
                         None => drop(interrupt().await),
                     }
                 }
                 Waited::Over
             }
         };
-        // An interrupted statement may have taken the key all the same.
+        // End the session, because an interrupted statement may have locked the key anyway.
         session.give_up();
         Ok(waited)
     }
 
     async fn waits(&self, main: &LockConnection, session: &LockConnection, key: &Key) -> Result<bool> {
-        main.waits(session.id(), key).await
+        main.is_waiting(session.id(), key).await
     }
 
     async fn evict(&self, side: &LockConnection, name: &Name, session: u64) -> Result<()> {
-        // By the name that we give it, or by the one that the server lists: others it may not even take.
-        let mut keys = side.taken(name.as_str()).await?.unwrap_or_default();
+        // Check two keys: the one that leasehold derives from the name, and the name itself, as another program would lock
+        // it. The latter is used only if the server lists it, because the server may reject an arbitrary name.
+        let mut keys = side.held_keys(name.as_str()).await?.unwrap_or_default();
         keys.retain(|key| key.as_str() == name.as_str());
         keys.push(Key::of(name.as_str()));
-        if side.who_has(&keys).await?.contains(&Some(session)) { side.kill(session).await } else { Ok(()) }
+        if side.holders_of(&keys).await?.contains(&Some(session)) { side.kill(session).await } else { Ok(()) }
     }
 
     async fn draw(&self, session: &LockConnection) -> Result<Option<Token>> {
-        session.draw().await
+        session.draw_token().await
     }
 }

@@ -1,4 +1,5 @@
-//! Converts the server's results into answers, and records what they show about the engine's locks and waiters.
+//! Converts the server's results into the answers that callers receive. It also records which locks are contended and which
+//! claims wait.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::wire::item::Item;
 use crate::wire::procedures::{Reply, Status};
 
 /// How often the first waiter polls behind another program's lock, whose release sends no notification.
-const POLL_FOREIGN: Duration = Duration::from_millis(250);
+const FOREIGN_LOCK_POLL: Duration = Duration::from_millis(250);
 
 /// One entry for each item. `None` means that the item has not been applied, and needs another attempt.
 pub(super) type Answers = Vec<Option<Result<Standing>>>;
@@ -25,12 +26,12 @@ pub(super) fn fail_all(items: &[Item<'_>], error: &Error) -> Answers {
     vec![Some(Err(error.clone())); items.len()]
 }
 
-/// The items that have no answer yet.
+/// The items that have no answer yet, in order.
 pub(super) fn unanswered<'a>(items: &[Item<'a>], answers: &Answers) -> Vec<Item<'a>> {
     items.iter().zip(answers).filter(|(_, answer)| answer.is_none()).map(|(item, _)| *item).collect()
 }
 
-/// Stores the answers to the [`unanswered`] items.
+/// Stores `new`, which has one entry for each [`unanswered`] item, in the empty slots of `answers`.
 pub(super) fn fill(answers: &mut Answers, new: Answers) {
     for (slot, answer) in answers.iter_mut().filter(|answer| answer.is_none()).zip(new) {
         *slot = answer;
@@ -38,7 +39,8 @@ pub(super) fn fill(answers: &mut Answers, new: Answers) {
 }
 
 impl Inner {
-    /// The answers in a reply of `leasehold_work`. It also notifies this engine's claims that were granted.
+    /// Converts a reply of `leasehold_work` into answers. It also notifies those waiting claims of this engine that the
+    /// transaction has granted.
     pub(super) fn answers(self: &Arc<Self>, items: &[Item<'_>], reply: Reply) -> Answers {
         let answers = items.iter().zip(reply.statuses).map(|(item, status)| self.answer(item, status));
         let answers = answers.collect();
@@ -46,7 +48,8 @@ impl Inner {
         answers
     }
 
-    /// The answer for a status that a procedure has reported.
+    /// Converts the status that a procedure has reported for an item, and records it. Returns `None` if the item was
+    /// skipped because its row was locked.
     pub(super) fn answer(self: &Arc<Self>, item: &Item<'_>, status: Status) -> Option<Result<Standing>> {
         let (name, id, ttl) = (item.name(), item.id(), item.ttl().unwrap_or_default());
         if item.claim().is_some() && matches!(status, Status::Held(_) | Status::Queued { .. }) {
@@ -56,18 +59,21 @@ impl Inner {
         Some(Ok(match status {
             Status::RowLocked => return None,
             Status::Held(token) => {
-                self.holds(id);
+                self.record_held(id);
                 Standing::Held { token, ttl }
             }
             Status::Queued { ahead, mut look_again, foreign } => {
                 let ttl = ttl.min(WAITING_TTL_MAX);
-                // Only for a mutex does `ahead` show the number of waiters. The claim that expires first is usually the oldest.
+                // Estimate the wait, which sets the pace of polling. That is possible only for a mutex, where `ahead`
+                // counts one holder and otherwise waiters. `look_again` is the time until the first claim ahead expires.
+                // That claim is usually the oldest, so the part of its TTL that has elapsed approximates how long it has
+                // been queued.
                 let is_mutex = item.claim().is_some_and(|claim| claim.capacity == 1);
                 let estimate =
                     Estimate { turns: ahead.saturating_sub(1), wait: ttl.saturating_sub(look_again) };
-                self.waits(name, id, is_mutex.then_some(estimate));
+                self.record_waiting(name, id, is_mutex.then_some(estimate));
                 if foreign && ahead == 1 {
-                    look_again = look_again.min(POLL_FOREIGN);
+                    look_again = look_again.min(FOREIGN_LOCK_POLL);
                 }
                 if !self.context.config.listen {
                     look_again = look_again.min(PAUSE_MAX);
@@ -75,14 +81,15 @@ impl Inner {
                 Standing::Queued { ahead, ttl, look_again }
             }
             Status::Gone | Status::Missing => {
-                self.is_gone(name, id);
-                // In a cluster, a transaction that seems rolled back is repeated, although it may have committed.
-                if matches!(status, Status::Missing) && !self.clustered { MISSING } else { Standing::Gone }
+                self.record_gone(name, id);
+                // In a cluster, a missing claim is reported as gone, because this leave may have removed it in an earlier
+                // attempt: a transaction that seems to be rolled back is repeated, although it may have committed.
+                if matches!(status, Status::Missing) && !self.is_clustered { MISSING } else { Standing::Gone }
             }
-            Status::Taken => {
+            Status::Refused => {
                 self.contended.set(name, true);
                 if self.is_waiting(id) {
-                    self.is_gone(name, id);
+                    self.record_gone(name, id);
                 }
                 Standing::Refused(Refusal::Busy)
             }
@@ -91,7 +98,8 @@ impl Inner {
         }))
     }
 
-    /// The answer for an item that the fast path has applied.
+    /// Returns the answer for an item that the fast path has applied. After a join or a try, it records that the lock is
+    /// uncontended.
     pub(super) fn fast_answer(&self, item: &Item<'_>, standing: Standing) -> Result<Standing> {
         if item.claim().is_some() {
             self.contended.set(item.name(), false);

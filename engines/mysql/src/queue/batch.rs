@@ -14,15 +14,15 @@ use leasehold_core::kit::Work;
 use leasehold_core::kit::sql_table::{Answer, Op, Request};
 use leasehold_core::{Batch, Claim, Error, ErrorKind, Result, Standing};
 
-use crate::connection::pool::{Lane, Session};
+use crate::connection::pool::{Role, Session};
 use crate::queue::answer::{Answers, fail_all, fill, unanswered};
 use crate::queue::state::{Failure, Inner};
 use crate::wire::fast_path::{self, Outcome, Prepared};
 use crate::wire::item::{Item, by_lock};
 use crate::wire::procedures;
 
-/// From this many distinct locks on, one call for all of them is cheaper than a call for each.
-const MANY: usize = 8;
+/// With at least this many distinct locks in a batch, one procedure call for all of them is cheaper than a call for each.
+const BULK_MIN: usize = 8;
 
 fn item(request: &Request, nth: usize) -> Item<'_> {
     match request {
@@ -33,10 +33,11 @@ fn item(request: &Request, nth: usize) -> Item<'_> {
     }
 }
 
-/// Runs the requests, in one transaction if possible. The main lane skips rows that stay locked, and the side lane retries them.
-pub(crate) fn run(inner: Arc<Inner>, lane: Lane, mut requests: Vec<Request>) -> Work<Vec<Answer<Request>>> {
-    // A single item gets a future of its own, which is much smaller and so cheaper to move.
-    let is_single = lane == Lane::Main && requests.len() == 1;
+/// Runs the requests, in one transaction if possible. On the main connection, an item whose row stays locked is skipped and
+/// gets no answer. The engine then submits it again for the second connection, which retries it.
+pub(crate) fn run(inner: Arc<Inner>, role: Role, mut requests: Vec<Request>) -> Work<Vec<Answer<Request>>> {
+    // A single item gets a separate future, which is much smaller than the one for a batch and so cheaper to move.
+    let is_single = role == Role::Main && requests.len() == 1;
     match requests.pop_if(|request| is_single && request.size() == 1) {
         Some(request) => Box::pin(async move {
             let answer = inner.run_one(&item(&request, 0)).await;
@@ -47,7 +48,7 @@ pub(crate) fn run(inner: Arc<Inner>, lane: Lane, mut requests: Vec<Request>) -> 
                 .iter()
                 .flat_map(|request| (0..request.size()).map(|nth| item(request, nth)))
                 .collect();
-            let mut answers = inner.run_many(&items, lane).await.into_iter();
+            let mut answers = inner.run_many(&items, role).await.into_iter();
             let answered = requests.into_iter().map(|request| {
                 let answers = answers.by_ref().take(request.size()).collect();
                 request.answered(answers)
@@ -58,8 +59,9 @@ pub(crate) fn run(inner: Arc<Inner>, lane: Lane, mut requests: Vec<Request>) -> 
 }
 
 impl Inner {
-    /// Records the item's TTL, and returns an error if the table cannot store its name.
-    fn admit(&self, item: &Item<'_>) -> Result<()> {
+    /// Returns an error if the table cannot store the item's name. It also updates the shortest TTL that the engine has
+    /// seen.
+    fn validate(&self, item: &Item<'_>) -> Result<()> {
         if let Some(ttl) = item.ttl() {
             self.shortest_ttl
                 .fetch_min(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
@@ -75,7 +77,7 @@ impl Inner {
     }
 
     fn has_fast_path(&self, item: &Item<'_>) -> bool {
-        self.sequences && item.is_fast_path()
+        self.has_sequences && item.is_fast_path()
     }
 
     /// Whether the item has a fast path, and its lock was uncontended last time.
@@ -92,15 +94,16 @@ impl Inner {
     }
 
     async fn run_one(self: &Arc<Self>, item: &Item<'_>) -> Option<Result<Standing>> {
-        if let Err(error) = self.admit(item) {
+        if let Err(error) = self.validate(item) {
             return Some(Err(error));
         }
-        let is_promising = match item {
-            // Its statement includes the general procedure, so a contended lock costs no further round trip.
+        let use_fast_path = match item {
+            // A try uses the fast path even if its lock was contended. Its statement falls back to the general procedure by
+            // itself, so a contended lock costs no further round trip.
             Item::Try(claim) => self.has_fast_path(item) && !self.is_waiting(claim.id),
             _ => self.suits_fast_path(item),
         };
-        if is_promising {
+        if use_fast_path {
             match self.run_fast_path(item).await {
                 Ok(Outcome::Applied(standing)) => return Some(self.fast_answer(item, standing)),
                 Ok(Outcome::Procedure(reply)) => return self.answers(&[*item], reply).pop().flatten(),
@@ -112,24 +115,26 @@ impl Inner {
     }
 
     async fn run_fast_path(&self, item: &Item<'_>) -> Result<Outcome, Failure> {
-        let mut session = self.session(Lane::Main).await?;
+        let mut session = self.session(Role::Main).await?;
         let Session { conn, prepared, .. } = &mut session;
         let prepared = prepared.get_or_insert_with(|| Box::new(Prepared::new(conn, self.context.peer())));
-        let result = self.context.answer("request", pin!(prepared.run(conn, item, &self.alone))).await;
+        let result = self.context.timed("request", pin!(prepared.run(conn, item, &self.alone))).await;
         self.finish(session, result)
     }
 
-    /// Sorts the items by name, because all transactions must lock rows in the same order. The requests of one claim keep their
-    /// order, and so do the joins of one lock. Otherwise equal kinds become adjacent, so that they share a call. A repeated request
-    /// is sent once, and both get its answer.
-    async fn run_many(self: &Arc<Self>, items: &[Item<'_>], lane: Lane) -> Answers {
-        let mut answers: Answers = items.iter().map(|item| self.admit(item).err().map(Err)).collect();
+    /// Runs a batch of several items, and returns their answers in the original order.
+    ///
+    /// It sorts the items by name, because all transactions must lock rows in the same order. The requests of one claim
+    /// keep their order, and so do the joins of one lock. Apart from that, requests of the same kind become adjacent, so
+    /// that they share a call. A repeated request is sent once, and both copies get its answer.
+    async fn run_many(self: &Arc<Self>, items: &[Item<'_>], role: Role) -> Answers {
+        let mut answers: Answers = items.iter().map(|item| self.validate(item).err().map(Err)).collect();
         // For each claim: how many requests it has so far, and the index of the last.
         let mut seen = HashMap::new();
         let (mut order, mut repeats) = (Vec::with_capacity(items.len()), Vec::new());
         for (index, item) in items.iter().enumerate().filter(|(index, _)| answers[*index].is_none()) {
             let (count, last) = seen.entry(item.id()).or_insert((0, index));
-            if *count > 0 && items[*last].is_like(item) {
+            if *count > 0 && items[*last].has_same_terms(item) {
                 repeats.push((index, *last));
             } else {
                 (*count, *last) = (*count + 1, index);
@@ -138,12 +143,12 @@ impl Inner {
         }
         order.sort_unstable();
         let sorted: Vec<Item<'_>> = order.iter().map(|&(.., index)| items[index]).collect();
-        let results = match lane {
-            Lane::Main => {
-                let _turn = self.notifications.turn.lock().await;
+        let results = match role {
+            Role::Main => {
+                let _no_polls = self.notifications.poll_gate.lock().await;
                 self.run_releases_first(&sorted).await
             }
-            Lane::Side => self.run_again(&sorted).await,
+            Role::Second => self.run_retries(&sorted).await,
         };
         for ((.., index), answer) in order.into_iter().zip(results) {
             answers[index] = answer;
@@ -154,12 +159,14 @@ impl Inner {
         answers
     }
 
-    /// A caller that drops a guard and locks again has a release and a join in one batch. If the release runs first, both can take
-    /// the fast path. Together they would need the general procedure, which stores the claim so that the next pair needs it too.
+    /// Runs a release before the rest of the batch if a join or try for the same uncontended lock follows it. That happens
+    /// when a caller drops a guard and locks again. Run separately, both can take the fast path. Together they would need
+    /// the general procedure, which stores the new claim in `leasehold_claim`, so that the next such pair would need the
+    /// procedure too.
     async fn run_releases_first(self: &Arc<Self>, items: &[Item<'_>]) -> Answers {
         let (mut indexes, mut releases) = (Vec::new(), Vec::new());
-        for (index, of_lock) in indexed_by_lock(items) {
-            if let [leave @ Item::Leave(_), next @ (Item::Join(_) | Item::Try(_))] = of_lock
+        for (index, group) in indexed_by_lock(items) {
+            if let [leave @ Item::Leave(_), next @ (Item::Join(_) | Item::Try(_))] = group
                 && leave.id() != next.id()
                 && self.seems_uncontended(leave)
                 && self.seems_uncontended(next)
@@ -179,6 +186,7 @@ impl Inner {
         (0..items.len()).map(answer).collect()
     }
 
+    /// Applies as many of the sorted items as possible in bulk, and sends the rest through the general procedure.
     async fn run_sorted(self: &Arc<Self>, items: &[Item<'_>]) -> Answers {
         let mut answers: Answers = vec![None; items.len()];
         if let Err(Failure::Final(error)) = self.run_in_bulk(items, &mut answers).await {
@@ -190,10 +198,11 @@ impl Inner {
         answers
     }
 
-    /// Runs hedged renewals, or items whose rows were locked.
-    async fn run_again(self: &Arc<Self>, items: &[Item<'_>]) -> Answers {
+    /// Runs items for the second time: renewals that are repeated because their first attempt is overdue, and items that
+    /// were skipped because their rows were locked.
+    async fn run_retries(self: &Arc<Self>, items: &[Item<'_>]) -> Answers {
         let (mut answers, began) = (vec![None; items.len()], self.context.env.now());
-        if let Err(Failure::Final(error)) = self.renew_in_bulk(Lane::Side, items, &mut answers).await {
+        if let Err(Failure::Final(error)) = self.renew_in_bulk(Role::Second, items, &mut answers).await {
             return fail_all(items, &error);
         }
         let rest = self.retry(&unanswered(items, &answers), began).await;
@@ -201,38 +210,39 @@ impl Inner {
         answers
     }
 
-    /// Applies items that are the only ones for their locks, with a few statements for all of them.
+    /// Applies the items that have their lock to themselves in this batch, with a few statements for all of them.
     async fn run_in_bulk(self: &Arc<Self>, items: &[Item<'_>], answers: &mut Answers) -> Result<(), Failure> {
         let (mut leaves, mut fast) = (Vec::new(), Vec::new());
-        for (index, of_lock) in indexed_by_lock(items) {
-            match of_lock {
+        for (index, group) in indexed_by_lock(items) {
+            match group {
                 [item @ Item::Leave(_)] if self.suits_fast_path(item) => leaves.push((index, *item)),
                 [item] if self.suits_fast_path(item) => fast.push((index, *item)),
                 _ => {}
             }
         }
-        self.renew_in_bulk(Lane::Main, items, answers).await?;
+        self.renew_in_bulk(Role::Main, items, answers).await?;
         leaves.append(&mut fast);
         self.run_fast_paths(items, leaves, answers).await
     }
 
-    /// Applies the renewals that are the only items for their locks in one call, if there are many.
+    /// Applies, in one call, the renewals that have their lock to themselves in this batch. It does nothing if there are
+    /// fewer than [`BULK_MIN`].
     async fn renew_in_bulk(
         self: &Arc<Self>,
-        lane: Lane,
+        role: Role,
         items: &[Item<'_>],
         answers: &mut Answers,
     ) -> Result<(), Failure> {
         let (indexes, renewals): (Vec<usize>, Vec<&Refresh>) = indexed_by_lock(items)
-            .filter_map(|(index, of_lock)| match of_lock {
+            .filter_map(|(index, group)| match group {
                 [Item::Refresh(renewal)] => Some((index, *renewal)),
                 _ => None,
             })
             .unzip();
-        if renewals.len() >= MANY {
-            let mut session = self.session(lane).await?;
+        if renewals.len() >= BULK_MIN {
+            let mut session = self.session(role).await?;
             let result =
-                self.context.answer("request", pin!(procedures::renew(&mut session.conn, &renewals))).await;
+                self.context.timed("request", pin!(procedures::renew(&mut session.conn, &renewals))).await;
             for (index, status) in indexes.into_iter().zip(self.finish(session, result)?) {
                 answers[index] = status.and_then(|status| self.answer(&items[index], status));
             }
@@ -240,7 +250,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Applies `fast`, which has some of `items` with their indexes.
+    /// Runs the items in `fast` through the fast path. Each comes with its index in `items` and `answers`.
     async fn run_fast_paths(
         self: &Arc<Self>,
         items: &[Item<'_>],
@@ -251,28 +261,29 @@ impl Inner {
             return Ok(());
         }
         let (indexes, fast): (Vec<usize>, Vec<Item<'_>>) = fast.into_iter().unzip();
-        let mut session = self.session(Lane::Main).await?;
+        let mut session = self.session(Role::Main).await?;
         let mut standings = vec![None; fast.len()];
-        let request = fast_path::many(&mut session.conn, &fast, &self.alone, &mut standings);
-        let result = self.context.answer("request", pin!(request)).await;
-        // The joins that found their locks held. One call can queue those that are like the first.
+        let request = fast_path::run_many(&mut session.conn, &fast, &self.alone, &mut standings);
+        let result = self.context.timed("request", pin!(request)).await;
+        // Collect the joins that found their locks held. One call of `leasehold_follow` can queue all that have the same
+        // terms as the first.
         let mut followers: Vec<(usize, &Claim)> = Vec::new();
         for (index, standing) in indexes.into_iter().zip(standings) {
             let item = &items[index];
             answers[index] = standing.map(|standing| self.fast_answer(item, standing));
             if let (None, Item::Join(claim)) = (&answers[index], item)
-                && followers.first().is_none_or(|(first, _)| items[*first].is_like(item))
+                && followers.first().is_none_or(|(first, _)| items[*first].has_same_terms(item))
             {
                 followers.push((index, claim));
             }
         }
         self.finish(session, result)?;
-        if followers.len() >= MANY {
+        if followers.len() >= BULK_MIN {
             let (indexes, claims): (Vec<usize>, Vec<&Claim>) = followers.into_iter().unzip();
-            let mut session = self.session(Lane::Main).await?;
+            let mut session = self.session(Role::Main).await?;
             let result = self
                 .context
-                .answer("request", pin!(procedures::follow(&mut session.conn, self.context.peer(), &claims)))
+                .timed("request", pin!(procedures::follow(&mut session.conn, self.context.peer(), &claims)))
                 .await;
             for (index, status) in indexes.into_iter().zip(self.finish(session, result)?) {
                 answers[index] = status.and_then(|status| self.answer(&items[index], status));
@@ -282,7 +293,7 @@ impl Inner {
     }
 }
 
-/// The items of each lock, with the index of the first.
+/// Groups sorted items by lock, and returns each group with the index of its first item.
 fn indexed_by_lock<'s, 'a>(items: &'s [Item<'a>]) -> impl Iterator<Item = (usize, &'s [Item<'a>])> {
-    by_lock(items).scan(0, |next, of_lock| Some((std::mem::replace(next, *next + of_lock.len()), of_lock)))
+    by_lock(items).scan(0, |next, group| Some((std::mem::replace(next, *next + group.len()), group)))
 }

@@ -9,28 +9,31 @@ use mysql_async::Error as Cause;
 use tokio::sync::Notify;
 
 use crate::connection::context::Context;
-use crate::connection::pool::{Lane, Pool, Session};
+use crate::connection::pool::{Pool, Role, Session};
 use crate::error;
 use crate::queue::waiters::Waiters;
 
+/// The state of one table engine. The other files of this module add its methods.
 pub(crate) struct Inner {
     pub(crate) context: Arc<Context>,
     pub(crate) pool: Pool,
     pub(crate) notifications: Arc<Notifications>,
-    /// How many bytes a name may have.
+    /// The maximum length of a lock name, in bytes.
     pub(crate) name_max: usize,
-    /// Whether tokens come from a sequence, which a single statement can draw from. Not in a cluster, where that statement
-    /// would return its rows before the commit is certified.
-    pub(crate) sequences: bool,
+    /// Whether tokens come from a sequence, which the fast path needs to draw a token within its single statement. It is
+    /// false in a cluster, because that statement would return its rows before the other nodes have certified the commit.
+    pub(crate) has_sequences: bool,
     /// Whether the server is a node of a cluster.
-    pub(crate) clustered: bool,
-    /// Whether the last response showed no other active client and no waiter in the database.
+    pub(crate) is_clustered: bool,
+    /// Whether the last response showed no other active client and no waiter in the database. If so, the fast path tries
+    /// its cheapest statement first.
     pub(crate) alone: AtomicBool,
-    /// Whether waiters' requests take a shared row lock. Not in a cluster, where each transaction writes the row.
-    pub(crate) shares_rows: bool,
+    /// Whether a waiter's request may take a shared row lock instead of an exclusive one. It is false in a cluster, where
+    /// each transaction must write the row.
+    pub(crate) uses_shared_locks: bool,
     /// Locks on which this engine's last claim had to wait or was refused.
     pub(crate) contended: Contended,
-    /// Locks whose last claim of this engine was stored in `leasehold_claim`, so that the fast path cannot release it.
+    /// Locks for which this engine's last claim was stored in `leasehold_claim`. The fast path cannot release such a claim.
     pub(crate) in_claim_table: Contended,
     /// The shortest TTL that this engine has been asked for, in milliseconds.
     pub(crate) shortest_ttl: AtomicU64,
@@ -40,10 +43,11 @@ pub(crate) struct Inner {
 #[derive(Default)]
 pub(crate) struct Notifications {
     waiters: Mutex<Waiters>,
-    /// A poll has become due earlier.
-    pub(super) earlier: Notify,
-    /// Held during a poll or a batch, so that no poll comes between the round trips of one batch.
-    pub(super) turn: tokio::sync::Mutex<()>,
+    /// Wakes the polling task when the next poll has become due earlier than the task planned.
+    pub(super) due_earlier: Notify,
+    /// A mutex that is held during each poll and each batch, so that a poll cannot come between the round trips of one
+    /// batch.
+    pub(super) poll_gate: tokio::sync::Mutex<()>,
 }
 
 impl Notifications {
@@ -58,17 +62,18 @@ pub(crate) enum Failure {
     RowLocked,
     /// The server has rolled the request back. It may succeed if it is repeated, or if it is split by lock.
     RolledBack(Cause),
-    /// The error for all of its items.
+    /// The request is not retried, and all of its items fail with this error.
     Final(Error),
 }
 
 impl Inner {
-    /// A connection for one request, which [`finish`](Self::finish) takes back.
-    pub(crate) async fn session(&self, lane: Lane) -> Result<Session, Failure> {
-        self.pool.session(lane).await.map_err(Failure::Final)
+    /// Takes a connection for one request. Pass it to [`finish`](Self::finish) afterwards.
+    pub(crate) async fn session(&self, role: Role) -> Result<Session, Failure> {
+        self.pool.session(role).await.map_err(Failure::Final)
     }
 
-    /// Classifies the result of a request, whose outer error is a timeout. Keeps the connection if it is still usable.
+    /// Classifies the result of a request, and returns the connection to the pool if it is still usable. The outer error of
+    /// `result` is a timeout, and the inner one comes from the driver.
     pub(crate) fn finish<T>(
         &self,
         session: Session,
@@ -76,12 +81,12 @@ impl Inner {
     ) -> Result<T, Failure> {
         let address = &self.context.address;
         let result = result.map_err(Failure::Final)?;
-        if !result.as_ref().is_err_and(|e| error::is_of_the_connection(e) || error::is_dropped(e)) {
-            session.keep();
+        if !result.as_ref().is_err_and(|e| error::is_connection_broken(e) || error::is_dropped(e)) {
+            session.put_back();
         }
         result.map_err(|cause| match cause {
             _ if error::is_statement_timeout(&cause) => Failure::RowLocked,
-            _ if error::is_of_one(&cause) || error::is_dropped(&cause) => Failure::RolledBack(cause),
+            _ if error::is_splittable(&cause) || error::is_dropped(&cause) => Failure::RolledBack(cause),
             _ => Failure::Final(error::request("request", address, cause)),
         })
     }

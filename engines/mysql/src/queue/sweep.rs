@@ -6,7 +6,7 @@ use std::sync::Arc;
 use leasehold_core::kit::sql_table::{Op, Tables};
 use leasehold_core::{Batch, Leave};
 
-use crate::connection::pool::Lane;
+use crate::connection::pool::Role;
 use crate::queue::batch;
 use crate::queue::state::Inner;
 use crate::schema::sql::{hex, rows};
@@ -26,13 +26,13 @@ impl Tables for Inner {
     }
 
     async fn select(&self, queries: String) -> Option<Vec<(usize, Vec<u8>, bool)>> {
-        let mut session = self.session(Lane::Main).await.ok()?;
-        let result = self.context.answer("sweep", pin!(rows(&mut session.conn, queries))).await;
+        let mut session = self.session(Role::Main).await.ok()?;
+        let result = self.context.timed("sweep", pin!(rows(&mut session.conn, queries))).await;
         let rows = self.finish(session, result).ok()?;
         rows.into_iter().map(|row| mysql_async::from_row_opt(row).ok()).collect()
     }
 
     async fn leave(self: Arc<Self>, leaves: Batch<Leave>) {
-        batch::run(self, Lane::Main, vec![Op::Leave(leaves).into()]).await;
+        batch::run(self, Role::Main, vec![Op::Leave(leaves).into()]).await;
     }
 }

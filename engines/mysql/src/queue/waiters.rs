@@ -1,27 +1,30 @@
-//! This engine's waiting claims, and when each lock is worth a poll for notifications.
+//! Tracks this engine's waiting claims, and decides when to poll for their notifications.
 //!
-//! Only a claim that is next in its queue needs frequent polls. A claim further back reads its position, and polls again after half
-//! of the time that it is expected to wait. So a handoff causes few polls, however long the queue is.
+//! Only a claim that is next in its queue needs frequent polls. A claim further back reads its position, and polls again
+//! after half of the time that it is expected to wait. So a handoff causes few polls, however long the queue is. Positions
+//! are counted in *turns*: one turn is one release that admits the next waiters.
 
 use std::time::Duration;
 
 use hashbrown::HashMap;
 use leasehold_core::{ClaimId, Moment, Name};
 
-/// The shortest pause, and the least time that a holder is expected to need.
+/// The shortest pause between polls. It is also the least time for which a holder is expected to keep a lock.
 const PAUSE_MIN: Duration = Duration::from_micros(500);
-/// The longest pause of the next claim, and for each turn ahead of another.
+/// The longest pause between polls for a claim that is next in its queue. A claim further back may pause this long for each
+/// turn ahead of it.
 const PAUSE_NEXT: Duration = Duration::from_millis(10);
-/// The longest pause of all.
+/// The longest pause between polls, wherever a claim is in its queue.
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// The least time between two polls, for each of up to 1,000 locks.
-const REST: Duration = Duration::from_micros(10);
-/// A claim is forgotten if no response has shown it waiting for this long. Waiters refresh more often.
-const LINGER: Duration = Duration::from_secs(10);
-/// With more locks than this, reading their positions would cost more than polling as if each claim were next.
+/// Each lock with a waiter, up to 1,000 locks, adds this much to the minimum time between two polls.
+const GAP_PER_LOCK: Duration = Duration::from_micros(10);
+/// A claim is forgotten if no response has shown it waiting for this long. A live waiter refreshes more often than that.
+const FORGET_AFTER: Duration = Duration::from_secs(10);
+/// If claims wait for more locks than this, polls do not read their positions. That would cost more than polling as often
+/// as if each claim were next.
 const POSITIONS_MAX: usize = 16;
 
-/// What the response to a join says about the wait.
+/// An estimate of a claim's wait, from the response to its join.
 #[derive(Clone, Copy)]
 pub(super) struct Estimate {
     pub(super) turns: u32,
@@ -38,22 +41,25 @@ pub(super) struct Position {
     pub(super) waiters: u32,
 }
 
+/// The waiting claims of one engine, and the polling schedule for each of their locks.
 #[derive(Default)]
 pub(super) struct Waiters {
     /// Each claim's lock, and when the claim is forgotten.
     claims: HashMap<ClaimId, (Name, Moment)>,
-    /// How many of the claims each lock has, and the pace for the first of them.
+    /// For each lock, the number of this engine's waiting claims, and the polling schedule for the first of them.
     locks: HashMap<Name, (usize, Pace)>,
-    /// No lock is due before this. `None` while no task polls.
+    /// When the polling task will next wake up, which is no later than any lock needs a poll. `None` while that task is not
+    /// running.
     pub(super) due: Option<Moment>,
-    /// No poll starts before this, because the work for each grows with the number of locks.
-    rests_until: Moment,
+    /// No poll starts before this time. That limits the rate of polls, because the work for each grows with the number of
+    /// locks.
+    not_before: Moment,
     /// The tokens of notifications that were read and are not yet deleted.
-    pub(super) read: Vec<u64>,
+    pub(super) read_tokens: Vec<u64>,
 }
 
 impl Waiters {
-    /// Records that a claim waits. Returns when its lock is due.
+    /// Records that a claim is waiting. Returns when its lock next needs a poll.
     pub(super) fn add(
         &mut self,
         name: &Name,
@@ -66,8 +72,8 @@ impl Waiters {
         }
         let pace = estimate.map_or(Pace::new(now, PAUSE_MIN), |estimate| Pace::estimated(estimate, now));
         let (count, pace) = self.locks.entry(name.clone()).or_insert((0, pace));
-        *count += usize::from(self.claims.insert(id, (name.clone(), now + LINGER)).is_none());
-        pace.due.max(self.rests_until)
+        *count += usize::from(self.claims.insert(id, (name.clone(), now + FORGET_AFTER)).is_none());
+        pace.due.max(self.not_before)
     }
 
     pub(super) fn has(&self, id: ClaimId) -> bool {
@@ -78,29 +84,32 @@ impl Waiters {
         self.claims.is_empty()
     }
 
-    /// Postpones the next poll, because a request has just read the notifications. The slower the link, the more a poll would delay
-    /// the next request.
-    pub(super) fn rest(&mut self, sent: Moment, now: Moment) {
-        self.rests_until = self.rests_until.max(now + (now.since(sent) / 4).clamp(PAUSE_MIN, PAUSE_NEXT));
+    /// Postpones the next poll, because a request has just read the notifications. The delay grows with that request's
+    /// round-trip time, because on a slow connection a poll would hold up the next request for longer.
+    pub(super) fn postpone(&mut self, sent: Moment, now: Moment) {
+        self.not_before = self.not_before.max(now + (now.since(sent) / 4).clamp(PAUSE_MIN, PAUSE_NEXT));
     }
 
-    pub(super) fn is_resting(&self, now: Moment) -> bool {
-        now < self.rests_until
+    pub(super) fn is_postponed(&self, now: Moment) -> bool {
+        now < self.not_before
     }
 
-    /// For an engine that does not listen: its task only has to forget old claims.
+    /// Postpones polls for a long time. It is for an engine with `listen=off`, whose polling task only has to forget old
+    /// claims.
     pub(super) fn skip_polls(&mut self, now: Moment) {
-        self.rests_until = now + LINGER;
+        self.not_before = now + FORGET_AFTER;
     }
 
-    /// Records that a claim holds. Its lock is unlikely to pass to this engine again before it leaves.
+    /// Records that a claim has been granted. Polling for its lock slows down, because another claim of this engine is
+    /// unlikely to be granted before this one leaves.
     pub(super) fn granted(&mut self, id: ClaimId, now: Moment) {
         if let Some(name) = self.remove(id) {
             self.restart(&name, Pace::new(now, PAUSE_NEXT));
         }
     }
 
-    /// Records that a claim has left. Returns when its lock is due, if other claims wait for it.
+    /// Records that a claim has left. If other claims of this engine wait for its lock, returns when that lock next needs a
+    /// poll.
     pub(super) fn left(&mut self, name: &Name, id: ClaimId, now: Moment) -> Option<Moment> {
         self.remove(id);
         self.restart(name, Pace::new(now, PAUSE_MIN))
@@ -109,7 +118,7 @@ impl Waiters {
     fn restart(&mut self, name: &Name, new: Pace) -> Option<Moment> {
         let (_, pace) = self.locks.get_mut(name)?;
         *pace = new;
-        Some(pace.due.max(self.rests_until))
+        Some(pace.due.max(self.not_before))
     }
 
     fn remove(&mut self, id: ClaimId) -> Option<Name> {
@@ -122,20 +131,21 @@ impl Waiters {
         Some(name)
     }
 
-    /// When the next poll is due; `None` if no claim waits.
+    /// Forgets outdated claims, and returns when the next poll is due, or `None` if no claim waits.
     pub(super) fn next_poll(&mut self, now: Moment) -> Option<Moment> {
         let forgotten = self.claims.iter().filter(|(_, (_, until))| *until < now).map(|(id, _)| *id);
         for id in forgotten.collect::<Vec<_>>() {
             self.remove(id);
         }
-        self.due = self.locks.values().map(|(_, pace)| pace.due.max(self.rests_until)).min();
+        self.due = self.locks.values().map(|(_, pace)| pace.due.max(self.not_before)).min();
         self.due
     }
 
-    /// Begins a poll. Returns the locks whose positions it must read, and [record](Self::position).
+    /// Begins a poll. Returns the locks whose queue positions the poll must read and pass to
+    /// [`set_position`](Self::set_position).
     pub(super) fn begin_poll(&mut self, now: Moment) -> Vec<Name> {
         let (are_many, mut unknown) = (self.locks.len() > POSITIONS_MAX, Vec::new());
-        self.rests_until = now + REST * u32::try_from(self.locks.len()).unwrap_or(u32::MAX).min(1000);
+        self.not_before = now + GAP_PER_LOCK * u32::try_from(self.locks.len()).unwrap_or(u32::MAX).min(1000);
         for (name, (_, pace)) in &mut self.locks {
             if are_many || pace.position.is_some_and(|position| position.turns <= 1) {
                 pace.plan(Position { turns: 0, ..pace.position.unwrap_or_default() }, now);
@@ -146,8 +156,9 @@ impl Waiters {
         unknown
     }
 
-    /// Records the position of this engine's first waiting claim.
-    pub(super) fn position(&mut self, name: &Name, position: Position, now: Moment) {
+    /// Records the position of this engine's first waiting claim in a lock's queue, and schedules the next poll for that
+    /// lock.
+    pub(super) fn set_position(&mut self, name: &Name, position: Position, now: Moment) {
         if let Some((_, pace)) = self.locks.get_mut(name) {
             pace.plan(position, now);
         }
@@ -156,11 +167,11 @@ impl Waiters {
 
 /// When to poll for one claim.
 struct Pace {
-    /// When the claim began to wait, or became next.
+    /// When the claim began to wait, or when it became the next in its queue.
     since: Moment,
     /// The latest position.
     position: Option<Position>,
-    /// How many turns have passed since the first position.
+    /// How many turns the claim has advanced since its position was first read.
     passed: u32,
     due: Moment,
 }
@@ -185,10 +196,13 @@ impl Pace {
         let waited = now.since(self.since);
         let pause = match turns {
             0 => (waited / 8).clamp(PAUSE_MIN, PAUSE_NEXT),
-            // At most half of the wait so far, so that a stall of the queue cannot cause a longer one.
+            // Pause for half of the expected remaining wait, which is extrapolated from the turns so far. Never pause for
+            // more than half of the time already waited, so that a queue that has stalled once does not cause an even
+            // longer pause.
             _ => bounded(waited / 2 / (self.passed + 1) * turns.min(self.passed + 1), turns),
         };
-        // Many readers can be next at once, and they must not all poll fast.
+        // Lengthen the pause by the number of waiters ahead, because many readers can be next at once, and they must not
+        // all poll at the highest rate.
         self.due = now + pause.max((PAUSE_MIN * waiters).min(PAUSE_NEXT));
     }
 }
@@ -203,28 +217,28 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// Polls behind `ahead` waiters, of which one is granted after `stall` and then after each `turn`. Returns the number of
-    /// polls after the stall, and how late the grant is noticed.
+    /// Simulates a claim that polls behind `ahead` waiters. The queue does not move for `stall`, and then advances by one
+    /// waiter in each `turn`. Returns the number of polls after the stall, and how late the claim notices its grant.
     fn wait(ahead: u32, stall: Duration, turn: Duration) -> (u32, Duration) {
         let (name, mut waiters) = (Name::new("m").unwrap(), Waiters::default());
         let (moves, mut polls) = (Moment::BOOT + stall, 0);
         let (granted, mut now) = (moves + turn * (ahead + 1), Moment::BOOT);
         while now < granted {
-            // As a refresh does.
+            // Add the claim again, as a refresh does, so that it is not forgotten.
             waiters.add(&name, ClaimId(1), Some(Estimate { turns: ahead, wait: turn * ahead }), now);
             now = waiters.next_poll(now).unwrap();
             polls += u32::from(now > moves);
             let passed = u32::try_from(now.since(moves).as_nanos() / turn.as_nanos()).unwrap();
             for name in waiters.begin_poll(now) {
                 let turns = ahead.saturating_sub(passed);
-                waiters.position(&name, Position { turns, waiters: turns }, now);
+                waiters.set_position(&name, Position { turns, waiters: turns }, now);
             }
         }
         (polls, now.since(granted))
     }
 
     #[test]
-    fn a_long_queue_takes_few_more_polls_and_no_longer_to_notice_a_grant() {
+    fn long_queues_need_few_polls_and_notice_grants_promptly() {
         for (ahead, polls_max) in [(3, 10), (70, 16), (1000, 20)] {
             let (polls, late) = wait(ahead, Duration::ZERO, 2 * MS);
             assert!(polls <= polls_max && late <= MS, "{ahead} ahead: {polls} polls, {late:?} late");
@@ -232,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_hold_delays_the_next_claim_least() {
+    fn delay_after_a_long_hold_is_bounded_by_queue_position() {
         for (ahead, late_max) in [(0, PAUSE_NEXT), (3, 3 * PAUSE_NEXT), (100, PAUSE_MAX)] {
             let (_, late) = wait(ahead, 60_000 * MS, MS);
             assert!(late <= late_max, "{ahead} ahead: {late:?} late");
@@ -240,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn polls_end_with_the_last_claim() {
+    fn polling_stops_when_no_claim_waits() {
         let (name, mut waiters, now) = (Name::new("m").unwrap(), Waiters::default(), Moment::BOOT);
         for id in [1, 1, 2, 3] {
             waiters.add(&name, ClaimId(id), None, now);
@@ -248,6 +262,6 @@ mod tests {
         waiters.granted(ClaimId(1), now);
         assert_eq!(waiters.next_poll(now), Some(now + PAUSE_NEXT));
         assert_eq!(waiters.left(&name, ClaimId(2), now), Some(now + PAUSE_MIN));
-        assert_eq!(waiters.next_poll(now + LINGER + MS), None);
+        assert_eq!(waiters.next_poll(now + FORGET_AFTER + MS), None);
     }
 }

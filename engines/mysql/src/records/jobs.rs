@@ -13,21 +13,23 @@ use crate::queue::state::Inner;
 use crate::records::reserved::{self, Access, Reserved};
 use crate::schema::sql::hex;
 
-/// Begins each key. It is not UTF-8, so no lock has such a name. It sorts last, because cleanup reads only the table's first rows.
+/// The prefix of each job's key. It is not valid UTF-8, so no lock has such a name. It sorts after all lock names, because
+/// the sweep reads only the table's first rows, and job records must not crowd out the locks there.
 const PREFIX: &[u8] = b"\xffjob:";
 /// The most records in one page.
 const PAGE_MAX: usize = 1024;
 /// The most records in one batch of reads.
 const READS_MAX: usize = 16;
 
-/// The name is hashed, because the longest would leave no room for the prefix.
+/// The key of a job's row. The name is hashed, because a name of the maximum length would leave no room for the prefix.
 fn key(name: &Name) -> Vec<u8> {
     [PREFIX, digest(&SHA256, name.as_str().as_bytes()).as_ref()].concat()
 }
 
 pub(crate) struct Jobs {
     inner: Arc<Inner>,
-    /// Takes a query for each record, because a connection cannot pipeline requests.
+    /// Batches concurrent reads, each submitted as one query, into one request, because a connection cannot pipeline
+    /// requests.
     reads: Batcher<String, Result<Option<String>>>,
 }
 
@@ -51,9 +53,9 @@ impl JobStore for Jobs {
     fn read<'a>(&'a self, name: &'a Name) -> Call<'a, Option<String>> {
         Box::pin(async move {
             let select = Reserved { key: &key(name), label: name.as_str() }.select();
-            // As a subquery it returns one row, even if the record is missing.
+            // Wrap the query in a subquery, so that it returns exactly one row even if the record is missing.
             let record = self.reads.submit(format!("SELECT ({select})"), 1);
-            // The caller's other reads join the batch.
+            // Yield once, so that the caller's other concurrent reads can join this batch.
             tokio::task::yield_now().await;
             record.await
         })
@@ -65,7 +67,8 @@ impl JobStore for Jobs {
             let write = match (expected, new) {
                 (None, Some(new)) => row.insert(new),
                 (Some(expected), new) if new != Some(expected) => row.replace(expected, new),
-                // The server counts only rows that change.
+                // The swap would change nothing, so just read and compare. A write could not report success here, because
+                // the server counts only the rows that change.
                 _ => return Ok(self.read(name).await?.as_deref() == expected),
             };
             let statements = format!("{write}; SELECT ROW_COUNT()");
@@ -78,7 +81,7 @@ impl JobStore for Jobs {
         Box::pin(async move {
             let query = Query { limit: query.limit.min(PAGE_MAX), ..query.clone() };
             let after = query.after.as_ref().map_or("", Name::as_str);
-            // The names are sorted without their records, which could exceed the sort buffer.
+            // The subquery sorts only the names, because sorting them with their records could exceed the sort buffer.
             let select = format!(
                 "SELECT p.job, CAST(c.payload AS BINARY)
                    FROM (SELECT name, CAST(LEFT(owner, 255) AS BINARY) AS job FROM leasehold_claim

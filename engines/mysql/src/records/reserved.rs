@@ -1,7 +1,7 @@
 //! Reserved rows of `leasehold_claim`, which store the setting and job records. Every user that takes locks may read and write them.
 //!
-//! A table of their own would need another grant, and the server gives a user without a grant the same error whether or not a
-//! table exists.
+//! They have no table of their own, because that would need another grant. The engine could not even tell whether such a
+//! table exists, because a user without a grant gets the same error either way.
 
 use std::pin::pin;
 
@@ -9,7 +9,7 @@ use leasehold_core::Result;
 use mysql_async::prelude::FromRow;
 use mysql_async::{Error as Cause, Row};
 
-use crate::connection::pool::Lane;
+use crate::connection::pool::Role;
 use crate::error;
 use crate::queue::state::Inner;
 use crate::schema::sql::{NO_ROW_WAIT, hex, rows};
@@ -33,7 +33,8 @@ impl Reserved<'_> {
     /// The statement that creates the row. It changes no row if one exists.
     pub(super) fn insert(&self, new: &str) -> String {
         let (key, label, new, never) = (hex(self.key), hex(self.label), hex(new), i64::MAX);
-        // Listings skip a claim that is held and has no row in `distributed_locks`. Cleanup skips one that never expires.
+        // The row is stored as a held claim that never expires. Listings skip it, because it has no row in
+        // `distributed_locks`, and the sweep skips it, because it has not expired.
         format!(
             "INSERT INTO leasehold_claim (name, seq, id, peer, capacity, weight, ttl, at_least, joined, deadline, keep_until,
                                           held, revoked, owner, payload)
@@ -48,7 +49,7 @@ impl Reserved<'_> {
             Some(new) => format!("UPDATE leasehold_claim SET payload = _utf8mb4 x'{}'", hex(new)),
             None => "DELETE FROM leasehold_claim".to_owned(),
         };
-        // The collation would ignore trailing spaces.
+        // Compare as binary, because the column's collation would ignore trailing spaces.
         format!(
             "{change} WHERE name = x'{}' AND CAST(payload AS BINARY) = x'{}'",
             hex(self.key),
@@ -61,7 +62,8 @@ impl Reserved<'_> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Access<'a> {
     Read,
-    /// The statements are one transaction on the row with this key, which is retried until it meets no other.
+    /// The statements run as one transaction on the row with this key. It is retried whenever it conflicts with another
+    /// transaction.
     Write(&'a [u8]),
 }
 
@@ -75,24 +77,26 @@ pub(super) async fn request<T: FromRow>(
     let context = &inner.context;
     let fail = |e| error::request(operation, &context.address, e);
     let unreadable = |_| fail(Cause::Other("a row of the response cannot be read".into()));
-    // The main connection must wait neither for a row nor for other nodes.
-    let lane = if access != Access::Read || inner.clustered { Lane::Side } else { Lane::Main };
-    let (mut idle, mut reconnected) = ((lane == Lane::Side).then(|| inner.pool.idle_main()).flatten(), false);
+    // Writes, and all requests in a cluster, belong on the second connection, because the main one must not wait for a row
+    // lock or for other nodes. If the main connection is idle, a write first tries it without waiting.
+    let role = if access != Access::Read || inner.is_clustered { Role::Second } else { Role::Main };
+    let (mut idle, mut reconnected) =
+        ((role == Role::Second).then(|| inner.pool.idle_main()).flatten(), false);
     loop {
         let (mut session, may_wait) = match idle.take() {
             Some(main) => (main, false),
-            None => (inner.pool.session(lane).await?, true),
+            None => (inner.pool.session(role).await?, true),
         };
         let request = run(&mut session.conn, access, may_wait, statements);
-        let answer = context.answer(operation, pin!(request)).await?;
+        let answer = context.timed(operation, pin!(request)).await?;
         match answer.map_err(fail) {
-            Err(e) if !may_wait && error::cause(&e).is_some_and(is_conflict) => session.keep(),
+            Err(e) if !may_wait && error::cause(&e).is_some_and(is_conflict) => session.put_back(),
             Err(e) if !may_wait && error::cause(&e).is_some_and(error::is_session_replaced) => {}
             Ok(rows) => {
-                session.keep();
+                session.put_back();
                 return rows.into_iter().map(|row| T::from_row_opt(row).map_err(unreadable)).collect();
             }
-            // The server may have closed an idle connection long ago.
+            // Repeat a read once on a new connection, because the server may have closed an idle connection long ago.
             Err(e) if error::is_closed(&e) && access == Access::Read && !reconnected => reconnected = true,
             Err(e) if error::cause(&e).is_some_and(error::is_dropped) && !reconnected => reconnected = true,
             Err(e) => return Err(e),
@@ -127,5 +131,5 @@ async fn run(
 }
 
 fn is_conflict(cause: &Cause) -> bool {
-    error::is_passing(cause) || error::is_lock_wait_timeout(cause)
+    error::is_retryable(cause) || error::is_lock_wait_timeout(cause)
 }

@@ -6,7 +6,7 @@ use leasehold_core::engine::Swap;
 use crate::queue::state::Inner;
 use crate::records::reserved::{self, Access, Reserved};
 
-/// No lock has a name with a control character.
+/// The setting's row. Its key cannot collide with a lock, because lock names contain no control characters.
 const ROW: Reserved<'_> = Reserved { key: b"\x01setting", label: "leasehold setting: do not delete" };
 
 /// Applies `change` and returns the value, in one transaction on the primary.

@@ -7,8 +7,8 @@ use mysql_async::Row;
 use crate::error;
 use crate::schema::sql::{first_column, get};
 
-/// `leasehold:` and the id of a claim.
-const OWNER_CHARS: u64 = 42;
+/// The minimum width of `owner_id`: it must hold `leasehold:` and the 32 digits of a claim id.
+const OWNER_ID_MIN: u64 = 42;
 
 const COLUMNS: &str = "
     SELECT LOWER(column_name), column_type, data_type, COALESCE(character_maximum_length, 0),
@@ -16,7 +16,7 @@ const COLUMNS: &str = "
            extra LIKE '%on update%', is_nullable = 'YES'
       FROM information_schema.columns WHERE table_schema = DATABASE() AND table_name = 'distributed_locks'";
 
-const KEYED: &str = "
+const UNIQUE_KEY: &str = "
     SELECT COUNT(*) FROM (
         SELECT index_name FROM information_schema.statistics
          WHERE table_schema = DATABASE() AND table_name = 'distributed_locks' AND non_unique = 0
@@ -28,26 +28,27 @@ const INNODB: &str = "
     SELECT COUNT(*) FROM information_schema.tables
      WHERE table_schema = DATABASE() AND table_name = 'distributed_locks' AND engine = 'InnoDB'";
 
-/// The engine's own tables that have no transactions or row locks.
+/// Finds those of the engine's own tables that are not InnoDB, and so have no transactions or row locks.
 const OWN_NOT_INNODB: &str = "
     SELECT table_name FROM information_schema.tables
      WHERE table_schema = DATABASE() AND table_name IN ('leasehold_claim', 'leasehold_note') AND engine <> 'InnoDB'";
 
-pub(super) const QUERIES: [&str; 4] = [COLUMNS, KEYED, INNODB, OWN_NOT_INNODB];
+pub(super) const QUERIES: [&str; 4] = [COLUMNS, UNIQUE_KEY, INNODB, OWN_NOT_INNODB];
 
 struct Column {
     name: String,
-    /// As the server writes it: `varchar(100)`.
+    /// The full type, as the server prints it, such as `varchar(100)`.
     kind: String,
-    base: String,
+    data_type: String,
     length: u64,
     precision: u64,
-    must_be_given: bool,
-    changes_by_itself: bool,
-    may_be_null: bool,
+    is_required: bool,
+    has_on_update: bool,
+    is_nullable: bool,
 }
 
-/// Checks the results of [`QUERIES`]. If the table exists, returns how many bytes a name may have in it.
+/// Checks the results of [`QUERIES`]. Returns the maximum length of a lock name in bytes, or `None` if the table does not
+/// exist.
 pub(super) fn check(
     [rows, keyed, innodb, not_innodb]: [Vec<Row>; 4],
     address: &str,
@@ -58,18 +59,18 @@ pub(super) fn check(
     }
     let columns: Vec<Column> =
         rows.iter().map(column).collect::<std::result::Result<_, _>>().map_err(fail)?;
-    let mut wrong = wrongs(&columns);
+    let mut problems = column_problems(&columns);
     if first_column::<u64>(&keyed).map_err(fail)? == [0] {
-        wrong.push("`lock_name` alone is not its primary key".to_owned());
+        problems.push("`lock_name` alone is not its primary key".to_owned());
     }
     if first_column::<u64>(&innodb).map_err(fail)? != [1] {
-        wrong.push("its engine is not InnoDB".to_owned());
+        problems.push("its engine is not InnoDB".to_owned());
     }
-    if !wrong.is_empty() {
+    if !problems.is_empty() {
         let message = format!(
             "the table `distributed_locks` has an incompatible definition and was not altered: {}; compare it with \
              the output of `leasehold schema mysql`, or use another database",
-            wrong.join("; ")
+            problems.join("; ")
         );
         return Err(Error::new(ErrorKind::Corrupt, "connect", message).with("database", address));
     }
@@ -85,54 +86,54 @@ fn column(row: &Row) -> std::result::Result<Column, mysql_async::Error> {
     Ok(Column {
         name: get(row, 0)?,
         kind: get(row, 1)?,
-        base: get(row, 2)?,
+        data_type: get(row, 2)?,
         length: get(row, 3)?,
         precision: get(row, 4)?,
-        must_be_given: get(row, 5)?,
-        changes_by_itself: get(row, 6)?,
-        may_be_null: get(row, 7)?,
+        is_required: get(row, 5)?,
+        has_on_update: get(row, 6)?,
+        is_nullable: get(row, 7)?,
     })
 }
 
-fn wrongs(columns: &[Column]) -> Vec<String> {
-    let mut wrong = Vec::new();
-    let mut one = |name: &str, wants: &str, judge: &dyn Fn(&Column) -> Option<&'static str>| match columns
+fn column_problems(columns: &[Column]) -> Vec<String> {
+    let mut problems = Vec::new();
+    let mut expect = |name: &str, wants: &str, judge: &dyn Fn(&Column) -> Option<&'static str>| match columns
         .iter()
         .find(|column| column.name == name)
     {
-        None => wrong.push(format!("there is no column `{name}` ({wants})")),
+        None => problems.push(format!("there is no column `{name}` ({wants})")),
         Some(column) => {
             if let Some(why) = judge(column) {
-                wrong.push(format!("`{name}` is {}, expected {wants}: {why}", column.kind));
+                problems.push(format!("`{name}` is {}, expected {wants}: {why}", column.kind));
             }
         }
     };
-    one("lock_name", "varbinary(255)", &|column| match column.base.as_str() {
+    expect("lock_name", "varbinary(255)", &|column| match column.data_type.as_str() {
         "varbinary" => None,
         "varchar" | "char" | "text" => Some("text comparison ignores trailing spaces or case"),
         _ => Some("names are byte strings"),
     });
-    one("owner_id", "varchar(255)", &|column| match column.base.as_str() {
-        "varchar" | "varbinary" if column.length >= OWNER_CHARS => None,
+    expect("owner_id", "varchar(255)", &|column| match column.data_type.as_str() {
+        "varchar" | "varbinary" if column.length >= OWNER_ID_MIN => None,
         "varchar" | "varbinary" => Some("owners need 42 characters"),
         _ => Some("owners are text"),
     });
-    one("expires_at", "timestamp(6) not null", &|column| match column.base.as_str() {
-        _ if column.changes_by_itself => Some("it has an `ON UPDATE` clause"),
-        "timestamp" if column.may_be_null => Some("it is nullable"),
+    expect("expires_at", "timestamp(6) not null", &|column| match column.data_type.as_str() {
+        _ if column.has_on_update => Some("it has an `ON UPDATE` clause"),
+        "timestamp" if column.is_nullable => Some("it is nullable"),
         "timestamp" if column.precision >= 3 => None,
         "timestamp" => Some("it would round expiry times"),
         "datetime" => Some("its meaning depends on the time zone"),
         _ => Some("it must hold a time"),
     });
-    one("created_at", "timestamp(6)", &|column| match column.base.as_str() {
+    expect("created_at", "timestamp(6)", &|column| match column.data_type.as_str() {
         "timestamp" => None,
         "datetime" => Some("its meaning depends on the time zone"),
         _ => Some("it must hold a time"),
     });
     let known = |name: &str| ["lock_name", "owner_id", "expires_at", "created_at"].contains(&name);
-    for column in columns.iter().filter(|column| column.must_be_given && !known(&column.name)) {
-        wrong.push(format!("`{}` is required and has no default", column.name));
+    for column in columns.iter().filter(|column| column.is_required && !known(&column.name)) {
+        problems.push(format!("`{}` is required and has no default", column.name));
     }
-    wrong
+    problems
 }

@@ -1,4 +1,4 @@
-//! The tables: found, made, or refused.
+//! Finds, creates or upgrades the tables and procedures, and refuses those that this release cannot use.
 
 use leasehold_core::examine::{Finding, Severity, exclusion_at_risk};
 use leasehold_core::kit::sql_table::loss::LOST;
@@ -9,19 +9,20 @@ use mysql_async::{Conn, Error as Cause};
 use crate::error;
 use crate::schema::loss::{self, Loss};
 use crate::schema::server_version::{MARIADB, is_before};
-use crate::schema::sql::{NO_ROW_WAIT, first_column, get, if_permitted, one, result_sets};
+use crate::schema::sql::{NO_ROW_WAIT, first_column, get, if_permitted, one_row, result_sets};
 use crate::schema::{CLOCK, check, statements};
 
-/// The version of the schema that this release makes.
+/// The version of the schema that this release creates.
 const VERSION: u32 = 105;
 
-/// Programs use tables of any version of their own era, and refuse those of a later one. So within an era none may need what its
-/// first tables lack: a change that does begins the next hundred.
-fn era(version: u32) -> u32 {
+/// The hundreds of a schema version. A release works with every schema of its own generation, and refuses a later
+/// generation. So no release may depend on anything that the first schema of its generation lacks. A change that would must
+/// start the next hundred.
+fn generation(version: u32) -> u32 {
     version / 100
 }
 
-/// How this engine's transactions run, whatever the server's defaults are.
+/// The session settings for this engine's transactions, which override the server's defaults.
 const TRANSACTIONS: &str = "
     SET SESSION innodb_lock_wait_timeout = 1;
     SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED;
@@ -32,39 +33,42 @@ const STORED_VERSION: &str = "SELECT COALESCE(MAX(version), 0) FROM leasehold_sc
 const PROCEDURES: [&str; 5] =
     ["leasehold_await", "leasehold_work", "leasehold_renew", "leasehold_follow", "leasehold_hear"];
 
-/// Who makes the schema does so alone, and waits for that as long as it may.
-const ALONE: &str = "DO GET_LOCK(CONCAT('leasehold schema ', LEFT(SHA2(DATABASE(), 256), 40)), 3600)";
-const NOT_ALONE: &str = "DO RELEASE_LOCK(CONCAT('leasehold schema ', LEFT(SHA2(DATABASE(), 256), 40)))";
+/// Takes a named lock, so that only one client at a time creates or upgrades the schema. The wait is long enough that the
+/// client's own timeout normally ends it first.
+const LOCK_SCHEMA: &str = "DO GET_LOCK(CONCAT('leasehold schema ', LEFT(SHA2(DATABASE(), 256), 40)), 3600)";
+const UNLOCK_SCHEMA: &str = "DO RELEASE_LOCK(CONCAT('leasehold schema ', LEFT(SHA2(DATABASE(), 256), 40)))";
 
 /// Deletes the notifications that no client has read within a minute.
-const CLEAN: &str = "DELETE FROM leasehold_note WHERE written < @leasehold_clock - 60000000";
+const PRUNE: &str = "DELETE FROM leasehold_note WHERE written < @leasehold_clock - 60000000";
 
-/// Raises the tokens to the clock. A lower number changes nothing. It takes no variables.
-const RAISE: &str = "EXECUTE IMMEDIATE CONCAT('DO SETVAL(leasehold_token, ', @leasehold_clock, ')')";
+/// Raises the token sequence to the clock, on MariaDB. `SETVAL` ignores a value below the current one. It accepts no
+/// variables, so the statement is built as text.
+const RAISE_TOKENS: &str = "EXECUTE IMMEDIATE CONCAT('DO SETVAL(leasehold_token, ', @leasehold_clock, ')')";
 
-/// The same without sequences: a number that is put raises the counter for good, also where the row is undone.
-const RAISE_BY_ROW: &str = "
+/// Raises the token counter to the clock, on MySQL, which has no sequences. Inserting an explicit value raises the
+/// `AUTO_INCREMENT` counter permanently, even though the row is rolled back.
+const RAISE_TOKENS_BY_ROW: &str = "
     BEGIN;
     INSERT INTO leasehold_claim (name, seq, id, peer, capacity, weight, ttl, at_least, joined, deadline, keep_until, held,
                                  revoked, owner)
     VALUES ('', @leasehold_clock, '', '', 1, 1, 0, 0, 0, 0, 0, FALSE, FALSE, '');
     ROLLBACK";
 
-/// The schema that a database has.
+/// What [`prepare`] found out about the installed schema.
 pub(crate) struct Installed {
-    /// How many bytes a name may have.
+    /// The maximum length of a lock name, in bytes.
     pub(crate) name_max: usize,
     /// Whether `leasehold_work` can serve a waiter under a shared row lock.
     pub(crate) has_shared_mode: bool,
-    /// The warning that the tables were lost a moment ago.
+    /// The warning that locks are paused because the tables were recently lost, if they are.
     pub(crate) pause: Option<Finding>,
-    /// Whether a claim may be waiting for any lock. It selects the fast path's first statement.
+    /// Whether a claim may be waiting for any lock in the database. This decides which statement the fast path tries first.
     pub(crate) has_waiters: bool,
 }
 
-/// What a database has of the schema.
+/// Which parts of the schema exist in a database.
 struct Survey {
-    /// `None` if `distributed_locks` is missing.
+    /// The maximum length of a lock name, or `None` if `distributed_locks` is missing.
     name_max: Option<usize>,
     visible: Vec<String>,
     version: u32,
@@ -72,7 +76,7 @@ struct Survey {
 
 impl Survey {
     /// Sets [`TRANSACTIONS`] and checks the tables, in one round trip.
-    async fn of(conn: &mut Conn, address: &str) -> Result<Self> {
+    async fn read(conn: &mut Conn, address: &str) -> Result<Self> {
         let fail = |e| error::request("connect", address, e);
         let (checks, objects) = (check::QUERIES.join(";"), loss::visible_objects());
         let sql = format!("{TRANSACTIONS}; {checks}; {objects}; {STORED_VERSION}");
@@ -87,8 +91,9 @@ impl Survey {
     }
 }
 
-/// Finds, creates or upgrades the schema, raises the tokens to the clock, and leaves the session ready for requests. The schema
-/// has `existed` if this engine has used it.
+/// Finds, creates or upgrades the schema, raises the token counter to the clock, and leaves the session ready for requests.
+/// `version` is the server's version string. `existed` says that this engine has used the schema before, so that missing
+/// tables must have been dropped.
 pub(crate) async fn prepare(
     conn: &mut Conn,
     (version, is_cluster_node): (&str, bool),
@@ -97,40 +102,41 @@ pub(crate) async fn prepare(
 ) -> Result<Installed> {
     let fail = |e| error::request("connect", address, e);
     let refuse = |kind, message: String| Error::new(kind, "connect", message).with("database", address);
-    // Before these, rows could not be skipped that somebody else has locked, or lists be taken for tables.
+    // Older servers lack `SKIP LOCKED` or `JSON_TABLE`.
     if is_before(version, (10, 6, 0), (8, 0, 4)) {
         let message = format!("leasehold needs MySQL 8.0.4 or MariaDB 10.6, or later; this is {version}");
         return Err(refuse(ErrorKind::Unsupported, message));
     }
-    let mut survey = Survey::of(conn, address).await?;
+    let mut survey = Survey::read(conn, address).await?;
     let (known, sequences) = (survey.version, version.contains(MARIADB));
-    let usable = era(known) == era(VERSION);
-    // MySQL would forget who may use the procedures.
+    let usable = generation(known) == generation(VERSION);
+    // On MySQL, which has no sequences, replacing the procedures drops their grants. So a usable schema is not upgraded
+    // there.
     let upgrades = known < VERSION && (sequences || !usable);
     let lost = loss::detect(conn, &survey.visible, sequences, existed).await.map_err(fail)?;
-    if upgrades || lost.is_some() && era(known) <= era(VERSION) {
-        match make(conn, sequences, existed).await {
-            Err(Cause::Server(said))
-                if lost == Some(Loss::Tables) && matches!(said.code, 1044 | 1142 | 1227 | 1370) =>
+    if upgrades || lost.is_some() && generation(known) <= generation(VERSION) {
+        match install(conn, sequences, existed).await {
+            Err(Cause::Server(err))
+                if lost == Some(Loss::Tables) && matches!(err.code, 1044 | 1142 | 1227 | 1370) =>
             {
                 let message = format!(
                     "{LOST}, and this user cannot recreate them ({}); ask an administrator to run the output of \
                      `leasehold schema mysql` and the grants, once the longest TTL has passed",
-                    said.message
+                    err.message
                 );
                 return Err(refuse(ErrorKind::Denied, exclusion_at_risk(message)));
             }
-            // Who may not change them uses them as they are.
+            // A user that may not upgrade the schema uses it as it is.
             Err(_) if usable && lost.is_none() => {}
-            made => made.map_err(fail)?,
+            result => result.map_err(fail)?,
         }
-        survey = Survey::of(conn, address).await?;
+        survey = Survey::read(conn, address).await?;
     } else if survey.name_max.is_none() {
         // Another client may have created the table meanwhile.
-        survey = Survey::of(conn, address).await?;
+        survey = Survey::read(conn, address).await?;
     }
     let Survey { name_max, visible, version: known } = survey;
-    if era(known) > era(VERSION) {
+    if generation(known) > generation(VERSION) {
         let message = format!(
             "the tables have schema version {known}, but this release supports {VERSION}; upgrade leasehold, or use another \
              database"
@@ -138,9 +144,9 @@ pub(crate) async fn prepare(
         return Err(refuse(ErrorKind::Unsupported, message));
     }
     restore_procedures(conn, &visible, address).await?;
-    let raise = if sequences { RAISE } else { RAISE_BY_ROW };
+    let raise = if sequences { RAISE_TOKENS } else { RAISE_TOKENS_BY_ROW };
     let mut sql =
-        format!("SET @leasehold_clock = {CLOCK}; {CLEAN}; {raise}; {NO_ROW_WAIT}; {}", loss::pause_query());
+        format!("SET @leasehold_clock = {CLOCK}; {PRUNE}; {raise}; {NO_ROW_WAIT}; {}", loss::pause_query());
     if sequences && !is_cluster_node {
         sql += "; SELECT NEXTVAL(leasehold_wait) >= UNIX_TIMESTAMP() * 1000000";
     }
@@ -155,9 +161,10 @@ pub(crate) async fn prepare(
     })
 }
 
-/// Whether the procedures are this release's. Connecting cannot replace them on MySQL, or without the privilege.
+/// Reports whether the procedures are up to date. They can be outdated because connecting does not replace them on MySQL,
+/// and cannot without the privilege.
 pub(crate) async fn finding(conn: &mut Conn) -> std::result::Result<Finding, Cause> {
-    let known = version_of(conn).await?;
+    let known = stored_version(conn).await?;
     if known >= VERSION {
         return Ok(Finding::fine("schema", format!("the tables and procedures have schema version {known}")));
     }
@@ -183,13 +190,13 @@ async fn restore_procedures(conn: &mut Conn, visible: &[String], address: &str) 
     for statement in statements().filter(creates).collect::<Vec<_>>() {
         match conn.query_drop(statement.replace("/*M!100300 OR REPLACE */", "")).await {
             // Another client has just created it.
-            Err(Cause::Server(said)) if said.code == 1304 => {}
-            Err(Cause::Server(said)) if matches!(said.code, 1044 | 1142 | 1227 | 1370) => {
+            Err(Cause::Server(err)) if err.code == 1304 => {}
+            Err(Cause::Server(err)) if matches!(err.code, 1044 | 1142 | 1227 | 1370) => {
                 let message = format!(
                     "the procedures {} are missing or not granted to this user, and creating them failed ({}); ask an \
                      administrator to run the output of `leasehold schema mysql`, including the grants for this user",
                     missing.join(", "),
-                    said.message
+                    err.message
                 );
                 return Err(Error::new(ErrorKind::Denied, "connect", message).with("database", address));
             }
@@ -199,17 +206,18 @@ async fn restore_procedures(conn: &mut Conn, visible: &[String], address: &str) 
     Ok(())
 }
 
-/// Repairs a loss and runs the script, unless another client has done so meanwhile.
-async fn make(conn: &mut Conn, sequences: bool, existed: bool) -> std::result::Result<(), Cause> {
-    // Some Galera releases refuse `GET_LOCK`. Every statement of the schema can be repeated.
-    if_permitted(conn, ALONE.to_owned()).await?;
-    let made = async {
+/// Recreates lost tables and runs the schema script, unless another client has done so meanwhile.
+async fn install(conn: &mut Conn, sequences: bool, existed: bool) -> std::result::Result<(), Cause> {
+    // Some Galera releases refuse `GET_LOCK`. Continuing without the lock is safe, because every statement of the schema
+    // can be repeated.
+    if_permitted(conn, LOCK_SCHEMA.to_owned()).await?;
+    let result = async {
         let visible: Vec<String> = conn.query(loss::visible_objects()).await?;
         if let Some(lost) = loss::detect(conn, &visible, sequences, existed).await? {
             loss::repair(conn, lost).await?;
         }
-        // Of a table that is not there no version is known.
-        if version_of(conn).await.unwrap_or(0) < VERSION {
+        // Reading the version fails if its table does not exist yet, which counts as version 0.
+        if stored_version(conn).await.unwrap_or(0) < VERSION {
             for statement in statements() {
                 conn.query_drop(statement).await?;
             }
@@ -217,11 +225,11 @@ async fn make(conn: &mut Conn, sequences: bool, existed: bool) -> std::result::R
         Ok(())
     }
     .await;
-    if_permitted(conn, NOT_ALONE.to_owned()).await?;
-    made
+    if_permitted(conn, UNLOCK_SCHEMA.to_owned()).await?;
+    result
 }
 
-/// The version of the tables; 0 for those that somebody began to make.
-async fn version_of(conn: &mut Conn) -> std::result::Result<u32, Cause> {
-    get(&one(conn, STORED_VERSION).await?, 0)
+/// The schema version that the database records, or 0 if an installation was started and has not finished.
+async fn stored_version(conn: &mut Conn) -> std::result::Result<u32, Cause> {
+    get(&one_row(conn, STORED_VERSION).await?, 0)
 }

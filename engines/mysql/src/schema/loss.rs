@@ -1,4 +1,5 @@
-//! Lock tables that another tool has dropped: detects that, and recreates them with a pause. See ADR 60.
+//! Detects that another tool has dropped the lock tables, and recreates them. The new tables grant no lock during a pause
+//! of one default TTL, because the holders of the lost locks may still be running. See ADR 60.
 
 use leasehold_core::client::TTL_DEFAULT;
 use leasehold_core::examine::{Finding, Severity};
@@ -7,16 +8,17 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Result, Row};
 
 use crate::error;
-use crate::schema::sql::{get, if_permitted, one};
+use crate::schema::sql::{get, if_permitted, one_row};
 use crate::schema::{CLOCK, statements};
 
 const REMEDY: &str =
     "keep the tables in a database of their own; docs/engines/mysql.md shows how to move them";
 
-/// The reserved `peer` in `leasehold_note` whose `token` is the end of the pause.
+/// The reserved `peer` of the row in `leasehold_note` whose `token` column holds the time at which the pause ends.
 const PAUSE: &str = "_binary 'leasehold: pause'";
 
-/// In the order in which the script creates them, so an unfinished installation has a prefix of them.
+/// The schema's objects, in the order in which the script creates them. An unfinished installation has only the first few,
+/// whereas a gap in the list means that an object was dropped.
 const OBJECTS: [&str; 7] = [
     "distributed_locks",
     "leasehold_token",
@@ -30,7 +32,7 @@ const OBJECTS: [&str; 7] = [
 /// What is missing from an installation that was complete.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Loss {
-    /// Only MariaDB's sequences, so every holder is still recorded.
+    /// Only MariaDB's sequences are missing, so every holder is still recorded.
     Sequences,
     Tables,
 }
@@ -46,7 +48,8 @@ pub(crate) fn visible_objects() -> String {
     )
 }
 
-/// Looks for a missing object beside `visible` remains. If the tables have `existed` for this client, it needs no remains.
+/// Looks for a dropped object. An object counts as dropped if it is missing although one that the script creates later is
+/// `visible`. If `existed` is set, this client has used the tables before, so every missing object counts as dropped.
 pub(crate) async fn detect(
     conn: &mut Conn,
     visible: &[String],
@@ -62,21 +65,24 @@ pub(crate) async fn detect(
             "leasehold_token" | "leasehold_wait" if has_sequences => found.unwrap_or(Loss::Sequences),
             _ => continue,
         };
-        // The list lacks what this user may not use, and what a concurrent installation has just created.
+        // Query the object to confirm that it is missing. `visible` omits objects on which this user has no privilege, and
+        // those that a concurrent installation has just created.
         match conn.query_drop(format!("SELECT 1 FROM {name} LIMIT 0")).await {
             Err(e) if error::is_dropped(&e) => found = Some(loss),
-            Err(mysql_async::Error::Server(said)) if said.code == 1142 => {}
+            Err(mysql_async::Error::Server(err)) if err.code == 1142 => {}
             read => read?,
         }
     }
     Ok(found)
 }
 
-/// Creates what is missing. Running clients use each object as soon as it exists, so the pause and the procedure that observes it
-/// come first, and the counters start at the clock.
+/// Recreates the missing objects. The order matters, because running clients use each object as soon as it exists: the
+/// pause, and the procedure that enforces it, come before the lock tables. For the same reason, the token counters are
+/// created with the clock as their first value.
 pub(crate) async fn repair(conn: &mut Conn, loss: Loss) -> Result<()> {
     let clock =
-        one(conn, &format!("SELECT {CLOCK}, CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS SIGNED)")).await?;
+        one_row(conn, &format!("SELECT {CLOCK}, CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS SIGNED)"))
+            .await?;
     let (token, now): (u64, u64) = (get(&clock, 0)?, get(&clock, 1)?);
     let end = now + TTL_DEFAULT.as_secs() * 1_000_000;
     let with = |words| statements().filter(move |statement| statement.contains::<&str>(words));
@@ -86,19 +92,23 @@ pub(crate) async fn repair(conn: &mut Conn, loss: Loss) -> Result<()> {
     if loss == Loss::Tables {
         let note: String = with("EXISTS leasehold_note").collect();
         let pause = format!("SELECT {PAUSE} AS peer, {end} AS token, '' AS id, {end} AS written");
-        // An earlier pause may have been dropped, so the table should never be seen empty. With GTIDs, MySQL before 8.0.21 refuses this.
+        // Create the table and its pause row in one statement. The dropped table may have held an earlier pause, so no
+        // client should see the new one empty. With GTIDs, MySQL before 8.0.21 refuses this statement, and the two steps
+        // below do the same separately.
         drop(conn.query_drop(format!("{note} {pause}")).await);
         steps.extend([note, format!("INSERT IGNORE INTO leasehold_note (peer, token, id, written) {pause}")]);
         let observes = "SELECT 1 FROM information_schema.routines
                          WHERE routine_schema = DATABASE() AND routine_name = 'leasehold_work' AND routine_comment = 'observes the pause'";
-        // On MySQL, replacing a procedure drops its grants.
+        // Replace the procedures only if they do not enforce the pause, because on MySQL replacing a procedure drops its
+        // grants.
         if conn.query_first::<u8, _>(observes).await?.is_none() {
             steps.extend(with(" PROCEDURE ").map(str::to_owned));
         }
         steps.extend(
             with("EXISTS leasehold_claim").map(|create| format!("{create} AUTO_INCREMENT = {token}")),
         );
-        // The fast path calls no procedure. The cast fails with error 1292, after which clients use `leasehold_work`.
+        // The fast path calls no procedure, so a constraint makes it observe the pause. During the pause, the cast in the
+        // constraint fails with error 1292, and the client then falls back to `leasehold_work`.
         let check = format!(
             "/*M!100300 , CONSTRAINT leasehold_pause CHECK (
                  UNIX_TIMESTAMP(created_at) > {} OR owner_id NOT LIKE 'leasehold:% %' OR CAST(owner_id AS SIGNED)) */) ENGINE",
@@ -113,7 +123,7 @@ pub(crate) async fn repair(conn: &mut Conn, loss: Loss) -> Result<()> {
     Ok(())
 }
 
-/// A warning, while the pause after a loss lasts.
+/// Returns a warning if locks are currently paused because the tables were lost.
 pub(crate) async fn pause(conn: &mut Conn) -> Result<Option<Finding>> {
     pause_in(&if_permitted(conn, pause_query()).await?.unwrap_or_default())
 }
@@ -133,7 +143,8 @@ pub(crate) fn pause_in(rows: &[Row]) -> Result<Option<Finding>> {
     Ok(Some(Finding::new("lock-space", Severity::Warning, message, REMEDY)))
 }
 
-/// Looks for the tables in which migration tools keep their history.
+/// Warns if the database has the history table of a migration tool, because such a tool may drop tables that it does not
+/// know.
 pub(crate) async fn migration_tools(conn: &mut Conn) -> Result<Finding> {
     let sql = "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE() ORDER BY 1";
     let tables: Vec<String> = conn.query(sql).await?;

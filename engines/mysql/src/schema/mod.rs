@@ -28,7 +28,7 @@ pub const SCHEMA: &str = concat!(
 /// The server's clock in microseconds, capped so that a wrong clock cannot use up all tokens.
 const CLOCK: &str = "LEAST(CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS SIGNED), 4503599627370496)";
 
-/// The statements of the schema, without what only the command line client knows.
+/// The statements of [`SCHEMA`], without the `DELIMITER` lines, which only the command-line client understands.
 fn statements() -> impl Iterator<Item = &'static str> {
     SCHEMA
         .split("\n;;\n")
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_schema_falls_into_its_statements() {
+    fn the_script_splits_into_its_statements() {
         let heads: Vec<&str> = statements()
             .map(|statement| statement.lines().find(|line| !line.starts_with("--")).unwrap())
             .collect();

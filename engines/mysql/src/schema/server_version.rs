@@ -1,9 +1,9 @@
 //! Compares the server's version with a required one.
 
-/// What MariaDB says of itself in its version.
+/// The text that MariaDB includes in its version string.
 pub(super) const MARIADB: &str = "MariaDB";
 
-/// Whether a server is older than this release of MariaDB, or of MySQL.
+/// Whether `version` is older than `mariadb` on a MariaDB server, or older than `mysql` on any other.
 pub(crate) fn is_before(version: &str, mariadb: (u32, u32, u32), mysql: (u32, u32, u32)) -> bool {
     let mut numbers = version.split(|c: char| !c.is_ascii_digit()).map(|part| part.parse().unwrap_or(0u32));
     let mut next = || numbers.next().unwrap_or_default();
@@ -16,7 +16,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_servers_are_known_by_their_version() {
+    fn old_servers_are_recognized_by_their_version() {
         for old in ["5.7.44-log", "8.0.0-dmr", "10.5.29-MariaDB-1", "5.5.68-MariaDB"] {
             assert!(is_before(old, (10, 6, 0), (8, 0, 4)), "{old}");
         }

@@ -7,8 +7,8 @@ use mysql_async::{Conn, Error, QueryResult, Row};
 
 use crate::error;
 
-/// The session's setting between transactions: single statements do not wait for rows. Procedures need a timeout above zero, or
-/// `SKIP LOCKED` fails in MariaDB 10.11.
+/// The session's setting between transactions, with which single statements do not wait for row locks. It must be raised
+/// before a procedure is called, because `SKIP LOCKED` fails in MariaDB 10.11 if the timeout is zero.
 pub(crate) const NO_ROW_WAIT: &str = "SET SESSION innodb_lock_wait_timeout = /*M!100300 0 * */ 1"; // MySQL's minimum is 1
 
 pub(crate) fn missing_result() -> Error {
@@ -21,29 +21,30 @@ pub(crate) async fn rows(conn: &mut Conn, sql: String) -> Result<Vec<Row>, Error
 }
 
 /// The rows of all result sets.
-pub(crate) async fn collect(mut answers: QueryResult<'_, 'static, impl Protocol>) -> Result<Vec<Row>, Error> {
+pub(crate) async fn collect(mut results: QueryResult<'_, 'static, impl Protocol>) -> Result<Vec<Row>, Error> {
     let mut rows = Vec::new();
-    while !answers.is_empty() {
-        rows.extend(answers.collect::<Row>().await?);
+    while !results.is_empty() {
+        rows.extend(results.collect::<Row>().await?);
     }
-    // Until this call, a failed statement looks like the end of the results.
-    answers.drop_result().await?;
+    // The driver reports a failed statement only from this call. In the loop above, a failure looks like the end of the
+    // results.
+    results.drop_result().await?;
     Ok(rows)
 }
 
-/// Runs statements, and returns the rows of each of the first `N` queries. The server may refuse what follows them, so that has a
-/// result of its own.
+/// Runs statements, and returns the rows of each of the first `N` queries. The remaining statements have a separate
+/// `Result`, so that the caller still gets those rows if the server refuses a later statement.
 pub(crate) async fn result_sets<const N: usize>(
     conn: &mut Conn,
     sql: String,
 ) -> Result<([Vec<Row>; N], Result<Vec<Row>, Error>), Error> {
-    let (mut answers, mut sets) = (conn.query_iter(sql).await?, Vec::new());
-    while sets.len() < N && !answers.is_empty() {
-        let is_query = !answers.columns_ref().is_empty();
-        sets.extend(is_query.then_some(answers.collect().await?));
+    let (mut results, mut sets) = (conn.query_iter(sql).await?, Vec::new());
+    while sets.len() < N && !results.is_empty() {
+        let is_query = !results.columns_ref().is_empty();
+        sets.extend(is_query.then_some(results.collect().await?));
     }
-    match (collect(answers).await, sets.try_into()) {
-        (Err(e), _) if error::is_of_the_connection(&e) => Err(e),
+    match (collect(results).await, sets.try_into()) {
+        (Err(e), _) if error::is_connection_broken(&e) => Err(e),
         (rest, Ok(sets)) => Ok((sets, rest)),
         (rest, Err(_)) => Err(rest.err().unwrap_or_else(missing_result)),
     }
@@ -57,12 +58,12 @@ pub(crate) fn first_column<T: FromValue>(rows: &[Row]) -> Result<Vec<T>, Error> 
 /// The rows of a statement, or `None` if the server or a proxy refuses it.
 pub(crate) async fn if_permitted(conn: &mut Conn, statement: String) -> Result<Option<Vec<Row>>, Error> {
     match rows(conn, statement).await {
-        Err(e) if !error::is_of_the_connection(&e) => Ok(None),
+        Err(e) if !error::is_connection_broken(&e) => Ok(None),
         answer => answer.map(Some),
     }
 }
 
-pub(super) async fn one(conn: &mut Conn, query: &str) -> Result<Row, Error> {
+pub(super) async fn one_row(conn: &mut Conn, query: &str) -> Result<Row, Error> {
     conn.query_first(query).await?.ok_or_else(|| Error::Other("it did not answer".into()))
 }
 
@@ -90,7 +91,7 @@ pub(crate) fn micros(span: Duration) -> i64 {
     i64::try_from(span.as_micros()).unwrap_or(i64::MAX)
 }
 
-/// Converts microseconds. A missing or negative value is zero.
+/// Converts microseconds into a duration. A missing or negative value becomes zero.
 pub(crate) fn span(micros: Option<i64>) -> Duration {
     Duration::from_micros(micros.unwrap_or_default().max(0).unsigned_abs())
 }

@@ -13,7 +13,7 @@ pub(crate) use crate::system::tunnel::connect as connect_by_tunnel;
 
 /// The idle time before the first TCP keepalive probe.
 pub(crate) const KEEPALIVE: Duration = Duration::from_secs(10);
-/// The tunnel needs a socket that only this user can reach.
+/// Always fails, because the TLS tunnel needs a Unix socket that only this user can reach.
 #[cfg(windows)]
 pub(crate) async fn connect_by_tunnel(
     _: &mysql_async::Opts,

@@ -24,7 +24,7 @@ use crate::system::KEEPALIVE;
 
 /// The capability flag for TLS, in the second byte of the flags.
 const CLIENT_SSL: u8 = 0x08;
-/// The request to start TLS is this prefix of the login packet.
+/// The length of the request to start TLS, which consists of the first bytes of the login packet.
 const SSL_REQUEST: usize = 32;
 const OK: u8 = 0x00;
 const ERR: u8 = 0xff;
@@ -47,7 +47,7 @@ pub(crate) async fn connect(opts: &Opts, address: SocketAddr, config: Arc<Client
     Ok(try_join(start, Conn::new(local)).await?.1)
 }
 
-/// A socket that only this user can reach. It is removed with the directory.
+/// Listens on a socket that only this user can reach. Dropping the returned directory removes the socket.
 fn listen() -> io::Result<(TempDir, String, UnixListener)> {
     let directory =
         tempfile::Builder::new().prefix("leasehold").permissions(Permissions::from_mode(0o700)).tempdir()?;
@@ -84,7 +84,8 @@ async fn handshake(
     Ok(Some(server))
 }
 
-/// The flags follow the server's version, its terminating zero, and 13 more bytes.
+/// Whether the server's greeting has the capability flag for TLS. The flags follow the server's version, its terminating
+/// zero, and 13 more bytes.
 fn offers_tls(greeting: &[u8]) -> bool {
     let flags = greeting.iter().position(|byte| *byte == 0).and_then(|end| greeting.get(end + 15));
     flags.is_some_and(|flags| flags & CLIENT_SSL != 0)
@@ -98,7 +99,7 @@ async fn relay(mut driver: UnixStream, server: TlsStream<TcpStream>) -> io::Resu
     let requests = async {
         loop {
             match read(&mut from_driver).await? {
-                // The first command.
+                // Sequence number 0 starts the first command, so the login is over and the numbers agree again.
                 (0, payload) => break write(&mut to_server, 0, &payload).await?,
                 (sequence, payload) => write(&mut to_server, sequence.wrapping_add(1), &payload).await?,
             }
@@ -120,7 +121,7 @@ async fn relay(mut driver: UnixStream, server: TlsStream<TcpStream>) -> io::Resu
     }
 }
 
-/// One packet: its sequence number and its payload.
+/// Reads one packet, and returns its sequence number and its payload.
 async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(u8, Vec<u8>)> {
     let [low, middle, high, sequence] = stream.read_u32_le().await?.to_le_bytes();
     let mut payload = vec![0; u32::from_le_bytes([low, middle, high, 0]) as usize];

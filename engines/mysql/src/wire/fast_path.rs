@@ -18,27 +18,31 @@ use crate::wire::item::Item;
 use crate::wire::procedures::{self, Reply};
 use crate::wire::session_setup::Connection;
 
-/// The parts of an uncontended claim's `owner_id`.
+/// SQL expressions for the id and the token in an uncontended claim's `owner_id`.
 const ID: &str = "SUBSTRING(owner_id, 11, 32)";
 const TOKEN: &str = "SUBSTRING(owner_id, 72, 16)";
 /// The longest owner that fits into `owner_id`.
 const OWNER_MAX: usize = 255 - 88;
 
-/// Whether the engine is *alone*: no other token has been drawn since this row's, and no claim waits in the database. Integers
-/// cost the server less than text and fractions. The clock is rounded down, which is the safe direction.
+/// An SQL condition for whether the engine is *alone*: no other token has been drawn since the one for this row, and no
+/// claim waits anywhere in the database. It uses only integers, which cost the server less than text and fractions. The
+/// clock is rounded down to whole seconds, which is safe because it can only make a waiter seem to exist for longer.
 const IS_ALONE: &str = "NEXTVAL(leasehold_token) = LAST_INSERT_ID() + 1 AND NEXTVAL(leasehold_wait) < UNIX_TIMESTAMP() * 1000000";
 
-/// Zero if [`IS_ALONE`] holds. Otherwise an unsigned difference is negative, which is an error. `IF` would cost 5 µs more.
+/// An SQL expression that is zero if [`IS_ALONE`] holds, and otherwise makes the statement fail, because an unsigned
+/// subtraction goes negative. Using `IF` instead would cost 5 µs more.
 const REQUIRE_ALONE: &str = "((CAST(LAST_INSERT_ID() AS UNSIGNED) + 1 - NEXTVAL(leasehold_token))
     + (CAST(UNIX_TIMESTAMP() AS UNSIGNED) * 1000000 - NEXTVAL(leasehold_wait))) DIV 1000000000000000000";
 
-/// The errors of [`insert_alone`] that call for [`upsert`]: `ER_DATA_OUT_OF_RANGE` and `ER_DUP_ENTRY`.
+/// The errors of [`insert_alone`] after which the engine falls back to [`upsert`]: `ER_DATA_OUT_OF_RANGE` and
+/// `ER_DUP_ENTRY`.
 const NOT_ALONE: [u16; 2] = [1690, 1062];
 
 /// The cheapest statement that acquires free locks. It returns their tokens.
 ///
-/// It draws a token before it has the row, so another client could have held the lock in between under a higher token. It also
-/// does not check for a queue. So it fails, without effect, unless the engine [is alone](IS_ALONE) and no row exists.
+/// The statement draws a token before it has locked the row, so another client could acquire and release the lock in
+/// between, with a higher token. It also does not check for a queue. To be safe, it therefore fails without effect unless
+/// the engine [is alone](IS_ALONE) and the lock has no row.
 fn insert_alone(rows: &str, session_check: &str) -> String {
     format!(
         "INSERT INTO distributed_locks (lock_name, owner_id, expires_at, created_at) VALUES {rows}
@@ -48,9 +52,10 @@ fn insert_alone(rows: &str, session_check: &str) -> String {
 
 /// The statement that acquires free locks while other clients are active.
 ///
-/// Each claim's row follows an [expired placeholder](with_placeholder), so it always finds a duplicate, and is evaluated with that
-/// row locked. It then draws its token, and takes the row over if that has expired and has no queue. `@leasehold_free` shows
-/// whether the last row did. A row of the same claim is renewed, but never shortened.
+/// `rows` has an [expired placeholder](with_placeholder) before each claim's row. So the claim's row always meets a
+/// duplicate key, and the server evaluates it while the existing row is locked. It draws its token then, and takes the
+/// existing row over if that has expired and the lock has no queue. `@leasehold_free` records whether the last row was
+/// taken over. If the existing row belongs to the same claim, it is renewed, but never shortened.
 fn upsert(rows: &str) -> String {
     const IS_SAME_CLAIM: &str = "LEFT(owner_id, 42) = LEFT(VALUES(owner_id), 42)";
     format!(
@@ -76,11 +81,12 @@ fn upsert_returning(rows: &str, session_check: &str) -> String {
 /// A row's token (empty if it has expired), its claim's id, and whether the engine [is alone](IS_ALONE).
 type Upserted = (String, String, bool);
 
-/// The statement that answers a try in one round trip. If a read without locks finds no row, it runs `upsert`. Unless that has
-/// acquired the lock, it runs the general procedure in `transaction`. It returns the upsert's token or NULL, and the procedure's
-/// result.
+/// The statement that answers a try in one round trip. It reads the lock's row without locking it, and runs `upsert` if
+/// there is none. If there was a row, or the upsert did not acquire the lock, it runs `transaction`, which calls the
+/// general procedure. It returns two columns: the upsert's token or NULL, and the procedure's result.
 ///
-/// The upsert has no `RETURNING`, because the driver cannot parse a result set that the handler has cut short.
+/// The upsert has no `RETURNING`, because the driver cannot parse a result set that the statement's `EXIT HANDLER` has cut
+/// short.
 fn try_statement(upsert: &str, transaction: &str, session_check: &str) -> String {
     format!(
         "BEGIN NOT ATOMIC
@@ -104,13 +110,14 @@ fn try_statement(upsert: &str, transaction: &str, session_check: &str) -> String
 /// Releases a lock, unless its claim has moved to `leasehold_claim`.
 const DELETE: &str = "DELETE FROM distributed_locks WHERE lock_name = ? AND owner_id LIKE ?";
 
-/// The same for a JSON list of `[NAME, ID]`, both in hexadecimal.
+/// Like [`DELETE`], for a JSON list of `[NAME, ID]` pairs, both in hexadecimal.
 const DELETE_MANY: &str = "
     DELETE l FROM JSON_TABLE(?, '$[*]' COLUMNS (name VARCHAR(510) PATH '$[0]', id CHAR(32) PATH '$[1]')) j
       STRAIGHT_JOIN distributed_locks l
         ON l.lock_name = UNHEX(j.name) AND l.owner_id LIKE CONCAT('leasehold:', CONVERT(j.id USING utf8mb4), ' %') COLLATE utf8mb4_bin";
 
-/// The claims of such a list that are in `leasehold_claim`. The others were just deleted, or did not exist.
+/// Selects those claims of a [`DELETE_MANY`] list that are in `leasehold_claim`, and so still have to be released. The
+/// other claims were just deleted, or did not exist.
 const IN_CLAIM_TABLE: &str = "
     SELECT j.id FROM JSON_TABLE(?, '$[*]' COLUMNS (name VARCHAR(510) PATH '$[0]', id CHAR(32) PATH '$[1]')) j
      WHERE EXISTS (SELECT 1 FROM leasehold_claim FORCE INDEX (PRIMARY) WHERE name = UNHEX(j.name) AND id = UNHEX(j.id))";
@@ -133,18 +140,18 @@ impl Item<'_> {
 /// What the fast path has done for a single item.
 pub(crate) enum Outcome {
     Applied(Standing),
-    /// A try has continued in the general procedure.
+    /// The fast path did not grant a try, so the same statement ran the general procedure, with this reply.
     Procedure(Reply),
-    /// Nothing, because the lock is contended.
+    /// The fast path did nothing, because the lock is contended.
     Contended,
 }
 
 /// A statement that is prepared at its first use, because preparing costs a round trip.
 #[derive(Debug)]
-struct Lazy(String, Option<Statement>);
+struct LazyStatement(String, Option<Statement>);
 
-impl Lazy {
-    async fn on(&mut self, conn: &mut Connection) -> Result<&Statement, Error> {
+impl LazyStatement {
+    async fn get(&mut self, conn: &mut Connection) -> Result<&Statement, Error> {
         match &mut self.1 {
             Some(statement) => Ok(statement),
             none => Ok(none.insert(conn.prep(&*self.0).await?)),
@@ -155,11 +162,11 @@ impl Lazy {
 /// The statements for single items on one connection.
 #[derive(Debug)]
 pub(crate) struct Prepared {
-    insert_alone: Lazy,
-    upsert: Lazy,
-    try_claim: Lazy,
-    delete: Lazy,
-    /// The TTL and capacity of the last claim, which the next usually shares, and their [`terms`].
+    insert_alone: LazyStatement,
+    upsert: LazyStatement,
+    try_claim: LazyStatement,
+    delete: LazyStatement,
+    /// Caches the formatted [`terms`] for the last claim's TTL and capacity, because the next claim usually has the same.
     last_terms: Option<((Duration, u32), String)>,
 }
 
@@ -171,15 +178,16 @@ impl Prepared {
         let try_claim =
             try_statement(&upsert(&rows), &procedures::work_transaction(conn, true, &call), &check);
         Self {
-            insert_alone: Lazy(insert_alone(&row, &check), None),
-            upsert: Lazy(upsert_returning(&rows, &check), None),
-            try_claim: Lazy(try_claim, None),
-            delete: Lazy(DELETE.to_owned(), None),
+            insert_alone: LazyStatement(insert_alone(&row, &check), None),
+            upsert: LazyStatement(upsert_returning(&rows, &check), None),
+            try_claim: LazyStatement(try_claim, None),
+            delete: LazyStatement(DELETE.to_owned(), None),
             last_terms: None,
         }
     }
 
-    /// Runs one [fast-path](Item::is_fast_path) item. `alone` remembers whether the engine [was alone](IS_ALONE) last time.
+    /// Runs one [fast-path](Item::is_fast_path) item. `alone` records whether the engine [was alone](IS_ALONE) at its last
+    /// request. It selects the statement to try first, and is updated from the response.
     pub(crate) async fn run(
         &mut self,
         conn: &mut Connection,
@@ -189,7 +197,7 @@ impl Prepared {
         let name = item.name().as_str();
         let Some(claim) = item.claim() else {
             let pattern = [b"leasehold:", &item.id().hex()[..], b" %"].concat();
-            let statement = self.delete.on(conn).await?;
+            let statement = self.delete.get(conn).await?;
             let is_deleted = conn.exec_iter(statement, (name, pattern)).await?.affected_rows() == 1;
             return Ok(if is_deleted { Outcome::Applied(Standing::Gone) } else { Outcome::Contended });
         };
@@ -199,14 +207,14 @@ impl Prepared {
         let (owner, ttl) = (&*claim.meta.owner, micros(claim.ttl));
         if alone.load(Ordering::Relaxed) {
             let parameters = (name, self.owner_prefix(claim), owner, ttl);
-            let statement = self.insert_alone.on(conn).await?;
+            let statement = self.insert_alone.get(conn).await?;
             match conn.exec_first(statement, parameters).await {
                 Err(e) if is_not_alone(&e) => {}
                 token => return Ok(outcome(claim, token?.and_then(Token::new))),
             }
         }
         let parameters = (name, name, self.owner_prefix(claim), owner, ttl);
-        let statement = self.upsert.on(conn).await?;
+        let statement = self.upsert.get(conn).await?;
         let rows: Vec<Upserted> = conn.exec(statement, parameters).await?;
         Ok(outcome(claim, holders(&rows, alone).find(|(id, _)| *id == claim.id).map(|(_, token)| token)))
     }
@@ -214,9 +222,10 @@ impl Prepared {
     async fn try_claim(&mut self, conn: &mut Connection, claim: &Claim) -> Result<Outcome, Error> {
         let (name, owner, ttl) = (claim.name.as_str(), &*claim.meta.owner, micros(claim.ttl));
         let (prefix, id, capacity) = (self.owner_prefix(claim), claim.id.to_string(), claim.capacity);
-        // One for the read, five for the upsert, and six for the call.
+        // The first parameter is for the read, the next five for the upsert, and the last six for the call of the
+        // procedure.
         let parameters = (name, name, name, prefix, owner, ttl, name, id, ttl, capacity, capacity, owner);
-        let statement = self.try_claim.on(conn).await?;
+        let statement = self.try_claim.get(conn).await?;
         let result = async { collect(conn.exec_iter(statement, parameters).await?).await }.await;
         let rows = procedures::roll_back_on_error(conn, result).await?;
         let row = rows.first().ok_or_else(missing_result)?;
@@ -241,7 +250,8 @@ fn outcome(claim: &Claim, token: Option<Token>) -> Outcome {
     token.map_or(Outcome::Contended, |token| Outcome::Applied(Standing::Held { token, ttl: claim.ttl }))
 }
 
-/// The holders that [`upsert_returning`] has returned. It also records whether the engine was `alone`.
+/// The id and token of each holder in the rows of [`upsert_returning`]. It also stores in `alone` whether the engine was
+/// alone.
 fn holders(rows: &[Upserted], alone: &AtomicBool) -> impl Iterator<Item = (ClaimId, Token)> {
     alone.store(rows.iter().any(|(.., is_alone)| *is_alone), Ordering::Relaxed);
     rows.iter().filter_map(|(token, id, _)| holder(token, id))
@@ -251,10 +261,12 @@ fn holder(token: &str, id: &str) -> Option<(ClaimId, Token)> {
     Some((id.parse().ok()?, Token::new(token.parse().ok()?)?))
 }
 
-/// Runs [fast-path](Item::is_fast_path) items of distinct locks, usually in one round trip. The leaves come first.
+/// Runs [fast-path](Item::is_fast_path) items of distinct locks, usually in one round trip. In `items`, the leaves must
+/// come first.
 ///
-/// It sets the standings of the items that it has applied, even if it then fails, because a repeated leave would find its claim missing.
-pub(crate) async fn many(
+/// It fills in `standings` for each item that it has applied, even if it then returns an error. Otherwise the caller would
+/// repeat a leave that has succeeded, and report its claim as missing.
+pub(crate) async fn run_many(
     conn: &mut Connection,
     items: &[Item<'_>],
     alone: &AtomicBool,
@@ -296,12 +308,13 @@ pub(crate) async fn many(
     if deleted < leaves.len() as u64 {
         let ids: Vec<String> = match conn.query(with_list(IN_CLAIM_TABLE)).await {
             Ok(ids) => ids,
-            // The joins' error comes first, because their outcome may be unknown.
+            // If the joins have failed too, return their error, because their outcome may be unknown.
             Err(e) => return acquired.and(Err(e)),
         };
         remaining.extend(ids.iter().filter_map(|id| id.parse::<ClaimId>().ok()));
     }
-    // The server does not say which rows it has deleted.
+    // The server reports only how many rows it has deleted, so the claims are known to have been missing only if it deleted
+    // none.
     let ended = if deleted == 0 { MISSING } else { Standing::Gone };
     for (standing, leave) in left.iter_mut().zip(leaves) {
         *standing = (!remaining.contains(&leave.id())).then(|| ended.clone());
@@ -337,7 +350,7 @@ fn row(name: impl Display, prefix: impl Display, owner: impl Display, ttl: impl 
     )
 }
 
-/// A row that has expired, followed by `row`.
+/// The values of an expired placeholder row for the lock, followed by `row`. [`upsert`] explains why.
 fn with_placeholder(name: impl Display, row: &str) -> String {
     format!("({name},'',FROM_UNIXTIME(1),FROM_UNIXTIME(1)),{row}")
 }

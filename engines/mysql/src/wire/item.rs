@@ -1,4 +1,4 @@
-//! The items of a batch.
+//! The unit of which batches consist: one request for one claim.
 
 use std::time::Duration;
 
@@ -52,8 +52,8 @@ impl<'a> Item<'a> {
         matches!(self, Self::Try(_))
     }
 
-    /// Whether the two requests differ at most in their claim and their lock.
-    pub(crate) fn is_like(&self, other: &Self) -> bool {
+    /// Whether the two requests are equal except for their claim ids and lock names, so that one call can serve both.
+    pub(crate) fn has_same_terms(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Join(one), Self::Join(other)) | (Self::Try(one), Self::Try(other)) => {
                 let terms = |claim: &Claim| (claim.ttl, claim.capacity, claim.weight, claim.at_least);
@@ -65,7 +65,7 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// The order among concurrent requests for one lock. Leaves come first, because they free capacity.
+    /// The sort key among concurrent requests for one lock. Leaves come first, because they free capacity.
     pub(crate) fn rank(&self) -> u8 {
         match self {
             Self::Leave(_) => 0,
@@ -88,7 +88,7 @@ impl<'a> Item<'a> {
     }
 }
 
-/// Splits items that are sorted by name into those of each lock.
+/// Splits items, which must be sorted by name, into one group for each lock.
 pub(crate) fn by_lock<'s, 'a>(items: &'s [Item<'a>]) -> impl Iterator<Item = &'s [Item<'a>]> {
     items.chunk_by(|one, other| one.name() == other.name())
 }

@@ -1,4 +1,4 @@
-//! The SQL that calls the procedures, and the parsing of their results.
+//! Builds and sends the SQL that calls the stored procedures, and parses their results.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -14,10 +14,11 @@ use crate::schema::sql::{NO_ROW_WAIT, get, hex, micros, missing_result, rows, sp
 use crate::wire::item::{Item, by_lock};
 use crate::wire::session_setup::Connection;
 
-/// How a transaction locks the row of its first lock. It never waits for the rows of the others.
+/// How a transaction locks the row in `distributed_locks` of the first lock in its batch. It never waits for the rows of
+/// the other locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RowLock {
-    /// Skips the row if it is locked. Tries lock it only if they may succeed.
+    /// Skips the request if the row is locked. A try locks the row only if the try may succeed.
     NoWait,
     /// Waits this long for a shared lock, which suffices to add, renew or remove a waiter. Only for a single item.
     Shared(Duration),
@@ -36,11 +37,11 @@ pub(crate) enum Status {
         foreign: bool,
     },
     /// A try was refused.
-    Taken,
+    Refused,
     Capacity(u32),
     Full,
     Gone,
-    /// A leave has not found the claim.
+    /// A leave did not find its claim.
     Missing,
     /// Nothing was done, because another transaction has locked the row.
     RowLocked,
@@ -56,7 +57,7 @@ pub(crate) struct Successor {
 /// The result of one transaction.
 #[derive(Debug, Default)]
 pub(crate) struct Reply {
-    /// One for each item.
+    /// The status of each item, in the order of the items.
     pub(crate) statuses: Vec<Status>,
     pub(crate) successors: Vec<Successor>,
 }
@@ -68,8 +69,10 @@ fn preamble(conn: &Connection) -> String {
 
 /// The statements that begin and commit a transaction.
 ///
-/// Galera can roll a transaction back without an error, and run the remaining statements as if nothing had happened. There, a
-/// savepoint keeps these from being committed, and a marker row, written first and deleted afterwards, proves the commit.
+/// Galera can roll a transaction back without an error, and then run the remaining statements as if nothing had happened.
+/// So on Galera the transaction sets a savepoint, whose release fails after a rollback and keeps those statements from
+/// being committed. It also inserts a marker row first. If that row can be deleted after `COMMIT`, the transaction was
+/// committed.
 fn transaction(conn: &Connection) -> (&'static str, &'static str) {
     match conn.is_galera {
         true => (
@@ -98,8 +101,8 @@ pub(crate) async fn atomically(conn: &mut Connection, statements: &str) -> Resul
 /// Runs items through `leasehold_work`, in one transaction and one round trip, together with the statements in `extra`, whose
 /// rows it also returns.
 ///
-/// The items of one lock must be adjacent. Adjacent items that are [alike](Item::is_like) are one call, which must not name a
-/// claim twice.
+/// The items of one lock must be adjacent. Adjacent items with [the same terms](Item::has_same_terms) share one call, so
+/// they must belong to different claims.
 pub(crate) async fn work(
     conn: &mut Connection,
     peer: ClaimId,
@@ -110,9 +113,11 @@ pub(crate) async fn work(
     let mut sql = String::with_capacity(384 + 64 * items.len());
     let starts_with_try = items.first().is_some_and(Item::is_try);
     let mut is_try = starts_with_try;
-    for of_lock in by_lock(items) {
-        let name = of_lock[0].name();
-        // `same` keeps the items of one lock in order: if the first finds the row locked, the others are skipped too.
+    for group in by_lock(items) {
+        let name = group[0].name();
+        // The modes are the procedure's `row_lock` argument, for the lock's first call and for its later calls. The mode
+        // `same` keeps the items of one lock in order: if the first call finds the row locked, the later ones are skipped
+        // too.
         let (mut mode, next_mode) = match std::mem::replace(&mut row_lock, RowLock::NoWait) {
             RowLock::Shared(limit) => {
                 lock_row(&mut sql, name, "LOCK IN SHARE MODE", limit);
@@ -122,22 +127,23 @@ pub(crate) async fn work(
                 lock_row(&mut sql, name, "FOR UPDATE", limit);
                 ("wait", "same")
             }
-            // A node of a cluster may not have applied a release yet, which only a write would reveal.
-            RowLock::NoWait if of_lock.iter().all(Item::is_try) && !conn.certifies => ("none", "none"),
+            // Tries normally read the row without locking it. In a cluster they must lock and write it, because this node
+            // may not have applied another node's release yet, and only a write conflict reveals that.
+            RowLock::NoWait if group.iter().all(Item::is_try) && !conn.in_cluster => ("none", "none"),
             RowLock::NoWait => ("skip", "same"),
         };
-        for alike in of_lock.chunk_by(Item::is_like) {
-            if alike[0].is_try() != is_try {
+        for similar in group.chunk_by(Item::has_same_terms) {
+            if similar[0].is_try() != is_try {
                 is_try = !is_try;
                 let _ = write!(sql, "SET @leasehold_try = {is_try};");
             }
-            call(&mut sql, peer, std::mem::replace(&mut mode, next_mode), alike);
+            call(&mut sql, peer, std::mem::replace(&mut mode, next_mode), similar);
         }
-        if conn.certifies {
-            touch(&mut sql, name);
+        if conn.in_cluster {
+            force_write(&mut sql, name);
         }
     }
-    // `extra` comes last, because the mode `read` may roll back what precedes it.
+    // `extra` comes last, because in the mode `read` the procedure may roll back the statements that precede it.
     sql.push_str(extra);
     let sql = work_transaction(conn, starts_with_try, &sql) + "; SELECT @leasehold_told";
     let result = rows(conn, sql).await;
@@ -154,8 +160,9 @@ pub(crate) fn work_transaction(conn: &Connection, is_try: bool, calls: &str) -> 
     )
 }
 
-/// Locks a lock's row, or fails with a [statement timeout](error::is_statement_timeout). Lock timeouts are whole seconds, and
-/// statement timeouts do not work in procedures.
+/// Appends a statement that locks the lock's row, or fails with a [statement timeout](error::is_statement_timeout) after
+/// `limit`. The wait is a separate statement, because InnoDB's lock timeout counts whole seconds, and statement timeouts do
+/// not work inside procedures.
 fn lock_row(sql: &mut String, name: &Name, clause: &str, limit: Duration) {
     let millis = limit.as_millis();
     let _ = write!(
@@ -166,9 +173,10 @@ fn lock_row(sql: &mut String, name: &Name, clause: &str, limit: Duration) {
     );
 }
 
-/// Changes a lock's row and changes it back. Row locks do not reach other nodes of a cluster, but of two transactions that write one
-/// row only the first commits. Without this, two nodes could each admit a claim to the last free permit.
-fn touch(sql: &mut String, name: &Name) {
+/// Appends statements that change a lock's row and change it back, so that the transaction counts as having written it. Row
+/// locks do not reach the other nodes of a cluster, but if two transactions write the same row, only the first commits.
+/// Without this, two nodes could each admit a claim to the last free permit.
+fn force_write(sql: &mut String, name: &Name) {
     let name = hex(name.as_str());
     for sign in ['+', '-'] {
         let _ = write!(
@@ -179,10 +187,12 @@ fn touch(sql: &mut String, name: &Name) {
     }
 }
 
-/// Passes on the result of a transaction. If a statement failed, it first rolls back the ones before it.
+/// Returns `result` unchanged. If it is an error, this first rolls back the transaction that the failed statement left
+/// open.
 pub(crate) async fn roll_back_on_error<T>(conn: &mut Conn, result: Result<T, Error>) -> Result<T, Error> {
-    // A connection that is closed next needs no rollback, and its failure would hide the server's reason.
-    if result.as_ref().is_err_and(|e| !error::is_of_the_connection(e)) {
+    // Skip the rollback on a connection that is about to be discarded. It is unnecessary there, and its failure would hide
+    // the server's original error.
+    if result.as_ref().is_err_and(|e| !error::is_connection_broken(e)) {
         conn.query_drop(format!("ROLLBACK; {NO_ROW_WAIT}, autocommit = 1")).await?;
     }
     result
@@ -191,11 +201,11 @@ pub(crate) async fn roll_back_on_error<T>(conn: &mut Conn, result: Result<T, Err
 /// Parses the result of a [`work_transaction`]. `schema/routines/work.sql` describes its format.
 pub(crate) fn parse_reply(text: &str, items: &[Item<'_>]) -> Result<Reply, Error> {
     let (mut reply, mut results) = (Reply::default(), text.split(';'));
-    for alike in by_lock(items).flat_map(|of_lock| of_lock.chunk_by(Item::is_like)) {
+    for similar in by_lock(items).flat_map(|group| group.chunk_by(Item::has_same_terms)) {
         let mut fields = results.next().ok_or_else(missing_result)?.split(',');
         let mut field = || fields.next().unwrap_or_default();
         let (kind, number, mut granted, states) = (field(), field(), by_claim(field()), by_claim(field()));
-        for item in alike {
+        for item in similar {
             reply.statuses.push(match (granted.remove(&item.id()), states.get(&item.id())) {
                 (Some(token), _) => status("held", token.parse().unwrap_or_default(), None)?,
                 (None, Some(state)) => {
@@ -219,7 +229,8 @@ fn by_claim(list: &str) -> HashMap<ClaimId, &str> {
     entries.filter_map(|(id, value)| Some((id.parse().ok()?, value))).collect()
 }
 
-/// Renews claims of distinct locks through `leasehold_renew`. Returns `None` for those that need [`work`].
+/// Renews claims of distinct locks through `leasehold_renew`. Returns `None` for each claim that the procedure skipped,
+/// which the caller must send through [`work`].
 pub(crate) async fn renew(
     conn: &mut Connection,
     renewals: &[&Refresh],
@@ -231,8 +242,9 @@ pub(crate) async fn renew(
     call_with_list(conn, renewals.len(), &format!("leasehold_renew('[{list}]')")).await
 }
 
-/// Queues claims of distinct locks behind uncontended holders, through `leasehold_follow`. The claims must be
-/// [alike](Item::is_like). Returns `None` for those that need [`work`].
+/// Queues claims of distinct locks, each behind a holder that has no queue yet, through `leasehold_follow`. The claims must
+/// have [the same terms](Item::has_same_terms). Returns `None` for each claim that the procedure skipped, which the caller
+/// must send through [`work`].
 pub(crate) async fn follow(
     conn: &mut Connection,
     peer: ClaimId,
@@ -246,7 +258,8 @@ pub(crate) async fn follow(
     call_with_list(conn, claims.len(), &call).await
 }
 
-/// Calls a procedure that takes a list of `count` claims, and returns the states of some of them by their index.
+/// Calls a procedure that takes a list of `count` claims. Returns the status of each claim, or `None` if the procedure
+/// reported none.
 async fn call_with_list(
     conn: &mut Connection,
     count: usize,
@@ -266,8 +279,8 @@ async fn call_with_list(
 }
 
 /// Appends one call of `leasehold_work`. Names and free text are sent in hexadecimal, which no server setting reinterprets.
-fn call(sql: &mut String, peer: ClaimId, mode: &str, alike: &[Item<'_>]) {
-    let [first, others @ ..] = alike else { return };
+fn call(sql: &mut String, peer: ClaimId, mode: &str, similar: &[Item<'_>]) {
+    let [first, others @ ..] = similar else { return };
     let (verb, name, id) = (first.verb(), hex(first.name().as_str()), first.id());
     let _ = write!(sql, "CALL leasehold_work('{verb}','{mode}',x'{peer}',x'{name}','{id}");
     for other in others {
@@ -296,7 +309,7 @@ fn status(kind: &str, number: u64, span: Option<i64>) -> Result<Status, Error> {
         }
         "capacity" => Status::Capacity(small),
         "full" => Status::Full,
-        "taken" => Status::Taken,
+        "taken" => Status::Refused,
         "missing" => Status::Missing,
         "busy" => Status::RowLocked,
         _ => Status::Gone,

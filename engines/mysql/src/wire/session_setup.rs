@@ -1,4 +1,5 @@
-//! Opens a connection for either engine: tries the addresses, sets the session up and gives it a fingerprint.
+//! Sets up the session of a new connection, for either engine, and records a fingerprint by which later requests detect
+//! that the session was replaced.
 
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
@@ -8,9 +9,10 @@ use mysql_async::Conn;
 use crate::error::SESSION_VARIABLE;
 use crate::schema::sql::{get, rows};
 
-/// Overrides the settings that would change the meaning of either engine's statements. `/*M! */` is for MariaDB. The fast path and
-/// the session check rely on overflow errors, which the mode `NO_UNSIGNED_SUBTRACTION` suppresses. `COMMIT` ends a transaction
-/// that `init_connect` has begun.
+/// Overrides the server's settings that would change the meaning of either engine's statements. Only MariaDB runs what is
+/// inside `/*M! */`. The SQL mode is replaced because the fast path and the session check rely on overflow errors, which
+/// the mode `NO_UNSIGNED_SUBTRACTION` suppresses. The final `COMMIT` ends any transaction that the server's `init_connect`
+/// has begun.
 const SETTINGS: &str = "
     SET NAMES utf8mb4 COLLATE utf8mb4_general_ci;
     SET SESSION sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', autocommit = 1, completion_type = 0,
@@ -20,7 +22,7 @@ const SETTINGS: &str = "
         /*M!100100 , max_statement_time = 0 */ /*!50708 , max_execution_time = 0 */;
     COMMIT";
 
-/// Changes when the session is replaced or the server is demoted.
+/// An SQL expression whose value changes when a proxy replaces the session, or when the server becomes read-only.
 const FINGERPRINT: &str = "CRC32(CONCAT_WS(' ', @leasehold_session, @@global.server_id, @@global.read_only))";
 
 /// A connection whose session has been set up.
@@ -31,14 +33,16 @@ pub(crate) struct Connection {
     pub(crate) session_check: String,
     /// Statements that make the session's reads wait for commits on other nodes of a cluster.
     pub(crate) consistent_reads: &'static str,
-    /// Whether the server is a cluster node, where only written rows conflict with other nodes' transactions.
-    pub(crate) certifies: bool,
+    /// Whether the server is a node of a cluster. Row locks do not reach the other nodes, so a transaction conflicts with
+    /// theirs only over rows that it writes.
+    pub(crate) in_cluster: bool,
     /// Whether the server is a Galera node, which does not report every rollback.
     pub(crate) is_galera: bool,
 }
 
 impl Connection {
-    /// Sets the session up. The server ends waits for a table after `timeout`, when the client has given up anyway.
+    /// Sets the session up. It also makes the server stop waiting for a table lock just after `timeout`, because the client
+    /// has given up by then.
     pub(crate) async fn set_up(mut conn: Conn, timeout: Duration) -> mysql_async::Result<Self> {
         let seconds = timeout.as_secs().saturating_add(1).min(31_536_000);
         let setup = format!(
@@ -49,7 +53,7 @@ impl Connection {
         let rows = rows(&mut conn, setup).await?;
         let row = rows.first().ok_or_else(|| mysql_async::Error::Other("the response has no row".into()))?;
         let session_check = format!("(~(~0 + ({FINGERPRINT} <> {})))", get::<u64>(row, 0)?);
-        Ok(Self { conn, session_check, consistent_reads: "", certifies: false, is_galera: false })
+        Ok(Self { conn, session_check, consistent_reads: "", in_cluster: false, is_galera: false })
     }
 }
 

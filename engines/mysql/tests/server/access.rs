@@ -8,20 +8,20 @@ use leasehold_testkit::mariadb::MariaDb as Server;
 use crate::support::*;
 
 #[tokio::test]
-async fn a_user_who_may_not_make_tables_is_told_what_to_have_made() {
+async fn a_user_without_privileges_is_told_to_install_the_schema() {
     let server = Server::start().unwrap();
     server.run("CREATE USER guest").unwrap();
     let url = url_of(&server, "guest");
-    insta::assert_snapshot!(fixed(&server, &refused(&url).await));
-    // In the database, and may look.
+    insta::assert_snapshot!(mask_port(&server, &refused(&url).await));
+    // Now the user can open the database, but still cannot create tables.
     server.run("CREATE TABLE other (x INT); GRANT SELECT ON other TO guest").unwrap();
-    insta::assert_snapshot!(fixed(&server, &refused(&url).await));
+    insta::assert_snapshot!(mask_port(&server, &refused(&url).await));
     server.run(SCHEMA).unwrap();
     let grants = grants("guest");
     assert_eq!(grants.len(), 11);
     let (work, tables): (Vec<_>, Vec<_>) = grants.into_iter().partition(|grant| grant.contains("PROCEDURE"));
     server.run(&tables.join("\n")).unwrap();
-    insta::assert_snapshot!(fixed(&server, &refused(&url).await));
+    insta::assert_snapshot!(mask_port(&server, &refused(&url).await));
     server.run(&work.join("\n")).unwrap();
     let engine = open(&url).await;
     token(&engine.join_one(claim("m", 1)).await);
@@ -30,9 +30,10 @@ async fn a_user_who_may_not_make_tables_is_told_what_to_have_made() {
     token(&engine.look(&key("m", 2)).await);
 }
 
-/// Nobody would look for a queue of which nobody was told.
+/// A waiter must advance `leasehold_wait`. If it queued without doing so, the fast path would skip the check for a queue
+/// and overtake it.
 #[tokio::test]
-async fn who_cannot_say_that_it_waits_does_not() {
+async fn a_join_that_cannot_record_its_wait_is_denied() {
     let server = Server::start().unwrap();
     server.run(&format!("CREATE USER guest; {SCHEMA}")).unwrap();
     let mut grants = grants("guest");
@@ -48,15 +49,15 @@ async fn who_cannot_say_that_it_waits_does_not() {
 }
 
 #[tokio::test]
-async fn passwords_are_asked_for_and_never_shown() {
+async fn wrong_passwords_are_refused_and_never_printed() {
     let server = Server::start().unwrap();
     server.run("CREATE USER guest IDENTIFIED BY 'ses@me'; GRANT ALL ON leasehold.* TO guest").unwrap();
     token(&open(&url_of(&server, "guest:ses%40me")).await.join_one(claim("m", 1)).await);
     for user in ["guest:wrong", "guest", "nobody"] {
-        insta::assert_snapshot!(fixed(&server, &refused(&url_of(&server, user)).await));
+        insta::assert_snapshot!(mask_port(&server, &refused(&url_of(&server, user)).await));
     }
     let unknown = server.url().replace("/leasehold", "/nowhere");
-    insta::assert_snapshot!(fixed(&server, &refused(&unknown).await));
+    insta::assert_snapshot!(mask_port(&server, &refused(&unknown).await));
     let error = try_open(&url_of(&server, "guest:wrong")).await.err().unwrap();
     assert!(!format!("{error:?}").contains("wrong"));
     let with_variable = async |user, password| {
@@ -74,10 +75,13 @@ async fn passwords_are_asked_for_and_never_shown() {
 }
 
 #[tokio::test]
-async fn a_socket_and_no_encryption_where_there_is_none() {
+async fn a_unix_socket_works_and_unavailable_tls_is_refused() {
     let server = Server::start().unwrap();
     let socket = server.folder().join("socket");
     let url = format!("mariadb://root@/leasehold?socket={}", socket.display());
     token(&open(&url).await.join_one(claim("m", 1)).await);
-    insta::assert_snapshot!(fixed(&server, &refused(&format!("{}?sslmode=verify-full", server.url())).await));
+    insta::assert_snapshot!(mask_port(
+        &server,
+        &refused(&format!("{}?sslmode=verify-full", server.url())).await
+    ));
 }

@@ -27,12 +27,13 @@ async fn guest_sessions(conn: &mut Conn) -> Vec<u64> {
     conn.query("SELECT id FROM information_schema.processlist WHERE user = 'guest'").await.unwrap()
 }
 
-/// Holds two locks, and renews both while another transaction keeps the row of one locked. Then it lists them.
+/// Acquires two locks. While another transaction has locked the row of one, a join of that lock must fail and a renewal of
+/// the other must succeed. Then it lists both locks.
 async fn renew_beside_a_locked_row(server: &Server, engine: &MySql) {
     token(&engine.join_one(claim("kept", 1)).await);
     token(&engine.join_one(claim("free", 2)).await);
-    let mut keeper = connect(server).await;
-    keeper
+    let mut blocker = connect(server).await;
+    blocker
         .query_drop("BEGIN; SELECT 1 FROM distributed_locks WHERE lock_name = 'kept' FOR UPDATE")
         .await
         .unwrap();
@@ -40,12 +41,12 @@ async fn renew_beside_a_locked_row(server: &Server, engine: &MySql) {
     let (kept, free) = tokio::join!(engine.try_join(claim("kept", 3)), engine.refresh(&renewal));
     token(free[0].as_ref().unwrap());
     assert!(kept.unwrap_err().to_string().contains("another transaction has locked a row"));
-    keeper.query_drop("ROLLBACK").await.unwrap();
+    blocker.query_drop("ROLLBACK").await.unwrap();
     assert_eq!(engine.inspect(Query { limit: 9, ..Query::default() }).await.unwrap().queues.len(), 2);
 }
 
 #[tokio::test]
-async fn a_waiter_uses_one_connection_and_a_second_is_closed_when_idle() {
+async fn a_waiter_needs_one_connection_and_an_idle_second_closes() {
     let server = server_with_guest(0).await;
     let (engine, mut conn) = (open(&guest_url(&server)).await, connect(&server).await);
     let main = guest_sessions(&mut conn).await;
@@ -62,7 +63,7 @@ async fn a_waiter_uses_one_connection_and_a_second_is_closed_when_idle() {
 }
 
 #[tokio::test]
-async fn at_the_servers_limit_one_connection_does_everything_and_there_is_one_warning() {
+async fn at_the_connection_limit_one_connection_suffices_and_warns_once() {
     let server = server_with_guest(1).await;
     let ((), findings) = warnings::examine(async {
         let (engine, other) = (open(&guest_url(&server)).await, open(&server.url()).await);
@@ -108,15 +109,15 @@ async fn only_a_long_listing_opens_the_second_connection() {
 #[tokio::test]
 async fn a_swap_waits_for_its_row_on_the_second_connection() {
     let server = server_with_guest(0).await;
-    let (engine, mut keeper) = (open(&guest_url(&server)).await, connect(&server).await);
+    let (engine, mut blocker) = (open(&guest_url(&server)).await, connect(&server).await);
     let (jobs, name) = (engine.jobs().unwrap(), leasehold_core::Name::new("job").unwrap());
     assert!(jobs.swap(&name, None, Some("first")).await.unwrap());
     let lock = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; BEGIN; UPDATE leasehold_claim SET ttl = 1";
-    keeper.query_drop(lock).await.unwrap();
-    assert_eq!(guest_sessions(&mut keeper).await.len(), 1);
+    blocker.query_drop(lock).await.unwrap();
+    assert_eq!(guest_sessions(&mut blocker).await.len(), 1);
     let swap = tokio::spawn(async move { jobs.swap(&name, Some("first"), Some("second")).await });
-    until("the second connection opens", async || guest_sessions(&mut keeper).await.len() == 2).await;
+    until("the second connection opens", async || guest_sessions(&mut blocker).await.len() == 2).await;
     token(&engine.join_one(claim("m", 1)).await);
-    keeper.query_drop("ROLLBACK").await.unwrap();
+    blocker.query_drop("ROLLBACK").await.unwrap();
     assert!(swap.await.unwrap().unwrap());
 }

@@ -1,4 +1,4 @@
-//! The database is killed while locks are held and waited for.
+//! The server is killed while locks have holders and waiters.
 
 use leasehold_testkit::crash::{a_lost_hold_is_fenced, failover_keeps_holder_and_waiter, holds_survive};
 use leasehold_testkit::mariadb::MariaDb as Server;
@@ -7,7 +7,7 @@ use crate::support::*;
 
 #[tokio::test]
 #[ignore = "long: crash test"]
-async fn no_acknowledged_hold_is_given_away_by_a_crash() {
+async fn acknowledged_locks_survive_a_crash() {
     let server = Server::start().unwrap();
     let url = server.url();
     let highest = holds_survive(&server, async || open(&url).await).await;
@@ -16,10 +16,10 @@ async fn no_acknowledged_hold_is_given_away_by_a_crash() {
 
 #[tokio::test]
 #[ignore = "long: needs a cluster"]
-async fn after_a_fail_over_who_holds_and_who_waits_go_on_at_the_new_primary() {
+async fn holder_and_waiter_continue_after_a_failover() {
     let primary = Server::builder().primary().start().unwrap();
     let replica = Server::builder().start_replica_of(&primary).unwrap();
-    // The replica is named first: it takes no writes, so the primary is found.
+    // The URL names the replica first. The engine must skip it and find the primary.
     let both = primary.url().replace('@', &format!("@{},", replica.addr()));
     let locks = client(&both, 30 * SECOND).await;
     assert_eq!(locks.info().durability, leasehold_core::engine::Durability::AsyncReplicated);
@@ -35,17 +35,19 @@ async fn after_a_fail_over_who_holds_and_who_waits_go_on_at_the_new_primary() {
 
 #[tokio::test]
 #[ignore = "long: needs a cluster"]
-async fn a_fail_over_that_loses_a_hold_lets_another_in_and_a_fence_refuses_the_first() {
+async fn a_holder_lost_in_a_failover_is_fenced() {
     let primary = Server::builder().primary().start().unwrap();
     let replica = Server::builder().start_replica_of(&primary).unwrap();
     let both = primary.url().replace('@', &format!("@{},", replica.addr()));
-    // The first asks again after 200 s: it believes as long as that.
+    // With this TTL, the first client does not renew for 200 s, and considers its lease valid all that time.
     let (first, second) = (client(&both, 600 * SECOND).await, client(&both, 600 * SECOND).await);
     let all_made = "SELECT COUNT(*) FROM leasehold_schema";
-    until("the replica has the tables", async || replica.run(all_made).is_ok_and(|said| said == "1")).await;
+    until("the replica has the tables", async || replica.run(all_made).is_ok_and(|message| message == "1"))
+        .await;
     replica.run("STOP SLAVE").unwrap();
 
-    // A sequence is written down a thousand numbers ahead; the hold's token is beyond what the replica has of it.
+    // The server logs a sequence a thousand values ahead. Advance it further than that, so that the holder's token exceeds
+    // the replica's counter.
     primary.run("SELECT NEXTVAL(leasehold_token) FROM seq_1_to_5000").unwrap();
     let lose = || {
         primary.kill().unwrap();

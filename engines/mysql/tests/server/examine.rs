@@ -23,7 +23,7 @@ async fn open_getlock(url: &str) -> getlock::GetLock {
     try_getlock(url).await.unwrap()
 }
 
-/// Announces a connection id of its own, as a pooling proxy does.
+/// Starts a proxy that announces a connection id of its own, as a pooling proxy does.
 async fn proxy_before(server: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -140,7 +140,7 @@ async fn an_old_snapshot_that_blocks_purging_is_found() {
 
 #[tokio::test]
 #[ignore = "long: needs MySQL"]
-async fn mysql_names_the_grants_that_its_checks_lack() {
+async fn on_mysql_examine_names_the_grants_that_it_lacks() {
     let server = Server::builder().flavour(Flavour::MySql).start().unwrap();
     assert_finds(&open(&format!("{}?timeout=60s", server.url())).await, &[]).await;
     server.run("CREATE USER guest; GRANT ALL ON leasehold.* TO guest").unwrap();

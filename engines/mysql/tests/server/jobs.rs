@@ -8,7 +8,7 @@ use leasehold_testkit::mariadb::{Flavour, MariaDb as Server};
 use crate::support::*;
 
 #[tokio::test]
-async fn the_largest_records_need_no_further_grant_and_are_no_locks() {
+async fn largest_records_need_no_extra_grant_and_are_not_locks() {
     let server = Server::start().unwrap();
     let mut grants = grants("guest");
     grants.retain(|grant| Flavour::chosen().unwrap() == Flavour::MariaDb || !grant.contains("MariaDB only"));

@@ -43,7 +43,7 @@ async fn a_running_client_recreates_lost_tables_with_a_pause() {
 }
 
 #[tokio::test]
-async fn new_clients_tell_remains_from_an_unfinished_installation() {
+async fn new_clients_distinguish_lost_tables_from_an_unfinished_installation() {
     let server = Server::start().unwrap();
     let url = server.url();
     for next in ["-- The queues:", "-- The schema version is"] {
@@ -60,8 +60,8 @@ async fn new_clients_tell_remains_from_an_unfinished_installation() {
     server
         .run("CREATE USER clerk; GRANT SELECT, INSERT, UPDATE, DELETE, EXECUTE ON leasehold.* TO clerk")
         .unwrap();
-    let said = refused(&url_of(&server, "clerk")).await;
-    assert!(said.contains("exclusion at risk: the lock tables were lost"), "{said}");
+    let message = refused(&url_of(&server, "clerk")).await;
+    assert!(message.contains("exclusion at risk: the lock tables were lost"), "{message}");
     for (engine, id) in futures_util::future::join_all((0..4).map(|_| open(&url))).await.iter().zip(3..) {
         assert!(engine.info().warnings.concat().contains("job record"));
         assert!(is_busy(engine, "m", id).await);
@@ -74,7 +74,7 @@ async fn new_clients_tell_remains_from_an_unfinished_installation() {
 }
 
 #[tokio::test]
-async fn the_manual_moves_the_tables_away_from_a_migration_tool() {
+async fn the_manuals_script_moves_the_tables_and_keeps_locks() {
     let server = Server::builder().flavour(Flavour::MariaDb).start().unwrap();
     server.run("CREATE DATABASE app; CREATE TABLE app.DATABASECHANGELOG (id INT)").unwrap();
     let warns = async |engine: &MySql| {

@@ -9,7 +9,7 @@ use mysql_async::prelude::Queryable;
 
 use crate::support::*;
 
-async fn assert_errors_name(lock: &str) {
+async fn assert_errors_mention_table_lock(lock: &str) {
     let server = Server::start().unwrap();
     let (url, held) = (server.url(), claim("m", 1));
     let (holder, other) = (open(&format!("{url}?max_connections=1")).await, open(&url).await);
@@ -27,7 +27,7 @@ async fn assert_errors_name(lock: &str) {
 
 #[tokio::test]
 async fn errors_name_the_table_locks_of_a_dump() {
-    assert_errors_name(
+    assert_errors_mention_table_lock(
         "LOCK TABLES distributed_locks READ LOCAL, leasehold_claim READ LOCAL, leasehold_note READ LOCAL",
     )
     .await;
@@ -35,7 +35,7 @@ async fn errors_name_the_table_locks_of_a_dump() {
 
 #[tokio::test]
 async fn errors_name_a_global_read_lock() {
-    assert_errors_name("FLUSH TABLES WITH READ LOCK").await;
+    assert_errors_mention_table_lock("FLUSH TABLES WITH READ LOCK").await;
 }
 
 #[tokio::test]

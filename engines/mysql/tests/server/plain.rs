@@ -1,4 +1,5 @@
-//! This server's quirks beside clients of the common SQL recipe. The conformance suite checks that both exclude each other.
+//! MySQL-specific behaviour when other programs use `distributed_locks` with the common SQL recipe. The conformance suite
+//! checks that they and leasehold exclude each other.
 
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use mysql_async::prelude::Queryable;
 use crate::support::*;
 
 #[tokio::test]
-async fn where_the_server_undoes_all_for_a_row_that_is_kept_nobody_is_told_to_hold_what_was_undone() {
+async fn rollback_on_timeout_reports_no_rolled_back_grant() {
     let server = Server::builder().option("innodb-rollback-on-timeout", "ON").start().unwrap();
     let engine = open(&server.url()).await;
     let mut plain = connect(&server).await;
@@ -24,12 +25,12 @@ async fn where_the_server_undoes_all_for_a_row_that_is_kept_nobody_is_told_to_ho
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_undone_by_a_deadlock_asks_again() {
+async fn a_request_rolled_back_by_a_deadlock_is_retried() {
     let server = Server::start().unwrap();
     let engine = Arc::new(open(&server.url()).await);
-    let (mut plain, mut onlooker) = (connect(&server).await, connect(&server).await);
+    let (mut plain, mut observer) = (connect(&server).await, connect(&server).await);
     plain.query_drop("CREATE TABLE ballast (n INT PRIMARY KEY)").await.unwrap();
-    // The server undoes whoever has done less.
+    // In a deadlock the server rolls back the smaller transaction, so make this one large.
     plain.query_drop("START TRANSACTION").await.unwrap();
     plain.query_drop("INSERT INTO ballast SELECT seq FROM seq_1_to_1000").await.unwrap();
     token(&engine.join_one(claim("m", 1)).await);
@@ -40,12 +41,12 @@ async fn who_is_undone_by_a_deadlock_asks_again() {
         tokio::spawn(async move { engine.look(&key("m", 2)).await })
     };
     within("we have the row of `m` and wait for its queue", async {
-        while counted(&mut onlooker, "Innodb_row_lock_current_waits").await == 0 {}
+        while status_counter(&mut observer, "Innodb_row_lock_current_waits").await == 0 {}
     })
     .await;
-    // They wait for the row until we are undone.
+    // This completes the deadlock. It waits for the lock's row until the server has rolled the engine's transaction back.
     plain.query_drop("SELECT * FROM distributed_locks FOR UPDATE").await.unwrap();
-    assert_eq!(counted(&mut onlooker, "Innodb_deadlocks").await, 1);
+    assert_eq!(status_counter(&mut observer, "Innodb_deadlocks").await, 1);
     plain.query_drop("ROLLBACK").await.unwrap();
     assert_eq!(ahead(&within("we are answered", ours).await.unwrap()), 1);
 }

@@ -8,7 +8,8 @@ use std::thread;
 
 const COM_QUERY: u8 = 3;
 
-/// Like MaxScale, it repeats the login and the `SET` statements on the new server. The user must have no password, and TLS must be off.
+/// A proxy that can move its clients to another server. Like MaxScale, it replays the login and the `SET` statements there.
+/// The user must have no password, and TLS must be off.
 pub(crate) struct FailoverProxy {
     pub(crate) addr: SocketAddr,
     target: Arc<Mutex<SocketAddr>>,
@@ -28,7 +29,7 @@ impl FailoverProxy {
         proxy
     }
 
-    /// Each connection moves before its next request.
+    /// Moves each connection to `server` just before its next request.
     pub(crate) fn switch_to(&self, server: SocketAddr) {
         *self.target.lock().unwrap() = server;
     }
@@ -67,7 +68,7 @@ fn replay(address: SocketAddr, history: &[Vec<u8>]) -> io::Result<TcpStream> {
     server.write_all(&history[0])?;
     packet(&mut server)?;
     server.write_all(&history[1..].concat())?;
-    // The syntax error that quotes this text is the last response.
+    // Send an invalid statement as a marker. The syntax error that quotes it is the last response to discard.
     server.write_all(b"\x09\0\0\0\x03replayed")?;
     while !String::from_utf8_lossy(&packet(&mut server)?).contains("'replayed'") {}
     Ok(server)

@@ -1,4 +1,4 @@
-//! Queues between engines: who is told, who is passed, and what is not in whose way.
+//! Queues that several engines share: notifications, the order of waiters, and requests that must not block each other.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use leasehold_testkit::mariadb::MariaDb as Server;
 use crate::support::*;
 
 #[tokio::test]
-async fn a_hand_over_between_engines_is_told_with_its_token() {
+async fn a_handoff_between_engines_notifies_with_the_token() {
     let server = Server::start().unwrap();
     let engines = [open(&server.url()).await, open(&server.url()).await, open(&server.url()).await];
     let mut last = token(&engines[0].join_one(claim("m", 0)).await);
@@ -28,7 +28,7 @@ async fn a_hand_over_between_engines_is_told_with_its_token() {
     assert_eq!(server.run("SELECT COUNT(*) FROM leasehold_note").unwrap(), "0");
 }
 
-/// The inserted row stands for a grant that a poll has read, and that a crash has then lost with its join.
+/// The inserted notification simulates a grant that a poll has read before a crash lost both the grant and its join.
 #[tokio::test]
 async fn a_grant_is_not_trusted_before_its_join_is_acknowledged() {
     let server = Server::start().unwrap();
@@ -43,7 +43,7 @@ async fn a_grant_is_not_trusted_before_its_join_is_acknowledged() {
 }
 
 #[tokio::test]
-async fn within_an_engine_nobody_needs_to_listen() {
+async fn a_handoff_within_one_engine_needs_no_polling() {
     let server = Server::start().unwrap();
     let engine = open(&format!("{}?listen=off", server.url())).await;
     assert_eq!(engine.info().wakeups, Wakeups::Poll);
@@ -51,17 +51,17 @@ async fn within_an_engine_nobody_needs_to_listen() {
     ahead(&engine.join_one(claim("m", 2)).await);
     let mut hints = engine.watch(&key("m", 2));
     engine.release(&key("m", 1)).await;
-    let told = within("it is told", hints.next()).await;
-    assert!(matches!(told, Some(Hint::Held(_))), "{told:?}");
+    let hint = within("it is told", hints.next()).await;
+    assert!(matches!(hint, Some(Hint::Held(_))), "{hint:?}");
     assert_eq!(server.run("SELECT COUNT(*) FROM leasehold_note").unwrap(), "0");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_row_that_somebody_keeps_is_in_nobody_elses_way() {
+async fn a_locked_row_does_not_block_other_locks() {
     let server = Server::start().unwrap();
     let engine = Arc::new(open(&server.url()).await);
     token(&engine.join_one(claim("kept", 1)).await);
-    let keeper = std::thread::scope(|scope| {
+    let blocker = std::thread::scope(|scope| {
         let keep = "BEGIN; SELECT 1 FROM distributed_locks WHERE lock_name = 'kept' FOR UPDATE; DO SLEEP(60)";
         let kept = scope.spawn(|| server.run(keep));
         let look =
@@ -72,25 +72,26 @@ async fn a_row_that_somebody_keeps_is_in_nobody_elses_way() {
         }
         let runtime = tokio::runtime::Handle::current();
         let engine = engine.clone();
-        // Together in one transaction, and the one does not hold up the others; what is asked of it keeps its order.
+        // These joins share one transaction. The locked row must not delay the other locks, and the two joins of its lock
+        // keep their order.
         let batch = [claim("a", 10), claim("kept", 11), claim("kept", 12), claim("z", 13)];
         let answers = scope.spawn(move || runtime.block_on(engine.join(&batch))).join().unwrap();
         server.run(&format!("KILL {sleeper}")).unwrap();
         drop(kept.join().unwrap());
         answers
     });
-    token(keeper[0].as_ref().unwrap());
-    token(keeper[3].as_ref().unwrap());
-    for busy in &keeper[1..=2] {
+    token(blocker[0].as_ref().unwrap());
+    token(blocker[3].as_ref().unwrap());
+    for busy in &blocker[1..=2] {
         let error = busy.as_ref().unwrap_err();
         assert!(error.is_transient());
-        insta::allow_duplicates! { insta::assert_snapshot!(fixed(&server, &error.to_string())) };
+        insta::allow_duplicates! { insta::assert_snapshot!(mask_port(&server, &error.to_string())) };
     }
     assert_eq!(ahead(&engine.join_one(claim("kept", 11)).await), 1);
 }
 
 #[tokio::test]
-async fn many_are_renewed_at_once_and_who_cannot_be_is_told_so() {
+async fn bulk_renewal_reports_the_state_of_each_claim() {
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock().unwrap();
     let engine = try_open_in(&server.url(), without_hedges()).await.unwrap();
@@ -98,7 +99,8 @@ async fn many_are_renewed_at_once_and_who_cannot_be_is_told_so() {
     let name = |n: u128| format!("lock \"{n}\" \\ 🔒");
     let claims: Vec<_> = (0..50).map(|n| claim(&name(n), 100 + n)).collect();
     let first: Vec<_> = engine.join(&claims).await.iter().map(|held| token(held.as_ref().unwrap())).collect();
-    // One has been revoked, of one the row was deleted, one is followed by another's, one was never there.
+    // Claim 1 is revoked, claim 2 loses its row, and claim 3 gets a waiter from another engine. The renewal below also
+    // includes a claim that never joined.
     engine.try_leave(&key(&name(1), 101), Manner::Revoke).await.unwrap();
     let gone = format!("DELETE FROM distributed_locks WHERE owner_id LIKE 'leasehold:{:032x}%'", 102);
     server.run(&gone).unwrap();
@@ -115,9 +117,9 @@ async fn many_are_renewed_at_once_and_who_cannot_be_is_told_so() {
     asked.extend([waits, claim("nowhere", 9)]);
     let until = "SELECT COUNT(*) FROM distributed_locks WHERE expires_at > NOW(6) + INTERVAL 50 MINUTE";
     assert_eq!(server.run(until).unwrap(), "0");
-    let asks: Vec<_> =
+    let renewals: Vec<_> =
         asked.iter().map(|claim| Refresh { claim: claim.key(), ttl: 3600 * SECOND, raise: None }).collect();
-    let answers: Vec<_> = engine.refresh(&asks).await.into_iter().map(Result::unwrap).collect();
+    let answers: Vec<_> = engine.refresh(&renewals).await.into_iter().map(Result::unwrap).collect();
     for (n, standing) in answers.iter().take(50).enumerate() {
         match n {
             1 | 2 => assert_eq!(*standing, Standing::Gone, "{n}"),
@@ -128,7 +130,7 @@ async fn many_are_renewed_at_once_and_who_cannot_be_is_told_so() {
     token(&answers[51]);
     assert_eq!(ahead(&answers[52]), 1);
     assert_eq!(answers[53], Standing::Gone);
-    // The row of the revoked one stands until its time is over.
+    // The revoked claim's row is not extended, and stays only until it expires.
     assert_eq!(server.run(until).unwrap(), "49");
     engine.release(&key(&name(3), 103)).await;
     assert!(token(&other.look(&key(&name(3), 1000)).await) > first[3]);
@@ -140,9 +142,9 @@ async fn a_whole_queue_is_renewed_at_once() {
     server.stop_clock().unwrap();
     let engine = open(&server.url()).await;
     let renew = async |ids: &[u128]| -> Vec<Standing> {
-        let ask = |id: &u128| Refresh { claim: key("m", *id), ttl: 3600 * SECOND, raise: None };
-        let asks: Vec<_> = ids.iter().map(ask).collect();
-        engine.refresh(&asks).await.into_iter().map(Result::unwrap).collect()
+        let renewal = |id: &u128| Refresh { claim: key("m", *id), ttl: 3600 * SECOND, raise: None };
+        let renewals: Vec<_> = ids.iter().map(renewal).collect();
+        engine.refresh(&renewals).await.into_iter().map(Result::unwrap).collect()
     };
     let claims: Vec<_> = (1..=6).map(|id| share("m", id, (if id == 4 { 3 } else { 1 }, 3))).collect();
     let first: Vec<_> = engine.join(&claims).await.into_iter().map(Result::unwrap).collect();
@@ -153,7 +155,8 @@ async fn a_whole_queue_is_renewed_at_once() {
     assert_eq!([0, 5, 6].map(|at| ahead(&now[at])), [4, 3, 5]);
     let until = "SELECT COUNT(*) FROM distributed_locks WHERE expires_at > NOW(6) + INTERVAL 50 MINUTE";
     assert_eq!(server.run(until).unwrap(), "1", "the row says how long it is held");
-    // Another's row is one more that is ahead, and whoever held has lost it.
+    // When another program takes the row over, it counts as one claim ahead of the waiters, and the previous holders lose
+    // the lock.
     server.run("UPDATE distributed_locks SET owner_id = 'another'").unwrap();
     let now = renew(&[1, 3, 4, 5, 6]).await;
     assert_eq!([&now[0], &now[1]], [&Standing::Gone; 2]);
@@ -161,40 +164,40 @@ async fn a_whole_queue_is_renewed_at_once() {
 }
 
 #[tokio::test]
-async fn a_lock_that_nobody_else_wants_is_one_row() {
+async fn an_uncontended_lock_is_stored_in_one_row() {
     let server = Server::start().unwrap();
     let (one, two) = (open(&server.url()).await, open(&server.url()).await);
-    let beside = || server.run("SELECT COUNT(*) FROM leasehold_claim").unwrap();
+    let claim_rows = || server.run("SELECT COUNT(*) FROM leasehold_claim").unwrap();
     let first = token(&one.join_one(claim("m", 1)).await);
     assert_eq!(token(&one.join_one(claim("m", 1)).await), first, "the same claim once more is the same hold");
     assert_eq!(token(&one.look(&key("m", 1)).await), first);
     let seen = one.inspect(Query { limit: 9, ..Query::default() }).await.unwrap();
     let [holder] = &seen.queues[0].claims[..] else { panic!("{seen:?}") };
     assert_eq!((holder.id, holder.token, &holder.meta), (key("m", 1).id, Some(first), &claim("m", 1).meta));
-    assert_eq!(beside(), "0");
-    // Once its time is over it is dead, and so is another's.
+    assert_eq!(claim_rows(), "0");
+    // An expired row no longer holds the lock, whether it is leasehold's or another program's.
     server.run("UPDATE distributed_locks SET expires_at = NOW(6)").unwrap();
     assert_eq!(one.join_one(claim("m", 1)).await, Standing::Gone);
     server.run("INSERT INTO distributed_locks VALUES ('m', 'plain', NOW(6), NOW(6))").unwrap();
     let second = token(&two.join_one(claim("m", 2)).await);
     assert!(second > first);
     two.release(&key("m", 2)).await;
-    assert_eq!(beside(), "0");
+    assert_eq!(claim_rows(), "0");
     let second = token(&two.join_one(claim("m", 2)).await);
-    assert_eq!(beside(), "0");
-    // Who comes second moves it to the others.
+    assert_eq!(claim_rows(), "0");
+    // A second claim moves the holder into `leasehold_claim`.
     ahead(&one.join_one(claim("m", 3)).await);
-    assert_eq!(beside(), "2");
+    assert_eq!(claim_rows(), "2");
     assert_eq!(token(&two.look(&key("m", 2)).await), second);
-    // Nobody passes a queue, also if its row is gone.
+    // A new claim cannot overtake the queue, even if the lock's row has been deleted.
     server.run("DELETE FROM distributed_locks").unwrap();
     assert_eq!(ahead(&two.join_one(claim("m", 4)).await), 1);
     assert!(token(&one.look(&key("m", 3)).await) > second);
 }
 
-/// A holder's row may live longer than its claim, whose last request was not done to its end.
+/// A holder's row can outlive its claim, if the claim's last request did not run to completion.
 #[tokio::test]
-async fn a_row_of_ours_without_a_claim_is_in_nobodys_way() {
+async fn a_leftover_row_without_a_claim_does_not_block() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     let row = |name: &str| {

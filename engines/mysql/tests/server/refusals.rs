@@ -1,4 +1,4 @@
-//! What cannot be used is refused, with what to do about it.
+//! Servers, tables and requests that the engine cannot use are refused, with an error that says what to do.
 
 use futures_util::StreamExt;
 use leasehold_core::engine::Durability;
@@ -9,25 +9,25 @@ use mysql_async::prelude::Queryable;
 use crate::support::*;
 
 #[tokio::test]
-async fn a_table_of_another_shape_is_named_column_by_column_and_left_alone() {
+async fn an_incompatible_table_is_reported_by_column_and_left_unchanged() {
     let server = Server::start().unwrap();
     let table = "CREATE TABLE distributed_locks (lock_name varchar(100), owner_id varchar(20), expires_at datetime, \
                  region text NOT NULL) ENGINE = MyISAM";
     server.run(table).unwrap();
-    insta::assert_snapshot!(fixed(&server, &refused(&server.url()).await));
+    insta::assert_snapshot!(mask_port(&server, &refused(&server.url()).await));
     assert_eq!(server.run("SHOW TABLES").unwrap(), "distributed_locks");
     let rounded = "DROP TABLE distributed_locks; CREATE TABLE distributed_locks (lock_name varbinary(10) PRIMARY KEY, \
                    owner_id varchar(255) NOT NULL, created_at timestamp NOT NULL DEFAULT now(), \
                    expires_at timestamp NOT NULL DEFAULT now() ON UPDATE now())";
     server.run(rounded).unwrap();
-    insta::assert_snapshot!(fixed(&server, &refused(&server.url()).await));
+    insta::assert_snapshot!(mask_port(&server, &refused(&server.url()).await));
     server.run("ALTER TABLE distributed_locks MODIFY expires_at timestamp(6) NULL").unwrap();
-    let said = refused(&server.url()).await;
+    let message = refused(&server.url()).await;
     assert!(
-        said.contains("`expires_at` is timestamp(6), expected timestamp(6) not null: it is nullable"),
-        "{said}"
+        message.contains("`expires_at` is timestamp(6), expected timestamp(6) not null: it is nullable"),
+        "{message}"
     );
-    // One whose columns fit is used, and keeps its limits.
+    // A table with compatible columns is used, and its shorter `lock_name` limits the length of names.
     server
         .run("ALTER TABLE distributed_locks MODIFY expires_at timestamp(6) NOT NULL DEFAULT now(6)")
         .unwrap();
@@ -43,11 +43,11 @@ async fn tables_of_a_later_release_are_refused() {
     let server = Server::start().unwrap();
     drop(open(&server.url()).await);
     server.run("UPDATE leasehold_schema SET version = 201").unwrap();
-    insta::assert_snapshot!(fixed(&server, &refused(&server.url()).await));
+    insta::assert_snapshot!(mask_port(&server, &refused(&server.url()).await));
 }
 
 #[tokio::test]
-async fn a_server_that_becomes_read_only_is_said_to_be_and_comes_back() {
+async fn a_read_only_server_is_reported_and_used_again_later() {
     let server = Server::start().unwrap();
     drop(open(&server.url()).await);
     server.run("CREATE USER guest; GRANT ALL ON leasehold.* TO guest").unwrap();
@@ -56,22 +56,22 @@ async fn a_server_that_becomes_read_only_is_said_to_be_and_comes_back() {
     server.run("SET GLOBAL read_only = 1").unwrap();
     let error = engine.try_join(claim("n", 2)).await.unwrap_err();
     assert!(error.is_transient());
-    insta::assert_snapshot!(fixed(&server, &error.to_string()));
-    insta::assert_snapshot!(fixed(&server, &refused(&server.url()).await));
+    insta::assert_snapshot!(mask_port(&server, &error.to_string()));
+    insta::assert_snapshot!(mask_port(&server, &refused(&server.url()).await));
     server.run("SET GLOBAL read_only = 0").unwrap();
     let standing = ask(async || engine.try_join(claim("o", 3)).await).await;
     token(&standing);
 }
 
 #[tokio::test]
-async fn a_limit_of_connections_is_named_and_one_connection_does() {
+async fn the_connection_limit_is_reported_and_one_connection_suffices() {
     let server = Server::start().unwrap();
     drop(open(&server.url()).await);
     server
         .run("CREATE USER guest; GRANT ALL ON leasehold.* TO guest; ALTER USER guest WITH MAX_USER_CONNECTIONS 1")
         .unwrap();
     let locks = client(&url_of(&server, "guest"), 5 * SECOND).await;
-    insta::assert_snapshot!(fixed(&server, &refused(&url_of(&server, "guest")).await));
+    insta::assert_snapshot!(mask_port(&server, &refused(&url_of(&server, "guest")).await));
     let guard = locks.mutex("m").unwrap().lock().await.unwrap();
     let mutex = locks.mutex("m").unwrap();
     let waits = tokio::spawn(async move { mutex.lock().await });
@@ -80,7 +80,7 @@ async fn a_limit_of_connections_is_named_and_one_connection_does() {
 }
 
 #[tokio::test]
-async fn settings_of_the_server_do_no_harm() {
+async fn unusual_server_settings_do_not_break_locking() {
     let server = Server::builder()
         .option("transaction-isolation", "SERIALIZABLE")
         .option("sql-mode", "ORACLE,NO_AUTO_VALUE_ON_ZERO,NO_BACKSLASH_ESCAPES")
@@ -98,18 +98,18 @@ async fn settings_of_the_server_do_no_harm() {
     ahead(&two.join_one(claim("m", 2)).await);
     let mut hints = two.watch(&key("m", 2));
     one.release(&key("m", 1)).await;
-    let told = within("it is told", hints.next()).await;
-    assert!(matches!(told, Some(Hint::Held(second)) if second > first), "{told:?}");
-    // A row that somebody keeps is waited for longer than this server lets a statement take.
-    let mut keeper = connect(&server).await;
+    let hint = within("it is told", hints.next()).await;
+    assert!(matches!(hint, Some(Hint::Held(second)) if second > first), "{hint:?}");
+    // The wait for a locked row lasts longer than this server's `max_statement_time`, which must not cut it short.
+    let mut blocker = connect(&server).await;
     let keep = "SET max_statement_time = 0; START TRANSACTION; SELECT 1 FROM distributed_locks FOR UPDATE";
-    keeper.query_drop(keep).await.unwrap();
+    blocker.query_drop(keep).await.unwrap();
     let error = one.try_join(claim("m", 3)).await.unwrap_err();
     assert!(error.to_string().contains("another transaction has locked a row"), "{error}");
 }
 
 #[tokio::test]
-async fn what_the_server_risks_is_said() {
+async fn unflushed_commits_lower_durability_and_warn() {
     let server = Server::start().unwrap();
     assert_eq!(open(&server.url()).await.info().warnings, [""; 0]);
     server.run("SET GLOBAL innodb_flush_log_at_trx_commit = 0").unwrap();
@@ -119,10 +119,10 @@ async fn what_the_server_risks_is_said() {
 }
 
 #[tokio::test]
-async fn replication_by_statements_is_named() {
+async fn statement_based_replication_is_refused() {
     let server =
         Server::builder().option("log-bin", "log-bin").option("binlog-format", "STATEMENT").start().unwrap();
-    insta::assert_snapshot!(fixed(&server, &refused(&server.url()).await));
+    insta::assert_snapshot!(mask_port(&server, &refused(&server.url()).await));
     server.run("SET GLOBAL binlog_format = 'MIXED'").unwrap();
     server.run("SET GLOBAL sync_binlog = 0").unwrap();
     let engine = open(&server.url()).await;
@@ -133,18 +133,18 @@ async fn replication_by_statements_is_named() {
 }
 
 #[tokio::test]
-async fn what_the_database_cannot_keep_fails_alone() {
+async fn an_unstorable_claim_does_not_fail_its_batch() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     let mut bad = claim("bad", 2);
     bad.meta.owner = "x".repeat(70_000).into();
     let error = unstorable_claim_fails_alone(&engine, bad).await;
-    insta::assert_snapshot!(fixed(&server, &error.to_string()));
+    insta::assert_snapshot!(mask_port(&server, &error.to_string()));
 }
 
 #[tokio::test]
-async fn nobody_there_is_said() {
+async fn a_stopped_server_is_reported_as_unreachable() {
     let server = Server::start().unwrap();
     server.stop().unwrap();
-    insta::assert_snapshot!(fixed(&server, &refused(&server.url()).await));
+    insta::assert_snapshot!(mask_port(&server, &refused(&server.url()).await));
 }

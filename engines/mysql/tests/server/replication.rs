@@ -30,8 +30,8 @@ async fn replicas(flavour: Flavour) {
     token(&engine.join_one(claim("m", 1)).await);
     assert_eq!(open(&url_of(&primary, "guest")).await.info().warnings.len(), 1);
     for user in ["root", "guest"] {
-        let said = refused(&url_of(&replica, user)).await;
-        assert!(said.contains("is a replica"), "{said}");
+        let message = refused(&url_of(&replica, user)).await;
+        assert!(message.contains("is a replica"), "{message}");
     }
     replica.run("STOP REPLICA").unwrap();
     assert!(refused(&replica.url()).await.contains("is a replica"));
@@ -80,7 +80,8 @@ async fn tokens_rise_when_a_proxy_moves_the_connection_to_another_server() {
     let proxy = FailoverProxy::before(servers[0].addr());
     let engine = open(&format!("mysql://root@{}/leasehold?sslmode=disable", proxy.addr)).await;
     let mut last = token(&engine.join_one(claim("first", 1)).await);
-    // The batched fast path, then the procedure. Each time, the new server's counter is the lower one.
+    // The first round uses the batched fast path, and the second the procedure. Each time, the new server's token counter
+    // is lower than the old one's.
     for (server, at_least) in [(&servers[1], Duration::ZERO), (&servers[0], SECOND)] {
         proxy.switch_to(server.addr());
         let claims = [2, 3].map(|id| Claim { at_least, ..claim(&format!("m{id}"), id) });
@@ -92,7 +93,7 @@ async fn tokens_rise_when_a_proxy_moves_the_connection_to_another_server() {
 
 /// `read_only` does not stop an administrator's writes.
 #[tokio::test]
-async fn a_demoted_server_is_left_even_by_a_user_who_may_still_write() {
+async fn a_demoted_server_is_refused_even_for_an_administrator() {
     let server = Server::start().unwrap();
     let engines = [open(&server.url()).await, open(&server.url()).await];
     token(&engines[0].join_one(claim("m", 1)).await);

@@ -1,4 +1,4 @@
-//! How many requests what takes.
+//! How many requests and statements each operation takes.
 
 use futures_util::{FutureExt, StreamExt};
 use leasehold_core::claim::{Claim, Leave, Manner};
@@ -14,38 +14,39 @@ use mysql_async::prelude::Queryable;
 use crate::proxy::CountingProxy;
 use crate::support::*;
 
-/// What others than this ask of the server. It keeps its connection, for to connect and to leave are counted too.
-struct Onlooker {
+/// Counts the statements that other connections run on the server. It keeps its own connection open, because the server
+/// also counts connecting and disconnecting.
+struct StatementCounter {
     conn: Conn,
     own: u64,
 }
 
-impl Onlooker {
+impl StatementCounter {
     /// Waits until only the engine's connection is open besides its own. The driver moves from TCP to the server's socket, and the
     /// server can count the first connection's `QUIT` late.
     async fn of(server: &Server) -> Self {
         let (mut conn, mut own) = (connect(server).await, 0);
         until("the others have left", async || {
             own += 1;
-            counted(&mut conn, "Threads_connected").await == 2
+            status_counter(&mut conn, "Threads_connected").await == 2
         })
         .await;
         Self { conn, own }
     }
 
     /// How many statements have been run.
-    async fn asked(&mut self) -> u64 {
-        self.counted("Questions").await
+    async fn statements(&mut self) -> u64 {
+        self.status_counter("Questions").await
     }
 
-    /// The same with those that procedures consist of.
-    async fn asked_within(&mut self) -> u64 {
-        self.counted("Queries").await
+    /// How many statements have been run, including those inside procedures.
+    async fn nested_statements(&mut self) -> u64 {
+        self.status_counter("Queries").await
     }
 
-    async fn counted(&mut self, what: &str) -> u64 {
+    async fn status_counter(&mut self, what: &str) -> u64 {
         self.own += 1;
-        counted(&mut self.conn, what).await - self.own
+        status_counter(&mut self.conn, what).await - self.own
     }
 
     async fn run(&mut self, statement: &str) {
@@ -55,60 +56,57 @@ impl Onlooker {
 }
 
 #[tokio::test]
-async fn a_lock_that_nobody_else_wants_is_one_request_each() {
-    // In this mode its statement would not fail where it must.
+async fn uncontended_lock_and_release_take_one_request_each() {
+    // Unless the engine overrides this SQL mode, the fast path's statement would not fail when it must.
     let server = Server::builder().option("sql-mode", "NO_UNSIGNED_SUBTRACTION").start().unwrap();
     let engine = open(&server.url()).await;
     let mut last = token(&engine.join_one(claim("m", 1)).await);
     engine.release(&key("m", 1)).await;
-    let mut onlooker = Onlooker::of(&server).await;
+    let mut counter = StatementCounter::of(&server).await;
     // How many requests it takes to lock and release.
-    let mut pair = async |onlooker: &mut Onlooker, id| {
-        let before = onlooker.asked().await;
+    let mut pair = async |counter: &mut StatementCounter, id| {
+        let before = counter.statements().await;
         let next = token(&engine.join_one(claim("m", id)).await);
         assert!(next > last);
         last = next;
         engine.release(&key("m", id)).await;
-        onlooker.asked().await - before
+        counter.statements().await - before
     };
-    assert_eq!(pair(&mut onlooker, 2).await, 2);
-    // A token has been drawn since its own was: somebody may have had the lock meanwhile.
-    onlooker.run("ALTER SEQUENCE leasehold_token INCREMENT BY 2").await;
-    assert_eq!(
-        [pair(&mut onlooker, 3).await, pair(&mut onlooker, 4).await],
-        [3, 2],
-        "that is found out once"
-    );
-    onlooker.run("ALTER SEQUENCE leasehold_token INCREMENT BY 1").await;
-    assert_eq!([pair(&mut onlooker, 5).await, pair(&mut onlooker, 6).await], [2, 2]);
-    // A row that has expired, a plain client's or a dead one's of ours, is taken over by a second request.
+    assert_eq!(pair(&mut counter, 2).await, 2);
+    // Skipping values makes it look as if another client drew a token after the engine's, and so may have held the lock
+    // meanwhile.
+    counter.run("ALTER SEQUENCE leasehold_token INCREMENT BY 2").await;
+    assert_eq!([pair(&mut counter, 3).await, pair(&mut counter, 4).await], [3, 2], "that is found out once");
+    counter.run("ALTER SEQUENCE leasehold_token INCREMENT BY 1").await;
+    assert_eq!([pair(&mut counter, 5).await, pair(&mut counter, 6).await], [2, 2]);
+    // Taking over an expired row needs a second request, whether another program or a dead leasehold client left it.
     for owner in
         ["plain", "leasehold:00000000000000000000000000000009 0000000030000000 0000000001 0000000000000001 "]
     {
-        onlooker.run(&format!("INSERT INTO distributed_locks VALUES ('m', '{owner}', NOW(6), NOW(6))")).await;
-        assert_eq!([pair(&mut onlooker, 10).await, pair(&mut onlooker, 11).await], [3, 2]);
+        counter.run(&format!("INSERT INTO distributed_locks VALUES ('m', '{owner}', NOW(6), NOW(6))")).await;
+        assert_eq!([pair(&mut counter, 10).await, pair(&mut counter, 11).await], [3, 2]);
     }
-    // Somebody waits, for whatever it is.
+    // A waiter on any other lock also costs one extra request, once.
     let other = open(&format!("{}?listen=off", server.url())).await;
     token(&other.join_one(claim("another", 1)).await);
     ahead(&other.join_one(claim("another", 2)).await);
-    assert_eq!([pair(&mut onlooker, 7).await, pair(&mut onlooker, 8).await], [3, 2]);
+    assert_eq!([pair(&mut counter, 7).await, pair(&mut counter, 8).await], [3, 2]);
 }
 
 #[tokio::test]
-async fn who_locks_again_behind_its_release_stays_one_row() {
+async fn relocking_right_after_a_release_stays_on_the_fast_path() {
     let server = Server::start().unwrap();
     let (engine, mut conn) = (open(&server.url()).await, connect(&server).await);
     for turn in 1..4 {
-        let told: Vec<u64> = lock_again(&engine, turn).await.iter().map(|token| token.get()).collect();
+        let tokens: Vec<u64> = lock_again(&engine, turn).await.iter().map(|token| token.get()).collect();
         let rows =
             "SELECT CAST(SUBSTRING(owner_id, 72, 16) AS UNSIGNED) FROM distributed_locks ORDER BY lock_name";
-        assert_eq!(conn.query::<u64, _>(rows).await.unwrap(), told);
+        assert_eq!(conn.query::<u64, _>(rows).await.unwrap(), tokens);
     }
 }
 
 #[tokio::test]
-async fn the_rows_of_the_dead_are_taken_over() {
+async fn expired_rows_are_taken_over() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     for id in [10, 20] {
@@ -126,7 +124,7 @@ async fn the_rows_of_the_dead_are_taken_over() {
 }
 
 #[tokio::test]
-async fn what_the_dead_have_left_for_a_day_is_taken_away_by_who_connects() {
+async fn connecting_deletes_rows_that_expired_a_day_ago() {
     let server = Server::start().unwrap();
     let sql = |statements: &str| server.run(statements).unwrap();
     let age = |hours: u64| {
@@ -139,42 +137,42 @@ async fn what_the_dead_have_left_for_a_day_is_taken_away_by_who_connects() {
 }
 
 #[tokio::test]
-async fn a_hundred_who_want_the_same_are_few_statements() {
+async fn a_hundred_similar_requests_take_few_statements() {
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock().unwrap();
     let engine = try_open_in(&format!("{}?listen=off", server.url()), without_hedges()).await.unwrap();
-    // With those that begin and end a transaction; not what a procedure runs.
-    let mut onlooker = Onlooker::of(&server).await;
+    // The counts include the statements that begin and end a transaction, but not those inside procedures.
+    let mut counter = StatementCounter::of(&server).await;
     let renewal = |claim: &Claim| Refresh { claim: claim.key(), ttl: 5 * SECOND, raise: None };
-    let line: Vec<_> = (1..=100).map(|id| claim("m", id)).collect();
-    // And one who waits, for each of a hundred locks.
+    let queue: Vec<_> = (1..=100).map(|id| claim("m", id)).collect();
+    // Besides the queue on one lock, there are a hundred locks with one holder and one waiter each.
     let held: Vec<_> = (0..100).map(|n| claim(&format!("{n}"), 1000 + n)).collect();
     let behind: Vec<_> = (0..100).map(|n| claim(&format!("{n}"), 2000 + n)).collect();
     engine.join(&held).await;
-    let before = onlooker.asked().await;
+    let before = counter.statements().await;
     assert!(engine.join(&behind).await.into_iter().all(|waits| ahead(&waits.unwrap()) == 1));
-    assert_eq!(onlooker.asked().await - before, 7);
-    let before = onlooker.asked().await;
-    let joined: Vec<_> = engine.join(&line).await.into_iter().map(Result::unwrap).collect();
+    assert_eq!(counter.statements().await - before, 7);
+    let before = counter.statements().await;
+    let joined: Vec<_> = engine.join(&queue).await.into_iter().map(Result::unwrap).collect();
     token(&joined[0]);
     assert!(joined[1..].iter().map(ahead).eq(1..100), "{joined:?}");
-    assert_eq!(onlooker.asked().await - before, 7);
-    let asks: Vec<_> = line.iter().chain(&behind).map(renewal).collect();
-    let now: Vec<_> = engine.refresh(&asks).await.into_iter().map(Result::unwrap).collect();
+    assert_eq!(counter.statements().await - before, 7);
+    let renewals: Vec<_> = queue.iter().chain(&behind).map(renewal).collect();
+    let now: Vec<_> = engine.refresh(&renewals).await.into_iter().map(Result::unwrap).collect();
     assert!(now[1..100].iter().map(ahead).eq(1..100), "{now:?}");
     assert!(now[100..].iter().all(|standing| ahead(standing) == 1), "{now:?}");
-    assert_eq!(onlooker.asked().await - before, 19);
-    // Half of them go while others come, and those who come give up at once.
-    let gone: Vec<_> = line.iter().step_by(2).cloned().map(Claim::into_leave).collect();
+    assert_eq!(counter.statements().await - before, 19);
+    // In one batch, half of the queue leaves, and fifty new claims join and leave again.
+    let gone: Vec<_> = queue.iter().step_by(2).cloned().map(Claim::into_leave).collect();
     let new: Vec<_> = (101..=150).map(|id| claim("m", id)).collect();
     let back: Vec<_> =
         new.iter().map(|claim| Leave { claim: claim.key(), manner: Manner::Release }).collect();
     let (left, came, back) = tokio::join!(engine.leave(&gone), engine.join(&new), engine.leave(&back));
     assert!(left.iter().chain(&back).all(Result::is_ok));
     assert!(came.into_iter().map(|came| ahead(&came.unwrap())).eq(50..100));
-    assert_eq!(onlooker.asked().await - before, 28);
-    token(&engine.look(&line[1].key()).await);
-    assert_eq!(ahead(&engine.look(&line[99].key()).await), 49);
+    assert_eq!(counter.statements().await - before, 28);
+    token(&engine.look(&queue[1].key()).await);
+    assert_eq!(ahead(&engine.look(&queue[99].key()).await), 49);
 }
 
 #[tokio::test]
@@ -187,12 +185,12 @@ async fn a_handoff_and_a_waiters_requests_read_no_claims_behind_them() {
         let queue: Vec<_> =
             (0..capacity + waiters).map(|id| share(&name, id as u128, (1, capacity as u32))).collect();
         engine.join(&queue).await;
-        let before = counted(&mut conn, "Handler_read_next").await;
+        let before = status_counter(&mut conn, "Handler_read_next").await;
         engine.release(&queue[0]).await;
         let renewed = engine.try_refresh(&queue[capacity + 2].key(), 3600 * SECOND).await.unwrap();
         assert_eq!(ahead(&renewed) as usize, capacity + 1);
         engine.release(&queue[capacity + 2]).await;
-        let read = counted(&mut conn, "Handler_read_next").await - before;
+        let read = status_counter(&mut conn, "Handler_read_next").await - before;
         token(&engine.look(&queue[capacity].key()).await);
         read
     };
@@ -204,31 +202,32 @@ async fn a_handoff_and_a_waiters_requests_read_no_claims_behind_them() {
 }
 
 #[tokio::test]
-async fn a_thousand_are_renewed_by_four_calls() {
+async fn a_thousand_renewals_take_four_calls() {
     let server = Server::start().unwrap();
     let engine = try_open_in(&server.url(), without_hedges()).await.unwrap();
-    let mut onlooker = Onlooker::of(&server).await;
+    let mut counter = StatementCounter::of(&server).await;
     let mut renewed = async |many: u128| {
         let claims: Vec<_> = (0..many).map(|id| claim(&format!("{many}: {id}"), id)).collect();
-        let asks: Vec<_> =
+        let renewals: Vec<_> =
             claims.iter().map(|claim| Refresh { claim: claim.key(), ttl: claim.ttl, raise: None }).collect();
-        // As a client does it.
+        // Split the claims into batches, as a `Client` does.
         let most = engine.info().batch_max;
         for batch in claims.chunks(most) {
             engine.join(batch).await;
         }
-        let before = onlooker.asked_within().await;
-        for batch in asks.chunks(most) {
+        let before = counter.nested_statements().await;
+        for batch in renewals.chunks(most) {
             for standing in engine.refresh(batch).await {
                 token(&standing.unwrap());
             }
         }
-        onlooker.asked_within().await - before
+        counter.nested_statements().await - before
     };
     assert_eq!([renewed(10).await, renewed(1000).await], [13, 4 * 13]);
 }
 
-/// A hedge is sent when the server may already be overloaded, so it must cost no more than the first attempt.
+/// An overdue renewal is sent again when the server may already be overloaded, so the repeat must cost no more than the
+/// first attempt.
 #[tokio::test]
 async fn hedged_renewals_of_many_locks_share_their_statements() {
     let server = Server::start().unwrap();
@@ -240,17 +239,17 @@ async fn hedged_renewals_of_many_locks_share_their_statements() {
         claims.iter().map(|claim| Refresh { claim: claim.key(), ttl: claim.ttl, raise: None }).collect();
     engine.join(&claims).await;
     let mut conn = connect(&server).await;
-    let before = counted(&mut conn, "Queries").await;
+    let before = status_counter(&mut conn, "Queries").await;
     proxy.spare_new();
     proxy.black_hole();
     for standing in engine.refresh(&renewals).await {
         token(&standing.unwrap());
     }
-    let statements = counted(&mut conn, "Queries").await - before;
+    let statements = status_counter(&mut conn, "Queries").await - before;
     assert!(statements < 200, "{statements} statements");
 }
 
-/// After one long queue, the statistics say that a name selects the whole table.
+/// After one long queue, the server's statistics suggest that a single name matches the whole table.
 #[tokio::test]
 async fn requests_for_many_locks_scan_no_table_despite_stale_statistics() {
     const LOCKS: u128 = 50;
@@ -269,18 +268,18 @@ async fn requests_for_many_locks_scan_no_table_despite_stale_statistics() {
     let leaves: Vec<_> =
         holders.iter().map(|claim| Leave { claim: claim.key(), manner: Manner::Release }).collect();
 
-    let before = counted(&mut conn, "Handler_read_rnd_next").await;
+    let before = status_counter(&mut conn, "Handler_read_rnd_next").await;
     engine.join(&holders).await;
     engine.join(&waiters).await;
     assert!(engine.refresh(&renewals).await.into_iter().all(|standing| ahead(&standing.unwrap()) == 1));
     assert!(engine.leave(&leaves).await.iter().all(Result::is_ok));
     // This also counts the rows of the requests' own lists.
-    let scanned = counted(&mut conn, "Handler_read_rnd_next").await - before;
+    let scanned = status_counter(&mut conn, "Handler_read_rnd_next").await - before;
     assert!(u128::from(scanned) < 50 * LOCKS, "{scanned} rows were scanned");
 }
 
 #[tokio::test]
-async fn nobody_passes_waiters_who_were_only_renewed() {
+async fn renewing_waiters_keeps_the_fast_path_from_overtaking_them() {
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock().unwrap();
     let one = open(&server.url()).await;
@@ -290,11 +289,12 @@ async fn nobody_passes_waiters_who_were_only_renewed() {
     let (held, waiting) = (of(100), of(200));
     one.join(&held).await;
     one.join(&waiting).await;
-    // As if what was said when they came were long ago.
+    // Reset `leasehold_wait`, as if the value that the waiters' joins stored had expired. Only their renewals can advance
+    // it now.
     server.run("ALTER SEQUENCE leasehold_wait RESTART 1").unwrap();
-    let asks: Vec<_> =
+    let renewals: Vec<_> =
         waiting.iter().map(|claim| Refresh { claim: claim.key(), ttl: 5 * SECOND, raise: None }).collect();
-    assert!(other.refresh(&asks).await.into_iter().all(|waits| ahead(&waits.unwrap()) == 1));
+    assert!(other.refresh(&renewals).await.into_iter().all(|waits| ahead(&waits.unwrap()) == 1));
     server.run("DELETE FROM distributed_locks").unwrap();
     assert_eq!(ahead(&other.join_one(claim("0", 300)).await), 1);
 }
@@ -312,7 +312,7 @@ async fn open_counted(server: &Server) -> (leasehold_mysql::MySql, CountingProxy
 }
 
 #[tokio::test]
-async fn releases_and_joins_share_a_request_and_a_failed_join_repeats_no_release() {
+async fn a_release_batched_with_a_failed_join_is_not_repeated() {
     let server = Server::start().unwrap();
     let (engine, proxy) = open_counted(&server).await;
     server.run("ALTER TABLE distributed_locks ADD CHECK (lock_name <> '4')").unwrap();
@@ -341,7 +341,7 @@ async fn a_first_swap_and_concurrent_reads_are_one_request_each() {
 }
 
 #[tokio::test]
-async fn a_batch_for_contended_locks_is_one_request_and_brings_the_notifications() {
+async fn a_contended_batch_is_one_request_and_reads_notifications() {
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock().unwrap();
     let (other, proxy) = (open(&server.url()).await, CountingProxy::before(server.addr()));

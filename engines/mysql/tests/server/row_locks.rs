@@ -1,4 +1,4 @@
-//! Waiters share a lock's row, so that they delay neither each other nor the holder when commits are slow.
+//! Waiters take a shared lock on a lock's row, so that they delay neither each other nor the holder when commits are slow.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -56,7 +56,7 @@ async fn two_concurrent_copies_of_a_join_queue_the_claim_once() {
     };
     let commit = async {
         until("the second copy waits or is answered", async || {
-            is_answered.get() || counted(&mut conn, "Innodb_row_lock_current_waits").await > 0
+            is_answered.get() || status_counter(&mut conn, "Innodb_row_lock_current_waits").await > 0
         })
         .await;
         conn.query_drop("COMMIT").await.unwrap();
@@ -83,7 +83,7 @@ async fn a_waiter_that_blocks_others_admits_them_when_it_leaves() {
 /// MySQL keeps row locks until its binary log is flushed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: needs another server version"]
-async fn sixty_callers_at_once_cost_no_holder_its_lease_when_commits_are_slow() {
+async fn sixty_callers_with_slow_commits_lose_no_lease() {
     let server = Server::builder().flavour(Flavour::MySql).start().unwrap();
     let mut clients = Vec::new();
     for _ in 0..60 {

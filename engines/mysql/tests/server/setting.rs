@@ -18,7 +18,7 @@ async fn the_setting_needs_no_further_grant_and_survives_a_crash() {
     let value = compare_and_set(&engine, &open(&url).await).await;
     server.kill().unwrap();
     server.restart().unwrap();
-    // It reconnects.
+    // The existing engine reconnects.
     assert_eq!(engine.setting(None).await.unwrap().as_ref(), Some(&value));
     assert_eq!(open(&url).await.setting(None).await.unwrap(), Some(value));
     server.run("REVOKE SELECT ON leasehold_claim FROM guest").unwrap();

@@ -42,7 +42,7 @@ async fn use_every_statement(engine: &MySql) {
 }
 
 #[tokio::test]
-async fn odd_settings_change_nothing() {
+async fn unusual_settings_do_not_affect_any_statement() {
     let server = Server::builder().odd().start().unwrap();
     let engine = try_open_in(&server.url(), without_hedges()).await.unwrap();
     assert_eq!(engine.info().warnings, [""; 0]);
@@ -116,10 +116,10 @@ async fn missing_procedures_are_created_or_named_on_connecting() {
     server
         .run("CREATE USER guest; GRANT SELECT, INSERT, UPDATE, DELETE, EXECUTE ON leasehold.* TO guest")
         .unwrap();
-    let said = refused(&url_of(&server, "guest")).await;
+    let message = refused(&url_of(&server, "guest")).await;
     assert!(
-        said.contains("leasehold_work, leasehold_renew") && said.contains("leasehold schema mysql"),
-        "{said}"
+        message.contains("leasehold_work, leasehold_renew") && message.contains("leasehold schema mysql"),
+        "{message}"
     );
     drop(open(&server.url()).await);
     use_every_statement(&try_open_in(&url_of(&server, "guest"), without_hedges()).await.unwrap()).await;

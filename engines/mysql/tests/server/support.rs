@@ -1,4 +1,4 @@
-//! A server, and engines and clients on it.
+//! Helpers that open engines, clients and plain connections on a test server.
 
 use leasehold_mysql::{Config, MySql};
 use mysql_async::Conn;
@@ -9,29 +9,29 @@ pub(crate) use leasehold_testkit::requests::*;
 
 leasehold_testkit::engine_helpers!(MySql, Config);
 
-/// What the schema says that a user needs.
+/// The `GRANT` statements that the schema script lists, for this user.
 pub(crate) fn grants(user: &str) -> Vec<String> {
     let grants = leasehold_mysql::SCHEMA.lines().filter_map(|line| line.strip_prefix("--   GRANT"));
     grants.map(|rest| format!("GRANT{rest}").replace("USER", user)).collect()
 }
 
-/// The same server as another user.
+/// The server's URL, with another user.
 pub(crate) fn url_of(server: &leasehold_testkit::mariadb::MariaDb, user: &str) -> String {
     server.url().replace("root@", &format!("{user}@"))
 }
 
-/// What the server says, without what differs from run to run.
-pub(crate) fn fixed(server: &leasehold_testkit::mariadb::MariaDb, said: &str) -> String {
-    said.replace(&server.port().to_string(), "PORT")
+/// Replaces the server's port in a message, because it differs from run to run.
+pub(crate) fn mask_port(server: &leasehold_testkit::mariadb::MariaDb, message: &str) -> String {
+    message.replace(&server.port().to_string(), "PORT")
 }
 
-/// A connection that knows nothing of leasehold.
+/// Opens a plain connection that does not use leasehold.
 pub(crate) async fn connect(server: &leasehold_testkit::mariadb::MariaDb) -> Conn {
     Conn::new(mysql_async::Opts::from_url(&server.url()).unwrap()).await.unwrap()
 }
 
-/// What the server has counted by this name.
-pub(crate) async fn counted(conn: &mut Conn, what: &str) -> u64 {
+/// The value of one of the server's status counters.
+pub(crate) async fn status_counter(conn: &mut Conn, what: &str) -> u64 {
     let row: Option<(String, u64)> =
         conn.query_first(format!("SHOW GLOBAL STATUS LIKE '{what}'")).await.unwrap();
     row.unwrap().1

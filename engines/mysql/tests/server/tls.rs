@@ -16,7 +16,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 
 use crate::support::*;
 
-/// Can log in only over TLS.
+/// Creates a user that can log in only over TLS.
 const SECURE_USER: &str = "CREATE USER secure IDENTIFIED BY 'sesame' REQUIRE SSL; GRANT ALL ON *.* TO secure";
 
 fn secure_url(server: &Server, options: &str) -> String {
@@ -48,10 +48,10 @@ async fn modes_with_a_private_ca() {
         ErrorKind::Denied
     );
     let required = secure_url(&server, "ssl-mode=REQUIRED");
-    let said = refused(&required).await;
-    assert!(said.contains("`ca=FILE`") && said.contains("`sslmode=no-verify`"), "{said}");
+    let message = refused(&required).await;
+    assert!(message.contains("`ca=FILE`") && message.contains("`sslmode=no-verify`"), "{message}");
     assert!(refused(&format!("{required}&ca=/nonexistent")).await.contains("/nonexistent"));
-    // The variable applies to a whole process, so a child runs this test with it.
+    // `SSL_CERT_FILE` applies to a whole process, so a child process runs this test with it set.
     let child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "tls::modes_with_a_private_ca"])
         .envs([(CHILD_URL, &required), ("SSL_CERT_FILE", &ca)])
@@ -61,7 +61,7 @@ async fn modes_with_a_private_ca() {
 }
 
 #[tokio::test]
-async fn the_driver_gets_a_renewed_certificate_and_the_examination_sees_all_dates() {
+async fn a_renewed_certificate_is_used_and_all_certificates_are_examined() {
     let (server, directory) = (Server::builder().tls().start().unwrap(), tempfile::tempdir().unwrap());
     server.run(SECURE_USER).unwrap();
     let [cert, key] = ["cert", "key"].map(|name| directory.path().join(name).display().to_string());
@@ -97,7 +97,7 @@ async fn a_self_signed_ca_certificate_is_verified() {
     server.run(SECURE_USER).unwrap();
     let by_address = |mode, ca| secure_url(&server, &format!("sslmode={mode}&ca={ca}"));
     let engine = open(&by_address("verify-full", &own).replace("127.0.0.1", "localhost")).await;
-    // A request of many TLS records, and a second connection.
+    // Exercise the tunnel with a request that spans many TLS records, and with a second connection.
     let claims: Vec<_> = (1..=256).map(|id| claim(&format!("{id:0200}"), id)).collect();
     for held in engine.join(&claims).await {
         token(&held.unwrap());

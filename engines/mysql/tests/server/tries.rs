@@ -17,7 +17,8 @@ pub(crate) async fn try_one(engine: &MySql, claim: impl Borrow<Claim>) -> Standi
     engine.try_claim(std::slice::from_ref(claim.borrow())).await.remove(0).unwrap()
 }
 
-/// The weight and capacity of a holder, and of a try that it refuses: mutexes, permits, and readers beside a writer.
+/// Pairs of conflicting claims, each as weight and capacity: a holder, and a try that it blocks. They cover mutexes,
+/// semaphores, and a reader with a writer in both orders.
 const CONFLICTS: [[(u32, u32); 2]; 4] =
     [[(1, 1), (1, 1)], [(2, 3), (2, 3)], [(1, 1000), (1000, 1000)], [(1000, 1000), (1, 1000)]];
 
@@ -66,7 +67,7 @@ async fn a_refused_try_writes_nothing_and_needs_no_row_lock() {
         let token: u64 = conn.query_first("SELECT NEXTVAL(leasehold_token)").await.unwrap().unwrap();
         let mut rows = 0;
         for counter in ["Handler_write", "Handler_update", "Handler_delete"] {
-            rows += counted(&mut conn, counter).await;
+            rows += status_counter(&mut conn, counter).await;
         }
         (token, rows)
     };
@@ -88,10 +89,12 @@ async fn a_try_that_meets_an_uncommitted_holder_waits_for_the_outcome() {
             "INSERT INTO distributed_locks VALUES ('{name}', 'plain', NOW() + INTERVAL 1 HOUR, NOW())"
         );
         conn.query_drop(format!("BEGIN; {insert}")).await.unwrap();
-        let calls = counted(&mut conn, "Com_call_procedure").await;
+        let calls = status_counter(&mut conn, "Com_call_procedure").await;
         let finish = async {
-            until("the try has met the row", async || counted(&mut conn, "Com_call_procedure").await > calls)
-                .await;
+            until("the try has met the row", async || {
+                status_counter(&mut conn, "Com_call_procedure").await > calls
+            })
+            .await;
             conn.query_drop(end).await.unwrap();
         };
         let tried = ask(async || engine.try_claim(&[claim(name, 1)]).await.remove(0));

@@ -1,4 +1,4 @@
-//! Tables of an earlier release are brought up to this one's.
+//! Upgrading the tables and procedures of an earlier release.
 
 use leasehold_core::Engine;
 use leasehold_mysql::SCHEMA;
@@ -6,8 +6,9 @@ use leasehold_testkit::mariadb::{Flavour, MariaDb as Server};
 
 use crate::support::*;
 
-/// What an earlier release left behind, with a lock held in it: it had fewer procedures, and one that did something else.
-async fn earlier_version(server: &Server) {
+/// Simulates the schema of an earlier release, with one lock held. It lacks one procedure, and has a different
+/// `leasehold_work`.
+async fn install_old_schema(server: &Server) {
     let engine = open(&server.url()).await;
     token(&engine.join_one(claim("old", 1)).await);
     drop(engine);
@@ -23,12 +24,13 @@ fn versions(server: &Server) -> String {
     server.run("SELECT GROUP_CONCAT(version ORDER BY version) FROM leasehold_schema").unwrap()
 }
 
-/// By MariaDB's clients themselves. MySQL would forget who may use the procedures: there what is printed does it.
+/// On MariaDB, clients upgrade the schema themselves. On MySQL that would drop the grants on the procedures, so an
+/// administrator runs the printed script there.
 #[tokio::test]
-async fn tables_of_an_earlier_release_are_brought_up_and_keep_their_locks() {
+async fn connecting_upgrades_old_tables_and_keeps_their_locks() {
     let server = Server::start().unwrap();
-    earlier_version(&server).await;
-    // Several start at once, as they do after an update.
+    install_old_schema(&server).await;
+    // Several clients start at once, as they do after a deployment.
     let url = server.url();
     let engines = futures_util::future::join_all((0..4).map(|_| open(&url))).await;
     assert_eq!(versions(&server), "1,105");
@@ -38,12 +40,15 @@ async fn tables_of_an_earlier_release_are_brought_up_and_keep_their_locks() {
 }
 
 #[tokio::test]
-async fn what_is_printed_brings_them_up_too() {
+async fn the_printed_script_upgrades_old_tables() {
     let server = Server::start().unwrap();
-    earlier_version(&server).await;
+    install_old_schema(&server).await;
     server.run("CREATE USER clerk; GRANT SELECT ON leasehold_schema TO clerk").unwrap();
-    let said = refused(&url_of(&server, "clerk")).await;
-    assert!(said.contains("lacks a privilege") && said.contains("`leasehold schema mysql`"), "{said}");
+    let message = refused(&url_of(&server, "clerk")).await;
+    assert!(
+        message.contains("lacks a privilege") && message.contains("`leasehold schema mysql`"),
+        "{message}"
+    );
     assert_eq!(versions(&server), "1");
     for _ in 0..2 {
         server.run(SCHEMA).unwrap();
@@ -53,12 +58,12 @@ async fn what_is_printed_brings_them_up_too() {
 }
 
 #[tokio::test]
-async fn programs_of_one_era_use_the_same_tables_and_who_may_brings_them_up() {
+async fn compatible_schemas_are_used_and_upgraded_if_permitted() {
     let server = Server::start().unwrap();
     drop(open(&server.url()).await);
-    let by_mariadb = Flavour::chosen().unwrap() == Flavour::MariaDb;
+    let is_mariadb = Flavour::chosen().unwrap() == Flavour::MariaDb;
     let mut grants = grants("clerk");
-    grants.retain(|grant| by_mariadb || !grant.contains("MariaDB only"));
+    grants.retain(|grant| is_mariadb || !grant.contains("MariaDB only"));
     server.run(&format!("CREATE USER clerk; {}", grants.join("\n"))).unwrap();
     let set = |version: &str| {
         server.run(&format!("UPDATE leasehold_schema SET version = {version}")).unwrap();
@@ -72,9 +77,9 @@ async fn programs_of_one_era_use_the_same_tables_and_who_may_brings_them_up() {
     let outdated =
         findings.iter().find(|finding| finding.check == "schema").and_then(|found| found.warning());
     assert!(outdated.unwrap().contains("`leasehold schema mysql`"));
-    // MySQL would forget what the clerk may do.
-    let brought_up = if by_mariadb { "100,105" } else { "100" };
-    for (before, after) in [("199", "199"), ("100", brought_up)] {
+    // Clients do not upgrade a usable schema on MySQL, because that would drop the grants of `clerk`.
+    let upgraded = if is_mariadb { "100,105" } else { "100" };
+    for (before, after) in [("199", "199"), ("100", upgraded)] {
         set(before);
         drop(open(&server.url()).await);
         assert_eq!(versions(&server), after);

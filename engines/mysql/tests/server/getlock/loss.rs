@@ -1,4 +1,4 @@
-//! Sessions that end, and servers that do.
+//! What happens to locks when their session ends or their server stops.
 
 use leasehold_core::{Engine, ErrorKind, Standing};
 use leasehold_testkit::crash::terminated_session_loses_its_holds;
@@ -8,14 +8,14 @@ use leasehold_testkit::proxy::Proxy;
 use super::*;
 use crate::support::{ahead, ask, claim, key, token, until};
 
-/// Ends the session that has this lock.
-fn end_holder(server: &Server, name: &str) {
+/// Kills the session that holds this lock.
+fn kill_holder(server: &Server, name: &str) {
     let holder = server.run(&format!("SELECT IS_USED_LOCK('{name}')")).unwrap();
     server.run(&format!("KILL {}", holder.trim())).unwrap();
 }
 
 #[tokio::test]
-async fn who_holds_by_a_session_that_is_ended_hears_of_it() {
+async fn holders_are_notified_when_their_session_is_killed() {
     let server = Server::start().unwrap();
     // No renewal is due for minutes.
     let locks = Client::builder(open(&url(&server)).await).ttl(600 * SECOND).spawn().unwrap();
@@ -25,7 +25,7 @@ async fn who_holds_by_a_session_that_is_ended_hears_of_it() {
         locks.mutex("b").unwrap().lock().await.unwrap(),
         long.lock().await.unwrap(),
     ];
-    end_holder(&server, "a");
+    kill_holder(&server, "a");
     terminated_session_loses_its_holds(&locks, &guards).await;
 }
 
@@ -46,7 +46,7 @@ async fn a_lost_lock_says_why_its_session_ended() {
         .await;
         engine.gone_reason(&key(&name, id)).expect("there is a reason").to_string()
     };
-    let killed = reason(1, &|name| end_holder(&server, name)).await;
+    let killed = reason(1, &|name| kill_holder(&server, name)).await;
     assert!(killed.contains("`KILL`") || killed.contains("killed"), "{killed}");
     let demoted = reason(2, &|_| drop(server.run("SET GLOBAL read_only = ON").unwrap())).await;
     assert!(demoted.contains("`read_only` has changed"), "{demoted}");
@@ -56,16 +56,16 @@ async fn a_lost_lock_says_why_its_session_ended() {
 }
 
 #[tokio::test]
-async fn who_lets_go_by_a_session_that_was_ended_hears_that_it_was_lost() {
+async fn releasing_on_a_killed_session_reports_the_loss() {
     let server = Server::start().unwrap();
     let guard = client(&url(&server)).await.mutex("m").unwrap().lock().await.unwrap();
-    end_holder(&server, "m");
+    kill_holder(&server, "m");
     let error = guard.release().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Lost, "{error:?}");
 }
 
 #[tokio::test]
-async fn a_connection_that_goes_silent_is_given_up_and_a_new_one_has_its_locks() {
+async fn a_silent_connection_is_replaced_and_its_lock_reacquired() {
     let server = Server::start().unwrap();
     let proxy = Proxy::before(server.addr(), 1).unwrap();
     let by_proxy = url(&server).replace(&server.addr().to_string(), &proxy.addr().to_string());
@@ -79,9 +79,9 @@ async fn a_connection_that_goes_silent_is_given_up_and_a_new_one_has_its_locks()
     assert!(next.token() > guard.token());
 }
 
-/// A session that waits cannot be asked whether it is there.
+/// A session that is blocked in `GET_LOCK` cannot send a heartbeat.
 #[tokio::test]
-async fn who_waits_by_a_connection_that_has_gone_silent_gets_it_by_another() {
+async fn a_waiter_on_a_silent_connection_acquires_through_another() {
     let server = Server::start().unwrap();
     let held = client(&url(&server)).await.mutex("m").unwrap().lock().await.unwrap();
     let proxy = Proxy::before(server.addr(), 1).unwrap();
@@ -97,9 +97,9 @@ async fn who_waits_by_a_connection_that_has_gone_silent_gets_it_by_another() {
     drop(within("it is had by another connection", next).await.unwrap());
 }
 
-/// Other programs may use up what statements the server prepares.
+/// Other programs may use up the server's limit of prepared statements.
 #[tokio::test]
-async fn a_server_that_prepares_nothing_costs_nobody_a_lock() {
+async fn running_out_of_prepared_statements_loses_no_lock() {
     let server = Server::start().unwrap();
     let engine = open(&url(&server)).await;
     let held = [claim("a", 1), claim("b", 2)];
@@ -116,7 +116,7 @@ async fn a_server_that_prepares_nothing_costs_nobody_a_lock() {
 }
 
 #[tokio::test]
-async fn after_the_server_was_killed_tokens_go_on_above() {
+async fn tokens_keep_rising_after_the_server_is_killed() {
     let server = Server::start().unwrap();
     let engine = open(&url(&server)).await;
     let mut last = token(&engine.join_one(claim("m", 1)).await);
@@ -148,7 +148,7 @@ async fn tokens_rise_while_the_clock_is_set_back_and_forward() {
         let next = token(&engine.join_one(claim("m", id)).await);
         assert!(next > last, "shifted by {hours} h");
         last = next;
-        // Sessions are no matter of the wall clock.
+        // The held lock is unaffected, because sessions do not depend on the wall clock.
         ahead(&engine.join_one(claim("held", 100 + id)).await);
     }
     assert!(guard.is_valid());
@@ -156,7 +156,7 @@ async fn tokens_rise_while_the_clock_is_set_back_and_forward() {
 }
 
 #[tokio::test]
-async fn holding_waiting_and_cancelling_take_two_connections_and_the_second_is_closed_when_idle() {
+async fn waiting_opens_a_second_connection_that_closes_when_idle() {
     let server = Server::start().unwrap();
     server
         .run("CREATE USER guest WITH MAX_USER_CONNECTIONS 2; GRANT SELECT ON leasehold.* TO guest")
@@ -181,11 +181,11 @@ async fn holding_waiting_and_cancelling_take_two_connections_and_the_second_is_c
     first.release().await.unwrap();
 }
 
-/// Such locks do not outlive their server.
+/// `GET_LOCK` locks do not survive a restart of the server.
 #[tokio::test(flavor = "multi_thread")]
-async fn when_the_server_is_killed_all_holders_hear_of_it_before_those_who_wait_hold() {
+async fn after_a_crash_holders_are_notified_before_waiters_acquire() {
     let server = Server::start().unwrap();
-    // None is to be renewed for minutes.
+    // No renewal is due for minutes, so only the heartbeat can detect the crash.
     let locks = Client::builder(open(&url(&server)).await).ttl(600 * SECOND).spawn().unwrap();
     let others = client(&url(&server)).await;
     let (mut guards, mut waiting) = (Vec::new(), Vec::new());
@@ -207,7 +207,7 @@ async fn when_the_server_is_killed_all_holders_hear_of_it_before_those_who_wait_
 }
 
 #[tokio::test]
-async fn tokens_fall_if_the_server_starts_again_with_its_clock_set_back() {
+async fn tokens_fall_after_a_restart_with_an_earlier_clock() {
     let server = Server::builder().fake_clock().start().unwrap();
     let before = token(&open(&url(&server)).await.join_one(claim("m", 1)).await);
     server.kill().unwrap();
@@ -216,15 +216,15 @@ async fn tokens_fall_if_the_server_starts_again_with_its_clock_set_back() {
     assert!(token(&open(&url(&server)).await.join_one(claim("m", 2)).await) < before);
 }
 
-/// Such locks are not replicated.
+/// `GET_LOCK` locks are not replicated.
 #[tokio::test]
 #[ignore = "long: needs a cluster"]
-async fn after_a_fail_over_two_hold_until_the_old_primary_is_gone() {
+async fn a_failover_allows_two_holders_until_the_old_primary_stops() {
     let primary = Server::builder().primary().start().unwrap();
     let first = client(&url(&primary)).await.mutex("m").unwrap().lock().await.unwrap();
     let replica = Server::builder().start_replica_of(&primary).unwrap();
     replica.promote().unwrap();
-    // It may not even have the database yet.
+    // Name no database, because the replica may not have received it yet.
     let there = url(&replica).replace("/leasehold", "");
     let second = client(&there).await.mutex("m").unwrap().try_lock().await.unwrap().unwrap();
     assert!(first.is_valid());

@@ -13,10 +13,10 @@ use leasehold_testkit::mariadb::MariaDb as Server;
 use crate::support::{One, SECOND, until_query, within};
 
 fn url(server: &Server) -> String {
-    of(&server.url())
+    getlock_url(&server.url())
 }
 
-fn of(url: &str) -> String {
+fn getlock_url(url: &str) -> String {
     url.replacen("mysql:", "mysql+getlock:", 1)
 }
 
@@ -32,12 +32,12 @@ async fn client(url: &str) -> Client {
     Client::builder(open(url).await).ttl(30 * SECOND).spawn().unwrap()
 }
 
-/// Until so many sessions wait for a lock in the server.
+/// Waits until `count` sessions are blocked in `GET_LOCK`.
 async fn waiting(server: &Server, count: &str) {
     sessions(server, "User lock", count).await;
 }
 
-/// Until so many sessions do this.
+/// Waits until `count` sessions are in this state.
 async fn sessions(server: &Server, state: &str, count: &str) {
     let asked = format!("SELECT COUNT(*) FROM information_schema.processlist WHERE state = '{state}'");
     until_query(server, &asked, count).await;

@@ -1,4 +1,4 @@
-//! Other programs that lock the same names, and other clients of ours.
+//! Other programs that lock the same names, and other leasehold clients.
 
 use futures_util::StreamExt;
 use leasehold_core::engine::Query;
@@ -10,52 +10,52 @@ use mysql_async::{Conn, Opts, OptsBuilder};
 use super::*;
 use crate::support::{ahead, claim, key, token};
 
-/// A program that knows nothing of leasehold.
-async fn bare(server: &Server) -> Conn {
+/// A connection of a program that does not use leasehold.
+async fn plain_connection(server: &Server) -> Conn {
     let opts = OptsBuilder::from_opts(Opts::from_url(&server.url()).unwrap()).prefer_socket(false);
     Conn::new(opts).await.unwrap()
 }
 
-async fn says(conn: &mut Conn, asked: &str) -> Option<i64> {
-    conn.query_first::<Option<i64>, _>(asked).await.unwrap().unwrap()
+async fn query_int(conn: &mut Conn, sql: &str) -> Option<i64> {
+    conn.query_first::<Option<i64>, _>(sql).await.unwrap().unwrap()
 }
 
 #[tokio::test]
-async fn a_bare_user_is_kept_out_and_keeps_out() {
+async fn plain_get_lock_and_leasehold_exclude_each_other() {
     let server = Server::start().unwrap();
     let engine = open(&url(&server)).await;
-    let mut theirs = bare(&server).await;
+    let mut theirs = plain_connection(&server).await;
     for name in ["m", "inventory/42", "it's \"quoted\" \\ %s"] {
         let literal = name.replace('\\', "\\\\").replace('\'', "''");
         let take = format!("SELECT GET_LOCK('{literal}', 0)");
         let free = format!("SELECT RELEASE_LOCK('{literal}')");
-        assert_eq!(says(&mut theirs, &take).await, Some(1));
+        assert_eq!(query_int(&mut theirs, &take).await, Some(1));
         assert_eq!(ahead(&engine.join_one(claim(name, 1)).await), 1);
-        // It says by itself when it is its turn.
+        // The engine notifies the waiter when it is granted the lock, without a refresh.
         let mut hints = engine.watch(&key(name, 1));
         waiting(&server, "1").await;
-        assert_eq!(says(&mut theirs, &free).await, Some(1));
+        assert_eq!(query_int(&mut theirs, &free).await, Some(1));
         within("we are told", hints.next()).await;
         token(&engine.look(&key(name, 1)).await);
-        assert_eq!(says(&mut theirs, &take).await, Some(0), "{name} is ours");
+        assert_eq!(query_int(&mut theirs, &take).await, Some(0), "{name} is ours");
         engine.release(&key(name, 1)).await;
-        assert_eq!(says(&mut theirs, &take).await, Some(1));
-        assert_eq!(says(&mut theirs, &free).await, Some(1));
-        // Also when it is free at once.
+        assert_eq!(query_int(&mut theirs, &take).await, Some(1));
+        assert_eq!(query_int(&mut theirs, &free).await, Some(1));
+        // A lock that was acquired without waiting excludes the other program too.
         token(&engine.join_one(claim(name, 2)).await);
-        assert_eq!(says(&mut theirs, &take).await, Some(0), "{name} is ours");
+        assert_eq!(query_int(&mut theirs, &take).await, Some(0), "{name} is ours");
         engine.release(&key(name, 2)).await;
     }
 }
 
 #[tokio::test]
-async fn a_bare_user_who_waits_comes_before_the_next_task_of_ours() {
+async fn a_plain_waiter_goes_before_the_clients_next_task() {
     let server = Server::start().unwrap();
     let engine = open(&url(&server)).await;
-    let mut theirs = bare(&server).await;
+    let mut theirs = plain_connection(&server).await;
     token(&engine.join_one(claim("m", 1)).await);
     let waits = tokio::spawn(async move {
-        let got = says(&mut theirs, "SELECT GET_LOCK('m', 60)").await;
+        let got = query_int(&mut theirs, "SELECT GET_LOCK('m', 60)").await;
         (theirs, got)
     });
     waiting(&server, "1").await;
@@ -64,7 +64,7 @@ async fn a_bare_user_who_waits_comes_before_the_next_task_of_ours() {
     let (mut theirs, got) = within("it gets it", waits).await.unwrap();
     assert_eq!(got, Some(1));
     ahead(&engine.look(&key("m", 2)).await);
-    assert_eq!(says(&mut theirs, "SELECT RELEASE_LOCK('m')").await, Some(1));
+    assert_eq!(query_int(&mut theirs, "SELECT RELEASE_LOCK('m')").await, Some(1));
     within("it is ours again", async {
         while !matches!(engine.look(&key("m", 2)).await, Standing::Held { .. }) {}
     })
@@ -86,19 +86,19 @@ async fn many_locks_are_held_by_one_connection_and_each_excludes() {
     until_query(&server, sessions, "2").await;
     for n in 0..500 {
         ahead(&two.join_one(claim(&name(n), 2000 + n)).await);
-        // Not again for the session that has it.
+        // The client that holds the lock must queue too, although the server would let its session lock it again.
         ahead(&one.join_one(claim(&name(n), 3000 + n)).await);
     }
 }
 
 #[tokio::test]
-async fn what_others_hold_is_listed_where_the_server_tells_and_can_be_taken_from_them() {
+async fn locks_of_other_sessions_are_listed_and_can_be_evicted() {
     let server = Server::start().unwrap();
     let engine = open(&url(&server)).await;
-    // It hears of the end of a session when it renews.
+    // A short TTL makes this client renew soon, which is one way for it to learn that its session has ended.
     let other = Client::builder(open(&url(&server)).await).ttl(10 * SECOND).spawn().unwrap();
-    let mut theirs = bare(&server).await;
-    assert_eq!(says(&mut theirs, "SELECT GET_LOCK('jobs/theirs', 0)").await, Some(1));
+    let mut theirs = plain_connection(&server).await;
+    assert_eq!(query_int(&mut theirs, "SELECT GET_LOCK('jobs/theirs', 0)").await, Some(1));
     let guard = other.mutex("jobs/ours").unwrap().lock().await.unwrap();
     let listed = async || {
         let page = engine.inspect(Query { prefix: "jobs/".into(), after: None, limit: 9 }).await.unwrap();
@@ -121,7 +121,7 @@ async fn what_others_hold_is_listed_where_the_server_tells_and_can_be_taken_from
 }
 
 #[tokio::test]
-async fn a_lock_is_taken_from_another_however_long_its_name_is() {
+async fn a_lock_with_the_longest_name_can_be_evicted() {
     let server = Server::start().unwrap();
     let engine = open(&url(&server)).await;
     let other = Client::builder(open(&url(&server)).await).ttl(10 * SECOND).spawn().unwrap();
@@ -134,7 +134,7 @@ async fn a_lock_is_taken_from_another_however_long_its_name_is() {
 }
 
 #[tokio::test]
-async fn names_that_the_server_takes_for_one_are_two() {
+async fn names_that_the_server_would_confuse_are_distinct_locks() {
     let server = Server::start().unwrap();
     let (one, two) = (open(&url(&server)).await, open(&url(&server)).await);
     let long = "n".repeat(255);
@@ -147,7 +147,7 @@ async fn names_that_the_server_takes_for_one_are_two() {
 }
 
 #[tokio::test]
-async fn who_else_holds_is_shown_for_the_name_that_is_asked_for() {
+async fn inspecting_a_name_shows_its_holder_in_another_session() {
     let server = Server::start().unwrap();
     let (one, two) = (open(&url(&server)).await, open(&url(&server)).await);
     token(&one.join_one(claim("m", 1)).await);

@@ -1,14 +1,14 @@
-//! What is refused, and in which words.
+//! What the `GET_LOCK` engine refuses, and with which errors.
 
 use leasehold_core::clock::BootClock;
 use leasehold_core::{Clock, warnings};
 use leasehold_testkit::mariadb::{Flavour, MariaDb as Server};
 
 use super::*;
-use crate::support::{claim, connect, counted, fixed, key, share, token, until};
+use crate::support::{claim, connect, key, mask_port, share, status_counter, token, until};
 
 #[tokio::test]
-async fn what_such_locks_cannot_be_is_refused() {
+async fn semaphores_minimum_holds_and_several_servers_are_refused() {
     let server = Server::start().unwrap();
     let engine = open(&url(&server)).await;
     let refused = engine.try_join(share("s", 1, (1, 3))).await.unwrap_err();
@@ -20,13 +20,13 @@ async fn what_such_locks_cannot_be_is_refused() {
 }
 
 #[tokio::test]
-async fn who_is_not_let_in_is_told() {
+async fn a_wrong_password_is_denied() {
     let server = Server::start().unwrap();
     server.run("CREATE USER guest IDENTIFIED BY 'sesame'").unwrap();
     let wrong = url(&server).replace("root@", "guest:wrong@");
     let error = try_open(&wrong).await.unwrap_err();
     assert_eq!(error.kind(), leasehold_core::ErrorKind::Denied);
-    insta::assert_snapshot!(fixed(&server, &error.to_string()));
+    insta::assert_snapshot!(mask_port(&server, &error.to_string()));
 }
 
 /// The user needs no privilege except to connect, not even on a database.
@@ -51,7 +51,7 @@ async fn a_user_without_rights_locks_on_a_server_with_limits() {
     let mutex = two.mutex("m").unwrap();
     let waits = tokio::spawn(async move { mutex.lock().await.map(drop) });
     waiting(&server, "1").await;
-    // Longer than all the server's limits.
+    // Wait for longer than all of the server's time limits.
     BootClock.sleep_until(BootClock.now() + 2 * SECOND).await;
     waiting(&server, "1").await;
     token(&one.look(&key("m", 1)).await);
@@ -60,7 +60,7 @@ async fn a_user_without_rights_locks_on_a_server_with_limits() {
 }
 
 #[tokio::test]
-async fn who_finds_no_connection_left_to_wait_with_looks() {
+async fn a_waiter_without_a_free_connection_polls() {
     let server = Server::start().unwrap();
     server
         .run("CREATE USER guest WITH MAX_USER_CONNECTIONS 1; GRANT SELECT ON leasehold.* TO guest")
@@ -70,11 +70,13 @@ async fn who_finds_no_connection_left_to_wait_with_looks() {
     let mut conn = connect(&server).await;
     let ((), findings) = warnings::examine(async {
         let two = client(&format!("{}?sslmode=disable", url(&server).replace("root@", "guest@"))).await;
-        let refused = counted(&mut conn, "Aborted_connects").await;
+        let refused = status_counter(&mut conn, "Aborted_connects").await;
         let mutex = two.mutex("m").unwrap();
         let waits = tokio::spawn(async move { mutex.lock().await.map(drop) });
-        until("it is refused twice", async || counted(&mut conn, "Aborted_connects").await >= refused + 2)
-            .await;
+        until("it is refused twice", async || {
+            status_counter(&mut conn, "Aborted_connects").await >= refused + 2
+        })
+        .await;
         one.release(&key("m", 1)).await;
         within("it polls", waits).await.unwrap().unwrap();
     })
@@ -82,9 +84,9 @@ async fn who_finds_no_connection_left_to_wait_with_looks() {
     assert_eq!(findings.iter().filter(|finding| finding.check == "limits").count(), 1, "{findings:?}");
 }
 
-/// MariaDB can report any version.
+/// MariaDB stands in for TiDB, because it can be made to report any version.
 #[tokio::test]
-async fn tidb_is_refused_by_name_where_get_lock_locks_nothing() {
+async fn tidb_versions_without_a_real_get_lock_are_refused() {
     let start = |version| Server::builder().flavour(Flavour::MariaDb).option("version", version).start();
     let server = start("5.7.25-TiDB-v6.0.0").unwrap();
     let error = try_open(&url(&server)).await.unwrap_err();
