@@ -1,18 +1,18 @@
-//! What a lock's item says to other clients: to the lock client of AWS, and to python-dynamodb-lock, which has the same
-//! in other words. Of ours, each finds its own.
+//! The attributes that `layout=aws` shares with two foreign clients: AWS's lock client, and python-dynamodb-lock, which
+//! uses the same protocol with other attribute names. leasehold writes both sets, so that each client finds its own.
 //!
-//! | of AWS | for Python | what |
+//! | AWS's client | python-dynamodb-lock | meaning |
 //! |---|---|---|
-//! | `ownerName` (S) | `owner_name` (S) | who holds |
-//! | `leaseDuration` (S), in ms | `lease_duration` (N), in s | whose version is the same for so long is gone |
-//! | `recordVersionNumber` (S) | `record_version_number` (S) | random, another one with every renewal: the condition of every write |
-//! | `isReleased` (S), `1` | | nobody holds |
+//! | `ownerName` (S) | `owner_name` (S) | the holder |
+//! | `leaseDuration` (S), in ms | `lease_duration` (N), in s | a holder is dead once its version has not changed for this long |
+//! | `recordVersionNumber` (S) | `record_version_number` (S) | a random value that every renewal replaces; every write is conditional on it |
+//! | `isReleased` (S), `1` | | the lock is free |
 //! | | `expiry_time` (N) | when DynamoDB may delete the item |
 //!
-//! While we hold, both versions are our own `revision`; a version that is not belongs to another client. Our attributes
-//! stand in its item as well, as long as that client leaves them there: it does when it renews, and takes them away
-//! when it takes the lock, or deletes it. (That of AWS leaves them there also when it takes the lock, if it is told to
-//! update the record.)
+//! While leasehold holds the lock, both versions equal its own `revision`. So a version that differs from `revision` was
+//! written by a foreign client. leasehold's attributes stay in such an item for as long as that client leaves them there:
+//! it keeps them when it renews, but removes them when it acquires the lock or deletes the item. (AWS's client also keeps
+//! them when it acquires the lock, if it is configured to update the existing record.)
 
 use std::time::Duration;
 
@@ -20,28 +20,31 @@ use leasehold_core::Meta;
 use leasehold_core::kit::record::StoredClaim;
 use serde_json::{Value, json};
 
-use crate::item::{Item, Other, Update, decode, maybe, number, text};
+use crate::item::{ForeignVersion, Item, Update, decode, number, optional, text};
 
-/// Where other clients keep the version.
+/// The attributes in which the two foreign clients keep their version.
 const VERSIONS: [&str; 2] = ["recordVersionNumber", "record_version_number"];
-/// That nobody holds, as the client of AWS has it.
+/// The attribute with which AWS's client marks a lock as free.
 pub(crate) const RELEASED: &str = "isReleased";
-/// Our observation of another client's hold: the `version` that was seen, and when (`seen_s`).
+/// The attribute in which leasehold records its observation of a foreign holder: the `version` that it saw, and when
+/// (`seen_s`).
 const OBSERVED: &str = "observed";
-/// Their items are deleted then, ours are to stay: the end of the year 9999.
+/// The `expiry_time` that leasehold writes: the end of the year 9999. DynamoDB may delete an item at its `expiry_time`, and
+/// leasehold's items must stay, because they keep the token.
 const NEVER: u64 = 253_402_300_799;
 
-/// Reads an item that may be another client's. One that holds is the first claim of the queue.
+/// Decodes an item that a foreign client may have written. If that client holds the lock, it appears as the first claim of
+/// the queue.
 pub(crate) fn read(value: &Value) -> Result<Item, String> {
-    let mut item = Item { record: decode(value, maybe(value, "revision", text)?)?, version: None };
+    let mut item = Item { record: decode(value, optional(value, "revision", text)?)?, version: None };
     let versions = VERSIONS.map(|attribute| (attribute, value[attribute]["S"].as_str()));
     let mut versions = versions.into_iter().filter_map(|(attribute, version)| Some((attribute, version?)));
     match versions.find(|(_, version)| *version != item.record.revision) {
         Some((attribute, version)) => {
             if value[RELEASED]["S"] != "1" {
-                item.record.claims.insert(0, holder(value, version)?);
+                item.record.claims.insert(0, foreign_holder(value, version)?);
             }
-            item.version = Some(Other { attribute, version: version.to_owned() });
+            item.version = Some(ForeignVersion { attribute, version: version.to_owned() });
         }
         None if item.record.revision.is_empty() => {
             return Err("it has neither `recordVersionNumber` nor `record_version_number`".into());
@@ -51,7 +54,7 @@ pub(crate) fn read(value: &Value) -> Result<Item, String> {
     Ok(item)
 }
 
-fn holder(value: &Value, version: &str) -> Result<StoredClaim, String> {
+fn foreign_holder(value: &Value, version: &str) -> Result<StoredClaim, String> {
     let lease = match value["leaseDuration"]["S"].as_str() {
         Some(millis) => millis.parse().ok().map(Duration::from_millis),
         None => value["lease_duration"]["N"]
@@ -68,8 +71,8 @@ fn holder(value: &Value, version: &str) -> Result<StoredClaim, String> {
     })
 }
 
-/// The condition that other clients have not touched this since.
-pub(crate) fn unchanged(update: &mut Update, from: &Item, hash: &str) {
+/// Adds the condition that no foreign client has changed the item since it was read as `from`.
+pub(crate) fn require_unchanged(update: &mut Update, from: &Item, hash: &str) {
     match &from.version {
         Some(other) => {
             update.name(other.attribute);
@@ -83,14 +86,15 @@ pub(crate) fn unchanged(update: &mut Update, from: &Item, hash: &str) {
         None => {
             let version = VERSIONS[0];
             update.name(version);
-            // There is none if the lock was last used without this layout.
+            // The item has no such version if it was last written without `layout=aws`.
             update.only_if(format!("(attribute_not_exists(#{version}) OR #{version} = :seen)"));
         }
     }
 }
 
-/// Stores when another client's hold was seen. Its renewals keep the attribute, but change the version.
-pub(crate) fn observe(update: &mut Update, to: &Item) {
+/// Stores when a foreign holder was first seen with its current version. The version is stored too, because that holder's
+/// renewals leave this attribute in place, and must invalidate the observation.
+pub(crate) fn set_observed(update: &mut Update, to: &Item) {
     match to.version.as_ref().zip(to.record.claims.first().and_then(|holder| holder.seen)) {
         Some((other, seen)) => update.put(
             OBSERVED,
@@ -100,16 +104,17 @@ pub(crate) fn observe(update: &mut Update, to: &Item) {
     }
 }
 
-/// The condition that nobody holds, for who has looked at nothing.
-pub(crate) fn free(update: &mut Update, hash: &str) {
+/// Adds the condition that no foreign client holds the lock. It is for a write that has not read the item first.
+pub(crate) fn require_free(update: &mut Update, hash: &str) {
     update.name_as("key", hash);
     update.name(RELEASED);
     update.value("released", json!({ "S": "1" }));
     update.only_if(format!("(attribute_not_exists(#key) OR #{RELEASED} = :released)"));
 }
 
-/// Tells other clients who holds from now on, and for how long, or that nobody does.
-pub(crate) fn tell(update: &mut Update, revision: &str, holder: Option<(&Meta, Duration)>) {
+/// Writes the attributes that tell foreign clients who holds the lock and for how long, or that it is free if `holder` is
+/// `None`.
+pub(crate) fn set_holder(update: &mut Update, revision: &str, holder: Option<(&Meta, Duration)>) {
     let owner = holder.map_or("-", |(meta, _)| &*meta.owner);
     let lease = holder.map_or(0, |(_, lease)| u64::try_from(lease.as_millis()).unwrap_or(u64::MAX));
     update.put("ownerName", json!({ "S": owner }));
@@ -122,16 +127,18 @@ pub(crate) fn tell(update: &mut Update, revision: &str, holder: Option<(&Meta, D
         update.put(VERSIONS[1], json!({ "S": revision }));
         update.remove(RELEASED);
     } else {
-        // python-dynamodb-lock knows no such word as `isReleased`. It takes over from whoever has not changed the version
-        // for the lease: at once, if there is neither.
+        // python-dynamodb-lock does not know `isReleased`. It takes a lock over once the version has not changed for the
+        // lease duration. With no version and a lease of zero, it does so at once.
         update.put(VERSIONS[1], json!({ "NULL": true }));
         update.put(RELEASED, json!({ "S": "1" }));
     }
 }
 
-/// Of these claims, who holds as far as others need to know: until all are gone.
+/// The holder to show to foreign clients, which know only one. It is the one with the longest lease, because they must stay
+/// out until all holders have expired.
 pub(crate) fn holder_of(claims: &[StoredClaim]) -> Option<(&Meta, Duration)> {
     let held = claims.iter().filter(|claim| claim.token.is_some());
-    // What others see from now on ends later than what was seen before.
+    // A foreign client restarts its wait whenever the version changes, so the lease that it sees from now on ends later
+    // than the one that it saw before.
     held.map(|claim| (&claim.meta, claim.life)).max_by_key(|(_, life)| *life)
 }

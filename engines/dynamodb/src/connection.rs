@@ -15,9 +15,9 @@ use crate::error;
 const TARGET: HeaderName = HeaderName::from_static("x-amz-target");
 
 /// The response to a request that may have a condition.
-pub(crate) enum Answer {
+pub(crate) enum Reply {
     Done(Value),
-    /// With the current item, if the server returned it.
+    /// The condition was false. This has the current item, if the server returned it.
     ConditionFailed(Option<Value>),
 }
 
@@ -33,22 +33,23 @@ impl Http {
     }
 
     /// Sends a request that has no condition.
-    pub(crate) async fn ask(&self, operation: &'static str, body: &Value) -> Result<Value> {
-        match self.ask_if(&Attempts::default(), operation, body).await? {
-            Answer::Done(response) => Ok(response),
-            Answer::ConditionFailed(_) => {
-                Err(error::odd("request", "it reports a failed condition, and the request had none"))
+    pub(crate) async fn send(&self, operation: &'static str, body: &Value) -> Result<Value> {
+        match self.send_if(&Attempts::default(), operation, body).await? {
+            Reply::Done(response) => Ok(response),
+            Reply::ConditionFailed(_) => {
+                Err(error::malformed("request", "it reports a failed condition, and the request had none"))
             }
         }
     }
 
-    /// Sends a request that may have a condition. An earlier attempt of the same request can make that fail.
-    pub(crate) async fn ask_if(
+    /// Sends a request that may have a condition. If the request was retried, the condition may have failed because an
+    /// earlier attempt succeeded.
+    pub(crate) async fn send_if(
         &self,
         attempts: &Attempts,
         operation: &'static str,
         body: &Value,
-    ) -> Result<Answer> {
+    ) -> Result<Reply> {
         let request = Request::post(&self.client.endpoint().url)
             .header(CONTENT_TYPE, "application/x-amz-json-1.0")
             .header(TARGET, format!("DynamoDB_20120810.{operation}"));
@@ -58,15 +59,16 @@ impl Http {
             .await
     }
 
-    fn decode(&self, operation: &'static str, response: &Response) -> Result<Answer, Fault> {
+    fn decode(&self, operation: &'static str, response: &Response) -> Result<Reply, Fault> {
         let (status, mut body) =
             (response.head.status, serde_json::from_slice(&response.body).unwrap_or(Value::Null));
-        // For these, `{}` means that the lock is free or that the write was applied, so only the headers identify the sender.
+        // For these operations, an empty object means that the lock is free or that the write was applied. A proxy could
+        // send the same body, so require DynamoDB's headers too.
         let may_be_empty = matches!(operation, "GetItem" | "UpdateItem");
         if status.is_success() && body.is_object() && (!may_be_empty || has_dynamodb_headers(response)) {
-            Ok(Answer::Done(body))
+            Ok(Reply::Done(body))
         } else if error::code(&body) == "ConditionalCheckFailedException" {
-            Ok(Answer::ConditionFailed(Some(body["Item"].take()).filter(Value::is_object)))
+            Ok(Reply::ConditionFailed(Some(body["Item"].take()).filter(Value::is_object)))
         } else {
             Err(error::refused(operation, response, &body, &self.client.endpoint().region))
         }

@@ -21,16 +21,17 @@ use crate::store::TableStore;
 use crate::wire::Table;
 use crate::{examine, schema};
 
-/// No lock is held for longer without a renewal.
+/// The longest TTL: no lock stays held for longer than this without a renewal.
 const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
-/// Several times the duration of a write within a region, so that most of the holder's renewals meet no waiter's.
+/// The average time between the waiters' renewals on one lock. It is several times the duration of a write within a region,
+/// so that most of the holder's renewals do not conflict with a waiter's.
 const WRITE_SPACING: Duration = Duration::from_millis(50);
 
 static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     let mut info = record::info("dynamodb");
     info.reach = Reach::Network;
     info.durability = Durability::Consensus;
-    // One slow request is not the end of a lock.
+    // Long enough that one slow request does not lose a lock.
     info.ttl_min = Duration::from_millis(500);
     info.ttl_max = TTL_MAX;
     info.tokens_rise = TokensRise::WithData;
@@ -44,7 +45,7 @@ pub fn info() -> &'static EngineInfo {
     &INFO
 }
 
-/// The same for one table.
+/// The engine's features and guarantees for one table.
 fn info_of(config: &Config, replication: &Replication) -> EngineInfo {
     let mut info = INFO.clone();
     if !matches!(replication, Replication::Consistent) {
@@ -119,9 +120,10 @@ mod tests {
 
     use super::*;
 
-    /// What AWS says of a table, but for what the engine does not look at: no stand-in has replicas.
+    /// The descriptions are written by hand, with only the fields that the engine reads, because no local emulator has
+    /// replicas.
     #[test]
-    fn a_global_table_lowers_durability_unless_it_is_strongly_consistent() {
+    fn a_global_table_without_strong_consistency_lowers_durability() {
         let others = json!([{ "RegionName": "eu-west-1", "ReplicaStatus": "ACTIVE" }]);
         for (table, durability) in [
             (json!({ "TableStatus": "ACTIVE" }), Durability::Consensus),

@@ -9,14 +9,14 @@ use leasehold_core::kit::outage::foreign_reply;
 use leasehold_core::{Error, ErrorKind, Outcome};
 use serde_json::Value;
 
-/// How the error of a table begins that is not there.
-const NOT_THERE: &str = "there is no such table";
-/// How that of a table begins that is there.
+/// The start of the error message for a table that does not exist.
+const NO_TABLE: &str = "there is no such table";
+/// The start of the error message for creating a table that already exists.
 const IN_USE: &str = "the table already exists or is in use";
-/// How the error begins if IAM denies the operation.
+/// The start of the error message for an operation that IAM denies.
 const FORBIDDEN: &str = "the AWS credentials lack a permission";
 /// Throttling and conflicts: the request was not applied, and AWS says to retry it.
-const REJECTED_FOR_NOW: [&str; 8] = [
+const RETRYABLE: [&str; 8] = [
     "ItemCollectionSizeLimitExceededException",
     "LimitExceededException",
     "ProvisionedThroughputExceededException",
@@ -27,22 +27,22 @@ const REJECTED_FOR_NOW: [&str; 8] = [
     "TransactionConflictException",
 ];
 
-/// The name of the exception in a response's JSON, or nothing.
+/// The name of the exception in a response's JSON, or the empty string if there is none.
 pub(crate) fn code(json: &Value) -> &str {
     let code = json["__type"].as_str().unwrap_or_default();
     code.rsplit_once('#').map_or(code, |(_, code)| code)
 }
 
-/// A response that is neither a success nor a failed condition. `json` is its body, or null.
+/// Converts a response that is neither a success nor a failed condition into a fault. `json` is its body, or null.
 pub(crate) fn refused(operation: &'static str, response: &Response, json: &Value, region: &str) -> Fault {
     let (status, code) = (response.head.status, code(json));
-    // A proxy gives its reason as text.
+    // DynamoDB gives its reason in a JSON field, whereas a proxy gives it as plain text.
     let words = ["message", "Message"].iter().find_map(|key| json[*key].as_str());
     let words = words.map_or_else(|| excerpt(&response.body), str::to_owned);
     let new = |kind, message: String| Error::new(kind, operation, message);
     let reason = || [status.as_str(), code, &words].join(" ").replace("  ", " ");
     let error = match code {
-        code if REJECTED_FOR_NOW.contains(&code) || status == StatusCode::TOO_MANY_REQUESTS => {
+        code if RETRYABLE.contains(&code) || status == StatusCode::TOO_MANY_REQUESTS => {
             let message =
                 format!("DynamoDB is throttling this table or lock, or a write conflicted: {}", reason());
             let outcome = if code.is_empty() { Outcome::Unknown } else { Outcome::NotApplied };
@@ -50,7 +50,7 @@ pub(crate) fn refused(operation: &'static str, response: &Response, json: &Value
         }
         "ResourceNotFoundException" => new(
             ErrorKind::InvalidInput,
-            format!("{NOT_THERE} in {region}; `leasehold schema dynamodb --apply` creates it ({words})"),
+            format!("{NO_TABLE} in {region}; `leasehold schema dynamodb --apply` creates it ({words})"),
         ),
         "ResourceInUseException" => new(ErrorKind::InvalidInput, format!("{IN_USE}: {words}")),
         "AccessDeniedException" => new(
@@ -85,33 +85,34 @@ pub(crate) fn refused(operation: &'static str, response: &Response, json: &Value
             let message = format!("the request failed in DynamoDB: {}", reason());
             return Fault::Again(new(ErrorKind::Unavailable, message).with_outcome(Outcome::Unknown));
         }
-        // These follow a `DescribeTable` that DynamoDB has answered.
+        // These operations are sent only after DynamoDB has answered a `DescribeTable`. So the endpoint is right, and this
+        // response probably comes from a proxy during an outage.
         "" if matches!(operation, "GetItem" | "UpdateItem" | "Scan") => foreign_reply(
             ErrorKind::Unexpected,
             operation,
             format!("the response is not from DynamoDB: {}", reason()),
         ),
-        "" => odd(operation, reason()),
+        "" => malformed(operation, reason()),
         code => new(ErrorKind::Unexpected, format!("DynamoDB returned {code}: {words}")),
     };
     Fault::Failed(error)
 }
 
-/// What a server has answered makes no sense to us.
-pub(crate) fn odd(operation: &'static str, why: impl fmt::Display) -> Error {
+/// The error for a response that does not have the form that DynamoDB's would have.
+pub(crate) fn malformed(operation: &'static str, why: impl fmt::Display) -> Error {
     let message = format!("the response is not from DynamoDB: {why}; check `endpoint=` in the engine URL");
     Error::new(ErrorKind::Unexpected, operation, message).with_outcome(Outcome::Unknown)
 }
 
-/// An item of the table is not one of ours. It has not been touched.
-pub(crate) fn not_ours(operation: &'static str, key: &str, why: impl fmt::Display) -> Error {
+/// The error for an item that cannot be decoded as a lock. The item is left unchanged.
+pub(crate) fn not_a_lock(operation: &'static str, key: &str, why: impl fmt::Display) -> Error {
     let message = format!(
         "the item `{key}` is not a leasehold lock ({why}), and was left unchanged; use a separate table for locks"
     );
     Error::new(ErrorKind::Corrupt, operation, message)
 }
 
-/// A claim that would not fit into an item even if it were the only one.
+/// The error for a claim that would not fit into an item even if it were the only one.
 pub(crate) fn too_large(owner_bytes: usize) -> Error {
     let message = format!(
         "an owner of {owner_bytes} bytes does not fit into a DynamoDB item of 400 KB; use a shorter owner"
@@ -125,16 +126,16 @@ pub(crate) fn is_forbidden(error: &Error) -> bool {
 }
 
 /// Whether there is no such table.
-pub(crate) fn is_not_there(error: &Error) -> bool {
-    error.to_string().starts_with(NOT_THERE)
+pub(crate) fn is_table_missing(error: &Error) -> bool {
+    error.to_string().starts_with(NO_TABLE)
 }
 
-/// Whether a table cannot be made because it is there.
-pub(crate) fn is_there_already(error: &Error) -> bool {
+/// Whether creating a table failed because it already exists.
+pub(crate) fn is_table_in_use(error: &Error) -> bool {
     error.to_string().starts_with(IN_USE)
 }
 
-/// Whether a table deletes by this attribute already.
-pub(crate) fn is_enabled_already(error: &Error) -> bool {
+/// Whether enabling Time to Live failed because it is already enabled.
+pub(crate) fn is_ttl_enabled(error: &Error) -> bool {
     error.to_string().contains("TimeToLive is already enabled")
 }

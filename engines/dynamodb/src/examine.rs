@@ -1,4 +1,5 @@
-//! The checks of the table. Those at open decide the warnings in `EngineInfo`; `examine` repeats them and adds more.
+//! The checks of the table. Those that run when the engine is opened decide the warnings in `EngineInfo`. `examine` repeats
+//! them and adds more.
 
 use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::{ErrorKind, Result};
@@ -10,7 +11,8 @@ use crate::error;
 use crate::schema::{self, Description, Replication};
 use crate::wire::{FORGET, Table};
 
-/// The units a second that five waiting processes read, at the default `poll`.
+/// The capacity, in units a second, below which the examination warns. Five waiting processes read this much at the default
+/// `poll`.
 const CAPACITY_MIN: u64 = 25;
 /// The attributes in which leasehold stores a number that is not a time.
 const NUMBERS: [&str; 3] = ["token", "capacity", "lease_duration"];
@@ -64,7 +66,7 @@ fn replication(replication: &Replication) -> Finding {
     }
 }
 
-/// All checks.
+/// Runs all checks, for `leasehold doctor`.
 pub(crate) async fn all(http: &Http, config: &Config, table: &Table) -> Result<Vec<Finding>> {
     let before = http.env.clock.wall_micros();
     let description = schema::check_or_probe(http, config).await?;
@@ -101,7 +103,7 @@ fn capacity(table: &Description) -> Finding {
 
 async fn time_to_live(http: &Http, table: &Table) -> Result<Finding> {
     let request = json!({ "TableName": table.name });
-    let answer = match http.ask("DescribeTimeToLive", &request).await {
+    let answer = match http.send("DescribeTimeToLive", &request).await {
         Err(denied) if error::is_forbidden(&denied) => {
             let message =
                 "cannot check whether DynamoDB's Time to Live deletes items, and with them their tokens";
@@ -164,7 +166,7 @@ async fn time_to_live(http: &Http, table: &Table) -> Result<Finding> {
 
 async fn listing(http: &Http, table: &Table) -> Result<Finding> {
     let request = json!({ "TableName": table.name, "Limit": 1, "Select": "COUNT" });
-    match http.ask("Scan", &request).await {
+    match http.send("Scan", &request).await {
         Err(denied) if error::is_forbidden(&denied) => {
             let message = "these credentials may not scan the table, so `ls`, `watch` and `top` fail";
             Ok(Finding::new("rights", Severity::Warning, message, "allow dynamodb:Scan"))

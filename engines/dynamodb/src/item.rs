@@ -1,15 +1,15 @@
-//! The item of a lock and the requests about it, as DynamoDB has them.
+//! The attributes of a lock's item: how they are decoded and encoded, and the builder of the updates that write them.
 //!
-//! | attribute | type | what |
+//! | attribute | type | meaning |
 //! |---|---|---|
 //! | `lock_name` | S | the key |
-//! | `revision` | S | random, another one with every change: the condition of the next |
-//! | `token` | N | the last token; stays when nobody holds |
-//! | `capacity` | N | of the resource, while somebody stands in its queue |
-//! | `claims` | L | the queue: a map a claim; absent when it is empty |
-//! | `forget_after` | N | where the URL says `forget`: when DynamoDB may delete the item, in seconds since 1970 |
+//! | `revision` | S | a random value that every change replaces; the next change is conditional on it |
+//! | `token` | N | the last token issued; it stays while the lock is free |
+//! | `capacity` | N | the lock's capacity; absent when the queue is empty |
+//! | `claims` | L | the queue, with one map for each claim; absent when it is empty |
+//! | `forget_after` | N | only with the option `forget`: when DynamoDB may delete the item, in seconds since 1970 |
 //!
-//! With `layout=aws` also those of [`aws`](crate::aws).
+//! With `layout=aws`, an item also has the attributes that [`aws`](crate::aws) describes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,16 +19,17 @@ use leasehold_core::kit::record::{Record, StoredClaim, Versioned};
 use leasehold_core::{Meta, Token};
 use serde_json::{Map, Value, json};
 
-/// The token of a claim that came to an empty queue without a look at it: that of the whole item, which is the last one
-/// until somebody else changes the item and writes it out.
+/// A placeholder for a claim's token, which stands for the item's `token` attribute. A claim that enters an empty queue
+/// without reading the item stores it, because DynamoDB computes the token in that same write. The next change of the item
+/// replaces the placeholder with the number.
 pub(crate) const LAST: &str = "last";
 
-/// A lock's item. Its version is set if another program's client wrote it last.
-pub(crate) type Item = Versioned<Option<Other>>;
+/// A lock's item. Its `version` is set if a foreign client (see [`aws`](crate::aws)) holds the lock or held it last.
+pub(crate) type Item = Versioned<Option<ForeignVersion>>;
 
-/// Somebody else's item.
+/// The version that a foreign client has written into an item, and the attribute that holds it.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) struct Other {
+pub(crate) struct ForeignVersion {
     pub(crate) attribute: &'static str,
     pub(crate) version: String,
 }
@@ -42,8 +43,8 @@ pub(crate) fn number(value: &Value, key: &'static str) -> Result<u64, String> {
     digits.ok_or_else(|| format!("its `{key}` is not a number"))
 }
 
-/// An attribute that may be missing.
-pub(crate) fn maybe<T: Default>(
+/// Reads an attribute with `read`, or returns the default if the attribute is missing.
+pub(crate) fn optional<T: Default>(
     value: &Value,
     key: &'static str,
     read: impl Fn(&Value, &'static str) -> Result<T, String>,
@@ -51,7 +52,7 @@ pub(crate) fn maybe<T: Default>(
     if value.get(key).is_some() { read(value, key) } else { Ok(T::default()) }
 }
 
-fn small(value: &Value, key: &'static str) -> Result<u32, String> {
+fn number_u32(value: &Value, key: &'static str) -> Result<u32, String> {
     number(value, key)?.try_into().map_err(|_| format!("its `{key}` is too large"))
 }
 
@@ -61,7 +62,7 @@ fn millis(span: Duration) -> u64 {
 
 /// Decodes leasehold's attributes of an item.
 pub(crate) fn decode(value: &Value, revision: String) -> Result<Record, String> {
-    let token = maybe(value, "token", number)?;
+    let token = optional(value, "token", number)?;
     let claims = match value.get("claims") {
         None => Vec::new(),
         Some(claims) => {
@@ -69,7 +70,7 @@ pub(crate) fn decode(value: &Value, revision: String) -> Result<Record, String> 
             claims.iter().map(|claim| decode_claim(&claim["M"], token)).collect::<Result<_, _>>()?
         }
     };
-    let capacity = maybe(value, "capacity", small)?;
+    let capacity = optional(value, "capacity", number_u32)?;
     Ok(Record { revision, token, capacity, claims })
 }
 
@@ -83,10 +84,10 @@ fn decode_claim(value: &Value, last: u64) -> Result<StoredClaim, String> {
     let payload = value.get("payload").map(|_| text(value, "payload")).transpose()?;
     let claim = StoredClaim {
         id: text(value, "id")?.parse().map_err(|_| "a claim's id is invalid")?,
-        weight: small(value, "weight")?,
+        weight: number_u32(value, "weight")?,
         beat: number(value, "beat")?,
         life: Duration::from_millis(number(value, "life_ms")?),
-        at_least: Duration::from_millis(maybe(value, "at_least_ms", number)?),
+        at_least: Duration::from_millis(optional(value, "at_least_ms", number)?),
         token,
         revoked: value.get("revoked").is_some(),
         since: number(value, "since_ms")?,
@@ -96,7 +97,7 @@ fn decode_claim(value: &Value, last: u64) -> Result<StoredClaim, String> {
     Ok(claim.with_released(value["released"]["BOOL"] == true))
 }
 
-/// `token` replaces the claim's own.
+/// Encodes a claim. If `token` is given, it is stored instead of the claim's own token.
 pub(crate) fn encode_claim(claim: &StoredClaim, token: Option<Value>) -> Value {
     let mut map = Map::new();
     let number = |n: u64| json!({ "N": n.to_string() });
@@ -127,10 +128,10 @@ pub(crate) fn encode_claim(claim: &StoredClaim, token: Option<Value>) -> Value {
     json!({ "M": map })
 }
 
-/// An `UpdateItem` in the making.
+/// A builder for an `UpdateItem` request.
 #[derive(Default)]
 pub(crate) struct Update {
-    /// All of these.
+    /// The write succeeds only if all of these conditions hold.
     conditions: Vec<String>,
     set: Vec<String>,
     remove: Vec<String>,

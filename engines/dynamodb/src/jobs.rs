@@ -9,11 +9,11 @@ use leasehold_core::kit::record::RecordEngine;
 use leasehold_core::{Engine, Name, Query};
 use serde_json::{Value, json};
 
-use crate::connection::Answer;
+use crate::connection::Reply;
 use crate::setting::Cell;
 use crate::store::TableStore;
 
-/// What precedes a job's name in its key.
+/// The prefix of a job's key. The job's name follows it.
 const KEY: &str = "\u{1}job:";
 const ATTRIBUTE: &str = "job";
 
@@ -35,11 +35,11 @@ impl JobStore for Jobs {
             if expected == new {
                 return Ok(self.read(name).await?.as_deref() == expected);
             }
-            Ok(matches!(self.cell(&format!("{KEY}{name}")).swap(expected, new).await?, Answer::Done(_)))
+            Ok(matches!(self.cell(&format!("{KEY}{name}")).swap(expected, new).await?, Reply::Done(_)))
         })
     }
 
-    /// A table has no order, so every page scans all of it.
+    /// Every page scans the whole table, because a table has no order.
     fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
         Box::pin(async move {
             let (store, mut first) = (self.0.store(), BTreeMap::new());

@@ -16,7 +16,7 @@ use crate::wire::{FORGET, KEY};
 /// # Errors
 /// [`ErrorKind::InvalidInput`] with [`Layout::Aws`], whose table the other client creates.
 pub fn schema(config: &Config) -> Result<String> {
-    ours_to_make(config)?;
+    require_own_layout(config)?;
     // For a custom endpoint the engine has a default region, but the `aws` command does not.
     let mut options = Endpoint::of(&config.aws())
         .map_or_else(|_| String::new(), |endpoint| format!(" --region {}", endpoint.region));
@@ -24,26 +24,26 @@ pub fn schema(config: &Config) -> Result<String> {
         options += &format!(" --endpoint-url {endpoint}");
     }
     let mut commands =
-        format!("aws dynamodb create-table{options} --cli-input-json '{:#}'\n", to_make(config));
+        format!("aws dynamodb create-table{options} --cli-input-json '{:#}'\n", table_spec(config));
     if config.forget.is_some() {
-        let request = to_forget(config);
+        let request = ttl_spec(config);
         commands += &format!("aws dynamodb update-time-to-live{options} --cli-input-json '{request:#}'\n");
     }
     Ok(commands)
 }
 
-fn ours_to_make(config: &Config) -> Result<()> {
+fn require_own_layout(config: &Config) -> Result<()> {
     match config.layout {
         Layout::Own => Ok(()),
         Layout::Aws => Err(Error::new(
             ErrorKind::InvalidInput,
-            MAKING,
+            CREATING,
             "with `layout=aws` the other lock client defines the table's keys; create the table with that client",
         )),
     }
 }
 
-fn to_make(config: &Config) -> Value {
+fn table_spec(config: &Config) -> Value {
     json!({
         "TableName": config.table,
         "AttributeDefinitions": [{ "AttributeName": KEY, "AttributeType": "S" }],
@@ -52,7 +52,7 @@ fn to_make(config: &Config) -> Value {
     })
 }
 
-fn to_forget(config: &Config) -> Value {
+fn ttl_spec(config: &Config) -> Value {
     json!({
         "TableName": config.table,
         "TimeToLiveSpecification": { "AttributeName": FORGET, "Enabled": true },
@@ -68,21 +68,21 @@ fn to_forget(config: &Config) -> Value {
 /// # Cancel safety
 /// If the future is dropped, the table may have been created. Calling this again is safe.
 pub async fn create(config: &Config, env: Env) -> Result<()> {
-    ours_to_make(config)?;
+    require_own_layout(config)?;
     let http = Http::new(config, env)?;
-    match http.ask("CreateTable", &to_make(config)).await {
-        Err(error) if !error::is_there_already(&error) => return Err(error),
-        // Or an earlier attempt has made it; what it is like is looked at below.
+    match http.send("CreateTable", &table_spec(config)).await {
+        Err(error) if !error::is_table_in_use(&error) => return Err(error),
+        // The table may already exist, perhaps from an earlier attempt of this request. Its keys are checked below.
         _ => {}
     }
-    // What has just been made is not known everywhere at once.
-    let known_by = http.env.now() + KNOWN_BY;
+    // `DescribeTable` is eventually consistent, so a new table may seem to be missing for a while.
+    let visible_by = http.env.now() + VISIBLE_WITHIN;
     loop {
         match check(&http, config).await {
             Ok(_) => break,
             Err(error)
-                if error.operation() == MAKING
-                    || error::is_not_there(&error) && http.env.now() < known_by =>
+                if error.operation() == CREATING
+                    || error::is_table_missing(&error) && http.env.now() < visible_by =>
             {
                 http.env.clock.sleep_until(http.env.now() + POLL).await;
             }
@@ -90,20 +90,21 @@ pub async fn create(config: &Config, env: Env) -> Result<()> {
         }
     }
     if config.forget.is_some() {
-        match http.ask("UpdateTimeToLive", &to_forget(config)).await {
-            Err(error) if !error::is_enabled_already(&error) => return Err(error),
+        match http.send("UpdateTimeToLive", &ttl_spec(config)).await {
+            Err(error) if !error::is_ttl_enabled(&error) => return Err(error),
             _ => {}
         }
     }
     Ok(())
 }
 
-/// How long a table that was made may seem not to be there.
-const KNOWN_BY: Duration = Duration::from_secs(30);
-/// How often to look whether a table can be used.
+/// How long a newly created table may seem to be missing.
+const VISIBLE_WITHIN: Duration = Duration::from_secs(30);
+/// How often to check whether a new table is ready.
 const POLL: Duration = Duration::from_millis(500);
-/// The operation of whoever finds a table that is still being made.
-const MAKING: &str = "create the table";
+/// The operation in errors about creating the table. `create` recognizes by it the error for a table that is still being
+/// created.
+const CREATING: &str = "create the table";
 
 /// Whether other regions may lack a write that this one has acknowledged.
 #[derive(Debug)]
@@ -124,13 +125,14 @@ pub(crate) struct Description {
     pub(crate) capacity: Option<u64>,
 }
 
-/// Like [`check`], but accepts a table with leasehold's own key if the user may read it and not describe it.
+/// Like [`check`], but also works for credentials that may read the table and not describe it. The table must then have
+/// leasehold's own key.
 pub(crate) async fn check_or_probe(http: &Http, config: &Config) -> Result<Description> {
     match check(http, config).await {
         Err(denied) if config.layout == Layout::Own && error::is_forbidden(&denied) => {
-            // DynamoDB rejects a key that does not match the table's.
+            // Check the table's key with a read, because DynamoDB rejects a key that does not match the table's.
             let probe = json!({ "TableName": config.table_name(http.client.endpoint()), "Key": { KEY: { "S": "-" } } });
-            http.ask("GetItem", &probe).await?;
+            http.send("GetItem", &probe).await?;
             Ok(Description {
                 hash: KEY.to_owned(),
                 range: None,
@@ -146,12 +148,13 @@ pub(crate) async fn check_or_probe(http: &Http, config: &Config) -> Result<Descr
 /// Describes the table, and checks its keys.
 async fn check(http: &Http, config: &Config) -> Result<Description> {
     let name = &config.table;
-    let answer =
-        http.ask("DescribeTable", &json!({ "TableName": config.table_name(http.client.endpoint()) })).await?;
+    let answer = http
+        .send("DescribeTable", &json!({ "TableName": config.table_name(http.client.endpoint()) }))
+        .await?;
     let table = &answer["Table"];
     let (Some(keys), Some(types)) = (table["KeySchema"].as_array(), table["AttributeDefinitions"].as_array())
     else {
-        return Err(error::odd("connect", "it describes no table"));
+        return Err(error::malformed("connect", "it describes no table"));
     };
     let word = |value: &Value| value.as_str().unwrap_or("?").to_owned();
     let keys: Vec<(String, String, String)> = keys
@@ -187,7 +190,7 @@ async fn check(http: &Http, config: &Config) -> Result<Description> {
     match table["TableStatus"].as_str() {
         Some("CREATING") => Err(Error::new(
             ErrorKind::Unavailable,
-            MAKING,
+            CREATING,
             format!("the table `{name}` is still being created; try again shortly"),
         )),
         Some("DELETING") => Err(Error::new(
@@ -208,7 +211,8 @@ async fn check(http: &Http, config: &Config) -> Result<Description> {
     }
 }
 
-/// A limit that does not apply is absent, 0 or -1.
+/// The table's lowest limit of read or write units a second. DynamoDB reports a limit that does not apply as absent, 0 or
+/// -1.
 fn capacity(table: &Value) -> Option<u64> {
     let (provisioned, on_demand) = (&table["ProvisionedThroughput"], &table["OnDemandThroughput"]);
     let limits = match table["BillingModeSummary"]["BillingMode"].as_str() {
@@ -218,7 +222,7 @@ fn capacity(table: &Value) -> Option<u64> {
     limits.into_iter().filter_map(Value::as_u64).filter(|units| *units > 0).min()
 }
 
-/// Reads a table's description.
+/// Determines from a table's description how it is replicated.
 pub(crate) fn replication(table: &Value) -> Replication {
     let is_global = table["Replicas"].as_array().is_some_and(|replicas| !replicas.is_empty())
         || table["GlobalTableVersion"] == "2017.11.29";

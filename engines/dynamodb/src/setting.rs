@@ -6,16 +6,16 @@ use leasehold_core::kit::retry::Attempts;
 use serde_json::{Value, json};
 
 use crate::config::Layout;
-use crate::connection::{Answer, Http};
-use crate::item::{Update, maybe, text};
+use crate::connection::{Http, Reply};
+use crate::item::{Update, optional, text};
 use crate::wire::Table;
 use crate::{aws, error};
 
-/// A text that never expires.
+/// One string attribute of a reserved item, which never expires and is changed by compare-and-set.
 pub(crate) struct Cell<'a> {
     pub(crate) http: &'a Http,
     pub(crate) table: &'a Table,
-    /// It begins with a control character. No lock's name has one, and listings of locks skip such keys.
+    /// The item's key. It begins with a control character, which no lock name contains, so listings of locks skip it.
     pub(crate) key: &'a str,
     pub(crate) attribute: &'static str,
 }
@@ -25,10 +25,10 @@ pub(crate) async fn setting(http: &Http, table: &Table, change: Option<Swap>) ->
     let cell = Cell { http, table, key: "\u{1}setting", attribute: "setting" };
     if let Some(Swap { expected, new }) = change {
         match cell.swap(expected.as_deref(), Some(&new)).await? {
-            Answer::Done(_) => return Ok(Some(new)),
-            Answer::ConditionFailed(Some(item)) => return cell.value(&item),
+            Reply::Done(_) => return Ok(Some(new)),
+            Reply::ConditionFailed(Some(item)) => return cell.value(&item),
             // Some compatible servers do not return the item.
-            Answer::ConditionFailed(None) => {}
+            Reply::ConditionFailed(None) => {}
         }
     }
     cell.read().await
@@ -36,17 +36,18 @@ pub(crate) async fn setting(http: &Http, table: &Table, change: Option<Swap>) ->
 
 impl Cell<'_> {
     pub(crate) async fn read(&self) -> Result<Option<String>> {
-        let answer = self.http.ask("GetItem", &self.table.get(self.key)).await?;
+        let answer = self.http.send("GetItem", &self.table.get(self.key)).await?;
         answer.get("Item").map_or(Ok(None), |item| self.value(item))
     }
 
     fn value(&self, item: &Value) -> Result<Option<String>> {
-        maybe(item, self.attribute, |item, attribute| text(item, attribute).map(Some))
-            .map_err(|why| error::not_ours(self.attribute, &self.key.replace('\u{1}', "\\u0001"), why))
+        optional(item, self.attribute, |item, attribute| text(item, attribute).map(Some))
+            .map_err(|why| error::not_a_lock(self.attribute, &self.key.replace('\u{1}', "\\u0001"), why))
     }
 
-    /// Replaces the value if it is `expected`. The item stays when its value is removed, because locking needs no `DeleteItem`.
-    pub(crate) async fn swap(&self, expected: Option<&str>, new: Option<&str>) -> Result<Answer> {
+    /// Replaces the value if it is `expected`. Removing the value leaves the item in place, so that leasehold needs no
+    /// permission for `DeleteItem`.
+    pub(crate) async fn swap(&self, expected: Option<&str>, new: Option<&str>) -> Result<Reply> {
         let Self { http, table, key, attribute } = *self;
         let mut update = Update::default();
         match expected {
@@ -61,10 +62,10 @@ impl Cell<'_> {
             None => update.remove(attribute),
         }
         if table.layout == Layout::Aws {
-            // Other clients that scan the table see a released lock that never expires.
-            aws::tell(&mut update, attribute, None);
+            // Make the item look like a released lock that never expires, for foreign clients that scan the table.
+            aws::set_holder(&mut update, attribute, None);
         }
         let request = update.request(&table.name, table.key(key), "NONE");
-        http.ask_if(&Attempts::default(), "UpdateItem", &request).await
+        http.send_if(&Attempts::default(), "UpdateItem", &request).await
     }
 }

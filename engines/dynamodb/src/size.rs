@@ -1,18 +1,18 @@
-//! How large an item is, by DynamoDB's own count, rounded up.
+//! Estimates the size of an item as DynamoDB counts it, erring on the large side.
 
 use leasehold_core::{Meta, Name};
 
 use crate::config::Layout;
 
-/// The most that an item may have, less what is rounded in what follows.
+/// DynamoDB's limit for an item, less a margin for rounding in the estimates below.
 const ITEM_BYTES_MAX: usize = 400 * 1024 - 1024;
 
-/// All that is not a claim: the names of the attributes, the key, the revision, the numbers; and what other clients want
-/// to know, except for the owner.
+/// The size of everything in an item except its claims: the attribute names, the key, the revision, the numbers, and the
+/// attributes for foreign clients except the owner.
 const ITEM_BYTES: usize = 2048;
 
-/// A claim without its owner and payload: the names of its twelve attributes with a byte for each, its id, two flags, and seven
-/// numbers at their longest.
+/// The size of a claim without its owner and payload: the names of its twelve attributes with one byte of overhead for
+/// each, its id, two flags, and seven numbers at their longest.
 const CLAIM_BYTES: usize = 180;
 
 /// Whether the item of this lock has room for these claims.

@@ -9,8 +9,8 @@ use leasehold_core::{Claim, Error, Meta, Name, Query, Result};
 use serde_json::Value;
 
 use crate::config::Config;
-use crate::connection::{Answer, Http};
-use crate::item::{Item, Other};
+use crate::connection::{Http, Reply};
+use crate::item::{ForeignVersion, Item};
 use crate::wire::Table;
 use crate::{error, examine, setting, size};
 
@@ -28,7 +28,7 @@ impl TableStore {
     }
 
     fn decode(&self, operation: &'static str, name: &Name, value: &Value) -> Result<Item> {
-        self.table.read(value).map_err(|why| error::not_ours(operation, name.as_str(), why))
+        self.table.read(value).map_err(|why| error::not_a_lock(operation, name.as_str(), why))
     }
 
     /// Visits the items of all pages of a `Scan`.
@@ -37,9 +37,9 @@ impl TableStore {
         mut request: Value,
         mut visit: impl FnMut(&Value) -> Result<()>,
     ) -> Result<()> {
-        let incomplete = || error::odd("look", "a page of the scan is incomplete");
+        let incomplete = || error::malformed("look", "a page of the scan is incomplete");
         loop {
-            let mut response = self.http.ask("Scan", &request).await?;
+            let mut response = self.http.send("Scan", &request).await?;
             let items = response["Items"].as_array().ok_or_else(incomplete)?;
             if response.get("Count").is_some_and(|count| *count != items.len()) {
                 return Err(incomplete());
@@ -54,16 +54,16 @@ impl TableStore {
         }
     }
 
-    /// Sends an `UpdateItem`. `stored` gives the new item from the response.
+    /// Sends an `UpdateItem`. If it succeeds, `stored` builds the new item from the response.
     async fn update(
         &self,
         write: Write<'_>,
         request: &Value,
         stored: impl FnOnce(&Value) -> Result<Item>,
-    ) -> Result<Written<Option<Other>>> {
-        match self.http.ask_if(write.attempts, "UpdateItem", request).await? {
-            Answer::Done(response) => stored(&response).map(Written::Done),
-            Answer::ConditionFailed(current) => {
+    ) -> Result<Written<Option<ForeignVersion>>> {
+        match self.http.send_if(write.attempts, "UpdateItem", request).await? {
+            Reply::Done(response) => stored(&response).map(Written::Done),
+            Reply::ConditionFailed(current) => {
                 let current = current.map(|item| self.decode(write.operation, write.name, &item));
                 current.transpose().map(Written::Conflict)
             }
@@ -72,15 +72,16 @@ impl TableStore {
 }
 
 impl Store for TableStore {
-    type Version = Option<Other>;
+    type Version = Option<ForeignVersion>;
 
     async fn read(&self, Read { name, operation, .. }: Read<'_>) -> Result<Item> {
-        let response = self.http.ask("GetItem", &self.table.get(name.as_str())).await?;
+        let response = self.http.send("GetItem", &self.table.get(name.as_str())).await?;
         response.get("Item").map_or_else(|| Ok(Item::default()), |item| self.decode(operation, name, item))
     }
 
     async fn swap(&self, write: Write<'_>, from: &Item, to: Record) -> Result<Written<Self::Version>> {
-        // The item stays another client's for as long as that client holds the lock.
+        // Keep the foreign version for as long as the foreign client holds the lock, so that its attributes are not
+        // overwritten.
         let version = from.version.clone().filter(|_| to.claims.first().is_some_and(StoredClaim::is_foreign));
         let to = Item { record: to, version };
         let request = self.table.change(write.name, from, &to, self.wall());
@@ -90,18 +91,18 @@ impl Store for TableStore {
     async fn enter(&self, write: Write<'_>, mut to: Record) -> Result<Option<Written<Self::Version>>> {
         let request = self.table.enter(write.name, &to, self.wall());
         let stored = |response: &Value| {
-            let token = Table::entered(response).map_err(|why| error::odd(write.operation, why))?;
+            let token = Table::new_token(response).map_err(|why| error::malformed(write.operation, why))?;
             (to.token, to.claims[0].token) = (token.get(), Some(token));
             Ok(Item { record: to, version: None })
         };
         self.update(write, &request, stored).await.map(Some)
     }
 
-    /// A table has no order and no index, so all of it is scanned.
+    /// Scans the whole table, because it has neither an order nor an index by which to find a prefix.
     async fn list(&self, query: &Query) -> Result<Vec<(Name, Record)>> {
         let mut records = Vec::new();
         let visit = |item: &Value| {
-            let name = self.table.name_of(item).map_err(|why| error::odd("look", why))?;
+            let name = self.table.name_of(item).map_err(|why| error::malformed("look", why))?;
             if let Some(name) = name.filter(|name| Some(name) > query.after.as_ref()) {
                 let record = self.decode("look", &name, item)?.record;
                 records.push((name, record));
@@ -121,7 +122,7 @@ impl Store for TableStore {
     }
 
     fn token_floor(&self, last: u64) -> u64 {
-        self.table.last(last, self.wall())
+        self.table.token_floor(last, self.wall())
     }
 
     fn server_clock(&self) -> Option<ServerClock> {

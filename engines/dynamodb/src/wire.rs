@@ -10,24 +10,24 @@ use crate::aws;
 use crate::config::Layout;
 use crate::item::{Item, LAST, Update, decode, encode_claim, number, text};
 
-/// The key of a table of ours.
+/// The partition key of a table with leasehold's own layout.
 pub(crate) const KEY: &str = "lock_name";
-/// The attribute by which DynamoDB deletes what has not been used for long.
+/// The attribute that DynamoDB's Time to Live reads, to delete items that have not been used for a long time.
 pub(crate) const FORGET: &str = "forget_after";
 
-/// The second key of locks in a table that has one; python-dynamodb-lock has it so if nothing is said.
-const NO_SORT: &str = "-";
+/// The value of the sort key, in a table that has one. It is python-dynamodb-lock's default.
+const SORT_KEY: &str = "-";
 
-/// What requests are about.
+/// What is needed to build requests for one table: its name, its keys and the layout of its items.
 #[derive(Debug)]
 pub(crate) struct Table {
     pub(crate) name: String,
-    /// The attribute of the key.
+    /// The name of the partition key.
     pub(crate) hash: String,
-    /// That of the second one, in tables of other clients.
+    /// The name of the sort key. Only a foreign client's table can have one.
     pub(crate) range: Option<String>,
     pub(crate) layout: Layout,
-    /// After how long without use an item may be deleted.
+    /// How long after its last write DynamoDB may delete an item.
     pub(crate) forget: Option<Duration>,
 }
 
@@ -35,18 +35,19 @@ impl Table {
     pub(crate) fn key(&self, name: &str) -> Value {
         let mut key = json!({ &self.hash: { "S": name } });
         if let Some(range) = &self.range {
-            key[range] = json!({ "S": NO_SORT });
+            key[range] = json!({ "S": SORT_KEY });
         }
         key
     }
 
-    /// The name of the lock whose item this is; `None` if it is none that we could have.
+    /// The name of the lock that an item belongs to. Returns `None` if the item's key is not a valid lock name, or if its
+    /// sort key is not the one that leasehold uses.
     pub(crate) fn name_of(&self, value: &Value) -> Result<Option<Name>, String> {
-        let ours = self.range.as_ref().is_none_or(|range| value[range]["S"] == NO_SORT);
+        let ours = self.range.as_ref().is_none_or(|range| value[range]["S"] == SORT_KEY);
         Ok(Name::new(&text(value, &self.hash)?).ok().filter(|_| ours))
     }
 
-    /// Reads what DynamoDB has.
+    /// Decodes an item that DynamoDB has returned.
     pub(crate) fn read(&self, value: &Value) -> Result<Item, String> {
         match self.layout {
             Layout::Own => Ok(Item { record: decode(value, text(value, "revision")?)?, version: None }),
@@ -54,9 +55,10 @@ impl Table {
         }
     }
 
-    /// The last token of an item, or what comes before the first one. Other clients take tokens away with the items
-    /// that they replace: what follows is above them as far as wall clocks go.
-    pub(crate) fn last(&self, token: u64, wall: Duration) -> u64 {
+    /// The value that the next token must exceed, given the item's last `token`. With `layout=aws`, a foreign client
+    /// removes the last token when it replaces the item. Tokens then restart from the wall clock, which keeps them above
+    /// the earlier ones as long as the clients' clocks agree.
+    pub(crate) fn token_floor(&self, token: u64, wall: Duration) -> u64 {
         match self.layout {
             Layout::Aws if token == 0 => u64::try_from(wall.as_micros()).unwrap_or(0),
             _ => token,
@@ -67,31 +69,33 @@ impl Table {
         json!({ "TableName": self.name, "Key": self.key(key), "ConsistentRead": true })
     }
 
-    /// Puts the first claim into a queue that is empty, whatever the last token was, and says which one this is.
+    /// The request that adds the first claim to an empty queue, without reading the item first. DynamoDB increments the
+    /// last token, and returns the new one.
     pub(crate) fn enter(&self, name: &Name, to: &Record, wall: Duration) -> Value {
         let (revision, claim) = (&to.revision, &to.claims[0]);
         let mut update = Update::default();
         update.only_if("attribute_not_exists(#claims)".into());
         update.set("token", "if_not_exists(#token, :last) + :one");
-        update.value("last", json!({ "N": self.last(0, wall).to_string() }));
+        update.value("last", json!({ "N": self.token_floor(0, wall).to_string() }));
         update.value("one", json!({ "N": "1" }));
         update.put("revision", json!({ "S": revision }));
         update.put("capacity", json!({ "N": to.capacity.to_string() }));
         update.put("claims", json!({ "L": [encode_claim(claim, Some(json!({ "S": LAST })))] }));
         if self.layout == Layout::Aws {
-            aws::free(&mut update, &self.hash);
-            aws::tell(&mut update, revision, Some((&claim.meta, claim.life)));
+            aws::require_free(&mut update, &self.hash);
+            aws::set_holder(&mut update, revision, Some((&claim.meta, claim.life)));
         }
-        self.remember(&mut update, wall);
+        self.set_forget(&mut update, wall);
         update.request(&self.name, self.key(name.as_str()), "UPDATED_NEW")
     }
 
-    /// The token that [`enter`](Self::enter) gave.
-    pub(crate) fn entered(answer: &Value) -> Result<Token, String> {
+    /// Reads the new token from the response to [`enter`](Self::enter).
+    pub(crate) fn new_token(answer: &Value) -> Result<Token, String> {
         Token::new(number(&answer["Attributes"], "token")?).ok_or_else(|| "its token is too large".into())
     }
 
-    /// Makes one state into another, unless it is a third meanwhile.
+    /// The request that changes the item from `from` to `to`. Its condition fails if the item has changed since `from` was
+    /// read.
     pub(crate) fn change(&self, name: &Name, from: &Item, to: &Item, wall: Duration) -> Value {
         let mut update = Update::default();
         match from.record.revision.as_str() {
@@ -102,17 +106,18 @@ impl Table {
             }
         }
         if self.layout == Layout::Aws {
-            aws::unchanged(&mut update, from, &self.hash);
-            aws::observe(&mut update, to);
-            // In another client's item only the queue is ours.
+            aws::require_unchanged(&mut update, from, &self.hash);
+            aws::set_observed(&mut update, to);
+            // While a foreign client holds the lock, write only the queue, and leave that client's attributes alone.
             if to.version.is_none() {
-                aws::tell(&mut update, &to.record.revision, aws::holder_of(&to.record.claims));
+                aws::set_holder(&mut update, &to.record.revision, aws::holder_of(&to.record.claims));
             }
         }
         let to = &to.record;
         update.put("revision", json!({ "S": to.revision }));
         update.put("token", json!({ "N": to.token.to_string() }));
-        // Of two requests that are done late the first may bring back the revision that the second expects.
+        // Never lower the token. The revision alone does not ensure that: a delayed `enter` can bring back an old revision,
+        // and a delayed change that expects this revision would then write its old token.
         update.only_if("(attribute_not_exists(#token) OR #token <= :token)".into());
         let ours = to.claims.iter().filter(|claim| !claim.is_foreign());
         let claims: Vec<Value> = ours.map(|claim| encode_claim(claim, None)).collect();
@@ -123,14 +128,15 @@ impl Table {
             update.put("capacity", json!({ "N": to.capacity.to_string() }));
             update.put("claims", json!({ "L": claims }));
         }
-        self.remember(&mut update, wall);
+        self.set_forget(&mut update, wall);
         update.request(&self.name, self.key(name.as_str()), "NONE")
     }
 
-    fn remember(&self, update: &mut Update, wall: Duration) {
+    fn set_forget(&self, update: &mut Update, wall: Duration) {
         match self.forget {
             Some(forget) => update.put(FORGET, json!({ "N": (wall + forget).as_secs().to_string() })),
-            // Another client's date would come while we hold, for we do not put it off.
+            // Remove any deletion time that a client with `forget` has set. This client does not postpone it, so DynamoDB
+            // could delete the item while the lock is held.
             None => update.remove(FORGET),
         }
     }
@@ -168,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_item_is_read_as_it_was_written() {
+    fn an_item_decodes_to_what_was_encoded() {
         let table =
             Table { name: "locks".into(), hash: KEY.into(), range: None, layout: Layout::Own, forget: None };
         let claim = |id: u128, token: u32| StoredClaim {
@@ -197,16 +203,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_ours_is_told() {
+    fn decoding_a_malformed_item_fails() {
         let table =
             Table { name: "locks".into(), hash: KEY.into(), range: None, layout: Layout::Own, forget: None };
-        for odd in [
+        for item in [
             json!({}),
             json!({ "revision": { "N": "1" } }),
             json!({ "revision": { "S": "r" }, "claims": { "S": "none" } }),
             json!({ "revision": { "S": "r" }, "claims": { "L": [{ "M": { "id": { "S": "x" } } }] } }),
         ] {
-            table.read(&odd).unwrap_err();
+            table.read(&item).unwrap_err();
         }
     }
 }

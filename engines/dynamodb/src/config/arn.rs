@@ -12,7 +12,7 @@ pub(super) struct Arn {
 }
 
 impl Arn {
-    /// Also returns the table's name, which is not checked.
+    /// Parses an ARN. It also returns the table's name, which it does not validate.
     pub(super) fn parse(text: &str) -> Result<(Self, &str)> {
         let is_word =
             |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');

@@ -17,7 +17,8 @@ use arn::Arn;
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(3);
 const POLL_DEFAULT: Duration = Duration::from_millis(200);
-/// What has not been used for so long is not held, by clocks that are not more than a day apart.
+/// The shortest value of `forget`. A lock that has not been written for this long cannot be held: the longest TTL is one
+/// day, and the second day allows for the difference between clocks.
 const FORGET_MIN: Duration = Duration::from_secs(2 * 24 * 3600);
 const SERVICE: Service = Service { id: "dynamodb", title: "DynamoDB", resource: "table" };
 
@@ -46,7 +47,8 @@ pub struct Config {
     /// If set, a claim also expires once any client has observed it unchanged for its TTL plus this margin on the server's
     /// wall clock. A client that does not wait can then get past a dead holder, and validity is only estimated.
     pub takeover_margin: Option<Duration>,
-    /// If set, no call exceeds its timeout to observe a claim that looks dead, not even a job or the command.
+    /// If set, no call waits beyond its timeout to confirm that a claim is dead. Otherwise jobs and the `leasehold` command
+    /// may do so.
     pub strict_timeout: bool,
     /// The certificate files for an `https` endpoint. Without a CA, those of the system and of `AWS_CA_BUNDLE` are trusted.
     pub tls: Tls,
@@ -54,7 +56,7 @@ pub struct Config {
     pub tls_mode: Option<Mode>,
     pub(crate) ca_bundle: Option<PathBuf>,
     arn: Option<Arn>,
-    /// The current value of `login`.
+    /// Supplies the current access key, which may have changed since `login` was read.
     pub(crate) logins: Logins,
     pub(crate) warnings: Vec<String>,
 }
@@ -62,7 +64,7 @@ pub struct Config {
 /// The layout of a table's items.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Layout {
-    /// leasehold's own.
+    /// leasehold's own layout.
     #[default]
     Own,
     /// The layout of AWS's lock client and python-dynamodb-lock, whose locks and leasehold's then exclude each other.
@@ -171,8 +173,8 @@ impl Config {
         }
     }
 
-    /// The `TableName` of requests. AWS accepts an ARN, which keeps another account's table of the same name from being used.
-    /// Compatible servers may accept only a name.
+    /// The `TableName` to send in requests. On AWS it is the ARN, if the URL gave one, so that credentials of another
+    /// account cannot reach a different table of the same name. Compatible servers may accept only a name.
     pub(crate) fn table_name(&self, endpoint: &Endpoint) -> String {
         self.arn().filter(|_| endpoint.is_aws()).unwrap_or_else(|| self.table.clone())
     }

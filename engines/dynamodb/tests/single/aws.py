@@ -1,4 +1,4 @@
-"""python-dynamodb-lock, told what to do line by line."""
+"""Runs python-dynamodb-lock, with one command for each line of input."""
 
 import datetime
 import logging
@@ -25,19 +25,19 @@ client = DynamoDBLockClient(
     server, table_name=table, lease_duration=seconds(lease), heartbeat_period=seconds(lease / 5), safe_period=seconds(lease)
 )
 locks = {}
-# It says of every lock that was released that its lease has expired.
+# The library logs an expired lease for every lock that leasehold has released.
 logging.disable(logging.WARNING)
 
 
-def acquire(name, patience):
-    return client.acquire_lock(name, retry_period=seconds(0.02), retry_timeout=seconds(patience))
+def acquire(name, timeout):
+    return client.acquire_lock(name, retry_period=seconds(0.02), retry_timeout=seconds(timeout))
 
 
 for line in sys.stdin:
     word, name, *rest = line.split()
     if word == "try":
         try:
-            # Zero would mean its default.
+            # A timeout of zero would select the library's default.
             locks[name] = acquire(name, 0.001)
             print("held", flush=True)
         except DynamoDBLockError as error:

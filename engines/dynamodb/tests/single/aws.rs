@@ -1,4 +1,5 @@
-//! `layout=aws`: python-dynamodb-lock keeps ours out and is kept out, and so is whoever writes as AWS's lock client does.
+//! `layout=aws`: leasehold and python-dynamodb-lock exclude each other, and so do leasehold and the requests that AWS's
+//! lock client sends.
 
 use std::io;
 use std::process::Command;
@@ -18,11 +19,11 @@ use crate::relay::Relay;
 use crate::support::*;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/single/aws.py");
-const PYTHONS: &str = "python";
+const PYTHON_TABLE: &str = "python";
 
-/// A server with a table as python-dynamodb-lock makes it, and the URL of ours in it.
+/// A server with a table as python-dynamodb-lock creates it, and leasehold's URL for that table.
 fn server() -> (Server, String) {
-    server_with(PYTHONS, &["lock_key", "sort_key"])
+    server_with(PYTHON_TABLE, &["lock_key", "sort_key"])
 }
 
 fn server_with(table: &str, keys: &[&str]) -> (Server, String) {
@@ -32,77 +33,77 @@ fn server_with(table: &str, keys: &[&str]) -> (Server, String) {
     (server, url)
 }
 
-/// A process with python-dynamodb-lock, with a lease of so many seconds.
+/// Starts a process that runs python-dynamodb-lock, with a lease of `lease` seconds.
 fn theirs(server: &Server, lease: f64) -> Worker {
     let endpoint = format!("http://{}", server.addr());
     let mut python = Command::new(python().unwrap());
-    Worker::spawn(python.args([SCRIPT, &endpoint, PYTHONS, &lease.to_string()])).unwrap()
+    Worker::spawn(python.args([SCRIPT, &endpoint, PYTHON_TABLE, &lease.to_string()])).unwrap()
 }
 
-async fn says(worker: &mut Worker, line: &str) -> String {
+async fn command(worker: &mut Worker, line: &str) -> String {
     worker.say(line).unwrap();
     worker.line().await.unwrap()
 }
 
 fn item_of(server: &Server, name: &str) -> Value {
     let key = json!({ "lock_key": { "S": name }, "sort_key": { "S": "-" } });
-    let request = json!({ "TableName": PYTHONS, "Key": key, "ConsistentRead": true });
+    let request = json!({ "TableName": PYTHON_TABLE, "Key": key, "ConsistentRead": true });
     server.ask("GetItem", &request).unwrap()["Item"].take()
 }
 
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
-async fn python_dynamodb_lock_keeps_ours_out_and_ours_keeps_it_out() {
+async fn python_dynamodb_lock_and_leasehold_exclude_each_other() {
     let (server, url) = server();
     let (ours, mut theirs) = (client(&url, LONG).await, theirs(&server, 30.0));
     let lock = ours.mutex("r").unwrap();
     let mut last = None;
     for _ in 0..2 {
-        assert_eq!(says(&mut theirs, "try r").await, "held");
+        assert_eq!(command(&mut theirs, "try r").await, "held");
         assert!(lock.try_lock().await.unwrap().is_none());
-        assert_eq!(says(&mut theirs, "release r").await, "released");
+        assert_eq!(command(&mut theirs, "release r").await, "released");
         let guard = lock.lock().await.unwrap();
         assert!(last < Some(guard.token()), "tokens rise over what others do to the item");
         last = Some(guard.token());
-        assert_eq!(says(&mut theirs, "try r").await, "busy");
+        assert_eq!(command(&mut theirs, "try r").await, "busy");
         guard.release().await.unwrap();
     }
-    // With nobody of the others in between, by the item.
+    // Without a foreign holder in between, the next token is the item's last token plus one.
     let next = lock.lock().await.unwrap();
     assert_eq!(Some(next.token().get()), last.map(|last| last.get() + 1));
 
-    // Whoever waits over there gets in when ours goes, and the other way round.
+    // A Python waiter gets the lock when leasehold releases it, and the other way round.
     theirs.say("lock r").unwrap();
     next.release().await.unwrap();
     assert_eq!(theirs.line().await.unwrap(), "held");
-    let (waited, released) = tokio::join!(lock.lock(), says(&mut theirs, "release r"));
+    let (waited, released) = tokio::join!(lock.lock(), command(&mut theirs, "release r"));
     assert_eq!(released, "released");
     waited.unwrap().release().await.unwrap();
 
-    // Readers and permits keep it out as well, and it them.
+    // Readers and semaphore permits exclude the Python client too, and it excludes them.
     let reader = ours.rwlock("r").unwrap().read().await.unwrap();
-    assert_eq!(says(&mut theirs, "try r").await, "busy");
+    assert_eq!(command(&mut theirs, "try r").await, "busy");
     reader.release().await.unwrap();
     let permits = ours.semaphore("r", 3).unwrap();
     let permit = permits.acquire().await.unwrap();
-    assert_eq!(says(&mut theirs, "try r").await, "busy");
+    assert_eq!(command(&mut theirs, "try r").await, "busy");
     permit.release().await.unwrap();
-    assert_eq!(says(&mut theirs, "try r").await, "held");
+    assert_eq!(command(&mut theirs, "try r").await, "held");
     assert!(permits.try_acquire().await.unwrap().is_none());
 }
 
-/// python-dynamodb-lock takes the last token away with the item that it replaces.
+/// python-dynamodb-lock replaces the whole item, which removes the last token.
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
-async fn behind_a_lock_of_theirs_tokens_fall_where_a_clock_is_behind_and_rise_again_from_there() {
+async fn tokens_restart_from_a_slow_clock_after_a_foreign_hold() {
     let (server, url) = server();
     let (engine, mut theirs) = (open(&url).await, theirs(&server, 30.0));
     let env = time::env(&Arc::new(SkewedClock::with_wall_offset(-3600)));
     let late = DynamoDb::open(Config::from_url(EngineUrl::parse(&url).unwrap()).unwrap(), env).await.unwrap();
     let first = token(&engine.join_one(&claim("r", 1)).await);
     engine.release(&claim("r", 1)).await;
-    assert_eq!(says(&mut theirs, "try r").await, "held");
-    assert_eq!(says(&mut theirs, "release r").await, "released");
+    assert_eq!(command(&mut theirs, "try r").await, "held");
+    assert_eq!(command(&mut theirs, "release r").await, "released");
     let second = token(&late.join_one(&claim("r", 2)).await);
     assert!(second < first, "{second} after {first}");
     late.release(&claim("r", 2)).await;
@@ -111,17 +112,17 @@ async fn behind_a_lock_of_theirs_tokens_fall_where_a_clock_is_behind_and_rise_ag
 
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
-async fn the_dead_are_followed_on_both_sides_and_the_living_are_not() {
+async fn both_clients_take_over_only_from_dead_holders() {
     let (server, url) = server();
     let engine = open(&url).await;
-    // Theirs is alive as long as it changes the version, however short its lease is.
+    // The Python holder counts as alive while it keeps changing the version, however short its lease is.
     let mut first = theirs(&server, 1.0);
-    assert_eq!(says(&mut first, "try r").await, "held");
+    assert_eq!(command(&mut first, "try r").await, "held");
     let waiter = claim("r", 1);
     assert_eq!(ahead(&engine.join_one(&waiter).await), 1);
     let mut version = Value::Null;
     for _ in 0..10 {
-        // Twice its lease.
+        // Wait for its next renewal. Ten renewals take twice its lease.
         let mut seen = item_of(&server, "r")["record_version_number"].take();
         while seen == version {
             tokio::task::yield_now().await;
@@ -130,13 +131,13 @@ async fn the_dead_are_followed_on_both_sides_and_the_living_are_not() {
         version = seen;
     }
     assert_eq!(ahead(&engine.look(&waiter).await), 1);
-    // And then it is not.
+    // Once it is killed, the waiter takes over.
     first.kill().unwrap();
     let clock = Env::system().clock;
     while let Standing::Queued { look_again, .. } = engine.look(&waiter).await {
         clock.sleep_until(clock.now() + look_again.max(Duration::from_millis(1))).await;
     }
-    // Ours: it is renewed twice, and then no more.
+    // The other direction: leasehold's claim is renewed twice and then abandoned, and the Python client takes over.
     let mut second = theirs(&server, 1.0);
     let short = Claim { ttl: SHORT, ..claim("s", 2) };
     token(&engine.join_one(&short).await);
@@ -149,7 +150,7 @@ async fn the_dead_are_followed_on_both_sides_and_the_living_are_not() {
 
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
-async fn no_increment_is_lost_between_the_two() {
+async fn no_increment_is_lost_between_python_and_leasehold() {
     const TURNS: u32 = 25;
     let (server, url) = server();
     let dir = scratch().unwrap();
@@ -166,7 +167,7 @@ async fn no_increment_is_lost_between_the_two() {
             for _ in 0..TURNS {
                 let guard = lock.lock().await.unwrap();
                 let number: u32 = std::fs::read_to_string(&file).unwrap().parse().unwrap();
-                // Whoever else is in here reads the same.
+                // Yield, so that a second holder would read the same number and lose an increment.
                 tokio::task::yield_now().await;
                 std::fs::write(&file, (number + 1).to_string()).unwrap();
                 guard.release().await.unwrap();
@@ -182,7 +183,7 @@ async fn no_increment_is_lost_between_the_two() {
     assert_eq!(std::fs::read_to_string(&file).unwrap(), (4 * TURNS).to_string());
 }
 
-/// What the lock client of AWS for Java asks, to the letter of its conditions.
+/// Sends the requests of AWS's lock client for Java, with exactly its conditions.
 struct Java<'a>(&'a Server);
 
 impl Java<'_> {
@@ -203,19 +204,20 @@ impl Java<'_> {
         if values != json!({}) {
             request["ExpressionAttributeValues"] = values;
         }
-        Self::done(self.0.ask("PutItem", &request))
+        Self::succeeded(self.0.ask("PutItem", &request))
     }
 
-    fn take_what_is_not_there(&self, version: &str) -> bool {
+    fn acquire_new(&self, version: &str) -> bool {
         self.put(version, "attribute_not_exists(#key)", json!({}))
     }
 
-    fn take_what_is_released(&self, version: &str) -> bool {
+    fn acquire_released(&self, version: &str) -> bool {
         let values = json!({ ":released": { "S": "1" } });
         self.put(version, "attribute_exists(#key) AND isReleased = :released", values)
     }
 
-    /// With `withUpdateExistingLockRecord(true)`, from a holder that has not renewed for its lease.
+    /// Takes the lock over from a holder that has not renewed within its lease, as the client does with
+    /// `withUpdateExistingLockRecord(true)`.
     fn take_over_by_update(&self, from: &Value, version: &str) -> bool {
         let request = json!({
             "TableName": Self::TABLE, "Key": { "key": { "S": "r" } },
@@ -226,7 +228,7 @@ impl Java<'_> {
                 ":owner": { "S": "java" }, ":lease": { "S": "20000" }, ":next": { "S": version }, ":seen": from,
             },
         });
-        Self::done(self.0.ask("UpdateItem", &request))
+        Self::succeeded(self.0.ask("UpdateItem", &request))
     }
 
     fn update(&self, version: &str, set: &str, values: Value) -> bool {
@@ -238,11 +240,11 @@ impl Java<'_> {
             "ExpressionAttributeNames": { "#key": "key" },
             "ExpressionAttributeValues": all,
         });
-        Self::done(self.0.ask("UpdateItem", &request))
+        Self::succeeded(self.0.ask("UpdateItem", &request))
     }
 
-    /// Whether it was done, and not for a condition left.
-    fn done(answer: io::Result<Value>) -> bool {
+    /// Whether the write was applied. The only failure that it accepts is a failed condition.
+    fn succeeded(answer: io::Result<Value>) -> bool {
         match answer {
             Ok(_) => true,
             Err(why) => {
@@ -252,7 +254,7 @@ impl Java<'_> {
         }
     }
 
-    fn beat(&self, from: &str, to: &str) -> bool {
+    fn renew(&self, from: &str, to: &str) -> bool {
         self.update(from, "SET recordVersionNumber = :next", json!({ ":next": { "S": to } }))
     }
 
@@ -262,39 +264,39 @@ impl Java<'_> {
 }
 
 #[tokio::test]
-async fn the_lock_client_of_aws_is_kept_out_and_keeps_out() {
+async fn aws_lock_client_and_leasehold_exclude_each_other() {
     let (server, url) = server_with(Java::TABLE, &["key"]);
     let (engine, java) = (open(&url).await, Java(&server));
     let [first, second, third] = [1, 2, 3].map(|id| claim("r", id));
 
     token(&engine.join_one(&first).await);
-    assert!(!java.take_what_is_not_there("a") && !java.take_what_is_released("a"));
+    assert!(!java.acquire_new("a") && !java.acquire_released("a"));
     engine.release(&first).await;
-    assert!(!java.take_what_is_not_there("a"));
-    assert!(java.take_what_is_released("a"));
+    assert!(!java.acquire_new("a"));
+    assert!(java.acquire_released("a"));
 
-    // Ours wait in its item, and that it renews does not push them out.
+    // leasehold's waiters queue in the Java client's item, and its renewals do not remove them.
     assert_eq!(ahead(&engine.join_one(&second).await), 1);
-    assert!(java.beat("a", "b"));
+    assert!(java.renew("a", "b"));
     assert_eq!(ahead(&engine.join_one(&third).await), 2);
-    assert!(java.beat("b", "c"));
+    assert!(java.renew("b", "c"));
     let shown = engine.inspect(Query::exactly(&second.name)).await.unwrap().queues.remove(0);
     assert!(shown.claims[0].is_foreign() && &*shown.claims[0].meta.owner == "java", "{shown:?}");
     assert_eq!(shown.claims.len(), 3);
 
-    // It lets go, and those who wait hear of it and hold in their order.
+    // The Java client releases the lock. The waiters are notified, and acquire it in order.
     let mut hints = engine.watch(&second.key());
     assert!(java.release("c"));
     hints.next().await.unwrap();
     let held = token(&engine.look(&second).await);
     assert_eq!(ahead(&engine.look(&third).await), 1);
-    assert!(!java.take_what_is_released("d") && !java.beat("c", "d"));
+    assert!(!java.acquire_released("d") && !java.renew("c", "d"));
     engine.release(&second).await;
     assert_eq!(token(&engine.look(&third).await).get(), held.get() + 1);
 }
 
 #[tokio::test]
-async fn the_dead_stay_in_an_item_that_the_lock_client_of_aws_only_updates() {
+async fn a_dead_claim_survives_a_foreign_takeover_by_update() {
     let (server, url) = server_with(Java::TABLE, &["key"]);
     let java = Java(&server);
     let dead = token(&open(&url).await.join_one(&Claim { ttl: SHORT, ..claim("r", 1) }).await);
@@ -312,23 +314,23 @@ async fn the_dead_stay_in_an_item_that_the_lock_client_of_aws_only_updates() {
 }
 
 #[tokio::test]
-async fn a_lock_that_nobody_else_wants_is_still_one_request_each() {
+async fn uncontended_operations_still_take_one_request_each() {
     let (server, url) = server();
     let relay = Relay::before(server.addr());
     let url = url.replace(&server.addr().to_string(), &relay.addr().to_string());
     let engine = open_without_time_outs(&url).await;
-    relay.asked();
+    relay.take_operations();
     for id in 1..3 {
         let claim = claim("m", id);
         token(&engine.join_one(&claim).await);
         token(&engine.look(&claim).await);
         engine.release(&claim).await;
-        assert_eq!(relay.asked(), ["UpdateItem"; 3]);
+        assert_eq!(relay.take_operations(), ["UpdateItem"; 3]);
     }
 }
 
 #[tokio::test]
-async fn what_is_no_item_of_theirs_is_left_as_it_is() {
+async fn a_malformed_foreign_item_is_refused_and_left_unchanged() {
     let (server, url) = server();
     let engine = open(&url).await;
     for (name, item) in [
@@ -338,7 +340,7 @@ async fn what_is_no_item_of_theirs_is_left_as_it_is() {
         let mut item = item;
         item["lock_key"] = json!({ "S": name });
         item["sort_key"] = json!({ "S": "-" });
-        server.ask("PutItem", &json!({ "TableName": PYTHONS, "Item": item })).unwrap();
+        server.ask("PutItem", &json!({ "TableName": PYTHON_TABLE, "Item": item })).unwrap();
         let error = engine.try_join(&claim(name, 1)).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Corrupt, "{error}");
         assert_eq!(item_of(&server, name), item);
@@ -346,7 +348,7 @@ async fn what_is_no_item_of_theirs_is_left_as_it_is() {
 }
 
 #[tokio::test]
-async fn a_lock_of_our_own_layout_goes_over_to_this_one_with_its_tokens() {
+async fn switching_to_the_aws_layout_continues_the_tokens() {
     let server = Server::start().unwrap();
     let (before, after) = (open(&server.url()).await, open(&format!("{}&layout=aws", server.url())).await);
     let first = token(&before.join_one(&claim("r", 1)).await);
@@ -355,7 +357,7 @@ async fn a_lock_of_our_own_layout_goes_over_to_this_one_with_its_tokens() {
 }
 
 #[test]
-fn their_table_is_not_ours_to_make() {
+fn creating_a_table_with_the_aws_layout_is_refused() {
     let url = EngineUrl::parse("dynamodb://locks?region=eu-central-1&layout=aws").unwrap();
     let error = schema(&Config::from_url(url).unwrap()).unwrap_err();
     assert!(error.to_string().contains("create the table with that client"), "{error}");
@@ -363,10 +365,10 @@ fn their_table_is_not_ours_to_make() {
 
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
-async fn a_wait_behind_theirs_is_withdrawn_without_a_trace() {
+async fn leaving_the_queue_keeps_the_foreign_holders_item_intact() {
     let (server, url) = server();
     let (engine, mut theirs) = (open(&url).await, theirs(&server, 30.0));
-    assert_eq!(says(&mut theirs, "try r").await, "held");
+    assert_eq!(command(&mut theirs, "try r").await, "held");
     let before = item_of(&server, "r");
     assert_eq!(ahead(&engine.join_one(&claim("r", 1)).await), 1);
     engine.release(&claim("r", 1)).await;
@@ -377,7 +379,7 @@ async fn a_wait_behind_theirs_is_withdrawn_without_a_trace() {
         }
     }
     assert_eq!(after.get("claims"), None);
-    assert_eq!(says(&mut theirs, "release r").await, "released");
+    assert_eq!(command(&mut theirs, "release r").await, "released");
     assert_eq!(item_of(&server, "r"), Value::Null);
     token(&engine.join_one(&claim("r", 2)).await);
 }

@@ -1,4 +1,4 @@
-//! Whatever does not fit is said, with what to do.
+//! Unusable tables, endpoints, credentials and claims are reported, with a remedy.
 
 use std::net::TcpListener;
 
@@ -13,7 +13,7 @@ use crate::relay::Relay;
 use crate::support::*;
 
 #[tokio::test]
-async fn a_table_that_is_not_there_or_has_another_key_is_said() {
+async fn a_missing_table_or_a_wrong_key_is_reported() {
     let server = Server::start().unwrap();
     server.make_table("other", &["id", "sort"]).unwrap();
     for (table, words) in [
@@ -30,14 +30,14 @@ async fn a_table_that_is_not_there_or_has_another_key_is_said() {
 }
 
 #[tokio::test]
-async fn a_wrong_endpoint_is_said() {
+async fn an_unreachable_or_silent_endpoint_is_reported() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    // Nobody listens there, and nobody else can meanwhile.
+    // Bind a port without listening, so that it refuses connections and no other process can take it.
     let refusing = TcpSocket::new_v4().unwrap();
     refusing.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let nobody = refusing.local_addr().unwrap();
+    let closed_port = refusing.local_addr().unwrap();
     for (addr, words) in
-        [(nobody, "cannot be reached"), (silent.local_addr().unwrap(), "does not answer in time")]
+        [(closed_port, "cannot be reached"), (silent.local_addr().unwrap(), "does not answer in time")]
     {
         let url = format!("dynamodb://key:secret@locks?endpoint=http://{addr}&timeout=300ms");
         let error = try_open(&url).await.unwrap_err();
@@ -46,12 +46,12 @@ async fn a_wrong_endpoint_is_said() {
             error.to_string().contains(words) && error.to_string().contains(&addr.to_string()),
             "{error}"
         );
-        assert_eq!(error.to_string().contains("Connection refused"), addr == nobody, "{error}");
+        assert_eq!(error.to_string().contains("Connection refused"), addr == closed_port, "{error}");
     }
 }
 
 #[tokio::test]
-async fn an_item_of_somebody_else_is_left_as_it_is() {
+async fn another_programs_item_is_refused_and_left_unchanged() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     let item = json!({ "lock_name": { "S": "m" }, "claims": { "S": "not a list" } });
@@ -64,7 +64,7 @@ async fn an_item_of_somebody_else_is_left_as_it_is() {
 }
 
 #[tokio::test]
-async fn who_may_not_do_it_is_told_which_rights_it_takes() {
+async fn rejected_credentials_are_reported_with_a_remedy() {
     let server = Server::start().unwrap();
     let relay = Relay::before(server.addr());
     let url = server.url_of(server.table(), relay.addr());
@@ -90,22 +90,22 @@ async fn who_may_not_do_it_is_told_which_rights_it_takes() {
 }
 
 #[tokio::test]
-async fn what_is_refused_for_being_too_much_is_asked_again() {
+async fn throttled_requests_are_retried() {
     let server = Server::start().unwrap();
     let relay = Relay::before(server.addr());
     let engine = open(&server.url_of(server.table(), relay.addr())).await;
-    relay.asked();
+    relay.take_operations();
     for refusal in
         ["ProvisionedThroughputExceededException", "ThrottlingException", "TransactionConflictException"]
     {
         relay.refuse_with(refusal);
     }
     assert_eq!(token(&engine.join_one(&claim("m", 1)).await).get(), 1);
-    assert_eq!(relay.asked(), ["UpdateItem"; 4]);
+    assert_eq!(relay.take_operations(), ["UpdateItem"; 4]);
 }
 
 #[tokio::test]
-async fn replication_that_breaks_exclusion_or_cannot_be_read_causes_a_warning() {
+async fn unsafe_or_unknown_replication_causes_a_warning() {
     let server = Server::start().unwrap();
     let relay = Relay::before(server.addr());
     let url = format!("{}&timeout=60s", server.url_of(server.table(), relay.addr()));
@@ -161,7 +161,7 @@ async fn an_incomplete_response_never_shows_a_lock_as_free() {
 }
 
 #[tokio::test]
-async fn an_owner_that_fits_no_item_is_refused_before_any_request() {
+async fn an_oversized_owner_is_refused_before_any_request() {
     let server = Server::start().unwrap();
     let relay = Relay::before(server.addr());
     let url = server.url_of(server.table(), relay.addr());
@@ -170,9 +170,9 @@ async fn an_owner_that_fits_no_item_is_refused_before_any_request() {
         let engine = open_without_time_outs(&format!("{url}{options}")).await;
         let meta = Meta { owner: "x".repeat(kilobytes * 1024).into(), payload: None };
         let huge = Claim { meta, ..claim("m", 1) };
-        relay.asked();
+        relay.take_operations();
         let error = engine.try_join(&huge).await.unwrap_err();
-        assert_eq!((error.kind(), relay.asked().len()), (ErrorKind::InvalidInput, 0), "{error}");
+        assert_eq!((error.kind(), relay.take_operations().len()), (ErrorKind::InvalidInput, 0), "{error}");
         assert!(error.to_string().contains("use a shorter owner"), "{error}");
         let fits = claim("m", 2);
         token(&engine.join(&[huge, fits.clone()]).await.remove(1).unwrap());
@@ -180,7 +180,7 @@ async fn an_owner_that_fits_no_item_is_refused_before_any_request() {
     }
 }
 
-/// The listing must agree with the rule by which a foreign item is held.
+/// A listing must use the same rule as locking does to decide whether a foreign item is held.
 #[tokio::test]
 async fn a_listing_shows_every_foreign_item_that_is_not_released() {
     let server = Server::start().unwrap();

@@ -1,4 +1,4 @@
-//! The database is killed while locks are held and waited for.
+//! The server is killed while locks have holders and waiters.
 
 use leasehold_testkit::crash::holds_survive;
 use leasehold_testkit::dynamodb::{DynamoDb as Server, Kind};
@@ -7,7 +7,7 @@ use crate::support::open;
 
 #[tokio::test]
 #[ignore = "long: crash test"]
-async fn no_acknowledged_hold_is_given_away_by_a_crash() {
+async fn acknowledged_locks_survive_a_crash() {
     let server = Server::start_kind(Kind::Durable).unwrap();
     let url = server.url();
     holds_survive(&server, async || open(&url).await).await;

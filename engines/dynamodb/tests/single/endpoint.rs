@@ -15,7 +15,7 @@ async fn open_with(url: &str, bundle: Option<&str>, env: Env) -> Result<DynamoDb
 }
 
 #[tokio::test]
-async fn an_https_endpoint_is_verified_as_the_url_and_the_bundle_say() {
+async fn https_verification_follows_the_url_and_the_ca_bundle() {
     let server = Server::start_kind(Kind::Tls).unwrap();
     let url = format!("{}&timeout=2m", server.tls_url());
     let [ca, other, missing] =
@@ -47,7 +47,7 @@ async fn an_https_endpoint_is_verified_as_the_url_and_the_bundle_say() {
 }
 
 #[tokio::test]
-async fn an_arn_reaches_the_locks_of_its_table_and_another_account_causes_a_warning() {
+async fn an_arn_selects_its_table_and_a_mismatch_warns() {
     let server = Server::start().unwrap();
     token(&open_without_time_outs(&server.url()).await.join_one(&claim("m", 1)).await);
     let table = server.ask("DescribeTable", &json!({ "TableName": server.table() })).unwrap();
@@ -55,7 +55,7 @@ async fn an_arn_reaches_the_locks_of_its_table_and_another_account_causes_a_warn
     let other = format!("arn:aws:dynamodb:us-east-1:123456789012:table/{}", server.table());
     for (arn, warnings) in [(own, 0), (&other, 1)] {
         let engine = open_with(&server.url_of(arn, server.addr()), None, without_time_outs()).await.unwrap();
-        assert_eq!(standing_in(&engine, &claim("m", 1)).await, 1, "{arn}");
+        assert_eq!(queue_len(&engine, &claim("m", 1)).await, 1, "{arn}");
         assert_eq!(engine.info().warnings.iter().filter(|warning| warning.contains(own)).count(), warnings);
     }
 }

@@ -1,4 +1,5 @@
-//! `examine` on tables that are misconfigured on purpose. The relay supplies what dynalite cannot be configured to say.
+//! `examine` on tables that are misconfigured on purpose. The relay fakes the responses that dynalite cannot be configured
+//! to give.
 
 use leasehold_testkit::dynamodb::DynamoDb as Server;
 use leasehold_testkit::findings::assert_finds;

@@ -18,12 +18,12 @@ async fn records_need_only_the_documented_requests_and_never_expire() {
         open_without_time_outs(&format!("{}&layout=aws", server.url_of("theirs", relay.addr()))).await;
     belong_to_the_lock_space(&theirs, &ours).await;
     for engine in [&ours, &theirs] {
-        relay.asked();
+        relay.take_operations();
         create(engine, "job", "ran").await;
         let (store, name) = (engine.jobs().unwrap(), Name::new("job").unwrap());
         assert!(store.swap(&name, Some("ran"), None).await.unwrap());
         assert_eq!(store.read(&name).await.unwrap(), None);
-        assert_eq!(relay.asked(), ["UpdateItem", "UpdateItem", "GetItem"]);
+        assert_eq!(relay.take_operations(), ["UpdateItem", "UpdateItem", "GetItem"]);
     }
     let items = server.ask("Scan", &serde_json::json!({ "TableName": server.table() })).unwrap();
     assert!(

@@ -1,4 +1,4 @@
-//! How long a queue may be, and when the dead are known to be dead.
+//! How long a queue may be, and when a dead claim expires.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,15 +28,15 @@ async fn a_queue_that_would_not_fit_into_an_item_is_full() {
     let fit = standings.iter().take_while(|s| !matches!(s, Standing::Refused(_))).count();
     assert!((300..400).contains(&fit), "{fit} claims with the longest payload fit into 400 KB");
     assert_eq!(standings[399], Standing::Refused(Refusal::QueueFull { max: u32::try_from(fit).unwrap() }));
-    // Those who are in it can do all that they could, with a token for each in turn.
+    // A full queue still works: the holder releases, the next claim gets its token, and that makes room for one more.
     engine.release(&claims[0]).await;
     token(&engine.look(&claims[1]).await);
     assert_eq!(ahead(&engine.join_one(&full(1000)).await), u32::try_from(fit).unwrap() - 1);
 }
 
-/// As after a crash of all who stood there.
+/// This is the state after all clients in a full queue have crashed.
 #[tokio::test]
-async fn an_item_full_of_the_dead_has_room_once_they_are_known_to_be_dead() {
+async fn a_full_item_has_room_once_its_claims_expire() {
     let server = Server::start().unwrap();
     let engine = open_without_timers(&server.url()).await;
     let payload: Arc<str> = "x".repeat(1024).into();
@@ -58,14 +58,14 @@ async fn an_item_full_of_the_dead_has_room_once_they_are_known_to_be_dead() {
     token(&newcomer.join_one(&next).await);
 }
 
-/// Whoever comes waits for a whole TTL of what it finds, however long that has been there.
+/// A new client must observe a claim unchanged for its whole TTL, however long ago the claim was last renewed.
 #[tokio::test]
-async fn who_comes_late_still_observes_for_a_whole_ttl() {
+async fn a_new_client_observes_a_dead_holder_for_a_whole_ttl() {
     let server = Server::start().unwrap();
     let holder = Claim { ttl: SHORT, ..claim("m", 1) };
     token(&open(&server.url()).await.join_one(&holder).await);
     let clock = Env::system().clock;
-    // The holder is long dead, but nobody has seen that.
+    // The holder's TTL passes twice over, but no client is observing it.
     clock.sleep_until(clock.now() + SHORT * 2).await;
     let (engine, next) = (open(&server.url()).await, claim("m", 2));
     let came = clock.now();
@@ -87,13 +87,14 @@ async fn the_token_outlives_the_queue() {
         let (engine, claim) = (open(&server.url()).await, claim("m", turn));
         assert_eq!(u128::from(token(&engine.join_one(&claim).await).get()), turn);
         engine.release(&claim).await;
-        assert_eq!(standing_in(&engine, &claim).await, 0);
+        assert_eq!(queue_len(&engine, &claim).await, 0);
     }
 }
 
-/// Or DynamoDB would delete the item of a lock that is held by somebody who never puts the date off.
+/// Otherwise DynamoDB could delete the item of a held lock, because a holder without `forget` never postpones the deletion
+/// time.
 #[tokio::test]
-async fn who_does_not_want_an_item_forgotten_takes_the_date_away() {
+async fn a_client_without_forget_removes_the_deletion_time() {
     let server = Server::start().unwrap();
     let forgetful = open(&format!("{}&forget=48h", server.url())).await;
     let engine = open(&server.url()).await;
@@ -114,9 +115,9 @@ async fn who_does_not_want_an_item_forgotten_takes_the_date_away() {
     assert!(!has_date(), "when it renews");
 }
 
-/// What the documentation says breaks exclusion and the order of tokens does.
+/// Confirms the manual's warning that deleting an item breaks exclusion and the order of tokens.
 #[tokio::test]
-async fn an_item_that_is_deleted_takes_its_holder_and_its_token_with_it() {
+async fn deleting_an_item_loses_its_holder_and_its_token() {
     let server = Server::start().unwrap();
     let (ours, theirs) = (open(&server.url()).await, open(&server.url()).await);
     let [earlier, holder, other] = [1, 2, 3].map(|id| claim("m", id));

@@ -1,4 +1,4 @@
-//! One engine on a server, by what goes over the wire.
+//! Tests the engine against one server, mostly by observing and altering its requests and responses.
 
 mod aws;
 mod bad_input;

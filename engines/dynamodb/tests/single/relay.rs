@@ -38,11 +38,11 @@ impl Relay {
     }
 
     /// The operations of the requests since the last call.
-    pub(crate) fn asked(&self) -> Vec<String> {
+    pub(crate) fn take_operations(&self) -> Vec<String> {
         self.mock.take_requests().iter().map(operation).collect()
     }
 
-    /// Sends the requests since the last call of `asked` again, as if they arrived after their retries.
+    /// Sends the requests since the last call of `take_operations` again, as if they arrived after their retries.
     pub(crate) async fn repeat(&self) {
         for request in self.mock.take_requests() {
             forward(self.server, request).await.unwrap();

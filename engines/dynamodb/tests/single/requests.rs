@@ -1,4 +1,5 @@
-//! How many requests what takes; and what becomes of those whose answers are lost. Both servers.
+//! How many requests each operation takes, and what happens when a response is lost. Most tests run on both dynalite and
+//! moto.
 
 use leasehold_core::engine::Refusal;
 use leasehold_core::{Engine, Standing};
@@ -8,8 +9,8 @@ use leasehold_testkit::dynamodb::{DynamoDb as Server, Kind};
 use crate::relay::Relay;
 use crate::support::*;
 
-/// A server, and an engine whose requests are taken note of.
-async fn by_relay(kind: Kind, open: impl AsyncFn(&str) -> DynamoDb) -> (Server, Relay, DynamoDb) {
+/// A server, and an engine whose requests a relay records.
+async fn open_with_relay(kind: Kind, open: impl AsyncFn(&str) -> DynamoDb) -> (Server, Relay, DynamoDb) {
     let server = Server::start_kind(kind).unwrap();
     let relay = Relay::before(server.addr());
     let engine = open(&server.url_of(server.table(), relay.addr())).await;
@@ -18,27 +19,28 @@ async fn by_relay(kind: Kind, open: impl AsyncFn(&str) -> DynamoDb) -> (Server, 
 
 #[tokio::test]
 #[ignore = "long: needs moto"]
-async fn a_lock_that_nobody_else_wants_is_one_request_to_take_to_renew_and_to_release() {
+async fn uncontended_acquire_renew_and_release_take_one_request_each() {
     for kind in [Kind::Dynalite, Kind::Moto] {
-        let (server, relay, engine) = by_relay(kind, open_without_time_outs).await;
-        assert_eq!(relay.asked(), ["DescribeTable"], "once, for all locks");
+        let (server, relay, engine) = open_with_relay(kind, open_without_time_outs).await;
+        assert_eq!(relay.take_operations(), ["DescribeTable"], "once, for all locks");
         let mut last = None;
-        // First when there is no item, then when it is there with the last token; then as another process.
+        // The first turn finds no item, the second finds an item with the last token, and the third uses a new engine, as
+        // another process would.
         for turn in 0..3 {
             let other = open_without_time_outs(&server.url_of(server.table(), relay.addr())).await;
-            relay.asked();
+            relay.take_operations();
             let (engine, claim) = (if turn == 2 { &other } else { &engine }, claim("m", turn + 1));
             let taken = token(&engine.join_one(&claim).await);
-            assert_eq!(relay.asked(), ["UpdateItem"], "{kind:?}: to take it");
+            assert_eq!(relay.take_operations(), ["UpdateItem"], "{kind:?}: to take it");
             assert!(last < Some(taken), "{kind:?}: {taken:?} after {last:?}");
             for _ in 0..3 {
                 assert_eq!(token(&engine.look(&claim).await), taken);
-                assert_eq!(relay.asked(), ["UpdateItem"], "{kind:?}: to renew it");
+                assert_eq!(relay.take_operations(), ["UpdateItem"], "{kind:?}: to renew it");
             }
             engine.release(&claim).await;
-            assert_eq!(relay.asked(), ["UpdateItem"], "{kind:?}: to release it");
-            assert_eq!(standing_in(engine, &claim).await, 0);
-            assert_eq!(relay.asked(), ["GetItem"], "{kind:?}: to see that it is free");
+            assert_eq!(relay.take_operations(), ["UpdateItem"], "{kind:?}: to release it");
+            assert_eq!(queue_len(engine, &claim).await, 0);
+            assert_eq!(relay.take_operations(), ["GetItem"], "{kind:?}: to see that it is free");
             last = Some(taken);
         }
     }
@@ -46,29 +48,30 @@ async fn a_lock_that_nobody_else_wants_is_one_request_to_take_to_renew_and_to_re
 
 #[tokio::test]
 #[ignore = "long: needs moto"]
-async fn nor_does_it_take_more_where_somebody_else_was_last_seen_to_hold() {
+async fn a_lock_last_seen_held_is_acquired_in_one_request() {
     for kind in [Kind::Dynalite, Kind::Moto] {
-        let (server, relay, engine) = by_relay(kind, open_without_time_outs).await;
+        let (server, relay, engine) = open_with_relay(kind, open_without_time_outs).await;
         let other = open(&server.url()).await;
         let (theirs, tried, ours) = (claim("m", 1), claim("m", 2), claim("m", 3));
         let first = token(&other.join_one(&theirs).await);
         assert_eq!(ahead(&engine.join_one(&tried).await), 1, "{kind:?}");
         engine.release(&tried).await;
         other.release(&theirs).await;
-        relay.asked();
+        relay.take_operations();
         assert!(token(&engine.join_one(&ours).await) > first, "{kind:?}");
-        assert_eq!(relay.asked(), ["UpdateItem"], "{kind:?}");
+        assert_eq!(relay.take_operations(), ["UpdateItem"], "{kind:?}");
     }
 }
 
-/// The join that is done late finds nobody and brings its revision back, for which the release that is done late waits.
+/// A delayed copy of a join finds the queue empty and restores its old revision. That is the revision which the delayed
+/// copy of its release expects.
 #[tokio::test]
 #[ignore = "long: needs moto"]
-async fn requests_that_are_done_late_set_no_token_back() {
+async fn delayed_requests_never_lower_the_token() {
     for kind in [Kind::Dynalite, Kind::Moto] {
-        let (server, relay, engine) = by_relay(kind, open).await;
+        let (server, relay, engine) = open_with_relay(kind, open).await;
         let other = open(&server.url()).await;
-        relay.asked();
+        relay.take_operations();
         token(&engine.join_one(&claim("m", 1)).await);
         engine.release(&claim("m", 1)).await;
         token(&other.join_one(&claim("m", 2)).await);
@@ -76,33 +79,33 @@ async fn requests_that_are_done_late_set_no_token_back() {
         let last = token(&other.join_one(&claim("m", 3)).await);
         other.release(&claim("m", 3)).await;
         relay.repeat().await;
-        // Nobody knows of the first one any more, so it stands there until it is dead.
+        // The delayed join has queued the first claim again. No client knows of it, so it would stay until it expires.
         engine.release(&claim("m", 1)).await;
         assert!(token(&other.join_one(&claim("m", 4)).await) > last, "{kind:?}");
     }
 }
 
 #[tokio::test]
-async fn what_comes_together_for_one_lock_is_one_write() {
-    let (_server, relay, engine) = by_relay(Kind::Dynalite, open_without_time_outs).await;
+async fn concurrent_joins_of_one_lock_share_one_write() {
+    let (_server, relay, engine) = open_with_relay(Kind::Dynalite, open_without_time_outs).await;
     let claims: Vec<_> = (1..=50).map(|id| claim("m", id)).collect();
-    relay.asked();
+    relay.take_operations();
     let standings = engine_join(&engine, &claims).await;
     assert_eq!(ahead(&standings[49]), 49);
-    assert_eq!(relay.asked(), ["GetItem", "UpdateItem"]);
+    assert_eq!(relay.take_operations(), ["GetItem", "UpdateItem"]);
 }
 
 #[tokio::test]
 async fn refused_tries_only_read_once_the_holders_renewal_is_observed() {
-    let (server, relay, engine) = by_relay(Kind::Dynalite, open_without_time_outs).await;
+    let (server, relay, engine) = open_with_relay(Kind::Dynalite, open_without_time_outs).await;
     let (other, holder) = (open_without_time_outs(&server.url()).await, claim("m", 1));
     let requests = async |id| {
-        relay.asked();
+        relay.take_operations();
         assert_eq!(
             engine.try_claim(&[claim("m", id)]).await.remove(0).unwrap(),
             Standing::Refused(Refusal::Busy)
         );
-        relay.asked()
+        relay.take_operations()
     };
     token(&other.join_one(&holder).await);
     requests(2).await;
@@ -118,16 +121,16 @@ async fn engine_join(engine: &impl One, claims: &[leasehold_core::Claim]) -> Vec
 
 #[tokio::test]
 #[ignore = "long: needs moto"]
-async fn a_request_that_is_repeated_and_had_succeeded_is_recognised() {
+async fn a_retried_request_that_had_succeeded_is_applied_once() {
     for kind in [Kind::Dynalite, Kind::Moto] {
-        let (_server, relay, engine) = by_relay(kind, open).await;
+        let (_server, relay, engine) = open_with_relay(kind, open).await;
         let (holder, next) = (claim("m", 1), claim("m", 2));
         relay.lose_answer_to("UpdateItem");
         let first = token(&engine.join_one(&holder).await);
         assert_eq!(first.get(), 1, "{kind:?}: the token was given once");
         relay.lose_answer_to("UpdateItem");
         assert_eq!(ahead(&engine.join_one(&next).await), 1, "{kind:?}");
-        assert_eq!(standing_in(&engine, &next).await, 2, "{kind:?}: nobody stands there twice");
+        assert_eq!(queue_len(&engine, &next).await, 2, "{kind:?}: nobody stands there twice");
         relay.lose_answer_to("UpdateItem");
         assert_eq!(token(&engine.look(&holder).await), first, "{kind:?}: what was renewed is not gone");
         relay.lose_answer_to("UpdateItem");

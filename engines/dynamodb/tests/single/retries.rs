@@ -12,7 +12,8 @@ use leasehold_testkit::time::Timers;
 use crate::relay::{Relay, refusal};
 use crate::support::*;
 
-/// Only the pauses between retries end, so a stall of the machine causes no additional attempt.
+/// An environment in which only short timers fire, such as the backoff between retries. A stall of the machine then causes
+/// no additional attempt.
 fn backoff_only() -> Env {
     Timers::UpTo(Duration::from_millis(500)).on(BootClock)
 }
@@ -64,7 +65,8 @@ async fn transient_errors_are_retried() {
     }
 }
 
-/// The client retries a renewal itself, and can only report a reason that it gets before the lock is lost.
+/// The engine must give up early, because the client retries a renewal itself, and can report the server's reason only if
+/// it receives it before the lock is lost.
 #[tokio::test]
 async fn a_renewal_that_keeps_being_refused_returns_the_reason() {
     let (_server, relay, engine) = relayed(backoff_only()).await;
@@ -85,7 +87,7 @@ async fn a_renewal_that_keeps_being_refused_returns_the_reason() {
 }
 
 #[tokio::test]
-async fn a_reply_of_a_proxy_proves_nothing() {
+async fn a_proxys_response_leaves_the_outcome_unknown() {
     let (_server, relay, engine) = relayed(backoff_only()).await;
     let holder = claim("m", 1);
     let held = token(&engine.join_one(&holder).await);
@@ -112,7 +114,7 @@ async fn an_unknown_outcome_stays_unknown_after_a_failed_condition() {
     let (server, relay, engine) = relayed(backoff_only()).await;
     token(&open_without_time_outs(&server.url()).await.join_one(&claim("m", 1)).await);
     relay.reply_with(500, &refusal("InternalServerError"));
-    // The retry, whose condition fails, and the read that follows it.
+    // Forward the retry, whose condition fails, and the read that follows it.
     relay.forward(2);
     relay.refuse_with("AccessDeniedException");
     assert_eq!(engine.try_join(&claim("m", 2)).await.unwrap_err().outcome(), Outcome::Unknown);

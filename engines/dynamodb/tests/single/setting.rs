@@ -16,9 +16,9 @@ async fn the_setting_is_one_item_that_no_listing_shows() {
         let url = format!("{}&{option}", server.url_of(table, relay.addr()));
         let (one, two) = (open_without_time_outs(&url).await, open_without_time_outs(&url).await);
         let value = compare_and_set(&one, &two).await;
-        relay.asked();
+        relay.take_operations();
         one.setting(None).await.unwrap();
-        assert_eq!(relay.asked(), ["GetItem"]);
+        assert_eq!(relay.take_operations(), ["GetItem"]);
         relay.refuse_with("AccessDeniedException");
         one.setting(None).await.unwrap_err();
 

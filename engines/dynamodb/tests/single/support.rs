@@ -1,4 +1,4 @@
-//! Engines on a server, and what is asked of them.
+//! Helpers that open engines and build claims.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use leasehold_testkit::wakeups::frozen_clock;
 /// A TTL that no test outlives.
 pub(crate) const LONG: Duration = Duration::from_secs(3600);
 
-/// The shortest TTL that there is.
+/// The shortest TTL that the engine allows.
 pub(crate) const SHORT: Duration = Duration::from_millis(500);
 
 pub(crate) async fn try_open(url: &str) -> Result<DynamoDb> {
@@ -23,7 +23,8 @@ pub(crate) async fn open(url: &str) -> DynamoDb {
     try_open(url).await.unwrap()
 }
 
-/// For whoever counts requests: an answer that is slow would be asked for again.
+/// Opens an engine whose requests never time out. Tests that count requests need this, because a slow response would cause
+/// a retry.
 pub(crate) async fn open_without_time_outs(url: &str) -> DynamoDb {
     let config = Config::from_url(EngineUrl::parse(url).unwrap()).unwrap();
     DynamoDb::open(config, requests::without_time_outs()).await.unwrap()
@@ -35,18 +36,18 @@ pub(crate) async fn open_without_timers(url: &str) -> DynamoDb {
     DynamoDb::open(config, frozen_clock()).await.unwrap()
 }
 
-/// A client of an engine of its own.
+/// A client with its own engine.
 pub(crate) async fn client(url: &str, ttl: Duration) -> Client {
     Client::builder(open(url).await).ttl(ttl).spawn().unwrap()
 }
 
-/// A claim to all of a mutex, for an hour.
+/// A claim on a mutex, with a TTL of an hour.
 pub(crate) fn claim(resource: &str, id: u128) -> Claim {
     Claim { ttl: LONG, ..requests::claim(resource, id) }
 }
 
-/// How many stand in a queue, for an onlooker.
-pub(crate) async fn standing_in(engine: &DynamoDb, claim: &Claim) -> usize {
+/// The number of claims in a lock's queue, as `inspect` reports it.
+pub(crate) async fn queue_len(engine: &DynamoDb, claim: &Claim) -> usize {
     let page = engine.inspect(Query::exactly(&claim.name)).await.unwrap();
     page.queues.first().map_or(0, |queue| queue.claims.len())
 }

@@ -71,13 +71,13 @@ async fn a_renewal_restarts_the_observation() {
         token(&holder.look(&alive).await);
     }
     assert!(!table.try_at("06:00", OPTION, &next).await);
-    // A client counts its own claims by its own clock, whatever others have observed.
+    // A client judges the expiry of its own claims by its own clock, whatever other clients have observed.
     table.at("08:00");
     token(&holder.look(&alive).await);
 }
 
 #[tokio::test]
-async fn dead_readers_and_waiters_go_and_a_live_reader_stays() {
+async fn takeover_removes_dead_claims_and_keeps_a_live_reader() {
     let table = Table::start();
     let share = |id, weight| Claim { capacity: 100, weight, ..claim("m", id) };
     let (alive, writer) = (share(2, 1), share(9, 100));
@@ -103,7 +103,7 @@ async fn an_at_least_hold_is_counted_from_its_release() {
 }
 
 #[tokio::test]
-async fn without_the_option_a_released_minimum_hold_ends_and_a_revoked_one_stays() {
+async fn by_default_released_minimum_holds_expire_but_revoked_ones_stay() {
     let table = Table::start();
     let job = |id| Claim { at_least: LONG, ..claim("m", id) };
     assert!(table.try_at("00:00", "", &job(1)).await);
@@ -115,9 +115,9 @@ async fn without_the_option_a_released_minimum_hold_ends_and_a_revoked_one_stays
     assert!(!table.try_at("09:00", "", &job(4)).await, "the revoked holder may still be working");
 }
 
-/// A refused claim changes nothing else in the item, and the observations must fit into a full one.
+/// The observation must be written although a refused claim changes nothing else, and it must fit even into a full item.
 #[tokio::test]
-async fn a_try_that_is_refused_observes_too() {
+async fn a_refused_join_still_records_its_observation() {
     let table = Table::start();
     let others = open_without_time_outs(&table.url("")).await;
     token(&others.join_one(Claim { capacity: 3, ..claim("semaphore", 1) }).await);
