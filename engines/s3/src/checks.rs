@@ -1,4 +1,5 @@
-//! The probe of conditional writes, and the findings that connecting and `doctor` share.
+//! Checks that the store honours conditional writes, by writing to a test object, the *probe*. It also has the findings
+//! that connecting and `doctor` share.
 
 use std::time::{Duration, SystemTime};
 
@@ -13,21 +14,23 @@ use crate::config::TTL_MAX;
 use crate::connection::{Bucket, ETag, ETagForm, folder};
 use crate::error::{self, Action};
 
-/// A write with a false condition also succeeds if the probe is missing: at first, and after a lifecycle rule has deleted it.
+/// How many times a store may accept a false condition before it is refused. Once is not proof, because such a write also
+/// succeeds if the probe is missing: on first use, and after a lifecycle rule has deleted it.
 const PROBE_ROUNDS: usize = 3;
-/// How often a true condition is tried, and the longest pauses in between. Other clients may be writing the probe too.
+/// How many times a write with a true condition is tried. It can fail because other clients are writing the probe too, so
+/// the attempts are separated by [`BACKOFF`].
 const MATCH_ROUNDS: usize = 8;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(1));
 
-/// What the checks at open have found.
+/// The results of the checks that run when the engine is opened.
 pub(crate) struct Checked {
-    /// The result of the probe, unless the credentials may not write.
+    /// The form in which the store accepts ETags, or `None` if the credentials may not write the probe.
     pub(crate) form: Option<ETagForm>,
     pub(crate) is_replicated: bool,
     pub(crate) findings: Vec<Finding>,
 }
 
-/// The path of a folder's probe. No document has its key.
+/// The path of a folder's probe. It cannot collide with a lock or a job, because their keys contain no `_`.
 pub(crate) fn probe_path(kind: Kind) -> String {
     format!("{}/_probe", folder(kind))
 }
@@ -43,7 +46,7 @@ pub(crate) async fn write_probe(
     Ok(bucket.put(operation, &Attempts::default(), &probe_path(kind), version, text).await?.is_some())
 }
 
-/// Fails unless the store refuses false conditions and accepts true ones. Returns the form in which it does so.
+/// Fails unless the store refuses false conditions and accepts true ones. Returns the form of ETag with which it does so.
 pub(crate) async fn probe(bucket: &Bucket, operation: &'static str) -> Result<ETagForm> {
     refuses_false(bucket, operation, ETagForm::Unchanged).await?;
     if bucket.client.endpoint().is_aws() {
@@ -92,7 +95,7 @@ async fn refuses_false(bucket: &Bucket, operation: &'static str, form: ETagForm)
     Err(error::ignores(operation, ignored))
 }
 
-/// Runs the probe, and judges the rules that apply to its object.
+/// Runs the probe, and checks the replication and lifecycle rules that the headers of its object reveal.
 pub(crate) async fn check(bucket: &Bucket) -> Result<Checked> {
     let (form, conditions) = match probe(bucket, "connect").await {
         Err(error) if error::is_forbidden(&error) => {

@@ -18,7 +18,7 @@ use leasehold_core::url::{EngineUrl, decode};
 pub(crate) const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(3);
 const POLL_DEFAULT: Duration = Duration::from_millis(500);
-/// Leaves room for a folder and the longest key in S3's 1,024 bytes.
+/// The longest prefix. It leaves room for a folder and the longest key within S3's limit of 1,024 bytes.
 const PREFIX_BYTES_MAX: usize = 700;
 const SERVICE: Service = Service { id: "s3", title: "S3", resource: "bucket" };
 const FORM: &str = "s3://BUCKET/PREFIX?region=REGION";
@@ -48,16 +48,17 @@ pub struct Config {
     /// If set, a claim also expires once any client has observed it unchanged for its TTL plus this margin on the server's
     /// wall clock. A client that does not wait can then get past a dead holder, and validity is only estimated.
     pub takeover_margin: Option<Duration>,
-    /// If set, no call exceeds its timeout to observe a claim that looks dead, not even a job or the command.
+    /// If set, no call waits beyond its timeout to confirm that a claim is dead. Otherwise jobs and the `leasehold` command
+    /// may do so.
     pub strict_timeout: bool,
     /// The certificate files for an `https` endpoint. Without a CA, those of the system and of `AWS_CA_BUNDLE` are trusted.
     pub tls: Tls,
     /// The TLS verification mode for an `https` endpoint. By default, the certificate and the host name are verified.
     pub tls_mode: Option<Mode>,
     ca_bundle: Option<PathBuf>,
-    /// Further headers of every write.
+    /// Additional headers to send with every write.
     pub(crate) write_headers: Vec<(&'static str, HeaderValue)>,
-    /// The current value of `login`.
+    /// Supplies the current access key, which may have changed since `login` was read.
     pub(crate) logins: Logins,
     pub(crate) warnings: Vec<String>,
 }
@@ -128,7 +129,8 @@ impl Config {
         let is_path = url.take_either("addressing_style", "path", "virtual")?;
         config.addressing =
             is_path.map(|is_path| if is_path { Addressing::Path } else { Addressing::Virtual });
-        // A bucket is in one region, so another region in the environment cannot lead a client to other locks.
+        // Do not warn of a different region in the environment. A bucket exists in only one region, so that cannot lead a
+        // client to other locks.
         Endpoint::warn_of_differences(&mut url, &Settings { region: None, ..config.aws() });
         url.warn_if_path_was_trimmed();
         config.warnings = url.finish()?;
@@ -148,7 +150,7 @@ impl Config {
         Ok(config)
     }
 
-    /// The errors quote nothing, because a mistyped URL can have a secret here.
+    /// Validates the bucket and the prefix. The errors quote neither, because a mistyped URL can put a secret in them.
     fn check_path(&self) -> Result<()> {
         let fits = |b: u8| b.is_ascii_alphanumeric() || b"_.-".contains(&b);
         if !(3..=255).contains(&self.bucket.len()) || !self.bucket.bytes().all(fits) {
@@ -162,7 +164,7 @@ impl Config {
                 "directory buckets (S3 Express) are not supported; use a general purpose bucket",
             ));
         }
-        // Stores differ in whether they normalize these.
+        // Refuse such parts of a path, because some stores normalize them and others do not.
         let is_odd = |part: &str| matches!(part, "" | "." | "..") || part.contains(char::is_control);
         if !self.prefix.is_empty() && self.prefix.split('/').any(is_odd) {
             return Err(refuse(
@@ -206,12 +208,14 @@ impl Config {
                 "the endpoint names the bucket too; remove `{bucket}.` from its host"
             )));
         }
-        // AWS's certificates do not cover a name with dots.
+        // By default, only a bucket name that is a single DNS label goes into the host name, because AWS's certificates do
+        // not cover a name with dots.
         let is_label = bucket.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
         let is_address = host.starts_with('[') || host.parse::<Ipv4Addr>().is_ok();
         let prefers_host = match self.aws().profile_setting("s3.addressing_style").as_deref() {
             Some("path") => false,
-            // A key in the URL may be for another server than the profile's.
+            // Follow the profile only if the URL has no access key, because such a URL may be for a different server than
+            // the profile.
             Some("virtual") if self.login.is_none() => !is_address,
             _ => endpoint.is_aws(),
         };
@@ -259,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bucket_is_in_the_host_name_on_aws_and_otherwise_in_the_path() {
+    fn only_aws_has_the_bucket_in_the_host_name() {
         let locate = |url: &str| Config::from_url(EngineUrl::parse(url).unwrap()).unwrap().locate();
         for (url, expected) in [
             ("s3://locks/a?region=eu-west-1", "https://locks.s3.eu-west-1.amazonaws.com/"),

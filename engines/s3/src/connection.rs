@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use crate::config::Config;
 use crate::error::{self, Action, Call};
 
-/// What a signature requires to be encoded in a query, and in a path.
+/// The characters that AWS's signature requires to be percent-encoded, in a query and in a path.
 const QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const PATH: &AsciiSet = &QUERY.remove(b'/');
 
@@ -46,7 +46,7 @@ pub(crate) enum ETagForm {
 impl ETagForm {
     pub(crate) fn of(self, etag: &ETag) -> ETag {
         let text = etag.to_str().ok().filter(|_| matches!(self, Self::Bare));
-        // An empty header could count as no condition.
+        // Never strip an ETag down to nothing, because the store could treat an empty `If-Match` as no condition.
         let bare =
             text.map(|text| text.trim_start_matches("W/").trim_matches('"')).filter(|bare| !bare.is_empty());
         bare.and_then(|bare| bare.parse().ok()).unwrap_or_else(|| etag.clone())
@@ -84,7 +84,7 @@ pub(crate) struct Bucket {
     pub(crate) client: Client,
     pub(crate) env: Env,
     pub(crate) name: String,
-    /// Empty, or with a `/` at its end.
+    /// The key prefix. It is empty or ends with `/`.
     pub(crate) prefix: String,
     url: String,
     write_headers: Vec<(&'static str, HeaderValue)>,
@@ -106,7 +106,7 @@ impl Bucket {
         })
     }
 
-    /// A path as messages show it.
+    /// The `s3://` URL of a path, for messages.
     pub(crate) fn show(&self, path: &str) -> String {
         format!("s3://{}/{}{path}", self.name, self.prefix)
     }
@@ -144,7 +144,7 @@ impl Bucket {
             _ => object(call, response).map(Some),
         };
         let request = Request::put(self.url_of(path)).header(CONTENT_TYPE, "application/json");
-        // A bucket with Object Lock demands a checksum, and this is the one that all stores know.
+        // A bucket with Object Lock requires a checksum, and MD5 is the one that all stores support.
         let request = request.header("content-md5", STANDARD.encode(Md5::digest(&text)));
         let request =
             self.write_headers.iter().fold(request, |request, (name, value)| request.header(*name, value));

@@ -18,14 +18,15 @@ use crate::config::{Config, TTL_MAX};
 use crate::connection::Bucket;
 use crate::store::{BucketStore, Documents};
 
-/// Several times the duration of a write, so that most of the holder's renewals meet no waiter's.
+/// The average time between the waiters' renewals on one lock. It is several times the duration of a write, so that most of
+/// the holder's renewals do not conflict with a waiter's.
 const WRITE_SPACING: Duration = Duration::from_millis(500);
 
 static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     let mut info = record::info("s3");
     info.reach = Reach::Network;
     info.durability = Durability::Consensus;
-    // A renewal that conflicts takes three requests.
+    // The shortest TTL must leave time for a renewal that conflicts, which takes three requests.
     info.ttl_min = Duration::from_secs(1);
     info.ttl_max = TTL_MAX;
     info.tokens_rise = TokensRise::ClockAhead;

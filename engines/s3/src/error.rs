@@ -11,16 +11,16 @@ use serde::Deserialize;
 
 use crate::connection::Bucket;
 
-/// How the error begins if a policy denies the request.
+/// The start of the error message for a request that a policy denies.
 const FORBIDDEN: &str = "the credentials lack a permission";
 /// The remedy for a store without conditional writes.
 const USE_ANOTHER: &str =
     "use a store or a version that supports `If-Match` and `If-None-Match` on writes, or another engine";
-/// A denial does not say which condition of a policy the write has failed.
+/// A remedy that is added to every denied write, because S3 does not say which condition of a policy the write has failed.
 const ADD_HEADERS: &str =
     "if the bucket demands encryption or an ACL, set `sse`, `sse_kms_key_id` or `acl` in the engine URL";
 
-/// What a request needs a permission for.
+/// The kind of a request, which decides the permission that it needs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {
     Get,
@@ -29,7 +29,7 @@ pub(crate) enum Action {
     GetLifecycle,
 }
 
-/// A request, as its errors describe it.
+/// What an error message needs to know about the request that failed.
 #[derive(Clone, Copy)]
 pub(crate) struct Call<'a> {
     pub(crate) bucket: &'a Bucket,
@@ -50,13 +50,13 @@ fn body(response: &Response) -> Body {
     quick_xml::de::from_reader(&*response.body).unwrap_or_default()
 }
 
-/// The error code of a response, or nothing.
+/// The error code of a response, or the empty string if there is none.
 pub(crate) fn code(response: &Response) -> String {
     body(response).code
 }
 
 impl Action {
-    /// The IAM statement that allows it.
+    /// The remedy that names the IAM permissions for this action.
     pub(crate) fn grant(self, bucket: &Bucket) -> String {
         let partition = match bucket.client.endpoint().region.as_str() {
             region if region.starts_with("cn-") => "aws-cn",
@@ -76,10 +76,11 @@ impl Action {
 }
 
 impl Call<'_> {
-    /// A response that is neither a success nor a failed condition.
+    /// Converts a response that is neither a success nor a failed condition into a fault.
     pub(crate) fn refused(self, response: &Response) -> Fault {
         let (status, Body { code, message, region }) = (response.head.status, body(response));
-        // A proxy gives its reason as text. A success may be another program's data, which is not shown.
+        // A response without an error code may be a proxy's, which gives its reason as plain text, so quote its body. Do
+        // not quote the body of a success, because it may be another program's data.
         let words = match code.is_empty() {
             true if status.is_success() => "without the expected headers or content".to_owned(),
             true => excerpt(&response.body),
@@ -166,13 +167,13 @@ impl Call<'_> {
     }
 }
 
-/// A response that makes no sense.
+/// The error for a response that does not have the form that S3's would have.
 pub(crate) fn foreign(operation: &'static str, why: impl fmt::Display) -> Error {
     let message = format!("the response is not from S3 ({why}); check `endpoint=` in the engine URL");
     foreign_reply(ErrorKind::Unexpected, operation, message)
 }
 
-/// The store has applied a write whose condition was false.
+/// The error for a store that has applied a write whose condition was false.
 pub(crate) fn ignores(operation: &'static str, header: &str) -> Error {
     let message = format!(
         "the store ignores `{header}` on writes, so its locks would not exclude each other; {USE_ANOTHER}"
@@ -180,7 +181,7 @@ pub(crate) fn ignores(operation: &'static str, header: &str) -> Error {
     Error::new(ErrorKind::Unsupported, operation, message)
 }
 
-/// The store refuses writes whose condition is true.
+/// The error for a store that refuses writes whose condition is true.
 pub(crate) fn never_matches(operation: &'static str) -> Error {
     let message = "the store refuses `If-Match` with an object's own ETag, so a lock could not be renewed or released; upgrade the \
                    store, and let any proxy forward both headers unchanged";

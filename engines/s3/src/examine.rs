@@ -12,7 +12,7 @@ use crate::connection::{Bucket, ETagForm, folder};
 use crate::error::{self, Action};
 
 const OPERATION: &str = "examine";
-/// How often the write of a probe is tried. Another client may be writing it too.
+/// How many times the write of a probe is tried. It can fail because another client is writing the probe too.
 const REWRITES_MAX: usize = 5;
 
 #[derive(Deserialize)]

@@ -14,7 +14,7 @@ use leasehold_core::{Claim, Error, ErrorKind, Meta, Name, Query, Result};
 use crate::connection::{Bucket, ETag, ETagForm, Object, folder};
 use crate::{checks, examine};
 
-/// The largest record. Every change and every poll transfers all of it.
+/// The maximum size of a record. It is limited because every change and every poll transfers the whole record.
 const RECORD_BYTES_MAX: usize = 256 * 1024;
 /// A record with a claim is larger than this, so a listing need not read smaller objects.
 const CLAIMED_BYTES_MIN: u64 = 190;
@@ -29,7 +29,8 @@ fn path(kind: Kind, key: &str) -> String {
 #[derive(Debug)]
 pub(crate) struct Documents {
     pub(crate) bucket: Bucket,
-    /// The result of the probe. It is missing if the credentials could only read when the engine was opened.
+    /// The form in which the store accepts ETags. It is unset if the credentials could only read when the engine was
+    /// opened. The first write then runs the probe.
     pub(crate) form: OnceLock<ETagForm>,
 }
 
@@ -151,7 +152,7 @@ impl Store for BucketStore {
         })
     }
 
-    /// Keys are not in the order of names, so the whole folder is listed.
+    /// Lists the whole folder, because the order of the keys differs from the order of the lock names.
     async fn list(&self, query: &Query) -> Result<Vec<(Name, Record)>> {
         let mut records = Vec::new();
         for (key, text) in self.documents.read_all("look", Kind::Lock, CLAIMED_BYTES_MIN).await? {
@@ -208,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_size_of_an_object_tells_a_free_record_from_the_smallest_with_a_claim() {
+    fn object_size_distinguishes_free_locks_from_claimed_ones() {
         let size =
             |name: &str, record: &Record| document::encode(&Name::new(name).unwrap(), record).len() as u64;
         let revision = "0".repeat(32);

@@ -8,7 +8,7 @@ use crate::mock::Mock;
 use crate::try_open;
 
 #[tokio::test]
-async fn a_bad_url_is_refused_with_its_remedy_and_without_its_secret() {
+async fn bad_urls_get_a_remedy_and_never_show_the_secret() {
     let mock = Mock::start();
     let long = format!("key:hunter2@locks/{}?", "p".repeat(701));
     for (rest, words) in [
@@ -37,7 +37,7 @@ async fn a_bad_url_is_refused_with_its_remedy_and_without_its_secret() {
 }
 
 #[test]
-fn a_secret_may_have_slashes_and_a_prefix_may_end_with_one() {
+fn slashes_are_allowed_in_secrets_and_after_prefixes() {
     let config = Config::from_url(EngineUrl::parse("s3://key:se/cr+et@locks/a%40b/c/").unwrap()).unwrap();
     assert_eq!((&*config.bucket, &*config.prefix), ("locks", "a@b/c"));
     assert_eq!(config.login, Some(("key".into(), "se/cr+et".into())));

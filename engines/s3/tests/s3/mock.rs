@@ -1,4 +1,4 @@
-//! A bucket in memory. It records every request, and can give the responses that no local store gives.
+//! A bucket in memory. It records every request, and can give responses that the stores available for testing never give.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -17,9 +17,9 @@ pub(crate) struct State {
     writes: usize,
     /// Further headers for every response that is not scripted.
     pub(crate) headers: Vec<(&'static str, String)>,
-    /// A condition that is treated as true.
+    /// The name of a condition header that the mock ignores, as a faulty store would.
     pub(crate) ignored: &'static str,
-    /// What `If-Match` must have on each side of a version, in place of a quote.
+    /// If set, `If-Match` matches only if the version is enclosed in this text instead of in double quotes.
     pub(crate) quote: Option<&'static str>,
     pub(crate) is_read_only: bool,
 }

@@ -1,4 +1,4 @@
-//! The requests that the engine sends, and what it makes of S3's documented responses.
+//! The requests that the engine sends, and how it handles S3's documented responses.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::mock::{self, Mock};
 use crate::{claim, client, open, refused, try_open, try_open_in};
 
 #[tokio::test]
-async fn a_waiter_in_another_client_gets_the_lock_with_a_higher_token() {
+async fn a_waiter_in_another_client_gets_a_higher_token() {
     let mock = Mock::start();
     let (url, ttl) = (format!("{}&poll=10ms", mock.url()), Duration::from_secs(60));
     let (one, two) = (client(&url, ttl).await, client(&url, ttl).await);
@@ -25,7 +25,7 @@ async fn a_waiter_in_another_client_gets_the_lock_with_a_higher_token() {
     assert!(second.unwrap().token() > first_token);
 }
 
-/// The costs in the manual follow from these.
+/// The costs that the manual states are calculated from these requests.
 #[tokio::test]
 async fn each_operation_sends_the_documented_requests() {
     let (mock, held) = (Mock::start(), claim("a", 1));
@@ -90,7 +90,7 @@ async fn each_refusal_names_its_remedy() {
 }
 
 #[tokio::test]
-async fn a_response_that_is_not_from_s3_is_never_a_free_lock_or_an_empty_listing() {
+async fn foreign_responses_never_count_as_free_locks_or_empty_listings() {
     let mock = Mock::start();
     let engine = open(&mock.url()).await;
     let truncated = "<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>";
@@ -117,7 +117,7 @@ async fn a_store_that_ignores_either_condition_is_refused() {
 }
 
 #[tokio::test]
-async fn credentials_that_gain_the_right_to_write_probe_before_they_lock() {
+async fn the_first_write_probes_if_opening_could_not() {
     let mock = Mock::start();
     mock.state().is_read_only = true;
     let engine = open(&mock.url()).await;
@@ -158,7 +158,7 @@ async fn tokens_follow_the_clock_of_the_store() {
 }
 
 #[tokio::test]
-async fn etags_lose_their_quotes_if_the_store_needs_that_and_a_store_that_accepts_none_is_refused() {
+async fn etags_are_unquoted_if_needed_or_the_store_is_refused() {
     let mock = Mock::start();
     mock.state().quote = Some("");
     let engine = open(&mock.url()).await;
@@ -175,7 +175,8 @@ async fn a_store_that_ignores_etags_without_quotes_is_refused() {
     let mock = Mock::start();
     open(&mock.url()).await;
     mock.state().ignored = "if-match";
-    // The second and the fourth request have quotes.
+    // Refuse the second and the fourth request, whose ETags have quotes, so that the store seems to ignore only ETags
+    // without them.
     for _ in 0..2 {
         mock.server.pass(1);
         mock.refuse(412, "PreconditionFailed");
@@ -184,7 +185,7 @@ async fn a_store_that_ignores_etags_without_quotes_is_refused() {
 }
 
 #[tokio::test]
-async fn only_writes_have_a_checksum_and_the_headers_that_the_url_asks_for() {
+async fn only_writes_carry_the_checksum_and_configured_headers() {
     let mock = Mock::start();
     let url = format!("{}&sse=aws:kms&sse_kms_key_id=alias/locks&acl=private", mock.url());
     token(&open(&url).await.join_one(&claim("a", 1)).await);

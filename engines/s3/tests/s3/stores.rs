@@ -72,7 +72,7 @@ async fn a_deleted_record_ends_the_hold_and_tokens_keep_rising() {
 
 #[tokio::test]
 #[ignore = "long: needs MinIO"]
-async fn prefixes_are_separate_even_if_they_are_nested_or_need_escaping() {
+async fn nested_and_escaped_prefixes_are_separate_lock_spaces() {
     let store = minio();
     for (outer, inner) in [("", "locks"), ("a%20b+%C3%BC&%25=%3C", "a%20b+%C3%BC&%25=%3C/jobs")] {
         let (one, apart) = (open_at(&store, outer).await, open_at(&store, inner).await);
@@ -81,10 +81,11 @@ async fn prefixes_are_separate_even_if_they_are_nested_or_need_escaping() {
     }
 }
 
-/// Stores normalize or refuse such keys, and MinIO hides the keys below an existing one.
+/// These names could not be used as keys directly: stores normalize or refuse them, and MinIO hides the keys below an
+/// existing one.
 #[tokio::test]
 #[ignore = "long: needs MinIO"]
-async fn names_that_are_no_valid_keys_are_separate_locks() {
+async fn names_that_are_not_valid_keys_are_separate_locks() {
     let store = minio();
     let engine = open_at(&store, "app").await;
     let (plain, longest) = ("n".repeat(253), "ü".repeat(NAME_BYTES_MAX / 2));
@@ -177,7 +178,7 @@ async fn doctor_sees_versioning_and_lifecycle_rules() {
 
 #[tokio::test]
 #[ignore = "long: crash test"]
-async fn no_acknowledged_hold_is_given_away_by_a_crash() {
+async fn acknowledged_locks_survive_a_crash() {
     let store = minio();
     let url = store.engine_url();
     holds_survive(&store, async || open(&url).await).await;
