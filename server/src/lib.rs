@@ -23,25 +23,16 @@ compile_error!(
 // claims of long polls.
 mod access;
 mod api;
-mod claims;
 mod config;
 mod dashboard;
 mod engine;
-mod files;
-mod forward;
-mod jobs;
-mod key;
+mod http;
 mod listener;
-mod listing;
-mod load;
-mod metrics;
-mod outage;
+mod queue;
 mod server;
 mod service;
-mod terms;
-mod throttle;
+mod state;
 pub mod tokens;
-mod wait;
 
 pub use access::Right;
 pub use config::{Config, Limits, Tls};

@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 
 use crate::access::Access;
 use crate::config::Config;
-use crate::files::Reloaded;
+use crate::config::files::Reloaded;
 use crate::listener::tls::Certificate;
 use crate::listener::{Connections, socket, tls};
 use crate::service::Service;

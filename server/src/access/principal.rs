@@ -9,7 +9,7 @@ use leasehold::engine::word;
 use leasehold::remote::wire::{Code, Problem};
 use serde::{Deserialize, Serialize};
 
-use crate::files::refusal;
+use crate::config::files::refusal;
 use crate::tokens::Grant;
 
 /// What a bearer token allows on the names under its prefixes.

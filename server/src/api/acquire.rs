@@ -13,14 +13,14 @@ use leasehold::remote::wire::{Code, Problem, millis};
 use leasehold::{CAPACITY_MAX, ClaimRef, Meta, Moment, Name};
 use serde::{Deserialize, Serialize};
 
-use super::extract::{Body, Caller, Params};
 use super::hold::Lease;
-use super::reply::Failure;
-use crate::claims::Shape;
-use crate::claims::repeat::spent;
+use crate::http::extract::{Body, Caller, Params};
+use crate::http::reply::Failure;
+use crate::queue::repeat::spent;
+use crate::queue::terms::{Terms, check_wait, invalid};
 use crate::service::{ENGINE_TIMEOUT, Service, unanswered};
-use crate::terms::{Terms, check_wait, invalid};
-use crate::wait::{End, Status, Subscription, Wanted};
+use crate::state::claims::Shape;
+use crate::state::waiters::{End, Status, Subscription, Wanted};
 
 /// A request for a lock.
 #[derive(Deserialize)]

@@ -11,12 +11,12 @@ use leasehold::remote::wire::{Code, Problem, Remove};
 use leasehold::{ClaimId, ClaimRef, ClaimView, Manner, Name, Outcome, Query, Result};
 use serde::{Deserialize, Serialize};
 
-use super::extract::{Body, Caller};
-use super::reply::Failure;
-use super::view::{check_token, has_token, is_held, known_millis};
 use crate::access::{Principal, Right};
-use crate::load::FULL_READ;
+use crate::http::extract::{Body, Caller};
+use crate::http::reply::Failure;
+use crate::http::view::{check_token, has_token, is_held, known_millis};
 use crate::service::Service;
+use crate::state::load::FULL_READ;
 
 /// A request to end a hold by hand.
 #[derive(Deserialize)]

@@ -13,11 +13,11 @@ use futures_util::{FutureExt, StreamExt};
 use leasehold::remote::wire::{Code, Problem};
 use leasehold::url::format_duration;
 
-use super::reply::Failure;
 use crate::access::{Principal, Right};
-use crate::load::Turn;
+use crate::http::reply::Failure;
+use crate::queue::terms::invalid;
 use crate::service::Service;
-use crate::terms::invalid;
+use crate::state::turns::Turn;
 
 /// The largest body of a request for one claim, in bytes. Only a larger body needs a turn.
 const BODY_MAX: usize = 16 * 1024;

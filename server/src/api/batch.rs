@@ -13,14 +13,14 @@ use leasehold::remote::wire::{self, BATCH_MAX, Batch, Code, Problem, Results, mi
 use leasehold::{ClaimId, Error, ErrorKind, Hint, Leave, Meta, Refresh, Standing};
 use serde::Deserialize;
 
-use super::extract::{Body, Caller, Params};
-use super::reply::Failure;
-use crate::claims::Shape;
-use crate::claims::repeat::spent;
-use crate::key::OwnClaim;
-use crate::outage::Verb;
+use crate::http::extract::{Body, Caller, Params};
+use crate::http::reply::Failure;
+use crate::queue::key::OwnClaim;
+use crate::queue::repeat::spent;
+use crate::queue::terms::{Terms, check_wait, invalid};
+use crate::service::outage::Verb;
 use crate::service::{ENGINE_TIMEOUT, Service};
-use crate::terms::{Terms, check_wait, invalid};
+use crate::state::claims::Shape;
 
 /// Options for all claims of a `join`. They are in the query, which earlier releases ignore.
 #[derive(Deserialize)]

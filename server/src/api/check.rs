@@ -6,12 +6,12 @@ use axum::Json;
 use axum::extract::State;
 use serde::{Deserialize, Serialize};
 
-use super::extract::{Body, Caller};
-use super::reply::Failure;
-use super::view::{check_token, has_token, known_millis};
 use crate::access::Right;
-use crate::load::FULL_READ;
+use crate::http::extract::{Body, Caller};
+use crate::http::reply::Failure;
+use crate::http::view::{check_token, has_token, known_millis};
 use crate::service::Service;
+use crate::state::load::FULL_READ;
 
 /// The hold to check.
 #[derive(Deserialize)]

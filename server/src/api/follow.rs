@@ -12,14 +12,14 @@ use leasehold::{Moment, Name, Page, Token};
 use serde::Deserialize;
 use tokio::sync::watch;
 
-use super::extract::{Caller, Params};
-use super::render;
-use super::reply::Failure;
-use super::view::{check_token, size};
 use crate::access::Right;
-use crate::load::FULL_READ;
+use crate::http::extract::{Caller, Params};
+use crate::http::render;
+use crate::http::reply::Failure;
+use crate::http::view::{check_token, size};
+use crate::queue::terms::check_wait;
 use crate::service::{Service, lock, unanswered};
-use crate::terms::check_wait;
+use crate::state::load::FULL_READ;
 
 /// The pause between two reads of a name that has followers.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

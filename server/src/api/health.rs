@@ -10,9 +10,9 @@ use leasehold::remote::wire::{Code, Problem};
 use leasehold::{Moment, Query};
 use tokio::sync::Mutex;
 
-use super::reply::Failure;
-use crate::outage::Verb;
+use crate::http::reply::Failure;
 use crate::service::Service;
+use crate::service::outage::Verb;
 
 /// How long the result of a probe is reused.
 const PROBE_MAX_AGE: Duration = Duration::from_secs(1);

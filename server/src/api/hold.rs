@@ -11,10 +11,10 @@ use leasehold::remote::wire::{Code, Problem, millis};
 use leasehold::{Manner, Outcome, Refresh, Standing, Token};
 use serde::{Deserialize, Serialize};
 
-use super::extract::{Body, Caller};
-use super::reply::Failure;
-use super::view::check_token;
-use crate::key::OwnClaim;
+use crate::http::extract::{Body, Caller};
+use crate::http::reply::Failure;
+use crate::http::view::check_token;
+use crate::queue::key::OwnClaim;
 use crate::service::Service;
 
 /// A request to extend a lease.

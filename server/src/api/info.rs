@@ -7,7 +7,7 @@ use axum::extract::State;
 use leasehold::engine::word;
 use leasehold::remote::wire::{Costs, Description, Engine, Info, Route, millis};
 
-use super::extract::Caller;
+use crate::http::extract::Caller;
 use crate::service::Service;
 
 /// Describe the service and the caller

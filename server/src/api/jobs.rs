@@ -11,14 +11,14 @@ use leasehold::{Name, Result};
 use serde::Deserialize;
 
 use super::admission::keep_until_written;
-use super::extract::{Body, Caller, Params};
-use super::paging::{Listed, Paging};
-use super::reply::Failure;
 use crate::access::Right;
-use crate::jobs::PAGE;
-use crate::load::FULL_READ;
+use crate::http::extract::{Body, Caller, Params};
+use crate::http::paging::{Listed, Paging};
+use crate::http::reply::Failure;
+use crate::queue::terms::invalid;
 use crate::service::Service;
-use crate::terms::invalid;
+use crate::state::jobs::PAGE;
+use crate::state::load::FULL_READ;
 
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]

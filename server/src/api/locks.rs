@@ -8,12 +8,12 @@ use futures_util::TryFutureExt;
 use leasehold::{Name, Page, QueueView, Result};
 use serde::Deserialize;
 
-use super::extract::{Caller, Params};
-use super::paging::{Listed, Paging};
-use super::reply::Failure;
-use super::{render, view};
-use crate::load::FULL_READ;
+use crate::http::extract::{Caller, Params};
+use crate::http::paging::{Listed, Paging};
+use crate::http::reply::Failure;
+use crate::http::{render, view};
 use crate::service::Service;
+use crate::state::load::FULL_READ;
 
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]

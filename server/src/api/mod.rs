@@ -5,7 +5,6 @@ mod admin;
 pub(crate) mod admission;
 mod batch;
 mod check;
-pub(crate) mod extract;
 mod follow;
 mod health;
 mod hold;
@@ -13,11 +12,7 @@ mod info;
 mod jobs;
 mod locks;
 mod openapi;
-mod paging;
-mod render;
-pub(crate) mod reply;
 mod scrape;
-pub(crate) mod view;
 
 use std::sync::Arc;
 
@@ -25,8 +20,8 @@ use axum::routing::{get, post};
 use axum::{Extension, Router, middleware};
 use leasehold::remote::wire::{Code, Problem};
 
+use crate::http::reply::Failure;
 use crate::service::Service;
-use reply::Failure;
 
 /// A route that takes a bearer token also needs a rule in [`admission`].
 pub(crate) fn router(service: Arc<Service>) -> Router {

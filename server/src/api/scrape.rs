@@ -6,7 +6,7 @@ use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 
-use super::extract::Caller;
+use crate::http::extract::Caller;
 use crate::service::Service;
 
 /// Read the metrics

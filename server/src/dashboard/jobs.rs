@@ -8,8 +8,8 @@ use leasehold::remote::wire::millis;
 use leasehold::{Name, Result};
 use serde::Serialize;
 
-use crate::jobs::{Job, Jobs, started};
-use crate::listing::Snapshot;
+use crate::service::listing::Snapshot;
+use crate::state::jobs::{Job, Jobs, started};
 
 /// The most rows.
 const ROWS_MAX: usize = 100;

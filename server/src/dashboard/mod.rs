@@ -1,6 +1,5 @@
 //! The dashboard at `/`. The files in `page/` need no bearer token; they get their data from [`overview`] and the API.
 
-mod history;
 mod jobs;
 mod overview;
 
@@ -9,7 +8,6 @@ use std::sync::Arc;
 use axum::Router;
 use axum::http::{HeaderName, header};
 use axum::routing::get;
-pub(crate) use history::History;
 
 use crate::service::Service;
 

@@ -10,14 +10,14 @@ use leasehold::remote::wire::millis;
 use leasehold::{Name, QueueView};
 use serde::{Deserialize, Serialize};
 
-use super::history::{Observation, Series};
 use super::{HEADERS, jobs};
 use crate::access::{Principal, Right};
-use crate::api::extract::{Caller, Params};
-use crate::api::reply::Failure;
-use crate::api::view::{ListedClaim, is_held, wire_claim};
-use crate::load::FULL_READ;
+use crate::http::extract::{Caller, Params};
+use crate::http::reply::Failure;
+use crate::http::view::{ListedClaim, is_held, wire_claim};
 use crate::service::Service;
+use crate::state::history::{Observation, Series};
+use crate::state::load::FULL_READ;
 
 /// How many locks a page has.
 const PAGE: usize = 50;

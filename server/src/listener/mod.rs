@@ -16,7 +16,7 @@ use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::files::Reloaded;
+use crate::config::files::Reloaded;
 use crate::service::Service;
 use connection::Connection;
 use table::Table;

@@ -10,7 +10,7 @@ use x509_cert::der::Decode;
 use x509_cert::time::Validity;
 
 use crate::config::Tls;
-use crate::files::{Reloaded, Source};
+use crate::config::files::{Reloaded, Source};
 
 pub(crate) struct Certificate {
     pub(super) config: Arc<ServerConfig>,

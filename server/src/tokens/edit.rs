@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use leasehold::{Error, Result};
 use tempfile::NamedTempFile;
 
-use crate::files::{FILE_BYTES_MAX, refusal};
+use crate::config::files::{FILE_BYTES_MAX, refusal};
 
 /// How many symbolic links are followed, as in Linux.
 const LINKS_MAX: usize = 40;

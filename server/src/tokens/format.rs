@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Grant, secret};
 use crate::access::Right;
-use crate::files::Source;
+use crate::config::files::Source;
 
 const VERSION: u64 = 1;
 

@@ -21,13 +21,14 @@ pub(crate) mod secret;
 
 use std::path::Path;
 
-pub use grant::Grant;
 use leasehold::Result;
 use serde::Serialize;
 
-use crate::files::refusal;
+use crate::config::files::refusal;
 use edit::Edit;
 use format::Record;
+
+pub use grant::Grant;
 
 /// A bearer token in the file. It does not reveal the secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use utoipa::OpenApi;
 
 use crate::api::{acquire, admin, batch, check, follow, health, hold, info, jobs, locks, scrape};
-use crate::key::KEY_LENGTHS;
-use crate::terms::OWNER_BYTES_MAX;
+use crate::queue::key::KEY_LENGTHS;
+use crate::queue::terms::OWNER_BYTES_MAX;
 
 #[derive(OpenApi)]
 #[openapi(

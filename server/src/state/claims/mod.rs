@@ -2,7 +2,6 @@
 //! a repeated request. Only the engine decides who holds.
 
 mod provisional;
-pub(crate) mod repeat;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,7 +10,7 @@ use hashbrown::{HashMap, HashSet};
 use leasehold::remote::wire::{Code, Problem};
 use leasehold::{Claim, ClaimId, Moment, Token};
 
-use self::repeat::other_shape;
+use crate::queue::repeat::other_shape;
 use crate::service::{Service, lock};
 
 /// The pause between two sweeps for expired claims.

@@ -12,10 +12,10 @@ use leasehold::{
 };
 use leasehold_core::kit::forward::Pass;
 
-use crate::claims::Ending;
-use crate::claims::repeat::not_applied;
-use crate::outage::Verb;
+use super::repeat::not_applied;
+use crate::service::outage::Verb;
 use crate::service::{ENGINE_TIMEOUT, Service, unanswered};
+use crate::state::claims::Ending;
 
 /// The engine's answers to one request, one for each claim.
 pub(crate) struct Answers<T> {

@@ -4,14 +4,14 @@ use leasehold::remote::wire::{PAGE_MAX, Problem};
 use leasehold::{Name, Query, Result};
 
 use crate::access::{Principal, Right};
-use crate::terms::invalid;
+use crate::queue::terms::invalid;
 
 const PAGE_DEFAULT: usize = 100;
 /// A page of this size continues with no further prefix.
 const PAGE_BYTES: usize = 1 << 20;
 
 /// An item of a listing.
-pub(super) trait Listed: Sized {
+pub(crate) trait Listed: Sized {
     fn name(&self) -> &Name;
 
     /// About how many bytes these items take.
@@ -19,13 +19,13 @@ pub(super) trait Listed: Sized {
 }
 
 /// A validated request for a page.
-pub(super) struct Paging {
-    pub(super) query: Query,
+pub(crate) struct Paging {
+    pub(crate) query: Query,
     ranges: Vec<String>,
 }
 
 impl Paging {
-    pub(super) fn new(
+    pub(crate) fn new(
         principal: &Principal,
         prefix: Option<String>,
         after: Option<String>,
@@ -49,7 +49,7 @@ impl Paging {
 
     /// Returns the items and where the next page starts. It asks `read` for each range in turn, so that neither the work nor the
     /// cursor depends on other names.
-    pub(super) async fn read<T: Listed, F>(self, read: impl Fn(Query) -> F) -> Result<(Vec<T>, Option<Name>)>
+    pub(crate) async fn read<T: Listed, F>(self, read: impl Fn(Query) -> F) -> Result<(Vec<T>, Option<Name>)>
     where
         F: Future<Output = Result<(Vec<T>, Option<Name>)>>,
     {

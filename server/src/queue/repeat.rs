@@ -6,9 +6,9 @@ use leasehold::remote::wire::{Code, Problem};
 use leasehold::{CAPACITY_MAX, Claim, QueueView, Standing};
 use leasehold_core::kit::forward::is_same_lock;
 
-use super::Shape;
-use crate::key::{OwnClaim, is_at_other_home};
+use super::key::{OwnClaim, is_at_other_home};
 use crate::service::Service;
+use crate::state::claims::Shape;
 
 impl Service {
     /// Whether the engine may have the claim of a request with a key. It changes nothing.

@@ -3,8 +3,6 @@
 //! Each claim has one [task], which outlives the single long polls so that the claim keeps its place between them. A request
 //! subscribes to the task's [`Status`].
 
-mod task;
-
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -15,26 +13,26 @@ use leasehold::{ClaimId, Moment, Name, Token};
 use leasehold_core::kit::forward::Window;
 use tokio::sync::{Notify, watch};
 
-use crate::key::second_id;
+use crate::queue::key::second_id;
+use crate::queue::terms::Checked;
 use crate::service::{Service, lock};
-use crate::terms::Checked;
 
 pub(crate) struct Waiters {
     /// Keeps all but a few waiters of each lock away from the engine, in FIFO order.
-    window: Window,
+    pub(crate) window: Window,
     /// By [`second_id`], which stays the same when a claim changes to it.
-    tasks: Mutex<HashMap<ClaimId, Arc<Waiter>>>,
+    pub(crate) tasks: Mutex<HashMap<ClaimId, Arc<Waiter>>>,
 }
 
 /// What a claim's task shares with the requests.
-struct Waiter {
-    name: Name,
+pub(crate) struct Waiter {
+    pub(crate) name: Name,
     /// Each open request has a receiver.
-    status: watch::Sender<Status>,
+    pub(crate) status: watch::Sender<Status>,
     /// Signals a new request or a cancellation.
-    changed: Notify,
-    cancelled: AtomicBool,
-    in_backlog: AtomicBool,
+    pub(crate) changed: Notify,
+    pub(crate) cancelled: AtomicBool,
+    pub(crate) in_backlog: AtomicBool,
 }
 
 /// The answer to the latest request for a claim.
@@ -91,7 +89,7 @@ pub(crate) struct Subscription {
 }
 
 impl Waiter {
-    fn set_status_unless(&self, new: Status, keeps: impl FnOnce(&Status) -> bool) {
+    pub(crate) fn set_status_unless(&self, new: Status, keeps: impl FnOnce(&Status) -> bool) {
         self.status.send_if_modified(|status| (!keeps(status)).then(|| *status = new).is_some());
     }
 }
@@ -177,7 +175,7 @@ impl Service {
         });
         tasks.insert(id, Arc::clone(&waiter));
         drop(tasks);
-        tokio::spawn(task::run(Arc::clone(self), Arc::clone(&waiter), wanted));
+        tokio::spawn(crate::queue::wait::run(Arc::clone(self), Arc::clone(&waiter), wanted));
         Subscription { waiter, status }
     }
 }

@@ -15,11 +15,11 @@ use leasehold::{Manner, Moment, Outcome, Refresh, Standing};
 use leasehold_core::kit::forward::{Admission, Entry, Ticket, is_same_lock, refused};
 use leasehold_core::ledger::QUEUE_CLAIMS_MAX;
 
-use super::{End, Status, Waiter, Wanted};
-use crate::claims::repeat::spent;
-use crate::claims::{Ending, Shape};
-use crate::key::second_id;
+use super::key::second_id;
+use super::repeat::spent;
 use crate::service::{ENGINE_TIMEOUT, Service, lock};
+use crate::state::claims::{Ending, Shape};
+use crate::state::waiters::{End, Status, Waiter, Wanted};
 
 /// A waiting claim is refreshed this many times in each TTL.
 const REFRESHES: u32 = 3;
@@ -44,7 +44,7 @@ enum Woken<T> {
     Asked,
 }
 
-pub(super) async fn run(service: Arc<Service>, waiter: Arc<Waiter>, wanted: Wanted) {
+pub(crate) async fn run(service: Arc<Service>, waiter: Arc<Waiter>, wanted: Wanted) {
     let began = service.env.now();
     let mut task = Task { service: &service, waiter: &waiter, wanted };
     let (Ok(mut end) | Err(mut end)) = task.contend().await;

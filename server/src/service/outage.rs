@@ -7,7 +7,7 @@ use leasehold::{ClockKind, Error, ErrorKind, Moment, Name, Page, Query, Result};
 use leasehold_core::kit::outage::may_pass;
 use log::Level;
 
-use crate::service::{Service, lock};
+use super::{Service, lock};
 
 /// The shortest time between the starts of two logged outages, so that an engine that fails some requests cannot flood the log.
 const SPACING: Duration = Duration::from_secs(5);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use leasehold::{Env, Meta, Moment, Query, QueueView, Result};
 use tokio::sync::Mutex;
 
-use crate::service::{Service, unanswered};
+use super::{Service, unanswered};
 
 /// The most locks in a snapshot.
 const LOCKS_MAX: usize = 200_000;

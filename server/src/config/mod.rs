@@ -1,5 +1,7 @@
 //! The service's settings.
 
+pub(crate) mod files;
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,8 +10,8 @@ use leasehold::remote::wire::PORT_DEFAULT;
 use leasehold::{Pattern, Result};
 
 use crate::access::Access;
-use crate::files::refusal;
 use crate::listener::tls;
+use files::refusal;
 
 /// The settings of a [`Server`](crate::Server). The default listens on loopback, without tokens or TLS.
 #[derive(Clone, Debug)]

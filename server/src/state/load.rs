@@ -1,18 +1,17 @@
 //! The limits on work and memory, for each principal and in total. Renewals and releases may wait, but are never refused for load.
 
-mod turns;
-
 use std::sync::{Arc, Mutex};
 
 use hashbrown::HashMap;
 use leasehold::Name;
 use leasehold::remote::wire::{Code, Problem};
-pub(crate) use turns::{Turn, Turns};
 
 use crate::access::Access;
 use crate::config::Limits;
-use crate::outage::Verb;
+use crate::service::outage::Verb;
 use crate::service::{ENGINE_TIMEOUT, Service, lock};
+
+use super::turns::{Turn, Turns};
 
 /// A principal may have one full read, one report and 2 MiB of large bodies in progress for each this many connections.
 const CONNECTIONS_PER_TURN: usize = 8192;

@@ -1,5 +1,10 @@
 //! The state that all requests share.
 
+mod gauges;
+pub(crate) mod listing;
+pub(crate) mod outage;
+mod throttle;
+
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -8,16 +13,16 @@ use leasehold_core::kit::forward::Limiter;
 use tokio::sync::watch;
 
 use crate::access::Access;
-use crate::claims::Claims;
 use crate::config::Config;
-use crate::dashboard::History;
-use crate::jobs::Scans;
-use crate::listing::{Cache, Snapshot};
-use crate::load::Load;
-use crate::metrics::Metrics;
-use crate::outage::Health;
-use crate::throttle::Throttle;
-use crate::wait::Waiters;
+use crate::state::claims::Claims;
+use crate::state::history::History;
+use crate::state::jobs::Scans;
+use crate::state::load::Load;
+use crate::state::metrics::Metrics;
+use crate::state::waiters::Waiters;
+use listing::{Cache, Snapshot};
+use outage::Health;
+use throttle::Throttle;
 
 /// How long the engine may take to answer. After that, the outcome of the request is unknown.
 pub(crate) const ENGINE_TIMEOUT: Duration = Duration::from_secs(5);

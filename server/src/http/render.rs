@@ -11,19 +11,19 @@ use leasehold::{ClaimView, Name, Page, QueueView};
 use serde::Serialize;
 
 use super::view::{is_held, wire_claim};
-use crate::load::Turn;
+use crate::state::turns::Turn;
 
 /// A response of this many bytes or more is sent in chunks of about this size.
 const CHUNK_BYTES: usize = 32 * 1024;
 
 /// Answers with a [`Lock`](leasehold::remote::wire::Lock). Without a queue, the lock is free.
-pub(super) fn lock(name: &Name, queue: Option<QueueView>, turn: Option<Turn>) -> Response {
+pub(crate) fn lock(name: &Name, queue: Option<QueueView>, turn: Option<Turn>) -> Response {
     let capacity = queue.as_ref().map(|queue| queue.capacity);
     respond(lock_pieces(name.clone(), capacity, queue.map(|queue| queue.claims).unwrap_or_default()), turn)
 }
 
 /// Answers with [`Locks`](leasehold::remote::wire::Locks).
-pub(super) fn locks(Page { queues, next }: Page, turn: Turn) -> Response {
+pub(crate) fn locks(Page { queues, next }: Page, turn: Turn) -> Response {
     let locks = queues.into_iter().map(|queue| lock_pieces(queue.name, Some(queue.capacity), queue.claims));
     let end = format!(r#","next":{}}}"#, json(&next));
     respond(once(r#"{"locks":"#.into()).chain(array(locks)).chain([end]), Some(turn))

@@ -10,8 +10,8 @@ use leasehold::remote::wire::millis;
 use leasehold::{Moment, Name, QueueView, Result};
 use serde::Serialize;
 
-use crate::api::view::is_held;
-use crate::listing::Snapshot;
+use crate::http::view::is_held;
+use crate::service::listing::Snapshot;
 use crate::service::{Service, lock};
 
 /// How long a sample is kept.
@@ -38,7 +38,7 @@ struct Sample {
 
 /// The chart's data.
 #[derive(Serialize)]
-pub(super) struct Series {
+pub(crate) struct Series {
     window_ms: u64,
     interval_ms: u64,
     /// Oldest first.
@@ -55,18 +55,18 @@ struct Point {
 }
 
 /// A snapshot, and the waiters that this replica has not yet sent to the engine.
-pub(super) struct Observation {
-    pub(super) snapshot: Arc<Snapshot>,
+pub(crate) struct Observation {
+    pub(crate) snapshot: Arc<Snapshot>,
     backlogs: HashMap<Name, usize>,
 }
 
 impl Observation {
     /// The queues without companions, in the order of their names.
-    pub(super) fn queues(&self) -> impl Iterator<Item = &QueueView> {
+    pub(crate) fn queues(&self) -> impl Iterator<Item = &QueueView> {
         self.snapshot.queues.iter().filter(|queue| !queue.name.is_companion())
     }
 
-    pub(super) fn waiters(&self, queue: &QueueView) -> usize {
+    pub(crate) fn waiters(&self, queue: &QueueView) -> usize {
         let backlog = self.backlogs.get(&queue.name).copied().unwrap_or_default();
         queue.claims.iter().filter(|claim| !is_held(claim)).count() + backlog
     }
@@ -96,7 +96,7 @@ impl History {
     }
 
     /// The contention among the names that satisfy `wanted`.
-    pub(super) fn series(&self, now: Moment, wanted: &dyn Fn(&Name) -> bool) -> Series {
+    pub(crate) fn series(&self, now: Moment, wanted: &dyn Fn(&Name) -> bool) -> Series {
         let point = |sample: &Sample| {
             let counts = sample.contended.iter().filter(|(name, _)| wanted(name));
             let (waiters, contended) =
@@ -111,7 +111,7 @@ impl History {
 
 impl Service {
     /// Reads all locks, and adds them to the history.
-    pub(super) async fn observe(&self) -> Result<Observation> {
+    pub(crate) async fn observe(&self) -> Result<Observation> {
         let snapshot = self.snapshot(if self.scans_are_billed() { INTERVAL } else { SNAPSHOT_AGE }).await?;
         let observation = Observation { snapshot, backlogs: self.waiters.backlogs() };
         self.history.record(&observation);

@@ -6,8 +6,8 @@ use leasehold::remote::wire::{Code, Problem, WAIT_MAX, millis};
 use leasehold::{Claim, EngineInfo, Meta, TTL_DEFAULT};
 use leasehold_core::kit::forward;
 
+use super::key::OwnClaim;
 use crate::access::Principal;
-use crate::key::OwnClaim;
 use crate::service::{Service, Target};
 
 /// The longest owner label, in bytes of UTF-8.

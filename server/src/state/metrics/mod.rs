@@ -1,6 +1,5 @@
 //! The service's metrics, in a recorder of its own. Those that the library has too keep its names, labels and buckets.
 
-mod census;
 mod series;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,7 +8,7 @@ use std::time::Duration;
 
 use hashbrown::HashMap;
 use leasehold::metrics::BUCKETS;
-use leasehold::metrics::facade::{Counter, Label, counter, describe_counter, with_local_recorder};
+use leasehold::metrics::facade::{Counter, Label, counter, describe_counter, gauge, with_local_recorder};
 use leasehold::metrics::raw::{Groups, RequestSeries, describe};
 use leasehold::{Engine, Error, ErrorKind, Name, Pattern, Result};
 use leasehold_core::kit::forward::Limiter;
@@ -26,7 +25,7 @@ const PRINCIPAL_REQUESTS: &str = "leasehold_service_principal_requests_total";
 const SAMPLES_PER_UPKEEP: usize = 4096;
 
 pub(crate) struct Metrics {
-    recorder: PrometheusRecorder,
+    pub(crate) recorder: PrometheusRecorder,
     engine: Arc<dyn Engine>,
     groups: Groups,
     /// By the index of the router's lane. There is one without a router.
@@ -150,6 +149,20 @@ impl Metrics {
 
     fn series(&self, name: &Name) -> Option<&GroupSeries> {
         self.lanes.get(self.lane(name)?)?.groups.get(self.groups.index(name.as_str()))
+    }
+
+    /// Records a gauge for every engine and group, with the sum of its locks' counts. Companions do not count.
+    pub(crate) fn record_sums(&self, metric: &'static str, counts: &mut dyn Iterator<Item = (&Name, usize)>) {
+        let gauges = self
+            .lanes
+            .iter()
+            .map(|lane| lane.groups.iter().map(|series| gauge!(metric, series.labels.clone())).collect());
+        let gauges: Vec<Vec<_>> = gauges.collect();
+        for (name, count) in counts.filter(|(name, count)| *count > 0 && !name.is_companion()) {
+            if let Some(lane) = self.lane(name).and_then(|lane| gauges.get(lane)) {
+                lane[self.groups.index(name.as_str())].increment(count as f64);
+            }
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use hashbrown::HashMap;
 use leasehold::Moment;
 
-use crate::service::{Service, lock};
+use super::{Service, lock};
 
 /// The shortest time between two warnings with the same cause.
 const INTERVAL: Duration = Duration::from_secs(60);

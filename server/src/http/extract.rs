@@ -11,8 +11,8 @@ use serde::de::DeserializeOwned;
 
 use super::reply::Failure;
 use crate::access::Principal;
+use crate::queue::terms::invalid;
 use crate::service::Service;
-use crate::terms::invalid;
 
 /// The caller, which [`admission`](super::admission) has authenticated.
 pub(crate) struct Caller(pub(crate) Arc<Principal>);

@@ -7,9 +7,9 @@ use leasehold::remote::wire::{self, Problem, millis};
 use leasehold::{ClaimView, Name, Page, Query, QueueView, TOKEN_END, Token};
 
 use crate::access::{Principal, Right};
-use crate::load::Turn;
+use crate::queue::terms::invalid;
 use crate::service::Service;
-use crate::terms::invalid;
+use crate::state::turns::Turn;
 
 impl Service {
     /// Checks that a name is valid, that the principal has the right on it, and that it has a route.
@@ -40,13 +40,13 @@ impl Service {
 }
 
 /// About how many bytes the queues take.
-pub(super) fn size(queues: &[QueueView]) -> usize {
+pub(crate) fn size(queues: &[QueueView]) -> usize {
     let text = |claim: &ClaimView| claim.meta.owner.len() + claim.meta.payload.as_deref().map_or(0, str::len);
     queues.iter().flat_map(|queue| &queue.claims).map(|claim| size_of::<ClaimView>() + text(claim)).sum()
 }
 
 /// Refuses a number that is too large to be a fencing token.
-pub(super) fn check_token(field: &str, token: u64) -> Result<(), Problem> {
+pub(crate) fn check_token(field: &str, token: u64) -> Result<(), Problem> {
     if token < TOKEN_END {
         return Ok(());
     }
@@ -58,7 +58,7 @@ pub(crate) fn is_held(claim: &ClaimView) -> bool {
     claim.token.is_some() || claim.is_foreign()
 }
 
-pub(super) fn has_token(claim: &ClaimView, token: u64) -> bool {
+pub(crate) fn has_token(claim: &ClaimView, token: u64) -> bool {
     claim.token.map(Token::get) == Some(token)
 }
 
@@ -86,6 +86,6 @@ pub(crate) fn wire_claim(claim: &ClaimView) -> ListedClaim {
 }
 
 /// An engine reports zero for a duration that it does not know.
-pub(super) fn known_millis(span: Duration) -> Option<u64> {
+pub(crate) fn known_millis(span: Duration) -> Option<u64> {
     (!span.is_zero()).then(|| millis(span))
 }

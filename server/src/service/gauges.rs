@@ -3,16 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold::Name;
 use leasehold::metrics::facade::{describe_gauge, gauge, with_local_recorder};
 use metrics_exporter_prometheus::PrometheusBuilder;
 
-use super::Metrics;
+use super::Service;
+use super::listing::Snapshot;
 use crate::access::Principal;
-use crate::api::view::is_held;
-use crate::jobs::Jobs;
-use crate::listing::Snapshot;
-use crate::service::Service;
+use crate::http::view::is_held;
+use crate::state::jobs::Jobs;
 
 const HOLDERS: &str = "leasehold_service_holders";
 const WAITERS: &str = "leasehold_service_waiters";
@@ -85,22 +83,6 @@ fn record_jobs(jobs: Option<&Jobs>, locks: Option<&Snapshot>, now: Duration) {
         gauge!(JOB_FAILED, &labels).set(u8::from(trouble.failed));
         if let Some(period) = job.period {
             gauge!(JOB_PERIOD, &labels).set(period);
-        }
-    }
-}
-
-impl Metrics {
-    /// Records a gauge for every engine and group, with the sum of its locks' counts. Companions do not count.
-    fn record_sums(&self, metric: &'static str, counts: &mut dyn Iterator<Item = (&Name, usize)>) {
-        let gauges = self
-            .lanes
-            .iter()
-            .map(|lane| lane.groups.iter().map(|series| gauge!(metric, series.labels.clone())).collect());
-        let gauges: Vec<Vec<_>> = gauges.collect();
-        for (name, count) in counts.filter(|(name, count)| *count > 0 && !name.is_companion()) {
-            if let Some(lane) = self.lane(name).and_then(|lane| gauges.get(lane)) {
-                lane[self.groups.index(name.as_str())].increment(count as f64);
-            }
         }
     }
 }

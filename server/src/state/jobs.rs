@@ -8,8 +8,8 @@ use leasehold::job::{self, History, JobStore, Outlook, Run, unsupported};
 use leasehold::{ErrorKind, Name, Query, Result};
 
 use crate::access::Principal;
-use crate::listing::{Cache, Snapshot};
 use crate::service::Service;
+use crate::service::listing::{Cache, Snapshot};
 
 /// The most records in a page of the API.
 pub(crate) const PAGE: usize = 32;

@@ -1,0 +1,9 @@
+//! The tables that a replica keeps in memory.
+
+pub(crate) mod claims;
+pub(crate) mod history;
+pub(crate) mod jobs;
+pub(crate) mod load;
+pub(crate) mod metrics;
+pub(crate) mod turns;
+pub(crate) mod waiters;
