@@ -7,10 +7,10 @@ use leasehold_core::client::TTL_DEFAULT;
 use leasehold_core::engine::Refusal;
 use leasehold_core::{Batch, Claim, ClaimRef, Outcome, Refresh, Reply, Result, Standing, Token};
 
-use crate::batch::{Answered, Item, Request};
-use crate::error;
+use super::batch::{Answered, Item, Request};
 use crate::service::Service;
-use crate::wire::{self, Code, State};
+use crate::wire::{Code, State};
+use crate::{error, wire};
 
 /// The first lease of a hold whose TTL is [long](is_long). A `join` that arrives after its client has gone blocks the lock only this long.
 pub(crate) const FIRST_TTL: Duration = Duration::from_secs(5);

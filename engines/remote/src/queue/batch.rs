@@ -8,14 +8,14 @@ use futures_util::future::join_all;
 use leasehold_core::Result;
 use serde::Serialize;
 
-use crate::connection::Call;
-use crate::delivery::deliver;
-use crate::error;
-use crate::homes::SLOW;
-use crate::replica::Replica;
+use super::delivery::deliver;
+use super::homes::SLOW;
+use super::join::{FIRST_TTL, is_long};
+use crate::connection::replica::Replica;
+use crate::connection::transport::Call;
 use crate::service::Service;
-use crate::verbs::{FIRST_TTL, is_long};
-use crate::wire::{self, BATCH_MAX, State};
+use crate::wire::{BATCH_MAX, State};
+use crate::{error, wire};
 
 /// The request for one claim. The requests of one call are all of one kind.
 #[derive(Clone, Serialize)]

@@ -6,11 +6,11 @@ use leasehold_core::engine::{ClaimView, QueueView};
 use leasehold_core::{Meta, Name, Page, Query, Result, Token};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::connection::Call;
-use crate::error;
-use crate::replica::Answer;
+use crate::connection::replica::Answer;
+use crate::connection::transport::Call;
 use crate::service::Service;
-use crate::wire::{self, PAGE_MAX};
+use crate::wire::PAGE_MAX;
+use crate::{error, wire};
 
 /// [`wire::Locks`], with the keys that the public types cannot gain.
 #[derive(serde::Deserialize)]

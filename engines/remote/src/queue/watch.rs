@@ -8,10 +8,11 @@ use leasehold_core::kit::backoff::Backoff;
 use leasehold_core::{ClaimRef, Hint, Hints, Moment, Token};
 use tokio::sync::watch;
 
-use crate::connection::Call;
-use crate::replica::Replica;
+use crate::connection::replica::Replica;
+use crate::connection::transport::Call;
 use crate::service::Service;
-use crate::wire::{self, WAIT_MAX};
+use crate::wire;
+use crate::wire::WAIT_MAX;
 
 /// The shortest time from the start of one poll to the start of the next.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);

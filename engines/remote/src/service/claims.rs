@@ -6,8 +6,8 @@ use std::time::Duration;
 use hashbrown::HashMap;
 use leasehold_core::{Claim, ClaimId, ClaimRef, Moment};
 
-use crate::replica::Replica;
-use crate::service::lock;
+use super::lock;
+use crate::connection::replica::Replica;
 
 /// The table is swept when it has doubled, but not below this size.
 const SWEEP_MIN: usize = 64;
@@ -137,7 +137,7 @@ mod tests {
 
     use super::*;
     use crate::Config;
-    use crate::connection::Transport;
+    use crate::connection::transport::Transport;
 
     const MINUTE: Duration = Duration::from_secs(60);
 

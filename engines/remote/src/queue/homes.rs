@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use leasehold_core::{ClaimRef, Outcome};
 
-use crate::batch::{Answered, Item, Request};
-use crate::connection::Call;
-use crate::error;
-use crate::replica::Replica;
+use super::batch::{Answered, Item, Request};
+use crate::connection::replica::Replica;
+use crate::connection::transport::Call;
 use crate::service::{Service, lock};
-use crate::wire;
+use crate::{error, wire};
 
 /// After a `join` has been unanswered for this long, new claims go to another home. A failed one waits as long for that home.
 pub(crate) const SLOW: Duration = Duration::from_secs(1);

@@ -1,5 +1,8 @@
 //! The state that all requests share.
 
+mod claims;
+mod routes;
+
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use leasehold_core::kit::releases::Releases;
@@ -7,12 +10,12 @@ use leasehold_core::{EngineInfo, Env, Name, Result};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use crate::claims::Claims;
 use crate::config::Config;
-use crate::connection::{Call, Transport};
-use crate::replica::Replica;
-use crate::routes::Routes;
+use crate::connection::replica::Replica;
+use crate::connection::transport::{Call, Transport};
 use crate::wire;
+use claims::Claims;
+use routes::Routes;
 
 /// The most long polls. Each needs a connection, and further waiters find their turn when they renew their place.
 const POLLS_MAX: usize = 256;

@@ -6,12 +6,13 @@ use std::time::Duration;
 use leasehold_core::{Error, Moment, Outcome, Result};
 use tokio::sync::Notify;
 
-use crate::batch::{Answered, Request};
-use crate::connection::Call;
-use crate::error::{self, Fault};
-use crate::replica::Replica;
+use super::batch::{Answered, Request};
+use crate::connection::replica::Replica;
+use crate::connection::transport::Call;
+use crate::error::Fault;
 use crate::service::lock;
-use crate::wire::{self, Code, State};
+use crate::wire::{Code, State};
+use crate::{error, wire};
 
 /// How long the claims that have been served wait for the others of their batch. A renewal waits for a part of its TTL at most.
 const REST_MAX: Duration = Duration::from_secs(1);

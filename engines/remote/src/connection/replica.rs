@@ -13,9 +13,10 @@ use leasehold_core::{Env, Error, Moment, Outcome, Result};
 use serde::de::DeserializeOwned;
 use tokio::sync::{Mutex, Semaphore, watch};
 
-use crate::connection::{Call, Transport};
-use crate::error::{self, Fault};
-use crate::wire::{self, Code, Problem, State};
+use super::transport::{Call, Transport};
+use crate::error::Fault;
+use crate::wire::{Code, Problem, State};
+use crate::{error, wire};
 
 /// How many connections a request tries, over all addresses, to reach its home through a load balancer.
 const HOME_TRIES: usize = 8;

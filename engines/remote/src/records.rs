@@ -3,12 +3,12 @@
 use leasehold_core::job::{self, JobStore, Records};
 use leasehold_core::{Error, ErrorKind, Name, Query, Result};
 
-use crate::connection::Call;
-use crate::error::{self, JOB};
-use crate::inspect::{encode, page_parameters};
-use crate::replica::Answer;
+use crate::connection::replica::Answer;
+use crate::connection::transport::Call;
+use crate::error::JOB;
+use crate::listing::{encode, page_parameters};
 use crate::service::Service;
-use crate::wire;
+use crate::{error, wire};
 
 impl Service {
     /// A limit of the service passes, and the end of a run must not go unrecorded for it.

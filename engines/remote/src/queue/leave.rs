@@ -7,13 +7,14 @@ use futures_util::future::join_all;
 use leasehold_core::engine::Left;
 use leasehold_core::{Batch, Leave, Manner, Outcome, Reply, Result};
 
-use crate::batch::{Item, Request};
-use crate::connection::Call;
-use crate::error::{self, Fault};
-use crate::inspect::encode;
-use crate::replica::{Answer, Replica};
+use super::batch::{Item, Request};
+use crate::connection::replica::{Answer, Replica};
+use crate::connection::transport::Call;
+use crate::error::Fault;
+use crate::listing::encode;
 use crate::service::Service;
-use crate::wire::{self, Code, State};
+use crate::wire::{Code, State};
+use crate::{error, wire};
 
 /// How long a replica that does not answer can delay the removal of another client's claim.
 const BROADCAST_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,0 +1,8 @@
+//! Joining, renewing, leaving and waking waiters.
+
+mod batch;
+mod delivery;
+mod homes;
+mod join;
+mod leave;
+mod watch;
