@@ -32,9 +32,10 @@ mod queue;
 mod server;
 mod service;
 mod state;
+mod sync;
 pub mod tokens;
 
-pub use access::Right;
 pub use config::{Config, Limits, Tls};
 pub use engine::{open, open_with};
 pub use server::Server;
+pub use tokens::right::Right;

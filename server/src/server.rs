@@ -11,6 +11,7 @@ use tokio::net::TcpListener;
 use crate::access::Access;
 use crate::config::Config;
 use crate::config::files::Reloaded;
+use crate::engine::check_all;
 use crate::listener::tls::Certificate;
 use crate::listener::{Connections, socket, tls};
 use crate::service::Service;
@@ -24,6 +25,21 @@ pub struct Server {
     listener: TcpListener,
     address: SocketAddr,
     tls: Option<Reloaded<Certificate>>,
+}
+
+impl Config {
+    /// Checks the settings and reads their files, as [`Server::bind`] does. It needs no engine, and binds nothing.
+    ///
+    /// # Errors
+    /// [`InvalidInput`](leasehold::ErrorKind::InvalidInput) if the settings are unsafe or a file cannot be used. The message names
+    /// the flags of `leasehold serve`.
+    pub fn check(&self) -> Result<()> {
+        self.check_exposure()?;
+        self.limits.check()?;
+        Access::new(self)?;
+        self.tls.as_ref().map(tls::load).transpose()?;
+        Ok(())
+    }
 }
 
 impl Server {
@@ -46,6 +62,7 @@ impl Server {
         socket::fit_file_limit(&mut config);
         let tls = config.tls.as_ref().map(tls::load).transpose()?;
         let (listener, address) = socket::bind(config.listen)?;
+        check_all(&*engine)?;
         let service = Arc::new(Service::new(engine, config)?);
         std::mem::forget(Arc::clone(&service.engine));
         if let Err(error) = service.connect_routes().await {
@@ -87,15 +104,15 @@ impl Server {
 }
 
 /// Reloads the bearer tokens and the certificate, for as long as the service runs.
-async fn reload(service: &Service, tls: Option<&Reloaded<Certificate>>) {
+async fn reload(Service { access, env, config, .. }: &Service, tls: Option<&Reloaded<Certificate>>) {
     let tokens = async {
-        if let Access::Tokens(tokens) = &service.access {
-            tokens.watch(service, "the bearer tokens", |_| None).await;
+        if let Access::Tokens(tokens) = access {
+            tokens.watch(env, config.log, "the bearer tokens", |_| None).await;
         }
     };
     let certificate = async {
         if let Some(tls) = tls {
-            tls.watch(service, "the certificate", Certificate::fault).await;
+            tls.watch(env, config.log, "the certificate", Certificate::fault).await;
         }
     };
     tokio::join!(tokens, certificate, std::future::pending::<()>());

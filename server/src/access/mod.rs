@@ -16,7 +16,6 @@ use crate::config::files::{Reloaded, Source};
 use crate::tokens::{format, secret};
 
 pub(crate) use principal::Principal;
-pub use principal::Right;
 
 /// The principals by the hashes of their bearer tokens. The time of a lookup can reveal only a hash, which is of no use to a caller.
 type Principals = HashMap<String, Arc<Principal>>;

@@ -1,44 +1,12 @@
 //! A caller, and what it may do.
 
-use std::fmt;
-use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold::engine::word;
 use leasehold::remote::wire::{Code, Problem};
-use serde::{Deserialize, Serialize};
 
-use crate::config::files::refusal;
 use crate::tokens::Grant;
-
-/// What a bearer token allows on the names under its prefixes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Right {
-    /// List locks, check fencing tokens, follow leaders, and read metrics.
-    Read,
-    /// Acquire locks, and renew and release one's own.
-    Lock,
-    /// Unlock the locks of others. It includes [`Read`](Self::Read).
-    Admin,
-}
-
-impl fmt::Display for Right {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&word(self))
-    }
-}
-
-impl FromStr for Right {
-    type Err = leasehold::Error;
-
-    fn from_str(text: &str) -> leasehold::Result<Self> {
-        let mut all = [Self::Read, Self::Lock, Self::Admin].into_iter();
-        all.find(|right| word(right).eq_ignore_ascii_case(text.trim()))
-            .ok_or_else(|| refusal(&format!("`{text}` is not a right; use `read`, `lock` or `admin`")))
-    }
-}
+use crate::tokens::right::Right;
 
 #[derive(Debug)]
 pub(crate) struct Principal {

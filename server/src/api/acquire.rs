@@ -18,9 +18,10 @@ use crate::http::extract::{Body, Caller, Params};
 use crate::http::reply::Failure;
 use crate::queue::repeat::spent;
 use crate::queue::terms::{Terms, check_wait, invalid};
+use crate::queue::wait::Wanted;
 use crate::service::{ENGINE_TIMEOUT, Service, unanswered};
 use crate::state::claims::Shape;
-use crate::state::waiters::{End, Status, Subscription, Wanted};
+use crate::state::waiters::{End, Status, Subscription};
 
 /// A request for a lock.
 #[derive(Deserialize)]

@@ -11,12 +11,14 @@ use leasehold::remote::wire::{Code, Problem, Remove};
 use leasehold::{ClaimId, ClaimRef, ClaimView, Manner, Name, Outcome, Query, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::access::{Principal, Right};
+use crate::access::Principal;
 use crate::http::extract::{Body, Caller};
 use crate::http::reply::Failure;
-use crate::http::view::{check_token, has_token, is_held, known_millis};
+use crate::http::view::{check_token, has_token, known_millis};
 use crate::service::Service;
 use crate::state::load::FULL_READ;
+use crate::state::snapshot::is_held;
+use crate::tokens::right::Right;
 
 /// A request to end a hold by hand.
 #[derive(Deserialize)]

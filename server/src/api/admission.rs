@@ -13,11 +13,12 @@ use futures_util::{FutureExt, StreamExt};
 use leasehold::remote::wire::{Code, Problem};
 use leasehold::url::format_duration;
 
-use crate::access::{Principal, Right};
+use crate::access::Principal;
 use crate::http::reply::Failure;
 use crate::queue::terms::invalid;
 use crate::service::Service;
 use crate::state::turns::Turn;
+use crate::tokens::right::Right;
 
 /// The largest body of a request for one claim, in bytes. Only a larger body needs a turn.
 const BODY_MAX: usize = 16 * 1024;

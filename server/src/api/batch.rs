@@ -18,8 +18,7 @@ use crate::http::reply::Failure;
 use crate::queue::key::OwnClaim;
 use crate::queue::repeat::spent;
 use crate::queue::terms::{Terms, check_wait, invalid};
-use crate::service::outage::Verb;
-use crate::service::{ENGINE_TIMEOUT, Service};
+use crate::service::{ENGINE_TIMEOUT, Service, Verb};
 use crate::state::claims::Shape;
 
 /// Options for all claims of a `join`. They are in the query, which earlier releases ignore.

@@ -6,12 +6,12 @@ use axum::Json;
 use axum::extract::State;
 use serde::{Deserialize, Serialize};
 
-use crate::access::Right;
 use crate::http::extract::{Body, Caller};
 use crate::http::reply::Failure;
 use crate::http::view::{check_token, has_token, known_millis};
 use crate::service::Service;
 use crate::state::load::FULL_READ;
+use crate::tokens::right::Right;
 
 /// The hold to check.
 #[derive(Deserialize)]

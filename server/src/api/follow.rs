@@ -12,14 +12,15 @@ use leasehold::{Moment, Name, Page, Token};
 use serde::Deserialize;
 use tokio::sync::watch;
 
-use crate::access::Right;
 use crate::http::extract::{Caller, Params};
 use crate::http::render;
 use crate::http::reply::Failure;
 use crate::http::view::{check_token, size};
 use crate::queue::terms::check_wait;
-use crate::service::{Service, lock, unanswered};
+use crate::service::{Service, unanswered};
 use crate::state::load::FULL_READ;
+use crate::sync::lock;
+use crate::tokens::right::Right;
 
 /// The pause between two reads of a name that has followers.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

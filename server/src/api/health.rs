@@ -11,8 +11,7 @@ use leasehold::{Moment, Query};
 use tokio::sync::Mutex;
 
 use crate::http::reply::Failure;
-use crate::service::Service;
-use crate::service::outage::Verb;
+use crate::service::{Service, Verb};
 
 /// How long the result of a probe is reused.
 const PROBE_MAX_AGE: Duration = Duration::from_secs(1);

@@ -11,14 +11,16 @@ use leasehold::{Name, Result};
 use serde::Deserialize;
 
 use super::admission::keep_until_written;
-use crate::access::Right;
 use crate::http::extract::{Body, Caller, Params};
 use crate::http::paging::{Listed, Paging};
 use crate::http::reply::Failure;
 use crate::queue::terms::invalid;
 use crate::service::Service;
-use crate::state::jobs::PAGE;
 use crate::state::load::FULL_READ;
+use crate::tokens::right::Right;
+
+/// The most records in a page of the API.
+const PAGE: usize = 32;
 
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use leasehold::{Error, ErrorKind, Result};
+use leasehold::{Env, Error, ErrorKind, Result};
 use log::Level;
 
-use crate::service::{Service, lock};
+use crate::sync::lock;
 
 /// The largest file, in bytes.
 pub(crate) const FILE_BYTES_MAX: usize = 4 << 20;
@@ -96,16 +96,22 @@ impl<T> Reloaded<T> {
     /// It compares contents, which detects a write, a rename and a new symbolic link alike, regardless of timestamps.
     ///
     /// `fault` says why a value is of no use at present. Such a value waits until its fault ends, or the current value has one too.
-    pub(crate) async fn watch(&self, service: &Service, what: &str, fault: fn(&T) -> Option<String>) {
+    pub(crate) async fn watch(
+        &self,
+        env: &Env,
+        log: fn(Level, &str),
+        what: &str,
+        fault: fn(&T) -> Option<String>,
+    ) {
         let mut seen = Ok(std::mem::take(&mut *lock(&self.initial)));
         let (mut waiting, mut logged_fault) = (None, None);
         loop {
             let current_fault = fault(&self.get());
             if let Some(why) = current_fault.as_ref().filter(|_| current_fault != logged_fault) {
-                service.log(Level::Warn, &format!("clients cannot use {what}: {why}"));
+                log(Level::Warn, &format!("clients cannot use {what}: {why}"));
             }
             logged_fault = current_fault;
-            service.env.clock.sleep_until(service.env.now() + RELOAD_INTERVAL).await;
+            env.clock.sleep_until(env.now() + RELOAD_INTERVAL).await;
             let is_no_worse = |new: &T| fault(new).is_none() || logged_fault.is_some();
             if let Some(parsed) = self.parse_if_changed(&mut seen).await {
                 let refusal = match &parsed {
@@ -113,13 +119,13 @@ impl<T> Reloaded<T> {
                     Err(why) => Some(why.clone()),
                 };
                 if let Some(why) = refusal {
-                    service.log(Level::Warn, &format!("still using {what} from before: {why}"));
+                    log(Level::Warn, &format!("still using {what} from before: {why}"));
                 }
                 waiting = parsed.ok();
             }
             if let Some(new) = waiting.take_if(|new| is_no_worse(new)) {
                 *lock(&self.value) = Arc::new(new);
-                service.log(Level::Info, &format!("reloaded {what}"));
+                log(Level::Info, &format!("reloaded {what}"));
             }
         }
     }

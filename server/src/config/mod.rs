@@ -9,8 +9,6 @@ use std::time::Duration;
 use leasehold::remote::wire::PORT_DEFAULT;
 use leasehold::{Pattern, Result};
 
-use crate::access::Access;
-use crate::listener::tls;
 use files::refusal;
 
 /// The settings of a [`Server`](crate::Server). The default listens on loopback, without tokens or TLS.
@@ -48,20 +46,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Checks the settings and reads their files, as [`Server::bind`](crate::Server::bind) does. It needs no engine, and binds nothing.
-    ///
-    /// # Errors
-    /// [`InvalidInput`](leasehold::ErrorKind::InvalidInput) if the settings are unsafe or a file cannot be used. The message names
-    /// the flags of `leasehold serve`.
-    pub fn check(&self) -> Result<()> {
-        self.check_exposure()?;
-        self.limits.check()?;
-        Access::new(self)?;
-        self.tls.as_ref().map(tls::load).transpose()?;
-        Ok(())
-    }
-
-    fn check_exposure(&self) -> Result<()> {
+    pub(crate) fn check_exposure(&self) -> Result<()> {
         const TOKENS: &str =
             "create a bearer token with `leasehold token create NAME --tokens FILE`, and add `--tokens FILE`";
         const TLS: &str = "add `--tls-cert FILE --tls-key FILE`, or `--behind-proxy` if a proxy provides TLS";
@@ -126,7 +111,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    fn check(&self) -> Result<()> {
+    pub(crate) fn check(&self) -> Result<()> {
         let too_low = [
             (self.max_ttl < Duration::from_millis(1), "--max-ttl", "1ms"),
             (self.polls == 0, "--max-polls", "1"),

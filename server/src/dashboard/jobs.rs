@@ -8,8 +8,8 @@ use leasehold::remote::wire::millis;
 use leasehold::{Name, Result};
 use serde::Serialize;
 
-use crate::service::listing::Snapshot;
 use crate::state::jobs::{Job, Jobs, started};
+use crate::state::snapshot::Snapshot;
 
 /// The most rows.
 const ROWS_MAX: usize = 100;

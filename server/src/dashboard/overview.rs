@@ -11,13 +11,15 @@ use leasehold::{Name, QueueView};
 use serde::{Deserialize, Serialize};
 
 use super::{HEADERS, jobs};
-use crate::access::{Principal, Right};
+use crate::access::Principal;
 use crate::http::extract::{Caller, Params};
 use crate::http::reply::Failure;
-use crate::http::view::{ListedClaim, is_held, wire_claim};
+use crate::http::view::{ListedClaim, wire_claim};
 use crate::service::Service;
 use crate::state::history::{Observation, Series};
 use crate::state::load::FULL_READ;
+use crate::state::snapshot::is_held;
+use crate::tokens::right::Right;
 
 /// How many locks a page has.
 const PAGE: usize = 50;

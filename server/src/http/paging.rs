@@ -3,8 +3,9 @@
 use leasehold::remote::wire::{PAGE_MAX, Problem};
 use leasehold::{Name, Query, Result};
 
-use crate::access::{Principal, Right};
+use crate::access::Principal;
 use crate::queue::terms::invalid;
+use crate::tokens::right::Right;
 
 const PAGE_DEFAULT: usize = 100;
 /// A page of this size continues with no further prefix.

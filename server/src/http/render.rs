@@ -10,7 +10,8 @@ use futures_util::{StreamExt, stream};
 use leasehold::{ClaimView, Name, Page, QueueView};
 use serde::Serialize;
 
-use super::view::{is_held, wire_claim};
+use super::view::wire_claim;
+use crate::state::snapshot::is_held;
 use crate::state::turns::Turn;
 
 /// A response of this many bytes or more is sent in chunks of about this size.

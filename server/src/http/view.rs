@@ -1,43 +1,11 @@
 //! Reads one lock from the engine, and turns queues into their JSON form.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold::remote::wire::{self, Problem, millis};
-use leasehold::{ClaimView, Name, Page, Query, QueueView, TOKEN_END, Token};
+use leasehold::{ClaimView, QueueView, TOKEN_END, Token};
 
-use crate::access::{Principal, Right};
 use crate::queue::terms::invalid;
-use crate::service::Service;
-use crate::state::turns::Turn;
-
-impl Service {
-    /// Checks that a name is valid, that the principal has the right on it, and that it has a route.
-    pub(crate) fn check_name(
-        &self,
-        principal: &Principal,
-        right: Right,
-        name: &str,
-    ) -> Result<Name, Problem> {
-        let name = Name::new(name)?;
-        principal.authorize(right, name.as_str())?;
-        self.target(&name)?;
-        Ok(name)
-    }
-
-    /// Reads a lock in the principal's turn. If the lock is free, the page may have the next one instead.
-    pub(crate) async fn read_lock(
-        self: &Arc<Self>,
-        principal: &Arc<str>,
-        name: &Name,
-        weight: u32,
-    ) -> Result<(Page, Turn), Problem> {
-        let turn = self.read_turn(principal, Some(name), weight).await?;
-        let (service, query) = (Arc::clone(self), Query::exactly(name));
-        let (page, turn) = turn.run(async move { service.inspect(query).await }).await?;
-        Ok((page?, turn))
-    }
-}
 
 /// About how many bytes the queues take.
 pub(crate) fn size(queues: &[QueueView]) -> usize {
@@ -51,11 +19,6 @@ pub(crate) fn check_token(field: &str, token: u64) -> Result<(), Problem> {
         return Ok(());
     }
     Err(invalid(format!("`{field}` is {token}, but fencing tokens are below 2^53; send the token unchanged")))
-}
-
-/// Whether a claim is held. The lock of another program's client is held, and has no token.
-pub(crate) fn is_held(claim: &ClaimView) -> bool {
-    claim.token.is_some() || claim.is_foreign()
 }
 
 pub(crate) fn has_token(claim: &ClaimView, token: u64) -> bool {

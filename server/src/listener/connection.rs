@@ -27,7 +27,8 @@ use tower::ServiceExt;
 use super::progress::{RequestBody, Socket};
 use super::table::{Phase, Slot};
 use crate::api::admission::survives_hang_up;
-use crate::service::{Service, lock};
+use crate::service::Service;
+use crate::sync::lock;
 
 /// The largest head of a request, in bytes. It also limits the growth of a connection's buffers.
 const HEAD_BYTES_MAX: usize = 32 * 1024;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use leasehold::{Env, Moment};
 use tokio::sync::Notify;
 
-use crate::service::lock;
+use crate::sync::lock;
 
 /// How long a connection stays open after a response. It is longer than the 60 s after which most proxies close theirs.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);

@@ -12,9 +12,7 @@ use leasehold::{
 };
 use leasehold_core::kit::forward::Pass;
 
-use super::repeat::not_applied;
-use crate::service::outage::Verb;
-use crate::service::{ENGINE_TIMEOUT, Service, unanswered};
+use crate::service::{ENGINE_TIMEOUT, Service, Verb, unanswered};
 use crate::state::claims::Ending;
 
 /// The engine's answers to one request, one for each claim.
@@ -84,7 +82,8 @@ impl Service {
         let ask = Refresh { claim: claim.clone(), ttl: Duration::from_millis(1), raise: None };
         let send = || self.engine.refresh(slice::from_ref(&ask));
         let answers = self.call(Verb::Refresh, [&claim.name].into_iter(), send).await;
-        Ok(answers.only().map_err(not_applied)?.1)
+        // A failed read leaves the request that needed it without effect.
+        Ok(answers.only().map_err(|error| error.with_outcome(Outcome::NotApplied))?.1)
     }
 
     /// Ends claims for their owners.
@@ -180,5 +179,11 @@ impl Service {
             }
             Err(_) => {}
         }
+    }
+
+    /// Must precede each answer that gives a claim a deadline. `first` is the lease's length if it is a short first lease.
+    /// Returns `false` if the claim is being ended, and the answer must say so.
+    pub(crate) fn promise(&self, claim: &ClaimRef, home: &str, first: Option<Duration>) -> bool {
+        home.is_empty() || self.claims.promise(claim, first.map(|first| self.env.now() + first))
     }
 }

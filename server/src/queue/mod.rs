@@ -1,7 +1,8 @@
 //! Joining, renewing and leaving on behalf of callers.
 
-pub(crate) mod forward;
+mod forward;
 pub(crate) mod key;
 pub(crate) mod repeat;
+mod sweep;
 pub(crate) mod terms;
 pub(crate) mod wait;

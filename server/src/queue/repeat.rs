@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use leasehold::remote::wire::{Code, Problem};
-use leasehold::{CAPACITY_MAX, Claim, QueueView, Standing};
+use leasehold::{Claim, QueueView, Standing};
 use leasehold_core::kit::forward::is_same_lock;
 
-use super::key::{OwnClaim, is_at_other_home};
+use super::key::OwnClaim;
 use crate::service::Service;
-use crate::state::claims::Shape;
+use crate::state::claim_id::is_at_other_home;
+use crate::state::claims::{Shape, other_shape};
 
 impl Service {
     /// Whether the engine may have the claim of a request with a key. It changes nothing.
@@ -78,27 +79,6 @@ impl Service {
         let (page, _turn) = read.map_err(|problem| problem.with_outcome(leasehold::Outcome::NotApplied))?;
         Ok(page.queue(&own.claim.name))
     }
-}
-
-/// A failed read leaves the request that needed it without effect.
-pub(crate) fn not_applied(error: leasehold::Error) -> Problem {
-    error.with_outcome(leasehold::Outcome::NotApplied).into()
-}
-
-/// The answer to a key that is repeated with another mode or weight.
-pub(crate) fn other_shape(first: Shape, asked: Shape) -> Problem {
-    let describe = |shape: Shape| match (shape.capacity, shape.weight) {
-        (1, _) => "a mutex".into(),
-        (CAPACITY_MAX, 1) => "a read lock".into(),
-        (CAPACITY_MAX, CAPACITY_MAX) => "a write lock".into(),
-        (capacity, weight) => format!("{weight} of {capacity} permits"),
-    };
-    let detail = format!(
-        "this key was first sent for {}, and now for {}; a claim cannot change, so release it and use a new key",
-        describe(first),
-        describe(asked)
-    );
-    Problem::new(Code::Conflict, detail)
 }
 
 /// The answer to a key whose claim has ended.

@@ -4,7 +4,7 @@ use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::slice;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -14,15 +14,32 @@ use leasehold::engine::Refusal;
 use leasehold::{Manner, Moment, Outcome, Refresh, Standing};
 use leasehold_core::kit::forward::{Admission, Entry, Ticket, is_same_lock, refused};
 use leasehold_core::ledger::QUEUE_CLAIMS_MAX;
+use tokio::sync::{Notify, watch};
 
-use super::key::second_id;
 use super::repeat::spent;
-use crate::service::{ENGINE_TIMEOUT, Service, lock};
+use super::terms::Checked;
+use crate::service::{ENGINE_TIMEOUT, Service};
+use crate::state::claim_id::second_id;
 use crate::state::claims::{Ending, Shape};
-use crate::state::waiters::{End, Status, Waiter, Wanted};
+use crate::state::waiters::{End, Status, Subscription, Waiter};
+use crate::sync::lock;
 
 /// A waiting claim is refreshed this many times in each TTL.
 const REFRESHES: u32 = 3;
+
+/// A claim to wait for.
+pub(crate) struct Wanted {
+    pub(crate) principal: Arc<str>,
+    pub(crate) terms: Checked,
+    /// Whether the caller chose the key. Otherwise no retry can come, and the service withdraws the claim when the request ends.
+    pub(crate) keyed: bool,
+    /// Whether an earlier request, through any replica, may have queued the claim.
+    pub(crate) repeated: bool,
+    /// Whether the request gives up at once if the lock is taken.
+    pub(crate) is_try: bool,
+    pub(crate) portable: bool,
+    pub(crate) separate_kinds: bool,
+}
 
 struct Task<'a> {
     service: &'a Service,
@@ -44,7 +61,35 @@ enum Woken<T> {
     Asked,
 }
 
-pub(crate) async fn run(service: Arc<Service>, waiter: Arc<Waiter>, wanted: Wanted) {
+impl Service {
+    /// Opens a request for a claim, and starts the claim's task unless it is running.
+    pub(crate) fn subscribe(self: &Arc<Self>, wanted: Wanted) -> Subscription {
+        let mut tasks = lock(&self.waiters.tasks);
+        let id = second_id(wanted.terms.claim.id);
+        let asked = if wanted.is_try { Status::Trying } else { Status::Pending };
+        if let Some(waiter) = tasks.get(&id) {
+            // A task leaves the table before it ends, so this never overwrites an end.
+            waiter.status.send_replace(asked);
+            let status = waiter.status.subscribe();
+            waiter.changed.notify_one();
+            return Subscription { waiter: Arc::clone(waiter), status };
+        }
+        let (sender, status) = watch::channel(asked);
+        let waiter = Arc::new(Waiter {
+            name: wanted.terms.claim.name.clone(),
+            status: sender,
+            changed: Notify::new(),
+            cancelled: AtomicBool::new(false),
+            in_backlog: AtomicBool::new(false),
+        });
+        tasks.insert(id, Arc::clone(&waiter));
+        drop(tasks);
+        tokio::spawn(run(Arc::clone(self), Arc::clone(&waiter), wanted));
+        Subscription { waiter, status }
+    }
+}
+
+async fn run(service: Arc<Service>, waiter: Arc<Waiter>, wanted: Wanted) {
     let began = service.env.now();
     let mut task = Task { service: &service, waiter: &waiter, wanted };
     let (Ok(mut end) | Err(mut end)) = task.contend().await;
@@ -71,12 +116,6 @@ pub(crate) async fn run(service: Arc<Service>, waiter: Arc<Waiter>, wanted: Want
     }
     task.unregister(|| true);
     waiter.status.send_replace(Status::Ended(end));
-}
-
-impl From<leasehold::Error> for End {
-    fn from(error: leasehold::Error) -> Self {
-        Self::Failed(error.into())
-    }
 }
 
 impl Task<'_> {
@@ -178,7 +217,7 @@ impl Task<'_> {
             return Err(End::Withdrawn);
         }
         if !portable {
-            service.claims.await_answer(principal, terms.claim.key(), service.env.now());
+            service.claims.await_answer(principal, terms.claim.key(), service.env.now() + ENGINE_TIMEOUT * 2);
         }
         let was_try = self.is_trying();
         let (sent, standing) =

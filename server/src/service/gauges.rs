@@ -7,10 +7,9 @@ use leasehold::metrics::facade::{describe_gauge, gauge, with_local_recorder};
 use metrics_exporter_prometheus::PrometheusBuilder;
 
 use super::Service;
-use super::listing::Snapshot;
 use crate::access::Principal;
-use crate::http::view::is_held;
 use crate::state::jobs::Jobs;
+use crate::state::snapshot::{Snapshot, is_held};
 
 const HOLDERS: &str = "leasehold_service_holders";
 const WAITERS: &str = "leasehold_service_waiters";

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold::{Env, Meta, Moment, Query, QueueView, Result};
-use tokio::sync::Mutex;
+use leasehold::{Meta, Query, Result};
 
 use super::{Service, unanswered};
+use crate::state::history::{INTERVAL, Observation};
+use crate::state::snapshot::Snapshot;
 
 /// The most locks in a snapshot.
 const LOCKS_MAX: usize = 200_000;
@@ -14,54 +15,10 @@ const PAGE: usize = 1000;
 /// How many bytes of owners and payloads a snapshot keeps in full. Later ones are cut to [`SHORT_TEXT_BYTES`].
 const TEXT_BYTES_MAX: usize = 4 << 20;
 const SHORT_TEXT_BYTES: usize = 64;
-/// After a scan, the engine rests for this many times as long as the scan took.
-const REST: u32 = 4;
-
-/// All locks, in the order of their names, including companions.
-pub(crate) struct Snapshot {
-    /// When the scan began.
-    pub(crate) began: Moment,
-    pub(crate) queues: Vec<QueueView>,
-    /// Whether there are more than [`LOCKS_MAX`] locks, and the later names are missing.
-    pub(crate) truncated: bool,
-}
-
-/// The latest result of a scan of the engine.
-pub(crate) struct Cache<T>(Mutex<Option<Scan<T>>>);
-
-struct Scan<T> {
-    began: Moment,
-    ended: Moment,
-    result: Result<Arc<T>>,
-}
-
-impl<T> Cache<T> {
-    pub(crate) fn new() -> Self {
-        Self(Mutex::default())
-    }
-
-    /// The latest result if it is younger than `max_age` or the engine is resting, and otherwise that of `scan`. Errors are cached too.
-    pub(crate) async fn get(
-        &self,
-        env: &Env,
-        max_age: Duration,
-        scan: impl Future<Output = Result<T>>,
-    ) -> Result<Arc<T>> {
-        let mut latest = self.0.lock().await;
-        let began = env.now();
-        let is_fresh =
-            |scan: &&Scan<T>| began.since(scan.ended) < max_age.max(scan.ended.since(scan.began) * REST);
-        if let Some(scan) = latest.as_ref().filter(is_fresh) {
-            return scan.result.clone();
-        }
-        let result = scan.await.map(Arc::new);
-        // A failed scan earns no rest, so that recovery shows at once.
-        let ended = env.now();
-        *latest =
-            Some(Scan { began: if result.is_ok() { began } else { ended }, ended, result: result.clone() });
-        result
-    }
-}
+/// How long one scan serves all open dashboards.
+const SNAPSHOT_AGE: Duration = Duration::from_millis(800);
+/// After a background scan, the sampler rests for this many times as long as the scan took.
+const REST: u32 = 100;
 
 impl Service {
     /// A snapshot, which is usually younger than `max_age`.
@@ -70,7 +27,7 @@ impl Service {
     }
 
     /// Awaits a scan within the engine's timeout. It runs in a task, so that a slow one still completes and serves a later request.
-    pub(crate) async fn detached<T: Send + 'static>(
+    pub(super) async fn detached<T: Send + 'static>(
         &self,
         scan: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
@@ -93,6 +50,36 @@ impl Service {
             if after.is_none() || queues.len() >= LOCKS_MAX {
                 return Ok(Snapshot { began, queues, truncated: after.is_some() });
             }
+        }
+    }
+
+    /// Reads all locks, and adds them to the history.
+    pub(crate) async fn observe(&self) -> Result<Observation> {
+        let snapshot = self.snapshot(if self.scans_are_billed() { INTERVAL } else { SNAPSHOT_AGE }).await?;
+        let observation = Observation { snapshot, backlogs: self.waiters.backlogs() };
+        self.history.record(&observation);
+        Ok(observation)
+    }
+
+    /// Samples contention in the background while requests are open, as those of waiters are. An open dashboard adds its own samples.
+    pub(crate) async fn sample_contention(&self) {
+        let mut pause = INTERVAL;
+        loop {
+            self.env.clock.sleep_until(self.env.now() + pause).await;
+            let began = self.env.now();
+            if self.load.open() > 0 && !self.scans_are_billed() {
+                // A failure leaves a gap. It needs the rest too, because the scan may have timed out.
+                drop(self.observe().await);
+            }
+            pause = (self.env.now().since(began) * REST).max(INTERVAL);
+        }
+    }
+
+    /// A listing reads every tier, including those that no route uses.
+    pub(super) fn scans_are_billed(&self) -> bool {
+        match self.engine.router() {
+            Some(router) => router.tiers().iter().any(|tier| tier.engine.info().scans_are_billed),
+            None => self.engine.info().scans_are_billed,
         }
     }
 }

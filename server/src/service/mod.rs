@@ -1,31 +1,62 @@
 //! The state that all requests share.
 
 mod gauges;
-pub(crate) mod listing;
-pub(crate) mod outage;
+mod health;
+mod jobs;
+mod listing;
+mod outage;
 mod throttle;
+mod turns;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use hashbrown::HashMap;
+use leasehold::remote::wire::Problem;
 use leasehold::{Engine, EngineInfo, Env, Error, ErrorKind, Moment, Name, Outcome, Result, Route};
 use leasehold_core::kit::forward::Limiter;
 use tokio::sync::watch;
 
-use crate::access::Access;
+use crate::access::{Access, Principal};
 use crate::config::Config;
 use crate::state::claims::Claims;
 use crate::state::history::History;
-use crate::state::jobs::Scans;
+use crate::state::jobs::Jobs;
 use crate::state::load::Load;
 use crate::state::metrics::Metrics;
+use crate::state::snapshot::{Cache, Snapshot};
 use crate::state::waiters::Waiters;
-use listing::{Cache, Snapshot};
-use outage::Health;
-use throttle::Throttle;
+use crate::tokens::right::Right;
+use health::Health;
 
 /// How long the engine may take to answer. After that, the outcome of the request is unknown.
 pub(crate) const ENGINE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A kind of request to the engine.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verb {
+    Join,
+    Refresh,
+    Leave,
+    Read,
+    /// A read of many locks, which may need more permissions than locking does.
+    Scan,
+}
+
+impl Verb {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Join => "join",
+            Self::Refresh => "refresh",
+            Self::Leave => "leave",
+            Self::Read | Self::Scan => "inspect",
+        }
+    }
+
+    fn is_read(self) -> bool {
+        matches!(self, Self::Read | Self::Scan)
+    }
+}
 
 pub(crate) struct Service {
     pub(crate) engine: Arc<dyn Engine>,
@@ -41,11 +72,13 @@ pub(crate) struct Service {
     /// By lane.
     health: Vec<Health>,
     pub(crate) waiters: Waiters,
-    pub(crate) listing: Cache<Snapshot>,
-    pub(crate) jobs: Scans,
+    listing: Cache<Snapshot>,
+    /// The latest scan of the jobs for each list of prefixes, so that one team's jobs neither displace nor delay another's.
+    job_scans: Mutex<HashMap<Vec<String>, Arc<Cache<Jobs>>>>,
     pub(crate) metrics: Metrics,
     pub(crate) history: History,
-    pub(crate) throttle: Throttle,
+    /// For each cause of a warning: when it may be logged again, and how many warnings have been omitted since the last one.
+    throttled: Mutex<HashMap<String, (Moment, u64)>>,
     stopping: watch::Sender<bool>,
 }
 
@@ -63,7 +96,6 @@ impl Target<'_> {
 
 impl Service {
     pub(crate) fn new(engine: Arc<dyn Engine>, config: Config) -> Result<Self> {
-        crate::engine::check_all(&*engine)?;
         leasehold_core::kit::forward::disable_local_handoff();
         let env = Env::system();
         let routes = engine.router().map(|router| router.routes()).unwrap_or_default();
@@ -80,11 +112,11 @@ impl Service {
             health: (0..lanes).map(|_| Health::default()).collect(),
             waiters: Waiters::new(engine.info().window),
             listing: Cache::new(),
-            jobs: Scans::default(),
+            job_scans: Mutex::default(),
             metrics: Metrics::new(&engine, &config)?,
             history: History::default(),
             stopping: watch::Sender::new(false),
-            throttle: Throttle::default(),
+            throttled: Mutex::default(),
             access,
             engine,
             env,
@@ -99,8 +131,21 @@ impl Service {
         Ok(Target { route, engine: self.engine.info() })
     }
 
+    /// Checks that a name is valid, that the principal has the right on it, and that it has a route.
+    pub(crate) fn check_name(
+        &self,
+        principal: &Principal,
+        right: Right,
+        name: &str,
+    ) -> Result<Name, Problem> {
+        let name = Name::new(name)?;
+        principal.authorize(right, name.as_str())?;
+        self.target(&name)?;
+        Ok(name)
+    }
+
     /// The health of this name's lane. A request without a name has a lane only if there are no routes.
-    pub(crate) fn health_of(&self, name: Option<&Name>) -> Option<(&Health, Target<'_>)> {
+    fn health_of(&self, name: Option<&Name>) -> Option<(&Health, Target<'_>)> {
         let target = match self.engine.router() {
             Some(_) => self.target(name?).ok()?,
             None => Target { route: None, engine: self.engine.info() },
@@ -156,9 +201,4 @@ impl Service {
 pub(crate) fn unanswered(operation: &'static str) -> Error {
     Error::new(ErrorKind::Unavailable, operation, "the engine did not answer in time; repeat the request")
         .with_outcome(Outcome::Unknown)
-}
-
-/// Locks a table. No code panics between two changes to a table that belong together, so a poisoned one is still valid.
-pub(crate) fn lock<T>(table: &Mutex<T>) -> MutexGuard<'_, T> {
-    table.lock().unwrap_or_else(PoisonError::into_inner)
 }

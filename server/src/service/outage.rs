@@ -1,76 +1,17 @@
 //! Logs each outage of an engine with its causes and its end, and reports a failed reconnection as an outage.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use leasehold::{ClockKind, Error, ErrorKind, Moment, Name, Page, Query, Result};
 use leasehold_core::kit::outage::may_pass;
 use log::Level;
 
-use super::{Service, lock};
+use super::health::{Cause, State};
+use super::{Service, Verb};
+use crate::sync::lock;
 
 /// The shortest time between the starts of two logged outages, so that an engine that fails some requests cannot flood the log.
 const SPACING: Duration = Duration::from_secs(5);
-const CAUSE_PAUSE_MAX: Duration = Duration::from_secs(60);
-
-/// A kind of request to the engine.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verb {
-    Join,
-    Refresh,
-    Leave,
-    Read,
-    /// A read of many locks, which may need more permissions than locking does.
-    Scan,
-}
-
-impl Verb {
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Self::Join => "join",
-            Self::Refresh => "refresh",
-            Self::Leave => "leave",
-            Self::Read | Self::Scan => "inspect",
-        }
-    }
-
-    fn is_read(self) -> bool {
-        matches!(self, Self::Read | Self::Scan)
-    }
-}
-
-/// The health of one lane's engine.
-#[derive(Default)]
-pub(crate) struct Health(Mutex<State>);
-
-#[derive(Default)]
-struct State {
-    /// During an outage: whether a read has failed. A server may answer reads while it refuses claims.
-    outage: Option<bool>,
-    logged: Option<Cause>,
-    began: Option<Moment>,
-    /// When the latest outage began or ended. Requests that were sent earlier prove nothing.
-    changed: Option<Moment>,
-}
-
-/// The cause that was logged last. It can change during an outage, as when a server comes back with another password.
-struct Cause {
-    text: String,
-    at: Moment,
-    /// The time until another cause may be logged. It doubles, because some errors differ for each request.
-    pause: Duration,
-}
-
-impl Cause {
-    /// Whether the error is to be logged as a new cause.
-    fn update(&mut self, error: &Error, now: Moment) -> bool {
-        let is_new = now.since(self.at) >= self.pause && error.to_string() != self.text;
-        if is_new {
-            *self = Self { text: error.to_string(), at: now, pause: (self.pause * 2).min(CAUSE_PAUSE_MAX) };
-        }
-        is_new
-    }
-}
 
 impl Service {
     /// Reads locks from the engine.

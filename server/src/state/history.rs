@@ -7,23 +7,18 @@ use std::time::Duration;
 
 use hashbrown::HashMap;
 use leasehold::remote::wire::millis;
-use leasehold::{Moment, Name, QueueView, Result};
+use leasehold::{Moment, Name, QueueView};
 use serde::Serialize;
 
-use crate::http::view::is_held;
-use crate::service::listing::Snapshot;
-use crate::service::{Service, lock};
+use super::snapshot::{Snapshot, is_held};
+use crate::sync::lock;
 
 /// How long a sample is kept.
 const WINDOW: Duration = Duration::from_secs(600);
 /// There is at most one sample in each interval.
-const INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
 /// The most locks in a sample. Those with the most waiters are kept.
 const SAMPLE_LOCKS_MAX: usize = 1000;
-/// How long one scan serves all open dashboards.
-const SNAPSHOT_AGE: Duration = Duration::from_millis(800);
-/// After a background scan, the sampler rests for this many times as long as the scan took.
-const REST: u32 = 100;
 
 /// The samples, oldest first. They keep the names, so that each principal can be shown only its own.
 #[derive(Default)]
@@ -57,7 +52,7 @@ struct Point {
 /// A snapshot, and the waiters that this replica has not yet sent to the engine.
 pub(crate) struct Observation {
     pub(crate) snapshot: Arc<Snapshot>,
-    backlogs: HashMap<Name, usize>,
+    pub(crate) backlogs: HashMap<Name, usize>,
 }
 
 impl Observation {
@@ -86,7 +81,7 @@ impl Observation {
 
 impl History {
     /// Adds a sample, unless its interval already has one.
-    fn record(&self, observation: &Observation) {
+    pub(crate) fn record(&self, observation: &Observation) {
         let (mut samples, at) = (lock(&self.0), observation.snapshot.began);
         let interval = |at: Moment| u128::from(at.as_nanos()) / INTERVAL.as_nanos();
         if samples.back().is_none_or(|last| interval(last.at) < interval(at)) {
@@ -106,38 +101,6 @@ impl History {
         let samples =
             lock(&self.0).iter().filter(|sample| now.since(sample.at) <= WINDOW).map(point).collect();
         Series { window_ms: millis(WINDOW), interval_ms: millis(INTERVAL), samples }
-    }
-}
-
-impl Service {
-    /// Reads all locks, and adds them to the history.
-    pub(crate) async fn observe(&self) -> Result<Observation> {
-        let snapshot = self.snapshot(if self.scans_are_billed() { INTERVAL } else { SNAPSHOT_AGE }).await?;
-        let observation = Observation { snapshot, backlogs: self.waiters.backlogs() };
-        self.history.record(&observation);
-        Ok(observation)
-    }
-
-    /// Samples contention in the background while requests are open, as those of waiters are. An open dashboard adds its own samples.
-    pub(crate) async fn sample_contention(&self) {
-        let mut pause = INTERVAL;
-        loop {
-            self.env.clock.sleep_until(self.env.now() + pause).await;
-            let began = self.env.now();
-            if self.load.open() > 0 && !self.scans_are_billed() {
-                // A failure leaves a gap. It needs the rest too, because the scan may have timed out.
-                drop(self.observe().await);
-            }
-            pause = (self.env.now().since(began) * REST).max(INTERVAL);
-        }
-    }
-
-    /// A listing reads every tier, including those that no route uses.
-    pub(crate) fn scans_are_billed(&self) -> bool {
-        match self.engine.router() {
-            Some(router) => router.tiers().iter().any(|tier| tier.engine.info().scans_are_billed),
-            None => self.engine.info().scans_are_billed,
-        }
     }
 }
 

@@ -1,29 +1,11 @@
 //! The state of jobs, for the metrics and the dashboard. Principals with the same prefixes share one scan of the engine.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use leasehold::job::{self, History, JobStore, Outlook, Run, unsupported};
-use leasehold::{ErrorKind, Name, Query, Result};
+use leasehold::Name;
+use leasehold::job::{self, History, Outlook, Run};
 
-use crate::access::Principal;
-use crate::service::Service;
-use crate::service::listing::{Cache, Snapshot};
-
-/// The most records in a page of the API.
-pub(crate) const PAGE: usize = 32;
-/// The same for a scan.
-const SCAN_PAGE: usize = 128;
-/// The most jobs in a scan.
-const JOBS_MAX: usize = 10_000;
-/// How long one scan serves.
-const SCAN_AGE: Duration = Duration::from_secs(5);
-const BILLED_SCAN_AGE: Duration = Duration::from_secs(60);
-
-/// The latest scan for each list of prefixes, so that one team's jobs neither displace nor delay another's.
-#[derive(Default)]
-pub(crate) struct Scans(Mutex<HashMap<Vec<String>, Arc<Cache<Jobs>>>>);
+use super::snapshot::Snapshot;
 
 /// A principal's jobs, in the order of their names.
 #[derive(Default)]
@@ -61,7 +43,7 @@ impl Trouble {
 }
 
 impl Job {
-    fn new(name: Name, history: &History, now: Duration) -> Self {
+    pub(crate) fn new(name: Name, history: &History, now: Duration) -> Self {
         Self {
             name,
             last: history.runs().last().cloned(),
@@ -113,64 +95,4 @@ impl Job {
 /// When a run started, since 1970.
 pub(crate) fn started(run: &Run) -> Duration {
     run.started().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
-}
-
-impl Service {
-    pub(crate) fn job_store(&self) -> Result<Arc<dyn JobStore>> {
-        self.engine.jobs().ok_or_else(|| unsupported(self.engine.info()))
-    }
-
-    pub(crate) async fn job_request<T>(&self, request: impl Future<Output = Result<T>>) -> Result<T> {
-        self.in_time("job", request).await?
-    }
-
-    /// The time since 1970.
-    pub(crate) fn wall_time(&self) -> Duration {
-        Duration::from_micros(self.env.clock.wall_micros())
-    }
-
-    /// The latest scan of the principal's prefixes. An engine without job records has no jobs.
-    pub(crate) async fn jobs(self: &Arc<Self>, principal: &Principal) -> Result<Arc<Jobs>> {
-        let mut prefixes = principal.prefixes.clone();
-        prefixes.sort_unstable();
-        prefixes.dedup_by(|later, earlier| later.starts_with(&**earlier));
-        let cache = {
-            let mut scans = self.jobs.0.lock().unwrap_or_else(PoisonError::into_inner);
-            Arc::clone(scans.entry(prefixes.clone()).or_insert_with(|| Arc::new(Cache::new())))
-        };
-        let service = Arc::clone(self);
-        self.detached(async move {
-            let max_age = if service.scans_are_billed() { BILLED_SCAN_AGE } else { SCAN_AGE };
-            cache.get(&service.env, max_age, service.scan_jobs(prefixes)).await
-        })
-        .await
-        .inspect_err(|error| self.warn_throttled("jobs", &format!("cannot list the jobs: {error}")))
-    }
-
-    async fn scan_jobs(&self, prefixes: Vec<String>) -> Result<Jobs> {
-        let mut jobs = Vec::new();
-        for prefix in prefixes {
-            let mut query = Query { prefix, after: None, limit: SCAN_PAGE };
-            loop {
-                if jobs.len() >= JOBS_MAX {
-                    return Ok(Jobs { jobs, truncated: true });
-                }
-                let page = match self
-                    .job_request(async { job::Jobs::list(&*self.job_store()?, &query).await })
-                    .await
-                {
-                    Err(error) if error.kind() == ErrorKind::Unsupported => break,
-                    page => page?,
-                };
-                for (name, history) in page.jobs {
-                    jobs.push(Job::new(name, &history.unwrap_or_default(), self.wall_time()));
-                    // Evaluating many calendars must not delay renewals.
-                    tokio::task::coop::consume_budget().await;
-                }
-                let Some(next) = page.next else { break };
-                query.after = Some(next);
-            }
-        }
-        Ok(Jobs { jobs, truncated: false })
-    }
 }

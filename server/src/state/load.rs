@@ -3,15 +3,12 @@
 use std::sync::{Arc, Mutex};
 
 use hashbrown::HashMap;
-use leasehold::Name;
 use leasehold::remote::wire::{Code, Problem};
 
+use super::turns::Turns;
 use crate::access::Access;
 use crate::config::Limits;
-use crate::service::outage::Verb;
-use crate::service::{ENGINE_TIMEOUT, Service, lock};
-
-use super::turns::{Turn, Turns};
+use crate::sync::lock;
 
 /// A principal may have one full read, one report and 2 MiB of large bodies in progress for each this many connections.
 const CONNECTIONS_PER_TURN: usize = 8192;
@@ -37,9 +34,9 @@ pub(crate) struct Load {
     /// Scrapes and the dashboard's overviews.
     pub(crate) reports: Turns,
     /// By lane, so that an engine that hangs delays no other. With routes, listings have a further entry.
-    reads: Vec<Turns>,
+    pub(crate) reads: Vec<Turns>,
     /// By lane: the claims in batches of joins, and those in other batches, which must not wait for joins.
-    batches: Vec<[Turns; 2]>,
+    pub(crate) batches: Vec<[Turns; 2]>,
 }
 
 #[derive(Default)]
@@ -107,62 +104,5 @@ impl Drop for Admitted<'_> {
         if let Some(own) = open.by_principal.get_mut(self.principal) {
             *own -= 1;
         }
-    }
-}
-
-impl Service {
-    /// Waits for a turn to read one lock, or to list locks if there is no name.
-    pub(crate) async fn read_turn(
-        &self,
-        principal: &Arc<str>,
-        name: Option<&Name>,
-        weight: u32,
-    ) -> Result<Turn, Problem> {
-        let lane = self.lane_of(name).unwrap_or(self.load.reads.len() - 1);
-        self.await_turn(&self.load.reads[lane], principal, weight).await
-    }
-
-    /// Waits for the turn of a read or a report. The refusal is not a 503, because a proxy may then take the replica out of service.
-    pub(crate) async fn await_turn(
-        &self,
-        turns: &Turns,
-        principal: &Arc<str>,
-        weight: u32,
-    ) -> Result<Turn, Problem> {
-        let turn =
-            self.env.clock.in_time(self.env.now() + ENGINE_TIMEOUT, turns.take(principal, weight)).await;
-        turn.ok_or_else(|| {
-            let detail = format!(
-                "`{principal}` has waited too long behind other reads, which are many, slow or not received by their clients; \
-                 retry later, or raise `--max-connections`"
-            );
-            Problem::new(Code::Limit, detail)
-        })
-    }
-
-    /// Waits until a batch for these names may be sent. An empty batch needs no turn.
-    pub(crate) async fn batch_turn(
-        &self,
-        principal: &Arc<str>,
-        verb: Verb,
-        names: Vec<&Name>,
-    ) -> Result<Option<Turn>, Problem> {
-        let Some(lane) = names.first().and_then(|first| self.load.batches.get(self.lane_of(Some(first))?))
-        else {
-            return Ok(None);
-        };
-        let turn = lane[usize::from(verb != Verb::Join)].take(principal, names.len() as u32);
-        let turn = self.env.clock.in_time(self.env.now() + ENGINE_TIMEOUT, turn).await;
-        turn.map(Some).ok_or_else(|| {
-            Problem::new(
-                Code::Unavailable,
-                "the engine has not answered earlier batches in time; repeat the request",
-            )
-        })
-    }
-
-    /// `None` if there are routes, and the name is absent or has none.
-    fn lane_of(&self, name: Option<&Name>) -> Option<usize> {
-        self.engine.router().map_or(Some(0), |router| Some(router.route(name?).ok()?.lane))
     }
 }

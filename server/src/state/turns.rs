@@ -7,7 +7,7 @@ use leasehold::Outcome;
 use leasehold::remote::wire::{Code, Problem};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::service::lock;
+use crate::sync::lock;
 
 /// How many principals can use their whole share at once.
 const SHARES: usize = 4;

@@ -13,9 +13,8 @@ use leasehold::{ClaimId, Moment, Name, Token};
 use leasehold_core::kit::forward::Window;
 use tokio::sync::{Notify, watch};
 
-use crate::queue::key::second_id;
-use crate::queue::terms::Checked;
-use crate::service::{Service, lock};
+use super::claim_id::second_id;
+use crate::sync::lock;
 
 pub(crate) struct Waiters {
     /// Keeps all but a few waiters of each lock away from the engine, in FIFO order.
@@ -68,24 +67,16 @@ pub(crate) enum End {
     Failed(Problem),
 }
 
-/// A claim to wait for.
-pub(crate) struct Wanted {
-    pub(crate) principal: Arc<str>,
-    pub(crate) terms: Checked,
-    /// Whether the caller chose the key. Otherwise no retry can come, and the service withdraws the claim when the request ends.
-    pub(crate) keyed: bool,
-    /// Whether an earlier request, through any replica, may have queued the claim.
-    pub(crate) repeated: bool,
-    /// Whether the request gives up at once if the lock is taken.
-    pub(crate) is_try: bool,
-    pub(crate) portable: bool,
-    pub(crate) separate_kinds: bool,
-}
-
 /// An open request's view of its claim.
 pub(crate) struct Subscription {
-    waiter: Arc<Waiter>,
-    status: watch::Receiver<Status>,
+    pub(crate) waiter: Arc<Waiter>,
+    pub(crate) status: watch::Receiver<Status>,
+}
+
+impl From<leasehold::Error> for End {
+    fn from(error: leasehold::Error) -> Self {
+        Self::Failed(error.into())
+    }
 }
 
 impl Waiter {
@@ -149,33 +140,5 @@ impl Waiters {
             *backlogs.entry(waiter.name.clone()).or_default() += 1;
         }
         backlogs
-    }
-}
-
-impl Service {
-    /// Opens a request for a claim, and starts the claim's task unless it is running.
-    pub(crate) fn subscribe(self: &Arc<Self>, wanted: Wanted) -> Subscription {
-        let mut tasks = lock(&self.waiters.tasks);
-        let id = second_id(wanted.terms.claim.id);
-        let asked = if wanted.is_try { Status::Trying } else { Status::Pending };
-        if let Some(waiter) = tasks.get(&id) {
-            // A task leaves the table before it ends, so this never overwrites an end.
-            waiter.status.send_replace(asked);
-            let status = waiter.status.subscribe();
-            waiter.changed.notify_one();
-            return Subscription { waiter: Arc::clone(waiter), status };
-        }
-        let (sender, status) = watch::channel(asked);
-        let waiter = Arc::new(Waiter {
-            name: wanted.terms.claim.name.clone(),
-            status: sender,
-            changed: Notify::new(),
-            cancelled: AtomicBool::new(false),
-            in_backlog: AtomicBool::new(false),
-        });
-        tasks.insert(id, Arc::clone(&waiter));
-        drop(tasks);
-        tokio::spawn(crate::queue::wait::run(Arc::clone(self), Arc::clone(&waiter), wanted));
-        Subscription { waiter, status }
     }
 }

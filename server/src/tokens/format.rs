@@ -7,8 +7,8 @@ use hashbrown::HashSet;
 use leasehold::Result;
 use serde::{Deserialize, Serialize};
 
+use super::right::Right;
 use super::{Grant, secret};
-use crate::access::Right;
 use crate::config::files::Source;
 
 const VERSION: u64 = 1;

@@ -6,8 +6,8 @@ use leasehold::Name;
 use leasehold::remote::wire::millis;
 use serde::{Serialize, Serializer};
 
+use super::right::Right;
 use super::secret;
-use crate::access::Right;
 
 /// The longest name of a principal, in bytes.
 const NAME_BYTES_MAX: usize = 64;

@@ -17,6 +17,7 @@
 mod edit;
 pub(crate) mod format;
 mod grant;
+pub(crate) mod right;
 pub(crate) mod secret;
 
 use std::path::Path;

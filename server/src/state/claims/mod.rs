@@ -7,14 +7,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hashbrown::{HashMap, HashSet};
+use leasehold::claim::WAITING_TTL_MAX;
 use leasehold::remote::wire::{Code, Problem};
-use leasehold::{Claim, ClaimId, Moment, Token};
+use leasehold::{CAPACITY_MAX, Claim, ClaimId, Moment, Name, Token};
 
-use crate::queue::repeat::other_shape;
-use crate::service::{Service, lock};
+use super::snapshot::Snapshot;
+use crate::sync::lock;
 
-/// The pause between two sweeps for expired claims.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the id of a released or [single-use](Claims::mark_single_use) claim is remembered after its end.
 const SPENT_FOR: Duration = Duration::from_secs(30);
 /// With this many ids remembered, a release adds no more. The end of a single-use claim always does.
@@ -57,7 +56,22 @@ struct Record {
     shape: Option<Shape>,
     /// Whether a client has been [promised](Service::promise) a deadline.
     answered: bool,
-    lapse: Option<provisional::Lapse>,
+    lapse: Option<Lapse>,
+}
+
+/// When a provisional claim ends, unless a client asks for it again.
+struct Lapse {
+    name: Name,
+    at: Moment,
+}
+
+impl Record {
+    /// Notes an answer of the engine. Until a client has been promised a hold, the claim lasts as long as a waiter's place.
+    fn extend_wait(&mut self, now: Moment) {
+        if let Some(lapse) = self.lapse.as_mut().filter(|_| !self.answered) {
+            lapse.at = now + WAITING_TTL_MAX;
+        }
+    }
 }
 
 /// A claim's mode and weight.
@@ -253,26 +267,33 @@ impl Claims {
     pub(crate) fn was_refused(&self, id: ClaimId) -> bool {
         matches!(lock(&self.table).spent.get(&id), Some((_, Ending::Refused)))
     }
+
+    /// Removes the expired records. Returns whether a principal near its limit has asked for a claim since the last call.
+    pub(crate) fn forget_expired(&self, now: Moment) -> bool {
+        lock(&self.table).retain(now, |_, record| record.until > now);
+        std::mem::take(&mut lock(&self.table).needs_room)
+    }
+
+    /// Removes the records of claims that are missing from the snapshot, although the engine confirmed them before the scan began.
+    pub(crate) fn forget_unlisted(&self, snapshot: &Snapshot, now: Moment) {
+        let alive: HashSet<ClaimId> =
+            snapshot.queues.iter().flat_map(|queue| &queue.claims).map(|claim| claim.id).collect();
+        lock(&self.table).retain(now, |id, record| record.confirmed >= snapshot.began || alive.contains(id));
+    }
 }
 
-impl Service {
-    /// Removes expired claims, for as long as the service runs.
-    ///
-    /// A claim that ended through another replica or by hand would count until its TTL. So when a principal near its limit asks
-    /// for more, the table is also compared with the engine's listing.
-    pub(crate) async fn sweep_claims(&self) {
-        loop {
-            self.env.clock.sleep_until(self.env.now() + SWEEP_INTERVAL).await;
-            self.end_lapsed().await;
-            let now = self.env.now();
-            lock(&self.claims.table).retain(now, |_, record| record.until > now);
-            let needs_room = std::mem::take(&mut lock(&self.claims.table).needs_room);
-            if needs_room && let Ok(snapshot) = self.snapshot(SWEEP_INTERVAL).await {
-                let alive: HashSet<ClaimId> =
-                    snapshot.queues.iter().flat_map(|queue| &queue.claims).map(|claim| claim.id).collect();
-                lock(&self.claims.table)
-                    .retain(now, |id, record| record.confirmed >= snapshot.began || alive.contains(id));
-            }
-        }
-    }
+/// The answer to a key that is repeated with another mode or weight.
+pub(crate) fn other_shape(first: Shape, asked: Shape) -> Problem {
+    let describe = |shape: Shape| match (shape.capacity, shape.weight) {
+        (1, _) => "a mutex".into(),
+        (CAPACITY_MAX, 1) => "a read lock".into(),
+        (CAPACITY_MAX, CAPACITY_MAX) => "a write lock".into(),
+        (capacity, weight) => format!("{weight} of {capacity} permits"),
+    };
+    let detail = format!(
+        "this key was first sent for {}, and now for {}; a claim cannot change, so release it and use a new key",
+        describe(first),
+        describe(asked)
+    );
+    Problem::new(Code::Conflict, detail)
 }

@@ -5,44 +5,23 @@
 //! replica may have answered for that.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures_util::{FutureExt, StreamExt, stream};
-use leasehold::claim::WAITING_TTL_MAX;
-use leasehold::{ClaimId, ClaimRef, Leave, Manner, Moment, Name};
+use leasehold::{ClaimId, ClaimRef, Leave, Manner, Moment};
 
-use super::{Claims, Ending, Record};
-use crate::service::{ENGINE_TIMEOUT, Service, lock};
-
-/// How many lapsed claims are removed at once.
-const REMOVALS_IN_FLIGHT: usize = 64;
-
-/// When a provisional claim ends, unless a client asks for it again.
-pub(super) struct Lapse {
-    name: Name,
-    at: Moment,
-}
-
-impl Record {
-    /// Notes an answer of the engine. Until a client has been promised a hold, the claim lasts as long as a waiter's place.
-    pub(super) fn extend_wait(&mut self, now: Moment) {
-        if let Some(lapse) = self.lapse.as_mut().filter(|_| !self.answered) {
-            lapse.at = now + WAITING_TTL_MAX;
-        }
-    }
-}
+use super::{Claims, Ending, Lapse, Record};
+use crate::sync::lock;
 
 impl Claims {
     /// Makes a bound claim provisional before its `join` is sent, so that a grant that no client learns of does not last.
-    pub(crate) fn await_answer(&self, principal: &Arc<str>, claim: ClaimRef, now: Moment) {
+    pub(crate) fn await_answer(&self, principal: &Arc<str>, claim: ClaimRef, until: Moment) {
         let mut table = lock(&self.table);
         let record = table.record(principal, claim.id);
         record.single_use = true;
-        record.lapse = Some(Lapse { name: claim.name, at: now + ENGINE_TIMEOUT * 2 });
+        record.lapse = Some(Lapse { name: claim.name, at: until });
     }
 
     /// With `first_until`, the claim stays provisional until then, unless it was confirmed before. Without it, the claim is confirmed.
-    fn promise(&self, claim: &ClaimRef, first_until: Option<Moment>) -> bool {
+    pub(crate) fn promise(&self, claim: &ClaimRef, first_until: Option<Moment>) -> bool {
         let mut table = lock(&self.table);
         let is_spent = table.spent.contains_key(&claim.id);
         let Some(record) = table.records.get_mut(&claim.id).filter(|_| !is_spent) else { return !is_spent };
@@ -57,7 +36,7 @@ impl Claims {
     }
 
     /// The provisional claims whose time is up. No promise is made for them afterwards.
-    fn take_lapsed(&self, now: Moment) -> Vec<Leave> {
+    pub(crate) fn take_lapsed(&self, now: Moment) -> Vec<Leave> {
         let table = &mut *lock(&self.table);
         let lapsed = |(id, record): (&ClaimId, &mut Record)| {
             let Lapse { name, .. } = record.lapse.take_if(|lapse| lapse.at < now)?;
@@ -68,20 +47,5 @@ impl Claims {
         let leaves: Vec<_> = table.records.iter_mut().filter_map(lapsed).collect();
         table.spent.extend(leaves.iter().map(|leave| (leave.claim.id, (now, Ending::Removed))));
         leaves
-    }
-}
-
-impl Service {
-    /// Removes the provisional claims that have lapsed. After an error, a claim expires with its TTL instead.
-    pub(super) async fn end_lapsed(&self) {
-        let remove = |Leave { claim, manner }| self.remove(claim, manner).map(drop);
-        let lapsed = stream::iter(self.claims.take_lapsed(self.env.now()));
-        lapsed.for_each_concurrent(REMOVALS_IN_FLIGHT, remove).await;
-    }
-
-    /// Must precede each answer that gives a claim a deadline. `first` is the lease's length if it is a short first lease.
-    /// Returns `false` if the claim is being ended, and the answer must say so.
-    pub(crate) fn promise(&self, claim: &ClaimRef, home: &str, first: Option<Duration>) -> bool {
-        home.is_empty() || self.claims.promise(claim, first.map(|first| self.env.now() + first))
     }
 }

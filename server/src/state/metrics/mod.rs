@@ -15,7 +15,7 @@ use leasehold_core::kit::forward::Limiter;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusRecorder};
 
 use crate::config::Config;
-use crate::service::lock;
+use crate::sync::lock;
 use series::GroupSeries;
 
 const HTTP_REQUESTS: &str = "leasehold_service_requests_total";

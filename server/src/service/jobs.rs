@@ -1,0 +1,81 @@
+//! Reads job records from the engine. Principals with the same prefixes share one scan.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold::job::{self, JobStore, unsupported};
+use leasehold::{ErrorKind, Query, Result};
+
+use super::Service;
+use crate::access::Principal;
+use crate::state::jobs::{Job, Jobs};
+use crate::state::snapshot::Cache;
+use crate::sync::lock;
+
+/// The most records in one page of a scan.
+const SCAN_PAGE: usize = 128;
+/// The most jobs in a scan.
+const JOBS_MAX: usize = 10_000;
+/// How long one scan serves.
+const SCAN_AGE: Duration = Duration::from_secs(5);
+const BILLED_SCAN_AGE: Duration = Duration::from_secs(60);
+
+impl Service {
+    pub(crate) fn job_store(&self) -> Result<Arc<dyn JobStore>> {
+        self.engine.jobs().ok_or_else(|| unsupported(self.engine.info()))
+    }
+
+    pub(crate) async fn job_request<T>(&self, request: impl Future<Output = Result<T>>) -> Result<T> {
+        self.in_time("job", request).await?
+    }
+
+    /// The time since 1970.
+    pub(crate) fn wall_time(&self) -> Duration {
+        Duration::from_micros(self.env.clock.wall_micros())
+    }
+
+    /// The latest scan of the principal's prefixes. An engine without job records has no jobs.
+    pub(crate) async fn jobs(self: &Arc<Self>, principal: &Principal) -> Result<Arc<Jobs>> {
+        let mut prefixes = principal.prefixes.clone();
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|later, earlier| later.starts_with(&**earlier));
+        let cache = {
+            let mut scans = lock(&self.job_scans);
+            Arc::clone(scans.entry(prefixes.clone()).or_insert_with(|| Arc::new(Cache::new())))
+        };
+        let service = Arc::clone(self);
+        self.detached(async move {
+            let max_age = if service.scans_are_billed() { BILLED_SCAN_AGE } else { SCAN_AGE };
+            cache.get(&service.env, max_age, service.scan_jobs(prefixes)).await
+        })
+        .await
+        .inspect_err(|error| self.warn_throttled("jobs", &format!("cannot list the jobs: {error}")))
+    }
+
+    async fn scan_jobs(&self, prefixes: Vec<String>) -> Result<Jobs> {
+        let mut jobs = Vec::new();
+        for prefix in prefixes {
+            let mut query = Query { prefix, after: None, limit: SCAN_PAGE };
+            loop {
+                if jobs.len() >= JOBS_MAX {
+                    return Ok(Jobs { jobs, truncated: true });
+                }
+                let page = match self
+                    .job_request(async { job::Jobs::list(&*self.job_store()?, &query).await })
+                    .await
+                {
+                    Err(error) if error.kind() == ErrorKind::Unsupported => break,
+                    page => page?,
+                };
+                for (name, history) in page.jobs {
+                    jobs.push(Job::new(name, &history.unwrap_or_default(), self.wall_time()));
+                    // Evaluating many calendars must not delay renewals.
+                    tokio::task::coop::consume_budget().await;
+                }
+                let Some(next) = page.next else { break };
+                query.after = Some(next);
+            }
+        }
+        Ok(Jobs { jobs, truncated: false })
+    }
+}
