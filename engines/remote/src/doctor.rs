@@ -3,7 +3,7 @@
 use leasehold_core::Result;
 use leasehold_core::examine::Finding;
 
-use crate::connection::transport::Call;
+use crate::connection::call::Call;
 use crate::service::Service;
 use crate::wire;
 

@@ -1,46 +1,22 @@
 //! The public engine and its `EngineInfo`.
 
 use std::fmt;
+use std::future::ready;
 use std::sync::Arc;
-use std::time::Duration;
 
-use leasehold_core::engine::{Alarms, Left, Lifeline, Reach, no_alarms};
+use leasehold_core::engine::{Alarms, Left, Lifeline, no_alarms};
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
-use leasehold_core::route::Router;
+use leasehold_core::route::{Lane, Route, Router, Tier};
 use leasehold_core::{
-    Claim, ClaimRef, Engine, EngineInfo, Env, Error, ErrorKind, Hints, Leave, Page, Query, Refresh, Reply,
-    Result, Standing,
+    Claim, ClaimRef, Engine, EngineInfo, Env, Error, ErrorKind, Guarantee, Hints, Leave, Name, Page, Query,
+    Refresh, Reply, Result, Standing,
 };
 use tokio::runtime::Handle;
 
 use crate::config::Config;
 use crate::service::Service;
-use crate::wire;
-
-/// The defaults that apply until a service has answered: every kind of lock, and the weakest guarantees. An open engine
-/// reports the features and guarantees of the engine behind its service.
-pub fn info() -> EngineInfo {
-    let mut info = EngineInfo::least("leasehold");
-    info.reach = Reach::Network;
-    info.batch_max = wire::BATCH_MAX;
-    info.shared = true;
-    info.at_least = true;
-    info.is_service = true;
-    info
-}
-
-/// What one engine of a service offers to this caller. An older service reports no `costs`.
-pub(crate) fn info_of(
-    engine: &wire::Engine,
-    costs: Option<&wire::Costs>,
-    service: &wire::Info,
-) -> EngineInfo {
-    let mut info = costs.copied().unwrap_or_default().apply_to(engine.apply_to(info()));
-    info.ttl_max = info.ttl_max.min(Duration::from_millis(service.max_ttl_ms));
-    info
-}
 
 /// The engine for a lock service. Clones share their connections and claims.
 #[derive(Clone)]
@@ -126,5 +102,51 @@ impl Engine for Remote {
     fn examine(&self) -> Work<Result<Vec<Finding>>> {
         let service = Arc::clone(&self.0);
         Box::pin(async move { service.examine().await })
+    }
+}
+
+impl Router for Remote {
+    fn route(&self, name: &Name) -> Result<Arc<Route>> {
+        self.0.routes.find(name).cloned()
+    }
+
+    fn connect(&self, name: &Name) -> Work<Result<Arc<Route>>> {
+        Box::pin(ready(self.route(name)))
+    }
+
+    fn require(&self, guarantees: &[Guarantee]) -> Result<()> {
+        self.0.routes.iter().try_for_each(|route| {
+            if !route.connected && !guarantees.is_empty() {
+                let message = "the lock service has not reached this route's engine, so its guarantees are unknown; \
+                               see the service's log, and connect again";
+                return Err(Error::new(ErrorKind::Unavailable, "connect", message).with("route", &route.pattern));
+            }
+            let lacking = guarantees.iter().find_map(|guarantee| route.info.lacks(*guarantee));
+            lacking.map_or(Ok(()), |why| {
+                Err(Error::new(ErrorKind::Unsupported, "connect", why).with("route", &route.pattern))
+            })
+        })
+    }
+
+    fn close(&self) -> Work<()> {
+        Box::pin(ready(()))
+    }
+
+    fn lanes(&self) -> Vec<Lane> {
+        let lane = |route: &Route| Lane { name: route.info.engine.into(), info: route.info.clone() };
+        self.0.routes.iter().map(lane).collect()
+    }
+
+    fn routes(&self) -> Vec<Route> {
+        self.0.routes.iter().cloned().collect()
+    }
+
+    /// The service lists the locks of all its engines together, so it is one tier.
+    fn tiers(&self) -> Vec<Tier> {
+        vec![Tier { name: self.0.info.engine.into(), engine: Arc::new(self.clone()) }]
+    }
+
+    fn lifelines(&self) -> Vec<Lifeline<'_>> {
+        Vec::new()
     }
 }

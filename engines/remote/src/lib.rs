@@ -9,7 +9,9 @@ mod listing;
 mod queue;
 mod records;
 mod service;
+mod sync;
 pub mod wire;
 
 pub use config::Config;
-pub use engine::{Remote, info};
+pub use engine::Remote;
+pub use service::info::info;

@@ -4,12 +4,10 @@ use std::time::Duration;
 
 use leasehold_core::engine::{ClaimView, QueueView};
 use leasehold_core::{Meta, Name, Page, Query, Result, Token};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
+use crate::connection::call::{Call, page_parameters};
 use crate::connection::replica::Answer;
-use crate::connection::transport::Call;
 use crate::service::Service;
-use crate::wire::PAGE_MAX;
 use crate::{error, wire};
 
 /// [`wire::Locks`], with the keys that the public types cannot gain.
@@ -35,19 +33,6 @@ struct Claim {
     claim: wire::Claim,
     #[serde(default)]
     looks_dead: bool,
-}
-
-/// Encodes the value of a query parameter.
-pub(crate) fn encode(text: &str) -> String {
-    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
-}
-
-/// The query string for a page of a listing.
-pub(crate) fn page_parameters(query: &Query) -> String {
-    let (prefix, limit) = (encode(&query.prefix), query.limit.clamp(1, PAGE_MAX));
-    let after =
-        query.after.as_ref().map(|name| format!("&after={}", encode(name.as_str()))).unwrap_or_default();
-    format!("limit={limit}&prefix={prefix}{after}")
 }
 
 impl Service {

@@ -3,10 +3,9 @@
 use leasehold_core::job::{self, JobStore, Records};
 use leasehold_core::{Error, ErrorKind, Name, Query, Result};
 
+use crate::connection::call::{Call, encode, page_parameters};
 use crate::connection::replica::Answer;
-use crate::connection::transport::Call;
 use crate::error::JOB;
-use crate::listing::{encode, page_parameters};
 use crate::service::Service;
 use crate::{error, wire};
 

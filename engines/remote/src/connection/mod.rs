@@ -1,4 +1,5 @@
 //! HTTP requests to the service.
 
+pub(crate) mod call;
 pub(crate) mod replica;
 pub(crate) mod transport;

@@ -13,7 +13,8 @@ use leasehold_core::{Env, Error, Moment, Outcome, Result};
 use serde::de::DeserializeOwned;
 use tokio::sync::{Mutex, Semaphore, watch};
 
-use super::transport::{Call, Transport};
+use super::call::Call;
+use super::transport::Transport;
 use crate::error::Fault;
 use crate::wire::{Code, Problem, State};
 use crate::{error, wire};

@@ -1,7 +1,6 @@
 //! One HTTP request to one address.
 
 use std::net::SocketAddr;
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use hyper::body::Bytes;
@@ -10,43 +9,15 @@ use hyper::{Method, Request, StatusCode};
 use leasehold_core::credentials::Login;
 use leasehold_core::credentials::logins::{Logins, Verdict};
 use leasehold_core::kit::http::{Connector, Pool, Response};
-use leasehold_core::kit::retry::Attempts;
 use leasehold_core::{Env, Error, ErrorKind, Outcome, Result, tls};
-use serde::Serialize;
 
+use super::call::Call;
 use crate::config::{Config, authorization};
 use crate::error;
 use crate::wire::{MISSING_HEADER, Problem};
 
 /// Shorter than the service keeps an idle connection, so that a request rarely meets one that is being closed.
 const IDLE_MAX: Duration = Duration::from_secs(5);
-
-/// A request that may be sent several times.
-pub(crate) struct Call {
-    pub(crate) operation: &'static str,
-    path: String,
-    body: Option<Bytes>,
-    pub(crate) attempts: Attempts,
-    /// The positions of the claims that a leave has found missing.
-    pub(crate) missing: OnceLock<Vec<usize>>,
-}
-
-impl Call {
-    pub(crate) fn get(operation: &'static str, path: impl Into<String>) -> Self {
-        Self {
-            operation,
-            path: path.into(),
-            body: None,
-            attempts: Attempts::default(),
-            missing: OnceLock::new(),
-        }
-    }
-
-    pub(crate) fn post(operation: &'static str, path: &str, body: &impl Serialize) -> Self {
-        let body = serde_json::to_vec(body).expect("the wire types have only strings, numbers and lists");
-        Self { body: Some(body.into()), ..Self::get(operation, path) }
-    }
-}
 
 /// What all connections to the service share.
 pub(crate) struct Transport {

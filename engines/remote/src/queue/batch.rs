@@ -2,70 +2,32 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold_core::Result;
-use serde::Serialize;
+use leasehold_core::{Batch, Reply, Result};
 
 use super::delivery::deliver;
 use super::homes::SLOW;
-use super::join::{FIRST_TTL, is_long};
+use super::request::{Answered, Item, Request};
 use crate::connection::replica::Replica;
-use crate::connection::transport::Call;
+use crate::error;
 use crate::service::Service;
-use crate::wire::{BATCH_MAX, State};
-use crate::{error, wire};
-
-/// The request for one claim. The requests of one call are all of one kind.
-#[derive(Clone, Serialize)]
-#[serde(untagged)]
-pub(crate) enum Request {
-    Join(wire::Join),
-    Try(wire::Join),
-    Refresh(wire::Refresh),
-    Leave(wire::Leave),
-}
-
-/// A request and its destination, or why it is not sent.
-pub(crate) type Item = Result<(Arc<Replica>, Request)>;
-
-/// A state, which is a [`State::Error`] only for a try that found the lock busy, and for a leave that found its claim missing.
-pub(crate) type Answered = Result<State>;
-
-impl Request {
-    pub(crate) fn renewal_ttl(&self) -> Option<Duration> {
-        match self {
-            Self::Refresh(refresh) => Some(Duration::from_millis(refresh.ttl_ms)),
-            _ => None,
-        }
-    }
-
-    pub(crate) fn operation(&self) -> &'static str {
-        match self {
-            Self::Join(_) | Self::Try(_) => "join",
-            Self::Refresh(_) => "refresh",
-            Self::Leave(_) => "leave",
-        }
-    }
-
-    pub(crate) fn call(batch: &[&Self]) -> Call {
-        let operation = batch[0].operation();
-        let is_long = |request: &&Self| matches!(request, Self::Join(join) | Self::Try(join) if is_long(Duration::from_millis(join.ttl_ms)));
-        // An older service ignores these options. It queues a try, which the client then withdraws.
-        let options = [
-            batch.iter().any(is_long).then(|| format!("first_ttl_ms={}", wire::millis(FIRST_TTL))),
-            matches!(batch[0], Self::Try(_)).then(|| "try=true".to_owned()),
-        ];
-        let mut path = format!("/v1/batch/{operation}");
-        for (separator, option) in ['?', '&'].into_iter().zip(options.into_iter().flatten()) {
-            path += &format!("{separator}{option}");
-        }
-        Call::post(operation, &path, &wire::Batch { claims: batch.to_vec() })
-    }
-}
+use crate::wire::BATCH_MAX;
 
 impl Service {
+    /// Runs a request in its own task, so that it goes on, and frees its turn, when the reply is dropped or no longer polled.
+    pub(crate) fn spawn<T: Clone + Send + 'static>(
+        &self,
+        operation: &'static str,
+        count: usize,
+        request: impl Future<Output = Batch<Result<T>>> + Send + 'static,
+    ) -> Reply<T> {
+        let task = self.runtime.spawn(request);
+        Reply::later(async move {
+            task.await.unwrap_or_else(|_| Batch::from_elem(Err(error::runtime_ended(operation)), count))
+        })
+    }
+
     /// Returns one answer for each item, in order.
     pub(crate) async fn send(self: &Arc<Self>, items: &[Item]) -> Vec<Answered> {
         let mut groups: Vec<(&Arc<Replica>, Vec<usize>, Vec<&Request>)> = Vec::new();

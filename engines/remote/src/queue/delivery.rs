@@ -6,11 +6,11 @@ use std::time::Duration;
 use leasehold_core::{Error, Moment, Outcome, Result};
 use tokio::sync::Notify;
 
-use super::batch::{Answered, Request};
+use super::request::{Answered, Request};
+use crate::connection::call::Call;
 use crate::connection::replica::Replica;
-use crate::connection::transport::Call;
 use crate::error::Fault;
-use crate::service::lock;
+use crate::sync::lock;
 use crate::wire::{Code, State};
 use crate::{error, wire};
 

@@ -3,22 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::client::TTL_DEFAULT;
 use leasehold_core::engine::Refusal;
 use leasehold_core::{Batch, Claim, ClaimRef, Outcome, Refresh, Reply, Result, Standing, Token};
 
-use super::batch::{Answered, Item, Request};
+use super::homes::SLOW;
+use super::request::{Answered, FIRST_TTL, Item, Request, is_long};
 use crate::service::Service;
 use crate::wire::{Code, State};
 use crate::{error, wire};
-
-/// The first lease of a hold whose TTL is [long](is_long). A `join` that arrives after its client has gone blocks the lock only this long.
-pub(crate) const FIRST_TTL: Duration = Duration::from_secs(5);
-
-/// Whether a TTL is worth the second request that a short first lease needs.
-pub(crate) fn is_long(ttl: Duration) -> bool {
-    ttl > TTL_DEFAULT
-}
 
 impl Service {
     pub(crate) fn join(self: &Arc<Self>, claims: &[Claim], is_try: bool) -> Reply<Standing> {
@@ -46,6 +38,42 @@ impl Service {
             }
             answers
         })
+    }
+
+    /// Sends joins. A bound claim that its home has failed without any effect goes on to the next home.
+    async fn send_joins(self: &Arc<Self>, mut items: Vec<Item>, claims: &[&ClaimRef]) -> Vec<Answered> {
+        let mut answers = self.send(&items).await;
+        for _ in 1..self.transport.addresses.len() {
+            let (until, mut moved) = (self.env().now() + SLOW, Vec::new());
+            for (index, item) in items.iter_mut().enumerate() {
+                let (Ok((home, Request::Join(join) | Request::Try(join))), Err(error)) =
+                    (&mut *item, &answers[index])
+                else {
+                    continue;
+                };
+                if home.home.is_empty() || error.outcome() != Outcome::NotApplied || error::is_refusal(error)
+                {
+                    continue;
+                }
+                drop(self.env().clock.in_time(until, home.replacing.lock()).await);
+                if let Ok((next, _)) = self.place(&claims[index].name)
+                    && next.home != home.home
+                    && self.claims.relocate(claims[index], &next)
+                {
+                    join.home.clone_from(&next.home);
+                    *home = next;
+                    moved.push((index, item.clone()));
+                }
+            }
+            if moved.is_empty() {
+                break;
+            }
+            let (indices, again): (Vec<usize>, Vec<Item>) = moved.into_iter().unzip();
+            for (index, answer) in indices.into_iter().zip(Box::pin(self.send(&again)).await) {
+                answers[index] = answer;
+            }
+        }
+        answers
     }
 
     /// Extends the short first leases among the answers to a `join`. Where that fails, the first lease stands.
@@ -92,19 +120,6 @@ impl Service {
         self.spawn("refresh", asks.len(), async move {
             let answers = service.send(&items).await.into_iter().zip(&asks);
             answers.map(|(answer, ask)| service.standing("refresh", &ask.claim, answer)).collect()
-        })
-    }
-
-    /// Runs a request in its own task, so that it goes on, and frees its turn, when the reply is dropped or no longer polled.
-    pub(crate) fn spawn<T: Clone + Send + 'static>(
-        &self,
-        operation: &'static str,
-        count: usize,
-        request: impl Future<Output = Batch<Result<T>>> + Send + 'static,
-    ) -> Reply<T> {
-        let task = self.runtime.spawn(request);
-        Reply::later(async move {
-            task.await.unwrap_or_else(|_| Batch::from_elem(Err(error::runtime_ended(operation)), count))
         })
     }
 

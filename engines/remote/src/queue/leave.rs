@@ -7,11 +7,10 @@ use futures_util::future::join_all;
 use leasehold_core::engine::Left;
 use leasehold_core::{Batch, Leave, Manner, Outcome, Reply, Result};
 
-use super::batch::{Item, Request};
+use super::request::{Item, Request};
+use crate::connection::call::{Call, encode};
 use crate::connection::replica::{Answer, Replica};
-use crate::connection::transport::Call;
 use crate::error::Fault;
-use crate::listing::encode;
 use crate::service::Service;
 use crate::wire::{Code, State};
 use crate::{error, wire};

@@ -5,4 +5,5 @@ mod delivery;
 mod homes;
 mod join;
 mod leave;
+mod request;
 mod watch;

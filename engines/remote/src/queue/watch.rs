@@ -8,8 +8,8 @@ use leasehold_core::kit::backoff::Backoff;
 use leasehold_core::{ClaimRef, Hint, Hints, Moment, Token};
 use tokio::sync::watch;
 
+use crate::connection::call::Call;
 use crate::connection::replica::Replica;
-use crate::connection::transport::Call;
 use crate::service::Service;
 use crate::wire;
 use crate::wire::WAIT_MAX;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use hashbrown::HashMap;
 use leasehold_core::{Claim, ClaimId, ClaimRef, Moment};
 
-use super::lock;
 use crate::connection::replica::Replica;
+use crate::sync::lock;
 
 /// The table is swept when it has doubled, but not below this size.
 const SWEEP_MIN: usize = 64;

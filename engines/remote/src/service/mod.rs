@@ -1,9 +1,10 @@
 //! The state that all requests share.
 
 mod claims;
+pub(crate) mod info;
 mod routes;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use leasehold_core::kit::releases::Releases;
 use leasehold_core::{EngineInfo, Env, Name, Result};
@@ -11,10 +12,13 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use crate::config::Config;
+use crate::connection::call::Call;
 use crate::connection::replica::Replica;
-use crate::connection::transport::{Call, Transport};
+use crate::connection::transport::Transport;
+use crate::sync::lock;
 use crate::wire;
 use claims::Claims;
+use info::info_of;
 use routes::Routes;
 
 /// The most long polls. Each needs a connection, and further waiters find their turn when they renew their place.
@@ -43,7 +47,7 @@ impl Service {
         let any = Arc::new(Replica::new(&transport, String::new(), 0));
         let wire::Description { info: described, costs, route_costs } =
             any.request(&Call::get("connect", "/v1/info")).await?;
-        let mut info = crate::engine::info_of(&described.engine, Some(&costs), &described);
+        let mut info = info_of(&described.engine, Some(&costs), &described);
         info.warnings.extend_from_slice(&config.warnings);
         let routes = Routes::new(&described, &route_costs)?;
         let lane = |info: &EngineInfo| {
@@ -80,9 +84,4 @@ impl Service {
         let replica = Arc::clone(&lock(&self.lanes[route.map_or(0, |route| route.lane)]));
         Ok((replica, route.is_some_and(|route| route.fencing_required)))
     }
-}
-
-/// No code panics between two changes that belong together, so a poisoned value is still valid.
-pub(crate) fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
-    value.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,15 +1,12 @@
 //! The routes of a service that has a configuration file. The client applies their rules before it sends a claim.
 
-use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::engine::Lifeline;
-use leasehold_core::kit::Work;
-use leasehold_core::route::{Lane, Route, Router, Tier};
-use leasehold_core::{Error, ErrorKind, Guarantee, Name, Pattern, Result};
+use leasehold_core::route::Route;
+use leasehold_core::{Error, ErrorKind, Name, Pattern, Result};
 
-use crate::engine::{Remote, info_of};
+use super::info::info_of;
 use crate::{error, wire};
 
 /// In the order of matching. Each route is a lane, so that an engine that hangs behind the service delays no other route.
@@ -49,51 +46,5 @@ impl Routes {
             );
             Error::new(ErrorKind::InvalidInput, "route", message)
         })
-    }
-}
-
-impl Router for Remote {
-    fn route(&self, name: &Name) -> Result<Arc<Route>> {
-        self.0.routes.find(name).cloned()
-    }
-
-    fn connect(&self, name: &Name) -> Work<Result<Arc<Route>>> {
-        Box::pin(ready(self.route(name)))
-    }
-
-    fn require(&self, guarantees: &[Guarantee]) -> Result<()> {
-        self.0.routes.iter().try_for_each(|route| {
-            if !route.connected && !guarantees.is_empty() {
-                let message = "the lock service has not reached this route's engine, so its guarantees are unknown; \
-                               see the service's log, and connect again";
-                return Err(Error::new(ErrorKind::Unavailable, "connect", message).with("route", &route.pattern));
-            }
-            let lacking = guarantees.iter().find_map(|guarantee| route.info.lacks(*guarantee));
-            lacking.map_or(Ok(()), |why| {
-                Err(Error::new(ErrorKind::Unsupported, "connect", why).with("route", &route.pattern))
-            })
-        })
-    }
-
-    fn close(&self) -> Work<()> {
-        Box::pin(ready(()))
-    }
-
-    fn lanes(&self) -> Vec<Lane> {
-        let lane = |route: &Route| Lane { name: route.info.engine.into(), info: route.info.clone() };
-        self.0.routes.iter().map(lane).collect()
-    }
-
-    fn routes(&self) -> Vec<Route> {
-        self.0.routes.iter().cloned().collect()
-    }
-
-    /// The service lists the locks of all its engines together, so it is one tier.
-    fn tiers(&self) -> Vec<Tier> {
-        vec![Tier { name: self.0.info.engine.into(), engine: Arc::new(self.clone()) }]
-    }
-
-    fn lifelines(&self) -> Vec<Lifeline<'_>> {
-        Vec::new()
     }
 }

@@ -1,0 +1,31 @@
+//! The engine's features and guarantees, as the service describes them.
+
+use std::time::Duration;
+
+use leasehold_core::EngineInfo;
+use leasehold_core::engine::Reach;
+
+use crate::wire;
+
+/// The defaults that apply until a service has answered: every kind of lock, and the weakest guarantees. An open engine
+/// reports the features and guarantees of the engine behind its service.
+pub fn info() -> EngineInfo {
+    let mut info = EngineInfo::least("leasehold");
+    info.reach = Reach::Network;
+    info.batch_max = wire::BATCH_MAX;
+    info.shared = true;
+    info.at_least = true;
+    info.is_service = true;
+    info
+}
+
+/// What one engine of a service offers to this caller. An older service reports no `costs`.
+pub(super) fn info_of(
+    engine: &wire::Engine,
+    costs: Option<&wire::Costs>,
+    service: &wire::Info,
+) -> EngineInfo {
+    let mut info = costs.copied().unwrap_or_default().apply_to(engine.apply_to(info()));
+    info.ttl_max = info.ttl_max.min(Duration::from_millis(service.max_ttl_ms));
+    info
+}
