@@ -1,4 +1,4 @@
-//! Opens the engine behind the service, and refuses those that would free a remote holder's lock early.
+//! Opens the engine behind the service, and rejects engines that would free a remote holder's lock early.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,13 +40,14 @@ pub async fn open_with(url: &str, credentials: Credentials) -> Result<Arc<dyn En
                 .map_err(|problems| Problem::error(&problems))?;
             leasehold::tiers::open(file.config, Arc::new(connector), Env::system())
         }
-        // The connector refuses a callback for a configuration.
+        // A `config:` URL with a credentials callback also ends up here, and the connector rejects it.
         _ => connector.open_with(url, credentials).await,
     }
 }
 
 impl Service {
-    /// Connects to the engines of all routes, so that `/v1/info` has their own guarantees and warnings.
+    /// Connects to the engines of all routes, so that `/v1/info` reports their actual guarantees and warnings instead of
+    /// defaults.
     pub(crate) async fn connect_routes(&self) -> Result<()> {
         match self.engine.router() {
             Some(router) => self.in_time("connect", router.connect_all()).await?,
@@ -54,7 +55,8 @@ impl Service {
         }
     }
 
-    /// Retries the routes that were not usable at the start. It never resolves.
+    /// Keeps trying to connect the routes that were not usable at startup. The future never resolves, even after they have
+    /// connected.
     pub(crate) async fn keep_connecting_routes(&self) {
         while self.connect_routes().await.is_err() {
             self.env.clock.sleep_until(self.env.now() + RECONNECT_INTERVAL).await;
@@ -94,7 +96,7 @@ fn check(info: &EngineInfo) -> Result<()> {
     Err(Error::new(ErrorKind::Unsupported, "serve", message))
 }
 
-/// Refuses an unsuitable engine before it is opened.
+/// A connector that rejects an unsuitable engine before opening it.
 struct ServiceConnector(UrlConnector);
 
 impl Connector for ServiceConnector {
@@ -108,7 +110,7 @@ impl Connector for ServiceConnector {
     }
 
     fn open_with(&self, url: &str, credentials: Credentials) -> Work<Result<Arc<dyn Engine>>> {
-        // An invalid URL is left to `open_with`, because a callback can make it valid.
+        // If the URL cannot be described, `open_with` decides, because a credentials callback can make the URL valid.
         let suitable = self.0.describe(url).map_or(Ok(()), |info| check(&info));
         let opening = self.0.open_with(url, credentials);
         Box::pin(async move {

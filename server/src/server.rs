@@ -49,8 +49,8 @@ impl Server {
     /// The engine is never dropped, even after the server has stopped or panicked: dropping an engine with sessions would close
     /// them, and free locks that remote holders still count on.
     ///
-    /// It [turns off local handoff](leasehold_core::kit::forward::disable_local_handoff) for the whole process, so the engine may
-    /// have been opened with it.
+    /// This method [turns off local handoff](leasehold_core::kit::forward::disable_local_handoff) for the whole process, so it is
+    /// safe to pass an engine that was opened while local handoff was on.
     ///
     /// # Errors
     /// If the engine, the settings or the address cannot be used.
@@ -71,7 +71,7 @@ impl Server {
         Ok(Self { service, listener, address, tls })
     }
 
-    /// The address that it listens on.
+    /// The address that the server listens on.
     pub fn address(&self) -> SocketAddr {
         self.address
     }

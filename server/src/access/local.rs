@@ -1,5 +1,5 @@
-//! Keeps a service without tokens to the programs on its own machine. Listening on loopback is not enough, because browsers and
-//! proxies make requests for others.
+//! Restricts a service without tokens to the programs on its own machine. Listening on loopback is not enough, because a local
+//! browser or proxy can send requests on behalf of remote parties.
 
 use std::net::IpAddr;
 
@@ -22,7 +22,7 @@ pub(super) fn check(headers: &HeaderMap) -> Result<(), Problem> {
         // A web page can make its own domain resolve to a loopback address (DNS rebinding).
         "a `Host` other than `localhost` or a loopback address; use one of those in the URL, or start it with `--tokens FILE`"
     } else if !text("origin").is_none_or(is_own)
-        // Browsers send no `Origin` for an image or a link.
+        // `Sec-Fetch-Site` is checked too, because browsers send no `Origin` for an image or a link.
         || !matches!(text("sec-fetch-site"), None | Some("same-origin" | "none"))
     {
         "requests from the pages of other sites; open the URL directly"

@@ -1,4 +1,5 @@
-//! Finds the principal of a request.
+//! Finds the principal of a request. [`principal`] checks a principal's rights, and [`local`] protects a service that has no
+//! tokens.
 
 mod local;
 mod principal;
@@ -17,11 +18,12 @@ use crate::tokens::{format, secret};
 
 pub(crate) use principal::Principal;
 
-/// The principals by the hashes of their bearer tokens. The time of a lookup can reveal only a hash, which is of no use to a caller.
+/// The principals, keyed by the hashes of their bearer tokens. The lookup need not take constant time: its timing can reveal only
+/// a hash, and a caller cannot authenticate with a hash.
 type Principals = HashMap<String, Arc<Principal>>;
 
 pub(crate) enum Access {
-    /// There is no tokens file, and every program on this machine is this principal.
+    /// There is no tokens file, so every program on this machine is treated as this one principal.
     Local(Arc<Principal>),
     Tokens(Reloaded<Principals>),
 }

@@ -10,7 +10,7 @@ use crate::tokens::right::Right;
 
 #[derive(Debug)]
 pub(crate) struct Principal {
-    /// Part of each claim's id, so that a principal reaches only its own claims.
+    /// The name is hashed into each claim's id, so that a principal can renew or release only its own claims.
     pub(crate) name: Arc<str>,
     pub(crate) rights: Vec<Right>,
     /// The empty prefix allows all names.
@@ -26,7 +26,7 @@ impl From<Grant> for Principal {
 }
 
 impl Principal {
-    /// Every caller of a service without tokens.
+    /// The principal of every caller if the service has no tokens.
     pub(crate) fn anonymous() -> Self {
         Self {
             name: "anonymous".into(),

@@ -16,9 +16,9 @@ use serde::{Deserialize, Serialize};
 use super::hold::Lease;
 use crate::http::extract::{Body, Caller, Params};
 use crate::http::reply::Failure;
-use crate::queue::repeat::spent;
+use crate::queue::repeat::gone;
 use crate::queue::terms::{Terms, check_wait, invalid};
-use crate::queue::wait::Wanted;
+use crate::queue::wait::Wait;
 use crate::service::{ENGINE_TIMEOUT, Service, unanswered};
 use crate::state::claims::Shape;
 use crate::state::waiters::{End, Status, Subscription};
@@ -167,21 +167,23 @@ pub(super) async fn acquire(
     let terms = service.check_terms(&principal, &own, terms)?;
     let repeated = keyed && service.is_repeated(&own, &terms.claim).await?;
     let (portable, home) = (own.home.is_empty(), own.home.to_owned());
-    // The engine would grant an abandoned try its whole minimum hold, and no replica may remove a portable claim that has a key.
-    let is_risky = !gives_up && portable && !repeated && wait.is_zero() && !terms.claim.at_least.is_zero();
-    if is_risky && let Some(ahead) = service.claims_ahead(&own, &terms.claim).await? {
+    // A request that does not wait and has a minimum hold is not queued if the lock is taken. Its client may never return, and
+    // the engine would then grant the abandoned claim its whole minimum hold. No replica could undo that, because a replica never
+    // removes a portable claim whose key the caller chose.
+    let read_first = !gives_up && portable && !repeated && wait.is_zero() && !terms.claim.at_least.is_zero();
+    if read_first && let Some(ahead) = service.claims_ahead(&own, &terms.claim).await? {
         return Ok(
             (StatusCode::ACCEPTED, Json(Acquired::Queued { home, ahead, place_ms: 0 })).into_response()
         );
     }
     let until = received + wait + WAITING_TTL_MAX;
     service.claims.admit(&principal.name, own.claim.id, Shape::of(&terms.claim), until)?;
-    let asked =
-        Asked { name: own.claim.name, key, keyed, gives_up, home, first: terms.first, received, wait };
+    let context =
+        Context { name: own.claim.name, key, keyed, gives_up, home, first: terms.first, received, wait };
     let (principal, separate_kinds) = (Arc::clone(&principal.name), own.target.info().separate_kinds);
     let is_try = gives_up && wait.is_zero();
     let mut subscription =
-        service.subscribe(Wanted { principal, terms, keyed, repeated, is_try, portable, separate_kinds });
+        service.subscribe(Wait { principal, terms, keyed, repeated, is_try, portable, separate_kinds });
     let mut status = poll(&service, &mut subscription, received + wait, gives_up && !is_try).await;
     if !keyed && matches!(status, Status::Queued { .. }) {
         status = subscription.cancel().await;
@@ -189,13 +191,13 @@ pub(super) async fn acquire(
     let is_granted = matches!(status, Status::Ended(End::Held { .. }));
     if gives_up || is_granted {
         let until = if gives_up && !is_try { received + wait } else { Moment::NEVER };
-        service.limiter(&asked.name).call_ended(&asked.name, received, until, is_granted);
+        service.limiter(&context.name).call_ended(&context.name, received, until, is_granted);
     }
-    Ok(answer(&service, asked, status)?)
+    Ok(respond(&service, context, status)?)
 }
 
-/// What the answer needs to know about its request.
-struct Asked {
+/// The details of a request that are needed to build its response.
+struct Context {
     name: Name,
     key: String,
     keyed: bool,
@@ -206,29 +208,30 @@ struct Asked {
     wait: Duration,
 }
 
-fn answer(service: &Service, asked: Asked, status: Status) -> Result<Response, Problem> {
-    let Asked { name, key, keyed, gives_up, home, first, received, wait } = asked;
+fn respond(service: &Service, context: Context, status: Status) -> Result<Response, Problem> {
+    let Context { name, key, keyed, gives_up, home, first, received, wait } = context;
     let now = service.env.now();
     match status {
         Status::Ended(End::Held { id, token, sent, ttl }) => {
             if !service.promise(&ClaimRef { name, id }, &home, first) {
-                return Err(spent());
+                return Err(gone());
             }
             let waited = sent.since(received);
-            // A repeated request may get the answer to a request that was sent before it came, and with other terms.
+            // A repeated request may be served by an engine request that was sent before it arrived, and with other terms. So the
+            // TTL is reduced by the time in between, and capped at this request's first lease.
             let ttl = ttl.saturating_sub(received.since(sent)).min(first.unwrap_or(Duration::MAX));
             let Lease { ttl_ms, renew_in_ms } = Lease::new(ttl);
             let waited_ms = millis(waited.saturating_sub(drift(waited)));
             Ok(Json(Acquired::Held { key, home, token: token.get(), waited_ms, ttl_ms, renew_in_ms })
                 .into_response())
         }
-        Status::Queued { ahead, since, place } => {
-            let place_ms = millis((since.unwrap_or(now) + place).since(now));
+        Status::Queued { ahead, since, ttl } => {
+            let place_ms = millis((since.unwrap_or(now) + ttl).since(now));
             Ok((StatusCode::ACCEPTED, Json(Acquired::Queued { home, ahead, place_ms })).into_response())
         }
-        Status::Ended(End::Withdrawn) if keyed => Err(spent()),
-        // Another request with the same key has given up.
-        Status::Ended(End::Busy) if keyed && (!gives_up || now < received + wait) => Err(spent()),
+        Status::Ended(End::Withdrawn) if keyed => Err(gone()),
+        // This request did not give up itself, so another request with the same key has ended the claim.
+        Status::Ended(End::Busy) if keyed && (!gives_up || now < received + wait) => Err(gone()),
         Status::Ended(End::Busy | End::Withdrawn) => Err(gave_up(service, &name, wait, now.since(received))),
         Status::Ended(End::Failed(problem)) => Err(problem),
         Status::Pending | Status::Trying => Err(unanswered("lock").into()),
@@ -247,16 +250,17 @@ async fn poll(
     {
         return ended;
     }
-    // A poll ends early if the service is stopping, and the caller then continues at another replica.
+    // Gives up only if the wait is really over. A poll also ends early when the service is stopping, and the caller then
+    // continues to wait at another replica.
     if ends_with_try && until <= service.env.now() {
         subscription.give_up();
     }
-    // The task may first wait for its turn at the engine, and then for the answer.
+    // Allows two timeouts, because the task may first wait for the limiter and then for the engine's reply.
     let give_up = service.env.now() + ENGINE_TIMEOUT * 2;
     service.env.clock.in_time(give_up, subscription.answered()).await.unwrap_or(Status::Pending)
 }
 
-/// The answer to a request that gives up without the lock.
+/// The error for a request that gives up without the lock. It also records the outcome in the metrics.
 fn gave_up(service: &Service, name: &Name, wait: Duration, waited: Duration) -> Problem {
     if waited < wait {
         service.metrics.wait_ended(name, "withdrawn", waited);

@@ -74,7 +74,7 @@ pub(super) async fn unlock(
     let (claim, force) = (ClaimRef { name, id: holder.id }, request.force.unwrap_or_default());
     let audit = Audit::begin(&service, "unlock", &principal, &claim, Some(&holder), force);
     let left = audit.end(end_hold(&service, claim, &holder, force).await)?;
-    // Rounded up, because these are upper bounds.
+    // Rounds up to the next millisecond, because these durations are upper bounds.
     let at_most = |span: Duration| known_millis(span).map(|span_ms| span_ms.saturating_add(1));
     Ok(Json(Unlocked {
         manner: manner_word(force),
@@ -85,7 +85,8 @@ pub(super) async fn unlock(
     }))
 }
 
-/// The request keeps one turn for all its reads, so that it cannot be refused halfway.
+/// Reads the lock's claims without taking a turn. The handler keeps one turn for all its reads, so that the request cannot be
+/// rejected for load halfway through.
 async fn read_claims(service: &Service, name: &Name) -> Result<Vec<ClaimView>> {
     let queue = service.inspect(Query::exactly(name)).await?.queue(name);
     Ok(queue.map(|queue| queue.claims).unwrap_or_default())
@@ -103,7 +104,8 @@ async fn find_holder(service: &Service, name: &Name, token: u64) -> Result<Claim
     })
 }
 
-/// Returns how long the holder may count on its lease. It revokes first, so that no renewal can extend that time.
+/// Revokes the hold, and evicts it too if `force` is set. Returns how long the holder may still rely on its lease. That time is
+/// read after the revocation, so that no renewal can extend it.
 async fn end_hold(service: &Service, claim: ClaimRef, holder: &ClaimView, force: bool) -> Result<Duration> {
     service.remove(claim.clone(), Manner::Revoke).await?;
     // The hold is revoked by now, so no later error may say that nothing was applied.
@@ -143,7 +145,7 @@ pub(super) async fn remove(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// [`ClaimId`]'s own parser also accepts a sign.
+/// Parses a claim id. It rejects a leading `+`, which [`ClaimId`]'s own parser accepts.
 fn parse_id(text: &str) -> Result<ClaimId, Problem> {
     let id = text.parse().ok().filter(|_| !text.starts_with('+'));
     id.ok_or_else(|| {
@@ -155,7 +157,7 @@ const fn manner_word(force: bool) -> &'static str {
     if force { "evict" } else { "revoke" }
 }
 
-/// One line of the log. It is written on drop, so that a request that is cut off by the end of the service is logged too.
+/// One line of the audit log. It is written on drop, so that a request is logged even if a shutdown interrupts it.
 struct Audit<'a> {
     service: &'a Service,
     action: String,

@@ -1,4 +1,4 @@
-//! The layer in front of all routes. It checks the caller, its right and its limits, and only then reads the body.
+//! The middleware in front of all routes. It checks the caller, the caller's rights and the limits, and only then reads the body.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,24 +25,25 @@ const BODY_MAX: usize = 16 * 1024;
 /// The largest body of a batch or a job record, in bytes.
 const BATCH_BODY_MAX: usize = 1024 * 1024;
 
-/// What a route needs.
+/// The right that a route requires, and the limits that apply to it.
 #[derive(Clone, Copy)]
 struct Rule {
     right: Option<Right>,
     cost: Cost,
-    /// 0 if the route ignores the body.
+    /// The maximum size of the body in bytes; 0 if the route ignores the body.
     body_max: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cost {
-    /// It is never refused for load.
+    /// The request is never rejected because of load.
     Free,
-    /// It counts as an open request.
+    /// The request counts towards the limits on open requests.
     Open,
-    /// It counts as an open request, and needs a turn until its response is written.
+    /// Like `Open`, and the request also holds a turn until its response is written.
     Report,
-    /// A report that counts only while it waits for its turn, so that an overload shows in the metrics.
+    /// Like `Report`, but the request counts as open only if it has to wait for its turn. So the metrics can still be scraped
+    /// when the limit on open requests has been reached, and show the overload.
     Scrape,
 }
 
@@ -70,7 +71,8 @@ impl Rule {
     }
 }
 
-/// Whether a complete request is carried out although its sender has hung up. A probe is, so that it can log an engine that hangs.
+/// Whether a fully received request is completed even if its client has disconnected. The readiness probe is included so that an
+/// engine that hangs is logged even if the prober gives up first.
 pub(crate) fn survives_hang_up(path: &str) -> bool {
     [
         "/v1/renew",
@@ -101,7 +103,8 @@ pub(super) async fn admit(State(service): State<Arc<Service>>, request: Request,
     response
 }
 
-/// Logs a refusal. It sets `caller` even if the principal lacks the right.
+/// Authenticates the request and checks the route's right, and logs a rejection. It sets `caller` for the metrics even if the
+/// principal lacks the right.
 fn authorize(
     service: &Service,
     request: &Parts,
@@ -112,7 +115,8 @@ fn authorize(
         *caller = Some(Arc::clone(&principal.name));
         rule.right.map_or(Ok(()), |right| principal.require(right)).map(|()| principal)
     });
-    // No detail quotes the request, so there are few distinct ones, and they contain no secret.
+    // `detail` never quotes the request. So it contains no secret, and it has few distinct values, which makes it safe as the
+    // throttle's key.
     allowed.inspect_err(|Problem { detail, .. }| {
         let peer = request.extensions.get::<SocketAddr>().map(|peer| format!(" from {}", peer.ip()));
         let line = format!("refused `{}`{}: {detail}", request.uri.path(), peer.unwrap_or_default());
@@ -139,7 +143,7 @@ async fn serve(
             Some(turn) => turn.run(handler).await?,
             None => service.await_turn(&load.reports, name, 1).await?.run(handler).await?,
         },
-        // An error may quote much of the body.
+        // Keeps the body's turn until the response is written, because an error response may quote much of the body.
         (_, Some(turn)) => (handler.await, turn),
         (_, None) => return Ok(handler.await),
     };
@@ -175,7 +179,7 @@ async fn read_in_time(
     })
 }
 
-/// Copies the chunks, because each one keeps a whole read buffer alive, however short it is.
+/// Reads the body into one buffer. The chunks are copied, because even a short chunk would keep a whole read buffer alive.
 async fn read(body: Body, expected: usize, max: usize) -> Result<Vec<u8>, Problem> {
     let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::with_capacity(expected));
     while let Some(chunk) = chunks.next().await {
@@ -195,7 +199,8 @@ fn too_large() -> Problem {
     Problem::new(Code::TooLarge, detail)
 }
 
-/// Moves the turn into the response's bytes, which the connection drops once it has written them.
+/// Keeps the turn until the response has been written. The turn is moved into the response's bytes, which the connection drops
+/// after writing them.
 pub(super) async fn keep_until_written(response: Response, turn: Turn) -> Result<Response, Problem> {
     struct Kept {
         bytes: Bytes,

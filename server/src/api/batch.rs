@@ -1,4 +1,4 @@
-//! The engine's own verbs, for `leasehold://` clients: `POST /v1/batch/*` and `POST /v1/watch`.
+//! The routes that mirror the methods of `Engine`, for `leasehold://` clients: `POST /v1/batch/*` and `POST /v1/watch`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use serde::Deserialize;
 use crate::http::extract::{Body, Caller, Params};
 use crate::http::reply::Failure;
 use crate::queue::key::OwnClaim;
-use crate::queue::repeat::spent;
+use crate::queue::repeat::gone;
 use crate::queue::terms::{Terms, check_wait, invalid};
 use crate::service::{ENGINE_TIMEOUT, Service, Verb};
 use crate::state::claims::Shape;
@@ -51,10 +51,10 @@ pub(super) async fn join(
     let (until, is_try) = (service.env.now() + ENGINE_TIMEOUT, options.is_try.unwrap_or_default());
     let (valid, refusals) = check_each(batch, |join| {
         let own = service.own_claim(&principal, &join.name, &join.key, &join.home)?;
-        // A portable claim may join again, as the engine contract says.
-        if !own.home.is_empty() && service.claims.is_spent(own.claim.id) {
+        // Only a bound claim is rejected after it has ended. The engine contract allows a portable claim to join again.
+        if !own.home.is_empty() && service.claims.has_ended(own.claim.id) {
             // A try whose reply was lost gets the same answer again.
-            return Err(if is_try && service.claims.was_refused(own.claim.id) { busy() } else { spent() });
+            return Err(if is_try && service.claims.was_refused(own.claim.id) { busy() } else { gone() });
         }
         let terms = Terms {
             capacity: join.capacity,
@@ -81,7 +81,7 @@ pub(super) async fn join(
     if claims.is_empty() {
         return Ok(merge(refusals, std::iter::empty()));
     }
-    let pass = match service.await_room(&claims).await {
+    let pass = match service.await_limiter(&claims).await {
         Ok(pass) => pass,
         Err(error) => return Ok(fail_all(refusals, &error.into())),
     };
@@ -107,9 +107,9 @@ pub(super) async fn refresh(
     Caller(principal): Caller,
     Body(batch): Body<Batch<wire::Refresh>>,
 ) -> Result<Json<Results>, Failure> {
-    let checked = check_each(batch, |ask| {
-        let own = service.own_claim(&principal, &ask.name, &ask.key, &ask.home)?;
-        let ttl = service.check_ttl(&principal, &own.target, ask.ttl_ms)?;
+    let checked = check_each(batch, |item| {
+        let own = service.own_claim(&principal, &item.name, &item.key, &item.home)?;
+        let ttl = service.check_ttl(&principal, &own.target, item.ttl_ms)?;
         Ok((own, ttl))
     })?;
     let (valid, refusals) = check_homes(&service, checked).await;
@@ -118,9 +118,9 @@ pub(super) async fn refresh(
         Ok(turn) => turn,
         Err(problem) => return Ok(fail_all(refusals, &problem)),
     };
-    let ask =
+    let item =
         |(own, ttl): &(OwnClaim<'_>, Duration)| Refresh { claim: own.claim.clone(), ttl: *ttl, raise: None };
-    let answers = service.refresh(&principal.name, &valid.iter().map(ask).collect::<Vec<_>>()).await.results;
+    let answers = service.refresh(&principal.name, &valid.iter().map(item).collect::<Vec<_>>()).await.results;
     let states = answers.into_iter().zip(&valid).map(|(answer, (own, ttl))| {
         let answer = promise(&service, own, None, answer);
         if matches!(answer, Ok(Standing::Held { .. }) | Err(_)) {
@@ -148,17 +148,17 @@ pub(super) async fn leave(
     peer: Option<Extension<SocketAddr>>,
     Body(batch): Body<Batch<wire::Leave>>,
 ) -> Result<impl IntoResponse, Failure> {
-    let checked = check_each(batch, |ask| {
-        Ok((service.own_claim(&principal, &ask.name, &ask.key, &ask.home)?, ask.manner.into()))
+    let checked = check_each(batch, |item| {
+        Ok((service.own_claim(&principal, &item.name, &item.key, &item.home)?, item.manner.into()))
     })?;
     let (valid, refusals) = check_homes(&service, checked).await;
-    let asks: Vec<_> = valid.into_iter().map(|(own, manner)| Leave { claim: own.claim, manner }).collect();
-    let names = asks.iter().map(|ask| &ask.claim.name).collect();
+    let leaves: Vec<_> = valid.into_iter().map(|(own, manner)| Leave { claim: own.claim, manner }).collect();
+    let names = leaves.iter().map(|item| &item.claim.name).collect();
     let _turn = match service.batch_turn(&principal.name, Verb::Leave, names).await {
         Ok(turn) => turn,
         Err(problem) => return Ok((None, fail_all(refusals, &problem))),
     };
-    let answers = service.leave(&asks).await.results;
+    let answers = service.leave(&leaves).await.results;
     let missing = peer.and_then(|peer| missing_header(*peer, &refusals, &answers));
     let states = answers.into_iter().map(|answer| answer.map_or_else(failed, |_| wire::State::Gone));
     Ok((missing.map(|value| [(wire::MISSING_HEADER, value)]), merge(refusals, states)))
@@ -206,10 +206,11 @@ pub(super) async fn watch(
     }))
 }
 
-/// The valid requests of a batch, and for each request the reason if it is not valid.
-type Sorted<T> = (Vec<T>, Vec<Option<Problem>>);
+/// The valid requests of a batch, and one entry for every request of the batch: `None` if it is valid, and otherwise why it was
+/// rejected.
+type Split<T> = (Vec<T>, Vec<Option<Problem>>);
 
-fn check_each<T, V>(batch: Batch<T>, check: impl Fn(T) -> Result<V, Problem>) -> Result<Sorted<V>, Problem> {
+fn check_each<T, V>(batch: Batch<T>, check: impl Fn(T) -> Result<V, Problem>) -> Result<Split<V>, Problem> {
     if batch.claims.len() > BATCH_MAX {
         return Err(invalid(format!(
             "the batch has {} claims; send at most {BATCH_MAX}",
@@ -222,11 +223,11 @@ fn check_each<T, V>(batch: Batch<T>, check: impl Fn(T) -> Result<V, Problem>) ->
     Ok((valid, refusals))
 }
 
-/// Moves the requests that fail [`Service::check_home`] to the refusals.
+/// Rejects the requests that fail [`Service::check_home`], and keeps the others.
 async fn check_homes<'a, T>(
     service: &Arc<Service>,
-    (requests, mut refusals): Sorted<(OwnClaim<'a>, T)>,
-) -> Sorted<(OwnClaim<'a>, T)> {
+    (requests, mut refusals): Split<(OwnClaim<'a>, T)>,
+) -> Split<(OwnClaim<'a>, T)> {
     let mut valid = Vec::with_capacity(requests.len());
     for (refusal, request) in
         refusals.iter_mut().filter(|refusal| refusal.is_none()).zip(requests).collect::<Vec<_>>()
@@ -239,7 +240,7 @@ async fn check_homes<'a, T>(
     (valid, refusals)
 }
 
-/// Turns the answer for a live claim into `Gone` if [`Service::promise`] refuses it.
+/// Calls [`Service::promise`] for a held or queued claim, and changes the reply to `Gone` if the claim is already being removed.
 fn promise(
     service: &Service,
     own: &OwnClaim<'_>,
@@ -250,7 +251,7 @@ fn promise(
     if is_live && !service.promise(&own.claim, own.home, first) { Ok(Standing::Gone) } else { answer }
 }
 
-/// Puts the states of the valid requests between the refusals.
+/// Merges the states of the valid requests with the errors of the rejected ones, in the order of the batch.
 fn merge(refusals: Vec<Option<Problem>>, mut states: impl Iterator<Item = wire::State>) -> Json<Results> {
     let results = refusals.into_iter().filter_map(|refusal| refusal.map(failed).or_else(|| states.next()));
     Json(Results { results: results.collect() })
@@ -261,7 +262,8 @@ fn fail_all(refusals: Vec<Option<Problem>>, problem: &Problem) -> Json<Results> 
     merge(refusals, std::iter::repeat_with(|| failed(problem.clone())))
 }
 
-/// `asked` caps the TTL, which may have been rounded up for a session.
+/// Converts the engine's reply to its wire form. The TTL is capped at the requested one, because it may have been rounded up to a
+/// session's TTL.
 fn state(answer: leasehold::Result<Standing>, id: ClaimId, asked: Duration) -> wire::State {
     match answer {
         Ok(Standing::Held { token, ttl }) => {

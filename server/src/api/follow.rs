@@ -1,4 +1,5 @@
-//! `GET /v1/lock`. A principal's followers of one name share one poll of the engine.
+//! `GET /v1/lock`. A request that waits for the holder to change is a *follower*. All followers of one principal for one lock
+//! share one task that polls the engine.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -25,7 +26,8 @@ use crate::tokens::right::Right;
 /// The pause between two reads of a name that has followers.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A poll keeps its page for the followers only up to this size. They read a larger lock themselves, each in its turn.
+/// The polling task shares its page with the followers only up to this size. If the lock is larger, each follower waits for a
+/// turn and reads the lock itself.
 const SHARED_BYTES_MAX: usize = 16 * 1024;
 
 #[derive(Deserialize)]
@@ -43,14 +45,14 @@ pub(super) struct Follow {
 /// A principal, and the name that it follows.
 type Followed = (Arc<str>, Name);
 
-/// The polls that are running.
+/// The polling tasks that are running.
 #[derive(Default)]
 pub(super) struct Followers {
     polls: Mutex<HashMap<Followed, watch::Sender<Option<Reading>>>>,
 }
 
 struct Reading {
-    /// A time before the engine was asked.
+    /// A time just before the read was sent to the engine.
     began: Moment,
     seen: Result<Seen, Problem>,
 }
@@ -58,7 +60,7 @@ struct Reading {
 #[derive(Clone)]
 struct Seen {
     first_token: Option<Token>,
-    /// `None` if it is too large to share.
+    /// The page that was read; `None` if it is too large to share.
     page: Option<Page>,
 }
 
@@ -109,19 +111,19 @@ impl Followers {
         wait: Duration,
     ) -> Result<Seen, Problem> {
         let received = service.env.now();
-        let is_news = |reading: &Reading| {
+        let is_change = |reading: &Reading| {
             reading.began >= received && !reading.seen.as_ref().is_ok_and(|seen| seen.first_token == known)
         };
         let mut readings = self.subscribe(service, followed);
-        if let Some(seen) = service.long_poll(received + wait, next(&mut readings, &is_news)).await {
+        if let Some(seen) = service.long_poll(received + wait, next(&mut readings, &is_change)).await {
             return seen;
         }
-        // The latest reading may be seconds old if the engine hangs.
+        // The wait is over, but the latest reading may be seconds old if the engine hangs. So this waits for a fresh reading.
         let ended = service.env.now();
-        next(&mut readings, &|reading| reading.began >= ended || is_news(reading)).await
+        next(&mut readings, &|reading| reading.began >= ended || is_change(reading)).await
     }
 
-    /// Starts the poll unless it is running.
+    /// Subscribes to the readings of a lock, and starts its polling task if that is not running yet.
     fn subscribe(
         self: &Arc<Self>,
         service: &Arc<Service>,
@@ -136,7 +138,7 @@ impl Followers {
         sender.subscribe()
     }
 
-    /// Reads the lock until it has no followers.
+    /// Reads the lock repeatedly, until it has no followers left.
     async fn poll(
         self: Arc<Self>,
         service: Arc<Service>,
@@ -166,7 +168,7 @@ impl Followers {
     }
 }
 
-/// The first reading that is wanted.
+/// Waits for the first reading that satisfies `wanted`.
 async fn next(
     readings: &mut watch::Receiver<Option<Reading>>,
     wanted: &(dyn Fn(&Reading) -> bool + Sync),

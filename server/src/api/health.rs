@@ -1,4 +1,4 @@
-//! `GET /healthz` and `GET /readyz`. They need no bearer token, so they reveal nothing about the engine.
+//! `GET /healthz` and `GET /readyz`. They need no bearer token, so their responses must reveal no details about the engine.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,8 +68,8 @@ impl Readiness {
     }
 }
 
-/// One tier that answers is enough. All replicas share the tiers, so if one failed tier made them unready, a load balancer would
-/// cut off the holders of every other tier too.
+/// Reads from the engine. With several tiers, the probe succeeds if any tier answers. All replicas share the tiers, so if one
+/// failed tier made every replica unready, a load balancer would cut off the holders on all other tiers too.
 async fn probe(service: &Service) -> leasehold::Result<()> {
     let query = || Query { prefix: PROBE_NAME.into(), after: None, limit: 1 };
     let tiers = service.engine.router().map(|router| router.tiers()).unwrap_or_default();

@@ -100,16 +100,17 @@ async fn extend(
     asked: Duration,
 ) -> Result<Lease, Problem> {
     service.check_home(own).await?;
-    // The engine renews by id alone, and a request with a wrong token must not extend the hold.
+    // Verifies the token before renewing, by asking the engine if this replica does not know the token. The engine renews by id
+    // alone, and a request with a wrong token must not extend the hold.
     if service.claims.token(own.claim.id).map(Token::get) != Some(token) {
         held_for(service.probe(&own.claim).await?, token)?;
     }
-    let ask = [Refresh { claim: own.claim.clone(), ttl: asked, raise: None }];
-    let ttl = held_for(service.refresh(principal, &ask).await.only()?.1, token)?;
+    let refresh = [Refresh { claim: own.claim.clone(), ttl: asked, raise: None }];
+    let ttl = held_for(service.refresh(principal, &refresh).await.only()?.1, token)?;
     if service.promise(&own.claim, own.home, None) { Ok(Lease::new(ttl.min(asked))) } else { Err(lost()) }
 }
 
-/// How long the engine keeps the hold with this token.
+/// Returns how long the engine keeps the hold. Fails unless the claim is held with the expected token.
 fn held_for(standing: Standing, expected: u64) -> Result<Duration, Problem> {
     match standing {
         Standing::Held { token, ttl } if token.get() == expected => Ok(ttl),
@@ -147,7 +148,7 @@ pub(super) async fn release(
         service.own_claim(&principal, &request.name, &request.key, &request.home.unwrap_or_default())?;
     service.check_home(&own).await?;
     let manner = if request.cancel.unwrap_or_default() { Manner::Evict } else { Manner::Release };
-    service.claims.retire(own.claim.id, service.env.now());
+    service.claims.mark_released(own.claim.id, service.env.now());
     service.waiters.cancel(own.claim.id).await;
     if !own.home.is_empty() {
         own.claim.id = service.current_id(own.claim.id);

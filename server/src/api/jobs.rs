@@ -19,7 +19,7 @@ use crate::service::Service;
 use crate::state::load::FULL_READ;
 use crate::tokens::right::Right;
 
-/// The most records in a page of the API.
+/// The maximum number of records in one page of `/v1/jobs`.
 const PAGE: usize = 32;
 
 #[derive(Deserialize)]

@@ -42,7 +42,8 @@ pub(super) async fn list(
     Params(request): Params<List>,
 ) -> Result<Response, Failure> {
     let paging = Paging::new(&principal, request.prefix, request.after, request.limit)?;
-    // `leasehold://` clients read one lock with this route, and must not wait for the engines of other lanes.
+    // A query for exactly one lock takes its turn in that lock's lane. `leasehold://` clients read single locks with this route,
+    // and must not wait for the engines of other lanes.
     let turn = service.read_turn(&principal.name, paging.query.first().as_ref(), FULL_READ).await?;
     let read = async move {
         let page = paging.read(|query| service.inspect(query).map_ok(|page| (page.queues, page.next)));

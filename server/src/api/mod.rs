@@ -1,4 +1,10 @@
-//! The HTTP routes.
+//! The HTTP routes. Every request first passes the middleware in [`admission`].
+//!
+//! - [`acquire`], [`hold`]: acquiring, renewing and releasing one lock.
+//! - [`batch`], [`jobs`]: the requests of `leasehold://` clients.
+//! - [`locks`], [`follow`], [`check`]: listing locks, following one lock, and checking a fencing token.
+//! - [`admin`]: ending other principals' claims.
+//! - [`info`], [`health`], [`scrape`], [`openapi`]: the service's description, health, metrics and OpenAPI document.
 
 mod acquire;
 mod admin;
@@ -23,7 +29,7 @@ use leasehold::remote::wire::{Code, Problem};
 use crate::http::reply::Failure;
 use crate::service::Service;
 
-/// A route that takes a bearer token also needs a rule in [`admission`].
+/// Builds the router. Each route that requires a bearer token also needs a rule in [`admission`].
 pub(crate) fn router(service: Arc<Service>) -> Router {
     Router::new()
         .route("/v1/acquire", post(acquire::acquire))

@@ -11,13 +11,14 @@ use log::Level;
 
 use crate::sync::lock;
 
-/// The largest file, in bytes.
+/// The maximum size of a file, in bytes.
 pub(crate) const FILE_BYTES_MAX: usize = 4 << 20;
 
 /// The pause between two checks for a change.
 const RELOAD_INTERVAL: Duration = Duration::from_millis(500);
 
-/// An error in the settings or their files. The message may quote a file, so its control characters are escaped.
+/// Builds the error for invalid settings or an unusable file. Control characters are escaped, because the message may quote the
+/// file.
 pub(crate) fn refusal(message: &str) -> Error {
     let mut line = String::new();
     for c in message.chars() {
@@ -26,12 +27,12 @@ pub(crate) fn refusal(message: &str) -> Error {
     Error::new(ErrorKind::InvalidInput, "serve", line)
 }
 
-/// A file, and the flag that names it.
+/// A file, and the command-line flag that names it.
 #[derive(Clone)]
 pub(crate) struct Source {
     flag: &'static str,
     path: PathBuf,
-    /// The remedy if the file does not exist.
+    /// The advice that the error gives if the file does not exist.
     if_missing: &'static str,
 }
 
@@ -40,13 +41,13 @@ impl Source {
         Self { flag, path: path.to_owned(), if_missing }
     }
 
-    /// The contents, without a byte order mark.
+    /// Reads the file, and strips a UTF-8 byte order mark.
     pub(crate) fn read(&self) -> Result<Vec<u8>> {
         let unreadable = |error: io::Error| match error.kind() {
             io::ErrorKind::NotFound => self.unusable(&format!("it does not exist; {}", self.if_missing)),
             _ => self.unusable(&format!("{error}; check the path, and that this user may read the file")),
         };
-        // Opening a pipe would block.
+        // Checks the type first, because opening a named pipe would block.
         if !fs::metadata(&self.path).map_err(unreadable)?.is_file() {
             return Err(self.unusable("it is not a regular file; give the path of a file"));
         }
@@ -71,12 +72,13 @@ impl Source {
 /// Turns the contents of the sources, in their order, into a value.
 type Parse<T> = fn(&[Source], &[Vec<u8>]) -> Result<T>;
 
-/// The value of some files when they were last valid.
+/// A value that is parsed from files, and replaced when they change. While the files are invalid, the last valid value stays in
+/// use.
 pub(crate) struct Reloaded<T> {
     sources: Arc<[Source]>,
     parse: Parse<T>,
     value: Mutex<Arc<T>>,
-    /// The contents at the start, until [`Self::watch`] takes them.
+    /// The files' contents at startup. [`Self::watch`] takes them as the baseline for detecting changes.
     initial: Mutex<Vec<Vec<u8>>>,
 }
 
@@ -93,9 +95,10 @@ impl<T> Reloaded<T> {
 
     /// Reloads the files for as long as the service runs, and logs each change once. `what` names the value in the log.
     ///
-    /// It compares contents, which detects a write, a rename and a new symbolic link alike, regardless of timestamps.
+    /// Changes are detected by comparing contents, not timestamps. That covers a write, a rename and a new symbolic link alike.
     ///
-    /// `fault` says why a value is of no use at present. Such a value waits until its fault ends, or the current value has one too.
+    /// `fault` returns the reason why a parsed value cannot be used right now, such as a certificate that is not valid yet. A new
+    /// value with a fault is held back until its fault ends, or until the current value has a fault too.
     pub(crate) async fn watch(
         &self,
         env: &Env,
@@ -104,7 +107,7 @@ impl<T> Reloaded<T> {
         fault: fn(&T) -> Option<String>,
     ) {
         let mut seen = Ok(std::mem::take(&mut *lock(&self.initial)));
-        let (mut waiting, mut logged_fault) = (None, None);
+        let (mut held_back, mut logged_fault) = (None, None);
         loop {
             let current_fault = fault(&self.get());
             if let Some(why) = current_fault.as_ref().filter(|_| current_fault != logged_fault) {
@@ -121,9 +124,9 @@ impl<T> Reloaded<T> {
                 if let Some(why) = refusal {
                     log(Level::Warn, &format!("still using {what} from before: {why}"));
                 }
-                waiting = parsed.ok();
+                held_back = parsed.ok();
             }
-            if let Some(new) = waiting.take_if(|new| is_no_worse(new)) {
+            if let Some(new) = held_back.take_if(|new| is_no_worse(new)) {
                 *lock(&self.value) = Arc::new(new);
                 log(Level::Info, &format!("reloaded {what}"));
             }

@@ -1,4 +1,4 @@
-//! The service's settings.
+//! The service's settings. [`files`] reads and reloads the files that they name.
 
 pub(crate) mod files;
 
@@ -87,14 +87,15 @@ pub struct Tls {
 pub struct Limits {
     /// The longest TTL and minimum hold. A bearer token may allow less.
     pub max_ttl: Duration,
-    /// The most open requests of one principal, other than renewals and releases.
+    /// The maximum number of open requests for one principal. Renewals and releases do not count.
     pub polls: usize,
-    /// The most held and waiting claims of one principal.
+    /// The maximum number of held and waiting claims for one principal.
     pub claims: usize,
-    /// The most open connections. A quarter of them is kept for renewals and releases. The server lowers this limit if the
-    /// process may not open that many files.
+    /// The maximum number of open connections. A quarter of them is reserved for renewals and releases. The server lowers this
+    /// limit if the process may not open that many files.
     pub connections: usize,
-    /// How long a client may take for its TLS handshake, for the head or the body of a request, and to go on reading a response.
+    /// How long a client may take for its TLS handshake, for the head of a request, or for its body. It is also the longest time
+    /// for which a client may stop reading a response.
     pub read_timeout: Duration,
 }
 
@@ -116,7 +117,7 @@ impl Limits {
             (self.max_ttl < Duration::from_millis(1), "--max-ttl", "1ms"),
             (self.polls == 0, "--max-polls", "1"),
             (self.claims == 0, "--max-claims", "1"),
-            // One is kept for renewals.
+            // One connection is reserved for renewals, so acquisitions need a second.
             (self.connections < 2, "--max-connections", "2"),
             (self.read_timeout.is_zero(), "read_timeout", "1ms"),
         ];

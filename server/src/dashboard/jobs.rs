@@ -11,18 +11,18 @@ use serde::Serialize;
 use crate::state::jobs::{Job, Jobs, started};
 use crate::state::snapshot::Snapshot;
 
-/// The most rows.
+/// The maximum number of rows.
 const ROWS_MAX: usize = 100;
 
 #[derive(Default, Serialize)]
 pub(super) struct Table {
-    /// The jobs in trouble, and then the others.
+    /// The jobs that are overdue or have failed come first.
     rows: Vec<Row>,
     total: usize,
-    /// How many of all are overdue or have failed.
+    /// How many jobs are overdue or have failed, including those beyond `rows`.
     in_trouble: usize,
     truncated: bool,
-    /// Why the jobs are unknown.
+    /// The error message, if the jobs could not be listed.
     error: Option<String>,
 }
 
@@ -44,7 +44,7 @@ struct Schedule {
     zone: String,
     due_in_ms: u64,
     missed: usize,
-    /// Whether it may have missed more.
+    /// Whether `missed` has reached its limit, so that the job may have missed more runs.
     truncated: bool,
 }
 
@@ -57,7 +57,7 @@ struct LastRun {
     failed: bool,
 }
 
-/// `now` is the time since 1970.
+/// Builds the table for the jobs whose names satisfy `wanted`. `now` is the time since the Unix epoch.
 pub(super) fn table(
     jobs: Result<Arc<Jobs>>,
     locks: &Snapshot,

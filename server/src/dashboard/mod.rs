@@ -1,4 +1,5 @@
-//! The dashboard at `/`. The files in `page/` need no bearer token; they get their data from [`overview`] and the API.
+//! The dashboard at `/`. The static files in `page/` need no bearer token; they fetch their data from [`overview`] and the API.
+//! [`jobs`] builds the overview's table of jobs.
 
 mod jobs;
 mod overview;
@@ -29,7 +30,7 @@ const FILES: [(&str, &str, &str); 12] = [
     ("/dashboard/unlock.js", SCRIPT, include_str!("page/unlock.js")),
 ];
 
-/// No inline code, no other origin, no framing, and no assignment of text as HTML.
+/// The content security policy. It forbids inline code, resources from other origins, framing, and assigning strings as HTML.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 

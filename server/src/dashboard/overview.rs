@@ -23,7 +23,7 @@ use crate::tokens::right::Right;
 
 /// How many locks a page has.
 const PAGE: usize = 50;
-/// The most holders, and the most waiters, in the details of a lock.
+/// The details of a lock list at most this many holders, and this many waiters.
 const DETAILS_CLAIMS_MAX: usize = 200;
 
 #[derive(Default, Deserialize)]
@@ -39,7 +39,7 @@ pub(super) struct Filter {
     lock: String,
 }
 
-/// The order of the list. Locks with as many waiters are in the order of their names.
+/// The order of the list. Locks with the same number of waiters are sorted by name.
 #[derive(Default, PartialEq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum Sort {
@@ -52,9 +52,9 @@ enum Sort {
 struct Overview {
     #[serde(flatten)]
     page: Page,
-    /// The details. Null if that lock is free, or if its state is unknown.
+    /// The details of the lock that the filter names. Null if that lock is free, or if its state is unknown.
     lock: Option<Lock>,
-    /// Why its state is unknown.
+    /// Why the state of that lock is unknown.
     lock_error: Option<String>,
     history: Series,
     jobs: jobs::Table,
@@ -65,12 +65,12 @@ struct Overview {
 
 #[derive(Default, Serialize)]
 struct Page {
-    /// Of all locks under the prefix.
+    /// The totals over all locks under the prefix, on every page.
     totals: Totals,
     /// How many locks the earlier pages have.
     skipped: usize,
     locks: Vec<Lock>,
-    /// The `skip` of the neighbouring pages.
+    /// The values of `skip` that lead to the previous and the next page.
     previous: Option<usize>,
     next: Option<usize>,
 }
@@ -118,7 +118,8 @@ pub(super) async fn overview(
     Ok((HEADERS, Json(overview)))
 }
 
-/// The snapshot can be old or truncated, and has no companions. So a lock that it lacks is free only if the engine says so now.
+/// The details of one lock. If the snapshot lacks the lock, this reads it from the engine before reporting it as free, because
+/// the snapshot can be old or truncated, and its companion locks are filtered out.
 async fn details(
     service: &Arc<Service>,
     principal: &Principal,

@@ -1,4 +1,4 @@
-//! The parts of a request. Each is refused with a [`Problem`].
+//! Extractors for the parts of a request. Each rejects an invalid request with a [`Problem`].
 
 use std::error::Error;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::access::Principal;
 use crate::queue::terms::invalid;
 use crate::service::Service;
 
-/// The caller, which [`admission`](super::admission) has authenticated.
+/// The caller, which the middleware in `api::admission` has authenticated.
 pub(crate) struct Caller(pub(crate) Arc<Principal>);
 
 impl FromRequestParts<Arc<Service>> for Caller {
@@ -38,7 +38,8 @@ impl<T: DeserializeOwned> FromRequestParts<Arc<Service>> for Params<T> {
     }
 }
 
-/// A JSON body. Its content type must say so, because a web page can send other types to any address without permission.
+/// A JSON body. The request must declare it as JSON, because a web page can send other content types to any address without a
+/// CORS preflight.
 pub(crate) struct Body<T>(pub(crate) T);
 
 impl<T: DeserializeOwned> FromRequest<Arc<Service>> for Body<T> {

@@ -8,7 +8,7 @@ use crate::queue::terms::invalid;
 use crate::tokens::right::Right;
 
 const PAGE_DEFAULT: usize = 100;
-/// A page of this size continues with no further prefix.
+/// Once a page has this many bytes, it ends instead of continuing with the next prefix.
 const PAGE_BYTES: usize = 1 << 20;
 
 /// An item of a listing.
@@ -42,14 +42,14 @@ impl Paging {
         let prefix = prefix.as_ref().map_or("", Name::as_str);
         let ranges: Vec<String> = ranges(&principal.prefixes, prefix).into_iter().map(Into::into).collect();
         if ranges.is_empty() {
-            // An empty page would say that there is nothing under this prefix.
+            // Responds with 403, because an empty page would wrongly say that nothing exists under this prefix.
             principal.authorize(Right::Read, prefix)?;
         }
         Ok(Self { query: Query { prefix: prefix.into(), after, limit }, ranges })
     }
 
-    /// Returns the items and where the next page starts. It asks `read` for each range in turn, so that neither the work nor the
-    /// cursor depends on other names.
+    /// Returns the page's items, and the cursor for the next page. It calls `read` separately for each allowed prefix, so that
+    /// neither the amount of work nor the cursor depends on names that the caller may not read.
     pub(crate) async fn read<T: Listed, F>(self, read: impl Fn(Query) -> F) -> Result<(Vec<T>, Option<Name>)>
     where
         F: Future<Output = Result<(Vec<T>, Option<Name>)>>,
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_are_the_intersection_of_the_allowed_prefixes_and_the_wanted_one() {
+    fn ranges_intersect_the_allowed_and_wanted_prefixes() {
         let allowed = ["shop/eu/", "jobs/", "shop/", "jobs/", "ship"].map(String::from);
         assert_eq!(ranges(&allowed, ""), ["jobs/", "ship", "shop/"]);
         assert_eq!(ranges(&allowed, "sh"), ["ship", "shop/"]);

@@ -51,14 +51,15 @@ fn json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("the wire types have only strings, numbers and lists")
 }
 
-/// A large response keeps the turn until its last chunk, because it keeps the claims in memory for as long.
+/// Sends the pieces as one body, or in chunks if they are large. A chunked response keeps the turn until its last chunk, because
+/// the claims stay in memory until then.
 fn respond(mut pieces: impl Iterator<Item = String> + Send + 'static, turn: Option<Turn>) -> Response {
     let first = next_chunk(&mut pieces);
     let body = if first.len() < CHUNK_BYTES {
         Body::from(first)
     } else {
         let rest = stream::unfold((pieces, turn), |(mut pieces, turn)| async move {
-            // A fast reader must not occupy a worker thread that renewals need.
+            // Yields between chunks, so that a client that reads fast cannot monopolize a worker thread that renewals need.
             tokio::task::yield_now().await;
             let chunk = next_chunk(&mut pieces);
             (!chunk.is_empty()).then_some((chunk, (pieces, turn)))

@@ -21,7 +21,7 @@ impl IntoResponse for Failure {
         let extra = match problem.code {
             Code::Unauthenticated => Some((header::WWW_AUTHENTICATE, "Bearer")),
             Code::Limit | Code::QueueFull | Code::Unavailable => Some((header::RETRY_AFTER, "1")),
-            // A load balancer may choose another replica for a new connection.
+            // Closes the connection, because a load balancer may send a new connection to another replica.
             Code::WrongReplica => Some((header::CONNECTION, "close")),
             _ => None,
         };

@@ -1,4 +1,4 @@
-//! Reads one lock from the engine, and turns queues into their JSON form.
+//! The JSON form of a claim, and helpers for fencing tokens and sizes.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ pub(crate) fn has_token(claim: &ClaimView, token: u64) -> bool {
     claim.token.map(Token::get) == Some(token)
 }
 
-/// A [`wire::Claim`], with the keys that the public type cannot gain.
+/// A [`wire::Claim`] with additional JSON fields. Adding them to that public type would be a breaking change.
 #[derive(serde::Serialize)]
 pub(crate) struct ListedClaim {
     #[serde(flatten)]
@@ -48,7 +48,7 @@ pub(crate) fn wire_claim(claim: &ClaimView) -> ListedClaim {
     ListedClaim { fields, looks_dead: claim.looks_dead() }
 }
 
-/// An engine reports zero for a duration that it does not know.
+/// The duration in milliseconds, or `None` if it is zero, which is how an engine reports an unknown duration.
 pub(crate) fn known_millis(span: Duration) -> Option<u64> {
     (!span.is_zero()).then(|| millis(span))
 }

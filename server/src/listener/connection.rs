@@ -33,12 +33,13 @@ use crate::sync::lock;
 /// The largest head of a request, in bytes. It also limits the growth of a connection's buffers.
 const HEAD_BYTES_MAX: usize = 32 * 1024;
 
-/// A stream with or without TLS, so that the HTTP server is compiled once.
+/// A stream with or without TLS. It is used as a trait object, so that the HTTP server is compiled only once.
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
-/// The request that is being answered. hyper only borrows it, because hyper drops its own future when the client hangs up.
+/// The future of the request that is being handled. It is stored outside hyper, which only polls it, because hyper drops its own
+/// future when the client disconnects, and some requests must still complete.
 type OpenRequest = Arc<Mutex<Option<BoxFuture<'static, Response>>>>;
 
 pub(super) struct Connection {
@@ -66,7 +67,8 @@ impl Connection {
             Some(config) => Box::pin(self.serve_https(&mut socket, config)).await?,
             None => self.serve_http(&mut socket).await,
         }
-        // Closing a socket with unread bytes resets it, and the client may then miss an early answer such as 413.
+        // Drains the socket before closing it. Closing with unread bytes resets the connection, and the client may then miss an
+        // early response such as 413.
         self.slot.enter(Phase::Reading);
         socket.shutdown().await?;
         self.unless_stopping(tokio::io::copy(&mut socket, &mut tokio::io::sink())).await.map(drop)
@@ -84,8 +86,9 @@ impl Connection {
         Ok(())
     }
 
-    /// Returns when the client hangs up, which drops its open request unless that [`survives_hang_up`]. The connection keeps
-    /// counting until such a request has ended, so the limit on connections applies to it, and a stop waits for it.
+    /// Serves requests until the connection ends. If the client disconnects, its open request is dropped, unless the request
+    /// [`survives_hang_up`]. Such a request is awaited here, so it still counts towards the limit on connections, and a shutdown
+    /// waits for it.
     async fn serve_http(&self, stream: &mut dyn Stream) {
         let open = OpenRequest::default();
         self.exchange(stream, Arc::clone(&open)).await;
@@ -101,7 +104,7 @@ impl Connection {
         let handler = service_fn(move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(peer);
             slot.set_survives_hang_up(survives_hang_up(request.uri().path()));
-            *lock(&open) = Some(Box::pin(answer(router.clone(), Arc::clone(&slot), request)));
+            *lock(&open) = Some(Box::pin(handle(router.clone(), Arc::clone(&slot), request)));
             let open = Arc::clone(&open);
             poll_fn(move |cx| {
                 let mut open = lock(&open);
@@ -110,7 +113,8 @@ impl Connection {
                 Poll::Ready(Ok::<_, Infallible>(response))
             })
         });
-        // hyper's timeout for the head would also run while the connection is idle, so the slot has the timeouts.
+        // hyper's header timeout is turned off, because it would also run while the connection is idle. The slot enforces the
+        // timeouts instead.
         let connection = http1::Builder::new()
             .header_read_timeout(None)
             .max_header_size(HEAD_BYTES_MAX)
@@ -134,12 +138,15 @@ impl Connection {
     }
 }
 
-/// hyper starts this only after it has written the previous response, so a client that does not read can still be evicted.
-async fn answer(router: Router, slot: Arc<Slot>, request: Request<Incoming>) -> Response {
+/// Handles one request. hyper polls this future only after it has written the previous response. Until then the connection does
+/// not enter [`Phase::Handling`], so a client that does not read its responses can still be evicted.
+async fn handle(router: Router, slot: Arc<Slot>, request: Request<Incoming>) -> Response {
     let request = request.map(|body| Body::new(RequestBody::new(body, Arc::clone(&slot))));
     let Ok(mut response) = router.oneshot(request).await;
-    // hyper may close a connection with an unread body. Busy connections are never idle for long enough to be evicted.
-    if slot.phase() == Phase::Body || slot.is_crowded() {
+    // Announces that the connection will close in two cases. If the request's body was not read, hyper may close the connection
+    // anyway. If a new connection is waiting for room, this one must close itself, because a busy connection is never idle for
+    // long enough to be evicted.
+    if slot.phase() == Phase::Body || slot.is_table_full() {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     slot.enter(Phase::Idle);

@@ -1,4 +1,10 @@
 //! Accepts connections, within the limit on their number.
+//!
+//! - [`connection`]: serves one connection.
+//! - [`table`]: tracks the phase of each connection, for timeouts and eviction.
+//! - [`progress`]: reports a connection's reads and writes to that table.
+//! - [`socket`]: binds the listening socket.
+//! - [`tls`]: loads the certificate.
 
 mod connection;
 mod progress;
@@ -63,7 +69,8 @@ impl Connections {
         }
     }
 
-    /// It is not `async` and never inlined, so the HTTP server is compiled in this crate, with this crate's optimization.
+    /// Starts the task for a connection. This function is not `async` and is never inlined, so that the HTTP server's generic
+    /// code is compiled in this crate, at this crate's optimization level, and not in the caller's crate.
     #[inline(never)]
     fn spawn(&mut self, stream: TcpStream, peer: SocketAddr, tls: Option<Arc<ServerConfig>>) {
         let (service, router) = (Arc::clone(&self.service), self.router.clone());
@@ -82,10 +89,10 @@ impl Connections {
             self.service.warn_throttled("connections", &format!(
                 "{max} connections are open, which is the limit, so idle and slow ones are being closed; raise `--max-connections`"
             ));
-            self.table.set_crowded(true);
+            self.table.set_full(true);
             self.evict().await;
         }
-        self.table.set_crowded(false);
+        self.table.set_full(false);
     }
 
     /// Evicts a connection if there is one to evict, and waits briefly for any connection to close.

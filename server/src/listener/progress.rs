@@ -12,7 +12,8 @@ use tokio::net::TcpStream;
 
 use super::table::{Phase, Slot};
 
-/// hyper doubles the buffers of a connection after each read of 8 KiB or more, and keeps them.
+/// The size limit for one read from the socket. It is below 8 KiB, because hyper doubles a connection's buffers after each read
+/// of 8 KiB or more, and keeps them that large.
 const READ_BYTES_MAX: usize = 8000;
 
 pub(super) struct Socket {
@@ -48,7 +49,8 @@ impl AsyncWrite for Socket {
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
         self.slot.set_write_blocked(written.is_pending());
         match written {
-            // The client is gone, but may have pipelined further releases behind this one.
+            // Pretends that the write succeeded. The client has disconnected, but it may have pipelined further releases behind
+            // this request, and those must still be processed.
             Poll::Ready(Err(_)) if self.slot.survives_hang_up() => {
                 Poll::Ready(Ok(bufs.iter().map(|buf| buf.len()).sum()))
             }
@@ -102,7 +104,8 @@ impl Body for RequestBody {
 }
 
 impl Drop for RequestBody {
-    /// Discards a refused request's body if all of it has arrived, so that the connection can stay open.
+    /// If a request was rejected before its body was read, discards the part of the body that has arrived. If that is all of it,
+    /// the connection can stay open.
     fn drop(&mut self) {
         let mut cx = Context::from_waker(Waker::noop());
         while self.slot.phase() == Phase::Body

@@ -13,10 +13,11 @@ use crate::config::files::refusal;
 /// How many connections may wait to be accepted. The kernel lowers it to `net.core.somaxconn`.
 const BACKLOG: u32 = 65_535;
 
-/// The kernel's send buffer of a connection. By default it grows to megabytes for a client that does not read.
+/// The size of the kernel's send buffer for each connection. By default, the buffer grows to megabytes for a client that does not
+/// read.
 const SEND_BUFFER_BYTES: u32 = 128 * 1024;
 
-/// The file descriptors that are kept for the engine and for reading files.
+/// The number of file descriptors that are reserved for the engine and for reading files.
 const FILES_RESERVED: u64 = 512;
 
 /// Returns the socket, and its address with the port filled in.
@@ -35,7 +36,7 @@ fn listen(address: SocketAddr) -> io::Result<(TcpListener, SocketAddr)> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     // A restart must not wait for the connections of the previous process to leave TIME_WAIT.
     socket.set_reuseaddr(true)?;
-    // Accepted connections inherit it.
+    // Accepted connections inherit this size.
     socket.set_send_buffer_size(SEND_BUFFER_BYTES)?;
     socket.bind(address)?;
     let bound = socket.local_addr()?;

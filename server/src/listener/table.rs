@@ -1,4 +1,5 @@
-//! What each connection is doing. That decides when it times out, and which one is closed to make room for a new one.
+//! Tracks the phase of each connection. The phase determines when a connection times out, and which connection is evicted to make
+//! room for a new one.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,7 +21,7 @@ const EVICTION_GRACE: Duration = Duration::from_millis(250);
 pub(super) enum Phase {
     /// Waits for the TLS handshake, for the rest of a request's head, or for the client to close.
     Reading,
-    /// Waits for a request's body. The admission layer has the timeout, so that it can answer 408.
+    /// Waits for a request's body. The admission middleware enforces the timeout for this phase, so that it can respond with 408.
     Body,
     /// Has the whole request. This is the only phase in which the connection cannot be evicted.
     Handling,
@@ -32,16 +33,16 @@ pub(super) struct Table {
     env: Env,
     read_timeout: Duration,
     next_id: AtomicU64,
-    /// The connections that wait for their clients, by the start of their phase and their id.
+    /// The connections that are waiting for their clients, ordered by the start of their phase and then by their id.
     evictable: Mutex<BTreeMap<(Moment, u64), Arc<Notify>>>,
     /// Whether a new connection is waiting for room.
-    crowded: AtomicBool,
+    full: AtomicBool,
 }
 
 impl Table {
     pub(super) fn new(env: Env, read_timeout: Duration) -> Arc<Self> {
-        let (next_id, evictable, crowded) = Default::default();
-        Arc::new(Self { env, read_timeout, next_id, evictable, crowded })
+        let (next_id, evictable, full) = Default::default();
+        Arc::new(Self { env, read_timeout, next_id, evictable, full })
     }
 
     pub(super) fn add(self: &Arc<Self>) -> Arc<Slot> {
@@ -56,7 +57,8 @@ impl Table {
         Arc::new(slot)
     }
 
-    /// Asks the connection that has waited longest for its client to close.
+    /// Evicts the connection that has been waiting for its client the longest, unless that wait is shorter than
+    /// [`EVICTION_GRACE`].
     pub(super) fn evict(&self) {
         let now = self.env.now();
         if let Some(oldest) = lock(&self.evictable).first_entry()
@@ -66,8 +68,8 @@ impl Table {
         }
     }
 
-    pub(super) fn set_crowded(&self, crowded: bool) {
-        self.crowded.store(crowded, Ordering::Relaxed);
+    pub(super) fn set_full(&self, full: bool) {
+        self.full.store(full, Ordering::Relaxed);
     }
 }
 
@@ -77,14 +79,14 @@ pub(super) struct Slot {
     id: u64,
     eviction: Arc<Notify>,
     state: Mutex<State>,
-    /// Whether the latest request is carried out although the client has hung up.
+    /// Whether the latest request must complete even if the client disconnects.
     survives_hang_up: AtomicBool,
 }
 
 struct State {
     phase: Phase,
     since: Moment,
-    /// Since when the socket has accepted no more bytes.
+    /// When writes to the socket began to block; `None` if they are not blocked.
     write_blocked: Option<Moment>,
 }
 
@@ -123,18 +125,20 @@ impl Slot {
         *since = blocked.then(|| since.unwrap_or_else(|| self.table.env.now()));
     }
 
-    pub(super) fn is_crowded(&self) -> bool {
-        self.table.crowded.load(Ordering::Relaxed)
+    pub(super) fn is_table_full(&self) -> bool {
+        self.table.full.load(Ordering::Relaxed)
     }
 
     /// Resolves when the connection has timed out or been evicted.
     pub(super) async fn closed(&self) {
         let Table { env, read_timeout, .. } = &*self.table;
         loop {
-            // A later phase cannot end sooner than this, so requests need not reset the timer.
+            // No phase that starts from now on can time out before this time. Rechecking then means that a change of phase need
+            // not reset the timer.
             let recheck = env.now() + IDLE_TIMEOUT.min(*read_timeout);
             env.clock.in_time(self.deadline().min(recheck), self.eviction.notified()).await;
-            // Lets the connection read what has arrived, in case the service was the slow side.
+            // Lets the connection first read the bytes that have arrived, in case the delay was the service's and not the
+            // client's.
             tokio::task::yield_now().await;
             if self.deadline() <= env.now() || self.is_evicted() {
                 return;
@@ -152,7 +156,7 @@ impl Slot {
         of_phase.min(state.write_blocked.map_or(Moment::NEVER, |since| since + timeout))
     }
 
-    /// A connection that has entered another phase since its eviction stays open.
+    /// Whether the connection has been evicted. Entering another phase cancels an eviction, so such a connection stays open.
     fn is_evicted(&self) -> bool {
         let state = lock(&self.state);
         state.phase != Phase::Handling && !lock(&self.table.evictable).contains_key(&(state.since, self.id))

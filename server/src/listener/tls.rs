@@ -14,12 +14,13 @@ use crate::config::files::{Reloaded, Source};
 
 pub(crate) struct Certificate {
     pub(super) config: Arc<ServerConfig>,
-    /// The dates of the server's certificate and of the next in the chain. Clients may not need the later ones.
+    /// The validity periods of the server's certificate and of its issuer. The rest of the chain is not checked, because clients
+    /// may not need it.
     validities: Vec<Validity>,
 }
 
 impl Certificate {
-    /// Why clients refuse it now because of its dates, if they do.
+    /// The reason why clients would reject the certificate right now, if it or its issuer has expired or is not valid yet.
     pub(crate) fn fault(&self) -> Option<String> {
         let now = UnixTime::now().as_secs();
         let mut named = ["the certificate", "the issuer's certificate"].into_iter().zip(&self.validities);
@@ -41,7 +42,8 @@ pub(crate) fn load(files: &Tls) -> Result<Reloaded<Certificate>> {
     Reloaded::load(vec![certificate, key], parse)
 }
 
-/// The errors of the PEM parser are left out, because they can quote the key.
+/// Parses the certificate chain and the key. The PEM parser's own messages are not passed on, because they can quote the private
+/// key.
 fn parse(sources: &[Source], contents: &[Vec<u8>]) -> Result<Certificate> {
     let (certificate, key) = (&sources[0], &sources[1]);
     let chain: Vec<_> =

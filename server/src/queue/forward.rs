@@ -15,15 +15,15 @@ use leasehold_core::kit::forward::Pass;
 use crate::service::{ENGINE_TIMEOUT, Service, Verb, unanswered};
 use crate::state::claims::Ending;
 
-/// The engine's answers to one request, one for each claim.
-pub(crate) struct Answers<T> {
-    /// A time just before the request was sent. The TTLs in the answers last at least from then.
+/// The engine's replies to one request, one for each claim.
+pub(crate) struct Replies<T> {
+    /// A time just before the request was sent. The TTLs in the replies can safely be counted from this time.
     pub(crate) sent: Moment,
     pub(crate) results: Batch<Result<T>>,
 }
 
-impl<T> Answers<T> {
-    /// The answer to a request for one claim.
+impl<T> Replies<T> {
+    /// Returns the time of sending and the only reply, for a request that had one claim.
     pub(crate) fn only(mut self) -> Result<(Moment, T)> {
         let result = self.results.pop().unwrap_or_else(|| Err(unanswered("lock")));
         result.map(|answer| (self.sent, answer))
@@ -31,87 +31,89 @@ impl<T> Answers<T> {
 }
 
 impl Service {
-    /// Waits until the engine has room for these claims, of which there is at least one.
-    pub(crate) async fn await_room(&self, claims: &[Claim]) -> Result<Pass> {
+    /// Waits until the lane's limiter allows a `join` of these claims. `claims` must not be empty.
+    pub(crate) async fn await_limiter(&self, claims: &[Claim]) -> Result<Pass> {
         let limiter = self.limiter(&claims[0].name);
         self.in_time("join", limiter.join(&claims[0].name, claims.len())).await.map_err(|_| {
             claims.iter().for_each(|claim| self.metrics.overloaded(&claim.name));
             let message = "the engine did not answer in time, and this request was held back behind others; repeat the request";
-            // An earlier request may have queued the same claim.
+            // The outcome is unknown although nothing was sent, because an earlier request may have queued the same claim.
             Error::new(ErrorKind::Unavailable, "join", message).with_outcome(Outcome::Unknown)
         })
     }
 
-    /// Queues or tries claims that [`Claims::admit`](crate::claims::Claims::admit) has counted.
+    /// Sends a `join`, or a try if `is_try` is set, for claims that [`Claims::admit`](crate::state::claims::Claims::admit) has
+    /// accepted.
     pub(crate) async fn join(
         &self,
         pass: Pass,
         principal: &Arc<str>,
         claims: &[Claim],
         is_try: bool,
-    ) -> Answers<Standing> {
+    ) -> Replies<Standing> {
         let now = self.env.now();
         for claim in claims {
             self.claims.sending(principal, claim.id, claim.at_least, now + ENGINE_TIMEOUT + claim.ttl);
         }
         let send = || if is_try { self.engine.try_claim(claims) } else { self.engine.join(claims) };
-        let answers = self.call(Verb::Join, claims.iter().map(|claim| &claim.name), send).await;
-        pass.joined(&answers.results);
-        for (claim, result) in claims.iter().zip(&answers.results) {
+        let replies = self.call(Verb::Join, claims.iter().map(|claim| &claim.name), send).await;
+        pass.joined(&replies.results);
+        for (claim, result) in claims.iter().zip(&replies.results) {
             if matches!(result, Ok(Standing::Queued { .. } | Standing::Refused(Refusal::Busy))) {
                 self.limiter(&claim.name).found_taken(&claim.name);
             }
-            self.count(principal, &claim.key(), result, (Verb::Join, answers.sent));
+            self.track(principal, &claim.key(), result, (Verb::Join, replies.sent));
         }
-        answers
+        replies
     }
 
     /// Renews held or waiting claims.
-    pub(crate) async fn refresh(&self, principal: &Arc<str>, asks: &[Refresh]) -> Answers<Standing> {
-        asks.iter().for_each(|ask| self.limiter(&ask.claim.name).protect(ask.ttl));
-        let names = asks.iter().map(|ask| &ask.claim.name);
-        let answers = self.call(Verb::Refresh, names, || self.engine.refresh(asks)).await;
-        for (ask, result) in asks.iter().zip(&answers.results) {
-            self.count(principal, &ask.claim, result, (Verb::Refresh, answers.sent));
+    pub(crate) async fn refresh(&self, principal: &Arc<str>, items: &[Refresh]) -> Replies<Standing> {
+        items.iter().for_each(|item| self.limiter(&item.claim.name).protect(item.ttl));
+        let names = items.iter().map(|item| &item.claim.name);
+        let replies = self.call(Verb::Refresh, names, || self.engine.refresh(items)).await;
+        for (item, result) in items.iter().zip(&replies.results) {
+            self.track(principal, &item.claim, result, (Verb::Refresh, replies.sent));
         }
-        answers
+        replies
     }
 
-    /// Asks how a claim stands. A refresh never shortens a lease, so one for a millisecond changes nothing.
+    /// Asks the engine for a claim's [`Standing`], by refreshing the claim for one millisecond. That changes nothing, because a
+    /// refresh never shortens a lease.
     pub(crate) async fn probe(&self, claim: &ClaimRef) -> Result<Standing, Problem> {
-        let ask = Refresh { claim: claim.clone(), ttl: Duration::from_millis(1), raise: None };
-        let send = || self.engine.refresh(slice::from_ref(&ask));
-        let answers = self.call(Verb::Refresh, [&claim.name].into_iter(), send).await;
-        // A failed read leaves the request that needed it without effect.
-        Ok(answers.only().map_err(|error| error.with_outcome(Outcome::NotApplied))?.1)
+        let item = Refresh { claim: claim.clone(), ttl: Duration::from_millis(1), raise: None };
+        let send = || self.engine.refresh(slice::from_ref(&item));
+        let replies = self.call(Verb::Refresh, [&claim.name].into_iter(), send).await;
+        // If the probe fails, the request that needed it has had no effect.
+        Ok(replies.only().map_err(|error| error.with_outcome(Outcome::NotApplied))?.1)
     }
 
-    /// Ends claims for their owners.
-    pub(crate) async fn leave(&self, asks: &[Leave]) -> Answers<Left> {
-        for ask in asks.iter().filter(|ask| ask.manner != Manner::Revoke) {
-            self.claims.retire(ask.claim.id, self.env.now());
+    /// Ends claims at their owners' request.
+    pub(crate) async fn leave(&self, items: &[Leave]) -> Replies<Left> {
+        for item in items.iter().filter(|item| item.manner != Manner::Revoke) {
+            self.claims.mark_released(item.claim.id, self.env.now());
         }
-        self.end(asks, true).await
+        self.end(items, true).await
     }
 
     pub(crate) async fn leave_one(&self, claim: ClaimRef, manner: Manner) -> Result<()> {
         self.leave(&[Leave { claim, manner }]).await.only().map(drop)
     }
 
-    /// Ends a claim without a request of its owner, who has then lost it.
+    /// Ends a claim although its owner did not ask for that. The metrics count such a hold as lost.
     pub(crate) async fn remove(&self, claim: ClaimRef, manner: Manner) -> Result<()> {
         self.end(&[Leave { claim, manner }], false).await.only().map(drop)
     }
 
-    async fn end(&self, asks: &[Leave], by_owner: bool) -> Answers<Left> {
-        let names = asks.iter().map(|ask| &ask.claim.name);
-        let answers = self.call(Verb::Leave, names, || self.engine.leave_checked(asks)).await;
+    async fn end(&self, items: &[Leave], by_owner: bool) -> Replies<Left> {
+        let names = items.iter().map(|item| &item.claim.name);
+        let replies = self.call(Verb::Leave, names, || self.engine.leave_checked(items)).await;
         let now = self.env.now();
-        for (Leave { claim, manner }, result) in asks.iter().zip(&answers.results) {
+        for (Leave { claim, manner }, result) in items.iter().zip(&replies.results) {
             let ending = match manner {
                 Manner::Release => Ending::Released,
                 Manner::Evict => Ending::Removed,
-                // It stays in the queue, and its owner's next request finds it gone.
+                // A revoked claim stays in the queue. Its end is recorded when its owner's next request finds it gone.
                 Manner::Revoke => continue,
             };
             if result.is_ok()
@@ -120,17 +122,19 @@ impl Service {
                 self.metrics.hold_ended(&claim.name, held, by_owner);
             }
         }
-        answers
+        replies
     }
 
+    /// Sends one request to the engine with a timeout, and records its failures and its duration. Returns one result for each
+    /// name.
     async fn call<'a, T: Clone>(
         &self,
         verb: Verb,
         names: impl ExactSizeIterator<Item = &'a Name> + Clone,
         send: impl FnOnce() -> Reply<T>,
-    ) -> Answers<T> {
+    ) -> Replies<T> {
         let (sent, count) = (self.env.now(), names.len());
-        let Some(first) = names.clone().next() else { return Answers { sent, results: Batch::new() } };
+        let Some(first) = names.clone().next() else { return Replies { sent, results: Batch::new() } };
         let _counted = (verb != Verb::Join).then(|| self.limiter(first).count(count));
         let mut results = self.in_time(verb.as_str(), send()).await.unwrap_or_default();
         results.resize_with(count, || Err(unanswered(verb.as_str())));
@@ -147,10 +151,11 @@ impl Service {
             error,
             self.limiter(first),
         );
-        Answers { sent, results }
+        Replies { sent, results }
     }
 
-    fn count(
+    /// Updates the table of claims and the outage state from the engine's reply for one claim.
+    fn track(
         &self,
         principal: &Arc<str>,
         claim: &ClaimRef,
@@ -158,7 +163,7 @@ impl Service {
         (verb, sent): (Verb, Moment),
     ) {
         let now = self.env.now();
-        // An engine can tell that a claim is gone without asking its server.
+        // Only these replies show that the server is reachable. An engine can report a claim as gone without asking its server.
         if matches!(
             result,
             Ok(Standing::Held { .. } | Standing::Queued { .. } | Standing::Refused(Refusal::Busy))
@@ -181,8 +186,10 @@ impl Service {
         }
     }
 
-    /// Must precede each answer that gives a claim a deadline. `first` is the lease's length if it is a short first lease.
-    /// Returns `false` if the claim is being ended, and the answer must say so.
+    /// Call this before sending any response that gives a claim a deadline, so that the sweep does not remove a provisional claim
+    /// before that deadline. `first` is the length of the lease if it is a short first lease.
+    ///
+    /// Returns `false` if the claim is already being removed. The response must then report the claim as gone.
     pub(crate) fn promise(&self, claim: &ClaimRef, home: &str, first: Option<Duration>) -> bool {
         home.is_empty() || self.claims.promise(claim, first.map(|first| self.env.now() + first))
     }

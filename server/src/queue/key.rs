@@ -1,4 +1,4 @@
-//! From a caller's secret key to the public id of its claim.
+//! Maps a caller's secret key to the public id of its claim.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use crate::service::{Service, Target};
 use crate::state::claim_id::{bound_id, claim_id, second_id};
 use crate::tokens::right::Right;
 
-/// The shortest key holds 128 bits in base64.
+/// The allowed lengths of a key. The minimum is the length of 128 bits in base64.
 pub(crate) const KEY_LENGTHS: RangeInclusive<usize> = 22..=128;
 
-/// A claim of the caller, on a name that it may lock and that this replica may serve.
+/// A claim that belongs to the caller. The caller may lock its name, and the request names no other replica as its home.
 pub(crate) struct OwnClaim<'a> {
     pub(crate) claim: ClaimRef,
     pub(crate) principal: Arc<str>,
@@ -58,12 +58,12 @@ impl Service {
         })
     }
 
-    /// The id that a bound claim has now: its [second](second_id) if it has joined under that.
+    /// The current id of a bound claim: its [second id](second_id) if it has joined under that, and otherwise `id`.
     pub(crate) fn current_id(&self, id: ClaimId) -> ClaimId {
         if self.claims.knows(second_id(id)) { second_id(id) } else { id }
     }
 
-    /// A key for a caller that sent none.
+    /// Generates a key for a caller that did not send one.
     pub(crate) fn generate_key(&self) -> String {
         format!("{:032x}", self.env.rng.next())
     }

@@ -1,4 +1,11 @@
 //! Joining, renewing and leaving on behalf of callers.
+//!
+//! - [`key`]: finds the claim that a request's key refers to.
+//! - [`terms`]: validates what the request asks for.
+//! - [`repeat`]: checks whether an earlier request has already made the claim.
+//! - [`wait`]: the task that waits for a lock across several long polls.
+//! - [`forward`]: sends `join`, `refresh` and `leave` to the engine.
+//! - [`sweep`]: removes unconfirmed claims, and forgets expired ones.
 
 mod forward;
 pub(crate) mod key;

@@ -12,7 +12,7 @@ use crate::state::claim_id::is_at_other_home;
 use crate::state::claims::{Shape, other_shape};
 
 impl Service {
-    /// Whether the engine may have the claim of a request with a key. It changes nothing.
+    /// Whether an earlier request with the same key may have sent this claim to the engine. This check changes nothing.
     ///
     /// # Errors
     /// If the claim has ended, has another mode or weight, or is bound to another replica.
@@ -21,8 +21,8 @@ impl Service {
         own: &OwnClaim<'_>,
         claim: &Claim,
     ) -> Result<bool, Problem> {
-        if self.claims.is_spent(claim.id) {
-            return Err(spent());
+        if self.claims.has_ended(claim.id) {
+            return Err(gone());
         }
         if self.claims.check(claim.id, Shape::of(claim))? {
             let was_sent = self.claims.was_sent(claim.id);
@@ -33,19 +33,19 @@ impl Service {
         if !own.home.is_empty() {
             return self.check_home(own).await.map(|()| false);
         }
-        // A read costs as much as the queue is long, so it is made only for a claim that exists.
+        // Probes first and reads the queue only if the claim exists, because the cost of a read grows with the queue's length.
         if matches!(self.probe(&own.claim).await?, Standing::Gone) {
             return Ok(false);
         }
         let Some(queue) = self.queue_of(own).await? else { return Ok(false) };
         let Some(found) = queue.claims.iter().find(|found| found.id == claim.id) else { return Ok(false) };
         let (asked, found) = (Shape::of(claim), Shape { capacity: queue.capacity, weight: found.weight });
-        // The first replica may have queued a mutex as a writer, or the reverse.
+        // The replica that got the first request may have queued a mutex as a writer, or a writer as a mutex.
         let is_converted = found.weight == found.capacity && is_same_lock(claim, found.capacity);
         if asked == found || is_converted { Ok(true) } else { Err(other_shape(found, asked)) }
     }
 
-    /// Refuses a request without a `home` if its key has a claim that is bound to another replica.
+    /// Rejects a request that names no `home` if its key already has a claim that is bound to another replica.
     pub(crate) async fn check_home(self: &Arc<Self>, own: &OwnClaim<'_>) -> Result<(), Problem> {
         if own.home.is_empty() || own.is_home_given || self.claims.was_sent(own.claim.id) {
             return Ok(());
@@ -59,7 +59,7 @@ impl Service {
         Err(Problem::new(Code::WrongReplica, detail))
     }
 
-    /// How many claims are in the lock's queue, if a new claim would have to wait for them.
+    /// The length of the lock's queue if this claim would have to wait in it, and otherwise `None`.
     pub(crate) async fn claims_ahead(
         self: &Arc<Self>,
         own: &OwnClaim<'_>,
@@ -73,7 +73,8 @@ impl Service {
         Ok(self.queue_of(own).await?.filter(is_busy).map(|queue| queue.claims.len()))
     }
 
-    /// It takes a light turn, because every acquisition may need it where claims are bound.
+    /// Reads the lock's queue. The read has weight 1 instead of a full read's weight, because every acquisition may need it if
+    /// claims are bound.
     async fn queue_of(self: &Arc<Self>, own: &OwnClaim<'_>) -> Result<Option<QueueView>, Problem> {
         let read = self.read_lock(&own.principal, &own.claim.name, 1).await;
         let (page, _turn) = read.map_err(|problem| problem.with_outcome(leasehold::Outcome::NotApplied))?;
@@ -81,8 +82,8 @@ impl Service {
     }
 }
 
-/// The answer to a key whose claim has ended.
-pub(crate) fn spent() -> Problem {
+/// The error for a key whose claim has ended.
+pub(crate) fn gone() -> Problem {
     Problem::new(
         Code::Gone,
         "the claim with this key has expired, or was released or removed; start again with a new key",

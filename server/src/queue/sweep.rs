@@ -9,27 +9,27 @@ use crate::service::Service;
 
 /// The pause between two sweeps for expired claims.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// How many lapsed claims are removed at once.
+/// How many unconfirmed claims are removed concurrently.
 const REMOVALS_IN_FLIGHT: usize = 64;
 
 impl Service {
     /// Removes expired claims, for as long as the service runs.
     ///
-    /// A claim that ended through another replica or by hand would count until its TTL. So when a principal near its limit asks
-    /// for more, the table is also compared with the engine's listing.
+    /// A claim that was ended through another replica or by an administrator would keep counting here until its TTL ends. So when
+    /// a principal near its limit asks for another claim, the sweep also compares the table with the engine's listing.
     pub(crate) async fn sweep_claims(&self) {
         loop {
             self.env.clock.sleep_until(self.env.now() + SWEEP_INTERVAL).await;
             self.end_lapsed().await;
             let now = self.env.now();
-            let needs_room = self.claims.forget_expired(now);
-            if needs_room && let Ok(snapshot) = self.snapshot(SWEEP_INTERVAL).await {
+            let near_limit = self.claims.forget_expired(now);
+            if near_limit && let Ok(snapshot) = self.snapshot(SWEEP_INTERVAL).await {
                 self.claims.forget_unlisted(&snapshot, now);
             }
         }
     }
 
-    /// Removes the provisional claims that have lapsed. After an error, a claim expires with its TTL instead.
+    /// Removes the provisional claims whose time is up. If a removal fails, the claim expires with its TTL instead.
     async fn end_lapsed(&self) {
         let remove = |Leave { claim, manner }| self.remove(claim, manner).map(drop);
         let lapsed = stream::iter(self.claims.take_lapsed(self.env.now()));

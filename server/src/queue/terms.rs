@@ -13,8 +13,8 @@ use crate::service::{Service, Target};
 /// The longest owner label, in bytes of UTF-8.
 pub(crate) const OWNER_BYTES_MAX: usize = 1024;
 
-/// The session TTLs in seconds, besides the engine's shortest and longest. Each distinct TTL costs a session, and on ZooKeeper a
-/// connection, so callers must not choose them freely.
+/// The TTLs, in seconds, to which a session's TTL is rounded up. The engine's minimum and maximum TTL are used as well. Callers
+/// must not choose session TTLs freely, because each distinct TTL costs a session, and on ZooKeeper a connection.
 const SESSION_TTLS: [u64; 11] = [5, 10, 15, 30, 60, 120, 300, 600, 1800, 3600, 21_600];
 
 /// What a caller asks for.
@@ -30,11 +30,11 @@ pub(crate) struct Terms {
 
 /// A valid claim.
 pub(crate) struct Checked {
-    /// The claim for `join`. Its TTL is that of its session, if the engine has sessions.
+    /// The claim to send with `join`. If the engine has sessions, its TTL is rounded up to a session's TTL.
     pub(crate) claim: Claim,
-    /// The TTL for refreshes, and the most that an answer promises.
+    /// The TTL for refreshes. No response promises the client more than this.
     pub(crate) ttl: Duration,
-    /// The same as `ttl`, if that is a short first lease.
+    /// Equal to `ttl` if the caller asked for a short first lease, and otherwise `None`.
     pub(crate) first: Option<Duration>,
 }
 
@@ -81,7 +81,8 @@ impl Service {
         };
         claim.ttl = first.max(info.ttl_min);
         let first = forward::check(&claim, terms.fenced, route, info)?;
-        // A bound claim keeps the TTL that it joins with, so the replica ends its first lease.
+        // A bound claim cannot change its TTL after it has joined, so it joins with the full TTL. This replica enforces the first
+        // lease instead, by removing the claim if it is not renewed in time.
         claim.ttl = if own.home.is_empty() { first } else { session_ttl(ttl, info) };
         Ok(Checked { claim, ttl: first, first: Some(first) })
     }
@@ -142,7 +143,7 @@ fn check_meta(meta: &Meta) -> Result<(), Problem> {
         let length = meta.owner.len();
         return Err(invalid(format!("`owner` has {length} bytes; shorten it to {OWNER_BYTES_MAX}")));
     }
-    // PostgreSQL cannot store it, and would fail the claims of other callers in the same transaction.
+    // PostgreSQL cannot store NUL, and the error would also fail other callers' claims in the same transaction.
     if meta.owner.contains('\0') || meta.payload.as_ref().is_some_and(|payload| payload.contains('\0')) {
         return Err(invalid("`owner` or `payload` contains the character NUL; remove it, or use base64"));
     }

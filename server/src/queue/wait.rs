@@ -1,4 +1,5 @@
-//! The task of one claim: it waits in the backlog, joins, and refreshes the claim while a request of its owner is open.
+//! The task that waits for the lock on behalf of one claim. It waits in this replica's backlog, joins the engine's queue, and
+//! then refreshes the claim for as long as the claim's owner has a request open.
 
 use std::future::{pending, poll_fn};
 use std::pin::pin;
@@ -16,7 +17,7 @@ use leasehold_core::kit::forward::{Admission, Entry, Ticket, is_same_lock, refus
 use leasehold_core::ledger::QUEUE_CLAIMS_MAX;
 use tokio::sync::{Notify, watch};
 
-use super::repeat::spent;
+use super::repeat::gone;
 use super::terms::Checked;
 use crate::service::{ENGINE_TIMEOUT, Service};
 use crate::state::claim_id::second_id;
@@ -28,47 +29,51 @@ use crate::sync::lock;
 const REFRESHES: u32 = 3;
 
 /// A claim to wait for.
-pub(crate) struct Wanted {
+pub(crate) struct Wait {
     pub(crate) principal: Arc<str>,
     pub(crate) terms: Checked,
-    /// Whether the caller chose the key. Otherwise no retry can come, and the service withdraws the claim when the request ends.
+    /// Whether the caller chose the key. If not, the caller cannot repeat the request, so the service withdraws the claim when
+    /// the request ends.
     pub(crate) keyed: bool,
     /// Whether an earlier request, through any replica, may have queued the claim.
     pub(crate) repeated: bool,
     /// Whether the request gives up at once if the lock is taken.
     pub(crate) is_try: bool,
+    /// Whether any replica can serve the claim.
     pub(crate) portable: bool,
+    /// Whether the engine keeps a mutex and a reader/writer lock of the same name from waiting for each other.
     pub(crate) separate_kinds: bool,
 }
 
 struct Task<'a> {
     service: &'a Service,
     waiter: &'a Arc<Waiter>,
-    wanted: Wanted,
+    wanted: Wait,
 }
 
 /// The engine's answer to one request.
-struct Answer {
+struct QueueReply {
     sent: Moment,
     standing: Standing,
     was_try: bool,
 }
 
-/// Why a pause has ended.
+/// Why [`Task::pause`] has returned.
 enum Woken<T> {
     Event(T),
-    /// A new request has come.
-    Asked,
+    /// A new request has arrived, or an open request has given up.
+    Request,
 }
 
 impl Service {
-    /// Opens a request for a claim, and starts the claim's task unless it is running.
-    pub(crate) fn subscribe(self: &Arc<Self>, wanted: Wanted) -> Subscription {
+    /// Subscribes a request to its claim's task, and starts the task if it is not running yet.
+    pub(crate) fn subscribe(self: &Arc<Self>, wanted: Wait) -> Subscription {
         let mut tasks = lock(&self.waiters.tasks);
         let id = second_id(wanted.terms.claim.id);
         let asked = if wanted.is_try { Status::Trying } else { Status::Pending };
         if let Some(waiter) = tasks.get(&id) {
-            // A task leaves the table before it ends, so this never overwrites an end.
+            // This never overwrites `Status::Ended`, because a task removes itself from the table before it publishes that
+            // status.
             waiter.status.send_replace(asked);
             let status = waiter.status.subscribe();
             waiter.changed.notify_one();
@@ -89,7 +94,7 @@ impl Service {
     }
 }
 
-async fn run(service: Arc<Service>, waiter: Arc<Waiter>, wanted: Wanted) {
+async fn run(service: Arc<Service>, waiter: Arc<Waiter>, wanted: Wait) {
     let began = service.env.now();
     let mut task = Task { service: &service, waiter: &waiter, wanted };
     let (Ok(mut end) | Err(mut end)) = task.contend().await;
@@ -99,14 +104,16 @@ async fn run(service: Arc<Service>, waiter: Arc<Waiter>, wanted: Wanted) {
     match end {
         End::Held { .. } => {}
         End::Busy => task.uncount(),
-        // Never under a caller's own key: a late withdrawal would remove the hold that its retry was just granted.
+        // A claim is never withdrawn if the caller chose its key. The caller may retry with that key, and a late withdrawal would
+        // remove the hold that the retry was just granted.
         _ if task.wanted.keyed => {}
         _ => task.withdraw().await,
     }
     let outcome = match end {
         End::Held { .. } => Some("acquired"),
         End::Failed(_) => Some("failed"),
-        // The request that gives up knows whether it tried or waited.
+        // The request handler records these two outcomes, because it knows whether the request was a try or a wait that timed
+        // out.
         End::Busy => None,
         End::Withdrawn if !task.wanted.keyed && task.is_cancelled() => None,
         End::Withdrawn => Some("withdrawn"),
@@ -119,10 +126,11 @@ async fn run(service: Arc<Service>, waiter: Arc<Waiter>, wanted: Wanted) {
 }
 
 impl Task<'_> {
-    /// Waits until the claim is held. `Err` is any other end.
+    /// Waits until the claim holds the lock. Every other way in which the wait can end is returned as `Err`.
     async fn contend(&mut self) -> Result<End, End> {
         let (service, name) = (self.service, &self.waiter.name);
-        // As a try, the ticket reports when the lock is known to be busy. It keeps its place after that.
+        // The ticket is always marked as a try, so that it reports when the lock is known to be busy. It keeps its position in
+        // the backlog after that report.
         let mut ticket = service
             .waiters
             .window
@@ -130,7 +138,8 @@ impl Task<'_> {
             .with_weight(self.wanted.terms.claim.weight);
         let has_slot = match ticket.enter() {
             Entry::Slot => true,
-            // In the backlog, a repeated request could wait behind callers that wait for its own claim.
+            // A repeated request skips the backlog. Its claim may already be in the engine's queue, so it could otherwise wait
+            // behind callers that are themselves waiting for that claim.
             _ if self.wanted.repeated => false,
             Entry::Backlog { ahead } => {
                 self.waiter.in_backlog.store(true, Ordering::Relaxed);
@@ -159,43 +168,45 @@ impl Task<'_> {
     async fn wait_for_slot(&self, ticket: &mut Ticket<'_>, ahead: usize) -> Result<(), End> {
         let mut is_busy = false;
         loop {
-            let news = poll_fn(|cx| match ticket.poll_admission(cx) {
+            let admission = poll_fn(|cx| match ticket.poll_admission(cx) {
                 Poll::Ready(Admission::Busy) if is_busy => Poll::Pending,
-                // A `join` can be granted for the whole TTL, so it needs an owner that is known to be alive.
+                // Joins only while a request is open. The engine may grant a `join` for the whole TTL, so its owner must be known
+                // to be alive.
                 Poll::Ready(Admission::Slot) if self.waiter.status.is_closed() => Poll::Pending,
                 other => other,
             });
-            match self.pause(news, None).await? {
+            match self.pause(admission, None).await? {
                 Woken::Event(Admission::Slot) => return Ok(()),
                 Woken::Event(Admission::Busy) => is_busy = true,
-                Woken::Asked => {}
+                Woken::Request => {}
             }
             if is_busy && self.is_trying() {
                 return Err(End::Busy);
             }
             if is_busy {
-                self.report_queued(Status::Queued { ahead, since: None, place: WAITING_TTL_MAX }, false);
+                self.report_queued(Status::Queued { ahead, since: None, ttl: WAITING_TTL_MAX }, false);
             }
         }
     }
 
-    /// Sends the task's first request.
+    /// Sends the task's first request to the engine.
     ///
-    /// A bound claim joins only once under an id. Its engine removes an expired or refused claim in the background, and a late
-    /// removal would end a later hold with the same id.
-    async fn join(&mut self) -> Result<Answer, End> {
+    /// A bound claim joins only once under each id, and is refreshed after that. Its engine removes an expired or refused claim
+    /// in the background, and a late removal would end a later hold with the same id.
+    async fn join(&mut self) -> Result<QueueReply, End> {
         let (claims, id) = (&self.service.claims, self.wanted.terms.claim.id);
-        if self.is_cancelled() || claims.is_spent(id) {
+        if self.is_cancelled() || claims.has_ended(id) {
             return Err(End::Withdrawn);
         }
         if !self.wanted.portable && claims.was_sent(id) {
             return self.refresh().await;
         }
-        let answer = self.send_join().await?;
-        let Wanted { principal, terms, portable, separate_kinds, .. } = &mut self.wanted;
+        let reply = self.send_join().await?;
+        let Wait { principal, terms, portable, separate_kinds, .. } = &mut self.wanted;
         let claim = &mut terms.claim;
-        match answer.standing {
-            // A mutex and a writer of one name wait for each other, as they do in the library.
+        match reply.standing {
+            // The lock is in use as the other kind, so the claim joins again as that kind. A mutex and a writer of the same name
+            // then wait for each other, as they do in the library.
             Standing::Refused(Refusal::Capacity { current })
                 if !*separate_kinds && is_same_lock(claim, current) =>
             {
@@ -205,95 +216,104 @@ impl Task<'_> {
                 (claim.capacity, claim.weight) = (current, current);
                 self.send_join().await
             }
-            _ => Ok(answer),
+            _ => Ok(reply),
         }
     }
 
-    async fn send_join(&self) -> Result<Answer, End> {
-        let (service, Wanted { principal, terms, portable, .. }) = (self.service, &self.wanted);
-        let pass = service.await_room(slice::from_ref(&terms.claim)).await?;
-        // The caller may have gone while the join was held back, or have used up its time and only want a try.
+    async fn send_join(&self) -> Result<QueueReply, End> {
+        let (service, Wait { principal, terms, portable, .. }) = (self.service, &self.wanted);
+        let pass = service.await_limiter(slice::from_ref(&terms.claim)).await?;
+        // While the limiter held the join back, the caller may have disconnected, or may have run out of time and now want only a
+        // try. So both are checked after the wait.
         if self.is_cancelled() || self.is_abandoned() {
             return Err(End::Withdrawn);
         }
         if !portable {
-            service.claims.await_answer(principal, terms.claim.key(), service.env.now() + ENGINE_TIMEOUT * 2);
+            let until = service.env.now() + ENGINE_TIMEOUT * 2;
+            service.claims.mark_provisional(principal, terms.claim.key(), until);
         }
         let was_try = self.is_trying();
         let (sent, standing) =
             service.join(pass, principal, slice::from_ref(&terms.claim), was_try).await.only()?;
-        Ok(Answer { sent, standing, was_try })
+        Ok(QueueReply { sent, standing, was_try })
     }
 
-    async fn refresh(&self) -> Result<Answer, End> {
-        let Wanted { principal, terms, .. } = &self.wanted;
-        let ask = Refresh { claim: terms.claim.key(), ttl: terms.ttl, raise: None };
-        let answer = self.service.refresh(principal, slice::from_ref(&ask)).await.only();
-        // Whatever became of this refresh, the claim may be queued and can still be granted.
-        let (sent, standing) = answer.map_err(|error| error.with_outcome(Outcome::Unknown))?;
-        Ok(Answer { sent, standing, was_try: false })
+    async fn refresh(&self) -> Result<QueueReply, End> {
+        let Wait { principal, terms, .. } = &self.wanted;
+        let refresh = Refresh { claim: terms.claim.key(), ttl: terms.ttl, raise: None };
+        let reply = self.service.refresh(principal, slice::from_ref(&refresh)).await.only();
+        // The outcome is unknown even if this refresh was not applied, because the claim may still be queued and be granted
+        // later.
+        let (sent, standing) = reply.map_err(|error| error.with_outcome(Outcome::Unknown))?;
+        Ok(QueueReply { sent, standing, was_try: false })
     }
 
-    /// Ends the wait of a queued claim, and keeps the lock if it has been granted.
-    async fn last_try(&self) -> Result<Answer, End> {
-        let Wanted { principal, terms, .. } = &self.wanted;
-        if self.service.claims.is_spent(terms.claim.id) {
-            return Err(End::Failed(spent()));
+    /// Ends the wait of a queued claim with a try. The claim keeps the lock if it has been granted, and otherwise leaves the
+    /// queue.
+    async fn last_try(&self) -> Result<QueueReply, End> {
+        let Wait { principal, terms, .. } = &self.wanted;
+        if self.service.claims.has_ended(terms.claim.id) {
+            return Err(End::Failed(gone()));
         }
-        // It usually ends the claim, so it waits as little as a release does.
+        // This try usually ends the claim, so the limiter counts it like a release and does not hold it back.
         let pass = self.service.limiter(&terms.claim.name).count(1);
-        let answer = self.service.join(pass, principal, slice::from_ref(&terms.claim), true).await.only();
-        let (sent, standing) = answer.map_err(|error| error.with_outcome(Outcome::Unknown))?;
-        Ok(Answer { sent, standing, was_try: true })
+        let reply = self.service.join(pass, principal, slice::from_ref(&terms.claim), true).await.only();
+        let (sent, standing) = reply.map_err(|error| error.with_outcome(Outcome::Unknown))?;
+        Ok(QueueReply { sent, standing, was_try: true })
     }
 
-    /// Answers the open requests. One that gives up is answered only by a try.
+    /// Tells the open requests that the claim is queued. A request that is giving up is told so only if the reply came from a
+    /// try, because it must wait for the result of that try.
     fn report_queued(&self, queued: Status, was_try: bool) {
         self.waiter.set_status_unless(queued, |status| !was_try && matches!(status, Status::Trying));
     }
 
-    /// Only an answer of the engine ends this with a hold. A hint is not enough, because it carries the short deadline of a waiter.
-    async fn wait_in_queue(&self, mut answer: Answer) -> Result<End, End> {
+    /// Refreshes the queued claim until its wait ends. A hint that the claim holds the lock only triggers another refresh. The
+    /// hint alone is not enough, because the hold then still has the short deadline of a waiter.
+    async fn wait_in_queue(&self, mut reply: QueueReply) -> Result<End, End> {
         let terms = &self.wanted.terms;
         let mut hints = None;
         loop {
-            let Answer { sent, standing, was_try } = answer;
-            let (ahead, place, look_again) = match standing {
+            let QueueReply { sent, standing, was_try } = reply;
+            let (ahead, ttl, look_again) = match standing {
                 Standing::Queued { ahead, ttl, look_again } => (ahead as usize, ttl, look_again),
                 Standing::Held { token, ttl } => {
                     return Ok(End::Held { id: terms.claim.id, token, sent, ttl: ttl.min(terms.ttl) });
                 }
                 Standing::Refused(Refusal::Busy) => return Err(End::Busy),
                 Standing::Refused(why) => return Err(refused(&terms.claim, &why).into()),
-                Standing::Gone => return Err(End::Failed(spent())),
+                Standing::Gone => return Err(End::Failed(gone())),
             };
-            // This answer serves the requests that came while it was awaited.
+            // Discards a pending wake-up, because this reply also serves the requests that arrived while it was in flight.
             self.waiter.changed.notified().now_or_never();
-            self.report_queued(Status::Queued { ahead, since: Some(sent), place }, was_try);
-            let lapse = Some(sent + place);
+            self.report_queued(Status::Queued { ahead, since: Some(sent), ttl }, was_try);
+            let lapse = Some(sent + ttl);
             if !self.is_trying() {
                 let watched = hints.get_or_insert_with(|| {
                     self.service.engine.watch(&terms.claim.key()).chain(stream::pending())
                 });
-                let due = sent + look_again.min(place / REFRESHES).max(Duration::from_millis(1));
+                let due = sent + look_again.min(ttl / REFRESHES).max(Duration::from_millis(1));
                 self.pause(self.service.env.clock.in_time(due, watched.next()), lapse).await?;
             }
             while self.waiter.status.receiver_count() == 0 {
                 self.pause(pending::<()>(), lapse).await?;
             }
-            // The owner may have polled another replica meanwhile, which has the claim's notification until this one watches again.
+            // A new request has arrived, and the owner may have polled another replica in between. The engine notifies only the
+            // replica that watched the claim last, so this replica must watch it again.
             if self.wanted.portable && matches!(*self.waiter.status.borrow(), Status::Pending) {
                 hints = None;
             }
-            // A try would add an expired claim again, which a bound one must never be. A refresh shows that it is still there.
-            let may_expire = !self.wanted.portable && self.service.env.now() > sent + place / 2;
-            answer =
+            // If the claim has expired, a try would queue it again, and a bound claim must never join twice. So if a bound claim
+            // may be close to expiry, a refresh first checks that it still exists.
+            let may_expire = !self.wanted.portable && self.service.env.now() > sent + ttl / 2;
+            reply =
                 if self.is_trying() && !may_expire { self.last_try().await? } else { self.refresh().await? };
         }
     }
 
-    /// Waits for an event or a new request. Fails if the wait is cancelled, or if no request is open at `lapse`. Without that
-    /// time, the claim lapses [`WAITING_TTL_MAX`] after its last request has ended.
+    /// Waits for `event` or for a new request. Fails if the wait is cancelled, or if no request is open at the time `lapse`. If
+    /// `lapse` is `None`, that time is [`WAITING_TTL_MAX`] after the last request has ended. If the caller did not choose the
+    /// key, this fails as soon as the request ends.
     async fn pause<T>(&self, event: impl Future<Output = T>, lapse: Option<Moment>) -> Result<Woken<T>, End> {
         let (clock, mut event) = (&self.service.env.clock, pin!(event));
         let lapsed = async {
@@ -307,19 +327,20 @@ impl Task<'_> {
         }
         let woken = tokio::select! {
             biased;
-            () = self.waiter.changed.notified() => Woken::Asked,
+            () = self.waiter.changed.notified() => Woken::Request,
             () = lapsed => {
                 if self.unregister(|| self.waiter.status.is_closed()) {
                     return Err(End::Withdrawn);
                 }
-                Woken::Asked
+                Woken::Request
             }
             value = &mut event => Woken::Event(value),
         };
         if self.is_cancelled() { Err(End::Withdrawn) } else { Ok(woken) }
     }
 
-    /// Removes a claim whose key only the service knows. After an error, the claim expires instead.
+    /// Removes a claim whose key was generated by the service and never given to a caller. If the removal fails, the claim
+    /// expires instead.
     async fn withdraw(&self) {
         let claim = self.wanted.terms.claim.key();
         if self.service.claims.was_sent(claim.id) {
@@ -329,12 +350,13 @@ impl Task<'_> {
         }
     }
 
-    /// Stops counting a claim that the engine does not have.
+    /// Stops counting a claim towards its principal's limit. The engine must not have the claim.
     fn uncount(&self) {
         self.service.claims.end(self.wanted.terms.claim.id, Ending::Removed, self.service.env.now());
     }
 
-    /// Takes the task out of the table if `condition` holds, which no new request can change meanwhile. Returns the condition.
+    /// Removes the task from the table if `condition` returns true, and returns that result. The table stays locked meanwhile, so
+    /// no new request can subscribe between the check and the removal.
     fn unregister(&self, condition: impl FnOnce() -> bool) -> bool {
         let (mut tasks, id) = (lock(&self.service.waiters.tasks), second_id(self.wanted.terms.claim.id));
         let holds = condition();
@@ -352,7 +374,7 @@ impl Task<'_> {
         self.waiter.cancelled.load(Ordering::Acquire)
     }
 
-    /// Whether the only request that could learn the key has ended.
+    /// Whether the service generated the key and the request has ended, so that no caller can ever learn the key.
     fn is_abandoned(&self) -> bool {
         !self.wanted.keyed && self.waiter.status.is_closed()
     }

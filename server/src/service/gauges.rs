@@ -1,4 +1,4 @@
-//! Renders the metrics, with the gauges that are counted for each scrape.
+//! Renders the metrics, including the gauges that are computed anew for each scrape.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,19 +21,20 @@ const JOB_OVERDUE: &str = "leasehold_service_job_overdue";
 const JOB_FAILED: &str = "leasehold_service_job_failed";
 const JOBS_INCOMPLETE: &str = "leasehold_service_jobs_incomplete";
 
-/// The most jobs with series in a scrape. Those in trouble always have them.
+/// Only this many jobs get series in a scrape. Jobs that are overdue or have failed get them even beyond this limit.
 const JOB_SERIES_MAX: usize = 2000;
 
 /// How old a listing may be for a scrape.
 const LISTING_MAX_AGE: Duration = Duration::from_secs(1);
 
 impl Service {
-    /// All metrics, in Prometheus's text format. What cannot be listed is left out, and so are the jobs that the principal may not read.
+    /// All metrics, in Prometheus's text format. Omits the gauges whose scan has failed, and the jobs that the principal may not
+    /// read.
     pub(crate) async fn render_metrics(self: &Arc<Self>, principal: &Principal) -> String {
         let service = Arc::clone(self);
         let locks = self.detached(async move { service.snapshot(LISTING_MAX_AGE).await });
         let (snapshot, jobs) = tokio::join!(locks, self.jobs(principal));
-        // A new recorder, so that no value of an earlier scrape remains.
+        // The gauges get a new recorder, so that no value from an earlier scrape remains.
         let gauges = PrometheusBuilder::new().build_recorder();
         with_local_recorder(&gauges, || {
             self.record_gauges(snapshot.as_deref().ok());
@@ -75,7 +76,7 @@ fn record_jobs(jobs: Option<&Jobs>, locks: Option<&Snapshot>, now: Duration) {
         if nth >= JOB_SERIES_MAX && !trouble.any() {
             continue;
         }
-        // The exporter takes a backslash before a quote or a backslash as an escape that the caller has made.
+        // Doubles each backslash, because the exporter treats a backslash before a quote or another backslash as already escaped.
         let labels = [("name", job.name.as_str().replace('\\', r"\\"))];
         gauge!(JOB_LAST_SUCCESS, &labels).set(job.succeeded.unwrap_or_default());
         gauge!(JOB_OVERDUE, &labels).set(u8::from(trouble.overdue));

@@ -12,11 +12,11 @@ use crate::state::jobs::{Job, Jobs};
 use crate::state::snapshot::Cache;
 use crate::sync::lock;
 
-/// The most records in one page of a scan.
+/// The number of records that a scan requests in one page.
 const SCAN_PAGE: usize = 128;
-/// The most jobs in a scan.
+/// A scan stops after this many jobs.
 const JOBS_MAX: usize = 10_000;
-/// How long one scan serves.
+/// How long the result of a scan is reused.
 const SCAN_AGE: Duration = Duration::from_secs(5);
 const BILLED_SCAN_AGE: Duration = Duration::from_secs(60);
 
@@ -29,12 +29,12 @@ impl Service {
         self.in_time("job", request).await?
     }
 
-    /// The time since 1970.
+    /// The current time since the Unix epoch.
     pub(crate) fn wall_time(&self) -> Duration {
         Duration::from_micros(self.env.clock.wall_micros())
     }
 
-    /// The latest scan of the principal's prefixes. An engine without job records has no jobs.
+    /// The jobs under the principal's prefixes, from a cached scan. The list is empty if the engine cannot store job records.
     pub(crate) async fn jobs(self: &Arc<Self>, principal: &Principal) -> Result<Arc<Jobs>> {
         let mut prefixes = principal.prefixes.clone();
         prefixes.sort_unstable();
@@ -69,7 +69,7 @@ impl Service {
                 };
                 for (name, history) in page.jobs {
                     jobs.push(Job::new(name, &history.unwrap_or_default(), self.wall_time()));
-                    // Evaluating many calendars must not delay renewals.
+                    // Yields now and then, because evaluating many job calendars in a row would delay renewals.
                     tokio::task::coop::consume_budget().await;
                 }
                 let Some(next) = page.next else { break };

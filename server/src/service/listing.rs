@@ -1,4 +1,4 @@
-//! A cached listing of all locks. Its users share one scan of the engine.
+//! Scans all locks of the engine. The metrics, the dashboard and the sweep of claims share one cached scan.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,24 +9,27 @@ use super::{Service, unanswered};
 use crate::state::history::{INTERVAL, Observation};
 use crate::state::snapshot::Snapshot;
 
-/// The most locks in a snapshot.
+/// A scan stops after this many locks.
 const LOCKS_MAX: usize = 200_000;
 const PAGE: usize = 1000;
-/// How many bytes of owners and payloads a snapshot keeps in full. Later ones are cut to [`SHORT_TEXT_BYTES`].
+/// The budget, in bytes, for the long owner labels and payloads in a snapshot. Texts that no longer fit are cut to
+/// [`SHORT_TEXT_BYTES`].
 const TEXT_BYTES_MAX: usize = 4 << 20;
 const SHORT_TEXT_BYTES: usize = 64;
-/// How long one scan serves all open dashboards.
+/// How long all open dashboards reuse one scan.
 const SNAPSHOT_AGE: Duration = Duration::from_millis(800);
-/// After a background scan, the sampler rests for this many times as long as the scan took.
-const REST: u32 = 100;
+/// After a background scan, the sampler pauses for this many times as long as the scan took.
+const PAUSE_FACTOR: u32 = 100;
 
 impl Service {
-    /// A snapshot, which is usually younger than `max_age`.
+    /// Returns a snapshot of all locks. It is younger than `max_age`, unless scans are slow and the
+    /// [cache](crate::state::snapshot::Cache::get) is spacing them out.
     pub(crate) async fn snapshot(&self, max_age: Duration) -> Result<Arc<Snapshot>> {
         self.listing.get(&self.env, max_age, self.scan()).await
     }
 
-    /// Awaits a scan within the engine's timeout. It runs in a task, so that a slow one still completes and serves a later request.
+    /// Awaits a scan for at most the engine timeout. The scan runs in its own task, so that a slow scan still completes and fills
+    /// the cache for a later request.
     pub(super) async fn detached<T: Send + 'static>(
         &self,
         scan: impl Future<Output = Result<T>> + Send + 'static,
@@ -36,14 +39,14 @@ impl Service {
 
     async fn scan(&self) -> Result<Snapshot> {
         let (began, mut queues, mut after) = (self.env.now(), Vec::new(), None);
-        let mut room = TEXT_BYTES_MAX;
+        let mut budget = TEXT_BYTES_MAX;
         loop {
             let query = Query { prefix: String::new(), after, limit: PAGE };
             let mut page = self.inspect(query).await?;
             for Meta { owner, payload } in
                 page.queues.iter_mut().flat_map(|queue| &mut queue.claims).map(|claim| &mut claim.meta)
             {
-                payload.iter_mut().chain([owner]).for_each(|text| fit(text, &mut room));
+                payload.iter_mut().chain([owner]).for_each(|text| fit_text(text, &mut budget));
             }
             queues.extend(page.queues);
             after = page.next;
@@ -61,21 +64,23 @@ impl Service {
         Ok(observation)
     }
 
-    /// Samples contention in the background while requests are open, as those of waiters are. An open dashboard adds its own samples.
+    /// Samples contention in the background. It scans only while requests are open, which is the case whenever a client waits for
+    /// a lock. An open dashboard adds its own samples.
     pub(crate) async fn sample_contention(&self) {
         let mut pause = INTERVAL;
         loop {
             self.env.clock.sleep_until(self.env.now() + pause).await;
             let began = self.env.now();
             if self.load.open() > 0 && !self.scans_are_billed() {
-                // A failure leaves a gap. It needs the rest too, because the scan may have timed out.
+                // A failed scan leaves a gap in the history. The pause follows it too, because the scan may have timed out.
                 drop(self.observe().await);
             }
-            pause = (self.env.now().since(began) * REST).max(INTERVAL);
+            pause = (self.env.now().since(began) * PAUSE_FACTOR).max(INTERVAL);
         }
     }
 
-    /// A listing reads every tier, including those that no route uses.
+    /// Whether the provider of any engine charges for a scan. Every tier counts, because a listing also reads the tiers that no
+    /// route uses.
     pub(super) fn scans_are_billed(&self) -> bool {
         match self.engine.router() {
             Some(router) => router.tiers().iter().any(|tier| tier.engine.info().scans_are_billed),
@@ -84,13 +89,13 @@ impl Service {
     }
 }
 
-/// Takes a long text's size from `room`, or shortens the text if there is too little.
-fn fit(text: &mut Arc<str>, room: &mut usize) {
+/// Deducts the size of a long text from `budget`, or shortens the text if it exceeds what is left.
+fn fit_text(text: &mut Arc<str>, budget: &mut usize) {
     if text.len() <= SHORT_TEXT_BYTES {
         return;
     }
-    match room.checked_sub(text.len()) {
-        Some(left) => *room = left,
+    match budget.checked_sub(text.len()) {
+        Some(left) => *budget = left,
         None => {
             let start = text.char_indices().take_while(|(at, _)| *at < SHORT_TEXT_BYTES).map(|(_, c)| c);
             *text = start.chain(['…']).collect::<String>().into();

@@ -1,4 +1,11 @@
-//! The state that all requests share.
+//! [`Service`], the state that all requests share, and the reads that it makes from the engine.
+//!
+//! - [`turns`]: waits for a turn before a read, a report or a batch.
+//! - [`listing`]: scans all locks, and samples contention for the dashboard.
+//! - [`jobs`]: scans the job records.
+//! - [`gauges`]: renders the metrics for a scrape.
+//! - [`outage`]: detects and logs an engine's outages. [`health`] has the state for that.
+//! - [`throttle`]: rate-limits warnings.
 
 mod gauges;
 mod health;
@@ -39,7 +46,7 @@ pub(crate) enum Verb {
     Refresh,
     Leave,
     Read,
-    /// A read of many locks, which may need more permissions than locking does.
+    /// A read of many locks. It may need more permissions on the engine's server than locking does.
     Scan,
 }
 
@@ -62,14 +69,14 @@ pub(crate) struct Service {
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) env: Env,
     pub(crate) config: Config,
-    /// This replica's id; empty if no claim is ever bound to it.
+    /// This replica's id, to which its bound claims belong. Empty if the engine has only portable claims.
     pub(crate) home: String,
     pub(crate) access: Access,
     pub(crate) claims: Claims,
     pub(crate) load: Load,
-    /// By lane, so that an engine that hangs delays no other.
+    /// Limits the joins in flight. There is one limiter for each lane, so that an engine that hangs delays no other engine.
     limiters: Vec<Limiter>,
-    /// By lane.
+    /// The outage state of each lane.
     health: Vec<Health>,
     pub(crate) waiters: Waiters,
     listing: Cache<Snapshot>,
@@ -82,7 +89,7 @@ pub(crate) struct Service {
     stopping: watch::Sender<bool>,
 }
 
-/// The engine that has one name, and the name's route if there are routes.
+/// The engine that serves a lock name, and the name's route if the service has routes.
 pub(crate) struct Target<'a> {
     pub(crate) route: Option<Arc<Route>>,
     engine: &'a EngineInfo,
@@ -144,7 +151,8 @@ impl Service {
         Ok(name)
     }
 
-    /// The health of this name's lane. A request without a name has a lane only if there are no routes.
+    /// The outage state of this name's lane. Returns `None` if the service has routes, and the name is absent or matches none of
+    /// them.
     fn health_of(&self, name: Option<&Name>) -> Option<(&Health, Target<'_>)> {
         let target = match self.engine.router() {
             Some(_) => self.target(name?).ok()?,
@@ -153,7 +161,8 @@ impl Service {
         Some((self.health.get(target.route.as_ref().map_or(0, |route| route.lane))?, target))
     }
 
-    /// The limiter of this name's lane. A name without a route gets the first, and the engine refuses it.
+    /// The limiter of this name's lane. A name that matches no route gets the first limiter; the engine rejects its request
+    /// anyway.
     pub(crate) fn limiter(&self, name: &Name) -> &Limiter {
         let route = self.target(name).ok().and_then(|target| target.route);
         route.and_then(|route| self.limiters.get(route.lane)).unwrap_or(&self.limiters[0])
@@ -189,7 +198,7 @@ impl Service {
 
     /// Resolves when the service begins to stop.
     pub(crate) async fn stopping(&self) {
-        // The sender lives as long as `self`.
+        // `wait_for` cannot fail, because the sender lives as long as `self`.
         drop(self.stopping.subscribe().wait_for(|stopping| *stopping).await);
     }
 
@@ -198,6 +207,7 @@ impl Service {
     }
 }
 
+/// The error for an engine request that has timed out, and may or may not have taken effect.
 pub(crate) fn unanswered(operation: &'static str) -> Error {
     Error::new(ErrorKind::Unavailable, operation, "the engine did not answer in time; repeat the request")
         .with_outcome(Outcome::Unknown)

@@ -1,4 +1,4 @@
-//! Logs each outage of an engine with its causes and its end, and reports a failed reconnection as an outage.
+//! Logs the start, the causes and the end of each outage of an engine. A failed reconnection is reported to clients as an outage.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::{Service, Verb};
 use crate::sync::lock;
 
 /// The shortest time between the starts of two logged outages, so that an engine that fails some requests cannot flood the log.
-const SPACING: Duration = Duration::from_secs(5);
+const OUTAGE_GAP_MIN: Duration = Duration::from_secs(5);
 
 impl Service {
     /// Reads locks from the engine.
@@ -23,12 +23,14 @@ impl Service {
             .map_err(|error| self.record_failure(name.as_ref(), verb, sent, error))
     }
 
-    /// Records that the engine has answered a request that was sent at `sent`.
+    /// Records that the engine has answered a request that was sent at `sent`. Ends the current outage if the answer proves that
+    /// the engine works again.
     pub(crate) fn record_answer(&self, name: Option<&Name>, verb: Verb, sent: Moment) {
         let Some((health, target)) = self.health_of(name) else { return };
         let mut state = lock(&health.0);
         let Some(reads_failed) = state.outage else { return };
-        // An engine with sessions can renew a claim without asking its server, and its reads need a working cluster.
+        // If the engine has sessions, a renewal proves nothing, because the engine can answer it without asking its server. A
+        // read does prove recovery there, because it needs a working cluster.
         let has_sessions = target.info().clock == ClockKind::Session;
         let is_proof = match verb {
             Verb::Join => true,
@@ -43,7 +45,7 @@ impl Service {
         }
     }
 
-    /// Records that a request has failed, and returns the error for its client.
+    /// Records that a request has failed, which may start an outage. Returns the error to send to the client.
     pub(crate) fn record_failure(
         &self,
         name: Option<&Name>,
@@ -76,7 +78,7 @@ impl Service {
             }
         } else if is_outage
             && Some(sent) >= state.changed
-            && state.began.is_none_or(|began| now.since(began) >= SPACING)
+            && state.began.is_none_or(|began| now.since(began) >= OUTAGE_GAP_MIN)
         {
             *state = State {
                 outage: Some(verb.is_read()),

@@ -1,4 +1,4 @@
-//! Warnings that a client can cause at any rate.
+//! Rate-limits the warnings that a client could trigger at any rate.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use crate::sync::lock;
 const INTERVAL: Duration = Duration::from_secs(60);
 
 impl Service {
-    /// Logs a warning, unless one with this cause is recent. A client must not be able to choose the text of `cause`.
+    /// Logs a warning, unless a warning with the same `cause` was logged recently. A client must not be able to choose the text
+    /// of `cause`, because each distinct cause stays in the table.
     pub(crate) fn warn_throttled(&self, cause: &str, line: &str) {
         let (mut causes, now) = (lock(&self.throttled), self.env.now());
         let (next, omitted) = causes.entry_ref(cause).or_insert((Moment::BOOT, 0));

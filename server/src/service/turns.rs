@@ -9,7 +9,7 @@ use super::{ENGINE_TIMEOUT, Service, Verb};
 use crate::state::turns::{Turn, Turns};
 
 impl Service {
-    /// Reads a lock in the principal's turn. If the lock is free, the page may have the next one instead.
+    /// Waits for a turn, and reads one lock. If that lock is free, the page may contain the next lock in name order instead.
     pub(crate) async fn read_lock(
         self: &Arc<Self>,
         principal: &Arc<str>,
@@ -33,7 +33,8 @@ impl Service {
         self.await_turn(&self.load.reads[lane], principal, weight).await
     }
 
-    /// Waits for the turn of a read or a report. The refusal is not a 503, because a proxy may then take the replica out of service.
+    /// Waits for a turn for a read or a report. A timeout is answered with 429 and not 503, because a 503 may make a proxy take
+    /// the replica out of service.
     pub(crate) async fn await_turn(
         &self,
         turns: &Turns,
@@ -72,7 +73,7 @@ impl Service {
         })
     }
 
-    /// `None` if there are routes, and the name is absent or has none.
+    /// The index of the name's lane. Returns `None` if the service has routes, and the name is absent or matches none of them.
     fn lane_of(&self, name: Option<&Name>) -> Option<usize> {
         self.engine.router().map_or(Some(0), |router| Some(router.route(name?).ok()?.lane))
     }

@@ -3,7 +3,7 @@
 use leasehold::ClaimId;
 use ring::digest::{Context, SHA256};
 
-/// The id of a principal, name, key and home. Replicas of different versions must agree on it.
+/// Hashes a principal, a lock name, a key and a home into a claim id. Replicas of different versions must compute the same id.
 ///
 /// Listings show the id, so it must not reveal the key.
 pub(crate) fn claim_id(fields: [&str; 4]) -> ClaimId {
@@ -15,21 +15,23 @@ pub(crate) fn claim_id(fields: [&str; 4]) -> ClaimId {
     ClaimId(hash.finish().as_ref()[..16].iter().fold(0, |id, byte| id << 8 | u128::from(*byte)))
 }
 
-/// The first id of a bound claim. Its upper half is that of the id without a home, by which other replicas recognize the key.
+/// The id under which a bound claim first joins. Its upper half comes from the hash without a home, so that other replicas can
+/// recognize the key in a listing. Its lowest bit is clear; [`second_id`] sets it.
 ///
-/// Its lower half depends on the home, so that one key is two separate claims on two replicas. An engine with sessions would
-/// otherwise have two contenders with one id, and could grant both.
+/// The lower half depends on the home, so that the same key gives two separate claims on two replicas. An engine with sessions
+/// would otherwise have two contenders with the same id, and could grant the lock to both.
 pub(crate) const fn bound_id(portable: ClaimId, at_home: ClaimId) -> ClaimId {
     const LOWER: u128 = u64::MAX as u128;
     ClaimId(portable.0 & !LOWER | at_home.0 & LOWER & !1)
 }
 
-/// The id under which a bound claim joins as another kind of lock, after the engine has refused its first.
+/// The id under which a bound claim joins again as another kind of lock (a mutex as a writer, or the reverse), after the engine
+/// has refused the first `join`. It needs a new id because a bound claim may join only once under each id.
 pub(crate) const fn second_id(id: ClaimId) -> ClaimId {
     ClaimId(id.0 | 1)
 }
 
-/// Whether `listed` is the claim that the key of the bound claim `own` has at another replica.
+/// Whether the listed claim has the same key as the bound claim `own`, but belongs to another replica.
 pub(crate) fn is_at_other_home(own: ClaimId, listed: ClaimId) -> bool {
     own.0 >> 64 == listed.0 >> 64 && second_id(own) != second_id(listed)
 }
@@ -39,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_id_of_a_key_never_changes() {
+    fn claim_id_is_stable_across_versions() {
         assert_eq!(
             claim_id(["shop", "stock/42", "0123456789abcdef012345", ""]).to_string(),
             "32f97f82da7ca2dd1d16630848ebcd0c"
@@ -47,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_cannot_run_into_each_other() {
+    fn claim_id_depends_on_field_boundaries() {
         assert_ne!(claim_id(["ab", "c", "key", ""]), claim_id(["a", "bc", "key", ""]));
     }
 }

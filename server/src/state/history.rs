@@ -17,16 +17,16 @@ use crate::sync::lock;
 const WINDOW: Duration = Duration::from_secs(600);
 /// There is at most one sample in each interval.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
-/// The most locks in a sample. Those with the most waiters are kept.
+/// The maximum number of locks in a sample. The locks with the most waiters are kept.
 const SAMPLE_LOCKS_MAX: usize = 1000;
 
-/// The samples, oldest first. They keep the names, so that each principal can be shown only its own.
+/// The samples, oldest first. They include the lock names, so that each principal can be shown only the locks under its prefixes.
 #[derive(Default)]
 pub(crate) struct History(Mutex<VecDeque<Sample>>);
 
 struct Sample {
     at: Moment,
-    /// Each lock that has waiters, and their number.
+    /// Each lock that has waiters, with the number of its waiters.
     contended: Vec<(Name, usize)>,
     partial: bool,
 }
@@ -56,7 +56,7 @@ pub(crate) struct Observation {
 }
 
 impl Observation {
-    /// The queues without companions, in the order of their names.
+    /// The queues in name order, without the companion locks that leasehold takes for its own purposes.
     pub(crate) fn queues(&self) -> impl Iterator<Item = &QueueView> {
         self.snapshot.queues.iter().filter(|queue| !queue.name.is_companion())
     }
@@ -112,7 +112,7 @@ mod tests {
         Moment::from_nanos(0) + Duration::from_secs(second)
     }
 
-    /// Locks with these numbers of waiters, each named after its number.
+    /// An observation with one lock for each number of waiters. Each lock is named after its number.
     fn observation(at: u64, waiters: impl Iterator<Item = usize>) -> Observation {
         let backlogs: HashMap<_, _> =
             waiters.map(|count| (Name::new(&count.to_string()).unwrap(), count)).collect();
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_sample_keeps_the_most_contended_locks_and_is_marked_partial() {
+    fn full_sample_keeps_most_contended_locks_and_is_partial() {
         let history = History::default();
         history.record(&observation(0, 1..=1000));
         history.record(&observation(5, 1..=1500));

@@ -1,4 +1,4 @@
-//! The state of jobs, for the metrics and the dashboard. Principals with the same prefixes share one scan of the engine.
+//! The state of jobs, for the metrics and the dashboard.
 
 use std::time::{Duration, SystemTime};
 
@@ -11,28 +11,28 @@ use super::snapshot::Snapshot;
 #[derive(Default)]
 pub(crate) struct Jobs {
     pub(crate) jobs: Vec<Job>,
-    /// Whether the later names are missing.
+    /// Whether the scan stopped at its limit, so that the jobs with later names are missing.
     pub(crate) truncated: bool,
 }
 
 pub(crate) struct Job {
     pub(crate) name: Name,
-    /// `None` if the record cannot be read.
+    /// The latest run; `None` if the job's record cannot be read.
     pub(crate) last: Option<Run>,
     pub(crate) period: Option<Duration>,
-    /// When the last successful run ended, since 1970.
+    /// When the last successful run ended, as a time since the Unix epoch.
     pub(crate) succeeded: Option<Duration>,
     pub(crate) outlook: Option<Outlook>,
     is_first_run: bool,
-    /// Whether the two runs before the last one both had no success.
+    /// Whether neither of the two runs before the last one succeeded.
     keeps_failing: bool,
 }
 
-/// Why a job needs a person.
+/// The reasons why a job needs an operator's attention.
 #[derive(Clone, Copy)]
 pub(crate) struct Trouble {
     pub(crate) overdue: bool,
-    /// Its last run has failed or died. A retry in progress suspends this, unless the previous retry has failed too.
+    /// The last run has failed or died. This is false while a retry is running, unless the previous retry has failed too.
     pub(crate) failed: bool,
 }
 
@@ -57,7 +57,8 @@ impl Job {
         }
     }
 
-    /// Whether the last run has no end and holds its lock. A lock whose state is unknown counts as held.
+    /// Whether the last run has no recorded end and still holds its lock. If the snapshot does not cover the lock, the lock is
+    /// assumed to be held.
     pub(crate) fn is_running(&self, locks: Option<&Snapshot>) -> bool {
         let Some(run) = self.last.as_ref().filter(|run| run.end().is_none()) else { return false };
         locks.is_none_or(|locks| match locks.queues.binary_search_by(|queue| queue.name.cmp(&self.name)) {
@@ -75,8 +76,11 @@ impl Job {
         }
     }
 
-    /// Whether a job is behind its calendar, or has had no success for one and a half periods. A first run gets that long to end.
-    /// A job does not run at all if its record cannot be read, or if its last run is dated more than a period ahead.
+    /// Whether the job is behind its calendar, or has not succeeded for one and a half periods. For a first run that has not
+    /// ended, that time counts from its start.
+    ///
+    /// A job is also overdue if its record cannot be read, or if its last run is dated more than a period in the future, because
+    /// such a job does not run at all.
     fn is_overdue(&self, is_running: bool, now: Duration) -> bool {
         let Some(last) = &self.last else { return true };
         if last.period().is_some_and(|period| started(last).saturating_sub(now) > period.max(job::EARLY_MAX))
@@ -92,7 +96,7 @@ impl Job {
     }
 }
 
-/// When a run started, since 1970.
+/// When a run started, as a time since the Unix epoch.
 pub(crate) fn started(run: &Run) -> Duration {
     run.started().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }

@@ -10,17 +10,19 @@ use crate::access::Access;
 use crate::config::Limits;
 use crate::sync::lock;
 
-/// A principal may have one full read, one report and 2 MiB of large bodies in progress for each this many connections.
+/// For every this many allowed connections, a principal may have one full read, one report and 2 MiB of large request bodies in
+/// progress.
 const CONNECTIONS_PER_TURN: usize = 8192;
 const TURNS_MIN: usize = 2;
 
-/// The weight of a read whose result may be large. A read that is usually small has the weight 1.
+/// The weight of a turn for a read whose result may be large. A read that is usually small has weight 1.
 pub(crate) const FULL_READ: u32 = 8;
 
-/// The most claims that one principal's batches of one kind have in flight in a lane. Other requests queue behind them at the engine.
+/// The maximum number of claims that one principal may have in flight in batches, for each lane and each kind of batch. It is
+/// limited because other requests queue behind these claims at the engine.
 const BATCHED_CLAIMS: usize = 512;
 
-/// A principal may have at most this many times as many open requests as remain free for the others.
+/// A principal's open requests are limited to this multiple of the requests that are still available to the other principals.
 const OWN_PER_FREE: usize = 3;
 
 pub(crate) struct Load {
@@ -29,13 +31,15 @@ pub(crate) struct Load {
     /// Whether there can be more than one principal.
     is_shared: bool,
     open: Mutex<Open>,
-    /// Large request bodies, by their bytes.
+    /// Turns for large request bodies. A body's weight is its size in bytes.
     pub(crate) bodies: Turns,
-    /// Scrapes and the dashboard's overviews.
+    /// Turns for *reports*: scrapes of the metrics, and the dashboard's overviews.
     pub(crate) reports: Turns,
-    /// By lane, so that an engine that hangs delays no other. With routes, listings have a further entry.
+    /// Turns for reads, one entry for each lane, so that an engine that hangs delays no other engine. If the service has routes,
+    /// listings use an extra entry at the end.
     pub(crate) reads: Vec<Turns>,
-    /// By lane: the claims in batches of joins, and those in other batches, which must not wait for joins.
+    /// Turns for the claims in batches. Each lane has one limit for joins and another for refreshes and leaves, which must not
+    /// wait behind joins.
     pub(crate) batches: Vec<[Turns; 2]>,
 }
 
@@ -45,7 +49,7 @@ struct Open {
     by_principal: HashMap<Arc<str>, usize>,
 }
 
-/// An open request, which counts until this is dropped.
+/// An open request. It counts towards the limits until this value is dropped.
 pub(crate) struct Admitted<'a> {
     load: &'a Load,
     principal: &'a str,
@@ -66,7 +70,7 @@ impl Load {
         }
     }
 
-    /// Counts an open request, or refuses it.
+    /// Counts a new open request, or rejects it if a limit has been reached.
     pub(crate) fn admit<'a>(&'a self, principal: &'a Arc<str>) -> Result<Admitted<'a>, Problem> {
         let Open { total, by_principal } = &mut *lock(&self.open);
         let own = by_principal.entry(Arc::clone(principal)).or_default();
@@ -91,7 +95,7 @@ impl Load {
         Err(Problem::new(Code::Limit, detail))
     }
 
-    /// How many requests count now.
+    /// The number of open requests that currently count towards the limits.
     pub(crate) fn open(&self) -> usize {
         lock(&self.open).total
     }

@@ -6,15 +6,16 @@ use std::time::Duration;
 use leasehold::{ClaimView, Env, Moment, QueueView, Result};
 use tokio::sync::Mutex;
 
-/// After a scan, the engine rests for this many times as long as the scan took.
-const REST: u32 = 4;
+/// After a scan, the next one starts no sooner than this many times the scan's duration, so that slow scans cannot keep the
+/// engine busy.
+const SPACING: u32 = 4;
 
-/// All locks, in the order of their names, including companions.
+/// All locks, sorted by name. This includes companions, the locks that leasehold takes for its own purposes.
 pub(crate) struct Snapshot {
     /// When the scan began.
     pub(crate) began: Moment,
     pub(crate) queues: Vec<QueueView>,
-    /// Whether there are more locks than a scan reads, and the later names are missing.
+    /// Whether the scan stopped at its limit, so that the locks with later names are missing.
     pub(crate) truncated: bool,
 }
 
@@ -32,7 +33,8 @@ impl<T> Cache<T> {
         Self(Mutex::default())
     }
 
-    /// The latest result if it is younger than `max_age` or the engine is resting, and otherwise that of `scan`. Errors are cached too.
+    /// Returns the cached result if it is younger than `max_age`, or if the pause after the last scan ([`SPACING`]) is not
+    /// over. Otherwise runs `scan`. Errors are cached too.
     pub(crate) async fn get(
         &self,
         env: &Env,
@@ -42,12 +44,12 @@ impl<T> Cache<T> {
         let mut latest = self.0.lock().await;
         let began = env.now();
         let is_fresh =
-            |scan: &&Scan<T>| began.since(scan.ended) < max_age.max(scan.ended.since(scan.began) * REST);
+            |scan: &&Scan<T>| began.since(scan.ended) < max_age.max(scan.ended.since(scan.began) * SPACING);
         if let Some(scan) = latest.as_ref().filter(is_fresh) {
             return scan.result.clone();
         }
         let result = scan.await.map(Arc::new);
-        // A failed scan earns no rest, so that recovery shows at once.
+        // A failed scan is recorded as having taken no time. No extra pause follows it, so a recovery shows at once.
         let ended = env.now();
         *latest =
             Some(Scan { began: if result.is_ok() { began } else { ended }, ended, result: result.clone() });
@@ -55,7 +57,7 @@ impl<T> Cache<T> {
     }
 }
 
-/// Whether a claim is held. The lock of another program's client is held, and has no token.
+/// Whether a claim holds its lock. A lock that was taken by a program other than leasehold is held too, although it has no token.
 pub(crate) fn is_held(claim: &ClaimView) -> bool {
     claim.token.is_some() || claim.is_foreign()
 }

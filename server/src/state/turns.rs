@@ -1,4 +1,4 @@
-//! A semaphore of which each principal can take only a share.
+//! A weighted semaphore of which each principal can take only a share. Its permits are called *turns*.
 
 use std::sync::{Arc, Mutex};
 
@@ -12,14 +12,15 @@ use crate::sync::lock;
 /// How many principals can use their whole share at once.
 const SHARES: usize = 4;
 
-/// Limits one kind of work. A principal first waits for its own share, so its backlog never queues ahead of another principal.
+/// Limits one kind of work. A principal first waits for its own share and only then for the total, so its excess requests never
+/// queue ahead of another principal's.
 pub(crate) struct Turns {
     share: usize,
     total: Arc<Semaphore>,
     by_principal: Mutex<HashMap<Arc<str>, Arc<Semaphore>>>,
 }
 
-/// Counts against the limit until it is dropped.
+/// A permit from [`Turns`]. It counts against the limit until it is dropped.
 pub(crate) struct Turn {
     _permits: [OwnedSemaphorePermit; 2],
 }
@@ -40,8 +41,8 @@ impl Turns {
 }
 
 impl Turn {
-    /// Runs the work in a task that keeps the turn. An engine may continue a read whose future is dropped, so otherwise a client
-    /// could start any number of reads by hanging up.
+    /// Runs the work in its own task, which keeps the turn until the work ends, even if the request is dropped. An engine may
+    /// continue a read whose future was dropped, so a client could otherwise start any number of reads by disconnecting.
     pub(crate) async fn run<T: Send + 'static>(
         self,
         work: impl Future<Output = T> + Send + 'static,

@@ -1,7 +1,7 @@
 //! The claims that callers of `/v1/acquire` wait for.
 //!
-//! Each claim has one [task], which outlives the single long polls so that the claim keeps its place between them. A request
-//! subscribes to the task's [`Status`].
+//! Each claim has one task, which `queue::wait` runs. The task outlives the individual long polls, so that the claim keeps its
+//! position in the queue between them. Each request subscribes to the task's [`Status`].
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -17,9 +17,11 @@ use super::claim_id::second_id;
 use crate::sync::lock;
 
 pub(crate) struct Waiters {
-    /// Keeps all but a few waiters of each lock away from the engine, in FIFO order.
+    /// Lets only a few waiters of each lock join the engine's queue at a time. The others wait in this replica's *backlog*, in
+    /// FIFO order.
     pub(crate) window: Window,
-    /// By [`second_id`], which stays the same when a claim changes to it.
+    /// The running tasks. The key is the claim's [`second_id`], so that an entry is still found after the claim has switched from
+    /// its first id to its second.
     pub(crate) tasks: Mutex<HashMap<ClaimId, Arc<Waiter>>>,
 }
 
@@ -28,24 +30,25 @@ pub(crate) struct Waiter {
     pub(crate) name: Name,
     /// Each open request has a receiver.
     pub(crate) status: watch::Sender<Status>,
-    /// Signals a new request or a cancellation.
+    /// Wakes the task when a new request arrives, a request gives up, or the wait is cancelled.
     pub(crate) changed: Notify,
     pub(crate) cancelled: AtomicBool,
     pub(crate) in_backlog: AtomicBool,
 }
 
-/// The answer to the latest request for a claim.
+/// The task's reply to the latest request for its claim.
 #[derive(Clone, Debug)]
 pub(crate) enum Status {
-    /// There is none yet.
+    /// The task has not replied yet.
     Pending,
-    /// There is none yet, and the request has no time left, so the task must end the wait with a try.
+    /// The task has not replied yet, and the request has no time left. The task must end the wait with a try.
     Trying,
-    /// The claim waits, and keeps its place for `place` after `since`, or after its last request ends if that is `None`.
+    /// The claim is waiting, and keeps its position for `ttl` after `since`. In the backlog, `since` is `None`, and `ttl` counts
+    /// from the end of the claim's last request.
     Queued {
         ahead: usize,
         since: Option<Moment>,
-        place: Duration,
+        ttl: Duration,
     },
     Ended(End),
 }
@@ -62,7 +65,7 @@ pub(crate) enum End {
     },
     /// A try has found the lock taken, and the claim is not in the engine's queue.
     Busy,
-    /// The wait was cancelled, or no request came in time.
+    /// The wait was cancelled, or the owner did not repeat its request in time.
     Withdrawn,
     Failed(Problem),
 }
@@ -88,7 +91,7 @@ impl Waiter {
 impl Subscription {
     /// Resolves with the first status that satisfies `wanted`.
     async fn wait_for(&mut self, wanted: impl Fn(&Status) -> bool) -> Status {
-        // The sender lives as long as `self.waiter`.
+        // `wait_for` cannot fail, because the sender lives as long as `self.waiter`.
         self.status.wait_for(wanted).await.map_or(Status::Pending, |status| status.clone())
     }
 
@@ -101,14 +104,15 @@ impl Subscription {
         self.wait_for(|status| matches!(status, Status::Ended(_))).await
     }
 
-    /// Has the task end the wait with a try, which keeps the lock if it has just been granted. Only an engine without tries
-    /// leaves the claim queued.
+    /// Tells the task to end the wait with a try, so that the caller keeps the lock if it has just been granted. The claim stays
+    /// queued only if the engine does not support tries.
     pub(crate) fn give_up(&self) {
         self.waiter.set_status_unless(Status::Trying, |status| matches!(status, Status::Ended(_)));
         self.waiter.changed.notify_one();
     }
 
-    /// Ends the wait. It resolves when the task has no request in flight at the engine, so none can arrive after a `leave`.
+    /// Cancels the wait. Resolves once the task has no request in flight to the engine, so that none of its requests can arrive
+    /// after the caller's `leave`.
     pub(crate) async fn cancel(&mut self) -> Status {
         self.waiter.cancelled.store(true, Ordering::Release);
         self.waiter.changed.notify_one();
@@ -125,7 +129,7 @@ impl Waiters {
         lock(&self.tasks).contains_key(&second_id(id))
     }
 
-    /// Ends the wait for this claim, if there is one.
+    /// [Cancels](Subscription::cancel) the wait for this claim, if there is one.
     pub(crate) async fn cancel(&self, id: ClaimId) {
         let waiter = lock(&self.tasks).get(&second_id(id)).cloned();
         if let Some(waiter) = waiter {

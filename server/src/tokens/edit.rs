@@ -15,14 +15,14 @@ const LINKS_MAX: usize = 40;
 
 /// The exclusive right to replace the file.
 pub(super) struct Edit {
-    /// The file itself, so that a symbolic link to it stays a link.
+    /// The path after resolving symbolic links, so that replacing the file leaves a link to it intact.
     path: PathBuf,
     /// The lock is on the directory, because the file may not exist yet, and each edit gives it a new inode.
     directory: File,
 }
 
 impl Edit {
-    /// Waits for other editors.
+    /// Takes the lock for editing, and blocks while another editor has it.
     pub(super) fn begin(path: &Path) -> Result<Self> {
         let mut path = path.to_owned();
         for _ in 0..LINKS_MAX {
@@ -33,7 +33,7 @@ impl Edit {
         Ok(Self { directory: directory.map_err(|error| unwritable(&path, &error))?, path })
     }
 
-    /// Whether the file is missing, or is an empty one that was created to set its owner and mode.
+    /// Whether the file is missing or empty. An administrator may create an empty file first, to set its owner and mode.
     pub(super) fn is_new(&self) -> bool {
         match fs::metadata(&self.path) {
             Ok(metadata) => metadata.is_file() && metadata.len() == 0,
@@ -50,7 +50,7 @@ impl Edit {
     }
 
     fn replace(&self, text: &str) -> io::Result<()> {
-        // Its mode is 0600.
+        // A temporary file is created with mode 0600, so a new tokens file is private.
         let mut new = NamedTempFile::new_in(directory_of(&self.path))?;
         if let Ok(old) = fs::metadata(&self.path) {
             fchown(new.as_file(), Some(old.uid()), Some(old.gid()))?;

@@ -13,7 +13,7 @@ use crate::config::files::Source;
 
 const VERSION: u64 = 1;
 
-/// How many digits of the hash are a token's id.
+/// A token's id consists of this many leading digits of its hash.
 const ID_DIGITS: usize = 12;
 
 const CREATE: &str = "create it with `leasehold token create NAME --tokens FILE`";
@@ -32,7 +32,7 @@ impl Record {
     }
 }
 
-/// The part that every version has.
+/// The fields that every version of the format has.
 #[derive(Deserialize)]
 #[serde(expecting = "an object with `version` and `tokens`")]
 struct Header {
@@ -46,7 +46,7 @@ struct Document<T> {
     tokens: T,
 }
 
-/// A record as it is read. Unknown fields are refused, because a misspelled restriction would otherwise be ignored.
+/// A record before validation. Unknown fields are rejected, because a misspelled restriction would otherwise be ignored.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with `name`, `prefixes`, `rights` and `sha256`")]
 struct Unchecked {
@@ -80,7 +80,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<Record>> {
     parse(&source.read()?).map_err(|why| source.unusable(&why))
 }
 
-/// The error is the cause and the remedy.
+/// Parses and validates the file's contents. An error message gives the cause and the remedy.
 pub(crate) fn parse(bytes: &[u8]) -> Result<Vec<Record>, String> {
     let text = str::from_utf8(bytes).map_err(|_| "it is not UTF-8; check the path, or save it as UTF-8")?;
     if text.trim().is_empty() {

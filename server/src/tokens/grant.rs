@@ -31,7 +31,7 @@ fn as_millis<S: Serializer>(span: &Option<Duration>, serializer: S) -> Result<S:
 }
 
 impl Grant {
-    /// The error is the cause and the remedy.
+    /// Validates the grant. An error message gives the cause and the remedy.
     pub(super) fn check(&self) -> Result<(), String> {
         if self.prefixes.iter().chain([&self.name]).any(|text| secret::occurs_in(text)) {
             return Err("the name or a prefix contains a bearer token; use a name such as `shop`".into());
@@ -59,7 +59,7 @@ fn check_name(name: &str) -> Result<(), String> {
 }
 
 fn check_prefix(prefix: &str) -> Result<(), String> {
-    // An unset shell variable must not grant every name.
+    // An empty prefix may come from an unset shell variable, which must not grant access to every name.
     if prefix.is_empty() {
         return Err("a prefix is empty; to allow all names, give no prefix".into());
     }

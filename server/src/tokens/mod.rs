@@ -55,7 +55,8 @@ pub fn create(path: &Path, grant: &Grant) -> Result<String> {
     Ok(secret)
 }
 
-/// Removes all bearer tokens of a principal, or the one with this id or secret. Returns those that it removed.
+/// Removes all bearer tokens of the principal with this name, or the single token with this id or secret. Returns the removed
+/// tokens.
 ///
 /// # Errors
 /// [`InvalidInput`](leasehold::ErrorKind::InvalidInput) if no token matches, or the file cannot be read or replaced.

@@ -3,10 +3,10 @@
 use leasehold::Env;
 use ring::digest::{SHA256, digest};
 
-/// The start of every secret, for people and for secret scanners.
+/// The start of every secret, so that people and secret scanners can recognize one.
 pub(crate) const PREFIX: &str = "lht_";
 
-/// The hexadecimal digits of a secret or a hash, which both have 256 bits.
+/// The number of hexadecimal digits in a secret or a hash. Both have 256 bits.
 pub(super) const DIGITS: usize = 64;
 
 pub(super) fn generate() -> String {
@@ -21,7 +21,7 @@ pub(crate) fn hash(secret: &str) -> String {
     hash.as_ref().iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
 }
 
-/// Whether the text has a secret or much of one, so that an error must not quote it.
+/// Whether the text contains a secret, or at least half of one. An error message must not quote such a text.
 pub(super) fn occurs_in(text: &str) -> bool {
     text.split(PREFIX)
         .skip(1)

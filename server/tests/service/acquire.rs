@@ -1,11 +1,11 @@
-//! Acquiring, renewing and releasing through the plain routes.
+//! Acquiring, renewing and releasing through the routes for single locks.
 
 use serde_json::{Value, json};
 
 use crate::support::{Service, eventually, new_key};
 
 #[tokio::test]
-async fn a_name_is_enough_to_lock() {
+async fn acquire_needs_only_a_name() {
     let service = Service::start().await;
     let http = &service.http;
     let held = http.post("/v1/acquire", json!({"name": "a/../b %20+"})).await.expect(200);
@@ -50,7 +50,7 @@ async fn a_renewal_never_revives_a_lock() {
 }
 
 #[tokio::test]
-async fn a_late_copy_of_an_acquire_does_not_renew_the_old_hold() {
+async fn late_duplicate_acquire_does_not_revive_the_old_hold() {
     let directory = leasehold_testkit::scratch().unwrap();
     let url = format!("sqlite:{}/service.db", directory.path().display());
     let (first, service) = (Service::on(&url, |_| {}).await, Service::on(&url, |_| {}).await);
@@ -67,7 +67,7 @@ async fn a_late_copy_of_an_acquire_does_not_renew_the_old_hold() {
 }
 
 #[tokio::test]
-async fn readers_share_and_permits_count() {
+async fn readers_share_a_lock_and_semaphores_limit_permits() {
     let service = Service::start().await;
     let status = async |mut request: Value| {
         request["ttl_ms"] = 600_000.into();
@@ -159,14 +159,14 @@ async fn a_route_sets_the_ttl_and_demands_fencing() {
 }
 
 #[tokio::test]
-async fn claims_are_limited_until_they_end() {
+async fn claims_count_towards_the_limit_until_they_end() {
     let service = Service::with(|config| config.limits.claims = 2).await;
     let http = &service.http;
     let (first, second) = (http.hold("1").await, http.hold("2").await);
     let refused = http.post("/v1/acquire", json!({"name": "3"})).await;
     assert_eq!(refused.headers["retry-after"], "1");
     assert_eq!(refused.expect(429)["code"], "limit");
-    // A known claim is not refused.
+    // The limit does not apply to a claim that the replica already counts.
     http.post("/v1/acquire", json!({"name": "2", "key": second["key"], "ttl_ms": 600_000})).await.expect(200);
     http.renew("2", &second).await.expect(200);
 
@@ -177,7 +177,7 @@ async fn claims_are_limited_until_they_end() {
 }
 
 #[tokio::test]
-async fn a_claim_counts_for_as_long_as_the_engine_keeps_it() {
+async fn claim_counts_while_the_engine_keeps_it() {
     let service = Service::with(|config| config.limits.claims = 4).await;
     let http = &service.http;
     let shortened = http.hold("shortened").await;
@@ -194,7 +194,7 @@ async fn a_claim_counts_for_as_long_as_the_engine_keeps_it() {
     http.post("/v1/unlock", json!({"name": "revoked", "token": revoked["token"]})).await.expect(200);
     http.renew("revoked", &revoked).await.expect(410);
 
-    // The last free claim becomes free again only by a sweep.
+    // This claim reaches the limit. After it has expired, only a sweep can make room for another.
     http.post("/v1/acquire", json!({"name": "expires", "ttl_ms": 100})).await.expect(200);
     let last = json!({"name": "last", "ttl_ms": 600_000});
     eventually(async || (http.post("/v1/acquire", last.clone()).await.status == 200).then_some(())).await;
@@ -202,7 +202,7 @@ async fn a_claim_counts_for_as_long_as_the_engine_keeps_it() {
 }
 
 #[tokio::test]
-async fn a_hold_cannot_pass_for_a_reservation() {
+async fn acquire_rejects_a_payload_with_the_reservation_mark() {
     let service = Service::start().await;
     for (payload, status) in [("#leasehold-reservation", 400), ("no #leasehold-reservation", 200)] {
         let body = json!({"name": "m", "at_least_ms": 1000, "payload": payload});

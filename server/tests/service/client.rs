@@ -1,4 +1,4 @@
-//! The usual requests of a client.
+//! Helpers that acquire, renew and release locks over HTTP.
 
 use serde_json::{Value, json};
 

@@ -34,7 +34,7 @@ async fn a_follower_sees_a_leader_come_and_go() {
 }
 
 #[tokio::test]
-async fn a_wait_that_ends_without_a_change_answers_the_current_state() {
+async fn wait_without_a_change_returns_the_current_state() {
     let service = Service::start().await;
     let token = &service.http.hold("leader").await["token"];
     let lock =
@@ -48,7 +48,7 @@ async fn a_wait_that_ends_without_a_change_answers_the_current_state() {
 }
 
 #[tokio::test]
-async fn a_follower_never_gets_a_state_from_before_its_request() {
+async fn follower_never_gets_state_older_than_its_request() {
     let service = Service::start().await;
     let http = &service.http;
     let read = async || {

@@ -19,9 +19,10 @@ async fn join(http: &Http, name: &str, key: &str, weight: u32) -> Value {
     http.post("/v1/batch/join", json!({"claims": [claim]})).await.expect(200)["results"][0]["state"].take()
 }
 
-/// A writer gets the lock through the replica over `engine`, and releases it through another. A late copy of its `join` then
-/// reaches the first replica, while a reader holds.
-async fn a_former_holder_waits(url: &str, name: &str, engine: Arc<dyn Engine>) {
+/// A writer gets the lock through the replica that uses `engine`, and releases it through another replica. A late copy of the
+/// writer's `join` then reaches the first replica while a reader holds the lock. The writer must be queued, and not granted the
+/// lock again.
+async fn late_join_of_a_former_holder_is_queued(url: &str, name: &str, engine: Arc<dyn Engine>) {
     let a = Service::over(engine, |_| {}).await;
     let b = Service::over(leasehold::open(url).await.unwrap(), |_| {}).await;
     let [first, writer, reader] = [(); 3].map(|()| new_key());
@@ -36,8 +37,8 @@ async fn a_former_holder_waits(url: &str, name: &str, engine: Arc<dyn Engine>) {
     assert_eq!(join(&a.http, name, &writer, CAPACITY_MAX).await, "queued", "{name}: two holders");
 }
 
-/// `constructed` is from the engine's own constructor.
-async fn however_it_was_opened(url: &str, constructed: Arc<dyn Engine>) {
+/// Runs the check for every way of opening the engine. `constructed` comes from the engine's own constructor.
+async fn check_each_way_of_opening(url: &str, constructed: Arc<dyn Engine>) {
     let directory = leasehold_testkit::scratch().unwrap();
     let file = directory.path().join("leasehold.toml");
     std::fs::write(&file, format!("engines.e.url = '{url}'\n[[routes]]\npattern = '**'\nengine = 'e'\n"))
@@ -51,7 +52,7 @@ async fn however_it_was_opened(url: &str, constructed: Arc<dyn Engine>) {
         // The layer hides the router, so the route's engine opens at the first request.
         ("layer over routes", Spy::over(lazily_routed)),
     ] {
-        a_former_holder_waits(url, name, engine).await;
+        late_join_of_a_former_holder_is_queued(url, name, engine).await;
     }
 }
 
@@ -60,7 +61,7 @@ async fn on_redis() {
     let server = Redis::start().unwrap();
     let config = leasehold::redis::Config::from_url(parse(&server.url())).unwrap();
     let engine = leasehold::redis::Redis::open(config, Env::system()).await.unwrap();
-    however_it_was_opened(&server.url(), Arc::new(engine)).await;
+    check_each_way_of_opening(&server.url(), Arc::new(engine)).await;
 }
 
 #[tokio::test]
@@ -68,20 +69,22 @@ async fn on_postgres() {
     let server = Postgres::start().unwrap();
     let config = leasehold::postgres::Config::from_url(parse(&server.url())).unwrap();
     let engine = leasehold::postgres::Postgres::open(config, Env::system()).await.unwrap();
-    however_it_was_opened(&server.url(), Arc::new(engine)).await;
+    check_each_way_of_opening(&server.url(), Arc::new(engine)).await;
 }
 
 fn parse(url: &str) -> leasehold::url::EngineUrl {
     leasehold::url::EngineUrl::parse(url).unwrap()
 }
 
-/// The hint that `watching` gives for a claim that joined through `joining`. The holder releases during the long poll, or before it.
+/// Returns the hint that the replica `watching` gives for a claim that joined through the replica `joining`. The holder releases
+/// during the long poll if `polls_first` is set, and otherwise before it.
 async fn hint_after_release(joining: &Http, watching: &Http, polls_first: bool) -> Value {
     let [name, holder, waiter] = [(); 3].map(|()| new_key());
     join(joining, &name, &holder, CAPACITY_MAX).await;
     join(joining, &name, &waiter, CAPACITY_MAX).await;
     if polls_first {
-        // On PostgreSQL, a replica trusts a grant only for a position that it has seen (ADR 13). The claim returns to `joining` after that.
+        // On PostgreSQL, a replica trusts a grant only if it has seen the claim's queue position (ADR 13), so `watching`
+        // refreshes the claim. The second refresh directs the claim's notification back to `joining`.
         let refresh = json!({"claims": [{"name": name, "key": waiter, "ttl_ms": joining.ttl_ms}]});
         for replica in [watching, joining] {
             replica.post("/v1/batch/refresh", refresh.clone()).await.expect(200);
@@ -104,7 +107,8 @@ async fn hint_after_release(joining: &Http, watching: &Http, polls_first: bool) 
     answer.expect(200)["hint"].take()
 }
 
-/// A release can overtake the poll, and a listener that has just started asks for a look. So each case repeats until it has happened.
+/// Each case is repeated until it gives the expected hint, because the release can arrive before the poll, and a listener that
+/// has just started gives the hint `look`.
 async fn any_replica_notifies(url: &str, after_a_missed_grant: &str) {
     let (a, b) = (Service::on(url, |_| {}).await, Service::on(url, |_| {}).await);
     for (polls_first, expected) in [(true, "held"), (false, after_a_missed_grant)] {

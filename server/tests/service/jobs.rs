@@ -14,7 +14,8 @@ use crate::tokens::TokensFile;
 const HOUR_MS: u64 = 3_600_000;
 
 impl Http {
-    /// Creates the record of an hourly job. Each run is how many minutes ago it started, and its end.
+    /// Creates the record of an hourly job. Each entry of `runs` gives how many minutes ago the run started, and how it ended.
+    /// Returns the start times in milliseconds.
     pub(crate) async fn record_job(&self, name: &str, runs: &[(u64, Value)]) -> Vec<u64> {
         let now_ms = leasehold::Env::system().clock.wall_micros() / 1000;
         let starts: Vec<u64> =
@@ -44,7 +45,7 @@ async fn runs(client: &Client, name: &str) -> leasehold::Result<bool> {
 }
 
 #[tokio::test]
-async fn a_job_needs_the_right_to_lock_and_its_history_either_right() {
+async fn running_needs_lock_right_and_history_lock_or_read() {
     let tokens = TokensFile::new();
     let secrets = [
         tokens.grant("worker", &["shop/", "mail/"], &[Right::Lock]),
@@ -96,7 +97,7 @@ async fn the_metrics_tell_which_jobs_are_overdue() {
     http.record_job("starting", &[(1, Value::Null)]).await;
     http.record_job("dying", &[(2, Value::Null), (1, Value::Null)]).await;
     http.create_record("damaged", "{").await;
-    // More than one page.
+    // Enough jobs to fill more than one page of `/v1/jobs`.
     for nth in 0..40 {
         http.record_job(&format!("a{nth}"), &[(1, json!("succeeded"))]).await;
     }
@@ -118,7 +119,7 @@ async fn the_metrics_tell_which_jobs_are_overdue() {
 }
 
 #[tokio::test]
-async fn an_engine_without_records_refuses_jobs_and_has_a_dashboard_without_them() {
+async fn engine_without_records_rejects_jobs_and_lists_none() {
     let (without_records, _directory) = Spy::start().await;
     let service = Service::over(without_records, |_| {}).await;
     let error = runs(&connect(&service, "").await, "job").await.unwrap_err();
@@ -131,7 +132,7 @@ async fn an_engine_without_records_refuses_jobs_and_has_a_dashboard_without_them
 }
 
 #[tokio::test]
-async fn a_job_is_in_trouble_while_its_last_run_has_failed_or_it_is_behind_its_schedule() {
+async fn failed_and_overdue_jobs_are_reported() {
     let service = Service::start().await;
     let client = connect(&service, "").await;
     let job = |name| client.job(name).unwrap();
@@ -178,7 +179,7 @@ async fn a_job_is_in_trouble_while_its_last_run_has_failed_or_it_is_behind_its_s
 }
 
 #[tokio::test]
-async fn other_jobs_do_not_displace_one_in_trouble() {
+async fn overdue_job_is_reported_beyond_the_series_limit() {
     let directory = leasehold_testkit::scratch().unwrap();
     let engine =
         leasehold_server::open(&format!("sqlite:{}/locks.db", directory.path().display())).await.unwrap();

@@ -1,4 +1,4 @@
-//! A key means one claim, at every replica, and a client that has gone leaves no lock behind.
+//! A key identifies the same claim at every replica, and a client that disappears leaves no lock behind.
 
 use leasehold_testkit::redis::{Builder, Kind, Redis, Servers};
 use leasehold_testkit::{consul, dynamodb, etcd, mariadb, postgres, zookeeper};
@@ -19,7 +19,8 @@ fn with(mut request: Value, field: &str, value: impl Into<Value>) -> Value {
     request
 }
 
-/// The request is repeated at `again`, where the claim is portable or at home.
+/// Acquires through `http`, and repeats the request through `again`. That is the same replica, or another one if claims are
+/// portable.
 async fn a_key_keeps_its_mode(http: &Http, again: &Http, name: &str) {
     let read = json!({"name": name, "mode": "read", "ttl_ms": http.ttl_ms});
     let mine = with(read.clone(), "key", new_key());
@@ -41,7 +42,7 @@ async fn a_key_keeps_its_weight(http: &Http, again: &Http, name: &str) {
     assert_eq!(batch["results"][0]["error"]["status"], 409, "{batch}");
 }
 
-async fn a_late_acquisition_takes_nothing(http: &Http) {
+async fn acquire_after_release_is_rejected(http: &Http) {
     let request = json!({"name": "late", "key": new_key(), "ttl_ms": http.ttl_ms});
     let held = http.wait_for(request.clone()).await;
     http.release("late", &held).await.expect(204);
@@ -98,7 +99,7 @@ async fn a_wrong_token_renews_nothing(http: &Http, other: &Http) {
     assert!(ttl_left(http, "renewed").await > STORED_MAX);
 }
 
-async fn another_replica_knows_a_bound_key(http: &Http, other: &Http) {
+async fn another_replica_rejects_a_bound_key(http: &Http, other: &Http) {
     let request = json!({"name": "bound", "key": new_key(), "ttl_ms": http.ttl_ms});
     let held = http.wait_for(request.clone()).await;
     let homeless = with(held.clone(), "home", Value::Null);
@@ -119,26 +120,26 @@ async fn check(url: &str) {
     let (a, b) = (Service::on(url, |_| {}).await, Service::on(url, |_| {}).await);
     let (a, b) = (&a.http, &b.http);
     let info = a.get("/v1/info").await.expect(200);
-    let quick = async {
+    let fast_checks = async {
         if info["engine"]["shared"] == true {
             a_key_keeps_its_mode(a, a, "here").await;
         }
         if info["engine"]["shared"] == true && info["engine"]["readers_only"] == false {
             a_key_keeps_its_weight(a, a, "permits here").await;
         }
-        a_late_acquisition_takes_nothing(a).await;
+        acquire_after_release_is_rejected(a).await;
         if info["home"] == "" {
             a_key_keeps_its_mode(a, b, "elsewhere").await;
             a_key_keeps_its_weight(a, b, "permits elsewhere").await;
             a_wrong_token_renews_nothing(a, b).await;
         } else {
-            another_replica_knows_a_bound_key(a, b).await;
+            another_replica_rejects_a_bound_key(a, b).await;
         }
         if info["engine"]["at_least"] == true {
             an_abandoned_try_gets_no_minimum_hold(a).await;
         }
     };
-    tokio::join!(quick, only_a_renewal_confirms_a_first_lease(a, b));
+    tokio::join!(fast_checks, only_a_renewal_confirms_a_first_lease(a, b));
 }
 
 #[tokio::test]

@@ -117,7 +117,7 @@ async fn companions_are_listed_only_on_request() {
     assert_eq!(walk(&service.http, "companions=true").await.0, ["a", "a#leasehold-leader", "b"]);
 }
 
-/// Redis answers `limit=1` by an exact lookup, and SQLite by a scan.
+/// Runs on two engines, because Redis answers `limit=1` by an exact lookup, and SQLite by a scan.
 #[tokio::test]
 async fn pages_and_cursors_stay_within_the_prefixes() {
     let (redis, (spy, _directory), tokens) = (Redis::start().unwrap(), Spy::start().await, TokensFile::new());
@@ -183,7 +183,7 @@ async fn an_invalid_query_is_refused_with_its_cause() {
 }
 
 #[tokio::test]
-async fn a_check_follows_the_life_of_a_hold() {
+async fn check_reports_a_token_as_held_until_its_release() {
     let service = Service::start().await;
     let http = &service.http;
     let check =

@@ -19,7 +19,7 @@ async fn await_readiness(http: &Http, status: u16) -> Answer {
 }
 
 #[tokio::test]
-async fn readiness_and_the_holders_follow_the_engine() {
+async fn readiness_and_holder_gauges_reflect_an_engine_outage() {
     let redis = Redis::builder().password("engine-secret").start().unwrap();
     let service = Service::on(&redis.url(), |_| {}).await;
     let (http, holders) = (&service.http, r#"service_holders{engine="redis",group="other"} 0"#);
@@ -159,7 +159,7 @@ async fn promtool_accepts_a_scrape() {
 }
 
 #[tokio::test]
-async fn waiters_are_counted_in_the_queue_or_the_backlog_even_at_the_limit_on_polls() {
+async fn scrape_counts_queue_and_backlog_at_the_poll_limit() {
     let (spy, _directory) = Spy::start().await;
     let window = leasehold::Engine::info(&*spy).window;
     let service = Service::over(spy, |config| config.limits.polls = window + 3).await;

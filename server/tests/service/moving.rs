@@ -1,4 +1,4 @@
-//! Replicas whose configuration moves a route.
+//! Replicas whose configuration moves a route from one engine to another.
 
 use std::path::Path;
 
@@ -34,6 +34,6 @@ async fn ttls_share_sessions_if_either_engine_has_them() {
     for seconds in 301..=303 {
         service.http.wait_for(json!({"name": format!("m{seconds}"), "ttl_ms": seconds * 1000})).await;
     }
-    // One is for the three locks, and one for the announcement of the routes, which must outlast them.
+    // The three locks share one etcd lease. The other lease is for the announcement of the routes, which must outlast the locks.
     assert_eq!(leases_of_several_minutes(&etcd), 2);
 }

@@ -6,7 +6,7 @@ use crate::support::Service;
 use crate::tokens::{ALL_RIGHTS, TokensFile};
 
 #[tokio::test]
-async fn every_documented_operation_is_routed_and_asks_for_a_token_as_documented() {
+async fn documented_operations_exist_and_require_tokens_as_documented() {
     let tokens = TokensFile::new();
     tokens.grant("root", &[], ALL_RIGHTS);
     let service = Service::with(|config| config.tokens = Some(tokens.path.clone())).await;

@@ -92,7 +92,8 @@ async fn wait(http: Http, name: &str) -> Value {
     loop {
         let headers = [("content-type", "application/json")];
         let answer = match http.try_send("POST", "/v1/acquire", &headers, request.to_string()).await {
-            // If a stopping replica closes a reused connection, HAProxy closes the client's, where nginx answers 502.
+            // If a stopping replica closes a reused connection, HAProxy closes the client's connection too. nginx answers 502
+            // instead.
             Err(error) if !error.is_connect() => continue,
             answer => answer.unwrap(),
         };
@@ -109,7 +110,7 @@ async fn wait(http: Http, name: &str) -> Value {
 #[ignore = "long: needs nginx and HAProxy"]
 async fn portable_claims_outlast_a_rolling_restart() {
     for kind in KINDS {
-        // With its clock stopped, the waiters keep their places however slow the machine is.
+        // Redis's clock is stopped, so that the waiters do not expire however slow the machine is.
         let redis = Redis::builder().fake_clock().start().unwrap();
         redis.stop_clock().unwrap();
         let mut deployment = Deployment::start(kind, redis.url()).await;
@@ -188,7 +189,7 @@ async fn a_hang_up_ends_a_wait_but_not_a_release() {
         let waiter = deployment.send("/v1/acquire", &request).await;
         deployment.await_claims("m", 1, 1).await;
         drop(waiter);
-        // The long poll is dropped, and does not run until its 202.
+        // The replica drops the long poll at once, instead of letting it run until it would answer 202.
         for nth in 0..2 {
             let metrics = deployment.direct(nth).await_metrics(&["service_open_requests 0"]).await;
             assert!(!metrics.contains("status=\"202\""), "{kind:?}: {metrics}");

@@ -16,11 +16,11 @@ use leasehold::{
 
 use crate::support::{Service, eventually, within};
 
-/// No hold expires during a test.
+/// A TTL that is long enough that no hold expires during a test.
 const TTL: Duration = Duration::from_secs(600);
 
-async fn connect(place: impl Display) -> Client {
-    within(leasehold::connect(&format!("leasehold://{place}")).ttl(TTL).into_future()).await.unwrap()
+async fn connect(address: impl Display) -> Client {
+    within(leasehold::connect(&format!("leasehold://{address}")).ttl(TTL).into_future()).await.unwrap()
 }
 
 async fn lock(client: &Client, name: &str) -> Guard {
@@ -156,7 +156,7 @@ async fn a_long_batch_is_split_and_fails_only_its_invalid_claims() {
 }
 
 #[tokio::test]
-async fn a_request_goes_on_after_its_reply_is_dropped() {
+async fn request_completes_after_its_reply_is_dropped() {
     let service = Service::start().await;
     let (client, claim) = (connect(service.address).await, claim("m"));
     drop(client.engine().join(std::slice::from_ref(&claim)));
@@ -164,7 +164,7 @@ async fn a_request_goes_on_after_its_reply_is_dropped() {
 }
 
 #[tokio::test]
-async fn a_long_hold_is_confirmed_before_join_returns() {
+async fn join_extends_a_short_first_lease_before_returning() {
     let service = Service::start().await;
     let client = connect(service.address).await;
     let standing = join(&**client.engine(), &claim("m")).await.unwrap();

@@ -23,7 +23,7 @@ async fn claims_are_portable(url: &str) {
     a.stop().await;
     b.http.release("m", &held).await.expect(204);
     assert!(b.http.wait_for(waiter).await["token"].as_u64() > held["token"].as_u64());
-    kinds_wait_for_each_other(&b).await;
+    mutex_waits_for_a_writer(&b).await;
 }
 
 /// A claim is served only by the replica that it joined through.
@@ -38,7 +38,8 @@ async fn claims_are_bound(url: &str) {
         .await
         .expect(421);
 
-    // A batch does not look for the key at other replicas. It is another claim there, and must not be granted as well.
+    // The batch route does not check whether another replica has the key. The key is a separate claim at this replica, and must
+    // not be granted while the first claim holds.
     let join = json!({"name": "m", "key": held["key"], "capacity": 1, "weight": 1, "ttl_ms": a.http.ttl_ms, "owner": ""});
     let copy = b.http.post("/v1/batch/join", json!({"claims": [join]})).await.expect(200);
     assert_eq!(copy["results"][0]["state"], "queued");
@@ -47,19 +48,19 @@ async fn claims_are_bound(url: &str) {
     let copy = json!({"name": "m", "key": held["key"]});
     assert!(b.http.wait_for(copy).await["token"].as_u64() > held["token"].as_u64());
 
-    // A late removal of the old claim could end a new one with the same id.
+    // The key cannot be used again at its home, because a late removal of the old claim could end a new one with the same id.
     a.http.post("/v1/acquire", json!({"name": "m", "key": held["key"]})).await.expect(410);
     let batch = a.http.post("/v1/batch/join", json!({"claims": [join]})).await.expect(200);
     assert_eq!(batch["results"], json!([{"state": "gone"}]));
 
     let engine = a.http.get("/v1/info").await.expect(200)["engine"].take();
     if engine["shared"] == true && engine["separate_kinds"] == false {
-        kinds_wait_for_each_other(&a).await;
+        mutex_waits_for_a_writer(&a).await;
     }
 }
 
 /// A mutex waits for a writer of the same name.
-async fn kinds_wait_for_each_other(service: &Service) {
+async fn mutex_waits_for_a_writer(service: &Service) {
     let http = &service.http;
     let writer = http.wait_for(json!({"name": "rw", "mode": "write", "ttl_ms": http.ttl_ms})).await;
     let mutex = json!({"name": "rw", "key": new_key()});
@@ -126,7 +127,7 @@ async fn a_claim_that_ended_at_another_replica_stops_counting() {
 }
 
 #[tokio::test]
-async fn a_repeated_request_finds_its_hold_behind_another_replicas_backlog() {
+async fn repeated_acquire_skips_another_replicas_backlog() {
     let directory = leasehold_testkit::scratch().unwrap();
     let (a, b) = two(&format!("sqlite:{}/service.db", directory.path().display())).await;
     let held = a.http.hold("m").await;
@@ -138,7 +139,7 @@ async fn a_repeated_request_finds_its_hold_behind_another_replicas_backlog() {
 }
 
 #[tokio::test]
-async fn an_engine_that_is_down_gives_503_and_no_verdict_on_a_hold() {
+async fn engine_outage_gives_503_instead_of_a_lost_hold() {
     let redis = Redis::start().unwrap();
     let service = Service::on(&redis.url(), |_| {}).await;
     let held = service.http.hold("m").await;

@@ -39,7 +39,7 @@ impl Spy {
         })
     }
 
-    /// The prefixes of the reads so far, without the service's own scans, which ask for full pages.
+    /// The prefixes of the reads so far. The service's own scans are left out; they are recognized by their page size.
     pub(crate) fn reads(&self) -> Vec<String> {
         let queries = self.queries.lock().unwrap();
         queries.iter().filter(|query| query.limit < 1000).map(|query| query.prefix.clone()).collect()

@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 /// How long a test waits for an event that must happen.
-const PATIENCE: Duration = Duration::from_secs(60);
+const EVENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One replica. It stops when it is dropped.
 pub(crate) struct Service {
@@ -147,10 +147,10 @@ pub(crate) fn new_key() -> String {
     format!("{:032x}", Env::system().rng.next())
 }
 
-/// Awaits an event that must happen.
+/// Awaits an event, and panics if it does not happen within [`EVENT_TIMEOUT`].
 pub(crate) async fn within<T>(event: impl Future<Output = T>) -> T {
     let clock = Env::system().clock;
-    clock.in_time(clock.now() + PATIENCE, event).await.expect("the event did not happen in time")
+    clock.in_time(clock.now() + EVENT_TIMEOUT, event).await.expect("the event did not happen in time")
 }
 
 /// Polls until `check` returns a value.

@@ -10,7 +10,7 @@ use crate::support::{Http, Service};
 
 pub(crate) const ALL_RIGHTS: &[Right] = &[Right::Read, Right::Lock, Right::Admin];
 
-/// Without prefixes, it allows all names.
+/// A grant without a maximum TTL. If `prefixes` is empty, it allows all names.
 pub(crate) fn grant(name: &str, prefixes: &[&str], rights: &[Right]) -> Grant {
     let prefixes = prefixes.iter().map(|&prefix| prefix.into()).collect();
     Grant { name: name.into(), prefixes, rights: rights.into(), max_ttl: None }
@@ -28,7 +28,7 @@ impl TokensFile {
         Self { path: directory.path().join("tokens.json"), directory }
     }
 
-    /// Returns the secret.
+    /// Adds a bearer token to the file, and returns its secret.
     pub(crate) fn create(&self, grant: &Grant) -> String {
         tokens::create(&self.path, grant).unwrap()
     }

@@ -1,4 +1,4 @@
-//! Tries, and waits that end with one.
+//! Requests that only try a lock, and waits that end with a final try.
 
 use std::sync::{Arc, Mutex};
 
@@ -24,7 +24,8 @@ struct Recorder {
 }
 
 impl Recorder {
-    /// A service on a new engine, whose lock `m` is held. The holder leaves just before a try by the owner `lucky`.
+    /// Starts a service on a new engine, in which the lock `m` is held. If a try has the owner `lucky`, the holder releases just
+    /// before the engine processes that try.
     async fn serve(portable: bool, has_tries: bool) -> (Arc<Self>, Service) {
         let engine = Memory::new(Env::system());
         let mut info = engine.info().clone();
@@ -71,7 +72,7 @@ impl Wrapper for Recorder {
     }
 }
 
-/// The two ways to give up: without a key, and with a key and the option.
+/// The two forms of a request that gives up: without a key, and with a key and `give_up=true`.
 fn giving_up(request: &Value) -> [(&'static str, Value); 2] {
     let mut keyed = request.clone();
     keyed["key"] = new_key().into();
@@ -95,7 +96,7 @@ async fn a_request_that_gives_up_ends_with_one_try() {
 }
 
 #[tokio::test]
-async fn a_grant_at_the_end_of_a_wait_is_used() {
+async fn final_try_keeps_a_lock_that_was_just_granted() {
     for portable in [true, false] {
         for (path, request) in giving_up(&json!({"name": "m", "wait_ms": 100, "owner": "lucky"})) {
             let (_, service) = Recorder::serve(portable, true).await;
@@ -106,7 +107,7 @@ async fn a_grant_at_the_end_of_a_wait_is_used() {
 }
 
 #[tokio::test]
-async fn more_tries_than_the_window_takes_are_all_busy() {
+async fn tries_beyond_the_window_size_all_report_busy() {
     let (_, service) = Recorder::serve(true, true).await;
     for answer in join_all((0..50).map(|_| service.http.post("/v1/acquire", json!({"name": "m"})))).await {
         assert_eq!(answer.expect(409)["code"], "busy");
@@ -114,7 +115,7 @@ async fn more_tries_than_the_window_takes_are_all_busy() {
 }
 
 #[tokio::test]
-async fn a_try_that_the_engine_queues_is_withdrawn_unless_it_has_a_key() {
+async fn queued_try_is_withdrawn_unless_it_has_a_key() {
     let (engine, service) = Recorder::serve(true, false).await;
     let [(plain, keyless), (option, keyed)] = giving_up(&json!({"name": "m"}));
     service.http.post(plain, keyless).await.expect(409);
@@ -128,7 +129,7 @@ async fn is_busy(client: &Client) -> bool {
 }
 
 #[tokio::test]
-async fn the_library_tries_with_one_request_and_withdraws_from_a_service_that_ignores_the_option() {
+async fn try_lock_withdraws_only_from_an_older_service() {
     let (engine, service) = Recorder::serve(true, true).await;
     let address = service.address;
     let older = HttpMock::start_async(move |mut request| async move {
@@ -144,7 +145,7 @@ async fn the_library_tries_with_one_request_and_withdraws_from_a_service_that_ig
 }
 
 #[tokio::test]
-async fn the_library_withdraws_a_refused_try_whose_first_copy_got_no_answer() {
+async fn refused_try_is_withdrawn_after_an_unanswered_attempt() {
     let (engine, service) = Recorder::serve(true, true).await;
     let address = service.address;
     let broken = HttpMock::start_async(move |request| async move {

@@ -140,7 +140,7 @@ async fn only_an_admin_of_the_name_may_end_a_claim() {
 }
 
 #[tokio::test]
-async fn an_unanswered_request_is_logged_although_its_caller_hangs_up() {
+async fn unanswered_unlock_is_logged_after_its_caller_disconnects() {
     let (spy, _directory) = Spy::start().await;
     let service = Service::over(spy.clone(), keep_warnings).await;
     let token = service.http.hold("hung").await["token"].take();

@@ -40,7 +40,7 @@ async fn a_waiter_gets_its_full_ttl() {
     }
 }
 
-/// More waiters than the window takes, whose polls are so short that each is repeated.
+/// Uses more waiters than the engine's window allows, with polls so short that each waiter has to repeat its request.
 #[tokio::test]
 async fn waiters_keep_their_order_between_polls() {
     let service = Service::start().await;
@@ -71,7 +71,7 @@ async fn waiters_keep_their_order_between_polls() {
 }
 
 #[tokio::test]
-async fn more_readers_than_the_window_takes_all_get_a_free_lock() {
+async fn readers_beyond_the_window_size_all_get_a_free_lock() {
     let service = Service::start().await;
     let tries = (0..50).map(|_| service.http.post("/v1/acquire", json!({"name": "m", "mode": "read"})));
     for answer in join_all(tries).await {
@@ -94,7 +94,7 @@ async fn a_wait_without_a_key_ends_with_its_request() {
 }
 
 #[tokio::test]
-async fn a_hang_up_with_a_key_keeps_the_place_for_a_retry() {
+async fn disconnected_waiter_with_a_key_keeps_its_position() {
     let service = Service::start().await;
     let (http, key) = (&service.http, new_key());
     let holder = http.hold("m").await;
@@ -110,7 +110,7 @@ async fn a_hang_up_with_a_key_keeps_the_place_for_a_retry() {
 }
 
 #[tokio::test]
-async fn a_place_lapses_without_a_retry() {
+async fn waiter_expires_without_a_retry() {
     let service = Service::start().await;
     service.http.hold("m").await;
     service
@@ -133,14 +133,14 @@ async fn a_release_ends_the_open_poll() {
 }
 
 #[tokio::test]
-async fn renewals_and_releases_pass_the_limit_on_polls() {
+async fn renewals_and_releases_are_exempt_from_the_poll_limit() {
     let service = Service::with(|config| config.limits.polls = 2).await;
     let http = &service.http;
     let holder = http.hold("m").await;
     let waiters = [(); 2].map(|()| {
         let http = http.clone();
         tokio::spawn(async move {
-            // The probe below may take the last free request for a moment.
+            // Retries after 429, because the read below may briefly use the last request that the limit allows.
             let request = json!({"name": "m", "wait_ms": 25_000});
             loop {
                 let answer = http.post("/v1/acquire", request.clone()).await;
@@ -173,7 +173,7 @@ async fn stopping_answers_the_open_polls() {
 }
 
 #[tokio::test]
-async fn a_waiter_in_the_backlog_joins_only_while_it_has_a_request_open() {
+async fn backlogged_waiter_joins_only_with_an_open_request() {
     let service = Service::start().await;
     let http = &service.http;
     let reader = || json!({"name": "m", "mode": "read", "key": new_key(), "ttl_ms": 600_000});
@@ -188,7 +188,8 @@ async fn a_waiter_in_the_backlog_joins_only_while_it_has_a_request_open() {
     for poll in window {
         poll.await.unwrap().expect(200);
     }
-    // Its slot is free by now, and a request to the engine is answered after any that it has sent.
+    // The absent reader could have had a slot in the window by now. If it had sent a `join`, the engine would have processed that
+    // before this request.
     http.hold("other").await;
     assert_eq!(http.show("m").await["holders"].as_array().unwrap().len(), 16);
     http.wait_for(absent).await;

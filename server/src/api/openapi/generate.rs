@@ -88,7 +88,7 @@ fn limits(field: &str) -> Value {
     }
 }
 
-/// The members of an object; none for any other value.
+/// Iterates over the members of a JSON object. Yields nothing for any other value.
 fn members(value: Option<&mut Value>) -> impl Iterator<Item = (&String, &mut Value)> {
     value.and_then(Value::as_object_mut).into_iter().flatten()
 }
@@ -99,7 +99,8 @@ fn add_limits(field: &str, schema: &mut Value) {
     }
 }
 
-/// Only requests refuse unknown fields.
+/// Adds the limits to the fields of a request's schema. Such a schema is recognized by `additionalProperties: false`, because
+/// only requests reject unknown fields.
 fn limit_request(schema: &mut Value) {
     if schema.get("additionalProperties") != Some(&json!(false)) {
         return;
@@ -135,8 +136,8 @@ fn complete_operation(path: &str, operation: &mut Value) {
     }
 }
 
-/// Adds the other keys of [`Description`](leasehold::remote::wire::Description). A schema of its own would rename the response's
-/// type in generated clients.
+/// Adds the extra fields of [`Description`](leasehold::remote::wire::Description) to the schema `Info`. Giving `Description` its
+/// own schema would rename the response's type in generated clients.
 fn complete_info(properties: &mut Value) {
     let costs = json!({"$ref": "#/components/schemas/Costs"});
     properties["route_costs"] = json!({"type": "array", "items": costs, "description": "The costs of each of `routes`, in the same order."});

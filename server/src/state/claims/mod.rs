@@ -1,5 +1,8 @@
-//! The claims that have passed through this replica and may still be alive: for the limit on claims per principal, and to recognize
-//! a repeated request. Only the engine decides who holds.
+//! The claims that have passed through this replica and may still be alive. The table enforces the limit on claims per principal,
+//! and recognizes repeated requests. It never decides which claim holds a lock; only the engine does.
+//!
+//! A claim that has ended may leave a *tombstone* for a while, so that a late or repeated request cannot queue it again.
+//! [`provisional`] tracks the bound claims that their clients have not confirmed yet.
 
 mod provisional;
 
@@ -14,10 +17,10 @@ use leasehold::{CAPACITY_MAX, Claim, ClaimId, Moment, Name, Token};
 use super::snapshot::Snapshot;
 use crate::sync::lock;
 
-/// How long the id of a released or [single-use](Claims::mark_single_use) claim is remembered after its end.
-const SPENT_FOR: Duration = Duration::from_secs(30);
-/// With this many ids remembered, a release adds no more. The end of a single-use claim always does.
-const SPENT_MAX: usize = 400_000;
+/// How long the tombstone of a released or [single-use](Claims::mark_single_use) claim is kept.
+const TOMBSTONE_TTL: Duration = Duration::from_secs(30);
+/// Once there are this many tombstones, a release adds no more. The end of a single-use claim always adds one.
+const TOMBSTONES_MAX: usize = 400_000;
 
 pub(crate) struct Claims {
     principal_max: usize,
@@ -28,45 +31,48 @@ pub(crate) struct Claims {
 struct Table {
     records: HashMap<ClaimId, Record>,
     counts: HashMap<Arc<str>, usize>,
-    /// The claims that have recently ended, and when and how.
-    spent: HashMap<ClaimId, (Moment, Ending)>,
+    /// The claims that have recently ended, each with the time and the manner of its end.
+    tombstones: HashMap<ClaimId, (Moment, Ending)>,
     /// Whether a principal near its limit has asked for a claim since the last sweep.
-    needs_room: bool,
+    near_limit: bool,
 }
 
 struct Record {
     principal: Arc<str>,
-    /// When it stops counting, unless its owner asks again.
+    /// When the claim stops counting towards its principal's limit, unless its owner sends another request for it.
     until: Moment,
-    /// How long the engine has said that it keeps the claim. A later request cannot shorten that.
+    /// Until when the engine has promised to keep the claim. A later request cannot shorten that time.
     promised: Moment,
-    /// The end of its minimum hold.
+    /// When the claim's minimum hold ends.
     kept_until: Moment,
     at_least: Duration,
-    /// Whether the engine may have the claim.
+    /// Whether the engine may have the claim, because a `join` was sent or the engine has confirmed the claim.
     sent: bool,
+    /// Whether the claim leaves a tombstone however it ends.
     single_use: bool,
-    /// When the engine last confirmed it.
+    /// When the engine last reported the claim as held or waiting.
     confirmed: Moment,
-    /// When this replica first saw it held.
+    /// When this replica first saw the claim hold its lock.
     held_since: Option<Moment>,
     /// The token that the engine last reported.
     token: Option<Token>,
-    /// What its acquisition asked for; `None` if this replica has only renewed it.
+    /// The capacity and weight that the claim was acquired with; `None` if this replica has only renewed the claim.
     shape: Option<Shape>,
-    /// Whether a client has been [promised](Service::promise) a deadline.
+    /// Whether a client has been [promised](Claims::promise) a deadline for the claim.
     answered: bool,
+    /// Set while the claim is provisional.
     lapse: Option<Lapse>,
 }
 
-/// When a provisional claim ends, unless a client asks for it again.
+/// When this replica will remove a provisional claim, unless a client sends another request for it first.
 struct Lapse {
     name: Name,
     at: Moment,
 }
 
 impl Record {
-    /// Notes an answer of the engine. Until a client has been promised a hold, the claim lasts as long as a waiter's place.
+    /// Called for each reply in which the engine confirms the claim. If the claim is provisional and no client has been promised
+    /// a deadline yet, this postpones its removal by the longest TTL that a waiter can have.
     fn extend_wait(&mut self, now: Moment) {
         if let Some(lapse) = self.lapse.as_mut().filter(|_| !self.answered) {
             lapse.at = now + WAITING_TTL_MAX;
@@ -74,7 +80,7 @@ impl Record {
     }
 }
 
-/// A claim's mode and weight.
+/// A claim's capacity and weight, which together determine the kind of lock that it asks for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Shape {
     pub(crate) capacity: u32,
@@ -90,12 +96,13 @@ impl Shape {
 /// How a claim has ended.
 #[derive(Clone, Copy)]
 pub(crate) enum Ending {
-    /// The engine keeps it until its minimum hold ends.
+    /// The owner has released the claim. The engine keeps it until its minimum hold ends.
     Released,
-    /// The engine no longer renews it. If it was revoked, the engine keeps it until its lease ends.
+    /// The engine no longer renews the claim. If the claim was revoked, the engine keeps it until its lease ends.
     Gone,
+    /// The claim was evicted, or the engine does not have it.
     Removed,
-    /// A try that was answered as busy.
+    /// The claim was a try, and the lock was busy.
     Refused,
 }
 
@@ -133,11 +140,11 @@ impl Table {
             self.records.extract_if(|id, record| record.lapse.is_none() && !keep(id, record)).collect();
         for (id, record) in ended {
             if record.single_use {
-                self.spent.insert(id, (now, Ending::Gone));
+                self.tombstones.insert(id, (now, Ending::Gone));
             }
             self.uncount(record);
         }
-        self.spent.retain(|_, (ended, _)| now.since(*ended) < SPENT_FOR);
+        self.tombstones.retain(|_, (ended, _)| now.since(*ended) < TOMBSTONE_TTL);
     }
 
     fn uncount(&mut self, record: Record) {
@@ -150,12 +157,13 @@ impl Claims {
         Self { principal_max, table: Mutex::default() }
     }
 
-    /// Whether this replica has admitted the claim before. Fails if that was with another shape.
+    /// Whether this replica has admitted the claim before. Fails if the claim then had another capacity or weight.
     pub(crate) fn check(&self, id: ClaimId, shape: Shape) -> Result<bool, Problem> {
         lock(&self.table).check(id, shape)
     }
 
-    /// [Checks](Self::check) a claim, and counts it until `until` at least. The limit applies only to a new claim.
+    /// [Checks](Self::check) a claim, and counts it towards its principal's limit until `until` or later. Only a new claim can be
+    /// rejected for exceeding the limit.
     pub(crate) fn admit(
         &self,
         principal: &Arc<str>,
@@ -166,7 +174,7 @@ impl Claims {
         let mut table = lock(&self.table);
         table.check(id, shape)?;
         let count = table.counts.get(principal).copied().unwrap_or_default();
-        table.needs_room |= count >= self.principal_max / 2;
+        table.near_limit |= count >= self.principal_max / 2;
         if count >= self.principal_max && !table.records.contains_key(&id) {
             let detail = format!(
                 "`{principal}` holds or awaits {count} locks, which is the limit; release some, or raise `--max-claims`"
@@ -178,14 +186,14 @@ impl Claims {
         Ok(())
     }
 
-    /// Notes that a `join` is being sent.
+    /// Records that a `join` for the claim is about to be sent.
     pub(crate) fn sending(&self, principal: &Arc<str>, id: ClaimId, at_least: Duration, until: Moment) {
         let mut table = lock(&self.table);
         let record = table.record(principal, id);
         (record.sent, record.at_least, record.until) = (true, at_least, record.until.max(until));
     }
 
-    /// Keeps [`was_sent`](Self::was_sent) true for a while after this claim has ended.
+    /// Makes the claim leave a tombstone however it ends, so that [`was_sent`](Self::was_sent) stays true for a while afterwards.
     pub(crate) fn mark_single_use(&self, principal: &Arc<str>, id: ClaimId) {
         lock(&self.table).record(principal, id).single_use = true;
     }
@@ -193,13 +201,13 @@ impl Claims {
     /// Whether the engine may have this claim, as far as this replica knows.
     pub(crate) fn was_sent(&self, id: ClaimId) -> bool {
         let table = lock(&self.table);
-        table.records.get(&id).is_some_and(|record| record.sent) || table.spent.contains_key(&id)
+        table.records.get(&id).is_some_and(|record| record.sent) || table.tombstones.contains_key(&id)
     }
 
-    /// Whether this replica has a record of the claim, or remembers its end.
+    /// Whether this replica has a record or a tombstone for the claim.
     pub(crate) fn knows(&self, id: ClaimId) -> bool {
         let table = lock(&self.table);
-        table.records.contains_key(&id) || table.spent.contains_key(&id)
+        table.records.contains_key(&id) || table.tombstones.contains_key(&id)
     }
 
     /// The token that the engine last reported to this replica.
@@ -207,7 +215,8 @@ impl Claims {
         lock(&self.table).records.get(&id)?.token
     }
 
-    /// Notes that the engine keeps the claim for `ttl`, as a holder if it has a token.
+    /// Records a reply in which the engine promises to keep the claim for `ttl`: as a holder if there is a token, and otherwise
+    /// as a waiter.
     pub(crate) fn confirm(
         &self,
         principal: &Arc<str>,
@@ -227,7 +236,8 @@ impl Claims {
         (record.sent, record.confirmed, record.until) = (true, now, record.promised);
     }
 
-    /// Stops counting a claim as soon as the engine no longer keeps it. The first call returns how long it was held.
+    /// Records that a claim has ended. The claim keeps counting towards its principal's limit for as long as the engine may still
+    /// keep it. If the claim held its lock, the first call returns for how long.
     pub(crate) fn end(&self, id: ClaimId, ending: Ending, now: Moment) -> Option<Duration> {
         let mut table = lock(&self.table);
         let record = table.records.remove(&id)?;
@@ -238,7 +248,7 @@ impl Claims {
             Ending::Removed | Ending::Refused => now,
         };
         if record.single_use {
-            table.spent.insert(id, (now, ending));
+            table.tombstones.insert(id, (now, ending));
         }
         if until > now {
             table
@@ -250,28 +260,28 @@ impl Claims {
         held
     }
 
-    /// Notes that the owner is releasing the claim, so that a late copy of its acquisition is recognized.
-    pub(crate) fn retire(&self, id: ClaimId, now: Moment) {
+    /// Adds a tombstone for a claim that its owner is releasing, so that a late copy of its acquire request is recognized.
+    pub(crate) fn mark_released(&self, id: ClaimId, now: Moment) {
         let mut table = lock(&self.table);
-        if table.spent.len() < SPENT_MAX {
-            table.spent.insert(id, (now, Ending::Released));
+        if table.tombstones.len() < TOMBSTONES_MAX {
+            table.tombstones.insert(id, (now, Ending::Released));
         }
     }
 
-    /// Whether the claim has recently been released here, or is single-use and has ended.
-    pub(crate) fn is_spent(&self, id: ClaimId) -> bool {
-        lock(&self.table).spent.contains_key(&id)
+    /// Whether the claim has recently been released through this replica, or is single-use and has recently ended.
+    pub(crate) fn has_ended(&self, id: ClaimId) -> bool {
+        lock(&self.table).tombstones.contains_key(&id)
     }
 
-    /// Whether the claim is spent because its try was refused.
+    /// Whether the claim has a tombstone because it was a try and the lock was busy.
     pub(crate) fn was_refused(&self, id: ClaimId) -> bool {
-        matches!(lock(&self.table).spent.get(&id), Some((_, Ending::Refused)))
+        matches!(lock(&self.table).tombstones.get(&id), Some((_, Ending::Refused)))
     }
 
     /// Removes the expired records. Returns whether a principal near its limit has asked for a claim since the last call.
     pub(crate) fn forget_expired(&self, now: Moment) -> bool {
         lock(&self.table).retain(now, |_, record| record.until > now);
-        std::mem::take(&mut lock(&self.table).needs_room)
+        std::mem::take(&mut lock(&self.table).near_limit)
     }
 
     /// Removes the records of claims that are missing from the snapshot, although the engine confirmed them before the scan began.
@@ -282,7 +292,7 @@ impl Claims {
     }
 }
 
-/// The answer to a key that is repeated with another mode or weight.
+/// The error for a request that repeats a key with another mode or weight.
 pub(crate) fn other_shape(first: Shape, asked: Shape) -> Problem {
     let describe = |shape: Shape| match (shape.capacity, shape.weight) {
         (1, _) => "a mutex".into(),

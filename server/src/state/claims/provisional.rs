@@ -1,8 +1,10 @@
-//! Ends the bound claims that no client has confirmed.
+//! Tracks *provisional* claims: bound claims that no client has confirmed yet. This replica removes such a claim when its time is
+//! up, so that a client that has disappeared does not block the lock for a whole TTL.
 //!
-//! An engine with sessions keeps a hold for its session's TTL, so it cannot grant a short first lease. But only this replica answers
-//! for a bound claim, so it knows the latest deadline that a client can have. It never ends a portable claim in this way: another
-//! replica may have answered for that.
+//! The engine cannot do this itself. An engine with sessions keeps a hold for its session's TTL, so it cannot grant a short first
+//! lease. The removal is safe because only this replica replies to requests for a bound claim, so it knows the latest deadline
+//! that any client can have. A portable claim is never removed in this way, because another replica may have promised it a later
+//! deadline.
 
 use std::sync::Arc;
 
@@ -12,19 +14,24 @@ use super::{Claims, Ending, Lapse, Record};
 use crate::sync::lock;
 
 impl Claims {
-    /// Makes a bound claim provisional before its `join` is sent, so that a grant that no client learns of does not last.
-    pub(crate) fn await_answer(&self, principal: &Arc<str>, claim: ClaimRef, until: Moment) {
+    /// Makes a bound claim provisional until `until`. Call it before sending the claim's `join`, so that the claim is removed if
+    /// the engine grants it but no client learns of the grant.
+    pub(crate) fn mark_provisional(&self, principal: &Arc<str>, claim: ClaimRef, until: Moment) {
         let mut table = lock(&self.table);
         let record = table.record(principal, claim.id);
         record.single_use = true;
         record.lapse = Some(Lapse { name: claim.name, at: until });
     }
 
-    /// With `first_until`, the claim stays provisional until then, unless it was confirmed before. Without it, the claim is confirmed.
+    /// Records that a client is about to be given a deadline for the claim. Returns `false` if the claim has a tombstone, and
+    /// then no deadline may be given.
+    ///
+    /// `first_until` is the end of a short first lease. The claim stays provisional until then, unless it was confirmed earlier.
+    /// Without `first_until`, this call confirms the claim.
     pub(crate) fn promise(&self, claim: &ClaimRef, first_until: Option<Moment>) -> bool {
         let mut table = lock(&self.table);
-        let is_spent = table.spent.contains_key(&claim.id);
-        let Some(record) = table.records.get_mut(&claim.id).filter(|_| !is_spent) else { return !is_spent };
+        let has_ended = table.tombstones.contains_key(&claim.id);
+        let Some(record) = table.records.get_mut(&claim.id).filter(|_| !has_ended) else { return !has_ended };
         let earlier = record.lapse.take().map(|lapse| lapse.at);
         let at = match (first_until, record.answered) {
             (Some(until), false) => Some(until),
@@ -35,17 +42,18 @@ impl Claims {
         true
     }
 
-    /// The provisional claims whose time is up. No promise is made for them afterwards.
+    /// Returns a `leave` for each provisional claim whose time is up. Each of them gets a tombstone, so that [`Self::promise`]
+    /// fails for it from now on.
     pub(crate) fn take_lapsed(&self, now: Moment) -> Vec<Leave> {
         let table = &mut *lock(&self.table);
         let lapsed = |(id, record): (&ClaimId, &mut Record)| {
             let Lapse { name, .. } = record.lapse.take_if(|lapse| lapse.at < now)?;
-            // A client that got the answer may have begun its work, so its minimum hold applies.
+            // If a client was given a deadline, it may have begun its work, so the claim keeps its minimum hold.
             let manner = if record.answered { Manner::Release } else { Manner::Evict };
             Some(Leave { claim: ClaimRef { name, id: *id }, manner })
         };
         let leaves: Vec<_> = table.records.iter_mut().filter_map(lapsed).collect();
-        table.spent.extend(leaves.iter().map(|leave| (leave.claim.id, (now, Ending::Removed))));
+        table.tombstones.extend(leaves.iter().map(|leave| (leave.claim.id, (now, Ending::Removed))));
         leaves
     }
 }

@@ -1,4 +1,5 @@
-//! The service's metrics, in a recorder of its own. Those that the library has too keep its names, labels and buckets.
+//! The service's metrics, in a recorder of their own. Metrics that the library also has use the same names, labels and buckets as
+//! there. [`series`] holds the handles for each group of locks.
 
 mod series;
 
@@ -21,25 +22,26 @@ use series::GroupSeries;
 const HTTP_REQUESTS: &str = "leasehold_service_requests_total";
 const PRINCIPAL_REQUESTS: &str = "leasehold_service_principal_requests_total";
 
-/// The recorder keeps each sample until it is rendered or its upkeep runs. The upkeep runs once in this many samples.
+/// The recorder buffers each histogram sample until the metrics are rendered or its upkeep runs. To bound that memory, the upkeep
+/// runs after every this many samples.
 const SAMPLES_PER_UPKEEP: usize = 4096;
 
 pub(crate) struct Metrics {
     pub(crate) recorder: PrometheusRecorder,
     engine: Arc<dyn Engine>,
     groups: Groups,
-    /// By the index of the router's lane. There is one without a router.
+    /// The series of each lane, by the lane's index. A service without routes has one lane.
     lanes: Vec<Lane>,
-    http_requests: Mutex<HashMap<Answered, Vec<Counter>>>,
+    http_requests: Mutex<HashMap<RequestLabels, Vec<Counter>>>,
     samples: AtomicUsize,
 }
 
 /// The principal, route and status of a request.
-type Answered = (Option<Arc<str>>, String, u16);
+type RequestLabels = (Option<Arc<str>>, String, u16);
 
-/// The series that have one value of the label `engine`.
+/// The series of one lane. They share one value of the label `engine`.
 struct Lane {
-    /// By the group's index.
+    /// The series of each metric group, by the group's index.
     groups: Vec<GroupSeries>,
     requests: RequestSeries,
 }
@@ -74,7 +76,7 @@ impl Metrics {
         })
     }
 
-    /// An acquisition has ended: `acquired`, `busy`, `timed_out`, `withdrawn` or `failed`.
+    /// Records the end of an acquisition. `outcome` is `acquired`, `busy`, `timed_out`, `withdrawn` or `failed`.
     pub(crate) fn wait_ended(&self, name: &Name, outcome: &'static str, waited: Duration) {
         self.sample(|| {
             self.series(name)?.wait(outcome)?.record(waited);
@@ -82,12 +84,12 @@ impl Metrics {
         });
     }
 
-    /// A hold that this replica knew has been released, or found lost.
+    /// Records that a hold known to this replica was released, or was found to be lost.
     pub(crate) fn hold_ended(&self, name: &Name, held: Duration, released: bool) {
         self.sample(|| self.series(name).map(|series| series.hold_ended(held, released)));
     }
 
-    /// A claim was refused, because its join was held back for too long.
+    /// Records that a claim was rejected because the limiter held its `join` back for too long.
     pub(crate) fn overloaded(&self, name: &Name) {
         if let Some(series) = self.series(name) {
             series.overloaded.increment(1);
@@ -100,7 +102,7 @@ impl Metrics {
         }
     }
 
-    /// A request to the engine has ended. `first` is the name of its first claim.
+    /// Records a completed request to the engine. `first` is the lock name of the request's first claim.
     pub(crate) fn engine_request(
         &self,
         first: &Name,
@@ -117,9 +119,10 @@ impl Metrics {
         });
     }
 
-    /// An HTTP request has been answered. `route` must be a path of the router, never one that a caller chose.
+    /// Counts an answered HTTP request. `route` must be one of the router's paths and never a path that a caller chose, because
+    /// each value creates new series.
     pub(crate) fn http_request(&self, principal: Option<Arc<str>>, route: &str, status: u16) {
-        let register = |(principal, route, status): &Answered| {
+        let register = |(principal, route, status): &RequestLabels| {
             let labels = vec![Label::new("route", route.clone()), Label::new("status", status.to_string())];
             let of_principal = principal.iter().map(|name| {
                 let labels = [&[Label::new("principal", name.to_string())], &labels[..]].concat();
@@ -130,11 +133,12 @@ impl Metrics {
         let mut known = lock(&self.http_requests);
         let counters = known
             .entry((principal, route.into(), status))
-            .or_insert_with_key(|answered| with_local_recorder(&self.recorder, || register(answered)));
+            .or_insert_with_key(|labels| with_local_recorder(&self.recorder, || register(labels)));
         counters.iter().for_each(|counter| counter.increment(1));
     }
 
-    /// Records one sample of a histogram, which is registered with this recorder if it is the first.
+    /// Runs `record`, which records one histogram sample. This recorder is the current one meanwhile, so that a histogram's first
+    /// sample registers the histogram here.
     fn sample(&self, record: impl FnOnce() -> Option<()>) {
         with_local_recorder(&self.recorder, record);
         if self.samples.fetch_add(1, Ordering::Relaxed).is_multiple_of(SAMPLES_PER_UPKEEP) {
@@ -142,7 +146,7 @@ impl Metrics {
         }
     }
 
-    /// `None` for a name without a route.
+    /// The index of the name's lane; `None` if the name matches no route.
     fn lane(&self, name: &Name) -> Option<usize> {
         self.engine.router().map_or(Some(0), |router| Some(router.route(name).ok()?.lane))
     }
@@ -151,7 +155,7 @@ impl Metrics {
         self.lanes.get(self.lane(name)?)?.groups.get(self.groups.index(name.as_str()))
     }
 
-    /// Records a gauge for every engine and group, with the sum of its locks' counts. Companions do not count.
+    /// Sets a gauge for every engine and metric group to the sum of the counts of its locks. Companion locks are left out.
     pub(crate) fn record_sums(&self, metric: &'static str, counts: &mut dyn Iterator<Item = (&Name, usize)>) {
         let gauges = self
             .lanes

@@ -1,4 +1,4 @@
-//! The recorder's handles for one group on one engine, so that an event looks nothing up.
+//! The recorder's handles for one metric group on one engine. They are kept so that recording an event needs no lookup.
 
 use std::time::Duration;
 
@@ -7,7 +7,8 @@ use leasehold::metrics::raw::{HOLD, LOST, OVERLOADED, RENEWALS, WAIT};
 
 const WAIT_OUTCOMES: [&str; 5] = ["acquired", "busy", "timed_out", "withdrawn", "failed"];
 
-/// It registers all series with the thread's current recorder at once, because a rate misses the event that creates a series.
+/// The series of one metric group. `new` registers all of them with the thread's current recorder up front, because Prometheus's
+/// `rate` misses an event that creates its series.
 pub(super) struct GroupSeries {
     pub(super) labels: Vec<Label>,
     renewed: Counter,

@@ -11,7 +11,7 @@ use super::raw::{INFO, connect, expect, expect_close, head, post};
 use super::{TokensFile, logged};
 use crate::support::{Service, new_key, within};
 
-/// Sends one more long poll for the held lock `a` than the service admits, and returns those that it has admitted.
+/// Sends `admitted + 1` long polls for the held lock `a`, checks that one is rejected, and returns the others.
 async fn fill_with_polls(service: &Service, headers: &str, admitted: usize) -> Vec<TcpStream> {
     let request = || post("/v1/acquire", headers, &json!({"name": "a", "key": new_key(), "wait_ms": 25_000}));
     let mut polls: Vec<_> = (0..=admitted).map(|_| connect(service, &request())).collect();
@@ -22,7 +22,7 @@ async fn fill_with_polls(service: &Service, headers: &str, admitted: usize) -> V
 }
 
 #[tokio::test]
-async fn slow_clients_time_out_but_an_idle_connection_stays_open() {
+async fn slow_clients_time_out_but_idle_connections_stay_open() {
     let service = Service::with(|config| config.limits.read_timeout = Duration::from_millis(100)).await;
     let (mut idle, mut slow_second_head) = (connect(&service, INFO), connect(&service, INFO));
     expect(&mut idle, 200).await;
@@ -40,7 +40,7 @@ async fn slow_clients_time_out_but_an_idle_connection_stays_open() {
 }
 
 #[tokio::test]
-async fn a_client_that_sends_too_much_can_still_read_the_refusal() {
+async fn oversized_request_gets_a_readable_error_response() {
     let service = Service::with(|config| config.limits.read_timeout = Duration::from_secs(3600)).await;
     let large_head = head("/v1/acquire", &format!("cookie: {}\r\n", "x".repeat(40_000)), 0);
     let large_body = head("/v1/acquire", "", 16 << 20) + &" ".repeat(16 << 20);
@@ -76,7 +76,7 @@ async fn a_renewal_gets_through_when_all_connections_are_taken() {
     }
     assert!(logged("4 connections are open") > 0);
 
-    // The long polls were older, but were not closed.
+    // The long polls were the oldest connections, but none of them was evicted.
     service.stop().await;
     for mut poll in polls {
         expect(&mut poll, 202).await;

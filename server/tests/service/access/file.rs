@@ -37,7 +37,7 @@ fn a_new_file_is_private_and_holds_no_secret() {
 }
 
 #[test]
-fn an_edit_keeps_the_owner_the_mode_and_a_symbolic_link() {
+fn editing_preserves_owner_mode_and_symlink() {
     let file = TokensFile::new();
     let target = file.directory.path().join("target.json");
     fs::write(&target, "").unwrap();
@@ -79,7 +79,7 @@ fn tokens_are_revoked_by_name_id_or_secret() {
 }
 
 #[test]
-fn version_1_is_read_also_with_a_byte_order_mark_and_crlf() {
+fn version_1_parses_with_or_without_bom_and_crlf() {
     let file = TokensFile::new();
     for text in [VERSION_1.into(), format!("\u{feff}{}", VERSION_1.replace('\n', "\r\n"))] {
         fs::write(&file.path, text).unwrap();

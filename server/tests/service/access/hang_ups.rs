@@ -10,7 +10,7 @@ async fn await_holder(http: &Http, name: &str, is_expected: impl Fn(&Value) -> b
 }
 
 #[tokio::test]
-async fn a_complete_renewal_release_or_unlock_is_carried_out() {
+async fn renewal_release_and_unlock_complete_after_a_disconnect() {
     let service = Service::start().await;
     let http = &service.http;
     for name in ["renew", "batch/refresh", "release", "batch/leave", "unlock", "remove"] {
@@ -35,7 +35,7 @@ async fn a_complete_renewal_release_or_unlock_is_carried_out() {
 }
 
 #[tokio::test]
-async fn pipelined_releases_are_carried_out_but_an_incomplete_one_is_not() {
+async fn pipelined_releases_apply_but_a_truncated_one_does_not() {
     let service = Service::start().await;
     let (http, names) = (&service.http, ["a", "b", "c", "d"]);
     let kept = http.hold("kept").await;

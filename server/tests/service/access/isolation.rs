@@ -53,7 +53,7 @@ async fn rights_and_limits_are_checked_before_the_body_arrives() {
 }
 
 #[tokio::test]
-async fn a_principal_leaves_open_requests_for_the_others() {
+async fn one_principal_cannot_use_all_open_requests() {
     let file = TokensFile::new();
     let [first, second, third] = ["first", "second", "third"].map(|name| file.grant(name, &[], ALL_RIGHTS));
     let service = file.serve(|config| config.limits.connections = 64).await;
@@ -70,7 +70,7 @@ async fn a_principal_leaves_open_requests_for_the_others() {
 }
 
 #[tokio::test]
-async fn reads_take_turns_even_if_their_senders_hang_up() {
+async fn reads_stay_limited_after_their_clients_disconnect() {
     let (file, (spy, _directory)) = (TokensFile::new(), Spy::start().await);
     let [greedy, other] = ["greedy", "other"].map(|name| file.grant(name, &[], ALL_RIGHTS));
     let service = Service::over(spy.clone(), |config| config.tokens = Some(file.path.clone())).await;
@@ -95,7 +95,8 @@ async fn an_idle_replica_does_not_scan_its_engine() {
     let (spy, _directory) = Spy::start().await;
     let idle = Service::over(spy.clone(), |_| {}).await;
     idle.http.hold("a").await;
-    // This replica starts later, so the idle one has had its chance by the time of its first scan.
+    // The busy replica starts later. So by the time of its first scan, the idle replica would have scanned too if it were going
+    // to.
     let (busy_spy, _directory) = Spy::start().await;
     let busy = Service::over(busy_spy.clone(), |_| {}).await;
     let _follower = connect(&busy, &follow(""));

@@ -42,7 +42,7 @@ async fn other_sites_and_proxies_are_refused() {
 }
 
 #[tokio::test]
-async fn a_form_cannot_take_a_lock() {
+async fn html_form_post_cannot_acquire_a_lock() {
     let service = Service::start().await;
     let body = json!({"name": "a"}).to_string();
     service.http.send("POST", "/v1/acquire", &[], body.clone()).await.expect(415);

@@ -1,4 +1,4 @@
-//! HTTP on a bare connection.
+//! Helpers that speak HTTP directly on a TCP connection.
 
 use std::io::Write;
 

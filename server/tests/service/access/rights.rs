@@ -60,7 +60,7 @@ async fn only_a_known_token_in_the_bearer_header_authenticates() {
 #[tokio::test]
 async fn locking_needs_the_right_and_the_prefix() {
     let file = TokensFile::new();
-    // The name is the same, so only the grant can be the reason for a refusal.
+    // All three tokens have the same principal name, so only their rights and prefixes can cause a rejection.
     let allowed = file.create(&grant("shop", &["stock/", "shop/"], &[Right::Lock]));
     let no_right = file.create(&grant("shop", &[], &[Right::Read, Right::Admin]));
     let no_prefix = file.create(&grant("shop", &["shop/ab", "Shop/", "hop/"], &[Right::Lock]));
@@ -89,7 +89,7 @@ async fn locking_needs_the_right_and_the_prefix() {
 }
 
 #[tokio::test]
-async fn a_principal_cannot_renew_or_release_the_lock_of_another() {
+async fn principal_cannot_renew_or_release_another_principals_lock() {
     let file = TokensFile::new();
     let owner = file.locker("owner");
     let other = file.create(&grant("other", &[], &[Right::Read, Right::Lock, Right::Admin]));
@@ -145,14 +145,14 @@ async fn rotation_keeps_holds_and_revocation_needs_no_restart() {
     await_status(&old, 401).await;
     new.renew("a", &held).await.expect(200);
 
-    // The empty list admits no caller.
+    // Revoking the last token leaves an empty list, which rejects every caller.
     tokens::revoke(&file.path, "shop").unwrap();
     await_status(&new, 401).await;
     service.http.get("/v1/info").await.expect(401);
 }
 
 #[tokio::test]
-async fn a_broken_or_deleted_file_leaves_the_tokens_in_force() {
+async fn tokens_stay_valid_if_their_file_breaks_or_disappears() {
     let file = TokensFile::new();
     let old = file.locker("shop");
     let service = file.serve(|_| {}).await;
@@ -177,7 +177,7 @@ async fn a_broken_file_is_logged_once() {
     let _service = file.serve(|config| config.tls = Some(pair.files.clone())).await;
     fs::write(&file.path, r#"{"version": 1, "line\nbreak": 1}"#).unwrap();
     await_log(r"unknown field `line\nbreak`").await;
-    // Two reloads of the certificate span at least one more check of the tokens.
+    // Waits for two changes of the certificate to be noticed. In that time, the tokens file is checked at least once more.
     fs::remove_file(&pair.files.key).unwrap();
     await_log("--tls-key").await;
     Pair::new(file.directory.path(), "first");

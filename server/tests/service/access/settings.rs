@@ -9,7 +9,7 @@ use super::TokensFile;
 use super::tls::Pair;
 use crate::support::Service;
 
-/// Checks the settings, which binds nothing.
+/// Checks the settings without binding an address.
 fn check(configure: impl FnOnce(&mut Config)) -> leasehold::Result<()> {
     let mut config = Config::default();
     configure(&mut config);
@@ -67,7 +67,7 @@ fn a_bad_certificate_or_key_is_refused() {
 }
 
 #[tokio::test]
-async fn bind_checks_the_settings_first_and_explains_an_address_in_use() {
+async fn bind_reports_bad_settings_before_an_address_in_use() {
     let first = Service::start().await;
     let directory = leasehold_testkit::scratch().unwrap();
     let engine =

@@ -29,7 +29,7 @@ impl Pair {
         Self::valid(directory, name, -3600..3600)
     }
 
-    /// One that is valid during these seconds from now.
+    /// A pair whose certificate is valid during this range of seconds, relative to now.
     fn valid(directory: &Path, name: &str, seconds: Range<i64>) -> Self {
         let (files, key) = (files(directory, name), rcgen::KeyPair::generate().unwrap());
         let time = |offset| {
@@ -92,7 +92,7 @@ async fn the_certificate_is_reloaded_once_its_key_matches() {
 }
 
 #[tokio::test]
-async fn a_certificate_replaces_a_valid_one_only_while_it_is_valid_itself() {
+async fn new_certificate_replaces_a_valid_one_only_when_valid() {
     let directory = leasehold_testkit::scratch().unwrap();
     let live = directory.path().join("live");
     let install = |name: &str, seconds| {

@@ -8,7 +8,7 @@ use super::{TokensFile, logged, record_log};
 use crate::support::{Service, eventually};
 
 #[tokio::test]
-async fn refused_callers_are_logged_once_for_each_cause_and_counted_by_principal() {
+async fn rejections_are_logged_per_cause_and_counted_per_principal() {
     let file = TokensFile::new();
     let (reader, shop) = (file.grant("reader", &[], &[Right::Read]), file.locker("shop"));
     let service = file.serve(|_| {}).await;
@@ -37,7 +37,7 @@ async fn probe_until_logged(service: &Service, text: &str) {
 }
 
 #[tokio::test]
-async fn probes_alone_log_an_outage_and_a_login_that_is_refused_during_it() {
+async fn readiness_probes_log_an_outage_and_its_changed_cause() {
     let redis = Redis::builder().password("engine-secret").start().unwrap();
     let service = Service::on(&redis.url(), record_log).await;
     redis.kill().unwrap();

@@ -21,7 +21,7 @@ async fn renewal_status(http: &Http, name: &str, held: &Value) -> u16 {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a browser"]
-async fn a_reader_signs_in_and_sees_its_prefix_without_unlock() {
+async fn reader_sees_only_its_prefix_and_no_unlock_button() {
     let guarded = Guarded::start().await;
     for name in ["bank/1", "shop/1"] {
         hold(&guarded.admin, name, json!({})).await;
@@ -74,7 +74,7 @@ async fn an_admin_cancels_revokes_and_forces_by_keyboard() {
     let page = Page::of(&guarded.service);
     page.sign_in(admin.bearer.as_deref().unwrap());
     page.shows("#locks .name", &["job"]);
-    // The 401 before signing in.
+    // The console's only entry is the 401 response from before signing in.
     assert_eq!(page.console().len(), 1);
     page.tab_to("#locks .name");
     page.press(ENTER);

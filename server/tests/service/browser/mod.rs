@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use crate::support::{Http, Service, new_key};
 use crate::tokens::TokensFile;
 
-/// Longer than any test.
+/// A TTL that is longer than any test runs.
 const TTL_MS: u64 = 3_000_000;
 
 /// Takes a lock with the fields of `request`, and returns the answer.
@@ -54,7 +54,7 @@ impl Waiters {
             loop {
                 match http.post("/v1/acquire", request.clone()).await.status {
                     200 => return,
-                    // A stalled machine has cost the claim its place.
+                    // The claim has expired because the machine stalled, so the client starts again with a new key.
                     410 => request["key"] = new_key().into(),
                     _ => {}
                 }

@@ -12,7 +12,7 @@ use crate::support::{Http, Service, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a browser"]
-async fn the_table_follows_the_locks_and_keeps_focus_and_selection() {
+async fn table_updates_keep_focus_and_selection() {
     let service = Service::start().await;
     let (http, page, mut waiters) = (&service.http, Page::of(&service), Waiters::default());
     page.shows("#empty, #status", &["Live", "No lock is held."]);
@@ -69,7 +69,7 @@ async fn filters_narrow_the_list_and_a_link_restores_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a browser"]
-async fn names_owners_and_payloads_stay_text() {
+async fn names_owners_and_payloads_are_not_rendered_as_html() {
     let service = Service::start().await;
     let name = format!("<img src=x onerror=alert(1)>\u{202e}{}", "n".repeat(200));
     let owner = format!("</td><script>alert(2)</script>\u{1b}{}", "oo\n".repeat(300));
@@ -131,12 +131,12 @@ async fn contention_is_sampled_before_the_page_opens_and_charted() {
         "[...document.querySelectorAll('#chart .waiters')].some(line => line.getBBox().width > 0)",
         true,
     );
-    // The service is younger than the chart's ten minutes.
+    // The chart shows a gap, because the service has run for less than the chart's ten minutes.
     assert!(page.eval("document.querySelector('#chart .gap').getBBox().width").as_f64() > Some(100.0));
     page.press("/cold");
     page.shows_match("#chart-summary", "^No waiters in any sample");
 
-    // No line crosses a time without samples.
+    // The chart's line is interrupted wherever samples are missing.
     let sample = |age_ms: u32| json!({"age_ms": age_ms, "waiters": 1, "contended": 1});
     let samples = [600_000, 595_000, 300_000, 5000].map(sample);
     let history = json!({"window_ms": 600_000, "interval_ms": 5000, "samples": samples});
@@ -210,7 +210,7 @@ async fn holders_and_waiters_fit_a_narrow_screen() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a browser"]
-async fn a_configuration_shows_its_warnings_and_the_guarantees_of_each_route() {
+async fn page_shows_warnings_and_guarantees_for_each_route() {
     let (redis, directory) = (evicting_redis(), leasehold_testkit::scratch().unwrap());
     let (cache, directory) = (redis.url(), directory.path().display());
     let config = format!(
@@ -262,7 +262,7 @@ async fn the_page_works_under_the_path_prefix_of_a_proxy() {
     page.assert_clean();
 }
 
-/// A server that the engine warns of.
+/// Starts a Redis server that evicts keys, which makes the engine report a warning.
 fn evicting_redis() -> Redis {
     Redis::builder().option("maxmemory", "100mb").option("maxmemory-policy", "volatile-lru").start().unwrap()
 }

@@ -21,7 +21,7 @@ fn names(overview: &Value) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn every_file_is_served_without_a_bearer_token_and_with_strict_headers() {
+async fn static_files_need_no_token_and_have_strict_headers() {
     let guarded = Guarded::start().await;
     let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/src/dashboard/page");
     for file in std::fs::read_dir(directory).unwrap().map(Result::unwrap) {
@@ -74,7 +74,7 @@ async fn the_locks_with_the_most_waiters_come_first() {
 }
 
 #[tokio::test]
-async fn only_a_lock_that_was_read_is_free() {
+async fn details_read_a_lock_before_reporting_it_free() {
     let guarded = Guarded::start().await;
     let reader = &guarded.reader;
     // The snapshot is older than these locks, and leaves companions out.
@@ -106,7 +106,7 @@ async fn counts_include_the_claims_that_are_not_listed() {
     let (http, mut waiters) = (&service.http, Waiters::default());
     hold_many(http, 300, std::iter::repeat_n("pool".into(), 201)).await;
     hold(http, "hot", json!({})).await;
-    // More than the service sends to the engine at once.
+    // This is more waiters than the service queues at the engine, so some stay in its backlog.
     (0..70).for_each(|_| waiters.add(http, "hot", "waiter"));
     let overview = overview_with(http, "contended=true&lock=pool", [2, 202, 70, 1]).await;
     assert_eq!(names(&overview), ["hot"]);
@@ -128,7 +128,7 @@ async fn times_are_corrected_for_the_age_of_the_snapshot() {
 }
 
 #[tokio::test]
-async fn a_principal_sees_only_its_prefixes_in_the_list_the_details_and_the_history() {
+async fn overview_shows_a_principal_only_its_prefixes() {
     let guarded = Guarded::start().await;
     let (admin, reader, mut waiters) = (&guarded.admin, &guarded.reader, Waiters::default());
     for name in ["bank/1", "shop/1"] {

@@ -19,7 +19,7 @@ async fn two(url: &str) -> [Service; 2] {
     [Service::on(url, |_| {}).await, Service::on(url, |_| {}).await]
 }
 
-/// A proxy before each replica, and a client that has reached only the first.
+/// Puts a proxy in front of each replica, and connects a client that has reached only the first replica.
 async fn behind_proxies(replicas: &[Service; 2]) -> ([Proxy; 2], leasehold::Client) {
     let proxies = replicas.each_ref().map(|replica| Proxy::before(replica.address, 0).unwrap());
     proxies[1].black_hole();
@@ -27,10 +27,10 @@ async fn behind_proxies(replicas: &[Service; 2]) -> ([Proxy; 2], leasehold::Clie
     (proxies, client)
 }
 
-/// A load balancer that takes the replicas in turn for new connections.
+/// A load balancer that assigns new connections to the replicas in round-robin order.
 struct Balancer {
     address: SocketAddr,
-    /// The next connection goes to the first.
+    /// The next connection goes to the first replica in this list.
     replicas: Arc<Mutex<Vec<SocketAddr>>>,
     connections: Arc<Mutex<JoinSet<()>>>,
 }
@@ -57,7 +57,7 @@ impl Balancer {
         balancer
     }
 
-    /// Closes all connections, and goes on with these replicas.
+    /// Closes all connections, and sends new ones to these replicas.
     async fn switch_to(&self, replicas: &[&Service]) {
         *self.replicas.lock().unwrap() = replicas.iter().map(|replica| replica.address).collect();
         let mut connections = std::mem::take(&mut *self.connections.lock().unwrap());
@@ -98,7 +98,7 @@ async fn a_replica_that_has_lost_its_engine_is_skipped() {
 }
 
 #[tokio::test]
-async fn a_bound_claim_stays_with_its_replica_and_new_claims_move() {
+async fn bound_claim_stays_with_its_replica_while_new_claims_move() {
     let etcd = Etcd::start().unwrap();
     let replicas = two(&etcd.url()).await;
     let ([a, b], client) = behind_proxies(&replicas).await;
@@ -118,7 +118,7 @@ async fn a_bound_claim_stays_with_its_replica_and_new_claims_move() {
     assert!(join(engine, &doubtful).await.unwrap_err().is_transient());
     assert_eq!(listed(&admin, &doubtful.name).await.len(), 1);
 
-    // A 421 from the other replica is no verdict on the hold.
+    // A 421 from the other replica must not be taken to mean that the hold is lost.
     let error = refresh(&client, &guard).await.unwrap_err();
     assert_says(&error, ErrorKind::Unavailable, "the replica that has the claim was not reached");
     a.heal().unwrap();

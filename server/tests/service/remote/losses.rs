@@ -7,7 +7,7 @@ use super::{assert_says, connect, lock};
 use crate::support::{Service, within};
 
 #[tokio::test]
-async fn a_release_finds_that_its_claim_was_removed() {
+async fn releasing_an_evicted_claim_reports_a_loss() {
     let service = Service::start().await;
     let (holder, operator) = (connect(service.address).await, connect(service.address).await);
     let guard = lock(&holder, "m").await;
@@ -17,7 +17,7 @@ async fn a_release_finds_that_its_claim_was_removed() {
 }
 
 #[tokio::test]
-async fn a_release_that_a_proxy_repeats_is_no_loss() {
+async fn release_repeated_by_a_proxy_reports_no_loss() {
     let service = Service::start().await;
     let address = service.address;
     let proxy = HttpMock::start_async(move |request| async move {
@@ -30,7 +30,7 @@ async fn a_release_that_a_proxy_repeats_is_no_loss() {
 }
 
 #[tokio::test]
-async fn a_release_that_fails_over_after_a_lost_reply_is_no_loss() {
+async fn release_retried_after_a_lost_reply_reports_no_loss() {
     let service = Service::start().await;
     let address = service.address;
     let first = HttpMock::start_async(move |request| async move {

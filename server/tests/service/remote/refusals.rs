@@ -21,7 +21,7 @@ async fn refused(url: String) -> leasehold::Error {
     within(leasehold::open(&url)).await.unwrap_err()
 }
 
-/// A server that answers each request as Redis does.
+/// Starts a server that answers each request with a Redis error instead of HTTP.
 async fn not_http() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -106,7 +106,7 @@ async fn other_servers_are_told_apart_from_the_service() {
 }
 
 #[tokio::test]
-async fn a_gateway_error_under_a_path_prefix_has_an_unknown_outcome() {
+async fn gateway_error_under_a_path_prefix_has_unknown_outcome() {
     let info = Service::start().await.http.get("/v1/info").await.text;
     let proxy = HttpMock::start(move |request| match request.uri().path() {
         "/locks/v1/info" => response(200, &info),
@@ -153,10 +153,10 @@ async fn after_connecting_any_reply_of_a_proxy_is_an_outage() {
 }
 
 #[tokio::test]
-async fn a_refused_connection_has_applied_nothing() {
+async fn refused_connection_reports_not_applied() {
     let service = Service::start().await;
     let proxy = Proxy::before(service.address, 0).unwrap();
-    // Its first join opens a new connection.
+    // The client's first `join` needs a new connection, which the proxy will refuse.
     let client = connect(proxy.addr()).await;
     proxy.refuse().unwrap();
     let error = join(&**client.engine(), &claim("m")).await.unwrap_err();
@@ -165,7 +165,7 @@ async fn a_refused_connection_has_applied_nothing() {
 }
 
 #[tokio::test]
-async fn the_limit_on_claims_is_a_full_queue() {
+async fn claim_limit_is_reported_as_queue_full() {
     let service = Service::with(|config| config.limits.claims = 1).await;
     let client = connect(service.address).await;
     let _guard = lock(&client, "1").await;

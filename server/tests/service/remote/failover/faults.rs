@@ -1,4 +1,4 @@
-//! The first of two replicas answers, but does not serve.
+//! Failover when the first replica responds, but cannot serve the request.
 
 use std::net::SocketAddr;
 
@@ -47,11 +47,11 @@ async fn a_replica_whose_engine_denies_it_is_skipped() {
 }
 
 #[tokio::test]
-async fn a_replica_with_an_outdated_file_of_tokens_is_skipped_for_the_claims_that_it_refuses() {
+async fn claims_rejected_by_an_outdated_tokens_file_fail_over() {
     let (redis, current, narrow, other) =
         (Redis::start().unwrap(), TokensFile::new(), TokensFile::new(), TokensFile::new());
     let secret = current.grant("shop", &["old/", "new/"], &[Right::Lock]);
-    // The copy has the permissions of a file of tokens.
+    // Copies the file first, so that the copy has the permissions of a tokens file.
     std::fs::copy(&current.path, &narrow.path).unwrap();
     std::fs::write(&narrow.path, std::fs::read_to_string(&current.path).unwrap().replace("new/", "gone/"))
         .unwrap();
@@ -63,12 +63,12 @@ async fn a_replica_with_an_outdated_file_of_tokens_is_skipped_for_the_claims_tha
         addresses.push(replica.address.to_string());
         replicas.push(replica);
     }
-    // Each verb has a new client, which starts at the first address.
+    // Each operation uses a new client, so that it starts at the first address.
     let engine = async || connect(format!("{}?token={secret}", addresses.join(","))).await.engine().clone();
     let claims = ["old/1", "new/1", "old/2"].map(claim);
     let keys = claims.each_ref().map(Claim::key);
     let renewals = keys.clone().map(|claim| Refresh { claim, ttl: TTL, raise: None });
-    // On a loaded machine, the claims that were served may not wait for the other.
+    // Retries, because on a loaded machine a batch may return before its last claim has failed over.
     eventually(async || (are_held(&engine().await.join(&claims).await) == [true; 3]).then_some(())).await;
     eventually(async || (are_held(&engine().await.refresh(&renewals).await) == [true; 3]).then_some(()))
         .await;
@@ -80,7 +80,7 @@ async fn a_replica_with_an_outdated_file_of_tokens_is_skipped_for_the_claims_tha
 }
 
 #[tokio::test]
-async fn a_claim_that_was_served_does_not_wait_for_a_silent_replica() {
+async fn served_claim_does_not_wait_for_a_silent_replica() {
     let service = Service::with(|config| config.limits.claims = 1).await;
     let silent = Proxy::before(service.address, 0).unwrap();
     silent.black_hole();
@@ -92,7 +92,7 @@ async fn a_claim_that_was_served_does_not_wait_for_a_silent_replica() {
 }
 
 #[tokio::test]
-async fn a_refusal_by_the_next_replica_does_not_settle_an_unknown_outcome() {
+async fn outcome_stays_unknown_after_the_next_replica_refuses() {
     let service = Service::start().await;
     let problem =
         json!({"status": 500, "code": "internal", "detail": "", "kind": "unexpected", "outcome": "unknown"});
@@ -112,7 +112,7 @@ async fn a_refusal_by_the_next_replica_does_not_settle_an_unknown_outcome() {
 }
 
 #[tokio::test]
-async fn an_empty_answer_of_a_proxy_does_not_count_as_a_removal() {
+async fn empty_proxy_response_does_not_confirm_a_removal() {
     let service = Service::start().await;
     let proxy = intercepting(&service, "/v1/remove", 204, String::new());
     let (owner, misled) = (connect(service.address).await, connect(proxy).await);
@@ -128,7 +128,7 @@ async fn an_empty_answer_of_a_proxy_does_not_count_as_a_removal() {
 }
 
 #[tokio::test]
-async fn a_bound_claim_that_its_replica_refuses_moves_to_the_next() {
+async fn refused_bound_claim_moves_to_the_next_replica() {
     let etcd = Etcd::start().unwrap();
     let a = Service::on(&etcd.url(), |config| config.limits.claims = 1).await;
     let b = Service::on(&etcd.url(), |_| {}).await;
@@ -137,7 +137,7 @@ async fn a_bound_claim_that_its_replica_refuses_moves_to_the_next() {
     let client = connect(format!("{},{}", a.address, to_b.addr())).await;
     let first = lock(&client, "1").await;
 
-    // The key might be one of the other replica's claims.
+    // The outcome is unknown, because the key might belong to a claim at the unreachable replica.
     let error = client.unlock(claim("1").key(), Manner::Evict).await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::Unknown);
 
