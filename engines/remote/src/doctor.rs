@@ -29,7 +29,7 @@ impl Service {
         let engines = info.routes.iter().map(|route| &route.engine).chain([&info.engine]);
         for warning in engines.flat_map(|engine| &engine.warnings) {
             let finding = Finding::from_warning("service", warning);
-            // Routes that share an engine repeat its warnings.
+            // Skips duplicates, because routes that share an engine repeat its warnings.
             if !findings.contains(&finding) {
                 findings.push(finding);
             }

@@ -1,4 +1,4 @@
-//! The public engine and its `EngineInfo`.
+//! The public engine. It implements `Engine`, and also `Router` for a service that has routes.
 
 use std::fmt;
 use std::future::ready;

@@ -1,4 +1,4 @@
-//! Failures of the network, of a proxy and of the service, as leasehold errors.
+//! Converts failures of the network, of a proxy and of the service into leasehold errors.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use leasehold_core::{Error, ErrorKind, Outcome, tls};
 
 use crate::wire::{Code, Problem};
 
-/// The operation of the requests for job records.
+/// The operation name in the errors of requests for job records.
 pub(crate) const JOB: &str = "job";
 
 const CHECK_URL: &str = "check the host, port and path in the engine URL";
@@ -18,11 +18,11 @@ const USE_TLS: &str = "if the service uses TLS, write `leaseholds://`";
 
 /// Why one address did not serve a request.
 pub(crate) enum Fault {
-    /// The request names another replica's home.
+    /// The request is for a claim that is bound to another replica.
     Misdirected(Error),
-    /// Another address may serve it.
+    /// This replica could not serve the request, but another address may be able to.
     Unserved(Error),
-    /// The request itself is wrong, or the engine has decided against it.
+    /// The request is invalid, or the engine has rejected it. Another address would give the same answer.
     Refused(Error),
 }
 
@@ -64,13 +64,15 @@ impl Fault {
     }
 }
 
-/// Whether a code is about the request. Any other is about one replica: its engine, its limits or its file of bearer tokens.
+/// Whether the code rejects the request itself, so that every replica would return it. Any other code concerns only one replica:
+/// its engine, its limits or its file of bearer tokens.
 pub(crate) fn is_refusal_code(code: Code) -> bool {
     use Code::{Busy, Conflict, Gone, Invalid, NotJson, QueueFull, TooLarge, Unsupported};
     matches!(code, Invalid | Unsupported | TooLarge | NotJson | Busy | Conflict | Gone | QueueFull)
 }
 
-/// The same for the error of a `join`. The engine's full queue is a state, so that kind of error is a replica's limit.
+/// Like [`is_refusal_code`], for the error of a `join`. `QueueFull` is not a refusal here. A full queue in the engine is reported
+/// as a state, so an error of that kind means that one replica has reached its own limit.
 pub(crate) fn is_refusal(error: &Error) -> bool {
     matches!(
         error.kind(),
@@ -78,7 +80,8 @@ pub(crate) fn is_refusal(error: &Error) -> bool {
     )
 }
 
-/// A response that is not the service's. Its body is not shown, because a proxy's page may repeat the request's headers.
+/// The error for a response that did not come from the service. The body is not shown, because a proxy's error page may repeat
+/// the request's headers, including the bearer token.
 pub(crate) fn foreign(operation: &'static str, status: StatusCode, is_tls: bool) -> Error {
     let in_place = || {
         format!("a proxy answered `{status}` in place of the lock service; check that the service is running")
@@ -131,7 +134,7 @@ fn broken(operation: &'static str, failure: &Failure, is_tls: bool) -> Error {
     Error::new(ErrorKind::Unavailable, operation, message).with_outcome(Outcome::Unknown)
 }
 
-/// The caller knows whether anything was sent, and sets the outcome.
+/// The error for a timeout. The caller must set the outcome, because only the caller knows whether the request was sent.
 pub(crate) fn timed_out(operation: &'static str, timeout: Duration) -> Error {
     let message = format!(
         "the lock service did not answer within {}; check the service and the network",
@@ -140,14 +143,15 @@ pub(crate) fn timed_out(operation: &'static str, timeout: Duration) -> Error {
     Error::new(ErrorKind::Unavailable, operation, message)
 }
 
-/// The response is the service's JSON, but breaks the protocol.
+/// The error for a response that is the service's JSON, but violates the protocol.
 pub(crate) fn malformed(operation: &'static str, what: &str) -> Error {
     let message =
         format!("the lock service answered with {what}; check that its version matches this client's");
     Error::new(ErrorKind::Unexpected, operation, message).with_outcome(Outcome::Unknown)
 }
 
-/// The caller sets the outcome.
+/// The error for a try that found the lock busy while an earlier attempt of the same try is still unanswered. The caller must set
+/// the outcome.
 pub(crate) fn try_in_doubt() -> Error {
     let message = "the lock is taken, but an earlier attempt of this request got no answer; check the service and the network";
     Error::new(ErrorKind::Unavailable, "join", message)

@@ -1,5 +1,14 @@
 #![doc = include_str!("docs.md")]
 
+// The modules. Each imports only from those listed after it.
+//
+// - `engine`: the public engine, which forwards to the modules below.
+// - `doctor`, `listing`, `records`: the findings of `doctor`; listing holders and waiters; job records.
+// - `queue`: joining, renewing, leaving and waking waiters.
+// - `service`: the state that all requests share.
+// - `connection`: HTTP requests, and failover between addresses.
+// - `config`, `error`: options and URLs; failures as leasehold errors.
+// - `wire`, `sync`: the JSON bodies; locking a mutex.
 mod config;
 mod connection;
 mod doctor;

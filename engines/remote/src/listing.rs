@@ -6,18 +6,18 @@ use leasehold_core::engine::{ClaimView, QueueView};
 use leasehold_core::{Meta, Name, Page, Query, Result, Token};
 
 use crate::connection::call::{Call, page_parameters};
-use crate::connection::replica::Answer;
+use crate::connection::replica::ResponseBody;
 use crate::service::Service;
 use crate::{error, wire};
 
-/// [`wire::Locks`], with the keys that the public types cannot gain.
+/// [`wire::Locks`] with additional JSON fields. Adding them to the public types would be a breaking change.
 #[derive(serde::Deserialize)]
 struct Locks {
     locks: Vec<Lock>,
     next: Option<String>,
 }
 
-impl Answer for Locks {}
+impl ResponseBody for Locks {}
 
 #[derive(serde::Deserialize)]
 struct Lock {

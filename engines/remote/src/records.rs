@@ -4,14 +4,15 @@ use leasehold_core::job::{self, JobStore, Records};
 use leasehold_core::{Error, ErrorKind, Name, Query, Result};
 
 use crate::connection::call::{Call, encode, page_parameters};
-use crate::connection::replica::Answer;
+use crate::connection::replica::ResponseBody;
 use crate::error::JOB;
 use crate::service::Service;
 use crate::{error, wire};
 
 impl Service {
-    /// A limit of the service passes, and the end of a run must not go unrecorded for it.
-    async fn job_request<T: Answer>(&self, call: Call) -> Result<T> {
+    /// Sends a request for job records. If the service is at one of its limits, the error becomes `Unavailable` so that the
+    /// caller retries: the condition is temporary, and must not leave the end of a run unrecorded.
+    async fn job_request<T: ResponseBody>(&self, call: Call) -> Result<T> {
         self.any.request(&call).await.map_err(|error| match error.kind() {
             ErrorKind::QueueFull => {
                 Error::new(ErrorKind::Unavailable, JOB, error.to_string()).with_outcome(error.outcome())

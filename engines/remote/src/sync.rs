@@ -2,7 +2,8 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// No code panics between two changes that belong together, so a poisoned value is still valid.
+/// Locks a mutex and ignores poisoning. A poisoned value is still valid, because no code can panic between two changes that
+/// belong together.
 pub(crate) fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
     value.lock().unwrap_or_else(PoisonError::into_inner)
 }

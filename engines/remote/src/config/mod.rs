@@ -17,7 +17,8 @@ use crate::wire::PORT_DEFAULT;
 const EXAMPLE: &str = "leasehold://HOST:PORT";
 const TOKEN_VARIABLE: &str = "LEASEHOLD_BEARER_TOKEN";
 const TOKEN_BYTES_MAX: usize = 4096;
-/// Longer than the service waits for its engine, so that the service's own error arrives.
+/// The default timeout of a request. It is longer than the service's timeout for its own engine, so that the service's more
+/// precise error arrives first.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 
 /// The settings of the engine. `Debug` does not show the bearer token.
@@ -28,7 +29,7 @@ pub struct Config {
     pub(crate) tls: Option<(Mode, Tls)>,
     pub(crate) timeout: Duration,
     pub(crate) warnings: Vec<String>,
-    /// The whole URL, which leads to the bearer token.
+    /// The original URL with all its options. It is kept so that the bearer token can be read again when it changes.
     url: EngineUrl,
 }
 
@@ -73,7 +74,7 @@ impl Config {
         Ok(Self { addresses, tls, timeout, url: whole, warnings: url.finish()? })
     }
 
-    /// The bearer tokens for an engine that opens now. A token file must be usable.
+    /// The source of bearer tokens for an engine that is being opened. Fails if the URL names a token file that cannot be used.
     pub(crate) fn logins(&self) -> Result<Logins> {
         Ok(Logins::of_url(self.url.clone(), read_login(self.url.clone())?, read_login))
     }
@@ -117,7 +118,7 @@ fn take_bearer(url: &mut EngineUrl) -> Result<Option<Bearer>> {
     })
 }
 
-/// The bearer token that the URL, its file or the environment has now.
+/// Reads the current bearer token from the URL, the token file or the environment.
 fn read_login(mut url: EngineUrl) -> Result<Login> {
     match take_bearer(&mut url)? {
         None => Ok(Login::default()),

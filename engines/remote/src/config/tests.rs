@@ -25,7 +25,7 @@ fn each_host_gets_the_scheme_port_and_path() {
 }
 
 #[test]
-fn the_url_overrides_the_variable() {
+fn token_in_the_url_overrides_the_environment_variable() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "from-file\n").unwrap();
     for (options, header) in [

@@ -16,7 +16,7 @@ pub(crate) struct Call {
     pub(super) path: String,
     pub(super) body: Option<Bytes>,
     pub(crate) attempts: Attempts,
-    /// The positions of the claims that a leave has found missing.
+    /// For a `leave`: the positions in the batch of the claims that the service reported as already missing.
     pub(crate) missing: OnceLock<Vec<usize>>,
 }
 

@@ -15,33 +15,33 @@ use tokio::sync::{Mutex, Semaphore, watch};
 
 use super::call::Call;
 use super::transport::Transport;
-use crate::error::Fault;
-use crate::wire::{Code, Problem, State};
-use crate::{error, wire};
+use crate::error::{self, Fault};
+use crate::wire::{self, Code, Problem, State};
 
-/// How many connections a request tries, over all addresses, to reach its home through a load balancer.
+/// How many connections a request tries, over all addresses, to reach its claim's home replica through a load balancer.
 const HOME_TRIES: usize = 8;
-/// The most joins, and the most leaves, in flight. Each needs a connection.
+/// The maximum number of `join` batches in flight to one replica, and likewise of `leave` batches. They are limited because each
+/// needs a connection.
 const IN_FLIGHT_MAX: usize = 64;
 
 /// The body of a successful response.
-pub(crate) trait Answer: DeserializeOwned {
-    /// The failures of single claims in it.
+pub(crate) trait ResponseBody: DeserializeOwned {
+    /// The errors of individual claims in the body.
     fn problems(&self) -> impl Iterator<Item = &Problem> {
         std::iter::empty()
     }
 }
 
-impl Answer for () {}
-impl Answer for wire::Description {}
-impl Answer for wire::Hint {}
-impl Answer for wire::Info {}
-impl Answer for wire::JobRecord {}
-impl Answer for wire::JobRecords {}
-impl Answer for wire::JobSwapped {}
-impl Answer for wire::Lock {}
+impl ResponseBody for () {}
+impl ResponseBody for wire::Description {}
+impl ResponseBody for wire::Hint {}
+impl ResponseBody for wire::Info {}
+impl ResponseBody for wire::JobRecord {}
+impl ResponseBody for wire::JobRecords {}
+impl ResponseBody for wire::JobSwapped {}
+impl ResponseBody for wire::Lock {}
 
-impl Answer for wire::Results {
+impl ResponseBody for wire::Results {
     fn problems(&self) -> impl Iterator<Item = &Problem> {
         self.results.iter().filter_map(|state| match state {
             State::Error { error } => Some(error),
@@ -50,7 +50,8 @@ impl Answer for wire::Results {
     }
 }
 
-/// The replica with one home or, if the home is empty, any replica.
+/// A destination for requests: the one replica whose id is `home`, or any replica if `home` is empty. Each destination has its
+/// own connections and limits.
 pub(crate) struct Replica {
     pub(crate) home: String,
     pub(crate) joins: Semaphore,
@@ -60,7 +61,7 @@ pub(crate) struct Replica {
     transport: Arc<Transport>,
     pool: Pool,
     hedge: Hedge,
-    /// The address that answered last.
+    /// The index of the address that last served a request. New requests try it first.
     preferred: watch::Sender<usize>,
 }
 
@@ -86,12 +87,13 @@ impl Replica {
         *self.preferred.borrow()
     }
 
-    /// Follows the preferred address.
-    pub(crate) fn preferences(&self) -> watch::Receiver<usize> {
+    /// Subscribes to changes of the preferred address.
+    pub(crate) fn watch_preferred(&self) -> watch::Receiver<usize> {
         self.preferred.subscribe()
     }
 
-    /// The address to try when one seems to have failed. For a bound claim, no other is likely to be better.
+    /// The address to try if `address` seems to have failed. For bound claims this is the same address, because no other is more
+    /// likely to reach their replica.
     pub(crate) fn instead_of(&self, address: usize) -> usize {
         if self.home.is_empty() { (address + 1) % self.transport.addresses.len() } else { address }
     }
@@ -101,18 +103,19 @@ impl Replica {
         self.transport.env.now() + self.transport.timeout
     }
 
-    /// Names the address that an error came from.
+    /// Adds the address that an error came from to the error.
     pub(crate) fn locate(&self, error: Error, address: usize) -> Error {
         error.with("service", &self.transport.addresses[address])
     }
 
-    pub(crate) async fn request<T: Answer>(&self, call: &Call) -> Result<T> {
+    pub(crate) async fn request<T: ResponseBody>(&self, call: &Call) -> Result<T> {
         let attempt = |address| self.request_at(address, call);
         let answer = self.fail_over(call.operation, self.preferred(), self.deadline(), attempt).await;
         answer.map_err(|error| call.attempts.with_outcome(error))
     }
 
-    /// Runs a renewal, which takes its first address. If it is overdue, it runs again beside that, on a new connection.
+    /// Runs a renewal as a hedged request: if the first attempt is slow, a second one runs concurrently on a new connection. The
+    /// argument of `renewal` is the address to try first.
     pub(crate) async fn hedged<F: Future<Output = Result<()>>>(
         &self,
         ttl: Duration,
@@ -127,7 +130,8 @@ impl Replica {
         self.hedge.run(self.env(), ttl, once, reconnect, again).await
     }
 
-    /// Runs `attempt` on one address after another, until it succeeds or is refused. The caller sets an error's outcome.
+    /// Runs `attempt` on one address after another, starting at `first`, until it succeeds or the request itself is rejected. The
+    /// caller must set the outcome of an error.
     pub(crate) async fn fail_over<T, F: Future<Output = Result<T, Fault>>>(
         &self,
         operation: &'static str,
@@ -158,7 +162,7 @@ impl Replica {
     }
 
     /// Sends the call to one address, without a timeout.
-    pub(crate) async fn request_at<T: Answer>(&self, address: usize, call: &Call) -> Result<T, Fault> {
+    pub(crate) async fn request_at<T: ResponseBody>(&self, address: usize, call: &Call) -> Result<T, Fault> {
         let mut tries = HOME_TRIES.div_ceil(self.transport.addresses.len());
         loop {
             let response = self.transport.send(&self.pool, address, call).await.map_err(Fault::Unserved)?;
@@ -180,7 +184,7 @@ impl Replica {
         }
     }
 
-    fn decode<T: Answer>(&self, operation: &'static str, response: &Response) -> Result<T, Fault> {
+    fn decode<T: ResponseBody>(&self, operation: &'static str, response: &Response) -> Result<T, Fault> {
         let (status, body) = (response.head.status, &response.body);
         let foreign = |_| Fault::Unserved(error::foreign(operation, status, self.transport.is_tls));
         if !status.is_success() {
@@ -188,7 +192,8 @@ impl Replica {
         }
         let body: &[u8] = if status == StatusCode::NO_CONTENT { b"null" } else { body };
         let answer: T = serde_json::from_slice(body).map_err(foreign)?;
-        // If a batch names a home, all its claims do, so another replica has applied none of them.
+        // If one claim was misdirected, the whole batch was. All claims of a batch name the same home, so the wrong replica has
+        // applied none of them.
         let is_misdirected = |problem: &&Problem| problem.code == Code::WrongReplica && !self.home.is_empty();
         let misdirected = answer.problems().find(is_misdirected).cloned();
         misdirected.map_or(Ok(answer), |problem| Err(Fault::of(operation, problem)))

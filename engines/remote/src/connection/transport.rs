@@ -16,7 +16,8 @@ use crate::config::{Config, authorization};
 use crate::error;
 use crate::wire::{MISSING_HEADER, Problem};
 
-/// Shorter than the service keeps an idle connection, so that a request rarely meets one that is being closed.
+/// How long an idle connection stays in the pool. This is shorter than the service's idle timeout, so that a request rarely gets
+/// a connection that the service is closing.
 const IDLE_MAX: Duration = Duration::from_secs(5);
 
 /// What all connections to the service share.
@@ -37,7 +38,8 @@ impl Transport {
             Some((mode, files)) => tls::client_config(*mode, files)?,
             None => tls::settings(None)?,
         };
-        // The connection times out before the request does, which cannot tell that nothing was sent.
+        // Connecting gets half of the request's timeout, so that it times out first. A failure to connect shows that nothing was
+        // sent, whereas a request timeout leaves the outcome unknown.
         let connector = Connector::new(tls, None, config.timeout / 2);
         Ok(Self {
             addresses: config.addresses.clone(),
@@ -54,8 +56,9 @@ impl Transport {
         self.connector.pool(IDLE_MAX)
     }
 
-    /// Sends the call. If the connection breaks, it may have been a stale one, so the call is sent once more on a new connection.
-    /// The caller [settles](Attempts::settle) the attempt that was answered.
+    /// Sends the call. If the connection breaks, it may have been stale, so the call is sent once more on a new connection. The
+    /// caller must [settle](leasehold_core::kit::retry::Attempts::settle) the attempt that was answered, once it knows that
+    /// attempt's outcome.
     pub(crate) async fn send(&self, pool: &Pool, address: usize, call: &Call) -> Result<Response> {
         match self.attempt(pool, address, call).await {
             Err(error) if error.is_transient() && error.outcome() == Outcome::Unknown => {
@@ -84,7 +87,8 @@ impl Transport {
                 }
                 return Ok(response);
             }
-            // A proxy may refuse a request after it has forwarded it.
+            // The attempt is known to have had no effect only if the service itself rejected it. A proxy may reject a request
+            // after it has forwarded it.
             if serde_json::from_slice::<Problem>(&response.body).is_ok() {
                 call.attempts.settle();
             }
@@ -108,10 +112,11 @@ impl Transport {
     }
 }
 
-/// The positions in [`MISSING_HEADER`], unless the response has come through a proxy.
+/// The positions in [`MISSING_HEADER`]. Returns `None` if the response came through a proxy, because the proxy may have sent the
+/// request twice, and the first copy may be what removed the claims.
 fn missing_claims(response: &Response) -> Option<Vec<usize>> {
     let mut words = response.head.headers.get(MISSING_HEADER)?.to_str().ok()?.split(' ');
-    // A listener on both IP versions sees an IPv4 address as an IPv6 one.
+    // A dual-stack listener reports an IPv4 peer as an IPv4-mapped IPv6 address.
     let canonical = |address: SocketAddr| (address.ip().to_canonical(), address.port());
     let is_direct = canonical(words.next()?.parse().ok()?) == canonical(response.local_addr()?);
     is_direct.then(|| words.filter_map(|word| word.parse().ok()).collect())

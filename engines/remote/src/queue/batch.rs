@@ -1,4 +1,4 @@
-//! Sends the requests of one call in batches, one series of batches for each replica.
+//! Groups the requests of one engine call by replica, and sends each group as a series of batches.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -7,15 +7,16 @@ use futures_util::future::join_all;
 use leasehold_core::{Batch, Reply, Result};
 
 use super::delivery::deliver;
-use super::homes::SLOW;
-use super::request::{Answered, Item, Request};
+use super::homes::SLOW_JOIN;
+use super::request::{ClaimResult, Item, Request};
 use crate::connection::replica::Replica;
 use crate::error;
 use crate::service::Service;
 use crate::wire::BATCH_MAX;
 
 impl Service {
-    /// Runs a request in its own task, so that it goes on, and frees its turn, when the reply is dropped or no longer polled.
+    /// Runs a request in its own task, so that it completes and frees its in-flight permit even if the reply is dropped or no
+    /// longer polled.
     pub(crate) fn spawn<T: Clone + Send + 'static>(
         &self,
         operation: &'static str,
@@ -29,7 +30,7 @@ impl Service {
     }
 
     /// Returns one answer for each item, in order.
-    pub(crate) async fn send(self: &Arc<Self>, items: &[Item]) -> Vec<Answered> {
+    pub(crate) async fn send(self: &Arc<Self>, items: &[Item]) -> Vec<ClaimResult> {
         let mut groups: Vec<(&Arc<Replica>, Vec<usize>, Vec<&Request>)> = Vec::new();
         let mut answers = Vec::with_capacity(items.len());
         for (index, item) in items.iter().enumerate() {
@@ -46,24 +47,25 @@ impl Service {
             }
         }
         let sent =
-            join_all(groups.iter().map(|(replica, _, requests)| self.send_in_order(replica, requests))).await;
+            join_all(groups.iter().map(|(replica, _, requests)| self.send_group(replica, requests))).await;
         answers
             .extend(groups.into_iter().flat_map(|(_, indices, _)| indices).zip(sent.into_iter().flatten()));
         answers.sort_unstable_by_key(|(index, _)| *index);
         answers.into_iter().map(|(_, answer)| answer).collect()
     }
 
-    async fn send_in_order(self: &Arc<Self>, replica: &Arc<Replica>, requests: &[&Request]) -> Vec<Answered> {
+    /// Sends one replica's batches, one after another.
+    async fn send_group(self: &Arc<Self>, replica: &Arc<Replica>, requests: &[&Request]) -> Vec<ClaimResult> {
         let mut answers = Vec::with_capacity(requests.len());
         for batch in requests.chunks(BATCH_MAX) {
             let mut sending = pin!(self.send_batch(replica, batch));
             let mut sent = None;
             if matches!(batch[0], Request::Join(_) | Request::Try(_)) && !replica.home.is_empty() {
-                sent = self.env().clock.in_time(self.env().now() + SLOW, &mut sending).await;
+                sent = self.env().clock.in_time(self.env().now() + SLOW_JOIN, &mut sending).await;
                 let has_failed =
-                    |answer: &Answered| answer.as_ref().is_err_and(|error| !error::is_refusal(error));
+                    |answer: &ClaimResult| answer.as_ref().is_err_and(|error| !error::is_refusal(error));
                 if sent.as_ref().is_none_or(|sent| sent.iter().any(has_failed)) {
-                    self.replace(replica);
+                    self.replace_home(replica);
                 }
             }
             let sent = match sent {
@@ -75,17 +77,17 @@ impl Service {
         answers
     }
 
-    async fn send_batch(&self, replica: &Replica, batch: &[&Request]) -> Vec<Answered> {
+    async fn send_batch(&self, replica: &Replica, batch: &[&Request]) -> Vec<ClaimResult> {
         let until = replica.deadline();
-        let turn = async {
+        let permit = async {
             match batch[0] {
                 Request::Join(_) | Request::Try(_) => replica.joins.acquire().await.ok(),
                 Request::Leave(_) => replica.leaves.acquire().await.ok(),
                 Request::Refresh(_) => None,
             }
         };
-        match self.env().clock.in_time(until, turn).await {
-            Some(_turn) => deliver(replica, batch, until).await,
+        match self.env().clock.in_time(until, permit).await {
+            Some(_permit) => deliver(replica, batch, until).await,
             None => vec![Err(error::timed_out(batch[0].operation(), self.transport.timeout)); batch.len()],
         }
     }

@@ -6,25 +6,25 @@ use std::time::Duration;
 use leasehold_core::engine::Refusal;
 use leasehold_core::{Batch, Claim, ClaimRef, Outcome, Refresh, Reply, Result, Standing, Token};
 
-use super::homes::SLOW;
-use super::request::{Answered, FIRST_TTL, Item, Request, is_long};
+use super::homes::SLOW_JOIN;
+use super::request::{ClaimResult, FIRST_TTL, Item, Request, is_long};
+use crate::error;
 use crate::service::Service;
-use crate::wire::{Code, State};
-use crate::{error, wire};
+use crate::wire::{self, Code, State};
 
 impl Service {
     pub(crate) fn join(self: &Arc<Self>, claims: &[Claim], is_try: bool) -> Reply<Standing> {
         let items: Vec<Item> = claims.iter().map(|claim| self.join_item(claim, is_try)).collect();
         let releases: Vec<_> =
             claims.iter().filter_map(|claim| self.releases.before(claim, self.env())).collect();
-        let ask = |claim: &Claim| Refresh { claim: claim.key(), ttl: claim.ttl, raise: None };
-        let (service, asks) = (Arc::clone(self), claims.iter().map(ask).collect::<Vec<_>>());
+        let lease = |claim: &Claim| Refresh { claim: claim.key(), ttl: claim.ttl, raise: None };
+        let (service, leases) = (Arc::clone(self), claims.iter().map(lease).collect::<Vec<_>>());
         self.spawn("join", claims.len(), async move {
             for release in releases {
                 release.await;
             }
-            let keys: Vec<&ClaimRef> = asks.iter().map(|ask| &ask.claim).collect();
-            let answers = service.send_joins(items, &keys).await.into_iter().zip(&asks).map(
+            let keys: Vec<&ClaimRef> = leases.iter().map(|lease| &lease.claim).collect();
+            let answers = service.send_joins(items, &keys).await.into_iter().zip(&leases).map(
                 |(answer, Refresh { claim, .. })| {
                     if answer.as_ref().is_err_and(|error| error.outcome() == Outcome::NotApplied) {
                         service.claims.not_joined(claim);
@@ -33,18 +33,19 @@ impl Service {
                 },
             );
             let mut answers: Batch<_> = answers.collect();
-            if asks.iter().any(|ask| is_long(ask.ttl)) {
-                Box::pin(service.confirm(&asks, &mut answers)).await;
+            if leases.iter().any(|lease| is_long(lease.ttl)) {
+                Box::pin(service.extend_first(&leases, &mut answers)).await;
             }
             answers
         })
     }
 
-    /// Sends joins. A bound claim that its home has failed without any effect goes on to the next home.
-    async fn send_joins(self: &Arc<Self>, mut items: Vec<Item>, claims: &[&ClaimRef]) -> Vec<Answered> {
+    /// Sends joins. If a bound claim's `join` fails at its home and is known to have had no effect, the claim is retried at the
+    /// next home.
+    async fn send_joins(self: &Arc<Self>, mut items: Vec<Item>, claims: &[&ClaimRef]) -> Vec<ClaimResult> {
         let mut answers = self.send(&items).await;
         for _ in 1..self.transport.addresses.len() {
-            let (until, mut moved) = (self.env().now() + SLOW, Vec::new());
+            let (until, mut moved) = (self.env().now() + SLOW_JOIN, Vec::new());
             for (index, item) in items.iter_mut().enumerate() {
                 let (Ok((home, Request::Join(join) | Request::Try(join))), Err(error)) =
                     (&mut *item, &answers[index])
@@ -56,7 +57,7 @@ impl Service {
                     continue;
                 }
                 drop(self.env().clock.in_time(until, home.replacing.lock()).await);
-                if let Ok((next, _)) = self.place(&claims[index].name)
+                if let Ok((next, _)) = self.replica_for(&claims[index].name)
                     && next.home != home.home
                     && self.claims.relocate(claims[index], &next)
                 {
@@ -76,12 +77,13 @@ impl Service {
         answers
     }
 
-    /// Extends the short first leases among the answers to a `join`. Where that fails, the first lease stands.
-    async fn confirm(self: &Arc<Self>, asks: &[Refresh], answers: &mut [Result<Standing>]) {
-        let is_short = |(ask, answer): &(&Refresh, &mut Result<Standing>)| matches!(answer, Ok(Standing::Held { ttl, .. }) if *ttl < ask.ttl);
-        let (asks, answers): (Vec<_>, Vec<_>) =
-            asks.iter().zip(answers).filter(is_short).map(|(ask, answer)| (ask.clone(), answer)).unzip();
-        let renewed = self.env().clock.in_time(self.env().now() + FIRST_TTL / 2, self.refresh(&asks)).await;
+    /// Extends the short first leases that a `join` was granted to their full TTLs. If a refresh fails, the claim keeps its first
+    /// lease.
+    async fn extend_first(self: &Arc<Self>, leases: &[Refresh], answers: &mut [Result<Standing>]) {
+        let is_short = |(lease, answer): &(&Refresh, &mut Result<Standing>)| matches!(answer, Ok(Standing::Held { ttl, .. }) if *ttl < lease.ttl);
+        let (leases, answers): (Vec<_>, Vec<_>) =
+            leases.iter().zip(answers).filter(is_short).map(|(item, answer)| (item.clone(), answer)).unzip();
+        let renewed = self.env().clock.in_time(self.env().now() + FIRST_TTL / 2, self.refresh(&leases)).await;
         for (answer, renewed) in answers.into_iter().zip(renewed.unwrap_or_default()) {
             if renewed.is_ok() {
                 *answer = renewed;
@@ -90,8 +92,9 @@ impl Service {
     }
 
     fn join_item(&self, claim: &Claim, is_try: bool) -> Item {
-        // The client has refused the claim already if its route requires fencing and the caller did not declare it.
-        let (current, fenced) = self.place(&claim.name)?;
+        // Fencing is declared whenever the route requires it. That is correct because the client has already rejected the claim
+        // if the caller did not declare fencing.
+        let (current, fenced) = self.replica_for(&claim.name)?;
         let replica = self.claims.joining(claim, current, self.env().now());
         let join = wire::Join {
             name: claim.name.to_string(),
@@ -108,22 +111,22 @@ impl Service {
         Ok((replica, if is_try { Request::Try(join) } else { Request::Join(join) }))
     }
 
-    pub(crate) fn refresh(self: &Arc<Self>, asks: &[Refresh]) -> Reply<Standing> {
+    pub(crate) fn refresh(self: &Arc<Self>, leases: &[Refresh]) -> Reply<Standing> {
         let now = self.env().now();
         let item = |Refresh { claim, ttl, .. }: &Refresh| {
             let replica = self.claims.refreshing(claim, *ttl, now).unwrap_or_else(|| Arc::clone(&self.any));
             let (name, key, home) = (claim.name.to_string(), claim.id.to_string(), replica.home.clone());
             Ok((replica, Request::Refresh(wire::Refresh { name, key, home, ttl_ms: millis_up(*ttl) })))
         };
-        let items: Vec<Item> = asks.iter().map(item).collect();
-        let (service, asks) = (Arc::clone(self), asks.to_vec());
-        self.spawn("refresh", asks.len(), async move {
-            let answers = service.send(&items).await.into_iter().zip(&asks);
-            answers.map(|(answer, ask)| service.standing("refresh", &ask.claim, answer)).collect()
+        let items: Vec<Item> = leases.iter().map(item).collect();
+        let (service, leases) = (Arc::clone(self), leases.to_vec());
+        self.spawn("refresh", leases.len(), async move {
+            let answers = service.send(&items).await.into_iter().zip(&leases);
+            answers.map(|(answer, lease)| service.standing("refresh", &lease.claim, answer)).collect()
         })
     }
 
-    fn standing(&self, operation: &'static str, claim: &ClaimRef, answer: Answered) -> Result<Standing> {
+    fn standing(&self, operation: &'static str, claim: &ClaimRef, answer: ClaimResult) -> Result<Standing> {
         let (id, standing) = match answer? {
             State::Held { id, token, ttl_ms } => {
                 let token = Token::new(token)

@@ -3,24 +3,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_core::Result;
 use leasehold_core::client::TTL_DEFAULT;
-use leasehold_core::{Refresh, Result};
 use serde::Serialize;
 
 use crate::connection::call::Call;
 use crate::connection::replica::Replica;
-use crate::wire;
-use crate::wire::State;
+use crate::wire::{self, State};
 
-/// The first lease of a hold whose TTL is [long](is_long). A `join` that arrives after its client has gone blocks the lock only this long.
+/// The length of the first lease if a claim's TTL is [long](is_long). If a `join` arrives after its client has disappeared, it
+/// blocks the lock only for this long instead of the whole TTL.
 pub(crate) const FIRST_TTL: Duration = Duration::from_secs(5);
 
-/// Whether a TTL is worth the second request that a short first lease needs.
+/// Whether a TTL is long enough to justify a short first lease, which costs a second request to extend it.
 pub(crate) fn is_long(ttl: Duration) -> bool {
     ttl > TTL_DEFAULT
 }
 
-/// The request for one claim. The requests of one call are all of one kind.
+/// The request for one claim. All requests in one batch are of the same variant.
 #[derive(Clone, Serialize)]
 #[serde(untagged)]
 pub(crate) enum Request {
@@ -30,11 +30,12 @@ pub(crate) enum Request {
     Leave(wire::Leave),
 }
 
-/// A request and its destination, or why it is not sent.
+/// A request with its destination, or the error that prevents it from being sent.
 pub(crate) type Item = Result<(Arc<Replica>, Request)>;
 
-/// A state, which is a [`State::Error`] only for a try that found the lock busy, and for a leave that found its claim missing.
-pub(crate) type Answered = Result<State>;
+/// The result for one claim. It is `Ok(State::Error)` in only two cases: a try that found the lock busy, and a `leave` that found
+/// its claim missing. All other failures are `Err`.
+pub(crate) type ClaimResult = Result<State>;
 
 impl Request {
     pub(crate) fn renewal_ttl(&self) -> Option<Duration> {
@@ -55,7 +56,7 @@ impl Request {
     pub(crate) fn call(batch: &[&Self]) -> Call {
         let operation = batch[0].operation();
         let is_long = |request: &&Self| matches!(request, Self::Join(join) | Self::Try(join) if is_long(Duration::from_millis(join.ttl_ms)));
-        // An older service ignores these options. It queues a try, which the client then withdraws.
+        // An older service ignores these options. It then queues a try like any other claim, and the client withdraws the claim.
         let options = [
             batch.iter().any(is_long).then(|| format!("first_ttl_ms={}", wire::millis(FIRST_TTL))),
             matches!(batch[0], Self::Try(_)).then(|| "try=true".to_owned()),

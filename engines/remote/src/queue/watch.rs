@@ -1,4 +1,4 @@
-//! Hints, by long poll.
+//! Receives hints for a waiting claim by long polling.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,19 +11,20 @@ use tokio::sync::watch;
 use crate::connection::call::Call;
 use crate::connection::replica::Replica;
 use crate::service::Service;
-use crate::wire;
-use crate::wire::WAIT_MAX;
+use crate::wire::{self, WAIT_MAX};
 
 /// The shortest time from the start of one poll to the start of the next.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
-/// The same after a poll without a hint, so that a failing or stopping service is not flooded.
+/// The minimum time between polls after a poll that brought no hint. It grows, so that a failing or stopping service is not
+/// flooded.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), BACKOFF_MAX);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 struct Watcher {
     service: Arc<Service>,
     replica: Arc<Replica>,
-    /// Where the next poll goes. It follows the address that serves the renewals, and moves on after a failure.
+    /// The address for the next poll. It changes to the address that serves the renewals whenever that changes, and to the next
+    /// address after a failure.
     address: usize,
     preferred: watch::Receiver<usize>,
     call: Call,
@@ -33,7 +34,7 @@ struct Watcher {
 impl Service {
     pub(crate) fn watch(self: &Arc<Self>, claim: &ClaimRef) -> Hints {
         let replica = self.claims.find(claim).unwrap_or_else(|| Arc::clone(&self.any));
-        let (preferred, address) = (replica.preferences(), replica.preferred());
+        let (preferred, address) = (replica.watch_preferred(), replica.preferred());
         let watch = wire::Watch {
             name: claim.name.to_string(),
             key: claim.id.to_string(),
@@ -70,7 +71,7 @@ impl Watcher {
                 Some(Ok(wire::Hint::Look)) => Some(Hint::Look),
                 Some(Ok(wire::Hint::Held { token })) => Token::new(token).map(Hint::Held),
                 Some(Ok(wire::Hint::None)) => None,
-                // The waiter's renewals report what is wrong.
+                // The error is dropped, because the waiter's refreshes report the same failure.
                 Some(Err(_)) | None => {
                     self.address = self.replica.instead_of(self.address);
                     None

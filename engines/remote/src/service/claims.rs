@@ -1,4 +1,5 @@
-//! The registry of this client's claims: where each one lives, and its public id.
+//! The registry of this client's claims. For each claim, it stores the replica that serves it, and its public id: the id under
+//! which the service lists the claim.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -9,7 +10,7 @@ use leasehold_core::{Claim, ClaimId, ClaimRef, Moment};
 use crate::connection::replica::Replica;
 use crate::sync::lock;
 
-/// The table is swept when it has doubled, but not below this size.
+/// Expired records are removed whenever the table has doubled in size, but not while it is smaller than this.
 const SWEEP_MIN: usize = 64;
 
 pub(crate) struct Claims {
@@ -29,10 +30,11 @@ struct Table {
 struct Record {
     replica: Arc<Replica>,
     public_id: Option<ClaimId>,
-    /// How many joins are in flight or may have been applied. The claim can move to another replica only while there is none.
+    /// How many joins are in flight or may have been applied. While this is not zero, the claim is pinned to its replica, because
+    /// it would be two separate contenders if it joined through two replicas.
     joins: u32,
     at_least: Duration,
-    /// When the claim can no longer be alive.
+    /// The time after which the claim has certainly expired, so that its record can be removed.
     until: Moment,
 }
 
@@ -57,7 +59,8 @@ impl Claims {
             record.until.max(now + self.timeout + ttl.saturating_mul(self.dead_ttls) + record.at_least);
     }
 
-    /// Notes a `join` that is about to be sent, and returns where it goes: to `current`, unless the claim is pinned.
+    /// Records a `join` that is about to be sent, and returns its destination. That is `current`, unless an earlier `join` has
+    /// pinned the claim to another replica.
     pub(crate) fn joining(&self, claim: &Claim, current: Arc<Replica>, now: Moment) -> Arc<Replica> {
         let mut table = lock(&self.table);
         if table.records.len() >= table.sweep_at {
@@ -78,21 +81,23 @@ impl Claims {
         Arc::clone(&record.replica)
     }
 
-    /// Notes that one `join` had no effect.
+    /// Records that one `join` of the claim is known to have had no effect.
     pub(crate) fn not_joined(&self, claim: &ClaimRef) {
         if let Some(record) = lock(&self.table).records.get_mut(claim) {
             record.joins = record.joins.saturating_sub(1);
         }
     }
 
-    /// Moves a claim whose latest `join` had no effect. Returns `false` if another `join` pins it.
+    /// Moves a claim to another replica after its latest `join` had no effect. Returns `false` and changes nothing if another
+    /// `join` still pins the claim.
     pub(crate) fn relocate(&self, claim: &ClaimRef, replica: &Arc<Replica>) -> bool {
         let mut table = lock(&self.table);
         let record = table.records.get_mut(claim).filter(|record| record.joins == 1);
         record.map(|record| record.replica = Arc::clone(replica)).is_some()
     }
 
-    /// Notes a `refresh` that is about to be sent, and returns the replica of an own claim.
+    /// Records a `refresh` that is about to be sent. Returns the claim's replica, or `None` if this client has no record of the
+    /// claim.
     pub(crate) fn refreshing(&self, claim: &ClaimRef, ttl: Duration, now: Moment) -> Option<Arc<Replica>> {
         let mut table = lock(&self.table);
         let record = table.records.get_mut(claim)?;
@@ -100,8 +105,9 @@ impl Claims {
         Some(Arc::clone(&record.replica))
     }
 
-    /// Notes that the service has the claim. Returns `false` if it had another public id before, because then the answer is about
-    /// another claim. That happens if the service has been given another engine, or the bearer token another principal.
+    /// Records the public id that the service has reported for the claim. Returns `false` if the service reported another id
+    /// before, because the reply is then about a different claim. That happens if the service has been given another engine, or
+    /// if the bearer token now belongs to another principal.
     pub(crate) fn confirm(&self, claim: &ClaimRef, public_id: ClaimId) -> bool {
         let Table { records, by_public_id, .. } = &mut *lock(&self.table);
         let Some(record) = records.get_mut(claim) else { return true };
@@ -112,19 +118,21 @@ impl Claims {
         record.public_id == Some(public_id)
     }
 
-    /// Notes that the claim has been released or evicted. It is kept for its minimum hold and for the requests in flight.
+    /// Records that the claim has been released or evicted. The record is kept until the minimum hold has ended and the requests
+    /// in flight have timed out.
     pub(crate) fn left(&self, claim: &ClaimRef, now: Moment) {
         if let Some(record) = lock(&self.table).records.get_mut(claim) {
             record.until = now + self.timeout + record.at_least;
         }
     }
 
-    /// The replica of an own claim.
+    /// The claim's replica, or `None` if this client has no record of the claim.
     pub(crate) fn find(&self, claim: &ClaimRef) -> Option<Arc<Replica>> {
         lock(&self.table).records.get(claim).map(|record| Arc::clone(&record.replica))
     }
 
-    /// The id that the caller knows: its own for an own claim, and otherwise the public id.
+    /// Translates a public id from a listing back to the `ClaimId` that this client uses. The id of another client's claim is
+    /// returned unchanged.
     pub(crate) fn known_id(&self, public_id: ClaimId) -> ClaimId {
         lock(&self.table).by_public_id.get(&public_id).copied().unwrap_or(public_id)
     }
@@ -141,7 +149,7 @@ mod tests {
 
     const MINUTE: Duration = Duration::from_secs(60);
 
-    /// Nothing is sent to it.
+    /// A replica at a dummy address. The tests send nothing to it.
     fn replica(home: &str) -> Arc<Replica> {
         let config = Config::from_url(EngineUrl::parse("leasehold://127.0.0.1:1?token=t").unwrap()).unwrap();
         Arc::new(Replica::new(&Arc::new(Transport::new(&config, Env::system()).unwrap()), home.into(), 0))
@@ -153,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_moves_only_while_no_join_can_have_been_applied() {
+    fn claim_moves_only_if_no_join_may_have_applied() {
         let (claims, claim) = (Claims::new(MINUTE, 1), claim(1));
         let join = |current| claims.joining(&claim, replica(current), Moment::BOOT).home.clone();
         assert_eq!(join("a"), "a");
@@ -169,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_with_another_public_id_is_not_about_the_claim() {
+    fn confirm_rejects_a_changed_public_id() {
         let (claims, claim) = (Claims::new(MINUTE, 1), claim(1));
         claims.joining(&claim, replica(""), Moment::BOOT);
         assert_eq!([7, 8, 7].map(|id| claims.confirm(&claim.key(), ClaimId(id))), [true, false, true]);

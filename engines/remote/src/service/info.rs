@@ -19,7 +19,7 @@ pub fn info() -> EngineInfo {
     info
 }
 
-/// What one engine of a service offers to this caller. An older service reports no `costs`.
+/// The features and guarantees that one of the service's engines offers to this caller. An older service reports no `costs`.
 pub(super) fn info_of(
     engine: &wire::Engine,
     costs: Option<&wire::Costs>,

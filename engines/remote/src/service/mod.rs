@@ -1,4 +1,8 @@
-//! The state that all requests share.
+//! The state that all requests share, and connecting to the service.
+//!
+//! - [`claims`]: this client's claims, each with its replica and its public id.
+//! - [`routes`]: the service's routes.
+//! - [`info`]: the features and guarantees of the service's engine.
 
 mod claims;
 pub(crate) mod info;
@@ -21,7 +25,8 @@ use claims::Claims;
 use info::info_of;
 use routes::Routes;
 
-/// The most long polls. Each needs a connection, and further waiters find their turn when they renew their place.
+/// The maximum number of open long polls, each of which needs a connection. Waiters beyond the limit are not notified, and learn
+/// of a grant when they next refresh their claims.
 const POLLS_MAX: usize = 256;
 
 pub(crate) struct Service {
@@ -31,9 +36,9 @@ pub(crate) struct Service {
     pub(crate) url_warnings: Vec<String>,
     /// Whether the principal had the right `lock` when it connected.
     pub(crate) may_lock: bool,
-    /// For the requests that are not about a claim of this client.
+    /// The destination for requests that are not about one of this client's claims. Any replica can serve them.
     pub(crate) any: Arc<Replica>,
-    /// Where new claims go: one entry for each route, or only one.
+    /// The destination for new claims: one entry for each route, or a single entry if the service has no routes.
     pub(crate) lanes: Vec<Mutex<Arc<Replica>>>,
     pub(crate) claims: Claims,
     pub(crate) releases: Releases,
@@ -79,7 +84,7 @@ impl Service {
     }
 
     /// The replica for a new claim on this name, and whether the name's route requires fencing.
-    pub(crate) fn place(&self, name: &Name) -> Result<(Arc<Replica>, bool)> {
+    pub(crate) fn replica_for(&self, name: &Name) -> Result<(Arc<Replica>, bool)> {
         let route = if self.routes.is_empty() { None } else { Some(self.routes.find(name)?) };
         let replica = Arc::clone(&lock(&self.lanes[route.map_or(0, |route| route.lane)]));
         Ok((replica, route.is_some_and(|route| route.fencing_required)))

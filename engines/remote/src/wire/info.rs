@@ -65,7 +65,7 @@ impl From<&EngineInfo> for Costs {
 }
 
 impl Costs {
-    /// `info` with these costs.
+    /// Returns `info` with these costs filled in.
     pub fn apply_to(self, mut info: EngineInfo) -> EngineInfo {
         info.keeps_records = self.keeps_records;
         info.scans_are_billed = self.scans_are_billed;
@@ -192,7 +192,8 @@ impl From<&EngineInfo> for Engine {
 }
 
 impl Engine {
-    /// `info` with these features and guarantees. It keeps its own value for a word that this version does not know.
+    /// Returns `info` with these features and guarantees filled in. If a field has a value that this version does not know,
+    /// `info` keeps its own value for that field.
     pub fn apply_to(&self, mut info: EngineInfo) -> EngineInfo {
         fn parse<T: DeserializeOwned>(word: &str) -> Option<T> {
             T::deserialize(IntoDeserializer::<value::Error>::into_deserializer(word)).ok()

@@ -17,16 +17,16 @@ pub use jobs::*;
 pub use locks::*;
 pub use problem::*;
 
-/// The port of a service unless its address names another.
+/// The port of a service whose address does not specify one.
 pub const PORT_DEFAULT: u16 = 7421;
 
 /// The longest wait of one request. It is below the usual timeouts of proxies.
 pub const WAIT_MAX: Duration = Duration::from_secs(25);
 
-/// The most claims in one batch.
+/// The maximum number of claims in one batch.
 pub const BATCH_MAX: usize = 64;
 
-/// The most locks in one page of a listing.
+/// The maximum number of locks in one page of a listing.
 pub const PAGE_MAX: usize = 1000;
 
 /// A duration in whole milliseconds, rounded down.

@@ -99,7 +99,8 @@ impl Problem {
         Self { outcome: word(&outcome), ..self }
     }
 
-    /// The library's error for this problem. An outcome that this version does not know is unknown.
+    /// Converts the problem to the library's error. An `outcome` that this version does not recognize becomes
+    /// [`Outcome::Unknown`].
     pub fn into_error(self, operation: &'static str) -> Error {
         let mut stated = [ErrorKind::Denied, ErrorKind::Corrupt].into_iter();
         let kind = stated.find(|kind| word(kind) == self.kind).unwrap_or(self.code.meaning().1);
@@ -117,7 +118,8 @@ impl From<Error> for Problem {
             ErrorKind::Refused => Code::Conflict,
             ErrorKind::QueueFull => Code::QueueFull,
             ErrorKind::Unavailable | ErrorKind::Closed => Code::Unavailable,
-            // `Denied` is among these: the engine has refused the service, which no client can fix.
+            // This includes `Denied`. It means that the engine has rejected the service's own credentials or rights, which no
+            // client can fix.
             _ => Code::Internal,
         };
         Self { kind: word(&error.kind()), ..Self::new(code, error.to_string()) }.with_outcome(error.outcome())
