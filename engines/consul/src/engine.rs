@@ -10,10 +10,11 @@ use leasehold_core::{Env, ErrorKind, Result};
 use serde_json::Value;
 
 use crate::config::Config;
-use crate::connect::Request;
-use crate::connection::{Http, Kind};
+use crate::connection::checks;
+use crate::connection::client::{Http, Kind};
+use crate::connection::transport::Request;
+use crate::error;
 use crate::store::Kv;
-use crate::{checks, error};
 
 /// The Consul engine; [`open`] creates it.
 pub type Consul = Ordered<Kv>;

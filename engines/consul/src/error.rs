@@ -7,10 +7,11 @@ use std::{fmt, io};
 use hyper::StatusCode;
 use leasehold_core::kit::outage::foreign_reply;
 use leasehold_core::{Error, ErrorKind, Outcome, tls};
-use tokio_rustls::rustls::{self, CertificateError};
+use tokio_rustls::rustls;
+use tokio_rustls::rustls::CertificateError;
 
-use crate::connect::Answer;
-use crate::record::RECORD_BYTES_MAX;
+use crate::connection::transport::Answer;
+use crate::schema::record::RECORD_BYTES_MAX;
 
 /// How the error begins if a proxy or another server has answered.
 const NOT_CONSUL: &str = "the answer is not from Consul's API";

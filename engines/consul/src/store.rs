@@ -22,20 +22,20 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::AbortHandle;
 
-use crate::access::probe;
-use crate::batch::Batches;
-use crate::claims::LocalClaims;
 use crate::config::Config;
-use crate::connection::Http;
-use crate::enter::{ENTERS_MAX, IfBusy};
+use crate::connection::access::probe;
+use crate::connection::client::Http;
+use crate::connection::watch::{Until, Watches};
 use crate::error;
-use crate::keys::Keys;
-use crate::notify::{Listener, SessionStatus};
-use crate::plan::Plan;
-use crate::queue::{self, View};
-use crate::record::Record;
-use crate::waiters::{News, Waiters};
-use crate::watch::{Until, Watches};
+use crate::queue::batch::Batches;
+use crate::queue::claims::LocalClaims;
+use crate::queue::join::{ENTERS_MAX, IfBusy};
+use crate::queue::notify::subscriptions::{News, Waiters};
+use crate::queue::notify::{Listener, SessionStatus};
+use crate::queue::plan::Plan;
+use crate::schema::keys::Keys;
+use crate::schema::record::Record;
+use crate::wire::view::{self, View};
 use crate::wire::{Api, Entry, Op, TxnFailure};
 
 /// How often a request that lost a race is repeated.
@@ -163,7 +163,7 @@ impl Inner {
         stream::iter(suspects)
             .for_each_concurrent(EXITS_AT_A_TIME, async |suspect| {
                 // If this fails, the claim ends with the session.
-                drop(self.exit(&suspect.name, &queue::key(&session, suspect.claim)).await);
+                drop(self.exit(&suspect.name, &view::key(&session, suspect.claim)).await);
             })
             .await;
         self.forget(&session);
@@ -214,12 +214,12 @@ impl Inner {
         written: Option<(&str, &Record)>,
     ) -> Result<View> {
         View::parse(&self.keys, name, entries, written)
-            .map_err(|queue::NotALock| error::not_a_lock(operation, &self.keys.lock(name)))
+            .map_err(|view::NotALock| error::not_a_lock(operation, &self.keys.lock(name)))
     }
 
     /// Whether these contenders all have queue keys. It reads only the keys of their sessions.
     async fn contains(&self, name: &Name, keys: &[Key]) -> Result<bool> {
-        let sessions: BTreeSet<&str> = keys.iter().filter_map(|key| Some(queue::of_key(key)?.0)).collect();
+        let sessions: BTreeSet<&str> = keys.iter().filter_map(|key| Some(view::of_key(key)?.0)).collect();
         let prefix = self.keys.queue(name);
         let ops = sessions.into_iter().map(|session| Op::tree(&format!("{prefix}{session}-"))).collect();
         let entries = match self.batches.read("lock", name, ops).await {
@@ -228,7 +228,7 @@ impl Inner {
             Err(TxnFailure::Failed(error)) => return Err(error),
         };
         let found = self.parse("lock", name, &entries, None)?;
-        let found: Vec<Key> = found.positions().iter().map(queue::Position::key).collect();
+        let found: Vec<Key> = found.positions().iter().map(view::Position::key).collect();
         Ok(keys.iter().all(|key| found.contains(key)))
     }
 
@@ -267,16 +267,16 @@ impl Inner {
         let gone = self.waiters.subscribe(name, News::Gone(Arc::clone(blocker)), stamp);
         let admitted = self.waiters.subscribe(name, News::Admitted(Arc::clone(own)), stamp);
         let unreported = async {
-            if **blocker == *queue::DELAY {
+            if **blocker == *view::DELAY {
                 self.env.clock.sleep_until(self.env.now() + DELAY_PAUSE).await;
-            } else if let Some((session, taken)) = queue::of_foreign(blocker) {
+            } else if let Some((session, taken)) = view::of_foreign(blocker) {
                 self.watches.until(Until::LockChanged(self.keys.lock(name), session.into(), taken)).await;
-            } else if !queue::of_key(own).is_some_and(|(session, claim)| self.claims.is_first(session, claim))
+            } else if !view::of_key(own).is_some_and(|(session, claim)| self.claims.is_first(session, claim))
             {
                 // Only the first waiter watches sessions, and it admits the others when one ends.
                 self.waiters.subscribe(name, News::Gone(Arc::clone(own)), stamp).await;
             } else if let Some((session, _)) =
-                queue::of_key(blocker).filter(|(session, _)| !self.claims.has(session))
+                view::of_key(blocker).filter(|(session, _)| !self.claims.has(session))
             {
                 self.env.clock.sleep_until(self.env.now() + WATCH_AFTER).await;
                 self.watches.until(Until::SessionOver(session.into())).await;
@@ -354,7 +354,7 @@ impl Store for Kv {
     fn line_up_to(&self, session: &SessionId, claim: &ClaimRef) -> Work<Result<Queue>> {
         match self.0.claims.admitted(session, claim.id) {
             Some(admitted) => {
-                let queue = queue::of_admitted(queue::key(session, claim.id), &admitted);
+                let queue = view::of_admitted(view::key(session, claim.id), &admitted);
                 Box::pin(std::future::ready(Ok(queue)))
             }
             None => self.line(&claim.name),
@@ -426,7 +426,7 @@ impl Store for Kv {
     }
 
     fn name_warning(&self, name: &Name) -> Option<String> {
-        crate::keys::name_warning(name)
+        crate::schema::keys::name_warning(name)
     }
 
     fn examine(&self) -> Work<Result<Vec<Finding>>> {

@@ -9,10 +9,10 @@ use leasehold_core::kit::ordered::Ordered;
 use leasehold_core::{Env, Error, Result};
 
 use crate::config::Config;
-use crate::connection::SharedConnection;
-use crate::messages::{LeaseGrantRequest, LeaseRevokeRequest, MemberListRequest, StatusRequest};
+use crate::connection::client::SharedConnection;
+use crate::connection::{checks, version};
 use crate::store::Leases;
-use crate::{checks, version};
+use crate::wire::messages::{LeaseGrantRequest, LeaseRevokeRequest, MemberListRequest, StatusRequest};
 
 /// The most claims in one request.
 const BATCH_MAX: usize = 1024;

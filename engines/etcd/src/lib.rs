@@ -1,26 +1,14 @@
 #![doc = include_str!("docs.md")]
 
-mod batch;
-mod checks;
-mod claims;
 mod config;
-mod connect;
 mod connection;
+mod doctor;
 mod engine;
-mod enter;
 mod error;
-mod examine;
-mod exit;
-mod http2;
-mod jobs;
-mod keys;
-mod member;
-mod messages;
-mod setting;
+mod queue;
+mod records;
+mod schema;
 mod store;
-mod version;
-mod waiters;
-mod watch;
 mod wire;
 
 pub use config::Config;

@@ -18,18 +18,19 @@ use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::ordered::store::{Key, Owned, Queue, Session, SessionId, Store};
 use leasehold_core::{Claim, ClaimId, ClaimRef, ErrorKind, Name, Result, Token};
 
-use crate::batch::{self, Done, Item};
-use crate::claims::LocalClaims;
-use crate::connection::SharedConnection;
-use crate::enter::is_exclusive;
-use crate::keys::{KeyKind, contender_id, hex, split_id};
-use crate::messages::{
+use crate::connection::client::SharedConnection;
+use crate::connection::watch::WatchEvent;
+use crate::error;
+use crate::queue::batch::{self, Done, Item};
+use crate::queue::claims::LocalClaims;
+use crate::queue::join::is_exclusive;
+use crate::records::setting;
+use crate::schema::keys::{KeyKind, contender_id, hex, split_id};
+use crate::wire::messages::{
     KeyValue, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
     PutRequest, RangeRequest, RangeResponse, Response, WatchCreateRequest, revision,
 };
-use crate::watch::WatchEvent;
 use crate::wire::{self, Record};
-use crate::{error, setting};
 
 /// The page size, in keys, for listing lock names.
 const PAGE: i64 = 2000;
@@ -332,7 +333,7 @@ impl Inner {
         }
     }
 
-    /// Returns the claim's key and the revision of the read, if the [marker key](crate::keys::Keys::marker) of its
+    /// Returns the claim's key and the revision of the read, if the [marker key](crate::schema::keys::Keys::marker) of its
     /// predecessor's session proves that the claim is at the head of the queue.
     ///
     /// The marker shows that the claim's direct predecessor was deleted while it was the head. No key was between the

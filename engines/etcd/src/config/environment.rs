@@ -8,7 +8,7 @@ use leasehold_core::examine::exclusion_at_risk;
 use leasehold_core::tls::Tls;
 use leasehold_core::url::EngineUrl;
 
-use super::members::Members;
+use super::address::Members;
 use super::{EXAMPLE, refuse, split_login};
 
 /// The variables that apply to the URL's cluster. It has no `Debug`, because it holds a password.

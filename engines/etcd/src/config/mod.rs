@@ -1,7 +1,7 @@
 //! The engine's options, and how a URL sets them.
 
+mod address;
 mod environment;
-mod members;
 #[cfg(test)]
 mod tests;
 
@@ -14,9 +14,9 @@ use leasehold_core::tls::{Mode, Options, Tls};
 use leasehold_core::url::{EngineUrl, decode, parse_duration};
 use leasehold_core::{Error, ErrorKind, Result};
 
+use self::address::Members;
 use self::environment::Environment;
-use self::members::Members;
-use crate::keys::PREFIX_DEFAULT;
+use crate::schema::keys::PREFIX_DEFAULT;
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
 const EXAMPLE: &str = "etcd://a:2379,b:2379,c:2379";

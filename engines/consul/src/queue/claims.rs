@@ -1,0 +1,307 @@
+//! The registry of the claims that this client has, or may have, in Consul, by session.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use hashbrown::{HashMap, HashSet};
+use leasehold_core::{Claim, ClaimId, Moment, Name};
+
+use super::plan::Successor;
+use super::sweep::Released;
+use crate::wire::view::{QueueKey, View, of_key};
+
+/// A claim that has been admitted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Admitted {
+    pub(crate) claim: ClaimId,
+    pub(crate) weight: u32,
+    pub(crate) capacity: u32,
+    pub(crate) token: u64,
+}
+
+/// Where a claim was stored when this client last learned of it. It lets a removal skip reading the queue.
+#[derive(Debug, Clone)]
+pub(crate) enum Stored {
+    Unknown,
+    /// In this queue key.
+    Queued(QueueKey),
+    /// In the lock key of this view.
+    Owner(Arc<View>),
+    /// In the lock key, according to a notification that passed on these successors.
+    AdmittedOwner(Vec<Successor>),
+}
+
+/// What this client knows about one of its claims.
+#[derive(Debug)]
+struct LocalClaim {
+    name: Name,
+    weight: u32,
+    capacity: u32,
+    /// The number of its queue key, if it has had one. Numbers are reused, because Consul keeps a tombstone for each deleted key for
+    /// a while, and scans them all to read a queue.
+    slot: Option<u32>,
+    /// A request for it had an unknown outcome and may still be applied, so the claim is remembered until this time.
+    doubt: Option<Moment>,
+    stored: Stored,
+    /// Its token, if it was notified of its admission.
+    token: Option<u64>,
+    /// Whether it has been seen with no waiter ahead of it.
+    is_first: bool,
+    /// It took the lock key while others were queued, so it may have been put back into the queue.
+    early: bool,
+}
+
+impl LocalClaim {
+    fn new(claim: &Claim) -> Self {
+        let Claim { name, weight, capacity, .. } = claim.clone();
+        let (slot, doubt, stored, token) = (None, None, Stored::Unknown, None);
+        Self { name, weight, capacity, slot, doubt, stored, token, is_first: false, early: false }
+    }
+
+    fn suspect(&self, claim: ClaimId) -> Suspect {
+        Suspect { claim, name: self.name.clone(), slot: self.slot, doubt: self.doubt, early: self.early }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Session {
+    claims: HashMap<ClaimId, LocalClaim>,
+    slots: HashMap<Name, HashSet<u32>>,
+    released: Released,
+}
+
+/// This client's claims, by session.
+#[derive(Debug, Default)]
+pub(crate) struct LocalClaims(Mutex<HashMap<Arc<str>, Session>>);
+
+/// A claim that may be stored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Suspect {
+    pub(crate) claim: ClaimId,
+    pub(crate) name: Name,
+    pub(crate) slot: Option<u32>,
+    pub(crate) doubt: Option<Moment>,
+    pub(crate) early: bool,
+}
+
+impl LocalClaims {
+    fn lock(&self) -> MutexGuard<'_, HashMap<Arc<str>, Session>> {
+        // A panic cannot leave this map half updated.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Registers a new session.
+    pub(crate) fn open(&self, session: &Arc<str>) {
+        self.lock().insert(Arc::clone(session), Session::default());
+    }
+
+    /// Forgets a session and its claims.
+    pub(crate) fn close(&self, session: &str) {
+        self.lock().remove(session);
+    }
+
+    /// Whether a session is one of ours.
+    pub(crate) fn has(&self, session: &str) -> bool {
+        self.lock().contains_key(session)
+    }
+
+    pub(crate) fn has_sessions(&self) -> bool {
+        !self.lock().is_empty()
+    }
+
+    /// Reads or changes a claim. `None` if it is not one of ours.
+    fn with<T>(&self, session: &str, claim: ClaimId, with: impl FnOnce(&mut LocalClaim) -> T) -> Option<T> {
+        self.lock().get_mut(session)?.claims.get_mut(&claim).map(with)
+    }
+
+    /// Registers a claim that is about to be sent, and returns whether it was sent before. `None` if the session is over.
+    pub(crate) fn begin(&self, session: &str, claim: &Claim) -> Option<bool> {
+        let mut all = self.lock();
+        let claims = &mut all.get_mut(session)?.claims;
+        let known = claims.contains_key(&claim.id);
+        claims.entry(claim.id).or_insert_with(|| LocalClaim::new(claim));
+        Some(known)
+    }
+
+    /// The number of the claim's queue key.
+    pub(crate) fn slot(&self, session: &str, claim: ClaimId) -> Option<u32> {
+        let mut all = self.lock();
+        let session = all.get_mut(session)?;
+        let local = session.claims.get_mut(&claim)?;
+        if local.slot.is_none() {
+            let taken = session.slots.entry(local.name.clone()).or_default();
+            let free = (0..).find(|slot| taken.insert(*slot)).expect("there are more numbers than claims");
+            local.slot = Some(free);
+        }
+        local.slot
+    }
+
+    /// Gives up the claim's number, because a key with that number exists.
+    pub(crate) fn skip_slot(&self, session: &str, claim: ClaimId) {
+        self.with(session, claim, |local| local.slot = None);
+    }
+
+    /// A request for the claim had an unknown outcome, and may be applied until this time.
+    pub(crate) fn doubt(&self, session: &str, claim: ClaimId, until: Moment) {
+        self.with(session, claim, |local| local.doubt = Some(until));
+    }
+
+    /// The claim has taken the lock key while others were queued.
+    pub(crate) fn came_early(&self, session: &str, claim: ClaimId) {
+        self.with(session, claim, |local| local.early = true);
+    }
+
+    /// Reads or changes the record of a session's releases. `None` if the session is not ours.
+    pub(crate) fn released<T>(&self, session: &str, with: impl FnOnce(&mut Released) -> T) -> Option<T> {
+        self.lock().get_mut(session).map(|session| with(&mut session.released))
+    }
+
+    /// Keeps the view for the release of its owner, if that is one of our claims.
+    pub(crate) fn remember_if_owner(&self, view: &Arc<View>) {
+        let Some(owner) = view.owner() else { return };
+        self.with(owner.session, owner.record.claim, |local| local.stored = Stored::Owner(Arc::clone(view)));
+    }
+
+    /// Keeps the queue key that a join has created, unless the claim's admission was reported first.
+    pub(crate) fn remember_queue_key(&self, queue_key: &QueueKey) {
+        self.with(&queue_key.session, queue_key.record.claim, |local| {
+            if local.token.is_none() {
+                local.stored = Stored::Queued(queue_key.clone());
+            }
+        });
+    }
+
+    /// Records an admission, if the claim is one of ours.
+    pub(crate) fn admit(&self, key: &str, token: u64, is_owner: bool, successors: &[Successor]) {
+        let Some((session, claim)) = of_key(key) else { return };
+        self.with(session, claim, |local| {
+            local.token = Some(token);
+            if is_owner || local.weight == local.capacity {
+                local.stored = Stored::AdmittedOwner(successors.to_vec());
+            } else if let Stored::Queued(queue_key) = &mut local.stored {
+                (queue_key.index, queue_key.record.held) = (token, true);
+            }
+        });
+    }
+
+    /// Where a claim is stored. After an unknown outcome only a whole view counts, because the claim may have a second key.
+    pub(crate) fn stored(&self, session: &str, claim: ClaimId) -> Stored {
+        let known = |local: &mut LocalClaim| {
+            (local.doubt.is_none() || matches!(local.stored, Stored::Owner(_))).then(|| local.stored.clone())
+        };
+        self.with(session, claim, known).flatten().unwrap_or(Stored::Unknown)
+    }
+
+    /// Whether the claim is known to have held.
+    pub(crate) fn was_held(&self, session: &str, claim: ClaimId) -> bool {
+        let held = |local: &mut LocalClaim| local.token.is_some() || matches!(local.stored, Stored::Owner(_));
+        self.with(session, claim, held).unwrap_or(false)
+    }
+
+    /// Records that no waiter is ahead of the claim. Returns whether that is new for a claim of ours.
+    pub(crate) fn mark_first(&self, session: &str, claim: ClaimId) -> bool {
+        self.with(session, claim, |local| !std::mem::replace(&mut local.is_first, true)).unwrap_or(false)
+    }
+
+    pub(crate) fn is_first(&self, session: &str, claim: ClaimId) -> bool {
+        self.with(session, claim, |local| local.is_first).unwrap_or(false)
+    }
+
+    /// The claim, if it was notified of its admission.
+    pub(crate) fn admitted(&self, session: &str, claim: ClaimId) -> Option<Admitted> {
+        let admitted = |local: &mut LocalClaim| {
+            Some(Admitted { claim, weight: local.weight, capacity: local.capacity, token: local.token? })
+        };
+        self.with(session, claim, admitted).flatten()
+    }
+
+    /// Forgets a claim that is not stored, unless a request for it may still be applied.
+    pub(crate) fn end(&self, session: &str, claim: ClaimId, now: Moment) {
+        let mut all = self.lock();
+        let Some(session) = all.get_mut(session) else { return };
+        let Some(local) = session.claims.get_mut(&claim) else { return };
+        (local.stored, local.token) = (Stored::Unknown, None);
+        if local.doubt.is_some_and(|until| now < until) {
+            return;
+        }
+        if let Some(slot) = local.slot
+            && let Some(taken) = session.slots.get_mut(&local.name)
+        {
+            taken.remove(&slot);
+            if taken.is_empty() {
+                session.slots.remove(&local.name);
+            }
+        }
+        session.claims.remove(&claim);
+    }
+
+    /// The locks on which the session has shared claims.
+    pub(crate) fn shared(&self, session: &str) -> BTreeSet<Name> {
+        let all = self.lock();
+        let claims = all.get(session).into_iter().flat_map(|session| session.claims.values());
+        claims.filter(|local| local.weight < local.capacity).map(|local| local.name.clone()).collect()
+    }
+
+    /// The session's claims that may be stored.
+    pub(crate) fn suspects(&self, session: &str) -> Vec<Suspect> {
+        let all = self.lock();
+        let claims = all.get(session).into_iter().flat_map(|session| &session.claims);
+        claims.map(|(id, local)| local.suspect(*id)).collect()
+    }
+
+    /// Looks up one claim of [`suspects`](Self::suspects).
+    pub(crate) fn suspect(&self, session: &str, claim: ClaimId) -> Option<Suspect> {
+        Some(self.lock().get(session)?.claims.get(&claim)?.suspect(claim))
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use leasehold_core::Meta;
+
+    use super::*;
+
+    pub(crate) fn claim(id: u128) -> Claim {
+        Claim {
+            name: Name::new("m").unwrap(),
+            id: ClaimId(id),
+            capacity: 1,
+            weight: 1,
+            ttl: std::time::Duration::from_secs(10),
+            at_least: std::time::Duration::ZERO,
+            raise: None,
+            meta: Meta::default(),
+        }
+    }
+
+    #[test]
+    fn numbers_are_used_again_but_not_those_of_the_doubtful() {
+        let (claims, session) = (LocalClaims::default(), Arc::from("s"));
+        claims.open(&session);
+        let slot = |id| {
+            assert_eq!(claims.begin("s", &claim(id)), Some(false));
+            claims.slot("s", ClaimId(id)).unwrap()
+        };
+        assert_eq!([slot(1), slot(2), slot(3)], [0, 1, 2]);
+        let (before, until) = (Moment::BOOT, Moment::from_nanos(1));
+        claims.doubt("s", ClaimId(2), until);
+        claims.end("s", ClaimId(2), before);
+        claims.end("s", ClaimId(1), before);
+        assert_eq!(claims.begin("s", &claim(2)), Some(true), "it is still known");
+        assert_eq!([slot(4), slot(5)], [0, 3]);
+        [3, 4, 5].into_iter().for_each(|id| claims.end("s", ClaimId(id), before));
+        let doubtful = Suspect {
+            claim: ClaimId(2),
+            name: claim(2).name,
+            slot: Some(1),
+            doubt: Some(until),
+            early: false,
+        };
+        assert_eq!(claims.suspects("s"), [doubtful]);
+        claims.end("s", ClaimId(2), until);
+        assert_eq!((claims.suspects("s"), slot(6)), (Vec::new(), 0));
+        claims.close("s");
+        assert!(claims.suspects("s").is_empty() && !claims.has("s"));
+        assert_eq!(claims.begin("s", &claim(7)), None);
+    }
+}

@@ -1,0 +1,9 @@
+pub(crate) mod admit;
+pub(crate) mod batch;
+pub(crate) mod claims;
+pub(crate) mod join;
+pub(crate) mod leave;
+pub(crate) mod notify;
+pub(crate) mod plan;
+pub(crate) mod reacquire;
+pub(crate) mod sweep;

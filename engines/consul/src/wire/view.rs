@@ -1,0 +1,350 @@
+//! A lock's keys as read from Consul at one moment, and the order of their claims.
+//!
+//! One holder, the *owner*, is stored in the lock key. Every other claim has a queue key of its own. An uncontended claim therefore
+//! needs one key, and other programs see the lock as held for as long as any leasehold claim holds it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use hashbrown::HashSet;
+use leasehold_core::kit::ordered::{Contender, Key, Queue};
+use leasehold_core::{ClaimId, Meta, Name, Token};
+
+use super::{Entry, LOCK_FLAGS};
+use crate::queue::claims::Admitted;
+use crate::schema::keys::Keys;
+use crate::schema::record::Record;
+
+/// The lock key.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Lock {
+    /// The index of its last change.
+    pub(crate) index: u64,
+    /// How often any client has acquired it.
+    pub(crate) taken: u64,
+    /// The session that has acquired it.
+    pub(crate) session: Option<Arc<str>>,
+    /// Its owner; `None` if it is free or another program holds it.
+    pub(crate) record: Option<Record>,
+}
+
+/// The key of a claim that does not own the lock key.
+#[derive(Debug, Clone)]
+pub(crate) struct QueueKey {
+    pub(crate) key: String,
+    /// The index of its last change.
+    pub(crate) index: u64,
+    pub(crate) created: u64,
+    pub(crate) session: Arc<str>,
+    pub(crate) record: Record,
+}
+
+impl QueueKey {
+    pub(crate) fn position(&self) -> Position<'_> {
+        Position {
+            session: &self.session,
+            record: &self.record,
+            joined: self.record.joined.unwrap_or(self.created),
+            token: self.record.held.then_some(self.record.token.unwrap_or(self.index)),
+            queue_key: Some(self),
+        }
+    }
+}
+
+/// The keys of one lock.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct View {
+    pub(crate) lock: Option<Lock>,
+    /// In no order.
+    pub(crate) queue_keys: Vec<QueueKey>,
+    /// Queue keys of the owner, which a repeated join has left. They are removed with it.
+    pub(crate) duplicates: Vec<QueueKey>,
+    /// The session that has the [pause key](Keys::pause).
+    pub(crate) paused_by: Option<Arc<str>>,
+}
+
+/// The lock key lacks the flags of a Consul lock.
+#[derive(Debug)]
+pub(crate) struct NotALock;
+
+/// One claim's position in the queue.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Position<'a> {
+    pub(crate) session: &'a Arc<str>,
+    pub(crate) record: &'a Record,
+    /// The index at which it joined.
+    pub(crate) joined: u64,
+    /// Its token, once it has been admitted.
+    pub(crate) token: Option<u64>,
+    /// `None` for the owner of the lock key.
+    pub(crate) queue_key: Option<&'a QueueKey>,
+}
+
+impl Position<'_> {
+    pub(crate) fn key(&self) -> Key {
+        key(self.session, self.record.claim)
+    }
+
+    pub(crate) fn is_owner(&self) -> bool {
+        self.queue_key.is_none()
+    }
+
+    /// The sort key. Claims that joined in one transaction belong to one client, whose clock orders them.
+    fn order(&self) -> (u64, u64, ClaimId) {
+        (self.joined, self.record.since, self.record.claim)
+    }
+}
+
+/// The leading claims that fit the capacity together. They end before a claim with another capacity, which is about to be refused.
+pub(crate) fn fitting<'a, 'p>(positions: &'a [Position<'p>]) -> &'a [Position<'p>] {
+    let capacity = positions.first().map_or(0, |first| first.record.capacity);
+    let mut taken = 0;
+    let fits = |position: &&Position<'_>| {
+        taken += u64::from(position.record.weight);
+        position.record.capacity == capacity && taken <= u64::from(capacity)
+    };
+    &positions[..positions.iter().take_while(fits).count()]
+}
+
+/// A claim that is being removed.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Leaving<'a> {
+    pub(crate) session: &'a str,
+    pub(crate) claim: ClaimId,
+}
+
+impl Leaving<'_> {
+    pub(crate) fn is(&self, position: &Position<'_>) -> bool {
+        position.record.claim == self.claim && **position.session == *self.session
+    }
+}
+
+/// The name of a contender. It stays the same when the claim moves to another key.
+pub(crate) fn key(session: &str, claim: ClaimId) -> Key {
+    format!("{session}/{claim}").into()
+}
+
+/// The session and the claim of a contender.
+pub(crate) fn of_key(key: &str) -> Option<(&str, ClaimId)> {
+    let (session, claim) = key.split_once('/')?;
+    Some((session, claim.parse().ok()?))
+}
+
+/// How the name of another program's contender begins.
+const FOREIGN: &str = "!";
+/// The contender that represents the lock-delay.
+pub(crate) const DELAY: &str = "!delay";
+
+/// The session of another program's contender, and how often the lock key had been acquired then.
+pub(crate) fn of_foreign(key: &str) -> Option<(&str, u64)> {
+    let (session, taken) = key.strip_prefix(FOREIGN)?.split_once('/')?;
+    Some((session, taken.parse().ok()?))
+}
+
+impl View {
+    /// Parses the results of a transaction. They omit the value of a key that it has `written`.
+    pub(crate) fn parse(
+        keys: &Keys,
+        name: &Name,
+        entries: &[Entry],
+        written: Option<(&str, &Record)>,
+    ) -> Result<Self, NotALock> {
+        let (lock, queue) = (keys.lock(name), keys.queue(name));
+        let (mut view, mut known) = (Self::default(), HashSet::with_capacity(entries.len()));
+        for entry in entries {
+            let session = entry.session.as_deref().map(Arc::from);
+            let record = match written.filter(|(key, _)| *key == entry.key) {
+                Some((_, record)) => Some(record.clone()),
+                None => Record::read(&entry.text()),
+            };
+            if entry.key == lock {
+                if entry.flags != LOCK_FLAGS {
+                    return Err(NotALock);
+                }
+                let (index, taken) = (entry.modify_index, entry.lock_index);
+                view.lock =
+                    Some(Lock { index, taken, record: record.filter(|_| session.is_some()), session });
+            } else if let (true, Some(session)) = (entry.key.starts_with(&queue), session) {
+                match record {
+                    Some(record) if known.insert(&entry.key) => {
+                        let (key, index, created) =
+                            (entry.key.clone(), entry.modify_index, entry.create_index);
+                        view.queue_keys.push(QueueKey { key, index, created, session, record });
+                    }
+                    None if entry.key == keys.pause(name) => view.paused_by = Some(session),
+                    _ => {}
+                }
+            }
+        }
+        view.separate_duplicates();
+        Ok(view)
+    }
+
+    /// A join whose outcome was unknown may have been applied twice, once to the lock key and once to a queue key.
+    fn separate_duplicates(&mut self) {
+        let Some(Lock { index, record: Some(record), .. }) = &mut self.lock else { return };
+        let is_duplicate = |queue_key: &mut QueueKey| queue_key.record.claim == record.claim;
+        self.duplicates = self.queue_keys.extract_if(.., is_duplicate).collect();
+        // The earliest join counts, because a late one must not put a holder behind its waiters.
+        if let Some(first) = self.duplicates.iter().map(|duplicate| duplicate.position().joined).min() {
+            record.joined = Some(record.joined.or(record.token).unwrap_or(*index).min(first));
+        }
+    }
+
+    /// The session of another program, if that holds the lock.
+    pub(crate) fn foreign(&self) -> Option<(&Arc<str>, &Lock)> {
+        let lock = self.lock.as_ref().filter(|lock| lock.record.is_none())?;
+        Some((lock.session.as_ref()?, lock))
+    }
+
+    /// The claim in the lock key.
+    pub(crate) fn owner(&self) -> Option<Position<'_>> {
+        let lock = self.lock.as_ref()?;
+        let (session, record) = (lock.session.as_ref()?, lock.record.as_ref()?);
+        let token = record.token.unwrap_or(lock.index);
+        let joined = record.joined.unwrap_or(token);
+        Some(Position { session, record, joined, token: Some(token), queue_key: None })
+    }
+
+    pub(crate) fn is_owned_by(&self, leaving: Leaving<'_>) -> bool {
+        self.owner().is_some_and(|owner| leaving.is(&owner))
+    }
+
+    /// All claims, in no order.
+    pub(crate) fn claims(&self) -> impl Iterator<Item = Position<'_>> {
+        self.owner().into_iter().chain(self.queue_keys.iter().map(QueueKey::position))
+    }
+
+    /// All claims, in the order of the queue.
+    pub(crate) fn positions(&self) -> Vec<Position<'_>> {
+        let mut all: Vec<_> = self.claims().collect();
+        all.sort_by_key(Position::order);
+        all
+    }
+
+    pub(crate) fn first_waiter(&self) -> Option<Position<'_>> {
+        self.claims().filter(|position| position.token.is_none()).min_by_key(Position::order)
+    }
+
+    /// Whether a new claim would fit behind all others.
+    pub(crate) fn has_room_for(&self, record: &Record) -> bool {
+        let taken: u64 = self.claims().map(|position| u64::from(position.record.weight)).sum();
+        self.foreign().is_none()
+            && self.claims().all(|position| position.record.capacity == record.capacity)
+            && taken + u64::from(record.weight) <= u64::from(record.capacity)
+    }
+
+    /// The waiters that fit without the `removed` claims, but not with them. The view may be from before or after their removal.
+    pub(crate) fn unblocked_by(&self, removed: &[Position<'_>]) -> BTreeSet<ClaimId> {
+        let mut after = self.positions();
+        after.retain(|position| !removed.iter().any(|gone| gone.record.claim == position.record.claim));
+        let mut before = [&after, removed].concat();
+        before.sort_by_key(Position::order);
+        let last_unblocked = fitting(&before).last().map(Position::order);
+        let was_blocked = |position: &&Position<'_>| Some(position.order()) > last_unblocked;
+        let waiters = fitting(&after).iter().filter(|position| position.token.is_none());
+        waiters.filter(was_blocked).map(|position| position.record.claim).collect()
+    }
+
+    /// The next waiter, if both it and the leaving owner are exclusive. That handoff admits no other claim, whatever has joined since.
+    pub(crate) fn exclusive_successor(&self, leaving: Leaving<'_>) -> Option<Position<'_>> {
+        let [owner, next, ..] = self.positions()[..] else { return None };
+        let is_handoff = owner.is_owner()
+            && leaving.is(&owner)
+            && owner.record.is_exclusive()
+            && next.record.is_exclusive()
+            && next.token.is_none()
+            && next.record.capacity == owner.record.capacity;
+        (is_handoff && self.duplicates.is_empty()).then_some(next)
+    }
+
+    /// The value of the lock key once this claim has moved into it.
+    pub(crate) fn record_as_owner(&self, claim: &Position<'_>) -> Record {
+        let keep =
+            self.lock.as_ref().is_some_and(|lock| lock.record.as_ref().is_none_or(|record| record.keep));
+        Record { held: false, token: claim.token, joined: Some(claim.joined), keep, ..claim.record.clone() }
+    }
+
+    /// The view after this claim has replaced the owner. The lock key's index is not known yet.
+    pub(crate) fn after_handoff(&self, next: &Position<'_>) -> Self {
+        let taken = self.lock.as_ref().map_or(0, |lock| lock.taken) + 1;
+        let (session, record) = (Some(Arc::clone(next.session)), Some(self.record_as_owner(next)));
+        let others = self.queue_keys.iter().filter(|queue_key| queue_key.record.claim != next.record.claim);
+        let lock = Some(Lock { index: 0, taken, session, record });
+        Self { lock, queue_keys: others.cloned().collect(), ..Self::default() }
+    }
+
+    /// Updates the view with the results of a transaction that admitted waiters in their queue keys, and left the owner in place.
+    pub(crate) fn record_admissions(&mut self, lock_key: &str, results: &[Entry]) {
+        self.paused_by = None;
+        for result in results {
+            if let Some(queue_key) = self.queue_keys.iter_mut().find(|queue_key| queue_key.key == result.key)
+            {
+                (queue_key.index, queue_key.record.held) = (result.modify_index, true);
+            } else if let Some(Lock { index, record: Some(record), .. }) = &mut self.lock
+                && result.key == lock_key
+            {
+                record.token.get_or_insert(*index);
+                *index = result.modify_index;
+            }
+        }
+    }
+
+    /// The queue as the kit expects it. `delayed` means that the lock-delay is in force.
+    pub(crate) fn queue(&self, stamp: u64, delayed: bool) -> Queue {
+        let mut contenders = Vec::with_capacity(self.queue_keys.len() + 2);
+        if let Some((session, lock)) = self.foreign() {
+            let key = format!("{FOREIGN}{session}/{}", lock.taken);
+            contenders.push(obstacle(&key, &format!("another client of Consul, session {session}")));
+        } else if delayed {
+            contenders.push(obstacle(DELAY, "the lock-delay of an ended session"));
+        }
+        contenders.extend(self.positions().iter().map(contender));
+        Queue { contenders, stamp }
+    }
+}
+
+/// A queue of just this admitted claim. The claims ahead of it no longer matter, because it fits with them.
+pub(crate) fn of_admitted(key: Key, claim: &Admitted) -> Queue {
+    let contender = Contender {
+        key,
+        id: Some(claim.claim),
+        capacity: claim.capacity,
+        weight: claim.weight,
+        token: Token::new(claim.token),
+        ttl: None,
+        since: None,
+        revoked: false,
+        meta: Meta::default(),
+    };
+    Queue { contenders: vec![contender], stamp: 0 }
+}
+
+fn contender(position: &Position<'_>) -> Contender {
+    Contender {
+        key: position.key(),
+        id: Some(position.record.claim),
+        capacity: position.record.capacity,
+        weight: position.record.weight,
+        token: position.token.and_then(Token::new),
+        ttl: Some(position.record.ttl()),
+        since: Some(position.record.since),
+        revoked: position.record.revoked,
+        meta: position.record.meta(),
+    }
+}
+
+/// A contender that is not a claim and blocks all claims.
+fn obstacle(key: &str, owner: &str) -> Contender {
+    Contender {
+        key: key.into(),
+        id: None,
+        capacity: 1,
+        weight: u32::MAX,
+        token: None,
+        ttl: None,
+        since: None,
+        revoked: false,
+        meta: Meta { owner: owner.into(), payload: None },
+    }
+}

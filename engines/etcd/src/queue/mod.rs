@@ -1,0 +1,5 @@
+pub(crate) mod batch;
+pub(crate) mod claims;
+pub(crate) mod join;
+pub(crate) mod leave;
+pub(crate) mod wait;
