@@ -14,12 +14,12 @@ use serde_json::Value;
 use crate::config::Config;
 use crate::config::address::Address;
 use crate::connection::access::probe;
+use crate::connection::api::{self, NODE};
 use crate::connection::checks;
-use crate::connection::client::{Http, Kind};
-use crate::connection::transport::Request;
-use crate::store::Inner;
-use crate::wire::NODE;
-use crate::{engine, error};
+use crate::connection::client::Http;
+use crate::connection::transport::{Kind, Request};
+use crate::error;
+use crate::queue::state::Inner;
 
 const OPERATION: &str = "examine";
 /// How long a new session may take to create its notification key.
@@ -28,7 +28,7 @@ const SETTLE: Duration = Duration::from_secs(1);
 impl Inner {
     pub(crate) async fn examine(&self) -> Result<Vec<Finding>> {
         let config = &self.config;
-        let voters = engine::peers(OPERATION, &self.api.http, config).await?.len();
+        let voters = api::peers(OPERATION, &self.api.http, config).await?.len();
         let agent = self.get("agent/self").await?;
         let mut findings: Vec<Finding> =
             config.warnings.iter().map(|warning| Finding::from_warning("url", warning)).collect();
@@ -70,12 +70,8 @@ impl Inner {
                     let message = format!(
                         "the address {server} cannot serve ({error}), so clients cannot fail over to it"
                     );
-                    findings.push(Finding::new(
-                        "replication",
-                        Severity::Warning,
-                        message,
-                        "restore it, or remove it from the engine URL",
-                    ));
+                    let remedy = "restore it, or remove it from the engine URL";
+                    findings.push(Finding::new("replication", Severity::Warning, message, remedy));
                 }
             }
         }
@@ -89,12 +85,8 @@ impl Inner {
                 let message = format!(
                     "{first} and {second} belong to different clusters, so two clients can hold the same lock"
                 );
-                Finding::new(
-                    "lock-space",
-                    Severity::Unsafe,
-                    message,
-                    "name only the addresses of one datacenter, or set `dc=`",
-                )
+                let remedy = "name only the addresses of one datacenter, or set `dc=`";
+                Finding::new("lock-space", Severity::Unsafe, message, remedy)
             }
         });
         findings
@@ -104,7 +96,7 @@ impl Inner {
     async fn peers_of(&self, server: &Address) -> Result<BTreeSet<String>> {
         let config = Config { servers: vec![server.clone()], ..self.config.clone() };
         let http = Http::new(&config, self.env.clone())?;
-        let peers = engine::peers(OPERATION, &http, &config).await?;
+        let peers = api::peers(OPERATION, &http, &config).await?;
         match http.ask(Kind::Read, Request::get("status/leader")).await {
             Ok(answer) if answer.body.trim_ascii() == b"\"\"" => Err(error::no_leader(OPERATION)),
             _ => Ok(peers.into_iter().collect()),
@@ -159,29 +151,20 @@ impl Inner {
 
     /// Without `dc=`, the same URL means other locks in each datacenter.
     async fn check_datacenters(&self) -> Result<Option<Finding>> {
+        const REMEDY: &str = "set `dc=` in the engine URL of all clients";
         if self.config.dc.is_some() {
             return Ok(None);
         }
         let Some(count) = self.get("catalog/datacenters").await?.as_array().map(Vec::len) else {
             let message =
                 "cannot list the datacenters, and clients in different ones do not exclude each other";
-            return Ok(Some(Finding::new(
-                "lock-space",
-                Severity::Unknown,
-                message,
-                "set `dc=` in the engine URL of all clients",
-            )));
+            return Ok(Some(Finding::new("lock-space", Severity::Unknown, message, REMEDY)));
         };
         Ok((count > 1).then(|| {
             let message = format!(
                 "there are {count} datacenters, and clients in different ones do not exclude each other"
             );
-            Finding::new(
-                "lock-space",
-                Severity::Warning,
-                message,
-                "set `dc=` in the engine URL of all clients",
-            )
+            Finding::new("lock-space", Severity::Warning, message, REMEDY)
         }))
     }
 
@@ -212,12 +195,8 @@ impl Inner {
         let message = format!(
             "other clients, such as that of the session {session}, lock under another prefix than `{prefix}`, and do not exclude these"
         );
-        Ok(Finding::new(
-            CHECK,
-            Severity::Warning,
-            message,
-            "if they protect the same resources, give all clients the same `prefix`",
-        ))
+        let remedy = "if they protect the same resources, give all clients the same `prefix`";
+        Ok(Finding::new(CHECK, Severity::Warning, message, remedy))
     }
 
     async fn sessions_without_key(&self) -> Result<BTreeSet<String>> {

@@ -3,17 +3,17 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use hyper::StatusCode;
 use leasehold_core::engine::{ClockKind, Durability, EngineInfo, Reach, TokensRise, Wakeups};
 use leasehold_core::kit::ordered::Ordered;
 use leasehold_core::{Env, ErrorKind, Result};
 use serde_json::Value;
 
 use crate::config::Config;
-use crate::connection::checks;
-use crate::connection::client::{Http, Kind};
-use crate::connection::transport::Request;
+use crate::connection::client::Http;
+use crate::connection::transport::{Kind, Request};
+use crate::connection::{api, checks};
 use crate::error;
+use crate::queue::state::Inner;
 use crate::store::Kv;
 
 /// The Consul engine; [`open`] creates it.
@@ -73,7 +73,7 @@ pub async fn open(mut config: Config, env: Env) -> Result<Consul> {
 
 async fn connect(mut config: Config, env: Env, check_token: bool) -> Result<Consul> {
     let http = Http::new(&config, env.clone())?;
-    let peers = peers("connect", &http, &config).await?;
+    let peers = api::peers("connect", &http, &config).await?;
     // Any other failure is left to the first request for a lock.
     if check_token && let Ok(answer) = http.ask(Kind::Read, Request::get("acl/token/self")).await {
         if error::is_unknown_token(&error::said(&answer)) {
@@ -86,18 +86,7 @@ async fn connect(mut config: Config, env: Env, check_token: bool) -> Result<Cons
     if peers.len() == 1 {
         single_server(&mut info, &http, config.dc.as_deref()).await;
     }
-    Ok(Ordered::new(Kv::new(&config, info, http, env.clone()), env))
-}
-
-/// The Raft addresses of the voting servers.
-pub(crate) async fn peers(operation: &'static str, http: &Http, config: &Config) -> Result<Vec<String>> {
-    let peers = match http.ask(Kind::Read, Request::get("status/peers")).await {
-        Ok(answer) if answer.status == StatusCode::OK => serde_json::from_slice(&answer.body)
-            .map_err(|_| error::odd(operation, "it does not name the servers")),
-        Ok(answer) => Err(error::refused(operation, &answer)),
-        Err(broken) => Err(error::broken(operation, &broken, config.timeout)),
-    };
-    peers.map_err(|error| error.with("server", config.servers()))
+    Ok(Ordered::new(Kv(Inner::new(&config, info, http, env.clone())), env))
 }
 
 /// Consul Enterprise takes the namespace from the token, so a token from the environment can move the locks of a URL.

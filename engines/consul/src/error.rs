@@ -5,16 +5,24 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use hyper::StatusCode;
+use hyper::body::Bytes;
 use leasehold_core::kit::outage::foreign_reply;
 use leasehold_core::{Error, ErrorKind, Outcome, tls};
-use tokio_rustls::rustls;
-use tokio_rustls::rustls::CertificateError;
-
-use crate::connection::transport::Answer;
-use crate::schema::record::RECORD_BYTES_MAX;
+use tokio_rustls::rustls::{self, CertificateError};
 
 /// How the error begins if a proxy or another server has answered.
 const NOT_CONSUL: &str = "the answer is not from Consul's API";
+
+/// An HTTP response.
+#[derive(Debug)]
+pub(crate) struct Answer {
+    pub(crate) status: StatusCode,
+    /// The `X-Consul-Index` of a read, or 0. A blocking query passes it to wait for a later change.
+    pub(crate) index: u64,
+    /// The server says that it omitted results that the token may not read. Not every server says so.
+    pub(crate) filtered: bool,
+    pub(crate) body: Bytes,
+}
 
 /// Why a request got no response.
 #[derive(Debug)]
@@ -286,15 +294,6 @@ pub(crate) fn has_exception(operation: &'static str, has_token: bool, prefix: &s
     Error::new(ErrorKind::Denied, operation, message)
 }
 
-/// A claim would not fit into the transactions that write it.
-pub(crate) fn record_too_large() -> Error {
-    let message = format!(
-        "a claim's owner and payload may take {} KB as JSON in Consul; use a shorter owner",
-        RECORD_BYTES_MAX / 1024
-    );
-    Error::new(ErrorKind::InvalidInput, "lock", message)
-}
-
 /// The lock key exists without the flags of a Consul lock. It was left unchanged.
 pub(crate) fn not_a_lock(operation: &'static str, key: &str) -> Error {
     Error::new(
@@ -339,4 +338,9 @@ pub(crate) fn odd_token() -> Error {
         "engine URL",
         "the ACL token has invalid characters; check that it is a single line",
     )
+}
+
+/// An invalid engine URL, option or environment variable.
+pub(crate) fn refuse(message: impl Into<String>) -> Error {
+    Error::new(ErrorKind::InvalidInput, "engine URL", message)
 }

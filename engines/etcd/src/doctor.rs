@@ -71,12 +71,8 @@ impl SharedConnection {
                         "the member {} cannot serve ({error}), so clients cannot fail over to it",
                         endpoint.address
                     );
-                    findings.push(Finding::new(
-                        "replication",
-                        Severity::Warning,
-                        message,
-                        "restore it, or remove it from the engine URL",
-                    ));
+                    let remedy = "restore it, or remove it from the engine URL";
+                    findings.push(Finding::new("replication", Severity::Warning, message, remedy));
                 }
             }
         }
@@ -207,12 +203,8 @@ fn one_cluster(probes: &[Probe<'_>]) -> Option<Finding> {
     if let Some(silent) = probes.iter().find(|probe| probe.header.cluster_id == 0) {
         let message =
             format!("{} does not report its cluster's id, so it may belong to another", silent.address);
-        return Some(Finding::new(
-            "lock-space",
-            Severity::Unknown,
-            message,
-            "check that all addresses lead to one cluster",
-        ));
+        let remedy = "check that all addresses lead to one cluster";
+        return Some(Finding::new("lock-space", Severity::Unknown, message, remedy));
     }
     let (first, others) = probes.split_first()?;
     let Some(other) = others.iter().find(|other| other.header.cluster_id != first.header.cluster_id) else {

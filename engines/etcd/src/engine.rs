@@ -11,6 +11,7 @@ use leasehold_core::{Env, Error, Result};
 use crate::config::Config;
 use crate::connection::client::SharedConnection;
 use crate::connection::{checks, version};
+use crate::queue::state::Inner;
 use crate::store::Leases;
 use crate::wire::messages::{LeaseGrantRequest, LeaseRevokeRequest, MemberListRequest, StatusRequest};
 
@@ -60,7 +61,7 @@ pub fn info() -> &'static EngineInfo {
 pub async fn open(config: Config, env: Env) -> Result<Etcd> {
     let connection = Arc::new(SharedConnection::new(config, env.clone())?);
     let info = discover_info(&connection).await?;
-    Ok(Ordered::new(Leases::new(connection, info), env))
+    Ok(Ordered::new(Leases(Inner::new(connection, info)), env))
 }
 
 /// Queries the cluster for the guarantees and limits that depend on its configuration.

@@ -5,7 +5,7 @@ use std::fmt;
 use leasehold_core::Result;
 use leasehold_core::url::{format_address, host_and_port};
 
-use super::refuse;
+use crate::error::refuse;
 
 /// A host and a port.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -10,7 +10,8 @@ use leasehold_core::tls::{Mode, Options};
 use leasehold_core::url::EngineUrl;
 
 use super::address::{Address, is_https};
-use super::{Config, refuse};
+use super::{Config, Credentials};
+use crate::error::refuse;
 
 const ADDRESS: &str = "CONSUL_HTTP_ADDR";
 const SSL: &str = "CONSUL_HTTP_SSL";
@@ -98,17 +99,6 @@ pub(crate) fn warn_of_differences(url: &mut EngineUrl, config: &Config) {
     if variable(url, "CONSUL_PARTITION").is_some_and(|partition| partition != "default") {
         url.warn(exclusion_at_risk("CONSUL_PARTITION is not supported and is ignored; the locks are in the partition of the token or the agent"));
     }
-}
-
-/// The token and the TLS settings that the environment has and the URL lacks.
-#[derive(Clone, Default)]
-pub(crate) struct Credentials {
-    pub(crate) token: Option<String>,
-    ca: Option<PathBuf>,
-    identity: Option<(PathBuf, PathBuf)>,
-    server_name: Option<String>,
-    /// The variables that they come from.
-    names: Vec<&'static str>,
 }
 
 impl Credentials {

@@ -2,6 +2,8 @@
 
 use std::fmt::Write;
 
+use leasehold_core::url::EngineUrl;
+
 use super::*;
 
 /// One form on each line: the URL, then the variables without their `CONSUL_`. `FILE` holds a token.

@@ -7,10 +7,10 @@ use hyper::{Method, StatusCode};
 use leasehold_core::{Error, Result};
 use serde_json::{Value, json};
 
-use super::client::Kind;
-use super::transport::{Answer, Request};
-use crate::error;
-use crate::wire::{Api, Op, TxnFailure, Why};
+use super::api::Api;
+use super::transport::{Kind, Request};
+use crate::error::{self, Answer};
+use crate::wire::{Op, TxnFailure, Why};
 
 /// A key that is never written. Only a rule for the whole prefix grants access to it.
 pub(crate) fn probe(prefix: &str) -> String {

@@ -6,8 +6,8 @@ use leasehold_core::engine::Durability;
 use leasehold_core::examine::{Finding, Severity};
 use serde_json::Value;
 
+use super::api::go_duration;
 use super::client::CONNECTIONS_MAX;
-use crate::wire::go_duration;
 
 /// Consul's default limit on a transaction and on a value, which batches rely on.
 const REQUEST_BYTES: u64 = 512 * 1024;

@@ -13,24 +13,15 @@ use leasehold_core::{Env, Result};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::pool::Pool;
-use super::transport::{Answer, Request};
+use super::transport::{Kind, Request};
 use crate::config::Config;
-use crate::error::{self, Broken};
+use crate::error::{self, Answer, Broken};
 
 const RENEWALS_MAX: usize = 4;
 const REQUESTS_MAX: usize = 8;
 pub(crate) const BLOCKING_MAX: usize = 24;
 /// The most connections of one client.
 pub(crate) const CONNECTIONS_MAX: usize = RENEWALS_MAX + REQUESTS_MAX + BLOCKING_MAX;
-
-/// Decides which limit applies to a request, and whether it is repeated if its outcome is unknown.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
-    Renewal,
-    Read,
-    Write,
-    Blocking,
-}
 
 /// A limit on concurrent requests.
 struct Limit {

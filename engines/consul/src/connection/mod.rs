@@ -1,4 +1,5 @@
 pub(crate) mod access;
+pub(crate) mod api;
 pub(crate) mod checks;
 pub(crate) mod client;
 pub(crate) mod pool;

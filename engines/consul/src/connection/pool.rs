@@ -16,11 +16,10 @@ use leasehold_core::kit::failover::{first_ready, resolve};
 use leasehold_core::{Clock, Env, Error, ErrorKind, Moment, Result};
 use tokio::sync::{oneshot, watch};
 
-use super::client::Kind;
-use super::transport::{Answer, Connection, Connector, Request};
+use super::transport::{Connection, Connector, Kind, Request};
 use crate::config::Config;
 use crate::config::address::Address;
-use crate::error::{self, Broken};
+use crate::error::{self, Answer, Broken};
 
 /// A connection that was idle for longer is not reused, because a firewall may have dropped it silently.
 const IDLE_MAX: Duration = Duration::from_secs(90);

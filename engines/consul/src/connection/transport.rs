@@ -19,9 +19,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use crate::config::Config;
 use crate::config::address::Address;
-use crate::error::{self, Broken};
+use crate::config::{Config, token_header};
+use crate::error::{self, Answer, Broken};
 
 /// The characters that are percent-encoded in a URL's path.
 const PATH: &AsciiSet = &CONTROLS
@@ -50,6 +50,15 @@ pub(crate) fn in_path(key: &str) -> impl std::fmt::Display {
 pub(crate) type Connection = SendRequest<Full<Bytes>>;
 type Cause = Box<dyn StdError + Send + Sync>;
 
+/// Decides which limit applies to a request, and whether it is repeated if its outcome is unknown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Renewal,
+    Read,
+    Write,
+    Blocking,
+}
+
 /// A request, which can be sent to any server.
 #[derive(Debug)]
 pub(crate) struct Request<'a> {
@@ -67,17 +76,6 @@ impl<'a> Request<'a> {
     pub(crate) fn put(path: &'a str, body: Vec<u8>) -> Self {
         Self { method: Method::PUT, path, body: body.into() }
     }
-}
-
-/// An HTTP response.
-#[derive(Debug)]
-pub(crate) struct Answer {
-    pub(crate) status: StatusCode,
-    /// The `X-Consul-Index` of a read, or 0. A blocking query passes it to wait for a later change.
-    pub(crate) index: u64,
-    /// The server says that it omitted results that the token may not read. Not every server says so.
-    pub(crate) filtered: bool,
-    pub(crate) body: Bytes,
 }
 
 /// The settings that all connections and requests share.
@@ -169,13 +167,6 @@ impl Connector {
             scope => format!("/v1/{path}{mark}{scope}"),
         }
     }
-}
-
-pub(crate) fn token_header(login: &Login) -> Result<Option<HeaderValue>> {
-    let Some(token) = &login.password else { return Ok(None) };
-    let mut value = HeaderValue::from_str(token).map_err(|_| error::odd_token())?;
-    value.set_sensitive(true);
-    Ok(Some(value))
 }
 
 /// What an answer says about the token. Some versions refuse an unknown one with status 500, and `status/` takes any.

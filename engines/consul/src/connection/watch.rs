@@ -11,8 +11,9 @@ use leasehold_core::{Clock, Result};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
+use super::api::Api;
 use super::client::BLOCKING_MAX;
-use crate::wire::Api;
+use crate::wire::Entry;
 
 /// The most watches at a time; the other blocking queries are left to the sessions' listeners. A waiter without a watch polls its
 /// queue with each refresh, every second or two.
@@ -44,9 +45,8 @@ impl Until {
             }
             Self::LockChanged(key, session, taken) => {
                 let entry = api.news_of_key(key, index, WAIT).await?;
-                let same = |entry: crate::wire::Entry| {
-                    entry.session.as_deref() == Some(session) && entry.lock_index == *taken
-                };
+                let same =
+                    |entry: Entry| entry.session.as_deref() == Some(session) && entry.lock_index == *taken;
                 Ok((!entry.value.is_some_and(same), entry.index))
             }
         }

@@ -11,8 +11,8 @@ use leasehold_core::{Name, Result};
 use super::notify::Message;
 use super::notify::subscriptions::News;
 use super::plan::{Chosen, Plan, Planner};
+use super::state::{Inner, TRIES};
 use crate::error;
-use crate::store::{Inner, TRIES};
 use crate::wire::view::{Leaving, View, of_key};
 use crate::wire::{Entry, Op, TxnFailure, Why};
 

@@ -7,17 +7,7 @@ use hashbrown::{HashMap, HashSet};
 use leasehold_core::{Claim, ClaimId, Moment, Name};
 
 use super::plan::Successor;
-use super::sweep::Released;
-use crate::wire::view::{QueueKey, View, of_key};
-
-/// A claim that has been admitted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Admitted {
-    pub(crate) claim: ClaimId,
-    pub(crate) weight: u32,
-    pub(crate) capacity: u32,
-    pub(crate) token: u64,
-}
+use crate::wire::view::{Admitted, QueueKey, View, of_key};
 
 /// Where a claim was stored when this client last learned of it. It lets a removal skip reading the queue.
 #[derive(Debug, Clone)]
@@ -68,6 +58,40 @@ struct Session {
     claims: HashMap<ClaimId, LocalClaim>,
     slots: HashMap<Name, HashSet<u32>>,
     released: Released,
+}
+
+/// The most keys that are remembered between two sweeps. Beyond that, the next sweep reads all keys.
+const KEYS_MAX: usize = 100_000;
+
+/// What the next sweep of a session has to recheck.
+#[derive(Debug, Default)]
+pub(crate) struct Released {
+    /// The keys of the claims that have ended since the last checkpoint.
+    pub(crate) keys: HashSet<String>,
+    /// The index at which the checkpoint key was last written, or 0.
+    pub(crate) checkpoint: u64,
+    /// All keys under the prefix have to be read.
+    pub(crate) scan: bool,
+}
+
+impl Released {
+    pub(crate) fn add(&mut self, keys: impl IntoIterator<Item = String>) {
+        self.keys.extend(keys);
+        if self.keys.len() > KEYS_MAX {
+            (self.keys, self.scan) = (HashSet::new(), true);
+        }
+    }
+
+    /// Leaves only the checkpoint.
+    pub(crate) fn take(&mut self) -> Self {
+        std::mem::replace(self, Self { checkpoint: self.checkpoint, ..Self::default() })
+    }
+
+    pub(crate) fn put_back(&mut self, taken: Self) {
+        self.checkpoint = taken.checkpoint;
+        self.scan |= taken.scan;
+        self.add(taken.keys);
+    }
 }
 
 /// This client's claims, by session.

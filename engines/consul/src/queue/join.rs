@@ -10,15 +10,12 @@ use leasehold_core::kit::ordered::store::{LATE_MAX, SessionId};
 use leasehold_core::{Claim, ClaimId, ErrorKind, Name, Outcome, Result};
 
 use super::plan::Chosen;
+use super::state::{Inner, TRIES};
 use crate::connection::access::probe;
 use crate::error;
-use crate::schema::record::{RECORD_BYTES_MAX, Record};
-use crate::store::{Inner, TRIES};
+use crate::schema::record::{RECORD_BYTES_MAX, Record, record_too_large};
 use crate::wire::view::{Lock, View};
 use crate::wire::{Entry, LOCK_FLAGS, Op, TxnFailure, Why};
-
-/// How many claims enter at a time; enough to fill the batches.
-pub(crate) const ENTERS_MAX: usize = 128;
 
 /// What a claim does if the lock has no room for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,7 +80,7 @@ impl Inner {
         }
         let record = Record::of(claim, self.env.clock.wall_micros());
         if record.write().len() > RECORD_BYTES_MAX {
-            return Err(error::record_too_large());
+            return Err(record_too_large());
         }
         // A try that has just found room in `peek` need not read again.
         let mut has_room = !is_repeat && !record.is_exclusive();

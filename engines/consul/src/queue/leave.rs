@@ -15,11 +15,11 @@ use leasehold_core::{Claim, ErrorKind, Name, Result};
 use super::claims::Stored;
 use super::notify::subscriptions::News;
 use super::plan::{Chosen, Plan, Successor};
+use super::state::{Inner, TRIES};
 use crate::error;
 use crate::schema::record::Record;
-use crate::store::{Inner, TRIES};
 use crate::wire::view::{self, Leaving, Lock, QueueKey, View, fitting, key, of_key};
-use crate::wire::{Op, TxnFailure, Why};
+use crate::wire::{LOCK_FLAGS, Op, TxnFailure, Why};
 
 /// The result of one attempt to remove a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -119,6 +119,31 @@ impl Inner {
             }
         }
         Err(error::keeps_changing("lock"))
+    }
+
+    pub(crate) async fn revoke(&self, name: &Name, key: &Key) -> Result<()> {
+        for _ in 0..TRIES {
+            let view = self.read_view("unlock", name).await?;
+            let Some(position) = view.positions().into_iter().find(|position| position.key() == *key) else {
+                return Ok(());
+            };
+            if position.record.revoked {
+                return Ok(());
+            }
+            let record = Record { revoked: true, token: position.token, ..position.record.clone() };
+            let value = record.write();
+            let op = match (position.queue_key, &view.lock) {
+                (Some(queue_key), _) => Op::replace(&queue_key.key, queue_key.index, 0, &value),
+                (None, Some(lock)) => Op::replace(&self.keys.lock(name), lock.index, LOCK_FLAGS, &value),
+                (None, None) => unreachable!("a claim without a queue key owns the lock key"),
+            };
+            let plan = Plan { ops: vec![op], ..Plan::default() };
+            match self.apply("unlock", name, plan, Some(position.session)).await {
+                Ok(_) => return Ok(()),
+                Err(undone) => undone.error("unlock").map_or(Ok(()), Err)?,
+            }
+        }
+        Err(error::keeps_changing("unlock"))
     }
 
     /// Forgets a claim that has been removed.

@@ -6,4 +6,8 @@ pub(crate) mod leave;
 pub(crate) mod notify;
 pub(crate) mod plan;
 pub(crate) mod reacquire;
+pub(crate) mod read;
+pub(crate) mod session;
+pub(crate) mod state;
 pub(crate) mod sweep;
+pub(crate) mod wait;

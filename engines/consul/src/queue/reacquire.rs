@@ -12,7 +12,7 @@ use leasehold_core::Name;
 use leasehold_core::kit::ordered::store::SessionId;
 
 use super::plan::Chosen;
-use crate::store::{DELAY_PAUSE, Inner};
+use super::state::{DELAY_PAUSE, Inner};
 use crate::wire::{LOCK_FLAGS, OPS_MAX, Op, TxnFailure, Why};
 
 /// The polling interval if the lock-delay is zero.

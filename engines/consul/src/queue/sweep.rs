@@ -7,51 +7,76 @@
 
 use std::collections::BTreeSet;
 
-use hashbrown::HashSet;
+use hashbrown::{HashMap, HashSet};
 use leasehold_core::kit::ordered::Owned;
-use leasehold_core::{ErrorKind, Result};
+use leasehold_core::{ErrorKind, Result, Token};
 
-use super::claims::Suspect;
+use super::claims::{Released, Suspect};
+use super::state::Inner;
 use crate::schema::record::Record;
-use crate::store::Inner;
-use crate::wire::Op;
 use crate::wire::view::key;
-
-/// The most keys that are remembered between two sweeps. Beyond that, the next sweep reads all keys.
-const KEYS_MAX: usize = 100_000;
-
-/// What the next sweep of a session has to recheck.
-#[derive(Debug, Default)]
-pub(crate) struct Released {
-    /// The keys of the claims that have ended since the last checkpoint.
-    keys: HashSet<String>,
-    /// The index at which the checkpoint key was last written, or 0.
-    checkpoint: u64,
-    /// All keys under the prefix have to be read.
-    scan: bool,
-}
-
-impl Released {
-    fn add(&mut self, keys: impl IntoIterator<Item = String>) {
-        self.keys.extend(keys);
-        if self.keys.len() > KEYS_MAX {
-            (self.keys, self.scan) = (HashSet::new(), true);
-        }
-    }
-
-    /// Leaves only the checkpoint.
-    fn take(&mut self) -> Self {
-        std::mem::replace(self, Self { checkpoint: self.checkpoint, ..Self::default() })
-    }
-
-    fn put_back(&mut self, taken: Self) {
-        self.checkpoint = taken.checkpoint;
-        self.scan |= taken.scan;
-        self.add(taken.keys);
-    }
-}
+use crate::wire::{Entry, Op};
 
 impl Inner {
+    /// The stored claims of a session. It reads only the keys of claims that this client has sent, because no other client joins
+    /// with this session. Ended claims are included if a snapshot restore has brought them back.
+    pub(crate) async fn owned(&self, session: &str) -> Result<Vec<Owned>> {
+        let suspects = self.claims.suspects(session);
+        let mut keys: BTreeSet<String> = BTreeSet::new();
+        for suspect in &suspects {
+            keys.insert(self.keys.lock(&suspect.name));
+            keys.extend(suspect.slot.map(|slot| self.keys.queue_key(&suspect.name, session, slot)));
+            // A late request may have created a second key. Read the `put_back` key too, because it may be the older one.
+            keys.extend(suspect.doubt.map(|_| self.keys.put_back(&suspect.name, session, suspect.claim)));
+        }
+        let asked = self.env.now();
+        let mut entries = self.entries("look", keys.into_iter().collect()).await?;
+        // A claim that took the lock key ahead of the queue may have been moved to its `put_back` key by another client.
+        let missing = suspects.iter().filter(|suspect| self.found(&entries, session, suspect).is_empty());
+        let put_back = missing.map(|suspect| self.keys.put_back(&suspect.name, session, suspect.claim));
+        let put_back = put_back.collect();
+        entries.extend(self.entries("look", put_back).await?);
+        let mut owned = self.restored(session).await?;
+        for suspect in suspects {
+            let found = self.found(&entries, session, &suspect);
+            let Some(since) = found.iter().map(|(since, _)| *since).min() else {
+                if suspect.doubt.is_some_and(|until| until <= asked) {
+                    self.claims.end(session, suspect.claim, asked);
+                }
+                continue;
+            };
+            let (key, id) = (key(session, suspect.claim), suspect.claim);
+            // Only a request with an unknown outcome can have recreated the claim, so only then is the index reported.
+            let token = suspect.doubt.and(Token::new(since));
+            let revoked = found.iter().any(|(_, record)| record.revoked);
+            owned.push(Owned { name: suspect.name, key, id, token, revoked });
+        }
+        Ok(owned)
+    }
+
+    /// The copies of a claim among these entries, each with an index: the token for the lock key, and the creation index for a
+    /// queue key. An index above the granted token shows that the copy was created after the claim's admission.
+    fn found(
+        &self,
+        entries: &HashMap<String, Entry>,
+        session: &str,
+        suspect: &Suspect,
+    ) -> Vec<(u64, Record)> {
+        let Suspect { name, claim, slot, .. } = suspect;
+        let at = |key: String, since: fn(&Record, &Entry) -> u64| {
+            let entry = entries.get(&key).filter(|entry| entry.session.as_deref() == Some(session))?;
+            let record = Record::read(&entry.text()).filter(|record| record.claim == *claim)?;
+            Some((since(&record, entry), record))
+        };
+        let in_line: fn(&Record, &Entry) -> u64 = |_, entry| entry.create_index;
+        let records = [
+            at(self.keys.lock(name), |record, entry| record.token.unwrap_or(entry.modify_index)),
+            slot.and_then(|slot| at(self.keys.queue_key(name, session, slot), in_line)),
+            at(self.keys.put_back(name, session, *claim), in_line),
+        ];
+        records.into_iter().flatten().collect()
+    }
+
     /// Remembers every key that a claim may have had.
     pub(crate) fn note_release(&self, session: &str, ended: &Suspect) {
         let Suspect { name, claim, slot, early, .. } = ended;

@@ -4,7 +4,7 @@ use leasehold_core::engine::Durability;
 use leasehold_core::job::{Call, JobStore, Records};
 use leasehold_core::{Name, Query};
 
-use crate::store::Inner;
+use crate::queue::state::Inner;
 
 const OPERATION: &str = "job";
 /// The most records in a page, which bounds its memory.

@@ -4,7 +4,7 @@ use leasehold_core::engine::Swap;
 use leasehold_core::{Error, ErrorKind, Result};
 
 use crate::error;
-use crate::store::{Inner, TRIES};
+use crate::queue::state::{Inner, TRIES};
 use crate::wire::Op;
 
 impl Inner {

@@ -8,10 +8,7 @@ use leasehold_core::examine::respelled;
 use leasehold_core::url::decode;
 use leasehold_core::{ClaimId, Name};
 
-use crate::config::Config;
-
-/// The reserved path segment for a lock's queue keys, and for the notification keys under the prefix.
-pub(crate) const OURS: &str = ".leasehold";
+use crate::config::{Config, OURS};
 
 /// Builds the keys of one lock space.
 #[derive(Debug, Clone)]

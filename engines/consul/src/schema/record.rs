@@ -4,11 +4,20 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::{Claim, ClaimId, Meta};
+use leasehold_core::{Claim, ClaimId, Error, ErrorKind, Meta};
 use serde::{Deserialize, Deserializer, Serialize};
 
 /// The largest stored claim. A transaction writes up to 13 in base64, and Consul accepts 512 KB by default.
 pub(crate) const RECORD_BYTES_MAX: usize = 24 * 1024;
+
+/// A claim would not fit into the transactions that write it.
+pub(crate) fn record_too_large() -> Error {
+    let message = format!(
+        "a claim's owner and payload may take {} KB as JSON in Consul; use a shorter owner",
+        RECORD_BYTES_MAX / 1024
+    );
+    Error::new(ErrorKind::InvalidInput, "lock", message)
+}
 
 /// A stored claim: the value of the lock key if the claim owns that key, or else of its queue key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,7 +11,6 @@ use leasehold_core::kit::ordered::{Contender, Key, Queue};
 use leasehold_core::{ClaimId, Meta, Name, Token};
 
 use super::{Entry, LOCK_FLAGS};
-use crate::queue::claims::Admitted;
 use crate::schema::keys::Keys;
 use crate::schema::record::Record;
 
@@ -302,6 +301,15 @@ impl View {
         contenders.extend(self.positions().iter().map(contender));
         Queue { contenders, stamp }
     }
+}
+
+/// A claim that has been admitted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Admitted {
+    pub(crate) claim: ClaimId,
+    pub(crate) weight: u32,
+    pub(crate) capacity: u32,
+    pub(crate) token: u64,
 }
 
 /// A queue of just this admitted claim. The claims ahead of it no longer matter, because it fits with them.

@@ -1,5 +1,8 @@
 //! The connection forms: URLs and variables, and what they mean.
 
+use leasehold_core::Result;
+use leasehold_core::url::EngineUrl;
+
 use super::*;
 
 /// A file that exists. Parsing does not read it.

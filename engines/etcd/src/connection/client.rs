@@ -12,7 +12,7 @@ use tonic::Status;
 
 use super::member::{Member, Token};
 use super::transport::{self, Endpoint};
-use super::watch::{Watches, Watching};
+use super::watch::Watching;
 use crate::config::Config;
 use crate::error::{self, Recovery};
 use crate::schema::keys::Keys;
@@ -105,13 +105,13 @@ impl SharedConnection {
     /// Starts a watch on the current member.
     pub(crate) async fn watch(&self, what: WatchCreateRequest) -> Result<Watching> {
         let member = self.member().await?;
-        Ok(Watches::watch(&member, what))
+        Ok(member.watch_stream().add(what))
     }
 
     /// Starts a watch for future events. Also returns the revision after which it reports every event.
     pub(crate) async fn watch_from_now(&self, what: WatchCreateRequest) -> Option<(Watching, u64)> {
         let member = self.member().await.ok()?;
-        Watches::watch_from_now(&member, what).await
+        member.watch_stream().watch_from_now(&what).await
     }
 
     pub(crate) fn latest_revision(&self) -> u64 {

@@ -2,11 +2,11 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use futures_util::{Stream, StreamExt, stream};
 use leasehold_core::credentials::Login;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -15,7 +15,7 @@ use tonic_prost::ProstCodec;
 
 use super::http2::Connection;
 use super::transport::Endpoint;
-use super::watch::Watches;
+use super::watch::{Shared, Watches};
 use crate::wire::messages::{AuthenticateRequest, Call};
 
 /// The largest reply to decode. The key list of a session with many locks exceeds tonic's default.
@@ -149,6 +149,17 @@ impl Member {
             let codec = ProstCodec::<C, C::Answer>::default();
             Ok(grpc.streaming(requests, PathAndQuery::from_static(C::PATH), codec).await?.into_inner())
         }
+    }
+
+    /// Returns the member's watch stream, and opens one if it is missing or closed.
+    pub(crate) fn watch_stream(&self) -> Arc<Shared> {
+        let mut watches = self.watches();
+        let open = watches.take().filter(Watches::is_open).unwrap_or_else(|| {
+            let (requests, mut sent) = mpsc::unbounded_channel();
+            // The task must not own the member, because dropping the member is what aborts the task.
+            Watches::spawn(requests, self.stream(stream::poll_fn(move |cx| sent.poll_recv(cx))))
+        });
+        Arc::clone(&watches.insert(open).shared)
     }
 
     pub(crate) fn watches(&self) -> MutexGuard<'_, Option<Watches>> {

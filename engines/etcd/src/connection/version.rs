@@ -11,12 +11,8 @@ pub(crate) fn check(version: &str) -> Finding {
     if parts(version).is_none() {
         let message =
             format!("cannot tell from the version `{version}` whether a stalled leader revokes valid leases");
-        return Finding::new(
-            "version",
-            Severity::Unknown,
-            message,
-            "check that it is 3.4.31, 3.5.13, 3.6 or later",
-        );
+        let remedy = "check that it is 3.4.31, 3.5.13, 3.6 or later";
+        return Finding::new("version", Severity::Unknown, message, remedy);
     }
     if is_fixed(version) {
         return Finding::fine(

@@ -2,12 +2,11 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use futures_util::stream;
 use hashbrown::HashMap;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+use tonic::{Status, Streaming};
 
-use super::member::Member;
 use crate::wire::messages::{
     Watch, WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse, revision,
 };
@@ -26,12 +25,13 @@ pub(crate) enum WatchEvent {
 /// A stream of watches. It ends when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Watches {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     task: JoinHandle<()>,
 }
 
+/// The watches of one stream. Their receivers and the stream's task share this state.
 #[derive(Debug)]
-struct Shared {
+pub(crate) struct Shared {
     table: Mutex<Table>,
     requests: mpsc::UnboundedSender<WatchRequest>,
 }
@@ -68,33 +68,13 @@ impl Watching {
 }
 
 impl Watches {
-    pub(crate) fn watch(member: &Member, what: WatchCreateRequest) -> Watching {
-        Self::stream(member).add(what)
-    }
-
-    /// Starts a watch for future events, and returns the revision after which it reports all of them. `None` if the
-    /// server refuses it or the stream fails.
-    pub(crate) fn watch_from_now(
-        member: &Member,
-        what: WatchCreateRequest,
-    ) -> impl Future<Output = Option<(Watching, u64)>> + Send + use<> {
-        let stream = Self::stream(member);
-        async move { stream.watch_from_now(&what).await }
-    }
-
-    /// Returns the member's watch stream, and opens one if it is missing or closed.
-    fn stream(member: &Member) -> Arc<Shared> {
-        let mut watches = member.watches();
-        let open = watches.take().filter(|watches| !watches.shared.table().closed);
-        Arc::clone(&watches.insert(open.unwrap_or_else(|| Self::open(member))).shared)
-    }
-
-    fn open(member: &Member) -> Self {
-        let (requests, mut sent) = mpsc::unbounded_channel();
+    /// Spawns the task that routes a stream's responses to its watchers. `requests` feeds that stream.
+    pub(crate) fn spawn(
+        requests: mpsc::UnboundedSender<WatchRequest>,
+        answers: impl Future<Output = Result<Streaming<WatchResponse>, Status>> + Send + 'static,
+    ) -> Self {
         let shared = Arc::new(Shared { table: Mutex::default(), requests });
         let end = CloseOnDrop(Arc::clone(&shared));
-        // The task must not own the member, because dropping the member is what aborts the task.
-        let answers = member.stream(stream::poll_fn(move |cx| sent.poll_recv(cx)));
         let task = tokio::spawn(async move {
             let Ok(mut answers) = answers.await else { return };
             while let Ok(Some(answer)) = answers.message().await
@@ -102,6 +82,10 @@ impl Watches {
             {}
         });
         Self { shared, task }
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        !self.shared.table().closed
     }
 }
 
@@ -126,7 +110,8 @@ impl Shared {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn add(self: &Arc<Self>, what: WatchCreateRequest) -> Watching {
+    /// Starts a watch.
+    pub(crate) fn add(self: &Arc<Self>, what: WatchCreateRequest) -> Watching {
         let (sender, events) = mpsc::unbounded_channel();
         let mut table = self.table();
         let watch_id = table.next;
@@ -145,7 +130,10 @@ impl Shared {
     /// etcd reads a new watch's start revision and registers the watch in two steps. A write in between leaves it
     /// unsynced, and etcd serves such watches only every 100 ms. To detect that, a second watch is created right after
     /// the first. If both report the same revision, nothing was written before the first was registered.
-    async fn watch_from_now(self: &Arc<Self>, what: &WatchCreateRequest) -> Option<(Watching, u64)> {
+    pub(crate) async fn watch_from_now(
+        self: &Arc<Self>,
+        what: &WatchCreateRequest,
+    ) -> Option<(Watching, u64)> {
         let mut tries = 0;
         loop {
             let (mut watching, mut next) = (self.add(what.clone()), self.add(what.clone()));

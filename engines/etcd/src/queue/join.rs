@@ -5,16 +5,12 @@ use leasehold_core::{Claim, Error, ErrorKind, Name, Outcome, Result};
 
 use super::batch::{Done, Item};
 use super::claims::LONG_QUEUE;
+use super::state::{Inner, SessionState, is_exclusive};
 use crate::error;
 use crate::schema::keys::contender_id;
-use crate::store::{Inner, SessionState};
+use crate::schema::record::Record;
 use crate::wire::messages::{KeyValue, RangeRequest, revision};
-use crate::wire::{self, Record};
-
-/// Whether the claim takes the whole lock, so that any other key blocks it.
-pub(crate) fn is_exclusive(claim: &Claim) -> bool {
-    claim.weight == claim.capacity
-}
+use crate::wire::{self, view};
 
 /// How many keys of a queue a claim reads, where 0 means all. An exclusive claim needs only one end of a long queue.
 fn keys_to_read(claim: &Claim) -> i64 {
@@ -77,7 +73,7 @@ impl Inner {
             failed(true);
             return self.queue(&claim.name, &kvs, at);
         }
-        let contenders = match wire::contenders(&claim.name, &lock, &kvs) {
+        let contenders = match view::contenders(&claim.name, &lock, &kvs) {
             Ok(contenders) => contenders,
             Err(error) => {
                 // A key under the lock's prefix is not a lock entry, so fail the join and delete this claim's own key.
@@ -94,7 +90,7 @@ impl Inner {
         })?;
         self.claims.record_created(&key, claim.id, kvs[own].create_revision);
         self.claims.observe(unread, &kvs);
-        Ok(Queue { contenders: wire::unread(unread).into_iter().chain(contenders).collect(), stamp: at })
+        Ok(Queue { contenders: view::unread(unread).into_iter().chain(contenders).collect(), stamp: at })
     }
 
     /// Reads the whole queue and its revision after a join. Fails with an unknown outcome if `key` is not in it.

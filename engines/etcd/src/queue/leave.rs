@@ -8,12 +8,12 @@ use leasehold_core::kit::ordered::store::{Key, Queue};
 use leasehold_core::{Claim, ClaimId, ErrorKind, Name, Result};
 
 use super::batch::{Done, Item};
-use super::join::is_exclusive;
+use super::state::{Inner, is_exclusive};
 use crate::error;
 use crate::schema::keys::split_id;
-use crate::store::Inner;
+use crate::schema::record::Record;
 use crate::wire::messages::{KeyValue, RangeRequest, revision};
-use crate::wire::{self, Record};
+use crate::wire::{self, view};
 
 impl Inner {
     /// Deletes a waiter's key if the waiter is still blocked, and returns `None`. Otherwise returns the queue. The
@@ -110,7 +110,7 @@ impl Inner {
     async fn find(&self, name: &Name, contender: &Key, key: &str) -> Result<Option<KeyValue>> {
         let found = self.connection.call("unlock", wire::one(key)).await?.kvs;
         // A key that another program has overwritten is no longer a contender, and is left alone.
-        let decoded = wire::contenders(name, &self.connection.keys.lock(name), &found).unwrap_or_default();
+        let decoded = view::contenders(name, &self.connection.keys.lock(name), &found).unwrap_or_default();
         Ok(found.into_iter().zip(decoded).find(|(_, decoded)| decoded.key == *contender).map(|(kv, _)| kv))
     }
 

@@ -2,4 +2,8 @@ pub(crate) mod batch;
 pub(crate) mod claims;
 pub(crate) mod join;
 pub(crate) mod leave;
+pub(crate) mod read;
+pub(crate) mod session;
+pub(crate) mod state;
+pub(crate) mod sweep;
 pub(crate) mod wait;

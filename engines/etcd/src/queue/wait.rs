@@ -6,9 +6,9 @@ use hashbrown::HashSet;
 use leasehold_core::kit::ordered::store::Key;
 use leasehold_core::{ClaimId, Name};
 
+use super::state::{Inner, WATCH_RETRY_DELAY};
 use crate::connection::watch::WatchEvent;
 use crate::schema::keys::split_id;
-use crate::store::{Inner, WATCH_RETRY_DELAY};
 use crate::wire;
 use crate::wire::messages::{KeyValue, RangeRequest, WatchCreateRequest};
 

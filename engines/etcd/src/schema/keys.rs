@@ -8,8 +8,7 @@ use leasehold_core::examine::{exclusion_at_risk, respelled};
 use leasehold_core::kit::ordered::Key;
 use leasehold_core::{ClaimId, Name};
 
-/// The key prefix if the URL has no `prefix` option.
-pub(crate) const PREFIX_DEFAULT: &str = "lock/";
+use crate::config::PREFIX_DEFAULT;
 
 /// Takes the place of the lock name in session keys. No name collides with it, because `%` in a name is escaped.
 const SESSIONS: &str = "%session";

@@ -4,20 +4,13 @@
 //! a delayed or repeated transaction harmless to a later claim that reuses the key.
 
 pub(crate) mod messages;
-
-use std::sync::Arc;
-use std::time::Duration;
-
-use leasehold_core::claim::{CAPACITY_MAX, Claim, ClaimId, Meta};
-use leasehold_core::kit::ordered::store::Contender;
-use leasehold_core::{Error, ErrorKind, Name, Result, Token};
-use serde::{Deserialize, Serialize};
+pub(crate) mod view;
 
 use self::messages::{
-    Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse, Request, RequestOp,
-    Response, Target, TxnRequest, TxnResponse,
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, Request, RequestOp, Response,
+    Target, TxnRequest, TxnResponse,
 };
-use crate::schema::keys::{KeyKind, Span, contender_id};
+use crate::schema::keys::Span;
 
 const ASCENDING: i32 = 1;
 const DESCENDING: i32 = 2;
@@ -28,50 +21,6 @@ const LESS: i32 = 2;
 const CREATE_REVISION: i32 = 1;
 const CHANGE_REVISION: i32 = 2;
 const VALUE: i32 = 3;
-
-/// The JSON value of a contender's key.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Record {
-    weight: u32,
-    pub(crate) capacity: u32,
-    ttl_ms: u64,
-    since_us: u64,
-    owner: Arc<str>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    payload: Option<Arc<str>>,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) revoked: bool,
-    /// The claim's id, if the key is reused and therefore named after an earlier claim.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    claim: Option<String>,
-}
-
-impl Record {
-    pub(crate) fn of(claim: &Claim, reused_by: Option<ClaimId>, session: Duration, now_us: u64) -> Self {
-        Self {
-            weight: claim.weight,
-            capacity: claim.capacity,
-            ttl_ms: u64::try_from(session.as_millis()).unwrap_or(u64::MAX),
-            since_us: now_us,
-            owner: Arc::clone(&claim.meta.owner),
-            payload: claim.meta.payload.clone(),
-            revoked: false,
-            claim: reused_by.map(|claim| claim.to_string()),
-        }
-    }
-
-    pub(crate) fn read(value: &[u8]) -> Option<Self> {
-        serde_json::from_slice(value).ok()
-    }
-
-    pub(crate) fn reused_by(&self) -> Option<ClaimId> {
-        self.claim.as_deref()?.parse().ok()
-    }
-
-    pub(crate) fn write(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("numbers and texts make JSON")
-    }
-}
 
 /// Reads a whole queue, head first.
 pub(crate) fn queue(span: Span) -> RangeRequest {
@@ -104,11 +53,7 @@ pub(crate) fn op(request: Request) -> RequestOp {
 pub(crate) fn enter(key: &str, value: Vec<u8>, lease: i64, span: Span, limit: i64) -> TxnRequest {
     let tail = RangeRequest { sort_order: DESCENDING, limit, ..queue(span) };
     let put = PutRequest { key: key.into(), value, lease, ..PutRequest::default() };
-    TxnRequest {
-        compare: vec![created_at(key, 0)],
-        success: vec![op(Request::Put(put)), op(Request::Range(tail))],
-        failure: Vec::new(),
-    }
+    only_if(created_at(key, 0), vec![op(Request::Put(put)), op(Request::Range(tail))])
 }
 
 /// Puts a contender if the queue is empty, and reads the whole queue backwards in either case.
@@ -188,32 +133,23 @@ pub(crate) fn several(keys: &[&str]) -> TxnRequest {
 
 /// Deletes a contender, and notifies its session.
 pub(crate) fn evict(key: &str, created: i64, notification: &str, lease: i64) -> TxnRequest {
-    TxnRequest {
-        compare: vec![created_at(key, created)],
-        success: vec![op(Request::Delete(delete(key))), notify(notification, lease)],
-        failure: Vec::new(),
-    }
+    only_if(created_at(key, created), vec![op(Request::Delete(delete(key))), notify(notification, lease)])
 }
 
 /// Replaces a contender's value if it was last modified at the revision `modified`, and notifies its session. The key
 /// keeps its lease and create revision, and so its position and token.
 pub(crate) fn change(key: &str, modified: i64, value: Vec<u8>, notification: &str, lease: i64) -> TxnRequest {
     let put = PutRequest { key: key.into(), value, ignore_lease: true, ..PutRequest::default() };
-    TxnRequest {
-        compare: vec![compare(key, CHANGE_REVISION, Target::Changed(modified))],
-        success: vec![op(Request::Put(put)), notify(notification, lease)],
-        failure: Vec::new(),
-    }
+    only_if(
+        compare(key, CHANGE_REVISION, Target::Changed(modified)),
+        vec![op(Request::Put(put)), notify(notification, lease)],
+    )
 }
 
 /// Rewrites a contender's key with the same value, which triggers the watches on it.
 pub(crate) fn touch(key: &str, created: i64) -> TxnRequest {
     let put = PutRequest { key: key.into(), ignore_value: true, ignore_lease: true, ..PutRequest::default() };
-    TxnRequest {
-        compare: vec![created_at(key, created)],
-        success: vec![op(Request::Put(put))],
-        failure: Vec::new(),
-    }
+    only_if(created_at(key, created), vec![op(Request::Put(put))])
 }
 
 /// Writes or deletes a key that has the expected value, and otherwise reads it. Comparing the value of a missing key
@@ -234,6 +170,11 @@ pub(crate) fn swap(key: &str, expected: Option<&str>, new: Option<&str>) -> TxnR
         success: vec![op(change)],
         failure: vec![op(Request::Range(one(key)))],
     }
+}
+
+/// A transaction that runs the operations `success` if the condition holds, and otherwise does nothing.
+fn only_if(condition: Compare, success: Vec<RequestOp>) -> TxnRequest {
+    TxnRequest { compare: vec![condition], success, failure: Vec::new() }
 }
 
 fn notify(notification: &str, lease: i64) -> RequestOp {
@@ -261,95 +202,4 @@ pub(crate) fn last_read(txn: TxnResponse) -> Option<RangeResponse> {
         Response::Txn(nested) => last_read(nested),
         Response::Put(_) | Response::Delete(_) => None,
     }
-}
-
-/// Decodes the keys under a lock's prefix, `start`. An unrecognized key is an error, because skipping it could overlook
-/// a holder.
-pub(crate) fn contenders(name: &Name, start: &str, kvs: &[KeyValue]) -> Result<Vec<Contender>> {
-    kvs.iter().map(|kv| contender(start, kv).ok_or_else(|| not_a_lock_entry(name, start, kv))).collect()
-}
-
-/// Like [`contenders`], for inspection. An unrecognized key is listed as a foreign contender, because an error would
-/// hide the valid contenders. If none are valid, the error is returned.
-pub(crate) fn inspected(name: &Name, start: &str, kvs: &[KeyValue]) -> Result<Vec<Contender>> {
-    if kvs.iter().all(|kv| contender(start, kv).is_none()) {
-        return contenders(name, start, kvs);
-    }
-    let unrelated = |kv: &KeyValue| {
-        let key = String::from_utf8_lossy(&kv.key);
-        let owner = format!("key `{key}`, which is not a lock entry ({})", defect(start, kv));
-        foreign(&key, None, owner)
-    };
-    Ok(kvs.iter().map(|kv| contender(start, kv).unwrap_or_else(|| unrelated(kv))).collect())
-}
-
-/// Placeholders for contenders that were counted but not read. They count as exclusive, so they block all behind them.
-pub(crate) fn unread(count: usize) -> Vec<Contender> {
-    if count == 0 { Vec::new() } else { vec![foreign("", None, String::new()); count] }
-}
-
-/// A contender of unknown weight, such as a foreign client's. It counts as exclusive.
-fn foreign(key: &str, token: Option<Token>, owner: String) -> Contender {
-    Contender {
-        key: key.into(),
-        id: None,
-        capacity: CAPACITY_MAX,
-        weight: CAPACITY_MAX,
-        token,
-        ttl: None,
-        since: None,
-        revoked: false,
-        meta: Meta { owner: owner.into(), payload: None },
-    }
-}
-
-/// Parses a key under the lock prefix `start`. `None` unless its name contains the id of the lease that it is attached
-/// to.
-fn key_of<'a>(start: &str, kv: &'a KeyValue) -> Option<(&'a str, KeyKind)> {
-    let key = std::str::from_utf8(&kv.key).ok()?;
-    let kind = KeyKind::read(key.strip_prefix(start)?)?;
-    (kind.lease() == kv.lease).then_some((key, kind))
-}
-
-fn contender(start: &str, kv: &KeyValue) -> Option<Contender> {
-    let (key, kind) = key_of(start, kv)?;
-    let token = Some(Token::new(u64::try_from(kv.create_revision).ok()?)?);
-    let KeyKind::Claim(_, first) = kind else {
-        return Some(foreign(key, token, format!("another client (key `{key}`)")));
-    };
-    let record = Record::read(&kv.value)?;
-    let reused_by = record.reused_by();
-    Some(Contender {
-        key: contender_id(key, reused_by),
-        id: Some(reused_by.unwrap_or(first)),
-        capacity: record.capacity,
-        weight: record.weight,
-        token,
-        ttl: Some(Duration::from_millis(record.ttl_ms)),
-        since: Some(record.since_us),
-        revoked: record.revoked,
-        meta: Meta { owner: record.owner, payload: record.payload },
-    })
-}
-
-/// Why a key is not a contender.
-fn defect(start: &str, kv: &KeyValue) -> &'static str {
-    match key_of(start, kv) {
-        _ if kv.lease == 0 => "it has no lease",
-        None => "it is not named after its lease",
-        Some(_) => "its value is not a claim's record",
-    }
-}
-
-fn not_a_lock_entry(name: &Name, start: &str, kv: &KeyValue) -> Error {
-    let key = String::from_utf8_lossy(&kv.key);
-    let why = defect(start, kv);
-    Error::new(
-        ErrorKind::Refused,
-        "lock",
-        format!(
-            "key `{key}` is under the prefix of lock `{name}` but is not a lock entry ({why}), and was left unchanged; \
-             choose another lock name, or another `prefix` in the engine URL"
-        ),
-    )
 }

@@ -12,7 +12,8 @@ use leasehold_core::kit::batcher::{Batcher, Submitted};
 use tokio::runtime::Handle;
 
 use self::overflow::{BATCHERS, Overflow};
-use crate::wire::{Api, Entry, OPS_MAX, Op, TxnFailure, Why};
+use crate::connection::api::Api;
+use crate::wire::{Entry, OPS_MAX, Op, TxnFailure, Why};
 
 /// The most operations of an item that is batched; a larger one is sent alone.
 const ITEM_MAX: usize = 8;

@@ -16,10 +16,11 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use self::subscriptions::{News, Waiters};
+use crate::connection::api::Api;
 use crate::queue::claims::LocalClaims;
 use crate::queue::plan::{Plan, Successor};
 use crate::schema::keys::Keys;
-use crate::wire::{Api, Entry, Op, TxnFailure, Why};
+use crate::wire::{Entry, Op, Why};
 
 /// How long a query blocks. Consul adds up to a sixteenth, and some proxies and releases of Consul 1.22 end a request after 30 s.
 const WAIT: Duration = Duration::from_secs(25);
@@ -143,7 +144,6 @@ impl Listener {
                 (entry, index)
             })),
             Err(undone) if undone.is(&Why::NoSession) => Err(crate::error::lost("watch")),
-            Err(TxnFailure::Failed(error)) => Err(error),
             Err(undone) => Err(undone.any_error("watch")),
         }
     }
