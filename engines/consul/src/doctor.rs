@@ -1,4 +1,5 @@
-//! `examine`: asks each address of the URL for its cluster, and checks the servers, the token and other clients' prefixes.
+//! The checks of `leasehold doctor`: whether all addresses of the URL belong to one cluster, and the servers' health,
+//! the token's permissions and other clients' prefixes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,7 +24,7 @@ use crate::queue::state::Inner;
 
 const OPERATION: &str = "examine";
 /// How long a new session may take to create its notification key.
-const SETTLE: Duration = Duration::from_secs(1);
+const KEY_CREATION_WAIT: Duration = Duration::from_secs(1);
 
 impl Inner {
     pub(crate) async fn examine(&self) -> Result<Vec<Finding>> {
@@ -48,17 +49,19 @@ impl Inner {
         Ok(findings)
     }
 
-    /// `null` if the reply is not JSON, as that of a denied request.
+    /// Reads a JSON endpoint. Returns `null` if the reply is not JSON, for example because the request was denied.
     async fn get(&self, path: &str) -> Result<Value> {
-        let answer = self.api.ask(OPERATION, Kind::Read, Request::get(path)).await?;
+        let answer = self.api.call(OPERATION, Kind::Read, Request::get(path)).await?;
         Ok(serde_json::from_slice(&answer.body).unwrap_or_default())
     }
 
-    /// Whether each address can serve, and all have Raft peers in common.
+    /// Checks that each address can serve, and that all addresses belong to one cluster, which they do if they have
+    /// Raft peers in common.
     async fn check_addresses(&self) -> Vec<Finding> {
         let (servers, mut findings, mut clusters) = (&self.config.servers, Vec::new(), Vec::new());
         for server in servers {
-            // A slow lookup is reported to the task that takes its answer, and the pool resolves in a task of its own.
+            // Call the resolver from this task too. A slow DNS lookup is reported only to the task that receives its
+            // result, and the pool resolves names in a task of its own.
             resolve(&server.host, server.port).now_or_never();
         }
         for (server, peers) in
@@ -92,12 +95,12 @@ impl Inner {
         findings
     }
 
-    /// Fails if this address knows no leader.
+    /// The Raft peers according to one address. Fails if that address knows no leader.
     async fn peers_of(&self, server: &Address) -> Result<BTreeSet<String>> {
         let config = Config { servers: vec![server.clone()], ..self.config.clone() };
         let http = Http::new(&config, self.env.clone())?;
         let peers = api::peers(OPERATION, &http, &config).await?;
-        match http.ask(Kind::Read, Request::get("status/leader")).await {
+        match http.call(Kind::Read, Request::get("status/leader")).await {
             Ok(answer) if answer.body.trim_ascii() == b"\"\"" => Err(error::no_leader(OPERATION)),
             _ => Ok(peers.into_iter().collect()),
         }
@@ -118,8 +121,11 @@ impl Inner {
             return Ok(Finding::fine(CHECK, "ACLs are disabled, so every client may lock"));
         }
         if answer.status != StatusCode::OK || !self.api.has_token {
-            let why =
-                if self.api.has_token { error::said(&answer) } else { "the client has no token".to_owned() };
+            let why = if self.api.has_token {
+                error::body_text(&answer)
+            } else {
+                "the client has no token".to_owned()
+            };
             let message = format!("cannot check the permissions ({why})");
             return Ok(Finding::new(
                 CHECK,
@@ -149,7 +155,8 @@ impl Inner {
         })
     }
 
-    /// Without `dc=`, the same URL means other locks in each datacenter.
+    /// Warns if there are several datacenters and the URL has no `dc=`, because the same URL then refers to different
+    /// locks in each datacenter.
     async fn check_datacenters(&self) -> Result<Option<Finding>> {
         const REMEDY: &str = "set `dc=` in the engine URL of all clients";
         if self.config.dc.is_some() {
@@ -168,7 +175,9 @@ impl Inner {
         }))
     }
 
-    /// Every session of leasehold has a notification key under its prefix. Going by sessions avoids a scan of all keys.
+    /// Looks for clients that use another prefix. Every leasehold session has a notification key under its client's
+    /// prefix, so a session without a key under this prefix belongs to such a client. Starting from the sessions avoids
+    /// a scan of all keys.
     async fn check_prefixes(&self) -> Result<Finding> {
         const CHECK: &str = "lock-space";
         let prefix = &self.config.prefix;
@@ -186,7 +195,7 @@ impl Inner {
             others => others?,
         };
         if !others.is_empty() {
-            self.env.clock.sleep_until(self.env.now() + SETTLE).await;
+            self.env.clock.sleep_until(self.env.now() + KEY_CREATION_WAIT).await;
             others = &others & &self.sessions_without_key().await?;
         }
         let Some(session) = others.first() else {

@@ -1,4 +1,4 @@
-//! The engine: Consul as a store, and what it guarantees.
+//! The public engine: how it connects, and what it guarantees.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -27,7 +27,7 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     info.wakeups = Wakeups::Push;
     info.ttl_min = Duration::from_secs(10);
     info.ttl_max = Duration::from_secs(24 * 3600);
-    // Each TTL is a session of its own.
+    // Each distinct TTL needs its own session, so TTLs are rounded to whole seconds.
     info.ttl_step = Duration::from_secs(1);
     info.batch_max = 1000;
     info.shared = true;
@@ -74,9 +74,9 @@ pub async fn open(mut config: Config, env: Env) -> Result<Consul> {
 async fn connect(mut config: Config, env: Env, check_token: bool) -> Result<Consul> {
     let http = Http::new(&config, env.clone())?;
     let peers = api::peers("connect", &http, &config).await?;
-    // Any other failure is left to the first request for a lock.
-    if check_token && let Ok(answer) = http.ask(Kind::Read, Request::get("acl/token/self")).await {
-        if error::is_unknown_token(&error::said(&answer)) {
+    // Only an unknown token fails here. Any other failure is reported by the first request for a lock.
+    if check_token && let Ok(answer) = http.call(Kind::Read, Request::get("acl/token/self")).await {
+        if error::is_unknown_token(&error::body_text(&answer)) {
             return Err(error::refused("connect", &answer));
         }
         config.warnings.extend(namespace_warning(&answer.body).filter(|_| config.ns.is_none()));
@@ -89,7 +89,8 @@ async fn connect(mut config: Config, env: Env, check_token: bool) -> Result<Cons
     Ok(Ordered::new(Kv(Inner::new(&config, info, http, env.clone())), env))
 }
 
-/// Consul Enterprise takes the namespace from the token, so a token from the environment can move the locks of a URL.
+/// Warns if the token belongs to a namespace. Consul Enterprise takes the namespace from the token, so a token from the
+/// environment can make the same URL refer to different locks.
 fn namespace_warning(token: &[u8]) -> Option<String> {
     let token: Value = serde_json::from_slice(token).ok()?;
     let namespace = token["Namespace"].as_str().filter(|namespace| !matches!(*namespace, "" | "default"))?;
@@ -102,7 +103,7 @@ fn namespace_warning(token: &[u8]) -> Option<String> {
 /// Lowers the guarantees to those of a single server.
 async fn single_server(info: &mut EngineInfo, http: &Http, dc: Option<&str>) {
     info.tokens_rise = TokensRise::WithData;
-    let agent = http.ask(Kind::Read, Request::get("agent/self")).await;
+    let agent = http.call(Kind::Read, Request::get("agent/self")).await;
     let agent = agent.ok().and_then(|answer| serde_json::from_slice::<Value>(&answer.body).ok());
     let (durability, finding) = checks::single_server(agent.and_then(|agent| checks::dev_mode(&agent, dc)));
     info.durability = durability;
@@ -113,7 +114,7 @@ async fn single_server(info: &mut EngineInfo, http: &Http, dc: Option<&str>) {
 mod tests {
     use super::*;
 
-    /// Only Consul Enterprise has namespaces, so no test server can show this.
+    /// Only Consul Enterprise has namespaces, so this cannot be tested against a test server.
     #[test]
     fn a_token_of_another_namespace_causes_a_warning() {
         assert!(namespace_warning(br#"{"Namespace":"team"}"#).unwrap().contains("`team`"));

@@ -1,4 +1,4 @@
-//! Queries that read many keys: the names of locks, and the claims that a session owns.
+//! Lists the names of the locks that are in use.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,8 @@ impl Inner {
     /// The names of the locks in use, in byte order.
     pub(crate) async fn names(&self, prefix: &str, after: Option<&Name>, limit: usize) -> Result<Vec<Name>> {
         let keys = self.all_keys(&self.keys, prefix).await?;
-        // True if the lock has a queue key, and so is in use. Otherwise its lock key must be read.
+        // The value is true if the lock has a queue key, which proves that it is in use. Otherwise its lock key must be
+        // read to find out.
         let mut candidates: BTreeMap<Name, bool> = BTreeMap::new();
         for found in keys {
             let Some(name) = self.keys.name(&found) else { continue };
@@ -22,14 +23,14 @@ impl Inner {
         let mut names = Vec::new();
         let mut candidates = candidates.into_iter().peekable();
         while names.len() < limit && candidates.peek().is_some() {
-            let some: Vec<_> = candidates.by_ref().take(OPS_MAX).collect();
+            let chunk: Vec<_> = candidates.by_ref().take(OPS_MAX).collect();
             let unsure =
-                some.iter().filter(|(_, sure)| !sure).map(|(name, _)| self.keys.lock(name)).collect();
+                chunk.iter().filter(|(_, sure)| !sure).map(|(name, _)| self.keys.lock(name)).collect();
             let locks = self.entries("look", unsure).await?;
             let held = |name: &Name| {
                 locks.get(&self.keys.lock(name)).is_some_and(|l| l.session.is_some() && l.flags == LOCK_FLAGS)
             };
-            names.extend(some.into_iter().filter(|(name, sure)| *sure || held(name)).map(|(name, _)| name));
+            names.extend(chunk.into_iter().filter(|(name, sure)| *sure || held(name)).map(|(name, _)| name));
         }
         names.truncate(limit);
         Ok(names)

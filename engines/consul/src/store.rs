@@ -1,4 +1,4 @@
-//! Consul as a store of sessions and queues.
+//! Implements [`Store`] for Consul. The methods mostly forward to the operations in `queue`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -67,7 +67,8 @@ impl Store for Kv {
         Box::pin(async move { inner.enter(&session, &claim, IfBusy::Refuse).await })
     }
 
-    /// An admission changes the waiter's own key, so the removal depends on that key and not on the blockers.
+    /// Ignores the blockers. An admission changes the waiter's own key, so it is enough to make the removal conditional
+    /// on that key.
     fn withdraw(
         &self,
         session: &SessionId,
@@ -87,7 +88,7 @@ impl Store for Kv {
     fn line_up_to(&self, session: &SessionId, claim: &ClaimRef) -> Work<Result<Queue>> {
         match self.0.claims.admitted(session, claim.id) {
             Some(admitted) => {
-                let queue = view::of_admitted(view::key(session, claim.id), &admitted);
+                let queue = view::admitted_queue(view::key(session, claim.id), &admitted);
                 Box::pin(std::future::ready(Ok(queue)))
             }
             None => self.line(&claim.name),
@@ -117,7 +118,8 @@ impl Store for Kv {
         Box::pin(async move { inner.gone(&name, &key, &own, stamp).await })
     }
 
-    /// A permit need not follow the waiter ahead of it, because the client that makes room admits it.
+    /// A waiting permit need not watch for the grant of the waiter ahead of it, because the client that makes room
+    /// admits the permit directly.
     fn moved(&self, name: &Name, key: &Key, own: &Key, stamp: u64) -> Work<()> {
         self.gone(name, key, own, stamp)
     }
@@ -138,7 +140,7 @@ impl Store for Kv {
 
     fn upset(&self, session: &SessionId) -> Work<()> {
         let mut status = self.0.status(session);
-        // Changes count from this call, not from the first poll.
+        // Count changes from this call on, not from when the future is first polled.
         if let Some(status) = &mut status {
             status.mark_unchanged();
         }

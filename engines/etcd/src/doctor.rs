@@ -1,5 +1,5 @@
-//! `examine`: asks each member of the URL for its state, and checks the history, the user's rights and other clients'
-//! prefixes.
+//! The checks of `leasehold doctor`: the state of each member of the URL, the compaction of history, the user's
+//! permissions and other clients' prefixes.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -172,11 +172,11 @@ impl SharedConnection {
         const CHECK: &str = "lock-space";
         let (own, leases) = (&self.config.prefix, self.call(OPERATION, LeaseLeasesRequest {}).await?.leases);
         let sample = &leases[..leases.len().min(LEASES_MAX)];
-        for some in sample.chunks(16) {
-            let asks = some
+        for chunk in sample.chunks(16) {
+            let requests = chunk
                 .iter()
                 .map(|lease| self.call(OPERATION, LeaseTimeToLiveRequest { id: lease.id, keys: true }));
-            let keys = try_join_all(asks).await?.into_iter().flat_map(|answer| answer.keys);
+            let keys = try_join_all(requests).await?.into_iter().flat_map(|answer| answer.keys);
             let mut prefixes =
                 keys.filter_map(|key| Some(keys::prefix_of_session(str::from_utf8(&key).ok()?)?.to_owned()));
             if let Some(other) = prefixes.find(|prefix| prefix != own) {

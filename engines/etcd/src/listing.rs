@@ -46,7 +46,8 @@ impl Inner {
             ..RangeRequest::default()
         };
         // Keys sort differently from names, because of escaping and the `/` after the name. So scan all keys, and keep
-        // the lowest `limit` names. Each page is read at the previous reply's revision, so the scan is no snapshot.
+        // the lowest `limit` names. Each page is read at the previous reply's revision, so the scan is not a consistent
+        // snapshot.
         let mut names = BTreeSet::new();
         loop {
             let answer = self.connection.call("look", request.clone()).await?;

@@ -1,4 +1,5 @@
-//! Implements [`Store`]: a session is a lease, and a queue is the keys of a lock ordered by create revision.
+//! Implements [`Store`] for etcd: a session is a lease, and a queue is the keys of a lock ordered by create revision.
+//! The methods mostly forward to the operations in `queue`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,7 +5,7 @@ use std::fmt;
 use leasehold_core::Result;
 use leasehold_core::url::{format_address, host_and_port};
 
-use crate::error::refuse;
+use crate::error::bad_url;
 
 /// A host and a port.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -23,7 +23,8 @@ impl fmt::Display for Address {
 }
 
 impl Address {
-    /// Parses an address of an engine URL. Without a scheme of its own, it defaults to the ports of Consul's API.
+    /// Parses one address of an engine URL. If the address has no scheme of its own, the default port is that of
+    /// Consul's API: 8500, or 8501 with TLS.
     pub(crate) fn of_url(text: &str, encrypted: bool) -> Result<Self> {
         match (text.contains("://"), encrypted) {
             (true, _) => Self::native(text, encrypted),
@@ -38,7 +39,7 @@ impl Address {
             None => text,
             Some(("http" | "https", rest)) => rest,
             Some(_) => {
-                return Err(refuse("Consul is reached only over HTTP or HTTPS; write `consul://HOST:8500`"));
+                return Err(bad_url("Consul is reached only over HTTP or HTTPS; write `consul://HOST:8500`"));
             }
         };
         Self::parse(rest, if encrypted { 443 } else { 80 })
@@ -48,20 +49,20 @@ impl Address {
         let (text, path) = text.split_once('/').unwrap_or((text, ""));
         let path = path.trim_matches('/');
         if !path.is_empty() {
-            return Err(refuse(format!(
+            return Err(bad_url(format!(
                 "a Consul URL has no path; to keep the locks under `{path}/`, write `?prefix={path}/`"
             )));
         }
         let (host, port) = host_and_port(text, port, "consul://HOST:8500")?;
         if host.contains('%') {
-            return Err(refuse(format!(
+            return Err(bad_url(format!(
                 "`{host}` names a network interface, which an HTTP request cannot carry; use another address of the server"
             )));
         }
         Ok(Self { host, port })
     }
 
-    /// Whether both name the same server, as far as that can be known without DNS.
+    /// Whether both addresses name the same server, as far as that can be known without DNS.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         let is_local = |address: &Self| matches!(&*address.host, "localhost" | "127.0.0.1" | "::1");
         self.port == other.port
@@ -69,7 +70,7 @@ impl Address {
     }
 }
 
-/// Whether an address asks for TLS by its own scheme.
+/// Whether an address requests TLS by beginning with `https://`.
 pub(crate) fn is_https(text: &str) -> bool {
     text.starts_with("https://")
 }

@@ -1,6 +1,7 @@
 //! The environment variables of Consul's own client.
 //!
-//! Variables that choose the locks apply only if the URL names no host. Credentials fill in what the URL leaves out.
+//! Variables that decide where the locks are stored apply only if the URL names no host. Variables with credentials
+//! fill in what the URL leaves out.
 
 use std::path::PathBuf;
 
@@ -11,7 +12,7 @@ use leasehold_core::url::EngineUrl;
 
 use super::address::{Address, is_https};
 use super::{Config, Credentials};
-use crate::error::refuse;
+use crate::error::bad_url;
 
 const ADDRESS: &str = "CONSUL_HTTP_ADDR";
 const SSL: &str = "CONSUL_HTTP_SSL";
@@ -21,30 +22,30 @@ fn variable(url: &EngineUrl, name: &str) -> Option<String> {
     url.variable(name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
 }
 
-/// A boolean in Go's spellings.
-fn switch(url: &EngineUrl, name: &str) -> Result<Option<bool>> {
+/// Reads a boolean variable, in the spellings that Go accepts.
+fn boolean(url: &EngineUrl, name: &str) -> Result<Option<bool>> {
     match variable(url, name).map(|value| value.to_ascii_lowercase()).as_deref() {
         None => Ok(None),
         Some("1" | "t" | "true") => Ok(Some(true)),
         Some("0" | "f" | "false") => Ok(Some(false)),
-        Some(_) => Err(refuse(format!("{name} is not a boolean; set it to `true` or `false`"))),
+        Some(_) => Err(bad_url(format!("{name} is not a boolean; set it to `true` or `false`"))),
     }
 }
 
-/// The server for a URL that names no host, and the TLS mode if there is one.
+/// The server for a URL that names no host, and the TLS mode if TLS is used.
 pub(crate) fn server(url: &mut EngineUrl, tls: &Options) -> Result<(Address, Option<Mode>)> {
     let text = variable(url, ADDRESS).ok_or_else(|| {
-        refuse(format!("the engine URL names no host; write `consul://HOST:8500`, or set {ADDRESS}"))
+        bad_url(format!("the engine URL names no host; write `consul://HOST:8500`, or set {ADDRESS}"))
     })?;
-    let by_switch = tls.mode.is_none() && switch(url, SSL)? == Some(true);
-    let mut mode = tls.without_negotiation(url.scheme() == "consuls" || is_https(&text) || by_switch)?;
-    if mode.is_some() && tls.mode.is_none() && switch(url, "CONSUL_HTTP_SSL_VERIFY")? == Some(false) {
+    let by_variable = tls.mode.is_none() && boolean(url, SSL)? == Some(true);
+    let mut mode = tls.without_negotiation(url.scheme() == "consuls" || is_https(&text) || by_variable)?;
+    if mode.is_some() && tls.mode.is_none() && boolean(url, "CONSUL_HTTP_SSL_VERIFY")? == Some(false) {
         mode = Some(Mode::NoVerify);
         url.warn(format!("CONSUL_HTTP_SSL_VERIFY is false: {}", Options::NO_VERIFY_WARNING));
     }
     // The value is not shown, because it may hold a password.
     let address = Address::native(&text, mode.is_some()).map_err(|_| {
-        refuse(format!(
+        bad_url(format!(
             "{ADDRESS} must be `HOST:PORT`, `http://HOST:PORT` or `https://HOST:PORT`; Unix sockets, logins and paths are not \
              supported, so name the server in the engine URL: `consul://HOST:8500`"
         ))
@@ -57,11 +58,13 @@ pub(crate) fn namespace(url: &EngineUrl) -> Option<String> {
     variable(url, NAMESPACE)
 }
 
-/// Warns about variables by which Consul's own tools would use other locks than `config`, or would encrypt.
+/// Warns about variables that would make Consul's own tools use different locks than `config` does, or use TLS where it
+/// does not.
 pub(crate) fn warn_of_differences(url: &mut EngineUrl, config: &Config) {
-    let ssl = matches!(switch(url, SSL), Ok(Some(true)));
+    let ssl = matches!(boolean(url, SSL), Ok(Some(true)));
     if let Some(text) = variable(url, ADDRESS) {
-        // The URL's own mode counts too, so that an address that came from this variable never differs from it.
+        // The default port depends on TLS. Also try the URL's TLS setting, so that an address that was taken from this
+        // variable always matches the variable.
         let is_listed = [ssl || is_https(&text), config.tls.is_some()].into_iter().any(|encrypted| {
             Address::native(&text, encrypted)
                 .is_ok_and(|address| config.servers.iter().any(|server| server.is_same(&address)))
@@ -102,7 +105,8 @@ pub(crate) fn warn_of_differences(url: &mut EngineUrl, config: &Config) {
 }
 
 impl Credentials {
-    /// Returns `None` if the environment adds nothing. An empty `token=` in the URL also counts as `has_token`.
+    /// Reads the credentials that the URL lacks. Returns `None` if the environment adds nothing. `has_token` is true
+    /// even for an empty `token=` in the URL.
     pub(crate) fn read(url: &mut EngineUrl, config: &Config, has_token: bool) -> Option<Self> {
         let mut found = Self::default();
         if !has_token {
@@ -126,7 +130,8 @@ impl Credentials {
         variable(url, name).inspect(|_| self.names.push(name))
     }
 
-    /// An unreadable file is only a warning, because the server may need no token.
+    /// Reads the token from the file in `CONSUL_HTTP_TOKEN_FILE`. An unreadable file causes only a warning, because the
+    /// server may need no token.
     fn token_file(&mut self, url: &mut EngineUrl) -> Option<String> {
         const NAME: &str = "CONSUL_HTTP_TOKEN_FILE";
         match read_token(url, &variable(url, NAME)?) {
@@ -169,7 +174,7 @@ impl Credentials {
         config
     }
 
-    /// The variables, for messages.
+    /// The names of the variables that were used, for messages.
     pub(crate) fn names(&self) -> String {
         self.names.join(", ")
     }

@@ -1,4 +1,9 @@
-//! The engine's settings, and how a URL gives them.
+//! The engine's settings.
+//!
+//! - This file defines [`Config`] and its defaults.
+//! - `url` parses an engine URL.
+//! - `environment` reads the `CONSUL_` variables.
+//! - `address` parses server addresses.
 
 pub(crate) mod address;
 mod environment;
@@ -17,16 +22,17 @@ use leasehold_core::tls::{Mode, Tls};
 use self::address::Address;
 use crate::error;
 
-/// With this timeout, a session of ten seconds survives two servers that do not answer.
+/// With this timeout, a client can try two unresponsive servers and still renew a session of ten seconds in time.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(3);
-/// The suffix of `consul lock`.
+/// The key suffix that `consul lock` uses.
 const SUFFIX_DEFAULT: &str = "/.lock";
-/// Consul's own clients use 15 s and retry every 5 s, so they would retry just as that delay ends. The remaining holders of a
-/// shared lock must get its key first.
+/// Consul's own clients use a lock-delay of 15 s and retry every 5 s, so with 15 s they would retry just as the delay
+/// ends. This default ends between two of their retries, so that the remaining holders of a shared lock get the lock
+/// key first.
 const LOCK_DELAY_DEFAULT: Duration = Duration::from_millis(17_500);
 
 /// The reserved path segment for a lock's queue keys, and for the notification keys under the prefix.
-pub(crate) const OURS: &str = ".leasehold";
+pub(crate) const RESERVED: &str = ".leasehold";
 
 /// The settings of a Consul engine.
 #[derive(Clone)]
@@ -57,7 +63,7 @@ pub struct Config {
     /// Credentials from the environment. They are kept separate if the URL names a host, because they may be meant for another
     /// cluster.
     pub(crate) credentials: Option<Credentials>,
-    /// The current value of `token`.
+    /// Supplies the current token, which starts as `token` and may rotate.
     pub(crate) logins: Logins,
     pub(crate) warnings: Vec<String>,
 }
@@ -69,7 +75,7 @@ pub(crate) struct Credentials {
     ca: Option<PathBuf>,
     identity: Option<(PathBuf, PathBuf)>,
     server_name: Option<String>,
-    /// The variables that they come from.
+    /// The names of the variables that supplied these values.
     names: Vec<&'static str>,
 }
 
@@ -109,7 +115,7 @@ impl Config {
         Login::new(None, self.token.as_deref().or_else(from_environment))
     }
 
-    /// The servers, for messages.
+    /// The list of servers, for use in messages.
     pub(crate) fn servers(&self) -> String {
         self.servers.iter().map(Address::to_string).collect::<Vec<_>>().join(",")
     }
@@ -117,7 +123,7 @@ impl Config {
 
 pub(crate) fn token_header(login: &Login) -> Result<Option<HeaderValue>> {
     let Some(token) = &login.password else { return Ok(None) };
-    let mut value = HeaderValue::from_str(token).map_err(|_| error::odd_token())?;
+    let mut value = HeaderValue::from_str(token).map_err(|_| error::invalid_token())?;
     value.set_sensitive(true);
     Ok(Some(value))
 }

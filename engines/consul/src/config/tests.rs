@@ -1,4 +1,4 @@
-//! The connection forms: a URL with environment variables, and what they mean.
+//! Tests how URLs and environment variables are parsed.
 
 use std::fmt::Write;
 
@@ -6,7 +6,8 @@ use leasehold_core::url::EngineUrl;
 
 use super::*;
 
-/// One form on each line: the URL, then the variables without their `CONSUL_`. `FILE` holds a token.
+/// One case on each line: the URL, then the variables without their `CONSUL_` prefix. `FILE` stands for a file that
+/// contains a token.
 const FORMS: &str = "\
 consul://a,b:1,[::1]:2/?prefix=locks/&timeout=500ms&lock_delay=0s
 consul://:sesame%40@h

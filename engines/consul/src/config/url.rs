@@ -8,10 +8,10 @@ use leasehold_core::tls::Options;
 use leasehold_core::url::{EngineUrl, decode, parse_duration};
 
 use super::address::{Address, is_https};
-use super::{Config, Credentials, OURS, environment, token_header};
-use crate::error::refuse;
+use super::{Config, Credentials, RESERVED, environment, token_header};
+use crate::error::bad_url;
 
-/// Consul's limit.
+/// The longest lock-delay that Consul accepts.
 const LOCK_DELAY_MAX: Duration = Duration::from_secs(60);
 
 impl Config {
@@ -40,7 +40,7 @@ impl Config {
         match mode {
             Some(mode) => (config.tls, config.tls_mode) = (Some(tls.files), mode),
             None if config.tls_server_name.is_some() => {
-                return Err(refuse("`tls_server_name` needs TLS; write `consuls://`"));
+                return Err(bad_url("`tls_server_name` needs TLS; write `consuls://`"));
             }
             None => {}
         }
@@ -77,7 +77,7 @@ impl Config {
         if let Some(delay) = url.take("lock_delay") {
             self.lock_delay = parse_duration(&delay)?;
             if self.lock_delay > LOCK_DELAY_MAX {
-                return Err(refuse(format!(
+                return Err(bad_url(format!(
                     "`lock_delay={delay}` exceeds Consul's limit; write `60s` or less"
                 )));
             }
@@ -85,7 +85,7 @@ impl Config {
         if let Some(timeout) = url.take("timeout") {
             self.timeout = parse_duration(&timeout)?;
             if self.timeout.is_zero() {
-                return Err(refuse("a `timeout` of zero leaves no time for an answer; write `timeout=3s`"));
+                return Err(bad_url("a `timeout` of zero leaves no time for an answer; write `timeout=3s`"));
             }
         }
         Ok(())
@@ -98,7 +98,7 @@ fn login_and_hosts(url: &EngineUrl) -> Result<(Option<String>, String)> {
     let (login, hosts) = rest.rsplit_once('@').map_or((None, rest), |(login, hosts)| (Some(login), hosts));
     let token = login.map(|login| match login.strip_prefix(':') {
         Some(token) => decode(token),
-        None => Err(refuse(
+        None => Err(bad_url(
             "Consul has tokens, not users; write `:TOKEN@` before the host, or set CONSUL_HTTP_TOKEN",
         )),
     });
@@ -109,18 +109,19 @@ fn login_and_hosts(url: &EngineUrl) -> Result<(Option<String>, String)> {
 fn take_token(url: &mut EngineUrl, login: Option<String>) -> Result<Option<String>> {
     match (url.take("token").or(login), url.take_any(&["token_file", "token-file"])) {
         (Some(_), Some(_)) => {
-            Err(refuse("the engine URL has both a token and `token_file`; remove one of them"))
+            Err(bad_url("the engine URL has both a token and `token_file`; remove one of them"))
         }
         (None, Some(path)) => environment::read_token(url, &path).map(Some).map_err(|why| {
-            refuse(format!("cannot use `token_file`: {why}; name a readable file that holds the token"))
+            bad_url(format!("cannot use `token_file`: {why}; name a readable file that holds the token"))
         }),
         (token, None) => Ok(token.map(|token| token.trim().to_owned())),
     }
 }
 
-/// Refuses a prefix or suffix that Consul would normalize, or that overlaps the queue keys.
+/// Validates a key prefix or suffix. Rejects a value that Consul would normalize, or that could collide with queue
+/// keys.
 fn part_of_key(option: &str, value: String) -> Result<String> {
-    let bad = |why: &str| Err(refuse(format!("`{option}={}` {why}", value.escape_debug())));
+    let bad = |why: &str| Err(bad_url(format!("`{option}={}` {why}", value.escape_debug())));
     if value.starts_with('/') && option == "prefix" {
         return bad("begins with a slash, which Consul's keys do not; remove the slash");
     }
@@ -133,7 +134,7 @@ fn part_of_key(option: &str, value: String) -> Result<String> {
     if value.ends_with('/') && option == "suffix" {
         return bad("ends with a slash, so the key would be a directory; remove the slash");
     }
-    if value.contains(OURS) {
+    if value.contains(RESERVED) {
         return bad("contains `.leasehold`, which is reserved for queues; choose another");
     }
     if value.chars().any(char::is_control) {

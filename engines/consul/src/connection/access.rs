@@ -1,7 +1,8 @@
-//! Checks that the ACL token sees everything that a read covers.
+//! Checks that the ACL token may see every key that a read covers.
 //!
-//! Consul omits unreadable keys from `get`, `get-tree` and key listings without an error, so a held lock would look free. A filtered
-//! `get` shows as a missing result. For a prefix, an operation on a [probe key](probe) is added that fails without the permission.
+//! Consul omits unreadable keys from `get`, `get-tree` and key listings without an error, so a held lock would look
+//! free. The engine detects a filtered `get` by its missing result. To detect a filtered prefix read, it adds an
+//! operation on a [probe key](probe), which fails if the token lacks the permission.
 
 use hyper::{Method, StatusCode};
 use leasehold_core::{Error, Result};
@@ -9,10 +10,11 @@ use serde_json::{Value, json};
 
 use super::api::Api;
 use super::transport::{Kind, Request};
-use crate::error::{self, Answer};
-use crate::wire::{Op, TxnFailure, Why};
+use crate::error::{self, Reply};
+use crate::wire::{Op, OpError, TxnFailure};
 
-/// A key that is never written. Only a rule for the whole prefix grants access to it.
+/// The probe key under a prefix. It is never written, and only an ACL rule for the whole prefix grants access to it, so
+/// an operation on it tests whether the token has such a rule.
 pub(crate) fn probe(prefix: &str) -> String {
     format!("{prefix}.access")
 }
@@ -23,45 +25,47 @@ impl Api {
         error::unreadable(operation, self.has_token, prefix).with("server", &self.servers)
     }
 
-    /// Fails unless the token may read all keys under `prefix`, and `key` if there is one.
+    /// Fails unless the token may read all keys under `prefix`, and also `key` if that is given.
     pub(crate) async fn require_read(
         &self,
         operation: &'static str,
         prefix: &str,
         key: Option<&str>,
     ) -> Result<()> {
-        // The operations fail in any case, but the permission is checked first.
+        // These index checks always fail. Consul checks the permission first, so the reason for the failure shows
+        // whether the token has access.
         let ops: Vec<Op> =
             key.into_iter().chain([&*probe(prefix)]).map(|key| Op::unchanged(key, 0)).collect();
-        let steps = match self.transact(operation, &ops).await {
+        let errors = match self.transact(operation, &ops).await {
             Ok(_) => return Ok(()),
             Err(TxnFailure::Failed(error)) => return Err(error),
-            Err(TxnFailure::Refused(steps)) => steps,
+            Err(TxnFailure::Refused(errors)) => errors,
         };
-        match steps.iter().find(|(_, why)| matches!(why, Why::Forbidden(_))) {
+        match errors.iter().find(|(_, why)| matches!(why, OpError::Forbidden(_))) {
             Some((step, _)) => Err(self.unreadable(operation, key.filter(|_| *step == 0).unwrap_or(prefix))),
             None => Ok(()),
         }
     }
 
-    /// Fails if a narrower rule takes away part of the token's `write` on `prefix`, because that rule may hide keys. Consul cannot
-    /// be asked the same about `read`.
-    pub(crate) async fn require_no_exception(&self, operation: &'static str, prefix: &str) -> Result<()> {
+    /// Fails if the token has `write` on `prefix` but a narrower rule takes part of that away, because such a rule may
+    /// hide keys. Consul's API offers no equivalent check for `read`.
+    pub(crate) async fn require_no_narrower_rule(&self, operation: &'static str, prefix: &str) -> Result<()> {
         let checks =
             [self.permission("key", &probe(prefix), "write"), self.permission("key", prefix, "write-prefix")];
         let answer = self.authorize(operation, &checks).await?;
         if error::cannot_serve(&answer) {
-            return Err(self.refuse(operation, &answer));
+            return Err(self.status_error(operation, &answer));
         }
-        // Other statuses: ACLs are disabled, or a proxy does not pass this endpoint.
+        // Any status but 200 means that ACLs are disabled, or that a proxy does not forward this endpoint. The check is
+        // then skipped.
         let allowed: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
         if answer.status == StatusCode::OK && allowed[0]["Allow"] == true && allowed[1]["Allow"] == false {
-            return Err(error::has_exception(operation, self.has_token, prefix).with("server", &self.servers));
+            return Err(error::narrower_rule(operation, self.has_token, prefix).with("server", &self.servers));
         }
         Ok(())
     }
 
-    /// One question for [`authorize`](Self::authorize).
+    /// Describes one permission for [`authorize`](Self::authorize) to check.
     pub(crate) fn permission(&self, resource: &str, segment: &str, access: &str) -> Value {
         let mut check = json!({"Resource": resource, "Segment": segment, "Access": access});
         if let Some(namespace) = &self.namespace {
@@ -71,9 +75,9 @@ impl Api {
     }
 
     /// Asks whether the token has these permissions. The reply lists them in the same order, each with `Allow`.
-    pub(crate) async fn authorize(&self, operation: &'static str, permissions: &[Value]) -> Result<Answer> {
+    pub(crate) async fn authorize(&self, operation: &'static str, permissions: &[Value]) -> Result<Reply> {
         let body = json!(permissions).to_string().into();
         let request = Request { method: Method::POST, path: "internal/acl/authorize", body };
-        self.ask(operation, Kind::Read, request).await
+        self.call(operation, Kind::Read, request).await
     }
 }

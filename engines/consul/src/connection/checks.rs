@@ -1,4 +1,4 @@
-//! The checks of what the servers report. They do no I/O.
+//! Turns what the servers report into findings, without I/O. Connecting and `doctor` share these checks.
 
 use std::time::Duration;
 
@@ -11,20 +11,22 @@ use super::client::CONNECTIONS_MAX;
 
 /// Consul's default limit on a transaction and on a value, which batches rely on.
 const REQUEST_BYTES: u64 = 512 * 1024;
-/// The usual connections of a client that waits for a busy lock: its listener, one for requests, and at times a second.
+/// How many connections a client typically uses while it waits for a contended lock: one for its listener, one for
+/// requests, and at times a second for requests.
 const CONNECTIONS_BUSY: u64 = 3;
-/// The remedy if `agent/self` is needed and cannot be read.
-const ASK_THE_SERVER: &str =
+/// The remedy to suggest if a check needs `agent/self` and cannot read it.
+const AGENT_REMEDY: &str =
     "to check that, connect to the server itself with a token that has `read` on its `agent`";
 
-/// Whether the server that stores the locks is in `-dev` mode, if `agent`, the reply to `agent/self`, is that server's.
+/// Whether the server that stores the locks is in `-dev` mode, according to `agent`, the reply to `agent/self`. `None`
+/// if the reply does not say, or comes from a client agent or another datacenter.
 pub(crate) fn dev_mode(agent: &Value, dc: Option<&str>) -> Option<bool> {
     let is_ours =
         agent["Config"]["Server"] == true && dc.is_none_or(|dc| agent["Config"]["Datacenter"] == dc);
     agent["DebugConfig"]["DevMode"].as_bool().filter(|_| is_ours)
 }
 
-/// What a single server guarantees, from the result of [`dev_mode`].
+/// The durability of a single server and the warning about it, given the result of [`dev_mode`].
 pub(crate) fn single_server(dev_mode: Option<bool>) -> (Durability, Finding) {
     const SINGLE: &str = "Consul is a single server, so no lock can be acquired while it is down";
     let single = |message: String, remedy| {
@@ -39,14 +41,14 @@ pub(crate) fn single_server(dev_mode: Option<bool>) -> (Durability, Finding) {
             )
         }
         Some(false) => single(SINGLE.to_owned(), "run three servers"),
-        None => single(
-            format!("{SINGLE}; it may also be in `-dev` mode and keep nothing on disk"),
-            ASK_THE_SERVER,
-        ),
+        None => {
+            single(format!("{SINGLE}; it may also be in `-dev` mode and keep nothing on disk"), AGENT_REMEDY)
+        }
     }
 }
 
-/// Whether locks are on a disk, from the result of [`dev_mode`]. [`single_server`] reports `-dev` mode.
+/// Reports whether locks are stored on disk, given the result of [`dev_mode`]. `None` in `-dev` mode, because
+/// [`single_server`] already reports that.
 pub(crate) fn persistence(dev_mode: Option<bool>) -> Option<Finding> {
     const CHECK: &str = "persistence";
     match dev_mode {
@@ -56,12 +58,12 @@ pub(crate) fn persistence(dev_mode: Option<bool>) -> Option<Finding> {
             CHECK,
             Severity::Unknown,
             "cannot check whether the servers keep their Raft log on disk",
-            ASK_THE_SERVER,
+            AGENT_REMEDY,
         )),
     }
 }
 
-/// From the reply to `operator/autopilot/health` of a cluster with this many voting servers.
+/// Reports the health of a cluster with `voters` voting servers, given its reply to `operator/autopilot/health`.
 pub(crate) fn health(health: &Value, voters: usize) -> Finding {
     const CHECK: &str = "replication";
     let (Some(servers), Some(tolerance)) =
@@ -85,7 +87,7 @@ pub(crate) fn health(health: &Value, voters: usize) -> Finding {
     Finding::new(CHECK, Severity::Warning, message, "run three or five healthy servers")
 }
 
-/// The limits in the reply to `agent/self`. `ttl_min` is the shortest TTL that the engine accepts.
+/// Checks the limits in the reply to `agent/self`. `ttl_min` is the shortest TTL that the engine accepts.
 pub(crate) fn limits(agent: &Value, ttl_min: Duration) -> Vec<Finding> {
     const CHECK: &str = "limits";
     let (config, Some(name)) = (&agent["DebugConfig"], agent["Config"]["NodeName"].as_str()) else {
@@ -162,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_agent_leaves_out_is_unknown() {
+    fn settings_that_an_agent_omits_are_reported_as_unknown() {
         let agent = serde_json::json!({ "Config": { "NodeName": "a", "Server": true } });
         let mut findings = limits(&agent, Duration::from_secs(10));
         findings.extend(persistence(dev_mode(&agent, None)));

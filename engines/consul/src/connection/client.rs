@@ -15,7 +15,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::pool::Pool;
 use super::transport::{Kind, Request};
 use crate::config::Config;
-use crate::error::{self, Answer, Broken};
+use crate::error::{self, NoReply, Reply};
 
 const RENEWALS_MAX: usize = 4;
 const REQUESTS_MAX: usize = 8;
@@ -64,8 +64,8 @@ impl Http {
         }))
     }
 
-    /// Sends a request to an address that can serve.
-    pub(crate) async fn ask(&self, kind: Kind, request: Request<'_>) -> Result<Answer, Broken> {
+    /// Sends a request to the current address, and fails over to another where that is safe.
+    pub(crate) async fn call(&self, kind: Kind, request: Request<'_>) -> Result<Reply, NoReply> {
         let limit = if kind == Kind::Renewal { &self.renewals } else { &self.requests };
         let _permit = self.permit(limit).await?;
         let answer =
@@ -74,51 +74,55 @@ impl Http {
         Ok(answer)
     }
 
-    /// Sends a query that the server may block for `wait`. `None` if too many are in flight, or the server refuses another connection.
+    /// Sends a query that the server may block for up to `wait`. `None` if too many such queries are in flight, or if
+    /// the server refuses another connection.
     ///
     /// # Cancel safety
-    /// The server counts the connection until the query returns, even if this future is dropped. Drop it only if that is imminent.
-    pub(crate) async fn ask_blocking(&self, path: &str, wait: Duration) -> Option<Result<Answer, Broken>> {
+    /// The server counts the connection against its limit until the query returns, even if this future is dropped. Drop
+    /// the future only if the query is about to return.
+    pub(crate) async fn call_blocking(&self, path: &str, wait: Duration) -> Option<Result<Reply, NoReply>> {
         let _permit = self.blocking.try_acquire().ok()?;
         self.send(Kind::Blocking, &Request::get(path), wait).await
     }
 
-    /// Waits for a permit for as long as the requests ahead are being answered.
-    async fn permit<'a>(&self, limit: &'a Limit) -> Result<SemaphorePermit<'a>, Broken> {
+    /// Waits for a permit. Fails only if a whole timeout passes in which none of the requests ahead is answered.
+    async fn permit<'a>(&self, limit: &'a Limit) -> Result<SemaphorePermit<'a>, NoReply> {
         let mut acquire = pin!(limit.permits.acquire());
         loop {
             let answered = limit.answered.load(Ordering::Relaxed);
             match self.env.clock.in_time(self.env.now() + self.timeout, &mut acquire).await {
                 Some(Ok(permit)) => return Ok(permit),
                 None if limit.answered.load(Ordering::Relaxed) != answered => {}
-                None | Some(Err(_)) => return Err(Broken::NotSent(error::silent(self.timeout))),
+                None | Some(Err(_)) => return Err(NoReply::NotSent(error::timed_out(self.timeout))),
             }
         }
     }
 
-    /// Tries each address once at most. A request that may have been applied is repeated only if it is a renewal or a read.
+    /// Tries each address at most once. A request that may have been applied is retried only if it is a renewal or a
+    /// read.
     async fn send(
         &self,
         kind: Kind,
         request: &Request<'_>,
         wait: Duration,
-    ) -> Option<Result<Answer, Broken>> {
+    ) -> Option<Result<Reply, NoReply>> {
         let idempotent = matches!(kind, Kind::Renewal | Kind::Read);
         let mut endpoint = match self.pool.endpoint().await {
             Ok(endpoint) => endpoint,
-            Err(error) => return Some(Err(Broken::NotSent(error))),
+            Err(error) => return Some(Err(NoReply::NotSent(error))),
         };
         let mut tried = Vec::new();
         loop {
             let outcome =
                 self.pool.send(&endpoint, kind, request, self.env.now() + wait + self.timeout).await?;
             let not_applied = match &outcome {
-                // Reconnecting to the only address would add to its load.
+                // If this is the only address, return even a failure, because reconnecting would add to the server's
+                // load.
                 Ok(answer) if !error::cannot_serve(answer) || !endpoint.has_alternative => {
                     return Some(outcome);
                 }
                 Ok(answer) => error::is_rejected(answer),
-                Err(broken) => matches!(broken, Broken::NotReached(_) | Broken::NotSent(_)),
+                Err(failure) => matches!(failure, NoReply::NotReached(_) | NoReply::NotSent(_)),
             };
             self.pool.fail(&endpoint);
             if !endpoint.has_alternative || !(not_applied || idempotent) {

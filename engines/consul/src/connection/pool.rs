@@ -2,8 +2,9 @@
 //!
 //! A request opens a connection only if none is idle, so there are never more connections than concurrent requests.
 //!
-//! All clients of a host share Consul's limit on connections. A client therefore keeps only one idle connection, and never blocks a query
-//! on that one. Every other connection is a *spare*, which the client can do without: it renews its sessions even when the limit is reached.
+//! All clients on a host share Consul's limit on connections. A client therefore keeps only one idle connection, and
+//! never runs a blocking query on that one. Every other connection is a *spare*, which the client can do without, so it
+//! can renew its sessions even when the limit is reached.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -19,16 +20,18 @@ use tokio::sync::{oneshot, watch};
 use super::transport::{Connection, Connector, Kind, Request};
 use crate::config::Config;
 use crate::config::address::Address;
-use crate::error::{self, Answer, Broken};
+use crate::error::{self, NoReply, Reply};
 
 /// A connection that was idle for longer is not reused, because a firewall may have dropped it silently.
 const IDLE_MAX: Duration = Duration::from_secs(90);
 /// Idle connections beyond this many are closed after [`SURPLUS_IDLE_MAX`], because other clients of this host may need them.
 const IDLE_KEPT: usize = 1;
 const SURPLUS_IDLE_MAX: Duration = Duration::from_millis(250);
-/// How long a request that was refused a spare connection waits for one of the client's own before it connects again.
+/// If the server refuses a spare connection, how long the request waits for one of the client's existing connections
+/// before it tries to connect again.
 const SHARE_WAIT: Duration = Duration::from_millis(100);
-/// How long a spare connection is tested. Consul refuses one at once, so silence is not a refusal.
+/// How long to wait for the test request on a spare connection. Consul refuses a connection immediately, so a slow
+/// reply does not count as a refusal.
 const VERIFY_WAIT: Duration = Duration::from_millis(250);
 /// How many failed addresses are remembered.
 const FAILED_MAX: usize = 32;
@@ -55,19 +58,21 @@ struct State {
     current: Option<Arc<Endpoint>>,
     /// Connections to `current` with the time of their last use, the oldest first.
     idle: VecDeque<(Moment, Usable)>,
-    /// Each [`Usable`] connection to `current` has a clone.
+    /// Counts the [`Usable`] connections to `current`: each of them holds a clone of this `Arc`.
     usable: Arc<()>,
-    /// The requests that were refused a spare connection, in order.
+    /// The requests that wait for an existing connection because the server refused them a spare one, oldest first.
     sharing: VecDeque<oneshot::Sender<Usable>>,
     /// Whether a task is waiting to close surplus connections.
     is_pruning: bool,
     /// The endpoints that have failed, the latest last.
     failed: VecDeque<Arc<Endpoint>>,
-    /// The selection in progress. It has its own task, so that a stalled caller does not delay renewals.
+    /// The selection of an endpoint that is in progress. It runs in its own task, so that a stalled caller does not
+    /// delay renewals.
     selecting: Option<watch::Receiver<Option<Result<Arc<Endpoint>>>>>,
 }
 
-/// A connection that the server has accepted and that no query blocks. It is counted until it is dropped.
+/// A connection that the server has accepted and that is not running a blocking query. The `Arc` counts it in
+/// `State::usable` until it is dropped.
 type Usable = (Connection, Arc<()>);
 
 impl Pool {
@@ -77,7 +82,7 @@ impl Pool {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // A panic cannot leave this state half updated.
+        // Poisoning is harmless, because a panic cannot leave this state half updated.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -88,7 +93,7 @@ impl Pool {
             if let Some(current) = &state.current {
                 return Ok(Arc::clone(current));
             }
-            // Its task is gone if its runtime has shut down.
+            // Discard a selection whose task is gone, which happens if that task's runtime has shut down.
             state.selecting.take_if(|selection| selection.has_changed().is_err());
             let start = || {
                 let (pool, (sender, selection)) = (Arc::clone(self), watch::channel(None));
@@ -101,7 +106,7 @@ impl Pool {
         selected.unwrap_or_else(|| Err(error::shutting_down("connect")))
     }
 
-    /// Makes the next request select again, with this endpoint last.
+    /// Marks an endpoint as failed. The next request then selects an endpoint again, and tries this one last.
     pub(crate) fn fail(&self, endpoint: &Arc<Endpoint>) {
         let mut state = self.state();
         if state.current.take_if(|current| Arc::ptr_eq(current, endpoint)).is_some() {
@@ -129,7 +134,7 @@ impl Pool {
         kind: Kind,
         request: &Request<'_>,
         until: Moment,
-    ) -> Option<Result<Answer, Broken>> {
+    ) -> Option<Result<Reply, NoReply>> {
         let mut shared = None;
         loop {
             let (usable, is_spare) = self.check_out(endpoint, kind, shared.take());
@@ -141,21 +146,21 @@ impl Pool {
                     None => Box::pin(self.open(endpoint, is_spare && kind == Kind::Write)).await?,
                 };
                 let sending = self.connector.send(&mut connection, &endpoint.server, request);
-                let answer = self.env.clock.in_time(until, sending).await.ok_or(Broken::TimedOut)??;
+                let answer = self.env.clock.in_time(until, sending).await.ok_or(NoReply::TimedOut)??;
                 Ok((answer, connection))
             };
             let result = exchange.await;
             let is_refused = is_spare
                 && match result.as_ref().map(|(answer, _)| answer) {
-                    Err(Broken::NotReached(_)) => true,
+                    Err(NoReply::NotReached(_)) => true,
                     outcome => kind != Kind::Write && is_over_limit(outcome),
                 };
             match result {
                 _ if is_refused && kind == Kind::Blocking => return None,
                 _ if is_refused && self.env.now() < until => shared = Box::pin(self.share()).await,
                 // The server had closed the idle connection.
-                Err(Broken::NotReached(_)) if is_reused => {}
-                Err(broken) => return Some(Err(broken)),
+                Err(NoReply::NotReached(_)) if is_reused => {}
+                Err(failure) => return Some(Err(failure)),
                 Ok((answer, connection)) => {
                     self.check_in(endpoint, connection, counted);
                     return Some(Ok(answer));
@@ -164,7 +169,8 @@ impl Pool {
         }
     }
 
-    /// The connection for a request, or else whether a new one would be a spare.
+    /// Takes an existing connection for a request, if one is available. If not, the flag says whether a new connection
+    /// would be a spare.
     fn check_out(
         &self,
         endpoint: &Arc<Endpoint>,
@@ -181,13 +187,14 @@ impl Pool {
         (reused, is_spare)
     }
 
-    /// Opens a connection. With `verify`, a read tests it first, because a write that is cut off has an unknown outcome.
-    async fn open(&self, endpoint: &Endpoint, verify: bool) -> Result<Connection, Broken> {
+    /// Opens a connection. With `verify`, it first sends a read to test that the server accepts the connection, because
+    /// a write on a connection that the server closes has an unknown outcome.
+    async fn open(&self, endpoint: &Endpoint, verify: bool) -> Result<Connection, NoReply> {
         let clock = &self.env.clock;
         let connect = async || {
             let connecting = self.connector.connect(&endpoint.server, endpoint.address);
             let connected = clock.in_time(clock.now() + self.timeout, connecting).await;
-            connected.ok_or_else(|| Broken::NotSent(error::silent(self.timeout)))?
+            connected.ok_or_else(|| NoReply::NotSent(error::timed_out(self.timeout)))?
         };
         let mut connection = connect().await?;
         if !verify {
@@ -197,14 +204,15 @@ impl Pool {
         let test = self.connector.send(&mut connection, &endpoint.server, &request);
         match clock.in_time(clock.now() + VERIFY_WAIT, test).await {
             Some(outcome) if is_over_limit(outcome.as_ref()) => {
-                Err(Broken::NotReached("the server has refused another connection".into()))
+                Err(NoReply::NotReached("the server has refused another connection".into()))
             }
             Some(outcome) => outcome.map(|_| connection),
             None => connect().await,
         }
     }
 
-    /// Waits briefly for the connection of a request in flight. `None` if there is none, or one is idle by now.
+    /// Waits briefly for a request in flight to return its connection. `None` if no connection is returned in time, or
+    /// if one is already idle.
     async fn share(&self) -> Option<Usable> {
         let (sender, mut receiver) = oneshot::channel();
         {
@@ -220,7 +228,7 @@ impl Pool {
         received.map_or_else(|| receiver.try_recv().ok(), Result::ok)
     }
 
-    /// Passes a connection to a request that waits for one, or else keeps it.
+    /// Returns a connection to the pool: passes it to a waiting request, or else keeps it as idle.
     fn check_in(
         self: &Arc<Self>,
         endpoint: &Arc<Endpoint>,
@@ -242,7 +250,7 @@ impl Pool {
         }
     }
 
-    /// Runs until no surplus connection is idle.
+    /// Closes surplus idle connections periodically, until none are left.
     async fn prune_surplus(pool: Weak<Self>, clock: Arc<dyn Clock>) {
         loop {
             clock.sleep_until(clock.now() + SURPLUS_IDLE_MAX).await;
@@ -256,14 +264,15 @@ impl Pool {
         }
     }
 
-    /// Selects the first address that knows a leader. If none does, selects one that answers: it holds requests during an election.
+    /// Selects the first address that knows a leader. If none does, selects an address that at least responds, because
+    /// a server keeps requests pending until an election is over.
     async fn select(&self) -> Result<Arc<Endpoint>> {
         let (until, leaderless) = (self.env.now() + self.timeout, OnceLock::new());
         let mut servers: Vec<&Address> = self.servers.iter().collect();
         servers.sort_by_cached_key(|server| self.last_failure(|failed| failed.server == **server));
         let found =
             first_ready(&self.env, until, servers, |server| self.try_server(server, until, &leaderless));
-        let found = found.await.unwrap_or_else(|| Err(error::silent(self.timeout)));
+        let found = found.await.unwrap_or_else(|| Err(error::timed_out(self.timeout)));
         let found =
             found.map_err(|error| self.servers.iter().fold(error, |error, at| dns::explain(error, &at.host)));
         let mut state = self.state();
@@ -277,7 +286,8 @@ impl Pool {
         selected
     }
 
-    /// Orders addresses: first those that have not failed, then the others by the time of their last failure.
+    /// The sort key for addresses: those that have not failed come first, then the others by the time of their last
+    /// failure.
     fn last_failure(&self, matches: impl Fn(&Endpoint) -> bool) -> Option<usize> {
         self.state().failed.iter().rposition(|failed| matches(failed))
     }
@@ -298,21 +308,21 @@ impl Pool {
         let probe =
             |address| self.probe(Endpoint { server: server.clone(), address, has_alternative }, leaderless);
         let found = first_ready(&self.env, until, addresses, probe).await;
-        found.unwrap_or_else(|| Err(error::silent(self.timeout)))
+        found.unwrap_or_else(|| Err(error::timed_out(self.timeout)))
     }
 
-    /// Connects, and asks for the leader, which takes no ACL permission.
+    /// Connects, and asks for the leader, which needs no ACL permission.
     async fn probe(
         &self,
         endpoint: Endpoint,
         leaderless: &OnceLock<Endpoint>,
     ) -> Result<(Endpoint, Connection)> {
-        let broken = |broken| error::broken("connect", &broken, self.timeout);
+        let to_error = |failure| error::no_reply("connect", &failure, self.timeout);
         let mut connection =
-            self.connector.connect(&endpoint.server, endpoint.address).await.map_err(broken)?;
+            self.connector.connect(&endpoint.server, endpoint.address).await.map_err(to_error)?;
         let request = Request::get("status/leader");
         let answer =
-            self.connector.send(&mut connection, &endpoint.server, &request).await.map_err(broken)?;
+            self.connector.send(&mut connection, &endpoint.server, &request).await.map_err(to_error)?;
         if answer.status != StatusCode::OK {
             return Err(error::refused("connect", &answer));
         }
@@ -322,16 +332,17 @@ impl Pool {
                 Err(error::no_leader("connect"))
             }
             Ok(_) => Ok((endpoint, connection)),
-            Err(_) => Err(error::odd("connect", "it does not name the leader")),
+            Err(_) => Err(error::malformed("connect", "it does not name the leader")),
         }
     }
 }
 
-/// Whether the first request on a connection ended as it does at Consul's limit: 1.8 closes the connection, and later versions answer 429.
-fn is_over_limit(outcome: Result<&Answer, &Broken>) -> bool {
+/// Whether the outcome of a connection's first request indicates Consul's connection limit. Consul 1.8 closes the
+/// connection, and later versions answer 429.
+fn is_over_limit(outcome: Result<&Reply, &NoReply>) -> bool {
     match outcome {
         Ok(answer) => answer.status == StatusCode::TOO_MANY_REQUESTS,
-        Err(broken) => matches!(broken, Broken::Cut(_)),
+        Err(failure) => matches!(failure, NoReply::Closed(_)),
     }
 }
 
@@ -365,7 +376,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn surplus_connections_are_closed_soon_and_the_last_after_90_seconds() {
+    async fn surplus_connections_close_soon_and_the_last_after_90_seconds() {
         let (at, mut state) = (|millis| Moment::BOOT + Duration::from_millis(millis), State::default());
         for used in [0, 100, 200, 300] {
             let (connection, _) = handshake(TokioIo::new(tokio::io::empty())).await.unwrap();

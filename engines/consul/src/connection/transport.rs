@@ -21,7 +21,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 
 use crate::config::address::Address;
 use crate::config::{Config, token_header};
-use crate::error::{self, Answer, Broken};
+use crate::error::{self, NoReply, Reply};
 
 /// The characters that are percent-encoded in a URL's path.
 const PATH: &AsciiSet = &CONTROLS
@@ -50,7 +50,8 @@ pub(crate) fn in_path(key: &str) -> impl std::fmt::Display {
 pub(crate) type Connection = SendRequest<Full<Bytes>>;
 type Cause = Box<dyn StdError + Send + Sync>;
 
-/// Decides which limit applies to a request, and whether it is repeated if its outcome is unknown.
+/// The class of a request. It decides which concurrency limit applies, and whether the request is retried after an
+/// unknown outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Renewal,
@@ -101,7 +102,7 @@ impl Connector {
     }
 
     /// Connects to one of the IP addresses of `server`.
-    pub(crate) async fn connect(&self, server: &Address, address: SocketAddr) -> Result<Connection, Broken> {
+    pub(crate) async fn connect(&self, server: &Address, address: SocketAddr) -> Result<Connection, NoReply> {
         let connecting = async {
             let tcp = TcpStream::connect(address).await?;
             tcp.set_nodelay(true)?;
@@ -113,22 +114,22 @@ impl Connector {
                 None => start(tcp).await,
             }
         };
-        connecting.await.map_err(Broken::NotReached)
+        connecting.await.map_err(NoReply::NotReached)
     }
 
-    /// Sends a request and reads the whole answer. If the token is refused and has changed, the request is repeated.
-    /// [`Broken::NotReached`] means that nothing was applied.
+    /// Sends a request and reads the whole reply. If the server refuses the token and a newer token is available, the
+    /// request is retried with that. [`NoReply::NotReached`] means that nothing was applied.
     pub(crate) async fn send(
         &self,
         connection: &mut Connection,
         server: &Address,
         request: &Request<'_>,
-    ) -> Result<Answer, Broken> {
-        let mut login = self.logins.for_request(&self.env).await.map_err(Broken::NotSent)?;
+    ) -> Result<Reply, NoReply> {
+        let mut login = self.logins.for_request(&self.env).await.map_err(NoReply::NotSent)?;
         loop {
-            let token = token_header(&login).map_err(Broken::NotSent)?;
+            let token = token_header(&login).map_err(NoReply::NotSent)?;
             let answer = self.send_with(token, connection, server, request).await?;
-            if !login.retry_after(verdict(request, &answer)).await.map_err(Broken::NotSent)? {
+            if !login.retry_after(verdict(request, &answer)).await.map_err(NoReply::NotSent)? {
                 return Ok(answer);
             }
         }
@@ -140,7 +141,7 @@ impl Connector {
         connection: &mut Connection,
         server: &Address,
         request: &Request<'_>,
-    ) -> Result<Answer, Broken> {
+    ) -> Result<Reply, NoReply> {
         let mut head = hyper::Request::builder()
             .method(request.method.clone())
             .uri(self.target(request.path))
@@ -149,13 +150,13 @@ impl Connector {
             head = head.header(TOKEN, token);
         }
         let whole =
-            head.body(Full::new(request.body.clone())).map_err(|why| Broken::NotReached(why.into()))?;
-        connection.ready().await.map_err(|why| Broken::NotReached(why.into()))?;
+            head.body(Full::new(request.body.clone())).map_err(|why| NoReply::NotReached(why.into()))?;
+        connection.ready().await.map_err(|why| NoReply::NotReached(why.into()))?;
         match connection.try_send_request(whole).await {
             Ok(response) => read(response).await,
             Err(mut failed) => Err(match failed.take_message() {
-                Some(_unsent) => Broken::NotReached(failed.into_error().into()),
-                None => Broken::Cut(failed.into_error().into()),
+                Some(_unsent) => NoReply::NotReached(failed.into_error().into()),
+                None => NoReply::Closed(failed.into_error().into()),
             }),
         }
     }
@@ -169,12 +170,13 @@ impl Connector {
     }
 }
 
-/// What an answer says about the token. Some versions refuse an unknown one with status 500, and `status/` takes any.
-fn verdict(request: &Request<'_>, answer: &Answer) -> Verdict {
+/// Whether a reply shows that the token was accepted or refused. Some Consul versions refuse an unknown token with
+/// status 500, and the `status/` endpoints accept any token.
+fn verdict(request: &Request<'_>, answer: &Reply) -> Verdict {
     match answer.status {
         StatusCode::OK if !request.path.starts_with("status/") => Verdict::Accepted,
         StatusCode::FORBIDDEN => Verdict::Refused,
-        StatusCode::INTERNAL_SERVER_ERROR if error::is_unknown_token(&error::said(answer)) => {
+        StatusCode::INTERNAL_SERVER_ERROR if error::is_unknown_token(&error::body_text(answer)) => {
             Verdict::Refused
         }
         _ => Verdict::Unknown,
@@ -183,17 +185,17 @@ fn verdict(request: &Request<'_>, answer: &Answer) -> Verdict {
 
 async fn start(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Result<Connection, Cause> {
     let (connection, io) = handshake(TokioIo::new(stream)).await?;
-    // The task ends when the connection is dropped. Its error reaches the request in flight.
+    // The I/O task ends when the connection is dropped. If the task fails, the request in flight reports the error.
     tokio::spawn(io);
     Ok(connection)
 }
 
-async fn read(response: Response<Incoming>) -> Result<Answer, Broken> {
+async fn read(response: Response<Incoming>) -> Result<Reply, NoReply> {
     let (head, body) = response.into_parts();
     let index = head.headers.get(INDEX).and_then(|index| index.to_str().ok()?.parse().ok());
     let filtered = head.headers.get(FILTERED).is_some_and(|filtered| filtered == "true");
-    let body = body.collect().await.map_err(|why| Broken::Cut(why.into()))?.to_bytes();
-    Ok(Answer { status: head.status, index: index.unwrap_or(0), filtered, body })
+    let body = body.collect().await.map_err(|why| NoReply::Closed(why.into()))?.to_bytes();
+    Ok(Reply { status: head.status, index: index.unwrap_or(0), filtered, body })
 }
 
 fn scope(config: &Config) -> String {
@@ -210,9 +212,9 @@ mod tests {
 
     use super::*;
 
-    /// Only Consul Enterprise has namespaces, so no test server can show this.
+    /// Only Consul Enterprise has namespaces, so this cannot be tested against a test server.
     #[test]
-    fn datacenter_and_namespace_stand_behind_every_path() {
+    fn datacenter_and_namespace_are_appended_to_every_path() {
         let target = |url: &str, path: &str| {
             let config = Config::from_url(EngineUrl::parse(url).unwrap()).unwrap();
             Connector::new(&config, Env::system()).unwrap().target(path)

@@ -15,16 +15,16 @@ use super::api::Api;
 use super::client::BLOCKING_MAX;
 use crate::wire::Entry;
 
-/// The most watches at a time; the other blocking queries are left to the sessions' listeners. A waiter without a watch polls its
-/// queue with each refresh, every second or two.
-const MAX: usize = BLOCKING_MAX / 2;
-/// The most of those that watch a session, because the clients of one host share Consul's limit on connections. Polling adds little to
-/// the ten seconds or more that a session takes to expire.
+/// The most concurrent watches. The remaining blocking queries are reserved for the sessions' listeners. A waiter
+/// without a watch polls its queue with each refresh, every second or two.
+const WATCHES_MAX: usize = BLOCKING_MAX / 2;
+/// The most concurrent watches on sessions. The limit is low because all clients on a host share Consul's limit on
+/// connections, and polling adds little to the ten seconds or more that a session takes to expire.
 const SESSIONS_MAX: usize = 2;
 /// How long a query blocks, and so how long it may outlast its last waiter or its process.
 const WAIT: Duration = Duration::from_secs(10);
 /// The delay before a failed query is retried.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The event that a watch waits for.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -37,16 +37,17 @@ pub(crate) enum Until {
 
 impl Until {
     /// Sends one blocking query. Returns whether the event has happened, and the index for the next query.
-    async fn ask(&self, api: &Api, index: u64) -> Result<(bool, u64)> {
+    async fn call(&self, api: &Api, index: u64) -> Result<(bool, u64)> {
         match self {
             Self::SessionOver(session) => {
-                let there = api.news_of_session(session, index, WAIT).await?;
-                Ok((!there.value, there.index))
+                let exists = api.watch_session(session, index, WAIT).await?;
+                Ok((!exists.value, exists.index))
             }
-            Self::LockChanged(key, session, taken) => {
-                let entry = api.news_of_key(key, index, WAIT).await?;
-                let same =
-                    |entry: Entry| entry.session.as_deref() == Some(session) && entry.lock_index == *taken;
+            Self::LockChanged(key, session, lock_index) => {
+                let entry = api.watch_key(key, index, WAIT).await?;
+                let same = |entry: Entry| {
+                    entry.session.as_deref() == Some(session) && entry.lock_index == *lock_index
+                };
                 Ok((!entry.value.is_some_and(same), entry.index))
             }
         }
@@ -74,7 +75,7 @@ impl Watches {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Until, watch::Sender<()>>> {
-        // A panic cannot leave this map half updated.
+        // Poisoning is harmless, because a panic cannot leave this map half updated.
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -90,7 +91,7 @@ impl Watches {
             return Some(sender.subscribe());
         }
         let is_session = |until: &&Until| matches!(until, Until::SessionOver(_));
-        if running.len() >= MAX
+        if running.len() >= WATCHES_MAX
             || is_session(&&until) && running.keys().filter(is_session).count() >= SESSIONS_MAX
         {
             return None;
@@ -101,17 +102,17 @@ impl Watches {
         Some(receiver)
     }
 
-    /// Queries until the event has happened or has no waiters.
+    /// Repeats the query until the event has happened, or until no task waits for it any more.
     async fn run(self: Arc<Self>, until: Until) {
         let mut index = 0;
         while let Some(api) = self.api.upgrade() {
-            match until.ask(&api, index).await {
+            match until.call(&api, index).await {
                 Ok((true, _)) => break,
-                // The index decreases if the cluster was restored from a snapshot.
+                // If the index has decreased, the cluster was restored from a snapshot, so start again from index 0.
                 Ok((false, at)) => index = if at < index { 0 } else { at.max(1) },
                 Err(_) => {
                     index = 0;
-                    self.clock.sleep_until(self.clock.now() + PAUSE).await;
+                    self.clock.sleep_until(self.clock.now() + RETRY_DELAY).await;
                 }
             }
             if self.lock().get(&until).is_none_or(watch::Sender::is_closed) {

@@ -1,7 +1,9 @@
 //! Applies plans, and admits waiters.
 //!
-//! A waiter holds once a transaction has marked its queue key or moved it into the lock key. Normally the client that made room for it
-//! sends that transaction, and a claim that fits when it joins admits itself. Every poll admits the waiters that both have missed.
+//! A waiter is *admitted*, and holds the lock, once a transaction has marked its queue key as held or moved its claim
+//! into the lock key. Normally the client whose release made room for the waiter sends that transaction. A claim that
+//! already fits when it joins is admitted by its own client. If neither happens, the next poll of the queue admits the
+//! waiter.
 
 use std::sync::Arc;
 
@@ -9,14 +11,15 @@ use leasehold_core::kit::ordered::Queue;
 use leasehold_core::{Name, Result};
 
 use super::notify::Message;
-use super::notify::subscriptions::News;
+use super::notify::subscriptions::Event;
 use super::plan::{Chosen, Plan, Planner};
 use super::state::{Inner, TRIES};
 use crate::error;
-use crate::wire::view::{Leaving, View, of_key};
-use crate::wire::{Entry, Op, TxnFailure, Why};
+use crate::wire::view::{Leaving, View, parse_key};
+use crate::wire::{Entry, Op, OpError, TxnFailure};
 
-/// How often a removal is refused by the pause key before it deletes that key. A pause should last for one request.
+/// How many times the pause key may block a removal before the removal deletes that key. A pause should last for only
+/// one request.
 const PAUSED_TRIES: usize = 16;
 
 impl Inner {
@@ -24,23 +27,24 @@ impl Inner {
         Planner { keys: &self.keys, name, view }
     }
 
-    /// Sends a plan with its notifications, and returns the results. `alarmed` is the session whose claim it evicts or revokes.
+    /// Sends a plan's transaction, including its notifications, and returns the results. If the plan evicts or revokes
+    /// a claim, `evicted` is that claim's session, whose client is then told to recheck its claims.
     pub(crate) async fn apply(
         &self,
         operation: &'static str,
         name: &Name,
         mut plan: Plan,
-        alarmed: Option<&str>,
+        evicted: Option<&str>,
     ) -> Result<Vec<Entry>, TxnFailure> {
         let (mut ops, mut notifications) =
             (std::mem::take(&mut plan.ops), std::mem::take(&mut plan.notifications));
-        if let Some(session) = alarmed {
+        if let Some(session) = evicted {
             notifications.entry(session.into()).or_default();
         }
         let (local, remote): (Vec<_>, Vec<_>) =
             notifications.into_iter().partition(|(session, _)| self.claims.has(session));
         for (session, keys) in remote {
-            let message = Message::new(name, keys, &plan, alarmed == Some(&session));
+            let message = Message::new(name, keys, &plan, evicted == Some(&session));
             ops.extend(message.ops(&self.keys, &session));
         }
         let end_of_writes = ops.len();
@@ -50,7 +54,8 @@ impl Inner {
         } else if ops.is_empty() {
             Vec::new()
         } else if plan.ends_pause {
-            // It must not be batched with the removals that wait for it.
+            // Bypass the batcher: this transaction ends the pause, so it must not share a batch with the removals that
+            // wait for the pause to end.
             self.api.transact(operation, &ops).await?
         } else {
             self.batches.transact(operation, name, ops).await?
@@ -68,13 +73,14 @@ impl Inner {
             self.claims.remember_if_owner(&Arc::new(view));
         }
         for key in local.into_iter().flat_map(|(_, keys)| keys) {
-            let news = if plan.admitted.contains(&key) { News::Admitted(key) } else { News::Gone(key) };
-            self.waiters.notify(name, news);
+            let event = if plan.admitted.contains(&key) { Event::Admitted(key) } else { Event::Gone(key) };
+            self.waiters.notify(name, event);
         }
         Ok(results)
     }
 
-    /// Sends a transaction with a check of the pause key at position `at`, and repeats it while only that check fails.
+    /// Sends a transaction that also requires the pause key to be absent, with that check at position `at`. Retries
+    /// while only that check fails. After [`PAUSED_TRIES`] attempts, it deletes the pause key instead of checking it.
     async fn transact_after_pause(
         &self,
         operation: &'static str,
@@ -86,7 +92,7 @@ impl Inner {
         ops.insert(at, Op::absent(&pause));
         for _ in 0..PAUSED_TRIES {
             match self.batches.transact(operation, name, ops.clone()).await {
-                Err(TxnFailure::Refused(steps)) if steps == [(at, Why::Moved)] => {}
+                Err(TxnFailure::Refused(errors)) if errors == [(at, OpError::Conflict)] => {}
                 result => return result,
             }
         }
@@ -94,15 +100,15 @@ impl Inner {
         self.batches.transact(operation, name, ops).await
     }
 
-    /// Reads a queue, and admits the waiters that fit if one of them is this client's.
+    /// Reads a queue. If a waiter of this client fits but has not been admitted, admits all waiters that fit.
     pub(crate) async fn poll(&self, name: &Name) -> Result<Queue> {
         let stamp = self.waiters.stamp();
         let mut view = self.read_view("lock", name).await?;
         self.admit(name, &mut view, stamp, &Chosen::All).await
     }
 
-    /// Admits the chosen waiters if that concerns a claim of this client, and returns the resulting queue. After an error, `view` is
-    /// the last one that was read.
+    /// Admits the chosen waiters if that affects a claim of this client, and returns the resulting queue. After an
+    /// error, `view` is the last view that was read.
     pub(crate) async fn admit(
         &self,
         name: &Name,
@@ -112,7 +118,7 @@ impl Inner {
     ) -> Result<Queue> {
         for _ in 0..TRIES {
             let plan = self.planner(name, view).admit(chosen);
-            if !self.concerns_us(&plan, view) {
+            if !self.affects_local_claim(&plan, view) {
                 let queue = view.queue(stamp, false);
                 self.remember(name, std::mem::take(view));
                 return Ok(queue);
@@ -121,35 +127,36 @@ impl Inner {
             match self.apply("lock", name, plan, None).await {
                 Ok(results) if keeps_owner => view.record_admissions(&self.keys.lock(name), &results),
                 Ok(_) => *view = self.read_view("lock", name).await?,
-                Err(failure) if failure.is(&Why::Delayed) => return Ok(view.queue(stamp, true)),
+                Err(failure) if failure.is(&OpError::Delayed) => return Ok(view.queue(stamp, true)),
                 Err(failure) => match failure.error("lock") {
                     Some(error) => return Err(error),
                     None => *view = self.read_view("lock", name).await?,
                 },
             }
         }
-        Err(error::keeps_changing("lock"))
+        Err(error::too_many_conflicts("lock"))
     }
 
-    /// Whether the plan admits a claim of this client, or moves one into or out of the lock key.
-    fn concerns_us(&self, plan: &Plan, view: &View) -> bool {
-        let sessions = plan.admitted.iter().chain(&plan.new_owner).filter_map(|key| Some(of_key(key)?.0));
+    /// Whether the plan admits a claim of this client, or moves such a claim into or out of the lock key.
+    fn affects_local_claim(&self, plan: &Plan, view: &View) -> bool {
+        let sessions = plan.admitted.iter().chain(&plan.new_owner).filter_map(|key| Some(parse_key(key)?.0));
         let displaced = view.owner().filter(|_| plan.new_owner.is_some()).map(|owner| &**owner.session);
         sessions.chain(displaced).any(|session| self.claims.has(session))
     }
 
-    /// Keeps what a view says about this client's claims.
+    /// Records whether the view's first waiter or its owner is a claim of this client.
     fn remember(&self, name: &Name, view: View) {
         if let Some(first) = view.first_waiter()
             && self.claims.mark_first(first.session, first.record.claim)
         {
             // Wake the new first waiter, so that it starts to watch the holders' sessions.
-            self.waiters.notify(name, News::Gone(first.key()));
+            self.waiters.notify(name, Event::Gone(first.key()));
         }
         self.claims.remember_if_owner(&Arc::new(view));
     }
 
-    /// Admits the chosen waiters after a claim has left. Errors are ignored, because the waiters also poll.
+    /// Admits the chosen waiters after a claim has left. Errors are ignored, because the waiters also poll and can then
+    /// admit themselves.
     pub(crate) async fn admit_after(
         &self,
         name: &Name,
@@ -170,10 +177,11 @@ impl Inner {
                     continue;
                 }
                 Ok(_) => self.read_view("release", name).await,
-                Err(failure) if failure.is(&Why::Delayed) => break,
+                Err(failure) if failure.is(&OpError::Delayed) => break,
                 Err(failure) if failure.error("release").is_some() => return,
                 Err(_) if self.withdrawals.has(name) => {
-                    // A client that has paused the queue since this removal admits all waiters that fit.
+                    // If another client has paused the queue since this removal, that client admits all waiters that
+                    // fit, so nothing is left to do here.
                     let Some(reread) = self.pause_and_read(name, left.session).await.transpose() else {
                         return;
                     };
@@ -187,7 +195,8 @@ impl Inner {
             if let Chosen::Only(claims) = &chosen
                 && view.claims().filter(|claim| claims.contains(&claim.record.claim)).count() < claims.len()
             {
-                // A chosen waiter has withdrawn. Its client would admit the next one, which may well be withdrawing too.
+                // A chosen waiter has withdrawn. Its client would normally admit the next waiter, but that waiter may
+                // well be withdrawing too, so admit all that fit.
                 chosen = Chosen::All;
                 self.withdrawals.set(name, true);
             }
@@ -195,15 +204,17 @@ impl Inner {
         drop(self.apply("release", name, self.planner(name, &view).without_admission(left), None).await);
     }
 
-    /// Reads a lock's keys and takes its [pause key](crate::schema::keys::Keys::pause), so that the view is likely to stay true for one more
-    /// request. The next transaction that admits a waiter or moves the lock key ends the pause. `None` if another session has paused.
+    /// Acquires a lock's [pause key](crate::schema::keys::Keys::pause) and reads the lock's keys. The pause delays
+    /// withdrawals, so the view is likely to stay valid for one more request. The next transaction that admits a waiter
+    /// or moves the lock key ends the pause. Returns `None` if another session has the pause key.
     pub(crate) async fn pause_and_read(&self, name: &Name, session: &str) -> Result<Option<View>> {
         let pause = Op::lock(&self.keys.pause(name), session, 0, "");
         let ops = vec![pause, Op::get(&self.keys.lock(name)), Op::tree(&self.keys.queue(name))];
         match self.api.transact("release", &ops).await {
             Ok(entries) => self.parse("release", name, &entries, None).map(Some),
-            Err(TxnFailure::Refused(steps)) if steps.contains(&(0, Why::Moved)) => Ok(None),
-            // The lock key is missing, which also holds up removals, or the pause key is under a lock-delay.
+            Err(TxnFailure::Refused(errors)) if errors.contains(&(0, OpError::Conflict)) => Ok(None),
+            // Either the lock key is missing, which delays removals just as a pause does, or the pause key is under a
+            // lock-delay. Read without pausing.
             Err(TxnFailure::Refused(_)) => self.read_view("release", name).await.map(Some),
             Err(TxnFailure::Failed(error)) => Err(error),
         }

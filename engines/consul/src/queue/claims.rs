@@ -7,17 +7,17 @@ use hashbrown::{HashMap, HashSet};
 use leasehold_core::{Claim, ClaimId, Moment, Name};
 
 use super::plan::Successor;
-use crate::wire::view::{Admitted, QueueKey, View, of_key};
+use crate::wire::view::{Admitted, QueueKey, View, parse_key};
 
-/// Where a claim was stored when this client last learned of it. It lets a removal skip reading the queue.
+/// Where a claim was stored when this client last saw it. Knowing this lets a removal skip reading the queue.
 #[derive(Debug, Clone)]
 pub(crate) enum Stored {
     Unknown,
-    /// In this queue key.
+    /// The claim is in this queue key.
     Queued(QueueKey),
-    /// In the lock key of this view.
+    /// The claim is in the lock key, and this is the last view of its lock.
     Owner(Arc<View>),
-    /// In the lock key, according to a notification that passed on these successors.
+    /// In the lock key, according to a notification. The notification also listed these waiters as next in the queue.
     AdmittedOwner(Vec<Successor>),
 }
 
@@ -27,29 +27,32 @@ struct LocalClaim {
     name: Name,
     weight: u32,
     capacity: u32,
-    /// The number of its queue key, if it has had one. Numbers are reused, because Consul keeps a tombstone for each deleted key for
-    /// a while, and scans them all to read a queue.
+    /// The number in the name of its queue key, if it has had such a key. Numbers are reused, because Consul keeps a
+    /// tombstone for each deleted key for a while, and scans all tombstones when it reads a queue.
     slot: Option<u32>,
-    /// A request for it had an unknown outcome and may still be applied, so the claim is remembered until this time.
-    doubt: Option<Moment>,
+    /// Set if a request for the claim had an unknown outcome. Consul may apply that request until this time, so the
+    /// claim is remembered until then.
+    in_doubt: Option<Moment>,
     stored: Stored,
-    /// Its token, if it was notified of its admission.
+    /// Its token, once this client has learned of its admission.
     token: Option<u64>,
-    /// Whether it has been seen with no waiter ahead of it.
+    /// Whether the claim has been seen with no waiter ahead of it.
     is_first: bool,
-    /// It took the lock key while others were queued, so it may have been put back into the queue.
-    early: bool,
+    /// Whether it *barged*: it acquired the lock key while other claims were queued. It may then have been moved back
+    /// into the queue.
+    barged: bool,
 }
 
 impl LocalClaim {
     fn new(claim: &Claim) -> Self {
         let Claim { name, weight, capacity, .. } = claim.clone();
-        let (slot, doubt, stored, token) = (None, None, Stored::Unknown, None);
-        Self { name, weight, capacity, slot, doubt, stored, token, is_first: false, early: false }
+        let (slot, in_doubt, stored, token) = (None, None, Stored::Unknown, None);
+        Self { name, weight, capacity, slot, in_doubt, stored, token, is_first: false, barged: false }
     }
 
-    fn suspect(&self, claim: ClaimId) -> Suspect {
-        Suspect { claim, name: self.name.clone(), slot: self.slot, doubt: self.doubt, early: self.early }
+    fn to_sent(&self, claim: ClaimId) -> SentClaim {
+        let Self { slot, in_doubt, barged, .. } = *self;
+        SentClaim { claim, name: self.name.clone(), slot, in_doubt, barged }
     }
 }
 
@@ -60,17 +63,17 @@ struct Session {
     released: Released,
 }
 
-/// The most keys that are remembered between two sweeps. Beyond that, the next sweep reads all keys.
+/// The most released keys that are remembered between two sweeps. Beyond that, the next sweep reads all keys.
 const KEYS_MAX: usize = 100_000;
 
-/// What the next sweep of a session has to recheck.
+/// The released keys that a session's next sweep has to recheck, in case a snapshot restore has brought them back.
 #[derive(Debug, Default)]
 pub(crate) struct Released {
     /// The keys of the claims that have ended since the last checkpoint.
     pub(crate) keys: HashSet<String>,
     /// The index at which the checkpoint key was last written, or 0.
     pub(crate) checkpoint: u64,
-    /// All keys under the prefix have to be read.
+    /// Whether the next sweep has to read all keys under the prefix.
     pub(crate) scan: bool,
 }
 
@@ -82,12 +85,12 @@ impl Released {
         }
     }
 
-    /// Leaves only the checkpoint.
+    /// Takes the pending work, and leaves only the checkpoint's index in `self`.
     pub(crate) fn take(&mut self) -> Self {
         std::mem::replace(self, Self { checkpoint: self.checkpoint, ..Self::default() })
     }
 
-    pub(crate) fn put_back(&mut self, taken: Self) {
+    pub(crate) fn merge(&mut self, taken: Self) {
         self.checkpoint = taken.checkpoint;
         self.scan |= taken.scan;
         self.add(taken.keys);
@@ -98,19 +101,19 @@ impl Released {
 #[derive(Debug, Default)]
 pub(crate) struct LocalClaims(Mutex<HashMap<Arc<str>, Session>>);
 
-/// A claim that may be stored.
+/// A claim that this client has sent to Consul, and that may therefore be stored there.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Suspect {
+pub(crate) struct SentClaim {
     pub(crate) claim: ClaimId,
     pub(crate) name: Name,
     pub(crate) slot: Option<u32>,
-    pub(crate) doubt: Option<Moment>,
-    pub(crate) early: bool,
+    pub(crate) in_doubt: Option<Moment>,
+    pub(crate) barged: bool,
 }
 
 impl LocalClaims {
     fn lock(&self) -> MutexGuard<'_, HashMap<Arc<str>, Session>> {
-        // A panic cannot leave this map half updated.
+        // Poisoning is harmless, because a panic cannot leave this map half updated.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -124,7 +127,7 @@ impl LocalClaims {
         self.lock().remove(session);
     }
 
-    /// Whether a session is one of ours.
+    /// Whether a session belongs to this client.
     pub(crate) fn has(&self, session: &str) -> bool {
         self.lock().contains_key(session)
     }
@@ -133,12 +136,13 @@ impl LocalClaims {
         !self.lock().is_empty()
     }
 
-    /// Reads or changes a claim. `None` if it is not one of ours.
+    /// Reads or changes a claim. `None` if the claim does not belong to this client.
     fn with<T>(&self, session: &str, claim: ClaimId, with: impl FnOnce(&mut LocalClaim) -> T) -> Option<T> {
         self.lock().get_mut(session)?.claims.get_mut(&claim).map(with)
     }
 
-    /// Registers a claim that is about to be sent, and returns whether it was sent before. `None` if the session is over.
+    /// Registers a claim that is about to be sent, and returns whether it was sent before. `None` if the session has
+    /// ended.
     pub(crate) fn begin(&self, session: &str, claim: &Claim) -> Option<bool> {
         let mut all = self.lock();
         let claims = &mut all.get_mut(session)?.claims;
@@ -147,7 +151,7 @@ impl LocalClaims {
         Some(known)
     }
 
-    /// The number of the claim's queue key.
+    /// The number in the name of the claim's queue key. The first call assigns the lowest free number.
     pub(crate) fn slot(&self, session: &str, claim: ClaimId) -> Option<u32> {
         let mut all = self.lock();
         let session = all.get_mut(session)?;
@@ -160,33 +164,36 @@ impl LocalClaims {
         local.slot
     }
 
-    /// Gives up the claim's number, because a key with that number exists.
+    /// Makes the claim choose another number for its queue key, because a key with its current number already exists.
     pub(crate) fn skip_slot(&self, session: &str, claim: ClaimId) {
         self.with(session, claim, |local| local.slot = None);
     }
 
-    /// A request for the claim had an unknown outcome, and may be applied until this time.
-    pub(crate) fn doubt(&self, session: &str, claim: ClaimId, until: Moment) {
-        self.with(session, claim, |local| local.doubt = Some(until));
+    /// Records that a request for the claim had an unknown outcome, and that Consul may apply it until the time
+    /// `until`.
+    pub(crate) fn mark_in_doubt(&self, session: &str, claim: ClaimId, until: Moment) {
+        self.with(session, claim, |local| local.in_doubt = Some(until));
     }
 
-    /// The claim has taken the lock key while others were queued.
-    pub(crate) fn came_early(&self, session: &str, claim: ClaimId) {
-        self.with(session, claim, |local| local.early = true);
+    /// Records that the claim acquired the lock key while other claims were queued.
+    pub(crate) fn mark_barged(&self, session: &str, claim: ClaimId) {
+        self.with(session, claim, |local| local.barged = true);
     }
 
-    /// Reads or changes the record of a session's releases. `None` if the session is not ours.
+    /// Reads or changes the record of a session's releases. `None` if the session does not belong to this client.
     pub(crate) fn released<T>(&self, session: &str, with: impl FnOnce(&mut Released) -> T) -> Option<T> {
         self.lock().get_mut(session).map(|session| with(&mut session.released))
     }
 
-    /// Keeps the view for the release of its owner, if that is one of our claims.
+    /// If the view's owner is a claim of this client, caches the view, so that the claim's release need not read the
+    /// queue.
     pub(crate) fn remember_if_owner(&self, view: &Arc<View>) {
         let Some(owner) = view.owner() else { return };
         self.with(owner.session, owner.record.claim, |local| local.stored = Stored::Owner(Arc::clone(view)));
     }
 
-    /// Keeps the queue key that a join has created, unless the claim's admission was reported first.
+    /// Caches the queue key that a join has created, unless the claim's admission was reported before the join's reply
+    /// arrived.
     pub(crate) fn remember_queue_key(&self, queue_key: &QueueKey) {
         self.with(&queue_key.session, queue_key.record.claim, |local| {
             if local.token.is_none() {
@@ -195,9 +202,9 @@ impl LocalClaims {
         });
     }
 
-    /// Records an admission, if the claim is one of ours.
+    /// Records an admission, if the claim belongs to this client.
     pub(crate) fn admit(&self, key: &str, token: u64, is_owner: bool, successors: &[Successor]) {
-        let Some((session, claim)) = of_key(key) else { return };
+        let Some((session, claim)) = parse_key(key) else { return };
         self.with(session, claim, |local| {
             local.token = Some(token);
             if is_owner || local.weight == local.capacity {
@@ -208,21 +215,24 @@ impl LocalClaims {
         });
     }
 
-    /// Where a claim is stored. After an unknown outcome only a whole view counts, because the claim may have a second key.
+    /// Where a claim is stored. After a request with an unknown outcome, the claim may have a second key, so only a
+    /// cached view of the whole queue is trusted then.
     pub(crate) fn stored(&self, session: &str, claim: ClaimId) -> Stored {
         let known = |local: &mut LocalClaim| {
-            (local.doubt.is_none() || matches!(local.stored, Stored::Owner(_))).then(|| local.stored.clone())
+            (local.in_doubt.is_none() || matches!(local.stored, Stored::Owner(_)))
+                .then(|| local.stored.clone())
         };
         self.with(session, claim, known).flatten().unwrap_or(Stored::Unknown)
     }
 
-    /// Whether the claim is known to have held.
+    /// Whether the claim is known to have held the lock.
     pub(crate) fn was_held(&self, session: &str, claim: ClaimId) -> bool {
         let held = |local: &mut LocalClaim| local.token.is_some() || matches!(local.stored, Stored::Owner(_));
         self.with(session, claim, held).unwrap_or(false)
     }
 
-    /// Records that no waiter is ahead of the claim. Returns whether that is new for a claim of ours.
+    /// Records that no waiter is ahead of the claim. Returns `true` if the claim belongs to this client and was not
+    /// marked before.
     pub(crate) fn mark_first(&self, session: &str, claim: ClaimId) -> bool {
         self.with(session, claim, |local| !std::mem::replace(&mut local.is_first, true)).unwrap_or(false)
     }
@@ -231,7 +241,7 @@ impl LocalClaims {
         self.with(session, claim, |local| local.is_first).unwrap_or(false)
     }
 
-    /// The claim, if it was notified of its admission.
+    /// The claim and its token, if this client has learned of its admission.
     pub(crate) fn admitted(&self, session: &str, claim: ClaimId) -> Option<Admitted> {
         let admitted = |local: &mut LocalClaim| {
             Some(Admitted { claim, weight: local.weight, capacity: local.capacity, token: local.token? })
@@ -239,13 +249,13 @@ impl LocalClaims {
         self.with(session, claim, admitted).flatten()
     }
 
-    /// Forgets a claim that is not stored, unless a request for it may still be applied.
+    /// Forgets a claim that is no longer in Consul, unless Consul may still apply a request for it.
     pub(crate) fn end(&self, session: &str, claim: ClaimId, now: Moment) {
         let mut all = self.lock();
         let Some(session) = all.get_mut(session) else { return };
         let Some(local) = session.claims.get_mut(&claim) else { return };
         (local.stored, local.token) = (Stored::Unknown, None);
-        if local.doubt.is_some_and(|until| now < until) {
+        if local.in_doubt.is_some_and(|until| now < until) {
             return;
         }
         if let Some(slot) = local.slot
@@ -259,23 +269,23 @@ impl LocalClaims {
         session.claims.remove(&claim);
     }
 
-    /// The locks on which the session has shared claims.
+    /// The locks on which the session has shared claims (readers or permits).
     pub(crate) fn shared(&self, session: &str) -> BTreeSet<Name> {
         let all = self.lock();
         let claims = all.get(session).into_iter().flat_map(|session| session.claims.values());
         claims.filter(|local| local.weight < local.capacity).map(|local| local.name.clone()).collect()
     }
 
-    /// The session's claims that may be stored.
-    pub(crate) fn suspects(&self, session: &str) -> Vec<Suspect> {
+    /// The session's claims that may be stored in Consul.
+    pub(crate) fn all_sent(&self, session: &str) -> Vec<SentClaim> {
         let all = self.lock();
         let claims = all.get(session).into_iter().flat_map(|session| &session.claims);
-        claims.map(|(id, local)| local.suspect(*id)).collect()
+        claims.map(|(id, local)| local.to_sent(*id)).collect()
     }
 
-    /// Looks up one claim of [`suspects`](Self::suspects).
-    pub(crate) fn suspect(&self, session: &str, claim: ClaimId) -> Option<Suspect> {
-        Some(self.lock().get(session)?.claims.get(&claim)?.suspect(claim))
+    /// Looks up one claim of [`all_sent`](Self::all_sent).
+    pub(crate) fn sent(&self, session: &str, claim: ClaimId) -> Option<SentClaim> {
+        Some(self.lock().get(session)?.claims.get(&claim)?.to_sent(claim))
     }
 }
 
@@ -299,7 +309,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn numbers_are_used_again_but_not_those_of_the_doubtful() {
+    fn slots_are_reused_unless_an_outcome_is_unknown() {
         let (claims, session) = (LocalClaims::default(), Arc::from("s"));
         claims.open(&session);
         let slot = |id| {
@@ -308,24 +318,24 @@ pub(crate) mod tests {
         };
         assert_eq!([slot(1), slot(2), slot(3)], [0, 1, 2]);
         let (before, until) = (Moment::BOOT, Moment::from_nanos(1));
-        claims.doubt("s", ClaimId(2), until);
+        claims.mark_in_doubt("s", ClaimId(2), until);
         claims.end("s", ClaimId(2), before);
         claims.end("s", ClaimId(1), before);
         assert_eq!(claims.begin("s", &claim(2)), Some(true), "it is still known");
         assert_eq!([slot(4), slot(5)], [0, 3]);
         [3, 4, 5].into_iter().for_each(|id| claims.end("s", ClaimId(id), before));
-        let doubtful = Suspect {
+        let unanswered = SentClaim {
             claim: ClaimId(2),
             name: claim(2).name,
             slot: Some(1),
-            doubt: Some(until),
-            early: false,
+            in_doubt: Some(until),
+            barged: false,
         };
-        assert_eq!(claims.suspects("s"), [doubtful]);
+        assert_eq!(claims.all_sent("s"), [unanswered]);
         claims.end("s", ClaimId(2), until);
-        assert_eq!((claims.suspects("s"), slot(6)), (Vec::new(), 0));
+        assert_eq!((claims.all_sent("s"), slot(6)), (Vec::new(), 0));
         claims.close("s");
-        assert!(claims.suspects("s").is_empty() && !claims.has("s"));
+        assert!(claims.all_sent("s").is_empty() && !claims.has("s"));
         assert_eq!(claims.begin("s", &claim(7)), None);
     }
 }

@@ -1,7 +1,7 @@
-//! Adds claims: joins and tries.
+//! Adds claims to a lock. A *join* waits if the lock is busy, and a *try* does not.
 //!
-//! If the lock was not in use recently, a claim takes the lock key in one request, provided that it is free. Otherwise a join adds a
-//! queue key. A try first reads the queue, and writes only if there is room.
+//! Fast path: if the lock was not contended recently, a claim acquires the lock key in one request, provided that the
+//! key is free. Otherwise a join adds a queue key, and a try first reads the queue and writes only if there is room.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::connection::access::probe;
 use crate::error;
 use crate::schema::record::{RECORD_BYTES_MAX, Record, record_too_large};
 use crate::wire::view::{Lock, View};
-use crate::wire::{Entry, LOCK_FLAGS, Op, TxnFailure, Why};
+use crate::wire::{Entry, LOCK_FLAGS, Op, OpError, TxnFailure};
 
 /// What a claim does if the lock has no room for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,18 +28,20 @@ pub(crate) enum IfBusy {
 enum Attempt {
     /// The claim is in this queue.
     Stored(Queue),
-    /// The key that it wanted exists.
+    /// The key that the claim tried to create already exists.
     InUse,
     /// The lock-delay is in force.
     Delayed,
-    /// There is no lock key to wait for.
+    /// The lock key does not exist, so the claim need not queue.
     Free,
 }
 
 impl Inner {
-    /// Reads the queue for a try. It is empty if the lock key is missing or probably is.
+    /// Reads the queue for a try. Returns an empty queue if the lock key is missing, or without a read if the lock was
+    /// not contended recently.
     pub(crate) async fn peek(&self, name: &Name) -> Result<Queue> {
-        // Taking the lock key needs a session, and opening one is a write.
+        // Skip the read only if a session is already open. Acquiring the lock key needs a session, and opening one is a
+        // write, which a refused try should avoid.
         if !self.busy.has(name) && self.claims.has_sessions() {
             return Ok(Queue::default());
         }
@@ -48,7 +50,7 @@ impl Inner {
         Ok(view.map(|view| view.queue(0, false)).unwrap_or_default())
     }
 
-    /// Stores a claim and returns the queue. The queue lacks the claim if that was refused.
+    /// Stores a claim and returns the queue. If a try is refused, the returned queue does not contain its claim.
     pub(crate) async fn enter(&self, session: &SessionId, claim: &Claim, if_busy: IfBusy) -> Result<Queue> {
         let is_repeat = self.claims.begin(session, claim).ok_or_else(|| error::lost("lock"))?;
         let _permit = self.entering.acquire().await;
@@ -59,7 +61,7 @@ impl Inner {
             Ok(_) => self.claims.end(session, claim.id, now),
             Err(error) if error.kind() == ErrorKind::Lost => self.forget(session),
             Err(error) if error.outcome() == Outcome::Unknown => {
-                self.claims.doubt(session, claim.id, now + LATE_MAX);
+                self.claims.mark_in_doubt(session, claim.id, now + LATE_MAX);
             }
             Err(_) if is_repeat => {}
             Err(_) => self.claims.end(session, claim.id, now),
@@ -82,7 +84,7 @@ impl Inner {
         if record.write().len() > RECORD_BYTES_MAX {
             return Err(record_too_large());
         }
-        // A try that has just found room in `peek` need not read again.
+        // A shared try has just found room in `peek`, so it need not read the queue again.
         let mut has_room = !is_repeat && !record.is_exclusive();
         let mut is_delayed = false;
         for nth in 0..TRIES {
@@ -101,18 +103,19 @@ impl Inner {
             {
                 return Ok(queue);
             }
-            // If the lock key is created and deleted faster than these requests run, the claim queues whether the key exists or
-            // not.
+            // After the first attempt, add the queue key whether or not the lock key exists. Otherwise a lock key that
+            // is created and deleted faster than these requests run could make every attempt fail.
             match self.add_queue_key(session, name, &record, is_delayed || nth > 0).await? {
                 Attempt::Stored(queue) => return Ok(queue),
                 Attempt::Free => self.busy.set(name, false),
                 Attempt::InUse | Attempt::Delayed => {}
             }
         }
-        Err(error::keeps_changing("lock"))
+        Err(error::too_many_conflicts("lock"))
     }
 
-    /// Reads the queue, and answers a try unless that is shared and fits. An exclusive try never adds a queue key.
+    /// Reads the queue and decides a try. Returns `None` if the claim is shared and fits, in which case the caller adds
+    /// its queue key. An exclusive try never adds a queue key.
     async fn decide_try(&self, session: &SessionId, name: &Name, record: &Record) -> Result<Option<Queue>> {
         let view = self.read_view("lock", name).await?;
         if !view.has_room_for(record) {
@@ -127,7 +130,7 @@ impl Inner {
         }))
     }
 
-    /// The queue, if an earlier request with an unknown outcome has stored the claim.
+    /// Checks whether an earlier request with an unknown outcome has stored the claim. If so, returns the queue.
     async fn find(&self, session: &SessionId, name: &Name, claim: ClaimId) -> Result<Option<Queue>> {
         let stamp = self.waiters.stamp();
         let mut view = self.read_view("lock", name).await?;
@@ -137,7 +140,8 @@ impl Inner {
         self.admit(name, &mut view, stamp, &Chosen::All).await.map(Some)
     }
 
-    /// Takes the lock key if it is missing, or else if it is still the key that another program has `released`.
+    /// Acquires the lock key for a claim, provided that the key does not exist. If `released` is given, another program
+    /// has released the key but left it in place, and the key must instead be unchanged since then.
     async fn take_lock_key(
         &self,
         session: &SessionId,
@@ -151,13 +155,13 @@ impl Inner {
             released.map_or_else(|| Op::absent(&lock), |released| Op::unchanged(&lock, released.index)),
             Op::lock(&lock, session, LOCK_FLAGS, &record.write()),
             Op::tree(&queue),
-            // Fails if the token has no access to the queue, which would then look empty.
+            // This probe fails if the ACL token has no access to the queue, which would otherwise look empty.
             Op::absent(&probe(&queue)),
         ];
         let stamp = self.waiters.stamp();
         let entries = match self.batches.transact("lock", name, ops).await {
             Ok(entries) => entries,
-            Err(failure) if failure.is(&Why::Delayed) => return Ok(Attempt::Delayed),
+            Err(failure) if failure.is(&OpError::Delayed) => return Ok(Attempt::Delayed),
             Err(failure) => return lost_race(&failure).map(|()| Attempt::InUse),
         };
         let view = self.parse("lock", name, &entries, Some((&lock, record)))?;
@@ -166,12 +170,13 @@ impl Inner {
             self.claims.remember_if_owner(&Arc::new(view));
             return Ok(Attempt::Stored(queue));
         }
-        // The key was free for a moment although other claims were queued. They come first.
-        self.claims.came_early(session, record.claim);
+        // The lock key was free for a moment although other claims were queued. Those claims come first, so admit them,
+        // which may move this claim back into the queue.
+        self.claims.mark_barged(session, record.claim);
         Ok(Attempt::Stored(self.admit_new(name, view, stamp, &Chosen::All).await))
     }
 
-    /// Adds a queue key: `always`, or else only if the lock key exists.
+    /// Adds a queue key for a claim. Unless `always` is set, this succeeds only if the lock key exists.
     async fn add_queue_key(
         &self,
         session: &SessionId,
@@ -192,8 +197,8 @@ impl Inner {
         let stamp = self.waiters.stamp();
         let entries = match self.batches.transact("lock", name, ops).await {
             Ok(entries) => entries,
-            Err(TxnFailure::Refused(steps)) if steps.contains(&(0, Why::Moved)) => {
-                // A late request has created this key, for this claim or for one that has ended.
+            Err(TxnFailure::Refused(errors)) if errors.contains(&(0, OpError::Conflict)) => {
+                // A delayed request has already created this key, either for this claim or for a claim that has ended.
                 if let Some(queue) = Box::pin(self.find(session, name, record.claim)).await? {
                     return Ok(Attempt::Stored(queue));
                 }
@@ -206,7 +211,8 @@ impl Inner {
             Ok(view) => view,
             Err(error) => return self.undo_join(name, &queue_key, &entries).await.and(Err(error)),
         };
-        // Behind another program's lock, a waiter may come to fit while its key stays unchanged.
+        // Cache the queue key only if a leasehold claim owns the lock key. Behind another program's lock, the waiter's
+        // turn may come without any change to its key, so a withdrawal must read the queue.
         if let (Some(_), Some(own)) = (view.owner(), view.queue_keys.iter().find(|own| own.key == queue_key))
         {
             self.claims.remember_queue_key(own);
@@ -214,7 +220,7 @@ impl Inner {
         Ok(Attempt::Stored(self.admit_new(name, view, stamp, &Chosen::Only([record.claim].into())).await))
     }
 
-    /// Deletes a queue key that was added beside a key that is not a lock.
+    /// Deletes the queue key that a join has just added, after the lock key turned out not to be a Consul lock.
     async fn undo_join(&self, name: &Name, queue_key: &str, entries: &[Entry]) -> Result<()> {
         let own = entries.iter().find(|entry| entry.key == queue_key);
         let ops = own.map(|entry| Op::delete(queue_key, entry.modify_index)).into_iter().collect();
@@ -222,10 +228,11 @@ impl Inner {
         result.map(drop).map_err(|failure| failure.any_error("lock").with_outcome(Outcome::Unknown))
     }
 
-    /// [`admit`](Self::admit) for a claim that has just been stored, whose join must therefore not fail.
+    /// [`admit`](Self::admit) for a claim that has just been stored. Errors are not returned, because the join itself
+    /// has succeeded.
     async fn admit_new(&self, name: &Name, mut view: View, stamp: u64, chosen: &Chosen) -> Queue {
         let admitted = Box::pin(self.admit(name, &mut view, stamp, chosen)).await;
-        // As during the lock-delay, the claim then polls again soon.
+        // After an error, report the queue as if a lock-delay were in force, which makes the claim poll again soon.
         admitted.unwrap_or_else(|_| view.queue(stamp, true))
     }
 }
@@ -236,7 +243,7 @@ fn contains(queue: &Queue, claim: ClaimId) -> bool {
 
 /// Succeeds if the transaction failed only because another client was faster.
 fn lost_race(failure: &TxnFailure) -> Result<()> {
-    if failure.is(&Why::NoSession) {
+    if failure.is(&OpError::NoSession) {
         return Err(error::lost("lock"));
     }
     failure.error("lock").map_or(Ok(()), Err)

@@ -1,8 +1,8 @@
-//! Removes claims: releases, withdrawals and evictions.
+//! Removes claims (releases, withdrawals and evictions), and revokes them.
 //!
-//! The owner of the lock key passes that key on in the transaction that removes it. Any other claim only deletes its queue key, so
-//! such removals never conflict with each other. The same transaction reads the queue, and a second one admits the waiters for which this
-//! removal has made room.
+//! The transaction that removes the owner of the lock key also passes that key to another claim. Removing any other
+//! claim only deletes its queue key, so such removals never conflict with each other. The removal's transaction also
+//! reads the queue, and a second transaction admits the waiters for which the removal has made room.
 
 use std::sync::Arc;
 
@@ -13,13 +13,13 @@ use leasehold_core::kit::ordered::{Key, Queue};
 use leasehold_core::{Claim, ErrorKind, Name, Result};
 
 use super::claims::Stored;
-use super::notify::subscriptions::News;
+use super::notify::subscriptions::Event;
 use super::plan::{Chosen, Plan, Successor};
 use super::state::{Inner, TRIES};
 use crate::error;
 use crate::schema::record::Record;
-use crate::wire::view::{self, Leaving, Lock, QueueKey, View, fitting, key, of_key};
-use crate::wire::{LOCK_FLAGS, Op, TxnFailure, Why};
+use crate::wire::view::{self, Leaving, Lock, QueueKey, View, fitting, key, parse_key};
+use crate::wire::{LOCK_FLAGS, Op, OpError, TxnFailure};
 
 /// The result of one attempt to remove a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +27,7 @@ enum Attempt {
     Removed,
     /// A key has changed, so nothing was written.
     Conflict,
-    /// Too little is known without reading the queue.
+    /// Nothing was sent, because the cached state is not enough and the queue must be read first.
     Skipped,
 }
 
@@ -40,18 +40,19 @@ impl Inner {
 
     /// Removes a claim of any client. It succeeds if the claim does not exist.
     pub(crate) async fn exit(&self, name: &Name, key: &Key) -> Result<Left> {
-        let Some((session, claim)) = of_key(key) else { return Ok(Left::Done) };
+        let Some((session, claim)) = parse_key(key) else { return Ok(Left::Done) };
         let leaving = Leaving { session, claim };
         let stored = self.claims.stored(session, claim);
         let is_owner = matches!(stored, Stored::Owner(_) | Stored::AdmittedOwner(_));
         let attempt = match stored {
-            Stored::Queued(queue_key) => Box::pin(self.remove_unread(name, leaving, queue_key)).await?,
+            Stored::Queued(queue_key) => Box::pin(self.remove_cached(name, leaving, queue_key)).await?,
             Stored::Owner(view) if view.queue_keys.is_empty() => {
-                self.release_unread(name, leaving, &view).await?
+                self.release_cached(name, leaving, &view).await?
             }
-            // Waiters have been withdrawing, so the next one has probably gone too.
+            // Waiters have been withdrawing, so the cached successor has probably gone too. Go straight to pausing and
+            // reading the queue.
             _ if is_owner && self.withdrawals.has(name) => Attempt::Conflict,
-            Stored::Owner(view) => self.release_unread(name, leaving, &view).await?,
+            Stored::Owner(view) => self.release_cached(name, leaving, &view).await?,
             Stored::AdmittedOwner(successors) => {
                 Box::pin(self.hand_over_to_successor(name, leaving, &successors)).await?
             }
@@ -68,18 +69,20 @@ impl Inner {
         Ok(left)
     }
 
-    /// Removes a waiter of this client unless it has been admitted. In that case, or if it does not exist, returns the queue.
+    /// Removes a waiter of this client and returns `None`. If the waiter has been admitted or does not exist, returns
+    /// the queue instead.
     pub(crate) async fn withdraw(&self, session: &str, claim: &Claim) -> Result<Option<Queue>> {
         self.withdrawals.set(&claim.name, true);
         let own = key(session, claim.id);
-        // The caller's timeout is about to end, so an admission is reported at once. It makes a removal in flight fail.
+        // The caller's timeout is about to expire, so report an admission as soon as it is known. Abandoning a removal
+        // in flight is safe, because the admission changed the waiter's key, which makes that removal fail.
         let admission = async {
             loop {
                 let stamp = self.waiters.stamp();
                 if let Some(admitted) = self.claims.admitted(session, claim.id) {
-                    return view::of_admitted(Arc::clone(&own), &admitted);
+                    return view::admitted_queue(Arc::clone(&own), &admitted);
                 }
-                self.waiters.subscribe(&claim.name, News::Admitted(Arc::clone(&own)), stamp).await;
+                self.waiters.subscribe(&claim.name, Event::Admitted(Arc::clone(&own)), stamp).await;
             }
         };
         tokio::select! {
@@ -93,7 +96,7 @@ impl Inner {
         let (name, leaving) = (&claim.name, Leaving { session, claim: claim.id });
         if let Stored::Queued(queue_key) = self.claims.stored(session, claim.id)
             && !queue_key.record.held
-            && self.remove_unread(name, leaving, queue_key).await? == Attempt::Removed
+            && self.remove_cached(name, leaving, queue_key).await? == Attempt::Removed
         {
             self.finish(leaving);
             return Ok(None);
@@ -108,7 +111,8 @@ impl Inner {
             if at < fitting(&positions).len() && view.foreign().is_none() {
                 let queue =
                     self.admit(name, &mut view.clone(), stamp, &Chosen::Only([claim.id].into())).await?;
-                // Otherwise another program or the lock-delay blocks it.
+                // A first contender without an id is another program or the lock-delay. The waiter is then still
+                // blocked, and is removed below.
                 if queue.contenders.first().is_none_or(|first| first.id.is_some()) {
                     return Ok(Some(queue));
                 }
@@ -118,7 +122,7 @@ impl Inner {
                 return Ok(None);
             }
         }
-        Err(error::keeps_changing("lock"))
+        Err(error::too_many_conflicts("lock"))
     }
 
     pub(crate) async fn revoke(&self, name: &Name, key: &Key) -> Result<()> {
@@ -140,31 +144,33 @@ impl Inner {
             let plan = Plan { ops: vec![op], ..Plan::default() };
             match self.apply("unlock", name, plan, Some(position.session)).await {
                 Ok(_) => return Ok(()),
-                Err(undone) => undone.error("unlock").map_or(Ok(()), Err)?,
+                Err(failure) => failure.error("unlock").map_or(Ok(()), Err)?,
             }
         }
-        Err(error::keeps_changing("unlock"))
+        Err(error::too_many_conflicts("unlock"))
     }
 
     /// Forgets a claim that has been removed.
     fn finish(&self, Leaving { session, claim }: Leaving<'_>) {
-        if let Some(ended) = self.claims.suspect(session, claim) {
+        if let Some(ended) = self.claims.sent(session, claim) {
             self.note_release(session, &ended);
         }
         self.claims.end(session, claim, self.env.now());
     }
 
-    /// Releases the lock key by the view that this client remembers.
-    async fn release_unread(&self, name: &Name, leaving: Leaving<'_>, view: &View) -> Result<Attempt> {
-        // Earlier releases admit a claim beside a shared owner without changing the lock key.
+    /// Releases the lock key based on the view that this client has cached, without reading the queue.
+    async fn release_cached(&self, name: &Name, leaving: Leaving<'_>, view: &View) -> Result<Attempt> {
+        // Only an exclusive owner may rely on a cached view. Older versions of leasehold admit a claim next to a shared
+        // owner without changing the lock key, so the index check would not detect that claim.
         match view.owner().is_some_and(|owner| owner.record.is_exclusive()) {
             true => self.remove(name, leaving, view).await,
             false => Ok(Attempt::Skipped),
         }
     }
 
-    /// Deletes a claim's queue key if it is as this client remembers it, and the lock key exists.
-    async fn remove_unread(&self, name: &Name, leaving: Leaving<'_>, queue_key: QueueKey) -> Result<Attempt> {
+    /// Deletes a claim's queue key without reading it first. This succeeds only if the key is unchanged since this
+    /// client cached it, and the lock key exists.
+    async fn remove_cached(&self, name: &Name, leaving: Leaving<'_>, queue_key: QueueKey) -> Result<Attempt> {
         let is_mutex = queue_key.record.capacity == 1;
         if !queue_key.record.held {
             self.withdrawals.set(name, true);
@@ -173,7 +179,8 @@ impl Inner {
         if !is_mutex {
             return self.remove(name, leaving, &view).await;
         }
-        // A waiter that leaves a held mutex makes room for no other, so the queue is read only if the lock key has no owner.
+        // A waiter that leaves a held mutex makes room for no other waiter, so the queue is read only if the lock key
+        // turns out to have no owner.
         let mut plan = self.planner(name, &view).remove(leaving);
         plan.reads.retain(|op| !op.is_tree());
         let results = match self.apply("release", name, plan, None).await {
@@ -188,9 +195,11 @@ impl Inner {
         Ok(Attempt::Removed)
     }
 
-    /// Gives the lock to the first of the claim's successors, and reads only the two keys that change.
+    /// Hands the lock to the first of the claim's known successors. It reads only the two keys that change, instead of
+    /// the whole queue.
     ///
-    /// That waiter is still the next if its key is the same, because later claims join behind it.
+    /// If that waiter's queue key still has the same create index, the waiter is still next in the queue, because later
+    /// claims join behind it.
     async fn hand_over_to_successor(
         &self,
         name: &Name,
@@ -208,13 +217,14 @@ impl Inner {
         if plan.next_view.is_none() || view.queue_keys.iter().any(|queue_key| queue_key.created != *created) {
             return Ok(Attempt::Conflict);
         }
-        // A view of two keys must not be remembered as the whole queue.
+        // This view has only two keys, so it must not be cached as a view of the whole queue.
         let plan = Plan { next_view: None, successors: rest.to_vec(), ..plan };
         let result = self.apply("release", name, plan, None).await;
         result.map_or_else(|failure| conflict(&failure), |_| Ok(Attempt::Removed))
     }
 
-    /// Reads the queue and removes the claim, until no conflict occurs. With `pause`, the first read holds up other removals.
+    /// Reads the queue and removes the claim, and retries after each conflict. With `pause`, the first read also
+    /// acquires the pause key, which delays other removals.
     async fn read_and_remove(&self, name: &Name, leaving: Leaving<'_>, mut pause: bool) -> Result<Left> {
         for _ in 0..TRIES {
             let paused = if pause {
@@ -228,16 +238,17 @@ impl Inner {
                 None => self.read_view("release", name).await,
             };
             let view = match view {
-                // The lock key is no longer a lock.
+                // Another program has overwritten the lock key with a value that is not a Consul lock.
                 Err(error) if error.kind() == ErrorKind::Refused => {
-                    return self.clear(name, leaving).await.map(|()| Left::Done);
+                    return self.clear_overwritten(name, leaving).await.map(|()| Left::Done);
                 }
                 view => view?,
             };
             if !view.claims().any(|position| leaving.is(&position)) {
-                // If only the lock key's value was overwritten, the session still holds it.
+                // If another program overwrote only the lock key's value, the session still holds the key and must
+                // release it.
                 if view.foreign().is_some_and(|(session, _)| **session == *leaving.session) {
-                    return self.clear(name, leaving).await.map(|()| Left::Done);
+                    return self.clear_overwritten(name, leaving).await.map(|()| Left::Done);
                 }
                 self.finish_unconfirmed(name, leaving, view).await;
                 return Ok(Left::Missing);
@@ -247,7 +258,7 @@ impl Inner {
             }
             pause = view.is_owned_by(leaving);
         }
-        Err(error::keeps_changing("release"))
+        Err(error::too_many_conflicts("release"))
     }
 
     /// Removes a claim of this view, and admits the waiters for which that makes room.
@@ -257,8 +268,9 @@ impl Inner {
         let plan = planner.remove(leaving);
         let mut is_handoff = plan.next_view.is_some();
         let mut result = self.apply("release", name, plan, evicted).await;
-        if result.as_ref().is_err_and(|failure| failure.is(&Why::Delayed)) {
-            // The first waiter takes the lock key when the lock-delay is over.
+        if result.as_ref().is_err_and(|failure| failure.is(&OpError::Delayed)) {
+            // A lock-delay prevents the handoff, so only free the lock key. The first waiter acquires the key when the
+            // delay is over.
             is_handoff = false;
             result = self.apply("release", name, planner.free(leaving), evicted).await;
         }
@@ -278,16 +290,18 @@ impl Inner {
         Ok(Attempt::Removed)
     }
 
-    /// The claim is not in the view. A request whose reply was lost may have removed it, so this does what would have followed.
+    /// Handles a release whose claim is no longer in the view. An earlier request whose reply was lost may have removed
+    /// the claim, so this takes the steps that would have followed: it wakes local holders and admits waiters.
     async fn finish_unconfirmed(&self, name: &Name, left: Leaving<'_>, view: View) {
         for holder in view.claims().filter(|claim| claim.token.is_some() && self.claims.has(claim.session)) {
-            self.waiters.notify(name, News::Admitted(holder.key()));
+            self.waiters.notify(name, Event::Admitted(holder.key()));
         }
         self.admit_after(name, left, view, Chosen::All).await;
     }
 
-    /// The lock key has been overwritten. Removes the claim's keys and its session's hold on the lock key, and keeps the new value.
-    async fn clear(&self, name: &Name, leaving: Leaving<'_>) -> Result<()> {
+    /// Cleans up after another program has overwritten the lock key. Deletes the claim's keys and releases its
+    /// session's hold on the lock key, but keeps the value that the other program wrote.
+    async fn clear_overwritten(&self, name: &Name, leaving: Leaving<'_>) -> Result<()> {
         let Leaving { session, claim } = leaving;
         let was_held = self.claims.was_held(session, claim);
         let failed = |failure: TxnFailure| failure.any_error("release");
@@ -300,7 +314,7 @@ impl Inner {
                 Some(record) if record.claim == claim => {
                     ops.extend(Op::remove(&entry.key, entry.modify_index))
                 }
-                None if was_held && entry.key == lock => ops.extend(Op::give_up(entry, session)),
+                None if was_held && entry.key == lock => ops.extend(Op::unlock_unchanged(entry, session)),
                 None if entry.key == self.keys.pause(name) => ops.push(Op::discard(&entry.key)),
                 _ => {}
             }

@@ -22,8 +22,9 @@ impl Inner {
                 return Ok(view);
             }
         }
-        // The lock key was created between the two reads, or the token lacks the `write` that `absent` needs. A prefix read of the
-        // lock key may return many keys, but works whether the key exists or not.
+        // Both reads failed: the lock key was created between them, or the token lacks the `write` permission that
+        // `Op::absent` needs. Fall back to a prefix read of the lock key, which may return many keys, but works whether
+        // the key exists or not.
         let (lock, queue) = (self.keys.lock(name), self.keys.queue(name));
         let entries = self.api.transact(operation, &[Op::tree(&lock), Op::tree(&queue)]).await;
         let entries = entries.map_err(|failure| failure.any_error(operation))?;
@@ -31,7 +32,9 @@ impl Inner {
         self.parse(operation, name, &entries, None)
     }
 
-    /// Reads a lock's keys, if `exists` is right about the lock key and the token may write. A transaction cannot read an optional key.
+    /// Reads a lock's keys, assuming that `exists` says correctly whether the lock key exists. The caller has to guess,
+    /// because a transaction fails if it reads a missing key. Returns `None` if the guess was wrong, or if the token
+    /// lacks `write` permission.
     pub(crate) async fn read_view_if(
         &self,
         operation: &'static str,
@@ -64,7 +67,7 @@ impl Inner {
 
     /// Whether these contenders all have queue keys. It reads only the keys of their sessions.
     pub(crate) async fn contains(&self, name: &Name, keys: &[Key]) -> Result<bool> {
-        let sessions: BTreeSet<&str> = keys.iter().filter_map(|key| Some(view::of_key(key)?.0)).collect();
+        let sessions: BTreeSet<&str> = keys.iter().filter_map(|key| Some(view::parse_key(key)?.0)).collect();
         let prefix = self.keys.queue(name);
         let ops = sessions.into_iter().map(|session| Op::tree(&format!("{prefix}{session}-"))).collect();
         let entries = match self.batches.read("lock", name, ops).await {
@@ -90,24 +93,25 @@ impl Inner {
                 match self.api.transact(operation, &ops).await {
                     Ok(entries) => {
                         found.extend(entries.into_iter().map(|entry| (entry.key.clone(), entry)));
-                        // A missing key fails the transaction, so a key without a result was filtered.
+                        // A missing key would have failed the transaction, so a key without a result was hidden by
+                        // ACLs.
                         if let Some(hidden) = ops.iter().find(|op| !found.contains_key(op.key())) {
                             return Err(self.api.unreadable(operation, hidden.key()));
                         }
                         break;
                     }
-                    Err(undone) => {
-                        if let Some(error) = undone.error(operation) {
+                    Err(failure) => {
+                        if let Some(error) = failure.error(operation) {
                             return Err(error);
                         }
-                        let TxnFailure::Refused(missing) = undone else { continue };
+                        let TxnFailure::Refused(missing) = failure else { continue };
                         let mut nth = 0..;
                         ops.retain(|_| {
                             let at = nth.next();
                             !missing.iter().any(|(step, _)| Some(*step) == at)
                         });
                         if missing.is_empty() {
-                            return Err(error::keeps_changing(operation));
+                            return Err(error::too_many_conflicts(operation));
                         }
                     }
                 }
@@ -116,16 +120,17 @@ impl Inner {
         Ok(found)
     }
 
-    /// The keys of all names with this prefix, or an error if the token may not see them all.
+    /// Lists the keys of all names with this prefix. Fails if the token may not see all of them.
     pub(crate) async fn all_keys(&self, keys: &Keys, prefix: &str) -> Result<Vec<String>> {
-        let beginning = keys.beginning(prefix);
-        // A token with access to `a/` may list `a/`, though the slash is escaped before an empty segment.
+        let name_prefix = keys.name_prefix(prefix);
+        // A name such as `a//b` begins with `a/`, but its key begins with `a%2F`. List the two key prefixes separately,
+        // so that a token with access to only `a/` may still list `a/`.
         let scopes = match prefix.ends_with('/') && !prefix.trim_end_matches('/').is_empty() {
-            true => vec![format!("{beginning}/"), format!("{beginning}%2F")],
-            false => vec![beginning],
+            true => vec![format!("{name_prefix}/"), format!("{name_prefix}%2F")],
+            false => vec![name_prefix],
         };
         self.api.require_read("look", &scopes[0], None).await?;
-        self.api.require_no_exception("look", &scopes[0]).await?;
+        self.api.require_no_narrower_rule("look", &scopes[0]).await?;
         let mut all = Vec::new();
         for scope in &scopes {
             match self.api.keys("look", scope).await? {

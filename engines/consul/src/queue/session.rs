@@ -21,7 +21,7 @@ impl Inner {
     pub(crate) async fn open(self: &Arc<Self>, ttl: Duration) -> Result<Session> {
         let id: SessionId = self.api.open(ttl).await?.into();
         self.claims.open(&id);
-        let (status, heard) = watch::channel(SessionStatus::Upset(0));
+        let (status, rx) = watch::channel(SessionStatus::Alive(0));
         let listener = Listener {
             api: Arc::downgrade(&self.api),
             keys: self.keys.clone(),
@@ -31,11 +31,11 @@ impl Inner {
             status,
             clock: Arc::clone(&self.env.clock),
         };
-        let keeping = Self::keep_shared(Arc::downgrade(self), Arc::clone(&id));
+        let reacquiring = Self::keep_shared_locks(Arc::downgrade(self), Arc::clone(&id));
         let task = self.runtime.spawn(async move {
-            let _ = select(pin!(listener.listen()), pin!(keeping)).await;
+            let _ = select(pin!(listener.listen()), pin!(reacquiring)).await;
         });
-        self.listeners().insert(Arc::clone(&id), ListenerTask { status: heard, task: task.abort_handle() });
+        self.listeners().insert(Arc::clone(&id), ListenerTask { status: rx, task: task.abort_handle() });
         Ok(Session { id, ttl })
     }
 
@@ -52,12 +52,13 @@ impl Inner {
     }
 
     pub(crate) async fn close(self: Arc<Self>, session: SessionId) -> Result<()> {
-        // A lock key that is deleted with its session stays blocked for the lock-delay.
-        let suspects = self.claims.suspects(&session);
-        stream::iter(suspects)
-            .for_each_concurrent(EXITS_AT_A_TIME, async |suspect| {
+        // Release the claims first, because a lock key that is deleted with its session stays blocked for the
+        // lock-delay.
+        let all_sent = self.claims.all_sent(&session);
+        stream::iter(all_sent)
+            .for_each_concurrent(EXITS_AT_A_TIME, async |sent| {
                 // If this fails, the claim ends with the session.
-                drop(self.exit(&suspect.name, &view::key(&session, suspect.claim)).await);
+                drop(self.exit(&sent.name, &view::key(&session, sent.claim)).await);
             })
             .await;
         self.forget(&session);

@@ -14,20 +14,20 @@ use tokio::task::AbortHandle;
 use super::batch::Batches;
 use super::claims::LocalClaims;
 use super::notify::SessionStatus;
-use super::notify::subscriptions::Waiters;
+use super::notify::subscriptions::Subscriptions;
 use crate::config::Config;
 use crate::connection::api::Api;
 use crate::connection::client::Http;
 use crate::connection::watch::Watches;
 use crate::schema::keys::Keys;
 
-/// How often a request that lost a race is repeated.
+/// The most attempts for a request that keeps conflicting with other clients' transactions.
 pub(crate) const TRIES: usize = 32;
 
-/// How often the lock key is requested during the lock-delay.
-pub(crate) const DELAY_PAUSE: Duration = Duration::from_millis(500);
+/// The interval at which the lock key is requested during the lock-delay.
+pub(crate) const LOCK_DELAY_POLL: Duration = Duration::from_millis(500);
 
-/// How many claims enter at a time; enough to fill the batches.
+/// How many joins and tries may run concurrently. This is enough to fill the batches.
 const ENTERS_MAX: usize = 128;
 
 /// The state of one engine. The other files of this module implement the operations as its methods.
@@ -40,8 +40,8 @@ pub(crate) struct Inner {
     pub(crate) env: Env,
     pub(crate) runtime: Handle,
     pub(crate) claims: Arc<LocalClaims>,
-    pub(crate) waiters: Arc<Waiters>,
-    /// The locks that were in use when this client last requested them.
+    pub(crate) waiters: Arc<Subscriptions>,
+    /// The locks that were in use when this client last requested them. A join on such a lock skips the fast path.
     pub(crate) busy: Contended,
     /// The locks from which waiters have withdrawn since this client last paused their queues for a release.
     pub(crate) withdrawals: Contended,
@@ -84,7 +84,7 @@ impl Inner {
     }
 
     pub(crate) fn listeners(&self) -> MutexGuard<'_, HashMap<Arc<str>, ListenerTask>> {
-        // A panic cannot leave this map half updated.
+        // Poisoning is harmless, because a panic cannot leave this map half updated.
         self.listeners.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -92,7 +92,8 @@ impl Inner {
     pub(crate) fn forget(&self, session: &str) {
         self.listeners().remove(session);
         self.claims.close(session);
-        // Its listener can no longer wake the waiters behind its claims.
+        // The session's listener has stopped, so it can no longer wake the waiters behind the session's claims. Wake
+        // all waiters now.
         self.waiters.notify_all();
     }
 }

@@ -1,9 +1,11 @@
-//! Finds the claims that a snapshot restore has brought back.
+//! The sweep: the periodic check of which claims a session still has in Consul. It also finds ended claims that a
+//! snapshot restore has brought back.
 //!
-//! A restored key belongs to a session that the client still renews, so it never expires. Consul cannot list the keys of a session,
-//! and reading all keys with each sweep would cost too much. Instead, a sweep that follows releases writes the session's checkpoint
-//! key and then rereads the keys released since the last checkpoint. That covers a snapshot taken after the checkpoint. An older
-//! snapshot takes the checkpoint key back with it, and only then are all keys under the prefix read.
+//! A restored key belongs to a session that the client still renews, so it never expires. Consul cannot list the keys
+//! of a session, and reading all keys in each sweep would cost too much. Instead, a sweep that follows releases writes
+//! the session's checkpoint key, and then rereads the keys that were released since the previous checkpoint. That
+//! covers any snapshot that was taken after that checkpoint. Restoring an older snapshot also rolls back the checkpoint
+//! key, and only then does the sweep read all keys under the prefix.
 
 use std::collections::BTreeSet;
 
@@ -11,94 +13,99 @@ use hashbrown::{HashMap, HashSet};
 use leasehold_core::kit::ordered::Owned;
 use leasehold_core::{ErrorKind, Result, Token};
 
-use super::claims::{Released, Suspect};
+use super::claims::{Released, SentClaim};
 use super::state::Inner;
 use crate::schema::record::Record;
 use crate::wire::view::key;
 use crate::wire::{Entry, Op};
 
 impl Inner {
-    /// The stored claims of a session. It reads only the keys of claims that this client has sent, because no other client joins
-    /// with this session. Ended claims are included if a snapshot restore has brought them back.
+    /// Lists a session's claims that are stored in Consul. It reads only the keys of claims that this client has sent,
+    /// because no other client joins with this session. Ended claims are included if a snapshot restore has brought
+    /// them back.
     pub(crate) async fn owned(&self, session: &str) -> Result<Vec<Owned>> {
-        let suspects = self.claims.suspects(session);
+        let all_sent = self.claims.all_sent(session);
         let mut keys: BTreeSet<String> = BTreeSet::new();
-        for suspect in &suspects {
-            keys.insert(self.keys.lock(&suspect.name));
-            keys.extend(suspect.slot.map(|slot| self.keys.queue_key(&suspect.name, session, slot)));
-            // A late request may have created a second key. Read the `put_back` key too, because it may be the older one.
-            keys.extend(suspect.doubt.map(|_| self.keys.put_back(&suspect.name, session, suspect.claim)));
+        for sent in &all_sent {
+            keys.insert(self.keys.lock(&sent.name));
+            keys.extend(sent.slot.map(|slot| self.keys.queue_key(&sent.name, session, slot)));
+            // A delayed request may have created a second key for the claim. Read its requeue key too, because that may
+            // be the older of the two.
+            keys.extend(sent.in_doubt.map(|_| self.keys.requeue_key(&sent.name, session, sent.claim)));
         }
-        let asked = self.env.now();
+        let read_at = self.env.now();
         let mut entries = self.entries("look", keys.into_iter().collect()).await?;
-        // A claim that took the lock key ahead of the queue may have been moved to its `put_back` key by another client.
-        let missing = suspects.iter().filter(|suspect| self.found(&entries, session, suspect).is_empty());
-        let put_back = missing.map(|suspect| self.keys.put_back(&suspect.name, session, suspect.claim));
-        let put_back = put_back.collect();
-        entries.extend(self.entries("look", put_back).await?);
+        // A claim that acquired the lock key ahead of the queue may have been moved to its requeue key by another
+        // client.
+        let missing = all_sent.iter().filter(|sent| self.copies(&entries, session, sent).is_empty());
+        let requeued = missing.map(|sent| self.keys.requeue_key(&sent.name, session, sent.claim));
+        let requeued = requeued.collect();
+        entries.extend(self.entries("look", requeued).await?);
         let mut owned = self.restored(session).await?;
-        for suspect in suspects {
-            let found = self.found(&entries, session, &suspect);
+        for sent in all_sent {
+            let found = self.copies(&entries, session, &sent);
             let Some(since) = found.iter().map(|(since, _)| *since).min() else {
-                if suspect.doubt.is_some_and(|until| until <= asked) {
-                    self.claims.end(session, suspect.claim, asked);
+                if sent.in_doubt.is_some_and(|until| until <= read_at) {
+                    self.claims.end(session, sent.claim, read_at);
                 }
                 continue;
             };
-            let (key, id) = (key(session, suspect.claim), suspect.claim);
-            // Only a request with an unknown outcome can have recreated the claim, so only then is the index reported.
-            let token = suspect.doubt.and(Token::new(since));
+            let (key, id) = (key(session, sent.claim), sent.claim);
+            // Only a request with an unknown outcome can have recreated the claim. So only in that case is the index
+            // reported, for comparison with the granted token.
+            let token = sent.in_doubt.and(Token::new(since));
             let revoked = found.iter().any(|(_, record)| record.revoked);
-            owned.push(Owned { name: suspect.name, key, id, token, revoked });
+            owned.push(Owned { name: sent.name, key, id, token, revoked });
         }
         Ok(owned)
     }
 
     /// The copies of a claim among these entries, each with an index: the token for the lock key, and the creation index for a
     /// queue key. An index above the granted token shows that the copy was created after the claim's admission.
-    fn found(
+    fn copies(
         &self,
         entries: &HashMap<String, Entry>,
         session: &str,
-        suspect: &Suspect,
+        sent: &SentClaim,
     ) -> Vec<(u64, Record)> {
-        let Suspect { name, claim, slot, .. } = suspect;
+        let SentClaim { name, claim, slot, .. } = sent;
         let at = |key: String, since: fn(&Record, &Entry) -> u64| {
             let entry = entries.get(&key).filter(|entry| entry.session.as_deref() == Some(session))?;
             let record = Record::read(&entry.text()).filter(|record| record.claim == *claim)?;
             Some((since(&record, entry), record))
         };
-        let in_line: fn(&Record, &Entry) -> u64 = |_, entry| entry.create_index;
+        let created: fn(&Record, &Entry) -> u64 = |_, entry| entry.create_index;
         let records = [
             at(self.keys.lock(name), |record, entry| record.token.unwrap_or(entry.modify_index)),
-            slot.and_then(|slot| at(self.keys.queue_key(name, session, slot), in_line)),
-            at(self.keys.put_back(name, session, *claim), in_line),
+            slot.and_then(|slot| at(self.keys.queue_key(name, session, slot), created)),
+            at(self.keys.requeue_key(name, session, *claim), created),
         ];
         records.into_iter().flatten().collect()
     }
 
-    /// Remembers every key that a claim may have had.
-    pub(crate) fn note_release(&self, session: &str, ended: &Suspect) {
-        let Suspect { name, claim, slot, early, .. } = ended;
+    /// Records every key that a released claim may have had, so that the next sweep rechecks them.
+    pub(crate) fn note_release(&self, session: &str, ended: &SentClaim) {
+        let SentClaim { name, claim, slot, barged, .. } = ended;
         let queue_key = slot.map(|slot| self.keys.queue_key(name, session, slot));
-        let put_back = early.then(|| self.keys.put_back(name, session, *claim));
-        let keys = [self.keys.lock(name)].into_iter().chain(queue_key).chain(put_back);
+        let requeued = barged.then(|| self.keys.requeue_key(name, session, *claim));
+        let keys = [self.keys.lock(name)].into_iter().chain(queue_key).chain(requeued);
         self.claims.released(session, |released| released.add(keys));
     }
 
-    /// The claims of a session that have ended and are stored again.
+    /// Finds the claims of a session that have ended, but that a snapshot restore has brought back.
     pub(crate) async fn restored(&self, session: &str) -> Result<Vec<Owned>> {
         let Some(mut due) = self.claims.released(session, Released::take) else { return Ok(Vec::new()) };
         let found = self.recheck(session, &mut due).await;
-        self.claims.released(session, |released| released.put_back(due));
+        self.claims.released(session, |released| released.merge(due));
         match found {
-            // A token that may not write the checkpoint key still gets the rest of the sweep.
+            // If the token may not write the checkpoint key, skip this check, so that the rest of the sweep still runs.
             Err(error) if error.kind() == ErrorKind::Denied => Ok(Vec::new()),
             found => found,
         }
     }
 
-    /// Leaves in `due` what has to be checked again.
+    /// Rereads the keys in `due`, and returns the restored claims. Afterwards `due` contains what the next sweep has to
+    /// check again.
     async fn recheck(&self, session: &str, due: &mut Released) -> Result<Vec<Owned>> {
         let is_idle = |due: &Released| due.keys.is_empty() && !due.scan;
         if is_idle(due) && due.checkpoint == 0 {
@@ -112,14 +119,14 @@ impl Inner {
             return Ok(Vec::new());
         }
         let unchanged = if index == 0 { Op::absent(&checkpoint) } else { Op::unchanged(&checkpoint, index) };
-        // The value must differ each time, or Consul keeps the old index.
+        // Write a different value each time, because Consul would otherwise leave the key's modify index unchanged.
         let ops = [unchanged, Op::lock(&checkpoint, session, 0, &index.to_string())];
-        let written = self.api.transact("look", &ops).await.map_err(|undone| undone.any_error("look"))?;
+        let written = self.api.transact("look", &ops).await.map_err(|failure| failure.any_error("look"))?;
         due.checkpoint = written.iter().map(|entry| entry.modify_index).max().unwrap_or(index);
 
         let keys = match due.scan {
-            // A listing may be filtered, but never lacks a key that this token has written.
-            true => self.api.keys("look", &self.keys.beginning("")).await?.0,
+            // ACLs may filter this listing, but never hide a key that this token has written.
+            true => self.api.keys("look", &self.keys.name_prefix("")).await?.0,
             false => due.keys.iter().cloned().collect(),
         };
         let (mut queue_keys, mut lock_keys) = (Vec::new(), BTreeSet::new());
@@ -129,7 +136,8 @@ impl Inner {
             queue_keys.extend((key != lock).then_some(key));
             lock_keys.insert(lock);
         }
-        // In this order, because another client's release may move a claim from its queue key to the lock key.
+        // Read the queue keys before the lock keys. Another client's release may move a claim from its queue key to the
+        // lock key, and the opposite order could miss that claim.
         let mut entries = self.entries("look", queue_keys).await?;
         entries.extend(self.entries("look", lock_keys.into_iter().collect()).await?);
         (due.keys, due.scan) = (HashSet::new(), false);
@@ -137,9 +145,9 @@ impl Inner {
         for entry in entries.into_values().filter(|entry| entry.session.as_deref() == Some(session)) {
             if let (Some(name), Some(Record { claim, .. })) =
                 (self.keys.name(&entry.key), Record::read(&entry.text()))
-                && self.claims.suspect(session, claim).is_none()
+                && self.claims.sent(session, claim).is_none()
             {
-                // It is checked again until it has been removed.
+                // Keep checking this key until the claim has been removed.
                 due.keys.insert(entry.key);
                 restored.push(Owned {
                     name,

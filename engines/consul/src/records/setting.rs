@@ -1,4 +1,5 @@
-//! The setting of a lock space, and the compare-and-set that it shares with job records. Each is a key without a session.
+//! The value of `Engine::setting`, and the compare-and-set that it shares with job records. Each value is stored in a
+//! key without a session.
 
 use leasehold_core::engine::Swap;
 use leasehold_core::{Error, ErrorKind, Result};
@@ -55,6 +56,6 @@ impl Inner {
                 Err(failure) => failure.error(operation).map_or(Ok(()), Err)?,
             }
         }
-        Err(error::keeps_changing(operation))
+        Err(error::too_many_conflicts(operation))
     }
 }

@@ -1,16 +1,16 @@
 //! Maps a lock name to its Consul keys, and back.
 //!
-//! A plain name appears in the key unchanged. Three things are percent-encoded: a segment that begins with a
-//! dot, because leasehold and Consul reserve those; a slash with nothing on one side, because Consul
-//! collapses double slashes; and the percent sign, so that the encoding is reversible.
+//! A plain name appears in the key unchanged. Three things are percent-encoded: a dot at the start of a segment,
+//! because leasehold and Consul reserve such segments; a slash next to an empty segment, because Consul collapses
+//! double slashes; and the percent sign, so that the encoding is reversible.
 
 use leasehold_core::examine::respelled;
 use leasehold_core::url::decode;
 use leasehold_core::{ClaimId, Name};
 
-use crate::config::{Config, OURS};
+use crate::config::{Config, RESERVED};
 
-/// Builds the keys of one lock space.
+/// Builds and parses the keys under one configured prefix and suffix.
 #[derive(Debug, Clone)]
 pub(crate) struct Keys {
     prefix: String,
@@ -29,48 +29,52 @@ impl Keys {
 
     /// The prefix of a lock's queue keys. It ends with a slash.
     pub(crate) fn queue(&self, name: &Name) -> String {
-        format!("{}{}/{OURS}/", self.prefix, escape(name.as_str()))
+        format!("{}{}/{RESERVED}/", self.prefix, escape(name.as_str()))
     }
 
-    /// A claim's queue key, by its number among those of its session.
+    /// A claim's queue key. `slot` is a number that distinguishes the session's claims on this lock.
     pub(crate) fn queue_key(&self, name: &Name, session: &str, slot: u32) -> String {
         format!("{}{session}-{slot}", self.queue(name))
     }
 
-    /// The queue key of a claim that was moved out of the lock key, possibly by another client, which does not know its number.
-    pub(crate) fn put_back(&self, name: &Name, session: &str, claim: ClaimId) -> String {
+    /// The queue key for a claim that is moved from the lock key back into the queue. It is named after the claim's id,
+    /// because another client may do the move, and that client does not know the claim's slot number.
+    pub(crate) fn requeue_key(&self, name: &Name, session: &str, claim: ClaimId) -> String {
         format!("{}{session}-{claim}", self.queue(name))
     }
 
-    /// While this key exists, claims wait before they delete their queue keys. That gives a release the time to hand over to
-    /// a claim that is about to leave. Exclusion does not depend on it, and earlier releases ignore it.
+    /// The *pause key*. While it exists, claims wait before they delete their queue keys. That gives a release time to
+    /// hand the lock to a waiter that is about to withdraw. Exclusion does not depend on this key, and older versions
+    /// of leasehold ignore it.
     pub(crate) fn pause(&self, name: &Name) -> String {
         format!("{}pause", self.queue(name))
     }
 
-    /// The key that other clients write to notify the owner of a session.
+    /// The key that other clients write to notify a session's client.
     pub(crate) fn notify_key(&self, session: &str) -> String {
-        format!("{}{OURS}/{session}", self.prefix)
+        format!("{}{RESERVED}/{session}", self.prefix)
     }
 
-    /// The key by which the owner of a session detects a snapshot restore.
+    /// The key that a session's client writes and rereads to detect a snapshot restore.
     pub(crate) fn checkpoint(&self, session: &str) -> String {
-        format!("{}{OURS}/{session}-checkpoint", self.prefix)
+        format!("{}{RESERVED}/{session}-checkpoint", self.prefix)
     }
 
-    /// The key of the setting. It cannot collide with a notification key, because session ids are UUIDs.
+    /// The key that stores the value of `Engine::setting`. It cannot collide with a notification key, because session
+    /// ids are UUIDs.
     pub(crate) fn setting(&self) -> String {
-        format!("{}{OURS}/setting", self.prefix)
+        format!("{}{RESERVED}/setting", self.prefix)
     }
 
-    /// The keys of job records, as a lock space of their own. No lock's name begins with an unescaped dot. They are not under
-    /// [`OURS`], which a client with a shorter prefix reads whole as the queue of a lock.
+    /// Builds the keys of job records, which have a prefix of their own. They cannot collide with locks, because a
+    /// leading dot in a lock's name is escaped. They are not under [`RESERVED`], because a client with a shorter prefix
+    /// would treat that directory as the queue of a lock, and read all of it.
     pub(crate) fn jobs(&self) -> Self {
-        Self { prefix: format!("{}{OURS}-jobs/", self.prefix), suffix: String::new() }
+        Self { prefix: format!("{}{RESERVED}-jobs/", self.prefix), suffix: String::new() }
     }
 
     /// The common key prefix of all names that start with `prefix`.
-    pub(crate) fn beginning(&self, prefix: &str) -> String {
+    pub(crate) fn name_prefix(&self, prefix: &str) -> String {
         // Trailing slashes are left out, because their encoding depends on the next character.
         let whole = escape(prefix.trim_end_matches('/'));
         format!("{}{whole}", self.prefix)
@@ -79,15 +83,15 @@ impl Keys {
     /// The name of the lock that a lock key or queue key belongs to; `None` for any other key.
     pub(crate) fn name(&self, key: &str) -> Option<Name> {
         let key = key.strip_prefix(self.prefix.as_str())?;
-        let of_line = key.split_once(&format!("/{OURS}/")).map(|(name, _)| name);
-        let escaped = of_line.or_else(|| key.strip_suffix(self.suffix.as_str()))?;
+        let in_queue = key.split_once(&format!("/{RESERVED}/")).map(|(name, _)| name);
+        let escaped = in_queue.or_else(|| key.strip_suffix(self.suffix.as_str()))?;
         let name = Name::new(&decode(escaped).ok()?).ok()?;
         // A key with a different encoding belongs to another program.
         (escape(name.as_str()) == escaped).then_some(name)
     }
 }
 
-/// Warns of a name that is escaped in its key.
+/// Warns if a name needs escaping, because `consul lock` would then use a different key.
 pub(crate) fn name_warning(name: &Name) -> Option<String> {
     let remedy = "to share the lock, use a name without `%` in which no part between slashes is empty or starts with a dot";
     respelled(name.as_str(), &escape(name.as_str()), "`consul lock`", remedy)
@@ -123,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_name_is_itself() {
+    fn a_plain_name_is_not_escaped() {
         let keys = keys();
         assert_eq!(keys.lock(&name("inventory/42")), "inventory/42/.lock");
         assert_eq!(keys.queue(&name("Größe b.c")), "Größe b.c/.leasehold/");
@@ -132,9 +136,9 @@ mod tests {
     }
 
     #[test]
-    fn whatever_would_leave_its_place_is_escaped_and_comes_back() {
+    fn special_names_are_escaped_and_round_trip() {
         let keys = keys();
-        for (odd, escaped) in [
+        for (special, escaped) in [
             ("/", "%2F"),
             ("//a", "%2F%2Fa"),
             ("a//b/", "a%2F%2Fb%2F"),
@@ -145,14 +149,14 @@ mod tests {
             ("100%", "100%25"),
             ("a%2Fb", "a%252Fb"),
         ] {
-            assert_eq!(keys.lock(&name(odd)), format!("{escaped}/.lock"));
-            assert_eq!(keys.name(&keys.lock(&name(odd))), Some(name(odd)));
-            assert_eq!(keys.name(&format!("{}x", keys.queue(&name(odd)))), Some(name(odd)));
+            assert_eq!(keys.lock(&name(special)), format!("{escaped}/.lock"));
+            assert_eq!(keys.name(&keys.lock(&name(special))), Some(name(special)));
+            assert_eq!(keys.name(&format!("{}x", keys.queue(&name(special)))), Some(name(special)));
         }
     }
 
     #[test]
-    fn other_programs_keys_are_no_names() {
+    fn unrelated_keys_do_not_parse_as_lock_names() {
         let keys = keys();
         for key in ["a/b", ".lock", ".leasehold/3-4", "a%2Fb/.lock", "a/.x/.lock", "/.lock", "%2G/.lock"] {
             assert_eq!(keys.name(key), None, "{key}");
@@ -160,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn with_prefix_and_suffix() {
+    fn keys_use_the_configured_prefix_and_suffix() {
         let mut config = Config::new(Vec::new());
         config.prefix = "service/".into();
         config.suffix = "/leader".into();
@@ -169,6 +173,6 @@ mod tests {
         assert_eq!(keys.notify_key("5"), "service/.leasehold/5");
         assert_eq!(keys.name("service/db/leader"), Some(name("db")));
         assert_eq!(keys.name("db/leader"), None);
-        assert_eq!(keys.beginning("d"), "service/d");
+        assert_eq!(keys.name_prefix("d"), "service/d");
     }
 }

@@ -7,10 +7,11 @@ use std::time::Duration;
 use leasehold_core::{Claim, ClaimId, Error, ErrorKind, Meta};
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// The largest stored claim. A transaction writes up to 13 in base64, and Consul accepts 512 KB by default.
+/// The size limit of a stored claim. One transaction writes up to 13 claims, encoded in base64, and Consul accepts 512
+/// KB by default.
 pub(crate) const RECORD_BYTES_MAX: usize = 24 * 1024;
 
-/// A claim would not fit into the transactions that write it.
+/// The error for a claim that is too large for the transactions that would write it.
 pub(crate) fn record_too_large() -> Error {
     let message = format!(
         "a claim's owner and payload may take {} KB as JSON in Consul; use a shorter owner",
@@ -37,10 +38,10 @@ pub(crate) struct Record {
     /// In a queue key: the claim has been admitted as a holder.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) held: bool,
-    /// Its token, if that is not the index of the last change of its key.
+    /// The claim's token, if that differs from the modify index of its key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) token: Option<u64>,
-    /// The Raft index at which it joined, if its key was written later than that.
+    /// The Raft index at which the claim joined, if its key was written later than that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) joined: Option<u64>,
     /// In the lock key: another program has used the key, so a release unlocks it instead of deleting it.
@@ -89,7 +90,7 @@ impl Record {
         serde_json::to_string(self).expect("a plain struct is always JSON")
     }
 
-    /// Whether no other claim can hold beside it.
+    /// Whether the claim takes the whole capacity, so that no other claim can hold at the same time.
     pub(crate) fn is_exclusive(&self) -> bool {
         self.weight == self.capacity
     }

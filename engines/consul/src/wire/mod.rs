@@ -1,4 +1,7 @@
-//! The requests and responses of Consul's API for sessions, keys and transactions.
+//! Requests and replies as plain data, without I/O.
+//!
+//! - This file defines the operations of a transaction, their results and their failures.
+//! - `view` decodes those results into a lock's queue.
 
 pub(crate) mod view;
 
@@ -17,12 +20,12 @@ pub(crate) const OPS_MAX: usize = 64;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Op {
     #[serde(rename = "KV")]
-    kv: Step,
+    kv: KvOp,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Step {
+struct KvOp {
     verb: &'static str,
     key: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -33,7 +36,7 @@ struct Step {
     index: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     session: Option<String>,
-    /// Each operation needs it, because a transaction ignores the request's `ns` parameter.
+    /// Set on each operation, because a transaction ignores the request's `ns` parameter.
     #[serde(skip_serializing_if = "Option::is_none")]
     namespace: Option<String>,
 }
@@ -41,12 +44,12 @@ struct Step {
 impl Op {
     fn new(verb: &'static str, key: &str) -> Self {
         let key = key.to_owned();
-        Self { kv: Step { verb, key, value: None, flags: None, index: None, session: None, namespace: None } }
+        Self { kv: KvOp { verb, key, value: None, flags: None, index: None, session: None, namespace: None } }
     }
 
     /// A copy of this operation for the given namespace.
     pub(crate) fn within(&self, namespace: &str) -> Self {
-        Self { kv: Step { namespace: Some(namespace.to_owned()), ..self.kv.clone() } }
+        Self { kv: KvOp { namespace: Some(namespace.to_owned()), ..self.kv.clone() } }
     }
 
     /// Fails if the key exists.
@@ -79,7 +82,7 @@ impl Op {
     }
 
     /// Releases the key if it is unchanged, and keeps its value and flags.
-    pub(crate) fn give_up(entry: &Entry, session: &str) -> [Self; 2] {
+    pub(crate) fn unlock_unchanged(entry: &Entry, session: &str) -> [Self; 2] {
         let mut unlock = Self::unlock(&entry.key, session, entry.flags);
         unlock.kv.value.clone_from(&entry.value);
         [Self::unchanged(&entry.key, entry.modify_index), unlock]
@@ -121,22 +124,22 @@ impl Op {
         Self::new("get-tree", prefix)
     }
 
-    /// Whether it reads a prefix.
+    /// Whether the operation reads a prefix.
     pub(crate) fn is_tree(&self) -> bool {
         self.kv.verb == "get-tree"
     }
 
-    /// Whether it reads one key.
+    /// Whether the operation reads one key.
     pub(crate) fn is_get(&self) -> bool {
         self.kv.verb == "get"
     }
 
-    /// Whether it changes nothing.
+    /// Whether the operation changes nothing.
     pub(crate) fn is_read(&self) -> bool {
         matches!(self.kv.verb, "get" | "get-tree" | "check-index" | "check-not-exists")
     }
 
-    /// Its approximate size in a request.
+    /// The operation's approximate size in a request, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.kv.key.len() + self.kv.value.as_ref().map_or(0, String::len) + 150
     }
@@ -146,8 +149,9 @@ impl Op {
         &self.kv.key
     }
 
-    /// Whether the transaction's next result belongs to this operation, which has `before` results so far.
-    pub(crate) fn answers(&self, entry: &Entry, before: usize) -> bool {
+    /// Whether `entry`, the transaction's next result, belongs to this operation. `before` is the number of results
+    /// that the operation has received so far.
+    pub(crate) fn owns_result(&self, entry: &Entry, before: usize) -> bool {
         match self.kv.verb {
             "get-tree" => entry.key.starts_with(&self.kv.key),
             "check-not-exists" | "delete" | "delete-cas" => false,
@@ -180,9 +184,9 @@ impl Entry {
 
 /// Why an operation failed, which rolls back its transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Why {
+pub(crate) enum OpError {
     /// The key is not in the expected state.
-    Moved,
+    Conflict,
     /// The key is under a lock-delay, because the session that held it has ended.
     Delayed,
     /// The session does not exist.
@@ -195,22 +199,22 @@ pub(crate) enum Why {
 #[derive(Debug, Clone)]
 pub(crate) enum TxnFailure {
     /// Consul rolled it back, because the operations at these positions failed.
-    Refused(Vec<(usize, Why)>),
+    Refused(Vec<(usize, OpError)>),
     /// The request itself failed, and its outcome may be unknown.
     Failed(leasehold_core::Error),
 }
 
 impl TxnFailure {
-    pub(crate) fn is(&self, why: &Why) -> bool {
-        matches!(self, Self::Refused(steps) if steps.iter().any(|(_, w)| w == why))
+    pub(crate) fn is(&self, why: &OpError) -> bool {
+        matches!(self, Self::Refused(errors) if errors.iter().any(|(_, w)| w == why))
     }
 
     /// The error to report; `None` for a conflict, which the caller can retry.
     pub(crate) fn error(&self, operation: &'static str) -> Option<leasehold_core::Error> {
         match self {
             Self::Failed(error) => Some(error.clone()),
-            Self::Refused(steps) => steps.iter().find_map(|(_, why)| match why {
-                Why::Forbidden(said) => Some(error::forbidden(operation, said)),
+            Self::Refused(errors) => errors.iter().find_map(|(_, why)| match why {
+                OpError::Forbidden(text) => Some(error::forbidden(operation, text)),
                 _ => None,
             }),
         }
@@ -218,7 +222,7 @@ impl TxnFailure {
 
     /// Like [`error`](Self::error), but a conflict is an error too.
     pub(crate) fn any_error(&self, operation: &'static str) -> leasehold_core::Error {
-        self.error(operation).unwrap_or_else(|| error::keeps_changing(operation))
+        self.error(operation).unwrap_or_else(|| error::too_many_conflicts(operation))
     }
 }
 
@@ -227,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_step_names_its_namespace() {
+    fn each_operation_names_its_namespace() {
         assert_eq!(
             serde_json::to_string(&Op::new("get", "k").within("team")).unwrap(),
             r#"{"KV":{"Verb":"get","Key":"k","Namespace":"team"}}"#
@@ -235,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn steps_are_written_as_consul_reads_them() {
+    fn operations_are_serialized_in_consuls_format() {
         let ops = [Op::lock("a/.lock", "s", LOCK_FLAGS, "v"), Op::unchanged("k", 7), Op::tree("t/")];
         assert_eq!(
             serde_json::to_string(&ops).unwrap(),

@@ -1,4 +1,4 @@
-//! A lock's keys as read from Consul at one moment, and the order of their claims.
+//! Decodes a lock's keys, as one transaction has read them, and orders their claims.
 //!
 //! One holder, the *owner*, is stored in the lock key. Every other claim has a queue key of its own. An uncontended claim therefore
 //! needs one key, and other programs see the lock as held for as long as any leasehold claim holds it.
@@ -19,11 +19,11 @@ use crate::schema::record::Record;
 pub(crate) struct Lock {
     /// The index of its last change.
     pub(crate) index: u64,
-    /// How often any client has acquired it.
-    pub(crate) taken: u64,
+    /// How many times any client has acquired the key.
+    pub(crate) lock_index: u64,
     /// The session that has acquired it.
     pub(crate) session: Option<Arc<str>>,
-    /// Its owner; `None` if it is free or another program holds it.
+    /// The claim that owns the key; `None` if the key is free or another program holds it.
     pub(crate) record: Option<Record>,
 }
 
@@ -54,9 +54,10 @@ impl QueueKey {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct View {
     pub(crate) lock: Option<Lock>,
-    /// In no order.
+    /// The queue keys, in no particular order.
     pub(crate) queue_keys: Vec<QueueKey>,
-    /// Queue keys of the owner, which a repeated join has left. They are removed with it.
+    /// Queue keys that belong to the owner of the lock key, left over from a join that was applied twice. They are
+    /// deleted when the owner is removed.
     pub(crate) duplicates: Vec<QueueKey>,
     /// The session that has the [pause key](Keys::pause).
     pub(crate) paused_by: Option<Arc<str>>,
@@ -71,7 +72,7 @@ pub(crate) struct NotALock;
 pub(crate) struct Position<'a> {
     pub(crate) session: &'a Arc<str>,
     pub(crate) record: &'a Record,
-    /// The index at which it joined.
+    /// The Raft index at which the claim joined.
     pub(crate) joined: u64,
     /// Its token, once it has been admitted.
     pub(crate) token: Option<u64>,
@@ -88,19 +89,21 @@ impl Position<'_> {
         self.queue_key.is_none()
     }
 
-    /// The sort key. Claims that joined in one transaction belong to one client, whose clock orders them.
+    /// The sort key of the queue. Claims that joined in the same transaction come from one client, so that client's
+    /// timestamps break the tie.
     fn order(&self) -> (u64, u64, ClaimId) {
         (self.joined, self.record.since, self.record.claim)
     }
 }
 
-/// The leading claims that fit the capacity together. They end before a claim with another capacity, which is about to be refused.
+/// The claims at the front of the queue that together fit the capacity. The result stops before a claim that specifies
+/// a different capacity, because that claim is about to be refused.
 pub(crate) fn fitting<'a, 'p>(positions: &'a [Position<'p>]) -> &'a [Position<'p>] {
     let capacity = positions.first().map_or(0, |first| first.record.capacity);
-    let mut taken = 0;
+    let mut total = 0;
     let fits = |position: &&Position<'_>| {
-        taken += u64::from(position.record.weight);
-        position.record.capacity == capacity && taken <= u64::from(capacity)
+        total += u64::from(position.record.weight);
+        position.record.capacity == capacity && total <= u64::from(capacity)
     };
     &positions[..positions.iter().take_while(fits).count()]
 }
@@ -118,30 +121,33 @@ impl Leaving<'_> {
     }
 }
 
-/// The name of a contender. It stays the same when the claim moves to another key.
+/// The id by which `kit::ordered` refers to a claim. It is not a Consul key, and stays the same when the claim moves
+/// between the lock key and a queue key.
 pub(crate) fn key(session: &str, claim: ClaimId) -> Key {
     format!("{session}/{claim}").into()
 }
 
-/// The session and the claim of a contender.
-pub(crate) fn of_key(key: &str) -> Option<(&str, ClaimId)> {
+/// The inverse of [`key`]: the session and the claim of a contender's id.
+pub(crate) fn parse_key(key: &str) -> Option<(&str, ClaimId)> {
     let (session, claim) = key.split_once('/')?;
     Some((session, claim.parse().ok()?))
 }
 
-/// How the name of another program's contender begins.
+/// The prefix of the id of a contender that represents another program's lock.
 const FOREIGN: &str = "!";
-/// The contender that represents the lock-delay.
+/// The id of the contender that represents the lock-delay.
 pub(crate) const DELAY: &str = "!delay";
 
-/// The session of another program's contender, and how often the lock key had been acquired then.
-pub(crate) fn of_foreign(key: &str) -> Option<(&str, u64)> {
-    let (session, taken) = key.strip_prefix(FOREIGN)?.split_once('/')?;
-    Some((session, taken.parse().ok()?))
+/// Parses the id of another program's contender into its session, and the lock key's acquisition count when the view
+/// was read.
+pub(crate) fn parse_foreign(key: &str) -> Option<(&str, u64)> {
+    let (session, lock_index) = key.strip_prefix(FOREIGN)?.split_once('/')?;
+    Some((session, lock_index.parse().ok()?))
 }
 
 impl View {
-    /// Parses the results of a transaction. They omit the value of a key that it has `written`.
+    /// Parses the results of a transaction. Consul omits the value of a key that the transaction wrote, so the caller
+    /// supplies that key and its record in `written`.
     pub(crate) fn parse(
         keys: &Keys,
         name: &Name,
@@ -160,9 +166,9 @@ impl View {
                 if entry.flags != LOCK_FLAGS {
                     return Err(NotALock);
                 }
-                let (index, taken) = (entry.modify_index, entry.lock_index);
+                let (index, lock_index) = (entry.modify_index, entry.lock_index);
                 view.lock =
-                    Some(Lock { index, taken, record: record.filter(|_| session.is_some()), session });
+                    Some(Lock { index, lock_index, record: record.filter(|_| session.is_some()), session });
             } else if let (true, Some(session)) = (entry.key.starts_with(&queue), session) {
                 match record {
                     Some(record) if known.insert(&entry.key) => {
@@ -179,18 +185,19 @@ impl View {
         Ok(view)
     }
 
-    /// A join whose outcome was unknown may have been applied twice, once to the lock key and once to a queue key.
+    /// Moves the owner's queue keys to `duplicates`. They exist if a join with an unknown outcome was applied twice,
+    /// once to the lock key and once to a queue key.
     fn separate_duplicates(&mut self) {
         let Some(Lock { index, record: Some(record), .. }) = &mut self.lock else { return };
         let is_duplicate = |queue_key: &mut QueueKey| queue_key.record.claim == record.claim;
         self.duplicates = self.queue_keys.extract_if(.., is_duplicate).collect();
-        // The earliest join counts, because a late one must not put a holder behind its waiters.
+        // Use the index of the earliest join, because a delayed duplicate must not move a holder behind its waiters.
         if let Some(first) = self.duplicates.iter().map(|duplicate| duplicate.position().joined).min() {
             record.joined = Some(record.joined.or(record.token).unwrap_or(*index).min(first));
         }
     }
 
-    /// The session of another program, if that holds the lock.
+    /// If another program holds the lock, its session and the lock key.
     pub(crate) fn foreign(&self) -> Option<(&Arc<str>, &Lock)> {
         let lock = self.lock.as_ref().filter(|lock| lock.record.is_none())?;
         Some((lock.session.as_ref()?, lock))
@@ -227,13 +234,14 @@ impl View {
 
     /// Whether a new claim would fit behind all others.
     pub(crate) fn has_room_for(&self, record: &Record) -> bool {
-        let taken: u64 = self.claims().map(|position| u64::from(position.record.weight)).sum();
+        let total: u64 = self.claims().map(|position| u64::from(position.record.weight)).sum();
         self.foreign().is_none()
             && self.claims().all(|position| position.record.capacity == record.capacity)
-            && taken + u64::from(record.weight) <= u64::from(record.capacity)
+            && total + u64::from(record.weight) <= u64::from(record.capacity)
     }
 
-    /// The waiters that fit without the `removed` claims, but not with them. The view may be from before or after their removal.
+    /// The waiters that the removal of these claims unblocks: they fit without the `removed` claims, but not with them.
+    /// The view may be from before or after the removal.
     pub(crate) fn unblocked_by(&self, removed: &[Position<'_>]) -> BTreeSet<ClaimId> {
         let mut after = self.positions();
         after.retain(|position| !removed.iter().any(|gone| gone.record.claim == position.record.claim));
@@ -245,7 +253,8 @@ impl View {
         waiters.filter(was_blocked).map(|position| position.record.claim).collect()
     }
 
-    /// The next waiter, if both it and the leaving owner are exclusive. That handoff admits no other claim, whatever has joined since.
+    /// The next waiter, if both it and the leaving owner are exclusive. Such a handoff admits only that waiter, even if
+    /// more claims have joined since the view was read.
     pub(crate) fn exclusive_successor(&self, leaving: Leaving<'_>) -> Option<Position<'_>> {
         let [owner, next, ..] = self.positions()[..] else { return None };
         let is_handoff = owner.is_owner()
@@ -266,10 +275,10 @@ impl View {
 
     /// The view after this claim has replaced the owner. The lock key's index is not known yet.
     pub(crate) fn after_handoff(&self, next: &Position<'_>) -> Self {
-        let taken = self.lock.as_ref().map_or(0, |lock| lock.taken) + 1;
+        let lock_index = self.lock.as_ref().map_or(0, |lock| lock.lock_index) + 1;
         let (session, record) = (Some(Arc::clone(next.session)), Some(self.record_as_owner(next)));
         let others = self.queue_keys.iter().filter(|queue_key| queue_key.record.claim != next.record.claim);
-        let lock = Some(Lock { index: 0, taken, session, record });
+        let lock = Some(Lock { index: 0, lock_index, session, record });
         Self { lock, queue_keys: others.cloned().collect(), ..Self::default() }
     }
 
@@ -289,11 +298,12 @@ impl View {
         }
     }
 
-    /// The queue as the kit expects it. `delayed` means that the lock-delay is in force.
+    /// Converts the view into the [`Queue`] that `kit::ordered` expects. `delayed` means that the lock-delay is in
+    /// force.
     pub(crate) fn queue(&self, stamp: u64, delayed: bool) -> Queue {
         let mut contenders = Vec::with_capacity(self.queue_keys.len() + 2);
         if let Some((session, lock)) = self.foreign() {
-            let key = format!("{FOREIGN}{session}/{}", lock.taken);
+            let key = format!("{FOREIGN}{session}/{}", lock.lock_index);
             contenders.push(obstacle(&key, &format!("another client of Consul, session {session}")));
         } else if delayed {
             contenders.push(obstacle(DELAY, "the lock-delay of an ended session"));
@@ -312,8 +322,9 @@ pub(crate) struct Admitted {
     pub(crate) token: u64,
 }
 
-/// A queue of just this admitted claim. The claims ahead of it no longer matter, because it fits with them.
-pub(crate) fn of_admitted(key: Key, claim: &Admitted) -> Queue {
+/// Builds a queue that contains only this admitted claim. The claims ahead of it can be left out, because its admission
+/// has shown that it fits with them.
+pub(crate) fn admitted_queue(key: Key, claim: &Admitted) -> Queue {
     let contender = Contender {
         key,
         id: Some(claim.claim),
@@ -342,7 +353,7 @@ fn contender(position: &Position<'_>) -> Contender {
     }
 }
 
-/// A contender that is not a claim and blocks all claims.
+/// A contender that stands for another program's lock or for the lock-delay. It blocks all claims.
 fn obstacle(key: &str, owner: &str) -> Contender {
     Contender {
         key: key.into(),

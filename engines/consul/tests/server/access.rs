@@ -1,4 +1,4 @@
-//! Access control: ACL tokens, certificates and datacenters, and their error messages.
+//! Access control: ACL tokens, certificates and datacenters, and the error messages for each.
 
 use leasehold_testkit::consul::Consul as Server;
 
@@ -11,8 +11,8 @@ async fn refused(server: &Server, url: &str) -> String {
         Err(error) => error,
     };
     assert!(!error.is_transient(), "{error}");
-    let said = error.to_string().replace(&server.addr().to_string(), "SERVER");
-    said.replace(&server.tls_addr(), "SERVER").replace(&server.folder().display().to_string(), "FOLDER")
+    let text = error.to_string().replace(&server.addr().to_string(), "SERVER");
+    text.replace(&server.tls_addr(), "SERVER").replace(&server.folder().display().to_string(), "FOLDER")
 }
 
 #[tokio::test]
@@ -29,10 +29,10 @@ async fn tokens() {
     let hint = other.hint(&second);
     engine.release(&claim("m", 1)).await;
     hint.await;
-    token(&other.look(&claim("m", 2)).await);
+    token(&other.refresh_one(&claim("m", 2)).await);
     let no_sessions = server.token("key_prefix \"\" { policy = \"write\" }").unwrap();
     let reads = server.token(&format!("key_prefix \"\" {{ policy = \"read\" }} {sessions}")).unwrap();
-    let mut said = Vec::new();
+    let mut errors = Vec::new();
     for url in [
         with(&enough, ""),
         with(&reads, ""),
@@ -42,10 +42,10 @@ async fn tokens() {
     ] {
         let words = refused(&server, &url).await;
         assert!([&enough, &reads, &no_sessions].iter().all(|token| !words.contains(*token)), "{words}");
-        said.push(words);
+        errors.push(words);
     }
     assert!(!server.keys("").unwrap().iter().any(|key| key.starts_with("m/")), "nothing was touched");
-    insta::assert_debug_snapshot!(said);
+    insta::assert_debug_snapshot!(errors);
 }
 
 #[tokio::test]
@@ -56,7 +56,7 @@ async fn certificates() {
     engine.release(&claim("m", 1)).await;
     assert!(token(&engine.join_one(&claim("m", 2)).await) > first);
     let (tls, folder) = (server.tls_addr(), server.folder().display());
-    let mut said = Vec::new();
+    let mut errors = Vec::new();
     for url in [
         format!("consul://{tls}"),
         format!("consuls://{tls}"),
@@ -64,13 +64,14 @@ async fn certificates() {
         format!("consuls://{tls}?ca={folder}/ca.pem&cert={folder}/client.key&key={folder}/client.pem"),
         format!("consuls://{}?ca={folder}/ca.pem", server.addr()),
     ] {
-        said.push(refused(&server, &url).await);
+        errors.push(refused(&server, &url).await);
     }
-    insta::assert_debug_snapshot!(said);
+    insta::assert_debug_snapshot!(errors);
     // The client finishes its handshake before the server checks its certificate, so the alert races with the connection's close.
-    let nobody = try_open(&format!("consuls://{tls}?ca={folder}/ca.pem")).await.map(drop).unwrap_err();
-    let said = nobody.to_string();
-    assert!(said.contains("`cert=`") || said.contains("is lost"), "{said}");
+    let no_certificate =
+        try_open(&format!("consuls://{tls}?ca={folder}/ca.pem")).await.map(drop).unwrap_err();
+    let text = no_certificate.to_string();
+    assert!(text.contains("`cert=`") || text.contains("is lost"), "{text}");
 }
 
 #[tokio::test]

@@ -7,18 +7,20 @@ use leasehold_testkit::proxy::Proxy;
 
 use crate::support::*;
 
-/// Enters a fence as the first holder, the second, and the first again. Returns the mark for each entry that is refused.
+/// Enters a fence as the first holder, the second, and the first again. For each refused entry, returns the highest
+/// token that the fence had seen.
 async fn fenced([first, second]: [&Guard; 2]) -> [Option<u64>; 3] {
     let fence = Fence::new();
-    let mut said = [None; 3];
-    for (said, guard) in said.iter_mut().zip([first, second, first]) {
-        *said = fence.enter(guard).await.err().map(|stale| stale.seen);
+    let mut results = [None; 3];
+    for (result, guard) in results.iter_mut().zip([first, second, first]) {
+        *result = fence.enter(guard).await.err().map(|stale| stale.seen);
     }
-    said
+    results
 }
 
-/// Partitions a holder during an event that lets a second client acquire its lock. Returns both tokens and the fence's results.
-async fn two_hold(server: &Server, event: impl FnOnce()) -> ([u64; 2], [Option<u64>; 3]) {
+/// Cuts a holder off from the server during an event that lets a second client acquire its lock. Returns both tokens
+/// and the fence's results.
+async fn two_holders(server: &Server, event: impl FnOnce()) -> ([u64; 2], [Option<u64>; 3]) {
     let proxy = Proxy::before(server.addr(), 1).unwrap();
     let first = client(&format!("consul://{}", proxy.addr()), LONG).await;
     let second = client(&server.url(), LONG).await;
@@ -32,45 +34,45 @@ async fn two_hold(server: &Server, event: impl FnOnce()) -> ([u64; 2], [Option<u
     let mutex = second.mutex("m").unwrap();
     let held = ask(async || mutex.lock().await).await;
     assert!(forgotten.is_valid() && held.is_valid());
-    let said = fenced([&forgotten, &held]).await;
+    let results = fenced([&forgotten, &held]).await;
     proxy.heal().unwrap();
     within("the first hears of it", forgotten.lost()).await;
     assert!(held.is_valid());
-    ([forgotten.token().get(), held.token().get()], said)
+    ([forgotten.token().get(), held.token().get()], results)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_granted_after_a_snapshot_is_forgotten_by_who_restores_it_and_fenced() {
+async fn after_a_restore_a_fence_rejects_the_forgotten_holder() {
     let server = Server::start().unwrap();
     let snapshot = server.folder().join("snapshot").display().to_string();
     server.ctl(["snapshot", "save", &snapshot]).unwrap();
     let restore = || drop(server.ctl(["snapshot", "restore", &snapshot]).unwrap());
-    let ([before, after], said) = two_hold(&server, restore).await;
+    let ([before, after], results) = two_holders(&server, restore).await;
     assert!(after > before, "{after} after {before}");
-    assert_eq!(said, [None, None, Some(after)]);
+    assert_eq!(results, [None, None, Some(after)]);
 }
 
 /// A server in `-dev` mode keeps nothing on disk, so its Raft index restarts.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: over 10 s"]
-async fn tokens_begin_again_if_a_single_server_loses_its_data_and_a_fence_refuses_the_new_holder() {
+async fn after_data_loss_a_fence_rejects_the_new_holder() {
     let server = Server::start().unwrap();
-    let ([before, after], said) = two_hold(&server, || server.restart().unwrap()).await;
+    let ([before, after], results) = two_holders(&server, || server.restart().unwrap()).await;
     assert!(after < before, "{after} after {before}");
-    assert_eq!(said, [None, Some(before), None]);
+    assert_eq!(results, [None, Some(before), None]);
 }
 
 #[tokio::test]
-async fn a_single_server_says_what_it_puts_at_risk() {
+async fn a_single_server_reports_its_weaker_guarantees() {
     let (dev, durable) = (Server::start().unwrap(), Server::builder().durable().start().unwrap());
     let secret = Server::builder().tokens().start().unwrap();
     // This token may not read whether the server is in `-dev` mode.
     let token = secret.token("session_prefix \"\" { policy = \"write\" }").unwrap();
-    let mut said = Vec::new();
+    let mut results = Vec::new();
     for url in [dev.url(), durable.url(), format!("consul://:{token}@{}", secret.addr())] {
         let engine = open(&url).await;
         let info = engine.info();
-        said.push((info.durability, info.tokens_rise, info.warnings.clone()));
+        results.push((info.durability, info.tokens_rise, info.warnings.clone()));
     }
-    insta::assert_debug_snapshot!(said);
+    insta::assert_debug_snapshot!(results);
 }

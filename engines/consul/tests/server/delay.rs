@@ -9,8 +9,8 @@ use leasehold_testkit::consul::Consul as Server;
 use crate::support::*;
 
 /// Polls until the claim is held. Each poll refreshes the waiter, which would otherwise expire.
-async fn has_its_turn(engine: &Consul, claim: &Claim) {
-    while !matches!(engine.look(claim).await, Standing::Held { .. }) {}
+async fn poll_until_held(engine: &Consul, claim: &Claim) {
+    while !matches!(engine.refresh_one(claim).await, Standing::Held { .. }) {}
 }
 
 /// Consul's description of the only session.
@@ -22,7 +22,7 @@ fn session(server: &Server) -> serde_json::Value {
 }
 
 #[tokio::test]
-async fn it_is_half_way_between_the_tries_of_others_unless_the_url_says_otherwise() {
+async fn sessions_use_the_default_or_the_configured_lock_delay() {
     for (options, nanos) in [("", 17_500_000_000_u64), ("?lock_delay=2500ms", 2_500_000_000)] {
         let server = Server::start().unwrap();
         let engine = open(&format!("{}{options}", server.url())).await;
@@ -34,7 +34,7 @@ async fn it_is_half_way_between_the_tries_of_others_unless_the_url_says_otherwis
 }
 
 #[tokio::test]
-async fn whoever_is_first_waits_for_it_and_is_shown_why() {
+async fn the_lock_delay_blocks_the_waiter_and_is_listed() {
     let server = Server::start().unwrap();
     let url = format!("{}?lock_delay=2s", server.url());
     let (one, other) = (open(&url).await, open(&url).await);
@@ -50,15 +50,15 @@ async fn whoever_is_first_waits_for_it_and_is_shown_why() {
         page.queues[0].claims[0].meta.owner.contains("lock-delay")
     })
     .await;
-    within("it is over", join(hint, has_its_turn(&other, &next))).await;
+    within("it is over", join(hint, poll_until_held(&other, &next))).await;
     assert!(BootClock.now().since(ended) >= 2 * SECOND, "Consul has not kept it from anybody");
-    assert!(token(&other.look(&next).await) > first);
-    assert_eq!(standing(&other, "m").await, 1);
+    assert!(token(&other.refresh_one(&next).await) > first);
+    assert_eq!(claim_count(&other, "m").await, 1);
 }
 
 /// One shared holder's session ends, and then the other holder releases. The next waiter must still wait for the lock-delay.
 #[tokio::test]
-async fn whoever_shares_and_goes_during_it_is_gone_at_once() {
+async fn a_shared_holder_can_release_during_the_lock_delay() {
     let server = Server::start().unwrap();
     let url = format!("{}?lock_delay=3s", server.url());
     let (one, other) = (open(&url).await, open(&url).await);
@@ -71,17 +71,17 @@ async fn whoever_shares_and_goes_during_it_is_gone_at_once() {
     server.api("PUT", &format!("/v1/session/destroy/{session}"), "").unwrap().ok().unwrap();
     other.release(&shares).await;
     // Only the lock-delay is ahead of the waiter.
-    assert_eq!(ahead(&other.look(&next).await), 1);
+    assert_eq!(ahead(&other.refresh_one(&next).await), 1);
     let page = other.page("m").await;
     let [delay, waits] = &page.queues[0].claims[..] else { panic!("{page:?}") };
     assert!(delay.meta.owner.contains("lock-delay") && waits.id == next.id, "{page:?}");
-    within("it is over", join(hint, has_its_turn(&other, &next))).await;
-    assert!(token(&other.look(&next).await) > held);
-    assert_eq!(standing(&other, "m").await, 1);
+    within("it is over", join(hint, poll_until_held(&other, &next))).await;
+    assert!(token(&other.refresh_one(&next).await) > held);
+    assert_eq!(claim_count(&other, "m").await, 1);
 }
 
 #[tokio::test]
-async fn without_it_the_next_one_follows_at_once() {
+async fn without_a_lock_delay_the_waiter_is_admitted_immediately() {
     let server = Server::start().unwrap();
     let url = format!("{}?lock_delay=0s", server.url());
     let (one, other) = (open(&url).await, open(&url).await);
@@ -92,5 +92,5 @@ async fn without_it_the_next_one_follows_at_once() {
     let hint = other.hint(&next);
     server.api("PUT", &format!("/v1/session/destroy/{lost}"), "").unwrap().ok().unwrap();
     within("it holds", hint).await;
-    assert!(token(&other.look(&next).await) > first);
+    assert!(token(&other.refresh_one(&next).await) > first);
 }

@@ -48,7 +48,7 @@ async fn variables_complete_a_url_and_never_break_it() {
     assert_eq!(error.kind(), ErrorKind::InvalidInput, "{error}");
     assert!(error.to_string().contains("`tls_server_name=`"), "{error}");
 
-    // The variables of another cluster.
+    // Variables that are meant for another cluster are dropped with a warning.
     let complete = format!("{}&token={secret}&", server.tls_url());
     let engine = open_with(&complete, &[("CONSUL_TLS_SERVER_NAME", "other")]).await.unwrap();
     assert!(warns(&engine, "connected without CONSUL_TLS_SERVER_NAME"), "{:?}", engine.info());

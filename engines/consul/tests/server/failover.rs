@@ -31,7 +31,7 @@ fn agent(leader: Reply, other: Reply) -> SocketAddr {
 }
 
 #[tokio::test]
-async fn an_address_that_accepts_connections_and_never_answers_is_skipped() {
+async fn an_address_that_never_answers_is_skipped() {
     let (server, silent) = (Server::start().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
     let url = format!("consul://{},{}?timeout=1h", silent.local_addr().unwrap(), server.addr());
     let engine = within("the second address is tried", open(&url)).await;
@@ -49,11 +49,12 @@ async fn addresses_that_cannot_serve_are_skipped() {
     down.push(agent((200, r#""""#), NO_LEADER));
     let holder = open(&url(&down)).await;
     token(&holder.join_one(&claim("m", 1)).await);
-    // These know a leader, and fail only later. A write is repeated if it certainly was not applied.
+    // These agents report a leader, and fail only on later requests. A write is retried at the next address if it
+    // certainly was not applied.
     let refusing = [RATE_LIMIT, NO_LEADER, NO_SERVERS].map(|reply| agent(LEADER, reply));
     token(&open(&url(&refusing)).await.join_one(&claim("other", 2)).await);
     let failing = [agent(LEADER, BAD_GATEWAY)];
-    assert_eq!(standing(&open(&url(&failing)).await, "m").await, 1);
+    assert_eq!(claim_count(&open(&url(&failing)).await, "m").await, 1);
 }
 
 #[tokio::test]
@@ -71,7 +72,7 @@ async fn errors_carry_the_reason_of_the_server() {
 }
 
 #[tokio::test]
-async fn a_reply_of_a_proxy_proves_nothing() {
+async fn a_reply_from_a_proxy_has_an_unknown_outcome() {
     for reply in [(200, "{}"), (200, "<html>"), (403, "<html>"), (404, ""), (409, "{}"), (413, ""), (429, "")]
     {
         let engine = open(&format!("consul://{}?timeout=2m", agent(LEADER, reply))).await;

@@ -15,7 +15,7 @@ use leasehold_testkit::time::{self, SkewedClock};
 use crate::support::*;
 
 #[tokio::test]
-async fn a_session_that_an_operator_destroys_is_one_event_for_all_its_holds() {
+async fn destroying_a_session_notifies_all_its_holders() {
     let server = Server::start().unwrap();
     let client = client(&format!("{}?lock_delay=0s", server.url()), LONG).await;
     let mut guards = Vec::new();
@@ -26,7 +26,7 @@ async fn a_session_that_an_operator_destroys_is_one_event_for_all_its_holds() {
     assert_eq!(sessions.len(), 1, "one for all");
     server.api("PUT", &format!("/v1/session/destroy/{}", sessions[0]), "").unwrap().ok().unwrap();
     for guard in &guards {
-        // Its renewal is due in twenty minutes.
+        // The next renewal is due only in twenty minutes, so the holder must learn of the loss from its listener.
         within("the holder hears of it", guard.lost()).await;
         let reason = guard.renewal_error().unwrap().to_string();
         assert!(reason.contains(&format!("Session id '{}' not found", sessions[0])), "{reason}");
@@ -36,7 +36,7 @@ async fn a_session_that_an_operator_destroys_is_one_event_for_all_its_holds() {
 }
 
 #[tokio::test]
-async fn a_thousand_holds_are_one_session() {
+async fn a_thousand_held_locks_share_one_session() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     let claims: Vec<_> = (0..1000).map(|nth| claim(&format!("m{nth}"), 1 + nth)).collect();
@@ -45,7 +45,7 @@ async fn a_thousand_holds_are_one_session() {
     }
     assert_eq!(server.sessions().unwrap().len(), 1);
     for claim in claims.chunks(100) {
-        for standing in engine.look_all(claim).await {
+        for standing in engine.refresh_all(claim).await {
             assert!(matches!(standing, Standing::Held { .. }));
         }
     }
@@ -53,7 +53,7 @@ async fn a_thousand_holds_are_one_session() {
 }
 
 #[tokio::test]
-async fn a_client_that_is_dropped_leaves_nothing() {
+async fn a_dropped_client_leaves_no_keys_or_sessions() {
     let server = Server::start().unwrap();
     let client = client(&server.url(), SHORT).await;
     let guard = client.rwlock("m").unwrap().write().await.unwrap();
@@ -67,7 +67,7 @@ async fn a_client_that_is_dropped_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_release_that_fails_is_called_one() {
+async fn a_failed_release_names_its_operation_in_the_error() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     let claim = claim("m", 1);
@@ -77,9 +77,10 @@ async fn a_release_that_fails_is_called_one() {
     assert_eq!(error.operation(), "release");
 }
 
-/// The next waiter holds the lock by then, so a key that a late request recreates must not hide the loss.
+/// After the holder's key is deleted, the next waiter gets the lock. A key that a delayed request recreates must not
+/// hide that loss from the old holder.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_was_deleted_by_hand_hears_of_it_though_its_request_is_done_again() {
+async fn a_delayed_join_does_not_hide_a_deleted_key() {
     let server = Server::start().unwrap();
     let [before, lost, next] = [1, 2, 3].map(|id| Claim { ttl: SHORT, ..claim("m", id) });
     let other = open(&server.url()).await;
@@ -91,28 +92,30 @@ async fn who_was_deleted_by_hand_hears_of_it_though_its_request_is_done_again() 
     let error = engine.try_join(&lost).await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
     ahead(&engine.join_one(&lost).await);
-    let spots = || server.keys("m/.leasehold/").unwrap();
-    let spot = format!("/v1/kv/{}", spots().remove(0));
-    let request = server.api("GET", &format!("{spot}?raw"), "").unwrap().ok().unwrap();
+    let queue_keys = || server.keys("m/.leasehold/").unwrap();
+    let queue_key = format!("/v1/kv/{}", queue_keys().remove(0));
+    let request = server.api("GET", &format!("{queue_key}?raw"), "").unwrap().ok().unwrap();
     ahead(&other.join_one(&next).await);
     other.release(&before).await;
-    token(&engine.look(&lost).await);
-    let session = who_has(&server, "m").unwrap();
-    put(&server, &format!("{spot}?acquire={session}"), &request);
+    token(&engine.refresh_one(&lost).await);
+    let session = lock_session(&server, "m").unwrap();
+    put(&server, &format!("{queue_key}?acquire={session}"), &request);
     server.api("DELETE", "/v1/kv/m/.lock", "").unwrap().ok().unwrap();
-    token(&other.look(&next).await);
-    until("it is known to be lost", async || !matches!(engine.look(&lost).await, Standing::Held { .. }))
-        .await;
-    until("nothing is left of it", async || spots().is_empty()).await;
+    token(&other.refresh_one(&next).await);
+    until("it is known to be lost", async || {
+        !matches!(engine.refresh_one(&lost).await, Standing::Held { .. })
+    })
+    .await;
+    until("nothing is left of it", async || queue_keys().is_empty()).await;
 }
 
 fn put(server: &Server, path: &str, value: &str) {
     assert_eq!(server.api("PUT", path, value).unwrap().ok().unwrap().trim(), "true");
 }
 
-/// Whichever key stores a claim, a second key from a late request must not make the claim look recreated.
+/// Whichever key stores a claim, a second key from a delayed request must not make the claim look lost and recreated.
 #[tokio::test(flavor = "multi_thread")]
-async fn whose_request_is_done_again_holds_on() {
+async fn a_delayed_duplicate_join_does_not_end_a_hold() {
     let server = Server::start().unwrap();
     let proxy = Proxy::before(server.addr(), 1).unwrap();
     let urls = [server.url(), format!("consul://{},{}", proxy.addr(), server.addr())];
@@ -129,31 +132,32 @@ async fn whose_request_is_done_again_holds_on() {
     proxy.drop_way(Way::ToClient);
     other.store().enter(session, &second).await.unwrap_err();
     other.store().enter(session, &second).await.unwrap();
-    let spot = format!("m/.leasehold/{session}-0");
+    let queue_key = format!("m/.leasehold/{session}-0");
     let held = async |key: &str| {
         let token = server.key(key).unwrap().unwrap()["ModifyIndex"].as_u64();
         let owned = other.store().owned(session).await.unwrap().remove(0);
         assert!(owned.token.unwrap().get() <= token.unwrap(), "{owned:?} was let in at {token:?}");
     };
-    let place = server.api("GET", &format!("/v1/kv/{spot}?raw"), "").unwrap().ok().unwrap();
+    let record = server.api("GET", &format!("/v1/kv/{queue_key}?raw"), "").unwrap().ok().unwrap();
     let delete = |key: &str| server.api("DELETE", &format!("/v1/kv/{key}"), "").unwrap().ok().unwrap();
-    let take = |key: &str| put(&server, &format!("/v1/kv/{key}?acquire={session}"), &place);
-    // A late copy of the claim's first request takes the lock key, which is free by then.
+    let take = |key: &str| put(&server, &format!("/v1/kv/{key}?acquire={session}"), &record);
+    // A delayed copy of the claim's first request acquires the lock key, which is free by then.
     delete("m/.lock");
     take("m/.lock");
-    held(&spot).await;
-    // The claim has been moved to its `put_back` key, and a late copy of its second request arrives.
+    held(&queue_key).await;
+    // The claim has been moved to its requeue key, and a delayed copy of its second request arrives.
     delete("m/.lock");
-    delete(&spot);
+    delete(&queue_key);
     let put_back = format!("m/.leasehold/{session}-{}", second.id);
     take(&put_back);
-    take(&spot);
+    take(&queue_key);
     held(&put_back).await;
 }
 
-/// `owned` reads the keys of remembered claims, so with the server down it succeeds only if there are none.
+/// `owned` reads the keys of all claims that the client remembers. With the server down, it therefore succeeds only if
+/// the client remembers none.
 #[tokio::test]
-async fn nothing_is_remembered_of_a_session_that_was_found_lost_by_who_came() {
+async fn a_join_on_a_lost_session_forgets_its_claims() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     let session = engine.store().open(LONG).await.unwrap().id;
@@ -166,7 +170,7 @@ async fn nothing_is_remembered_of_a_session_that_was_found_lost_by_who_came() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_claim_that_was_lost_on_the_way_is_looked_for_for_an_hour() {
+async fn sweeps_check_an_unanswered_join_for_an_hour() {
     let server = Server::start().unwrap();
     let proxy = Proxy::before(server.addr(), 1).unwrap();
     let url = format!("consul://{}?timeout=1s", proxy.addr());

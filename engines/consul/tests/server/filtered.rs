@@ -63,18 +63,18 @@ async fn inspection_is_complete_or_an_error() {
 }
 
 #[tokio::test]
-async fn a_token_that_cannot_see_the_queue_does_not_get_the_lock() {
+async fn locking_is_denied_without_access_to_the_queue() {
     let server = Server::builder().tokens().start().unwrap();
     let readers = open(&format!("{}?lock_delay=60s", server.url())).await;
     readers.join_all(&[share("m", 1, (1, 9)), share("m", 2, (1, 9))]).await;
-    // As after the death of the first reader. The second still holds.
+    // Simulate the crash of the first reader, which owns the lock key. The second reader still holds.
     server.api("DELETE", "/v1/kv/m/.lock", "").unwrap().ok().unwrap();
     let blind = open(&url(&server, &format!(r#"key "m/.lock" {{ policy = "write" }} {SESSIONS}"#))).await;
     assert_denied(&blind.try_join(&share("m", 3, (9, 9))).await.unwrap_err(), &["token"]);
 }
 
 #[tokio::test]
-async fn a_token_that_loses_its_rights_does_not_take_its_claims_for_gone() {
+async fn revoked_permissions_are_reported_as_denied_not_as_loss() {
     let server = Server::builder().tokens().start().unwrap();
     let engine = open(&url(&server, &format!(r#"key_prefix "" {{ policy = "write" }} {SESSIONS}"#))).await;
     let (store, claim) = (engine.store(), claim("m", 1));

@@ -11,7 +11,7 @@ use crate::support::*;
 
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
-async fn consul_lock_keeps_us_out_until_it_is_done() {
+async fn consul_lock_excludes_leasehold_until_it_releases() {
     let server = Server::start().unwrap();
     let client = client(&server.url(), SHORT).await;
     let folder = leasehold_testkit::scratch().unwrap();
@@ -28,7 +28,7 @@ async fn consul_lock_keeps_us_out_until_it_is_done() {
 
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
-async fn we_keep_consul_lock_out_until_we_are_done() {
+async fn leasehold_excludes_consul_lock_until_it_releases() {
     let server = Server::builder().log_requests().start().unwrap();
     let client = client(&server.url(), SHORT).await;
     let guard = client.mutex("m").unwrap().lock().await.unwrap();
@@ -46,7 +46,7 @@ async fn we_keep_consul_lock_out_until_we_are_done() {
 
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
-async fn a_lock_of_the_api_is_ahead_of_the_queue_and_its_release_is_noticed() {
+async fn a_foreign_lock_blocks_waiters_until_it_is_released() {
     let server = Server::start().unwrap();
     let session = server.session(10).unwrap();
     let take = format!("/v1/kv/m/.lock?acquire={session}&flags=3304740253564472344");
@@ -59,7 +59,7 @@ async fn a_lock_of_the_api_is_ahead_of_the_queue_and_its_release_is_noticed() {
     // The release keeps the key's flags, as Consul's own client does.
     server.api("PUT", &take.replace("acquire", "release"), "").unwrap().ok().unwrap();
     hint.await;
-    token(&engine.look(&claim).await);
+    token(&engine.refresh_one(&claim).await);
     let taken = server.api("PUT", &take, "").unwrap().ok().unwrap();
     assert_eq!(taken.trim(), "false", "ours keeps it out");
 }
@@ -67,7 +67,7 @@ async fn a_lock_of_the_api_is_ahead_of_the_queue_and_its_release_is_noticed() {
 /// Another program's token is the index at which it acquired the lock.
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
-async fn tokens_order_the_holds_of_others_too() {
+async fn tokens_are_ordered_with_those_of_foreign_locks() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     let (before, after) = (claim("m", 1), claim("m", 2));
@@ -84,7 +84,7 @@ async fn tokens_order_the_holds_of_others_too() {
 
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
-async fn readers_keep_the_lock_of_others_out_until_the_last_has_gone() {
+async fn readers_exclude_foreign_locks_until_the_last_one_releases() {
     let server = Server::start().unwrap();
     let (one, other) = (open(&server.url()).await, open(&server.url()).await);
     let (first, second) = (share("m", 1, (1, 9)), share("m", 2, (1, 9)));
@@ -96,16 +96,16 @@ async fn readers_keep_the_lock_of_others_out_until_the_last_has_gone() {
         server.api("PUT", &path, "").unwrap().ok().unwrap().trim().to_owned()
     };
     assert_eq!(take(), "false");
-    let made = || {
+    let create_index = || {
         let key = server.api("GET", "/v1/kv/m/.lock", "").unwrap().ok().unwrap();
         let at = key.find("\"CreateIndex\":").unwrap();
         key[at..].split(',').next().unwrap().to_owned()
     };
-    let before = made();
+    let before = create_index();
     one.release(&first).await;
-    assert_eq!(made(), before, "it must not be nobody's for a moment");
+    assert_eq!(create_index(), before, "it must not be nobody's for a moment");
     assert_eq!(take(), "false", "the second still holds");
-    assert!(matches!(other.look(&second).await, Standing::Held { .. }));
+    assert!(matches!(other.refresh_one(&second).await, Standing::Held { .. }));
     other.release(&second).await;
     assert_eq!(take(), "true");
 }
@@ -113,7 +113,7 @@ async fn readers_keep_the_lock_of_others_out_until_the_last_has_gone() {
 /// One shared holder's session holds the lock key. When it ends, another holder must get the key before other programs do.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a foreign client"]
-async fn whoever_dies_leaves_the_lock_of_others_to_those_who_still_share_it() {
+async fn surviving_readers_reacquire_the_lock_key_of_a_dead_one() {
     let server = Server::start().unwrap();
     let proxy = Proxy::before(server.addr(), 1).unwrap();
     let urls = [server.url(), server.url(), format!("consul://{}", proxy.addr())];
@@ -125,7 +125,7 @@ async fn whoever_dies_leaves_the_lock_of_others_to_those_who_still_share_it() {
         sessions.push(its.unwrap());
         engines.push(engine);
     }
-    assert_eq!(who_has(&server, "m").as_ref(), Some(&sessions[0]));
+    assert_eq!(lock_session(&server, "m").as_ref(), Some(&sessions[0]));
     let theirs = server.session(3600).unwrap();
     let take = || {
         let path = format!("/v1/kv/m/.lock?acquire={theirs}&flags=3304740253564472344");
@@ -135,8 +135,8 @@ async fn whoever_dies_leaves_the_lock_of_others_to_those_who_still_share_it() {
     proxy.drop_way(Way::ToServer);
     for (dead, next) in [(0, 2), (2, 1)] {
         server.api("PUT", &format!("/v1/session/destroy/{}", sessions[dead]), "").unwrap().ok().unwrap();
-        until("somebody has it", async || who_has(&server, "m").is_some()).await;
-        assert_eq!(who_has(&server, "m").as_ref(), Some(&sessions[next]));
+        until("somebody has it", async || lock_session(&server, "m").is_some()).await;
+        assert_eq!(lock_session(&server, "m").as_ref(), Some(&sessions[next]));
         assert_eq!(take(), "false", "it was let in beside those who still hold");
     }
     engines[1].release(&share("m", 2, (1, 9))).await;
@@ -145,22 +145,22 @@ async fn whoever_dies_leaves_the_lock_of_others_to_those_who_still_share_it() {
 
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
-async fn they_do_so_however_short_their_ttl_is_beside_the_lock_delay() {
+async fn readers_reacquire_even_if_the_lock_delay_exceeds_their_ttl() {
     let server = Server::start().unwrap();
     let url = format!("{}?lock_delay=11s", server.url());
     let (one, other) = (client(&url, SHORT).await, client(&url, SHORT).await);
     let _dies = one.rwlock("m").unwrap().read().await.unwrap();
-    let first = who_has(&server, "m").unwrap();
+    let first = lock_session(&server, "m").unwrap();
     let stays = other.rwlock("m").unwrap().read().await.unwrap();
     server.api("PUT", &format!("/v1/session/destroy/{first}"), "").unwrap().ok().unwrap();
-    until("somebody has it", async || who_has(&server, "m").is_some()).await;
-    assert!(who_has(&server, "m") != Some(first) && stays.is_valid());
+    until("somebody has it", async || lock_session(&server, "m").is_some()).await;
+    assert!(lock_session(&server, "m") != Some(first) && stays.is_valid());
 }
 
 /// The key is overwritten once with a lock's flags, and once without, as by `consul kv put`.
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
-async fn a_lock_that_somebody_writes_over_is_let_go_and_what_was_written_stays() {
+async fn releasing_an_overwritten_lock_key_keeps_the_new_value() {
     let server = Server::start().unwrap();
     let (one, other) = (open(&server.url()).await, open(&server.url()).await);
     for (name, flags) in [("m", "3304740253564472344"), ("n", "0")] {
@@ -180,21 +180,21 @@ async fn a_lock_that_somebody_writes_over_is_let_go_and_what_was_written_stays()
         }
         assert_eq!(server.api("GET", &format!("{key}?raw"), "").unwrap().ok().unwrap(), "theirs");
         assert_eq!(server.key(&format!("{name}/.lock")).unwrap().unwrap()["Flags"].to_string(), flags);
-        assert_eq!((server.keys(&format!("{name}/")).unwrap().len(), who_has(&server, name)), (1, None));
+        assert_eq!((server.keys(&format!("{name}/")).unwrap().len(), lock_session(&server, name)), (1, None));
     }
 }
 
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
-async fn who_finds_that_its_lock_was_written_over_lets_it_go() {
+async fn a_holder_notices_and_releases_an_overwritten_lock_key() {
     let server = Server::start().unwrap();
     let client = client(&server.url(), SHORT).await;
-    // This keeps the session alive.
+    // The second lock keeps the session alive.
     let (lost, _other) =
         (client.mutex("m").unwrap().lock().await, client.mutex("other").unwrap().lock().await);
     server.api("PUT", "/v1/kv/m/.lock?flags=3304740253564472344", "theirs").unwrap().ok().unwrap();
     within("it is known to be lost", lost.unwrap().lost()).await;
-    until("it is nobody's", async || who_has(&server, "m").is_none()).await;
+    until("it is nobody's", async || lock_session(&server, "m").is_none()).await;
 }
 
 /// Starts `consul lock m SCRIPT`.

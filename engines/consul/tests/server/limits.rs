@@ -16,7 +16,7 @@ use leasehold_testkit::wakeups::frozen_clock;
 
 use crate::support::*;
 
-/// Of the 200 connections that Consul accepts from one address.
+/// How many of the 200 connections that Consul accepts from one address must remain available to other clients.
 const SPARE: usize = 120;
 
 fn url(server: &Server) -> String {
@@ -49,7 +49,7 @@ fn watch(engine: &Consul, claim: &Claim) {
     tokio::spawn(async move { hints.next().await });
 }
 
-/// Waits until so many watches of sessions have begun. Each begins with a request that does not block.
+/// Waits until this many watches of sessions have begun. Each watch begins with a request that does not block.
 async fn watches_begin(server: &Server, watches: usize) {
     until("the watches begin", async || server.requests("GET", "/v1/session/info/") >= watches).await;
 }
@@ -66,7 +66,8 @@ async fn a_client_in_a_queue_keeps_two_connections() {
     }
     watches_begin(&server, 1).await;
     until("the others are closed", async || connect_up_to(&server, SPARE).len() == SPARE).await;
-    // A watch repeats its query, so this counts sessions. Each further waiter would watch that of the one ahead of it.
+    // Count distinct sessions, because a watch repeats its query. If other waiters than the first watched too, each
+    // would add the session of the waiter ahead of it.
     let log = server.log();
     let watched: HashSet<_> = log
         .split("url=/v1/session/info/")
@@ -78,10 +79,11 @@ async fn a_client_in_a_queue_keeps_two_connections() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_renews_and_locks_when_the_server_accepts_no_more_connections() {
+async fn a_client_renews_and_locks_at_the_connection_limit() {
     let server = Server::start().unwrap();
     let engine = open(&url(&server)).await;
-    // The client has one connection, and none for the listener of its first session.
+    // Use up all connections. The client keeps the one that it has, and gets none for the listener of its first
+    // session.
     let others = connect_up_to(&server, 1000);
     assert!(others.len() < 200);
     let session = engine.store().open(LONG).await.unwrap().id;
@@ -106,13 +108,13 @@ async fn waiting_for_300_locks_takes_few_connections_and_requests() {
     active.join_all(&claims(1)).await;
     standby.join_all(&claims(1001)).await;
     let before = server.requests("PUT", "/v1/txn");
-    standby.look_all(&claims(1001)).await;
+    standby.refresh_all(&claims(1001)).await;
     let sent = server.requests("PUT", "/v1/txn") - before;
     assert_spare_connections(&server);
     assert!(sent <= 150, "{sent} requests to poll 300 queues");
 }
 
-/// Each TTL is a session, which its owner and those who wait behind it want to watch.
+/// Each TTL needs its own session, and both the session's client and the waiters behind its claims want to watch it.
 #[tokio::test(flavor = "multi_thread")]
 async fn many_sessions_take_few_connections_and_all_are_notified() {
     let server = Server::builder().log_requests().start().unwrap();
@@ -128,7 +130,7 @@ async fn many_sessions_take_few_connections_and_all_are_notified() {
     watches_begin(&server, 2).await;
     until("all sessions listen", async || server.keys(".leasehold/").unwrap().len() > 100).await;
     assert_spare_connections(&server);
-    let last = who_has(&server, "m99").unwrap();
+    let last = lock_session(&server, "m99").unwrap();
     server.api("PUT", &format!("/v1/session/destroy/{last}"), "").unwrap().ok().unwrap();
     within("the last session's holder is notified", guards[99].lost()).await;
 }
@@ -162,7 +164,7 @@ async fn handoffs_leave_no_blocking_queries_behind() {
     for client in clients.iter().cycle().take(120) {
         let mutex = client.mutex("m").unwrap();
         let next = tokio::spawn(async move { mutex.lock().await.unwrap() });
-        until("the next one waits", async || standing(&observer, "m").await == 2).await;
+        until("the next one waits", async || claim_count(&observer, "m").await == 2).await;
         held.release().await.unwrap();
         held = within("the next one holds", next).await.unwrap();
     }
@@ -193,7 +195,7 @@ async fn waiting_for_3000_locks_takes_few_connections() {
 }
 
 #[tokio::test]
-async fn large_claims_are_batched_within_the_transaction_size_or_refused_first() {
+async fn large_claims_fit_their_batches_or_are_refused_unsent() {
     let server = Server::start().unwrap();
     let engine = open(&url(&server)).await;
     let large = |id: u128, owner: usize| {

@@ -1,4 +1,4 @@
-//! Names as keys.
+//! How lock names map to keys.
 
 use leasehold_testkit::consul::Consul as Server;
 use leasehold_testkit::names;
@@ -6,7 +6,7 @@ use leasehold_testkit::names;
 use crate::support::*;
 
 #[tokio::test]
-async fn a_plain_name_is_its_key_and_no_name_leaves_a_key_behind() {
+async fn plain_names_stay_unescaped_and_releases_delete_all_keys() {
     let server = Server::start().unwrap();
     let (one, two) = (open_without_timers(&server.url()).await, open_without_timers(&server.url()).await);
     let mut claims = Vec::new();
@@ -16,7 +16,7 @@ async fn a_plain_name_is_its_key_and_no_name_leaves_a_key_behind() {
         ahead(&two.join_one(&waiter).await);
         claims.push((holder, waiter));
     }
-    // Other programs must find these.
+    // Other programs must find these locks under their unescaped names.
     let keys = server.keys("").unwrap();
     for plain in ["a/b/.lock", "日本/.lock", "a b/.lock"] {
         assert!(keys.iter().any(|key| key == plain), "{plain}");

@@ -6,7 +6,7 @@ use leasehold_testkit::consul::Consul as Server;
 use crate::support::*;
 
 #[tokio::test]
-async fn a_release_tells_the_next_one_of_another_client() {
+async fn a_release_notifies_the_next_waiter_of_another_client() {
     let server = Server::start().unwrap();
     let (one, other) = (open_without_timers(&server.url()).await, open_without_timers(&server.url()).await);
     let (holder, next) = (claim("m", 1), claim("m", 2));
@@ -16,11 +16,11 @@ async fn a_release_tells_the_next_one_of_another_client() {
     one.release(&holder).await;
     let Hint::Held(second) = hint.await else { panic!("it is only told to look") };
     assert!(second > first);
-    assert_eq!(token(&other.look(&next).await), second);
+    assert_eq!(token(&other.refresh_one(&next).await), second);
 }
 
 #[tokio::test]
-async fn a_join_that_comes_many_times_at_once_is_one_place_in_the_line() {
+async fn concurrent_repeats_of_a_join_create_one_queue_key() {
     let server = Server::start().unwrap();
     let (one, other) = (open_without_timers(&server.url()).await, open_without_timers(&server.url()).await);
     let (writer, reader) = (share("m", 1, (9, 9)), share("m", 2, (1, 9)));
@@ -40,7 +40,7 @@ async fn a_join_that_comes_many_times_at_once_is_one_place_in_the_line() {
 
 /// These engines never poll, so a missed notification hangs the test.
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_comes_as_another_goes_is_told() {
+async fn a_join_that_races_with_a_release_is_notified() {
     const TURNS: u32 = 100;
     let server = Server::start().unwrap();
     for (name, clients, capacity) in [("mutex", 2, 1), ("permits", 4, 3)] {

@@ -8,20 +8,20 @@ use leasehold_testkit::consul::Consul as Server;
 use crate::support::*;
 
 /// The error's text, with a placeholder for the server's address.
-fn said(server: &Server, error: &Error) -> String {
+fn error_text(server: &Server, error: &Error) -> String {
     error.to_string().replace(&server.addr().to_string(), "SERVER")
 }
 
 #[tokio::test]
-async fn a_key_that_is_no_lock_is_named_and_left_alone() {
+async fn a_non_lock_key_is_reported_and_left_unchanged() {
     let server = Server::start().unwrap();
     let client = client(&server.url(), LONG).await;
     let session = server.session(10).unwrap();
     let mut all = Vec::new();
     for put in ["/v1/kv/m/.lock".to_owned(), format!("/v1/kv/m/.lock?acquire={session}&flags=7")] {
         server.api("PUT", &put, "somebody's").unwrap().ok().unwrap();
-        let as_it_was = || server.api("GET", "/v1/kv/m/.lock", "").unwrap().ok().unwrap();
-        let before = as_it_was();
+        let read_key = || server.api("GET", "/v1/kv/m/.lock", "").unwrap().ok().unwrap();
+        let before = read_key();
         for error in [
             client.mutex("m").unwrap().try_lock().await.map(drop).unwrap_err(),
             client.mutex("m").unwrap().lock().await.map(drop).unwrap_err(),
@@ -32,9 +32,9 @@ async fn a_key_that_is_no_lock_is_named_and_left_alone() {
                 (ErrorKind::Refused, Outcome::NotApplied),
                 "{error:?}"
             );
-            all.push(said(&server, &error));
+            all.push(error_text(&server, &error));
         }
-        assert_eq!(as_it_was(), before);
+        assert_eq!(read_key(), before);
         assert_eq!(server.keys("m/").unwrap(), ["m/.lock"], "nothing of ours is left");
     }
     all.dedup();
@@ -70,13 +70,13 @@ async fn a_ttl_out_of_bounds_is_refused_with_the_bounds() {
     let client = Client::builder(open(&strict.url()).await).ttl(30 * SECOND).spawn().unwrap();
     let error = client.mutex("m").unwrap().ttl(SHORT).lock().await.map(drop).unwrap_err();
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::InvalidInput, Outcome::NotApplied), "{error:?}");
-    all.push(said(&strict, &error));
+    all.push(error_text(&strict, &error));
     insta::assert_debug_snapshot!(all);
     assert!(client.mutex("m").unwrap().lock().await.unwrap().is_valid());
 }
 
 #[tokio::test]
-async fn a_server_that_is_not_there() {
+async fn connecting_to_a_stopped_server_fails_as_unavailable() {
     let server = Server::start().unwrap();
     let (url, addr) = (server.url(), server.addr().to_string());
     drop(server);

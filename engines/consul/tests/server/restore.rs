@@ -11,7 +11,7 @@ fn snapshot(server: &Server, verb: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lock_released_after_the_snapshot_comes_free_and_other_locks_stay_held() {
+async fn after_a_restore_only_released_locks_become_free() {
     let server = Server::start().unwrap();
     let url = format!("{}?timeout=2m", server.url());
     let (service, other) = (client(&url, LONG).await, client(&url, LONG).await);
@@ -23,12 +23,13 @@ async fn a_lock_released_after_the_snapshot_comes_free_and_other_locks_stay_held
     snapshot(&server, "restore");
     let job = within("the lock comes free", other.mutex("job").unwrap().lock()).await.unwrap();
     assert!(job.token() > before);
-    assert!(leader.is_valid() && who_has(&server, "leader").is_some());
+    assert!(leader.is_valid() && lock_session(&server, "leader").is_some());
 }
 
-/// The client has forgotten the released claims if a sweep ran between their release and the restore.
+/// If a sweep ran between their release and the restore, the client has forgotten the released claims, and must still
+/// find them.
 #[tokio::test]
-async fn sweeps_find_restored_holders_and_waiters_however_long_ago_they_left() {
+async fn sweeps_find_restored_claims_however_long_ago_they_left() {
     let server = Server::start().unwrap();
     let engine = open(&format!("{}?timeout=2m", server.url())).await;
     let store = engine.store();
@@ -54,7 +55,7 @@ async fn sweeps_find_restored_holders_and_waiters_however_long_ago_they_left() {
             assert_eq!(sweep().await.unwrap(), []);
         }
         snapshot(&server, "restore");
-        // They are reported until they have been removed.
+        // Sweeps keep reporting the restored claims until they have been removed.
         for _ in 0..2 {
             assert_eq!(ask(sweep).await, [1, 2, 3, 4].map(ClaimId));
         }

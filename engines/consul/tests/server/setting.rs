@@ -1,4 +1,4 @@
-//! The setting of a lock space.
+//! The value of `Engine::setting`, which is stored once for each prefix.
 
 use leasehold_core::{Engine, ErrorKind};
 use leasehold_testkit::consul::Consul as Server;
@@ -17,7 +17,8 @@ async fn each_prefix_has_one_setting_under_the_documented_policy() {
     assert_eq!(server.keys("").unwrap(), [""; 0]);
     let no_prefix = open(&format!("{}?timeout=60s", server.url())).await;
     is_a_register_of_the_lock_space(&one, &two, &no_prefix).await;
-    // Without a prefix, the other setting is in the queue of the lock `locks`.
+    // For the client without a prefix, the key `locks/.leasehold/setting` lies in the queue of the lock `locks`. It
+    // must not count as a claim.
     assert_eq!(listed(&no_prefix, 10).await, [""; 0]);
     token(&no_prefix.join_one(&claim("locks", 1)).await);
 

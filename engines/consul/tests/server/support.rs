@@ -22,7 +22,7 @@ pub(crate) const LONG: Duration = Duration::from_secs(3600);
 /// Consul's minimum TTL.
 pub(crate) const SHORT: Duration = Duration::from_secs(10);
 
-/// The ACL policy on the engine's page, for `prefix=locks/`.
+/// The ACL policy that `docs/engines/consul.md` recommends, for `prefix=locks/`.
 pub(crate) fn documented_policy() -> &'static str {
     let page = include_str!("../../../../docs/engines/consul.md");
     page.split_once("```hcl").unwrap().1.split_once("```").unwrap().0
@@ -42,10 +42,11 @@ pub(crate) async fn open(url: &str) -> Consul {
     try_open(url).await.unwrap()
 }
 
-/// An engine whose requests never time out and whose claims never expire. On the system clock, a waiting claim that the test does
-/// not refresh expires after 5 s, and background checks add to the requests that it counts.
+/// An engine whose requests never time out and whose claims never expire. On the system clock, a waiting claim that the
+/// test does not refresh would expire after 5 s, and background checks would add to the requests that the test counts.
 pub(crate) async fn open_without_timers(url: &str) -> Consul {
-    // The store still reads the real time, by which it tells an interrupted blocking query from one that ran out.
+    // The store still reads the real time, because it needs that to distinguish an interrupted blocking query from one
+    // that timed out.
     let engine = leasehold_consul::open(config(url, &[]).unwrap(), without_time_outs()).await.unwrap();
     Ordered::new(engine.store().clone(), frozen_clock())
 }
@@ -91,7 +92,7 @@ pub(crate) trait One: Engine {
         async { reply.await.remove(0) }
     }
 
-    fn look(&self, claim: &Claim) -> impl Future<Output = Standing> {
+    fn refresh_one(&self, claim: &Claim) -> impl Future<Output = Standing> {
         let reply = self.try_refresh(claim);
         async { reply.await.unwrap() }
     }
@@ -112,7 +113,7 @@ pub(crate) trait One: Engine {
         async { reply.await.into_iter().map(Result::unwrap).collect() }
     }
 
-    fn look_all(&self, claims: &[Claim]) -> impl Future<Output = Vec<Standing>> {
+    fn refresh_all(&self, claims: &[Claim]) -> impl Future<Output = Vec<Standing>> {
         let asks: Vec<_> =
             claims.iter().map(|c| Refresh { claim: c.key(), ttl: c.ttl, raise: None }).collect();
         let reply = self.refresh(&asks);
@@ -151,17 +152,17 @@ pub(crate) fn ahead(standing: &Standing) -> u32 {
 }
 
 /// The session that holds a lock key.
-pub(crate) fn who_has(server: &Server, name: &str) -> Option<String> {
+pub(crate) fn lock_session(server: &Server, name: &str) -> Option<String> {
     let key = server.key(&format!("{name}/.lock")).unwrap()?;
     key["Session"].as_str().map(str::to_owned)
 }
 
 /// The number of a lock's holders and waiters.
-pub(crate) async fn standing(engine: &impl One, name: &str) -> usize {
-    try_standing(engine, name).await.unwrap()
+pub(crate) async fn claim_count(engine: &impl One, name: &str) -> usize {
+    try_claim_count(engine, name).await.unwrap()
 }
 
-pub(crate) async fn try_standing(engine: &impl One, name: &str) -> Result<usize> {
+pub(crate) async fn try_claim_count(engine: &impl One, name: &str) -> Result<usize> {
     let page = engine.inspect(Query { prefix: name.to_owned(), limit: 100, after: None }).await?;
     let queues = page.queues.iter().filter(|queue| queue.name.as_str() == name);
     Ok(queues.map(|queue| queue.claims.len()).sum())

@@ -36,7 +36,8 @@ async fn a_refused_try_only_reads_and_opens_no_session() {
     let state =
         || (server.api("GET", "/v1/kv/?recurse", "").unwrap().ok().unwrap(), server.sessions().unwrap());
     let before = state();
-    // The server itself writes a few entries after it starts, so single tries could not be told from those.
+    // The server itself writes a few Raft entries after it starts, which would mask a single try. So make 60 tries, and
+    // allow far fewer entries than that.
     let first = raft_index(&server);
     for round in 1..=20 {
         for refused in
@@ -50,7 +51,7 @@ async fn a_refused_try_only_reads_and_opens_no_session() {
 }
 
 #[tokio::test]
-async fn a_try_respects_the_lock_of_another_program_and_keeps_its_key() {
+async fn a_try_respects_a_foreign_lock_and_keeps_its_key() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     let session = server.session(3600).unwrap();
@@ -68,7 +69,7 @@ async fn a_try_respects_the_lock_of_another_program_and_keeps_its_key() {
         engine.release(&won).await;
         assert_eq!(server.keys("m/").unwrap(), ["m/.lock"]);
     }
-    // A waiter whose last try comes before it has noticed their release.
+    // A waiter makes its last try before it has noticed the other program's release.
     assert!(theirs("acquire"));
     ahead(&engine.join_one(&claim("m", 30)).await);
     assert!(theirs("release"));
@@ -76,14 +77,14 @@ async fn a_try_respects_the_lock_of_another_program_and_keeps_its_key() {
 }
 
 #[tokio::test]
-async fn a_try_during_the_lock_delay_is_refused_and_leaves_no_key() {
+async fn a_try_during_the_lock_delay_is_refused_without_keys() {
     let server = Server::start().unwrap();
     let url = format!("{}?lock_delay=60s", server.url());
     let (one, other) = (open(&url).await, open(&url).await);
     token(&one.join_one(&claim("m", 1)).await);
     let waiter = claim("m", 2);
     ahead(&other.join_one(&waiter).await);
-    let session = who_has(&server, "m").unwrap();
+    let session = lock_session(&server, "m").unwrap();
     server.api("PUT", &format!("/v1/session/destroy/{session}"), "").unwrap().ok().unwrap();
     for refused in [waiter, claim("m", 3), share("m", 4, (1, 9))] {
         assert_eq!(try_once(&other, &refused).await, BUSY);
@@ -91,9 +92,10 @@ async fn a_try_during_the_lock_delay_is_refused_and_leaves_no_key() {
     assert_eq!(server.keys("m/").unwrap(), [""; 0]);
 }
 
-/// The owner of the lock key may have read an empty queue just before the second reader joined.
+/// The owner of the lock key may have read an empty queue just before the second reader joined. Its release, simulated
+/// here by a conditional delete, must then fail.
 #[tokio::test]
-async fn a_release_in_flight_cannot_free_the_lock_key_under_a_new_reader() {
+async fn admitting_a_reader_invalidates_a_release_in_flight() {
     let server = Server::start().unwrap();
     let (one, other) = (open(&server.url()).await, open(&server.url()).await);
     let first = token(&one.join_one(&share("m", 1, (1, 9))).await);
@@ -105,7 +107,7 @@ async fn a_release_in_flight_cannot_free_the_lock_key_under_a_new_reader() {
 }
 
 #[tokio::test]
-async fn a_withdrawal_is_one_request_and_the_handoff_of_a_permit_two() {
+async fn withdrawals_take_one_request_and_permit_handoffs_two() {
     let server = Server::builder().log_requests().start().unwrap();
     let (one, other) = (open_without_timers(&server.url()).await, open_without_timers(&server.url()).await);
     let permit = |id| share("s", id, (1, 2));
@@ -119,7 +121,7 @@ async fn a_withdrawal_is_one_request_and_the_handoff_of_a_permit_two() {
     assert!(matches!(other.hint(&permit(7)).await, Hint::Held(_)));
     let sent = server.requests("PUT", "/v1/txn") - before;
     assert!(sent <= 4, "{sent} requests");
-    assert_eq!((standing(&one, "m").await, standing(&one, "s").await), (2, 3));
+    assert_eq!((claim_count(&one, "m").await, claim_count(&one, "s").await), (2, 3));
 }
 
 #[tokio::test]
@@ -140,6 +142,6 @@ async fn a_pause_ends_with_the_next_handoff_or_withdrawal() {
     // After a withdrawal, a release pauses the queue itself.
     assert_eq!(try_once(&other, &claims[3]).await, BUSY);
     other.release(&claims[2]).await;
-    token(&other.look(&claims[4]).await);
+    token(&other.refresh_one(&claims[4]).await);
     assert_eq!(server.keys("m/").unwrap(), ["m/.lock"]);
 }

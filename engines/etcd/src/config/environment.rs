@@ -1,4 +1,5 @@
-//! The variables of `etcdctl`. They fill in what the URL leaves out, unless they are meant for another cluster.
+//! Reads the environment variables of `etcdctl`. They fill in what the URL leaves out, unless they are meant for
+//! another cluster.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -90,8 +91,8 @@ impl Environment {
         ));
     }
 
-    /// Adds the files that the URL does not name. Returns whether the system's CAs must stay trusted beside an added
-    /// CA.
+    /// Fills in the certificate files that the URL does not name. Returns whether the system's CAs must stay trusted in
+    /// addition to a CA from the environment.
     pub(super) fn complete_files(&self, url: &mut EngineUrl, files: &mut Tls) -> bool {
         if files.identity.is_none() {
             if self.cert.is_some() != self.key.is_some() {

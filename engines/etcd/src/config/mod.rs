@@ -1,4 +1,9 @@
-//! The engine's options, and how a URL sets them.
+//! The engine's settings.
+//!
+//! - This file defines [`Config`] and its defaults.
+//! - `url` parses an engine URL.
+//! - `environment` reads the `ETCDCTL_` variables.
+//! - `address` parses lists of members.
 
 mod address;
 mod environment;

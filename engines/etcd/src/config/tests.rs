@@ -1,4 +1,4 @@
-//! The connection forms: URLs and variables, and what they mean.
+//! Tests how URLs and environment variables are parsed.
 
 use leasehold_core::Result;
 use leasehold_core::url::EngineUrl;
@@ -66,7 +66,7 @@ fn accepted_forms() {
         ("etcd://me@a:1 PASSWORD=hunter2", "a:1 login=me/hunter2", ""),
         ("etcd://me:pw@a:1 USER=root:hunter2", "a:1 login=me/pw", ""),
         ("etcd://a:1 USER=me", "a:1", "`ETCDCTL_USER` is ignored"),
-        // A URL without hosts means what the variables mean to etcdctl.
+        // A URL without hosts interprets the variables as etcdctl does.
         ("etcd:// ENDPOINTS=http://a:1,b", "a:1,b:2379", ""),
         ("etcd:// ENDPOINTS=https://a:1 CACERT=ca CERT=c KEY=k", "a:1 VerifyFull ca=ca cert=c/k", ""),
         ("etcd:// ENDPOINTS=a:1 CACERT=ca", "a:1 VerifyFull ca=ca", ""),

@@ -1,4 +1,4 @@
-//! Turns the status that a cluster reports into findings, without I/O.
+//! Turns the status that a cluster reports into findings, without I/O. Connecting and `doctor` share these checks.
 
 use leasehold_core::Error;
 use leasehold_core::examine::{Finding, Severity};
@@ -92,7 +92,7 @@ pub(crate) fn limits(address: &str, status: &StatusResponse) -> Finding {
             "check it against the quota on the server",
         );
     }
-    // Members report their quota from 3.6 on.
+    // Members report their quota only from etcd 3.6 on, so assume the default for older ones.
     let (quota, which) = match status.db_size_quota {
         ..=0 => (QUOTA_DEFAULT, "the default"),
         quota => (quota.unsigned_abs(), "its"),
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_database_size_is_compared_with_the_reported_or_the_default_quota() {
+    fn database_size_is_checked_against_the_reported_or_default_quota() {
         let of = |mib: i64, quota: i64| {
             let status = StatusResponse {
                 db_size: mib << 20,

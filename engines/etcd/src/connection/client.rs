@@ -43,7 +43,7 @@ impl SharedConnection {
     }
 
     /// Sends a request to the current member. After a timeout its outcome is unknown, and the next request fails over.
-    pub(crate) async fn call<C: Call>(&self, operation: &'static str, request: C) -> Result<C::Answer> {
+    pub(crate) async fn call<C: Call>(&self, operation: &'static str, request: C) -> Result<C::Reply> {
         let (member, timeout) = (self.member().await?, self.config.timeout);
         let answer = self.env.clock.in_time(self.env.now() + timeout, self.send(&member, request)).await;
         let Some(answer) = answer else {
@@ -61,7 +61,7 @@ impl SharedConnection {
     /// Sends a request. Logs in again and repeats the request if the authentication token has expired, or if permission
     /// is denied and the credentials have changed since the last login. The outer error comes from a credential
     /// callback.
-    async fn send<C: Call>(&self, member: &Member, request: C) -> Result<Result<C::Answer, Status>> {
+    async fn send<C: Call>(&self, member: &Member, request: C) -> Result<Result<C::Reply, Status>> {
         let login = self.config.logins.for_request(&self.env).await?;
         if login.password.is_none() {
             return Ok(member.send(request).await);
@@ -103,15 +103,15 @@ impl SharedConnection {
     }
 
     /// Starts a watch on the current member.
-    pub(crate) async fn watch(&self, what: WatchCreateRequest) -> Result<Watching> {
+    pub(crate) async fn watch(&self, spec: WatchCreateRequest) -> Result<Watching> {
         let member = self.member().await?;
-        Ok(member.watch_stream().add(what))
+        Ok(member.watch_stream().add(spec))
     }
 
     /// Starts a watch for future events. Also returns the revision after which it reports every event.
-    pub(crate) async fn watch_from_now(&self, what: WatchCreateRequest) -> Option<(Watching, u64)> {
+    pub(crate) async fn watch_from_now(&self, spec: WatchCreateRequest) -> Option<(Watching, u64)> {
         let member = self.member().await.ok()?;
-        member.watch_stream().watch_from_now(&what).await
+        member.watch_stream().watch_from_now(&spec).await
     }
 
     pub(crate) fn latest_revision(&self) -> u64 {
@@ -129,12 +129,13 @@ impl SharedConnection {
         if let Some(member) = self.connected() {
             return Ok(member);
         }
-        // Boxed, because this large and rarely used future would otherwise enlarge that of every request.
+        // The future is boxed, because it is large and rarely used, and would otherwise enlarge the future of every
+        // request.
         Box::pin(self.connect(None)).await
     }
 
-    /// Connects to the next member that can serve, and returns whether that worked. If not, the current connection
-    /// stays.
+    /// Connects to the next member that can serve, and returns whether that worked. If it did not, the current
+    /// connection stays in use.
     pub(crate) async fn reconnect(&self) -> bool {
         let stale = self.connected();
         self.connect(stale.as_ref()).await.is_ok()

@@ -15,11 +15,11 @@ use tonic_prost::ProstCodec;
 
 use super::http2::Connection;
 use super::transport::Endpoint;
-use super::watch::{Shared, Watches};
+use super::watch::{WatchStream, Watches};
 use crate::wire::messages::{AuthenticateRequest, Call};
 
 /// The largest reply to decode. The key list of a session with many locks exceeds tonic's default.
-const ANSWER_BYTES_MAX: usize = 256 << 20;
+const REPLY_BYTES_MAX: usize = 256 << 20;
 
 pub(crate) struct Member {
     pub(crate) address: String,
@@ -51,7 +51,7 @@ impl Member {
         let grpc = Grpc::with_origin(connection.clone(), endpoint.origin.clone());
         Self {
             address: endpoint.address.clone(),
-            grpc: grpc.max_decoding_message_size(ANSWER_BYTES_MAX),
+            grpc: grpc.max_decoding_message_size(REPLY_BYTES_MAX),
             connection,
             token: RwLock::default(),
             last_refusal: tokio::sync::Mutex::default(),
@@ -111,7 +111,7 @@ impl Member {
     }
 
     /// Sends a request once, without a timeout.
-    pub(crate) async fn send<C: Call>(&self, request: C) -> Result<C::Answer, Status> {
+    pub(crate) async fn send<C: Call>(&self, request: C) -> Result<C::Reply, Status> {
         if C::STREAMED {
             return self.send_streamed(request).await;
         }
@@ -120,7 +120,7 @@ impl Member {
 
     /// Sends one request on a stream, and keeps the sending side open until the reply arrives, because
     /// `etcd grpc-proxy` ends a half-closed stream at once.
-    async fn send_streamed<C: Call>(&self, request: C) -> Result<C::Answer, Status> {
+    async fn send_streamed<C: Call>(&self, request: C) -> Result<C::Reply, Status> {
         let (open, closed) = oneshot::channel::<()>();
         let requests = stream::iter([request]).chain(stream::pending().take_until(closed));
         let mut answers = self.stream(requests).await?;
@@ -131,10 +131,10 @@ impl Member {
         Ok(answer)
     }
 
-    async fn send_with<C: Call>(&self, token: Option<Token>, request: C) -> Result<C::Answer, Status> {
+    async fn send_with<C: Call>(&self, token: Option<Token>, request: C) -> Result<C::Reply, Status> {
         let (mut grpc, request) = (self.grpc.clone(), with_metadata(token, request));
         grpc.ready().await.map_err(|e| Status::from_error(e.into()))?;
-        let codec = ProstCodec::<C, C::Answer>::default();
+        let codec = ProstCodec::<C, C::Reply>::default();
         Ok(grpc.unary(request, PathAndQuery::from_static(C::PATH), codec).await?.into_inner())
     }
 
@@ -142,17 +142,17 @@ impl Member {
     pub(crate) fn stream<C: Call, S: Stream<Item = C> + Send + 'static>(
         &self,
         requests: S,
-    ) -> impl Future<Output = Result<Streaming<C::Answer>, Status>> + Send + use<C, S> {
+    ) -> impl Future<Output = Result<Streaming<C::Reply>, Status>> + Send + use<C, S> {
         let (mut grpc, requests) = (self.grpc.clone(), with_metadata(self.token(), requests));
         async move {
             grpc.ready().await.map_err(|e| Status::from_error(e.into()))?;
-            let codec = ProstCodec::<C, C::Answer>::default();
+            let codec = ProstCodec::<C, C::Reply>::default();
             Ok(grpc.streaming(requests, PathAndQuery::from_static(C::PATH), codec).await?.into_inner())
         }
     }
 
     /// Returns the member's watch stream, and opens one if it is missing or closed.
-    pub(crate) fn watch_stream(&self) -> Arc<Shared> {
+    pub(crate) fn watch_stream(&self) -> Arc<WatchStream> {
         let mut watches = self.watches();
         let open = watches.take().filter(Watches::is_open).unwrap_or_else(|| {
             let (requests, mut sent) = mpsc::unbounded_channel();

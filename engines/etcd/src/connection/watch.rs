@@ -11,7 +11,7 @@ use crate::wire::messages::{
     Watch, WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse, revision,
 };
 
-/// The most attempts to create a watch whose events etcd delivers without delay. See [`Shared::watch_from_now`].
+/// The most attempts to create a watch whose events etcd delivers without delay. See [`WatchStream::watch_from_now`].
 const TRIES: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,16 +22,16 @@ pub(crate) enum WatchEvent {
     Changed(u64),
 }
 
-/// A stream of watches. It ends when this is dropped.
+/// Owns a member's watch stream. Dropping this value ends the stream.
 #[derive(Debug)]
 pub(crate) struct Watches {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<WatchStream>,
     task: JoinHandle<()>,
 }
 
 /// The watches of one stream. Their receivers and the stream's task share this state.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct WatchStream {
     table: Mutex<Table>,
     requests: mpsc::UnboundedSender<WatchRequest>,
 }
@@ -55,7 +55,7 @@ struct Watcher {
 /// The receiver of one watch. Dropping it cancels the watch.
 #[derive(Debug)]
 pub(crate) struct Watching {
-    shared: Arc<Shared>,
+    shared: Arc<WatchStream>,
     watch_id: i64,
     events: mpsc::UnboundedReceiver<WatchEvent>,
 }
@@ -73,7 +73,7 @@ impl Watches {
         requests: mpsc::UnboundedSender<WatchRequest>,
         answers: impl Future<Output = Result<Streaming<WatchResponse>, Status>> + Send + 'static,
     ) -> Self {
-        let shared = Arc::new(Shared { table: Mutex::default(), requests });
+        let shared = Arc::new(WatchStream { table: Mutex::default(), requests });
         let end = CloseOnDrop(Arc::clone(&shared));
         let task = tokio::spawn(async move {
             let Ok(mut answers) = answers.await else { return };
@@ -96,7 +96,7 @@ impl Drop for Watches {
 }
 
 /// Wakes all watchers when the stream's task ends or is aborted.
-struct CloseOnDrop(Arc<Shared>);
+struct CloseOnDrop(Arc<WatchStream>);
 
 impl Drop for CloseOnDrop {
     fn drop(&mut self) {
@@ -104,14 +104,14 @@ impl Drop for CloseOnDrop {
     }
 }
 
-impl Shared {
+impl WatchStream {
     fn table(&self) -> MutexGuard<'_, Table> {
         // No critical section can panic between two related updates, so poisoning is harmless.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Starts a watch.
-    pub(crate) fn add(self: &Arc<Self>, what: WatchCreateRequest) -> Watching {
+    pub(crate) fn add(self: &Arc<Self>, spec: WatchCreateRequest) -> Watching {
         let (sender, events) = mpsc::unbounded_channel();
         let mut table = self.table();
         let watch_id = table.next;
@@ -119,7 +119,7 @@ impl Shared {
         if !table.closed {
             table.watchers.insert(watch_id, Watcher { events: sender, created: false });
             // Send while the table is locked, so that the requests go out in the order of their IDs.
-            self.send(Watch::Create(WatchCreateRequest { watch_id, ..what }));
+            self.send(Watch::Create(WatchCreateRequest { watch_id, ..spec }));
         }
         drop(table);
         Watching { shared: Arc::clone(self), watch_id, events }
@@ -132,11 +132,11 @@ impl Shared {
     /// the first. If both report the same revision, nothing was written before the first was registered.
     pub(crate) async fn watch_from_now(
         self: &Arc<Self>,
-        what: &WatchCreateRequest,
+        spec: &WatchCreateRequest,
     ) -> Option<(Watching, u64)> {
         let mut tries = 0;
         loop {
-            let (mut watching, mut next) = (self.add(what.clone()), self.add(what.clone()));
+            let (mut watching, mut next) = (self.add(spec.clone()), self.add(spec.clone()));
             let (WatchEvent::Created(since), WatchEvent::Created(later)) =
                 (watching.next().await?, next.next().await?)
             else {
@@ -211,9 +211,9 @@ mod tests {
     use crate::wire::messages::Header;
 
     /// A stream without a server, and the receiver of its requests.
-    fn stream() -> (Arc<Shared>, mpsc::UnboundedReceiver<WatchRequest>) {
+    fn stream() -> (Arc<WatchStream>, mpsc::UnboundedReceiver<WatchRequest>) {
         let (requests, sent) = mpsc::unbounded_channel();
-        (Arc::new(Shared { table: Mutex::default(), requests }), sent)
+        (Arc::new(WatchStream { table: Mutex::default(), requests }), sent)
     }
 
     /// Returns the number of create requests, and the ids in the cancel requests.
@@ -228,7 +228,7 @@ mod tests {
         (created, cancelled)
     }
 
-    fn created(shared: &Shared, watch_id: i64, revision: i64) {
+    fn created(shared: &WatchStream, watch_id: i64, revision: i64) {
         let header = Some(Header { revision, ..Header::default() });
         assert!(shared.dispatch(&WatchResponse {
             header,
@@ -241,8 +241,8 @@ mod tests {
     #[test]
     fn a_watch_that_may_be_unsynced_is_created_again() {
         let (shared, mut sent) = stream();
-        let what = WatchCreateRequest::default();
-        let mut watch = Box::pin(shared.watch_from_now(&what));
+        let spec = WatchCreateRequest::default();
+        let mut watch = Box::pin(shared.watch_from_now(&spec));
         assert!(watch.as_mut().now_or_never().is_none());
         assert_eq!(drain_requests(&mut sent), (2, vec![]));
         created(&shared, 0, 7);
@@ -263,8 +263,8 @@ mod tests {
     #[test]
     fn watch_retries_are_bounded_under_constant_writes() {
         let (shared, mut sent) = stream();
-        let what = WatchCreateRequest::default();
-        let mut watch = Box::pin(shared.watch_from_now(&what));
+        let spec = WatchCreateRequest::default();
+        let mut watch = Box::pin(shared.watch_from_now(&spec));
         let mut number = 0;
         let (_watching, since) = loop {
             if let Some(watch) = watch.as_mut().now_or_never() {
@@ -289,12 +289,12 @@ mod tests {
         let connection =
             SharedConnection::new(Config::new(vec![node.addr().to_string()]), Env::system()).unwrap();
         let events = async |since| {
-            let what = WatchCreateRequest {
+            let spec = WatchCreateRequest {
                 key: b"k".to_vec(),
                 start_revision: since,
                 ..WatchCreateRequest::default()
             };
-            let mut watching = connection.watch(what).await.unwrap();
+            let mut watching = connection.watch(spec).await.unwrap();
             assert!(matches!(watching.next().await, Some(WatchEvent::Created(_))));
             watching.next().await
         };

@@ -86,7 +86,8 @@ pub(crate) fn batcher(connection: Arc<SharedConnection>) -> Batcher<Item, Result
             }
         })
     };
-    // Use the engine's runtime. A caller's runtime may shut down while the batch still has other callers' items.
+    // Use the engine's runtime, because a caller's runtime may shut down while the batch still has other callers'
+    // items.
     let runtime = Handle::current();
     Batcher::new(ITEMS_MAX, run, move |rest| drop(runtime.spawn(rest)))
 }

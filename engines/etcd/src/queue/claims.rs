@@ -22,9 +22,9 @@ use crate::wire::messages::KeyValue;
 /// The most pairs of lock and session for which reusable keys are remembered.
 const LOCKS_MAX: usize = 10_000;
 
-/// A queue counts as long for a claim with at least this many keys ahead. Such a claim learns of its turn from its
-/// predecessor's [marker key](crate::schema::keys::Keys::marker) if it can, instead of scanning the queue. In a shorter queue,
-/// the scan costs etcd less than writing a marker.
+/// A queue counts as long for a claim that has at least this many keys ahead. If possible, such a claim learns that it
+/// is first from its predecessor's [marker key](crate::schema::keys::Keys::marker), instead of scanning the queue. In a
+/// shorter queue, the scan costs etcd less than writing a marker.
 pub(crate) const LONG_QUEUE: usize = 32;
 
 /// The direct predecessor of a claim that has joined a long queue.
@@ -142,8 +142,8 @@ impl LocalClaims {
     }
 
     /// Records a join that did not report its key as created. The key is recycled if this attempt is known to be
-    /// `not_applied` and no earlier attempt is in doubt. Otherwise etcd may still create the key up to the time
-    /// `until`.
+    /// `not_applied` and no earlier attempt had an unknown outcome. Otherwise etcd may still create the key up to the
+    /// time `until`.
     pub(crate) fn record_failure(&self, key: &str, not_applied: bool, until: Moment) {
         let mut table = self.table();
         match table.entries.get_mut(key) {
@@ -167,13 +167,15 @@ impl LocalClaims {
         Some((entry.created?, !entry.waiting.is_empty()))
     }
 
-    /// The create revision of this claim's key, unless a late request may have created the key again.
+    /// The create revision of this claim's key. `None` if it is unknown, or if a delayed request may have created the
+    /// key again.
     pub(crate) fn created(&self, claim: ClaimId) -> Option<i64> {
         let table = self.table();
         table.entries.get(table.keys.get(&claim)?).filter(|entry| entry.in_doubt_until.is_none())?.created
     }
 
-    /// Records the predecessors of this client's claims in a long queue. `queue` omits the first `unread` keys.
+    /// Records the predecessors of this client's claims in a long queue. `unread` is the number of keys at the head
+    /// that were not fetched, and so are missing from `queue`.
     pub(crate) fn observe(&self, unread: usize, queue: &[KeyValue]) {
         let mut table = self.table();
         for (at, kv) in queue.iter().enumerate().skip(usize::from(unread > 0)) {
@@ -346,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_not_reused_after_a_join_with_an_unknown_outcome() {
+    fn a_key_is_not_reused_after_an_unknown_join_outcome() {
         let claims = LocalClaims::default();
         let key = claims.register(PREFIX, ClaimId(1));
         claims.record_failure(&key, false, NOW);
@@ -420,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn a_delayed_read_does_not_replace_the_create_revision_of_a_reused_key() {
+    fn a_delayed_read_keeps_a_reused_keys_create_revision() {
         let claims = LocalClaims::default();
         let key = join(&claims, 1, 3);
         claims.record_removed(&key, ClaimId(1), Some(3), None);

@@ -12,7 +12,7 @@ use crate::schema::keys::split_id;
 use crate::wire;
 use crate::wire::messages::{KeyValue, RangeRequest, WatchCreateRequest};
 
-/// The watch filter that leaves only deletions.
+/// The watch filter that omits puts, so that only deletions are reported.
 const NO_PUT: i32 = 0;
 
 impl Inner {
@@ -68,8 +68,8 @@ impl Inner {
         unchanged: impl FnOnce(&[KeyValue]) -> bool,
     ) {
         let (key, range_end) = (keys.key.clone(), keys.range_end.clone());
-        let what = WatchCreateRequest { key, range_end, filters, ..WatchCreateRequest::default() };
-        let Some((mut watching, since)) = self.connection.watch_from_now(what).await else {
+        let spec = WatchCreateRequest { key, range_end, filters, ..WatchCreateRequest::default() };
+        let Some((mut watching, since)) = self.connection.watch_from_now(spec).await else {
             return self.connection.pause(WATCH_RETRY_DELAY).await;
         };
         self.connection.observe_revision(since);

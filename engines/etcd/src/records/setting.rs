@@ -1,5 +1,5 @@
-//! Reads and compare-and-sets for job records and for the value of `Engine::setting`. Each value is stored in a key
-//! without a lease.
+//! The value of `Engine::setting`, and the compare-and-set that it shares with job records. Each value is stored in a
+//! key without a lease.
 
 use leasehold_core::engine::Swap;
 use leasehold_core::{Error, ErrorKind, Result};

@@ -375,7 +375,7 @@ redacted_debug!(AuthenticateRequest, AuthenticateResponse);
 
 /// A gRPC method, implemented by its request type.
 pub(crate) trait Call: prost::Message + Clone + 'static {
-    type Answer: prost::Message + Default + 'static;
+    type Reply: prost::Message + Default + 'static;
     const PATH: &'static str;
     /// Whether the method is a bidirectional stream, and not unary.
     const STREAMED: bool;
@@ -384,7 +384,7 @@ pub(crate) trait Call: prost::Message + Clone + 'static {
 macro_rules! calls {
     ($streamed:literal: $($request:ty => $answer:ty, $path:literal;)*) => {$(
         impl Call for $request {
-            type Answer = $answer;
+            type Reply = $answer;
             const PATH: &'static str = $path;
             const STREAMED: bool = $streamed;
         }

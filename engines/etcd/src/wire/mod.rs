@@ -1,4 +1,8 @@
-//! Builds the requests that read and change queues, and decodes keys into contenders.
+//! Requests and replies as plain data, without I/O.
+//!
+//! - This file builds the requests that read and change queues.
+//! - `messages` declares etcd's protobuf messages.
+//! - `view` decodes the keys in a reply into a lock's queue.
 //!
 //! etcd applies each transaction atomically. A parameter `created` is the create revision of `key`. Comparing it makes
 //! a delayed or repeated transaction harmless to a later claim that reuses the key.
@@ -56,7 +60,7 @@ pub(crate) fn enter(key: &str, value: Vec<u8>, lease: i64, span: Span, limit: i6
     only_if(created_at(key, 0), vec![op(Request::Put(put)), op(Request::Range(tail))])
 }
 
-/// Puts a contender if the queue is empty, and reads the whole queue backwards in either case.
+/// Creates a contender's key if the queue is empty. In either case, it then reads the whole queue in reverse order.
 pub(crate) fn enter_if_empty(key: &str, value: Vec<u8>, lease: i64, span: Span) -> TxnRequest {
     let queue = RangeRequest { sort_order: DESCENDING, ..queue(span.clone()) };
     TxnRequest {
@@ -125,7 +129,8 @@ pub(crate) fn marker_value(key: &[u8], created: i64) -> Vec<u8> {
     [key, format!(" {created}").as_bytes()].concat()
 }
 
-/// Reads single keys at one revision, from the member's own data.
+/// Reads several individual keys at one revision. The reads are serializable, so the member answers from its local
+/// data.
 pub(crate) fn several(keys: &[&str]) -> TxnRequest {
     let read = |key: &&str| op(Request::Range(RangeRequest { serializable: true, ..one(key) }));
     TxnRequest { success: keys.iter().map(read).collect(), ..TxnRequest::default() }
@@ -181,12 +186,13 @@ fn notify(notification: &str, lease: i64) -> RequestOp {
     op(Request::Put(PutRequest { key: notification.into(), lease, ..PutRequest::default() }))
 }
 
-/// The condition that `key` was created at `revision`. With 0, that it does not exist.
+/// The condition that `key` was created at `revision`. With revision 0, the condition is that the key does not exist.
 fn created_at(key: &str, revision: i64) -> Compare {
     compare(key, CREATE_REVISION, Target::Created(revision))
 }
 
-/// The condition that all keys in `span` were created at `revision`. With 0, that there are none.
+/// The condition that all keys in `span` were created at `revision`. With revision 0, the condition is that the range
+/// is empty.
 fn all_created_at(span: Span, revision: i64) -> Compare {
     Compare { key: span.from, range_end: span.to, ..created_at("", revision) }
 }

@@ -1,4 +1,4 @@
-//! Who may: users and passwords, certificates, and what is said to those who may not.
+//! Access control: users, passwords and certificates, and the error messages for clients that are refused.
 
 use futures_util::future::join_all;
 use leasehold_core::{Client, Engine, Error, ErrorKind, Query};
@@ -7,20 +7,20 @@ use leasehold_testkit::proxy::{Proxy, Rule, Way};
 
 use crate::support::*;
 
-fn plainly(node: &Node, error: &Error) -> String {
+fn error_text(node: &Node, error: &Error) -> String {
     format!("{}: {error}", error.kind())
         .replace(&node.addr().to_string(), "NODE")
         .replace(&node.folder().display().to_string(), "FOLDER")
 }
 
-/// Whether the node has said its version, which is asked for otherwise than all else.
-fn is_known(client: &Client) -> bool {
+/// Whether connecting gave no warning that the server did not report its version.
+fn knows_version(client: &Client) -> bool {
     !client.info().warnings.iter().any(|warning| warning.contains("did not say which version"))
 }
 
 async fn refused(node: &Node, url: &str) -> String {
     let error = try_open(url).await.map(drop).expect_err(url);
-    plainly(node, &error)
+    error_text(node, &error)
 }
 
 #[tokio::test]
@@ -29,27 +29,27 @@ async fn users_and_passwords() {
         Node::builder().password("secret").user("alice", "open", "lock/").user("bob", "open", "b/").start();
     let node = node.unwrap();
     let at = node.addr();
-    let mut said = Vec::new();
+    let mut errors = Vec::new();
     for login in ["", "alice:wrong@", "nobody:open@", "bob:open@"] {
-        said.push(refused(&node, &format!("etcd://{login}{at}")).await);
+        errors.push(refused(&node, &format!("etcd://{login}{at}")).await);
     }
-    insta::assert_debug_snapshot!(said);
-    assert!(!said.concat().contains("open") && !said.concat().contains("wrong"));
+    insta::assert_debug_snapshot!(errors);
+    assert!(!errors.concat().contains("open") && !errors.concat().contains("wrong"));
     let alice = client(&format!("etcd://alice:open@{at}"), 30 * SECOND).await;
     let bob = client(&format!("etcd://bob:open@{at}?prefix=b/"), 30 * SECOND).await;
     let guards =
         [alice.mutex("r").unwrap().lock().await.unwrap(), bob.mutex("r").unwrap().lock().await.unwrap()];
     assert_eq!(lock_keys(&node).len(), 2);
-    assert!(is_known(&alice));
+    assert!(knows_version(&alice));
     drop(guards);
-    // Where nobody is asked, a password does no harm.
+    // If the server has authentication disabled, a URL with a password still works.
     let open = Node::start().unwrap();
     let client = client(&format!("etcd://any:thing@{}", open.addr()), 30 * SECOND).await;
     drop(client.mutex("r").unwrap().lock().await.unwrap());
 }
 
 #[tokio::test]
-async fn the_variables_of_etcdctl_are_enough_and_no_secret_is_printed() {
+async fn etcdctl_variables_suffice_and_no_secret_is_printed() {
     let node = Node::builder().password("secret").user("alice", "hunter2", "lock/").start().unwrap();
     let (at, endpoint) = (node.addr(), format!("http://{}", node.addr()));
     let variables = [("ETCDCTL_ENDPOINTS", &*endpoint), ("ETCDCTL_USER", "alice:hunter2")];
@@ -84,7 +84,7 @@ async fn tls_modes_and_certificates_from_the_environment() {
 }
 
 #[tokio::test]
-async fn who_is_asked_only_later_says_then_who_that_is() {
+async fn a_client_logs_in_when_authentication_is_enabled_later() {
     let node = Node::start().unwrap();
     let client = client(&format!("etcd://root:secret@{}", node.addr()), 30 * SECOND).await;
     let guard = client.mutex("r").unwrap().lock().await.unwrap();
@@ -95,38 +95,38 @@ async fn who_is_asked_only_later_says_then_who_that_is() {
 }
 
 #[tokio::test]
-async fn who_is_asked_in_the_midst_of_many_requests_says_it_once() {
+async fn concurrent_requests_share_one_login() {
     let node = Node::start().unwrap();
     let engine = open(&format!("etcd://root:secret@{}", node.addr())).await;
     node.ctl(["user", "add", "root:secret"]).unwrap();
     node.ctl(["auth", "enable"]).unwrap();
-    let said = || node.metric("grpc_server_started_total", "grpc_method=\"Authenticate\"").unwrap();
-    let before = said();
-    join_all((0..50).map(|_| standing(&engine, "r"))).await;
-    assert_eq!(said() - before, 1.0);
+    let logins = || node.metric("grpc_server_started_total", "grpc_method=\"Authenticate\"").unwrap();
+    let before = logins();
+    join_all((0..50).map(|_| claim_count(&engine, "r"))).await;
+    assert_eq!(logins() - before, 1.0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_password_that_was_changed_is_refused_once_for_all_and_ends_no_hold() {
+async fn a_changed_password_causes_few_logins_and_loses_no_lock() {
     let node = Node::builder().password("secret").user("alice", "open", "lock/").start().unwrap();
     let client = client(&format!("etcd://alice:open@{}", node.addr()), 5 * SECOND).await;
     let guard = client.mutex("a").unwrap().lock().await.unwrap();
-    let said = || node.metric("grpc_server_started_total", "grpc_method=\"Authenticate\"").unwrap();
+    let logins = || node.metric("grpc_server_started_total", "grpc_method=\"Authenticate\"").unwrap();
     node.ctl(["user", "delete", "alice"]).unwrap();
     node.ctl(["user", "add", "alice:other"]).unwrap();
-    let before = said();
+    let before = logins();
     let looks = (0..100).map(|_| client.inspect(Query { limit: 1, ..Query::default() }));
     for refused in join_all(looks).await {
         assert_eq!(refused.unwrap_err().kind(), ErrorKind::Denied);
     }
-    assert!(said() - before < 10.0);
+    assert!(logins() - before < 10.0);
     let deadline = guard.deadline();
     within("it is renewed", guard.renewed(deadline)).await;
     assert!(guard.is_valid());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_falls_silent_when_it_has_asked_who_we_are_is_given_up_in_time() {
+async fn an_unanswered_login_times_out() {
     let node = Node::start().unwrap();
     let proxy = Proxy::before(node.addr(), 1).unwrap();
     let engine = open(&format!("etcd://root:secret@{}?timeout=1s", proxy.addr())).await;
@@ -145,7 +145,7 @@ async fn a_member_that_falls_silent_when_it_has_asked_who_we_are_is_given_up_in_
 }
 
 #[tokio::test]
-async fn a_member_whose_certificate_is_not_to_be_trusted_is_passed_by() {
+async fn a_member_with_an_untrusted_certificate_is_skipped() {
     let [other, node] = [(); 2].map(|()| Node::builder().tls().start().unwrap());
     let at = node.addr().to_string();
     let client = client(&node.url().replacen(&at, &format!("{},{at}", other.addr()), 1), 30 * SECOND).await;
@@ -153,14 +153,14 @@ async fn a_member_whose_certificate_is_not_to_be_trusted_is_passed_by() {
 }
 
 #[tokio::test]
-async fn a_right_that_is_taken_away_is_missed() {
+async fn a_revoked_permission_fails_locking_as_denied() {
     let node = Node::builder().password("secret").user("alice", "open", "lock/").start().unwrap();
     let client = client(&format!("etcd://alice:open@{}", node.addr()), 30 * SECOND).await;
     let guard = client.mutex("a").unwrap().lock().await.unwrap();
     node.ctl(["role", "revoke-permission", "alice", "--prefix=true", "lock/"]).unwrap();
     let error = client.mutex("b").unwrap().lock().await.map(drop).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Denied);
-    insta::assert_snapshot!(plainly(&node, &error));
+    insta::assert_snapshot!(error_text(&node, &error));
     node.ctl(["role", "grant-permission", "alice", "--prefix=true", "readwrite", "lock/"]).unwrap();
     drop(client.mutex("b").unwrap().lock().await.unwrap());
     guard.release().await.unwrap();
@@ -168,7 +168,7 @@ async fn a_right_that_is_taken_away_is_missed() {
 
 #[tokio::test]
 async fn a_login_that_has_expired_is_renewed() {
-    // Tokens last a second, heartbeats come every two.
+    // Authentication tokens expire after one second, and heartbeats are sent every two seconds.
     let node = Node::builder()
         .password("secret")
         .user("alice", "open", "lock/")
@@ -186,7 +186,7 @@ async fn a_login_that_has_expired_is_renewed() {
         within("the hold is renewed", guard.renewed(guard.deadline())).await;
     }
     assert!(guard.is_valid() && !waiting.is_finished());
-    // A server that has started again knows nobody any more.
+    // A restart invalidates all authentication tokens.
     node.kill().unwrap();
     node.restart().unwrap();
     within("the hold is renewed", guard.renewed(guard.deadline())).await;
@@ -198,30 +198,30 @@ async fn a_login_that_has_expired_is_renewed() {
 async fn certificates() {
     let node = Node::builder().tls().start().unwrap();
     let client = client(&node.url(), 30 * SECOND).await;
-    assert!(is_known(&client));
+    assert!(knows_version(&client));
     let guard = client.mutex("r").unwrap().lock().await.unwrap();
     assert!(client.mutex("r").unwrap().try_lock().await.unwrap().is_none());
     guard.release().await.unwrap();
     until("nothing is left", async || lock_keys(&node).is_empty()).await;
     let (at, folder) = (node.addr(), node.folder().display());
-    let mut said = Vec::new();
+    let mut errors = Vec::new();
     for url in [
         format!("etcd://{at}"),
         format!("etcds://{at}"),
         format!("etcds://{at}?ca={folder}/none.pem"),
         format!("etcds://{at}?ca={folder}/ca.pem&cert={folder}/client.key&key={folder}/client.pem"),
     ] {
-        // How a server that expects encryption ends the connection is its own affair.
+        // A server that expects TLS may end a plain connection in either of two ways, so normalize the message.
         let ended = refused(&node, &url).await;
-        said.push(ended.replace("connection reset", "stream closed because of a broken pipe"));
+        errors.push(ended.replace("connection reset", "stream closed because of a broken pipe"));
     }
-    // For us TLS is up before the server looks for our certificate: its alert and the end of the connection race. Either way
-    // it is said what may be missing.
+    // The client finishes its handshake before the server checks the client certificate, so the server's alert races
+    // with the connection's close. In both cases the error must mention the missing certificate.
     let missing = refused(&node, &format!("etcds://{at}?ca={folder}/ca.pem")).await;
     assert!(missing.contains("name one with `cert=` and `key=`"), "{missing}");
     let plain = Node::start().unwrap();
     let ended = refused(&plain, &format!("etcds://{}", plain.addr())).await;
-    // So is how one does that expects none.
-    said.push(ended.replace("Connection reset by peer (os error 104)", "tls handshake eof"));
-    insta::assert_debug_snapshot!(said);
+    // A server without TLS may also end the connection in either of two ways.
+    errors.push(ended.replace("Connection reset by peer (os error 104)", "tls handshake eof"));
+    insta::assert_debug_snapshot!(errors);
 }

@@ -1,4 +1,4 @@
-//! Transactions of many: what one item may not do does not fail the others.
+//! Batched transactions: an item that fails must not fail the others in its batch.
 
 use futures_util::FutureExt;
 use futures_util::future::{join_all, join3};
@@ -28,15 +28,15 @@ fn transactions(node: &Node) -> f64 {
 }
 
 #[tokio::test]
-async fn what_comes_together_goes_together() {
+async fn concurrent_joins_and_releases_are_batched() {
     let node = Node::start().unwrap();
-    // A client would spread these requests over time, by the server's latency.
+    // Use the engine directly, because a `Client` would pace these requests according to the server's latency.
     let engine = open(&node.url()).await;
     let claims: Vec<_> = (1..=500).map(|nth| claim(&format!("r{nth}"), nth)).collect();
     let before = transactions(&node);
     let joins = claims.iter().map(async |claim| token(&engine.join_one(claim).await));
     within("all are held", join_all(joins)).await;
-    // The first one goes alone.
+    // The limit leaves some slack, because the first join is sent in a transaction of its own.
     assert!(transactions(&node) - before <= 10.0);
     assert_eq!(lock_keys(&node).len(), 500);
     join_all(claims.iter().map(async |claim| engine.release(claim).await)).await;
@@ -45,7 +45,7 @@ async fn what_comes_together_goes_together() {
 }
 
 #[tokio::test]
-async fn a_server_that_takes_fewer_operations_gets_fewer() {
+async fn batches_shrink_to_the_servers_operation_limit() {
     let node = Node::builder().option("max-txn-ops", "16").start().unwrap();
     let client = client(&node.url(), 30 * SECOND).await;
     for _ in 0..2 {
@@ -62,7 +62,7 @@ async fn a_server_that_takes_fewer_operations_gets_fewer() {
 }
 
 #[tokio::test]
-async fn many_at_one_lock_have_tokens_of_their_own() {
+async fn concurrent_joins_of_one_lock_get_distinct_tokens() {
     let node = Node::start().unwrap();
     let client = client(&node.url(), 30 * SECOND).await;
     let mutex = client.mutex("r").unwrap();
@@ -81,9 +81,10 @@ async fn many_at_one_lock_have_tokens_of_their_own() {
     assert_eq!(tokens.len(), 50);
 }
 
-/// What comes and what goes at one lock, at once: who comes must not wait for one that has gone.
+/// A join and a release of the same lock are in flight together. The join must not keep waiting for the claim that was
+/// released.
 #[tokio::test]
-async fn who_comes_as_another_goes_is_not_left_waiting() {
+async fn a_join_that_races_with_a_release_is_granted() {
     let node = Node::start().unwrap();
     let proxy = Proxy::before(node.addr(), 1).unwrap();
     let url = format!("etcd://{}?timeout=30s", proxy.addr());
@@ -94,7 +95,8 @@ async fn who_comes_as_another_goes_is_not_left_waiting() {
         let other = client.mutex(&format!("under way {turn}")).unwrap();
         let (mut other, mutex) = (Box::pin(other.try_lock()), client.mutex("r").unwrap());
         let (mut next, mut release) = (Box::pin(mutex.lock()), Box::pin(guard.release()));
-        // In this order; the first goes alone, once it has let others come along, and the next waits for it.
+        // Poll in this order. The first request yields once to let others join its batch, and is then sent alone. The
+        // next request waits for that batch.
         assert!((&mut other).now_or_never().is_none() && (&mut other).now_or_never().is_none());
         assert!((&mut next).now_or_never().is_none());
         assert!((&mut release).now_or_never().is_none());
@@ -126,7 +128,7 @@ async fn a_lost_session_does_not_fail_the_claims_of_another() {
 }
 
 #[tokio::test]
-async fn in_a_crowd_no_join_overtakes_a_release() {
+async fn under_load_no_join_overtakes_a_release() {
     let node = Node::start().unwrap();
     let config = Config::from_url(EngineUrl::parse(&node.url()).unwrap()).unwrap();
     let engine = leasehold_etcd::open(config, without_time_outs()).await.unwrap();

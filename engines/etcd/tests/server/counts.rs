@@ -1,4 +1,4 @@
-//! What is asked of the server: little, however much is held and however many wait.
+//! The numbers of requests and wake-ups stay small with many holders and waiters.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,9 +17,9 @@ use tokio::sync::watch;
 use crate::support::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_released_mutex_wakes_one_and_a_permit_three_and_nobody_oversleeps() {
+async fn a_release_wakes_few_waiters_and_misses_none() {
     let node = Node::start().unwrap();
-    // A request that is given up ends all watches of its connection.
+    // Use a long timeout, because a request that times out ends all watches of its connection.
     let url = format!("{}?timeout=2m", node.url());
     let engines = [open(&url).await, open(&url).await, open(&url).await];
     no_herd(&engines, LONG).await;
@@ -28,7 +28,7 @@ async fn a_released_mutex_wakes_one_and_a_permit_three_and_nobody_oversleeps() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: over 10 s"]
-async fn heartbeats_do_not_depend_on_how_much_is_held() {
+async fn heartbeats_do_not_grow_with_held_locks() {
     let node = Node::start().unwrap();
     let beats = || node.metric("grpc_server_started_total", "grpc_method=\"LeaseKeepAlive\"").unwrap();
     let released = async || until("all are released", async || lock_keys(&node).is_empty()).await;
@@ -36,24 +36,25 @@ async fn heartbeats_do_not_depend_on_how_much_is_held() {
 }
 
 #[tokio::test]
-async fn a_lock_that_nobody_else_wants_is_one_request_and_its_release_another() {
+async fn uncontended_lock_and_release_take_one_request_each() {
     let node = Node::start().unwrap();
     let client = client(&node.url(), LONG).await;
     let mutex = client.mutex("r").unwrap();
-    // The session is open from here on.
+    // The first lock opens the session, whose requests must not be counted below.
     mutex.lock().await.unwrap().release().await.unwrap();
-    let asked = || node.metric("grpc_server_handled_total", "grpc_service=\"etcdserverpb.KV\"").unwrap();
-    let before = asked();
+    let requests = || node.metric("grpc_server_handled_total", "grpc_service=\"etcdserverpb.KV\"").unwrap();
+    let before = requests();
     let guard = mutex.lock().await.unwrap();
-    assert_eq!(asked() - before, 1.0);
+    assert_eq!(requests() - before, 1.0);
     guard.release().await.unwrap();
-    assert_eq!(asked() - before, 2.0);
+    assert_eq!(requests() - before, 2.0);
 }
 
-/// How many wait for a contender of another client than their own, in their order.
+/// The number of waiters whose predecessor in the queue belongs to another client. Each of them needs a watch.
 fn watched(node: &Node) -> f64 {
-    let line = node.ctl(["get", "lock/r/", "--prefix", "--keys-only", "--sort-by=CREATE"]).unwrap();
-    let leases: Vec<_> = line.lines().filter_map(|key| key.split_once('-')).map(|(lease, _)| lease).collect();
+    let queue = node.ctl(["get", "lock/r/", "--prefix", "--keys-only", "--sort-by=CREATE"]).unwrap();
+    let leases: Vec<_> =
+        queue.lines().filter_map(|key| key.split_once('-')).map(|(lease, _)| lease).collect();
     leases.windows(2).filter(|two| two[0] != two[1]).count() as f64
 }
 
@@ -63,7 +64,7 @@ async fn of_two_hundred_waiters_a_release_wakes_one() {
     let holder = client(&node.url(), 60 * SECOND).await;
     let guard = holder.mutex("r").unwrap().lock().await.unwrap();
     let mut clients = Vec::new();
-    // Enough clients for all waiters to fit into their windows.
+    // A client keeps only a limited number of waiters queued at once, so use enough clients for all 200 to be queued.
     for _ in 0..13 {
         clients.push(client(&node.url(), 60 * SECOND).await);
     }
@@ -82,14 +83,14 @@ async fn of_two_hundred_waiters_a_release_wakes_one() {
         .collect();
     until("all wait", async || lock_keys(&node).len() == 201).await;
     let watches = || node.metric("etcd_debugging_mvcc_watcher_total", "").unwrap();
-    // Beside them there is one for what happens to a session: of the holder's client and of each of the others.
+    // In addition to the waiters' watches, each of the 14 clients has one watch on its session.
     until("each watches the one ahead of it", async || watches() == watched(&node) + 14.0).await;
-    let told = || node.metric("etcd_debugging_mvcc_events_total", "").unwrap();
-    let before = told();
+    let events = || node.metric("etcd_debugging_mvcc_events_total", "").unwrap();
+    let before = events();
     guard.release().await.unwrap();
     until("the first of them holds", async || held.load(Ordering::Relaxed) == 1).await;
-    // The others are still there, and one event has gone out.
-    let sent = told() - before;
+    // The other waiters are still queued, and the server has sent one event.
+    let sent = events() - before;
     assert!(sent <= 2.0, "{sent} events");
     assert_eq!((held.load(Ordering::Relaxed), lock_keys(&node).len()), (1, 200));
     until("nobody watches more than that", async || watches() == watched(&node) + 14.0).await;
@@ -100,7 +101,7 @@ async fn of_two_hundred_waiters_a_release_wakes_one() {
 }
 
 #[tokio::test]
-async fn a_handoff_and_a_refresh_read_no_more_in_a_long_queue() {
+async fn handoff_and_refresh_costs_do_not_grow_with_the_queue() {
     let node = Node::start().unwrap();
     let proxy = Proxy::before(node.addr(), 0).unwrap();
     let url = format!("etcd://{}?timeout=2m", proxy.addr());
@@ -110,7 +111,7 @@ async fn a_handoff_and_a_refresh_read_no_more_in_a_long_queue() {
 }
 
 #[tokio::test]
-async fn in_a_long_queue_a_release_admits_the_next_waiter_without_a_scan_and_a_withdrawal_admits_none() {
+async fn a_marker_skips_the_scan_after_releases_but_not_withdrawals() {
     let node = Node::start().unwrap();
     let url = format!("{}?timeout=2m", node.url());
     let opened = [open(&url).await, open(&url).await];
@@ -118,7 +119,8 @@ async fn in_a_long_queue_a_release_admits_the_next_waiter_without_a_scan_and_a_w
     let engine = |nth: u128| &engines[(nth % 2) as usize];
     let claim = |nth: u128| Claim { ttl: LONG, ..claim("r", nth) };
     let ranges = || node.metric("grpc_server_started_total", "grpc_method=\"Range\"").unwrap();
-    // Returns the range requests of a handoff. One of them finds the released key gone, because the watch starts late.
+    // Hands the lock over, and returns the number of range requests that this took. One of them finds that the released
+    // key is gone, because the watch starts only after the release.
     let pass = async |from: u128, to: u128| {
         engine(from).release(&claim(from)).await;
         let before = ranges();
@@ -137,7 +139,7 @@ async fn in_a_long_queue_a_release_admits_the_next_waiter_without_a_scan_and_a_w
     }
     token(&engine(32).look(&claim(32)).await);
     assert_eq!([pass(32, 33).await, pass(33, 34).await], [1.0, 1.0]);
-    // The marker of its client still names claim 33.
+    // Claim 35 withdraws without writing a marker, so its client's marker still names claim 33.
     engine(35).release(&claim(35)).await;
     let (before, mut hints) = (ranges(), engine(36).watch(&claim(36).key()));
     tokio::select! {

@@ -57,7 +57,7 @@ async fn a_role_that_covers_part_of_the_prefix_is_found() {
 async fn a_long_history_that_was_never_compacted_is_found() {
     let node = Node::start().unwrap();
     let engine = open(&format!("{}?timeout=60s", node.url())).await;
-    // Each session is one revision.
+    // Opening a session adds one revision.
     for _ in 0..10 {
         join_all((0..100).map(|_| engine.store().open(LONG)))
             .await

@@ -1,4 +1,4 @@
-//! What can happen to a node and to the way to it.
+//! Failures of a node, and of the network between it and its clients.
 
 use std::fs;
 
@@ -12,7 +12,7 @@ use leasehold_testkit::requests::{One, claim, token};
 use crate::support::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_compaction_takes_nobodys_turn() {
+async fn waiters_are_granted_despite_compactions() {
     let node = Node::start().unwrap();
     let (holder, waiter) = (client(&node.url(), 30 * SECOND).await, client(&node.url(), 30 * SECOND).await);
     let guard = holder.mutex("r").unwrap().lock().await.unwrap();
@@ -39,7 +39,7 @@ async fn a_compaction_takes_nobodys_turn() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_comes_back_has_kept_everything() {
+async fn holders_and_waiters_survive_a_node_restart() {
     let node = Node::start().unwrap();
     let (holder, waiter) = (client(&node.url(), 30 * SECOND).await, client(&node.url(), 30 * SECOND).await);
     let guard = holder.mutex("r").unwrap().lock().await.unwrap();
@@ -58,7 +58,7 @@ async fn a_node_that_comes_back_has_kept_everything() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn where_all_data_is_lost_tokens_begin_anew_and_a_fence_says_so() {
+async fn after_data_loss_a_fence_rejects_the_new_holder() {
     let node = Node::start().unwrap();
     let wipe = || {
         node.kill().unwrap();
@@ -70,7 +70,7 @@ async fn where_all_data_is_lost_tokens_begin_anew_and_a_fence_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lost_connections_cost_nobody_a_turn() {
+async fn waiters_are_granted_despite_lost_connections() {
     let node = Node::start().unwrap();
     let proxy = Proxy::before(node.addr(), 2).unwrap();
     let through = format!("etcd://{}?timeout=1s", proxy.addr());
@@ -79,7 +79,8 @@ async fn lost_connections_cost_nobody_a_turn() {
     let waiting: Vec<_> = (0..10)
         .map(|_| {
             let mutex = waiter.mutex("r").unwrap();
-            // Of the release that is under way when the connection is lost nobody knows; it is made again.
+            // A release that is in flight when the connection is lost has an unknown outcome. The client retries it, so
+            // ignore the error.
             tokio::spawn(async move { drop(mutex.lock().await.unwrap().release().await) })
         })
         .collect();
@@ -93,9 +94,10 @@ async fn lost_connections_cost_nobody_a_turn() {
     until("nothing is left", async || lock_keys(&node).is_empty()).await;
 }
 
-/// Whoever came meanwhile holds: it must not be hidden by what is there again.
+/// Another claim may have acquired the lock after the holder's key was deleted. A key that a delayed request recreates
+/// must not hide that loss from the old holder.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_was_deleted_by_hand_hears_of_it_though_its_request_is_done_again() {
+async fn a_delayed_join_does_not_hide_a_deleted_key() {
     let node = Node::start().unwrap();
     let proxy = Proxy::before(node.addr(), 5).unwrap();
     let engine = open(&format!("etcd://{}?timeout=500ms", proxy.addr())).await;
@@ -119,22 +121,22 @@ async fn who_was_deleted_by_hand_hears_of_it_though_its_request_is_done_again() 
 }
 
 #[tokio::test]
-async fn a_contender_that_somebody_has_written_over_is_let_go_and_what_was_written_stays() {
+async fn releasing_an_overwritten_key_keeps_the_new_value() {
     let node = Node::start().unwrap();
     let engine = open(&node.url()).await;
     let store = engine.store();
     let session = store.open(LONG).await.unwrap().id;
     let claim = claim("r", 1);
-    let line = store.enter(&session, &claim).await.unwrap();
+    let queue = store.enter(&session, &claim).await.unwrap();
     let key = lock_keys(&node).remove(0);
     node.ctl(["put", &key, "theirs"]).unwrap();
     assert_eq!(store.owned(&session).await.unwrap(), []);
-    store.exit(&claim.name, &line.contenders[0].key).await.unwrap();
+    store.exit(&claim.name, &queue.contenders[0].key).await.unwrap();
     assert_eq!(node.ctl(["get", "--print-value-only", &key]).unwrap().trim(), "theirs");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_next_member_is_asked_when_one_does_not_answer() {
+async fn an_unresponsive_member_is_skipped() {
     let (dead, node) = (Node::start().unwrap(), Node::start().unwrap());
     dead.pause().unwrap();
     let url = format!("etcd://{},{}?timeout=400ms", dead.addr(), node.addr());

@@ -1,5 +1,5 @@
-//! etcd's own locks keep ours out and ours keep them out: `etcdctl lock`, which is Go's `concurrency.Mutex`, and the
-//! lock service of the server.
+//! leasehold's locks and etcd's own locks exclude each other. etcd's locks are `etcdctl lock`, which uses Go's
+//! `concurrency.Mutex`, and the server's lock service.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ use crate::support::*;
 
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
-async fn etcdctl_keeps_us_out_until_it_is_done() {
+async fn etcdctl_lock_excludes_leasehold_until_it_releases() {
     let node = Node::start().unwrap();
     let client = client(&node.url(), 30 * SECOND).await;
     let folder = scratch().unwrap();
@@ -38,7 +38,7 @@ async fn etcdctl_keeps_us_out_until_it_is_done() {
 
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
-async fn we_keep_etcdctl_out_until_we_are_done() {
+async fn leasehold_excludes_etcdctl_lock_until_it_releases() {
     let node = Node::start().unwrap();
     let client = client(&node.url(), 30 * SECOND).await;
     let guard = client.mutex("r").unwrap().lock().await.unwrap();
@@ -46,7 +46,7 @@ async fn we_keep_etcdctl_out_until_we_are_done() {
     let held = folder.path().join("held");
     let mut theirs = etcdctl_lock(&node, "lock/r", &format!("touch {}", held.display()));
     until("etcdctl stands behind us", async || lock_keys(&node).len() == 2).await;
-    // One of ours behind it waits for it.
+    // A leasehold waiter that joins behind etcdctl has to wait for etcdctl.
     let waiting = tokio::spawn({
         let mutex = client.mutex("r").unwrap();
         async move { mutex.lock().await.unwrap() }
@@ -61,7 +61,7 @@ async fn we_keep_etcdctl_out_until_we_are_done() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a foreign client"]
-async fn together_we_lose_no_count() {
+async fn a_counter_shared_with_etcdctl_loses_no_increment() {
     const THEIRS: usize = 3;
     const OURS: usize = 4;
     const EACH: usize = 10;
@@ -103,7 +103,7 @@ async fn together_we_lose_no_count() {
 
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
-async fn the_lock_service_and_we_exclude_each_other() {
+async fn the_lock_service_and_leasehold_exclude_each_other() {
     let node = Node::start().unwrap();
     let client = client(&node.url(), 30 * SECOND).await;
     let bare = Bare::connect(&node.addr().to_string()).await.unwrap();
@@ -123,14 +123,14 @@ async fn the_lock_service_and_we_exclude_each_other() {
     assert!(!theirs.is_finished());
     guard.release().await.unwrap();
     within("it is its turn", theirs).await.unwrap();
-    // Its lease ends, and with it its lock.
+    // Revoking the lease of the service's holder releases its lock.
     node.ctl(["lease", "revoke", &format!("{lease:x}")]).unwrap();
     drop(within("it is our turn again", mutex.lock()).await.unwrap());
 }
 
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
-async fn a_name_with_a_slash_meets_others_by_its_prefix() {
+async fn a_prefix_shares_a_nested_name_with_etcdctl() {
     let node = Node::start().unwrap();
     let client = client(&format!("{}?prefix=jobs/night/", node.url()), 30 * SECOND).await;
     let guard = client.mutex("report").unwrap().lock().await.unwrap();

@@ -12,7 +12,7 @@ use leasehold_testkit::requests::claim;
 
 use crate::support::*;
 
-/// An engine and a session of it.
+/// Opens an engine, and a session on that engine.
 async fn session(server: &Server) -> (Etcd, SessionId) {
     let engine = open(&format!("etcd://{}?timeout=60s", server.addr())).await;
     let session = engine.store().open(LONG).await.unwrap().id;
@@ -20,7 +20,7 @@ async fn session(server: &Server) -> (Etcd, SessionId) {
 }
 
 #[tokio::test]
-async fn heartbeats_are_answered_and_the_proxy_is_not_taken_for_a_member() {
+async fn heartbeats_work_and_the_proxy_is_detected() {
     let node = Node::start().unwrap();
     let proxy = node.grpc_proxy().unwrap();
     let (engine, session) = session(&proxy).await;

@@ -1,4 +1,4 @@
-//! What stands in etcd: as in its own lock, but for the claim in the key.
+//! What is stored in etcd. The layout is that of etcd's own lock, except that the key also contains the claim's id.
 
 use leasehold_core::Engine;
 use leasehold_core::engine::Durability;
@@ -7,17 +7,17 @@ use leasehold_testkit::etcd::Etcd as Node;
 use crate::support::*;
 
 #[tokio::test]
-async fn a_contender_is_a_key_of_the_lease_and_the_claim() {
+async fn a_claims_key_contains_its_lease_and_id() {
     let node = Node::start().unwrap();
     let client = client(&node.url(), 30 * SECOND).await;
     let guard = client.mutex("demo").unwrap().lock().await.unwrap();
     let keys = lock_keys(&node);
     let [key] = &keys[..] else { panic!("{keys:?}") };
-    let stands = fields(&node, key);
-    let lease: i64 = stands("Lease").parse().unwrap();
+    let field = fields(&node, key);
+    let lease: i64 = field("Lease").parse().unwrap();
     assert_eq!(*key, format!("lock/demo/{lease:x}-{}", guard.id()));
-    assert_eq!(stands("CreateRevision"), guard.token().to_string());
-    let value = stands("Value");
+    assert_eq!(field("CreateRevision"), guard.token().to_string());
+    let value = field("Value");
     for part in ["weight", "capacity", "30000", "test"] {
         assert!(value.contains(part), "{value}");
     }
@@ -28,9 +28,10 @@ async fn a_contender_is_a_key_of_the_lease_and_the_claim() {
     assert_eq!(lock_keys(&node), [""; 0]);
 }
 
-/// etcd reads over all keys that ever were, until its history is compacted.
+/// Keys are reused because a range read in etcd scans every key that ever existed in the range, until the history is
+/// compacted.
 #[tokio::test]
-async fn a_lock_that_is_used_again_uses_its_key_again() {
+async fn locking_again_reuses_the_key() {
     let node = Node::start().unwrap();
     let (client, other) = (client(&node.url(), 30 * SECOND).await, client(&node.url(), 30 * SECOND).await);
     let mutex = client.mutex("demo").unwrap();
@@ -49,7 +50,7 @@ async fn a_lock_that_is_used_again_uses_its_key_again() {
         );
         guard.release().await.unwrap();
     }
-    // Who is to be ended is told by its claim, not by its key.
+    // An eviction identifies its target by claim id, and not by the key, which still contains the first claim's id.
     let guard = mutex.lock().await.unwrap();
     let claim = |id| leasehold_core::ClaimRef { name: guard.name().clone(), id };
     other.unlock(claim(first), leasehold_core::Manner::Evict).await.unwrap();
@@ -60,7 +61,7 @@ async fn a_lock_that_is_used_again_uses_its_key_again() {
 }
 
 #[tokio::test]
-async fn nothing_is_left_of_a_client() {
+async fn a_dropped_client_leaves_no_keys_or_leases() {
     let node = Node::start().unwrap();
     let client = client(&node.url(), LONG).await;
     let guards =
@@ -77,7 +78,7 @@ async fn nothing_is_left_of_a_client() {
 }
 
 #[tokio::test]
-async fn holders_of_one_lock_are_readers_permits_or_one() {
+async fn readers_and_permits_share_a_lock_up_to_its_capacity() {
     let node = Node::start().unwrap();
     let client = client(&node.url(), 30 * SECOND).await;
     let readers = client.rwlock("rw").unwrap();
@@ -97,7 +98,7 @@ async fn holders_of_one_lock_are_readers_permits_or_one() {
 }
 
 #[tokio::test]
-async fn tokens_rise_with_the_line() {
+async fn tokens_rise_in_queue_order() {
     let node = Node::start().unwrap();
     let client = client(&node.url(), 30 * SECOND).await;
     let mutex = client.mutex("r").unwrap();
@@ -107,7 +108,7 @@ async fn tokens_rise_with_the_line() {
     for ahead in 1..=5 {
         let mutex = mutex.clone();
         waiting.push(tokio::spawn(async move { mutex.lock().await.unwrap() }));
-        until("it stands in line", async || standing(&**client.engine(), "r").await == ahead + 1).await;
+        until("it stands in line", async || claim_count(&**client.engine(), "r").await == ahead + 1).await;
     }
     held.release().await.unwrap();
     for waiter in waiting {
@@ -119,7 +120,7 @@ async fn tokens_rise_with_the_line() {
 }
 
 #[tokio::test]
-async fn the_server_says_what_it_can() {
+async fn info_reflects_the_servers_configuration() {
     let node = Node::start().unwrap();
     let engine = open(&node.url()).await;
     let info = engine.info();

@@ -1,7 +1,7 @@
-//! The engine on one real node: what stands in it, who else locks there, and what happens when it does not do well.
+//! The engine on a real server: the stored keys, other programs' locks, and faults.
 //!
-//! Every test has a node of its own. Nothing sleeps here for something to happen, and nothing is timed: what must
-//! happen is awaited, within [`support::BOUND`].
+//! Every test has its own node. Tests neither sleep nor assert durations: they wait for events, up to
+//! [`support::BOUND`].
 
 mod access;
 mod batches;

@@ -1,4 +1,4 @@
-//! Names as keys: prefixes, foreign keys and pages.
+//! How lock names map to keys: prefixes, unrelated keys and paging.
 
 use leasehold_core::{Name, Query};
 use leasehold_testkit::etcd::Etcd as Node;
@@ -24,16 +24,16 @@ async fn a_prefix_keeps_locks_apart_and_may_be_empty() {
 }
 
 #[tokio::test]
-async fn what_others_keep_beside_locks_hides_none() {
+async fn unrelated_keys_do_not_affect_the_list_of_locks() {
     let node = Node::start().unwrap();
     let client = client(&format!("{}?prefix=", node.url()), LONG).await;
-    // The second looks like the key of a lock of another program, and has no lease.
+    // The second key is named like another program's lock entry, but has no lease.
     for key in ["config/size", "users/42", "r/1"] {
         node.ctl(["put", key, "x"]).unwrap();
     }
     let guard = client.mutex("a").unwrap().lock().await.unwrap();
     assert_eq!(names(&**client.engine(), "", 10).await, ["a"]);
-    assert_eq!(standing(&**client.engine(), "user").await, 0);
+    assert_eq!(claim_count(&**client.engine(), "user").await, 0);
     drop(guard);
 }
 

@@ -1,4 +1,4 @@
-//! Bad input and keys that are no locks: what is said, and that nothing is touched.
+//! Bad input and keys that are not locks: the error messages, and that no key is changed.
 
 use std::time::Duration;
 
@@ -10,12 +10,12 @@ use leasehold_testkit::findings::Findings;
 use crate::support::*;
 
 #[tokio::test]
-async fn a_key_that_is_no_contender_is_named_and_left_alone() {
+async fn a_non_lock_key_is_reported_and_left_unchanged() {
     let node = Node::start().unwrap();
     let client = client(&node.url(), LONG).await;
     let granted = node.ctl(["lease", "grant", "600"]).unwrap();
     let lease = granted.split(' ').nth(1).unwrap();
-    let mut said = Vec::new();
+    let mut errors = Vec::new();
     for (key, with_lease) in [
         ("lock/r/config", false),
         ("lock/r/1f", false),
@@ -41,21 +41,21 @@ async fn a_key_that_is_no_contender_is_named_and_left_alone() {
                 (ErrorKind::Refused, Outcome::NotApplied),
                 "{error:?}"
             );
-            said.push(error.to_string());
+            errors.push(error.to_string());
         }
         assert_eq!(fields(&node, key)("ModRevision"), before);
         until("nothing of ours is left", async || lock_keys(&node) == [key]).await;
         node.ctl(["del", key]).unwrap();
     }
-    said.dedup();
-    insta::assert_debug_snapshot!(said);
+    errors.dedup();
+    insta::assert_debug_snapshot!(errors);
     let unreadable = format!("lock/r/{}-{:032x}", lease.trim_start_matches('0'), 1);
     node.ctl(["put", &unreadable, "precious", "--lease", lease]).unwrap();
     let error = client.mutex("r").unwrap().try_lock().await.map(drop).unwrap_err().to_string();
     assert!(error.contains("its value is not a claim's record"), "{error}");
     node.ctl(["del", &unreadable]).unwrap();
     until("nothing of ours is left", async || lock_keys(&node).is_empty()).await;
-    // What lies beside the lock is none of its business.
+    // Keys outside the lock's own prefix do not affect it.
     node.ctl(["put", "lock/r", "precious"]).unwrap();
     node.ctl(["put", "lock/rs/x", "precious"]).unwrap();
     assert!(client.mutex("r").unwrap().try_lock().await.unwrap().is_some());
@@ -69,13 +69,13 @@ async fn a_ttl_out_of_bounds_is_refused_with_the_bounds() {
         .start()
         .unwrap();
     let client = client(&node.url(), 30 * SECOND).await;
-    let mut said = Vec::new();
+    let mut errors = Vec::new();
     for ttl in [Duration::from_millis(1999), 25 * LONG] {
         let error = client.mutex("r").unwrap().ttl(ttl).lock().await.map(drop).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidInput);
-        said.push(error.to_string());
+        errors.push(error.to_string());
     }
-    insta::assert_debug_snapshot!(said);
+    insta::assert_debug_snapshot!(errors);
     // Leases are counted in whole seconds, rounded up.
     let guard = client.mutex("r").unwrap().ttl(Duration::from_millis(2001)).lock().await.unwrap();
     let leases = node.ctl(["lease", "list"]).unwrap();
@@ -85,7 +85,7 @@ async fn a_ttl_out_of_bounds_is_refused_with_the_bounds() {
 }
 
 #[tokio::test]
-async fn a_server_that_is_not_there() {
+async fn connecting_to_a_stopped_server_fails_as_unavailable() {
     let node = Node::start().unwrap();
     let (url, addr) = (node.url(), node.addr().to_string());
     drop(node);
@@ -95,7 +95,7 @@ async fn a_server_that_is_not_there() {
 }
 
 #[tokio::test]
-async fn a_full_database_is_said() {
+async fn a_full_database_is_reported() {
     let node = Node::builder().option("quota-backend-bytes", "200000").start().unwrap();
     let client = client(&node.url(), 30 * SECOND).await;
     let held = client.mutex("held").unwrap().lock().await.unwrap();
@@ -111,7 +111,7 @@ async fn a_full_database_is_said() {
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::Unknown), "{error:?}");
     insta::assert_snapshot!(error.to_string().replace(&node.addr().to_string(), "NODE"));
     Findings::of(&**client.engine()).await.has("limits", Severity::Warning, "alarm:NOSPACE");
-    // A release needs no room.
+    // A release still works, because it needs no space in the database.
     held.release().await.unwrap();
     assert_eq!(node.keys("lock/held/").unwrap(), [""; 0]);
 }

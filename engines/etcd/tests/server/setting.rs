@@ -1,4 +1,4 @@
-//! The setting of a lock space.
+//! The value of `Engine::setting`, which is stored once for each prefix.
 
 use leasehold_core::{Engine, ErrorKind};
 use leasehold_testkit::etcd::Etcd as Node;

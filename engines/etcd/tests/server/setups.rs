@@ -1,4 +1,4 @@
-//! Other versions, topologies and histories than those of a new node, and its default limits.
+//! Setups that differ from a fresh single node: other versions, topologies and histories, and etcd's default limits.
 
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
@@ -62,7 +62,7 @@ async fn a_key_without_a_lease_does_not_hide_a_holder() {
 }
 
 #[tokio::test]
-async fn a_role_that_covers_part_of_the_prefix_gets_an_error_and_no_partial_list() {
+async fn listing_beyond_a_roles_key_range_is_denied() {
     let node = Node::builder().password("secret").user("alice", "open", "lock/%session/").start().unwrap();
     node.ctl(["role", "grant-permission", "alice", "--prefix=true", "readwrite", "lock/a"]).unwrap();
     let engine = open(&format!("etcd://alice:open@{}?timeout=60s", node.addr())).await;
@@ -106,7 +106,7 @@ async fn a_batch_of_long_keys_fits_the_default_request_size() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: waits for a sweep"]
-async fn a_released_lock_that_a_restore_brings_back_comes_free_while_its_lease_lives() {
+async fn a_sweep_frees_a_lock_that_a_restore_brought_back() {
     let node = Node::start().unwrap();
     let (data, backup) = (node.folder().join("data"), node.folder().join("backup"));
     let holder = client(&node.url(), 20 * SECOND).await;

@@ -53,7 +53,7 @@ async fn a_refused_try_is_one_read_and_no_raft_proposal() {
 }
 
 #[tokio::test]
-async fn an_exclusive_try_that_loses_a_race_creates_no_key_and_a_repeat_finds_its_own() {
+async fn a_losing_or_repeated_exclusive_try_writes_nothing() {
     let node = Node::start().unwrap();
     let engine = engine(&node).await;
     let (store, [first, second]) = (engine.store(), [1, 2].map(|id| share("r", id, (1, 1))));
@@ -79,7 +79,7 @@ async fn an_exclusive_waiter_is_withdrawn_unless_it_is_first() {
 }
 
 #[tokio::test]
-async fn a_permit_is_not_withdrawn_if_the_key_of_its_blocker_now_belongs_to_a_later_claim() {
+async fn a_reused_blocker_key_does_not_cause_a_withdrawal() {
     let node = Node::start().unwrap();
     let engine = engine(&node).await;
     let (store, claims) = (engine.store(), [1, 2, 3, 4].map(|id| share("r", id, (1, 2))));
@@ -98,7 +98,7 @@ async fn a_permit_is_not_withdrawn_if_the_key_of_its_blocker_now_belongs_to_a_la
 }
 
 #[tokio::test]
-async fn a_permit_is_withdrawn_on_a_server_that_takes_few_conditions() {
+async fn a_permit_is_withdrawn_despite_a_low_operation_limit() {
     let node = Node::builder().option("max-txn-ops", "4").start().unwrap();
     let engine = engine(&node).await;
     for id in 1..=4 {

@@ -1,4 +1,4 @@
-//! Locks that are ended by others: their holders hear of it.
+//! Locks that another client or an operator ends, and how their holders are notified.
 
 use leasehold_core::Guard;
 use leasehold_core::Manner;
@@ -12,7 +12,7 @@ fn claim_of(guard: &Guard) -> ClaimRef {
 }
 
 #[tokio::test]
-async fn an_evicted_holder_hears_of_it_and_the_next_one_holds() {
+async fn eviction_notifies_the_holder_and_grants_the_next_waiter() {
     let node = Node::start().unwrap();
     let (holder, operator) = (client(&node.url(), LONG).await, client(&node.url(), LONG).await);
     let guard = holder.mutex("r").unwrap().lock().await.unwrap();
@@ -21,7 +21,7 @@ async fn an_evicted_holder_hears_of_it_and_the_next_one_holds() {
         let mutex = operator.mutex("r").unwrap();
         async move { mutex.lock().await.unwrap() }
     });
-    until("one waits", async || standing(&**operator.engine(), "r").await == 2).await;
+    until("one waits", async || claim_count(&**operator.engine(), "r").await == 2).await;
     operator.unlock(claim_of(&guard), Manner::Evict).await.unwrap();
     let next = within("the next one holds", waiting).await.unwrap();
     assert!(next.token() > guard.token());
@@ -36,7 +36,7 @@ async fn an_evicted_holder_hears_of_it_and_the_next_one_holds() {
 }
 
 #[tokio::test]
-async fn a_revoked_holder_is_not_renewed_and_keeps_its_place_until_then() {
+async fn a_revoked_holder_blocks_waiters_until_its_deadline() {
     let node = Node::start().unwrap();
     let (holder, operator) = (client(&node.url(), 3 * SECOND).await, client(&node.url(), 3 * SECOND).await);
     let guard = holder.mutex("r").unwrap().lock().await.unwrap();
@@ -51,7 +51,7 @@ async fn a_revoked_holder_is_not_renewed_and_keeps_its_place_until_then() {
 }
 
 #[tokio::test]
-async fn a_lease_that_an_operator_ends_is_one_loss_for_all_its_claims() {
+async fn revoking_a_lease_notifies_all_its_holders() {
     let node = Node::start().unwrap();
     let client = client(&node.url(), LONG).await;
     let mut guards = Vec::new();
@@ -66,12 +66,12 @@ async fn a_lease_that_an_operator_ends_is_one_loss_for_all_its_claims() {
         let reason = guard.renewal_error().unwrap().to_string();
         assert!(reason.contains(&format!("lease expired or was revoked (lease: {lease})")), "{reason}");
     }
-    // The next lock is under a new session.
+    // The next lock opens a new session.
     drop(client.mutex("a").unwrap().lock().await.unwrap());
 }
 
 #[tokio::test]
-async fn a_key_that_an_operator_deletes_is_missed() {
+async fn a_holder_notices_that_its_key_was_deleted() {
     let node = Node::start().unwrap();
     let client = client(&node.url(), 6 * SECOND).await;
     let (guard, other) =
@@ -83,7 +83,7 @@ async fn a_key_that_an_operator_deletes_is_missed() {
 }
 
 #[tokio::test]
-async fn another_programs_lock_is_not_ours_to_end() {
+async fn a_foreign_lock_cannot_be_revoked_or_evicted() {
     let node = Node::start().unwrap();
     let operator = client(&node.url(), 30 * SECOND).await;
     let bare = Bare::connect(&node.addr().to_string()).await.unwrap();
@@ -94,7 +94,7 @@ async fn another_programs_lock_is_not_ours_to_end() {
     let claim = ClaimRef { name: page.queues[0].name.clone(), id: page.queues[0].claims[0].id };
     let error = operator.unlock(claim.clone(), Manner::Revoke).await.unwrap_err();
     assert_eq!(error.kind(), leasehold_core::ErrorKind::Refused, "{error}");
-    // No claim of ours is there, and what is not there has ended.
+    // The entry is not a leasehold claim, so the eviction finds nothing to remove, and succeeds.
     operator.unlock(claim, Manner::Evict).await.unwrap();
     assert_eq!(lock_keys(&node), [format!("lock/r/{lease:x}")], "it is not ours to end");
 }

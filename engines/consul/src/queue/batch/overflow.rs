@@ -1,7 +1,8 @@
 //! Chooses one of several batchers for a transaction.
 //!
-//! A batcher sends about 15 locks in a round trip, which is too few on a slow link. A further one is used only while the earlier ones
-//! have a full batch waiting, so batches stay full. The transactions of one lock share a batcher, which keeps them in order.
+//! A batcher sends about 15 locks in a round trip, which is too few if latency is high. An additional batcher is used
+//! only while the earlier ones have a full batch waiting, so batches stay full. All pending transactions of one lock
+//! use the same batcher, which keeps them in order.
 
 use hashbrown::HashMap;
 use leasehold_core::Name;
@@ -13,12 +14,12 @@ pub(crate) const BATCHERS: usize = 3;
 pub(crate) struct Overflow {
     /// The size of the unsent transactions of each batcher.
     backlog: [usize; BATCHERS],
-    /// The batcher of each lock with unanswered transactions, and their number.
+    /// For each lock with unanswered transactions: its batcher, and the number of those transactions.
     locks: HashMap<Name, (usize, usize)>,
 }
 
 impl Overflow {
-    /// Returns the batcher for a new transaction. A batch of the size `full` takes no more.
+    /// Returns the index of the batcher for a new transaction. `full` is the size of a full batch.
     pub(crate) fn assign(&mut self, name: &Name, size: usize, full: usize) -> usize {
         let earliest = (0..BATCHERS).min_by_key(|at| self.backlog[*at] / full).unwrap_or_default();
         let (batcher, unanswered) = self.locks.entry(name.clone()).or_insert((earliest, 0));
@@ -44,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_full_backlog_overflows_and_a_lock_keeps_its_batcher_until_it_is_answered() {
+    fn a_full_backlog_overflows_but_pending_locks_keep_their_batcher() {
         let mut overflow = Overflow::default();
         let [a, b, c, d] = ["a", "b", "c", "d"].map(|name| Name::new(name).unwrap());
         assert_eq!([&a, &b, &c, &a, &c, &d].map(|name| overflow.assign(name, 4, 8)), [0, 0, 1, 0, 1, 2]);

@@ -1,9 +1,9 @@
-//! Notifications between clients: each session has a notification key, which ends with the session and which
-//! its owner watches.
+//! Notifications between clients. Each session has a notification key, which Consul deletes with the session, and which
+//! the session's client watches. `subscriptions` passes the notifications on to the waiting tasks.
 //!
-//! One blocking query serves all waiting claims of a session. A client that changes a queue writes the
-//! notification in the same transaction. Consul counts these writes, so the owner can detect a missed
-//! notification, and then rechecks all its claims.
+//! One blocking query serves all waiting claims of a session. A client that changes a queue writes the notification in
+//! the same transaction. Consul counts these writes, so the receiving client can detect a missed notification, and then
+//! rechecks all its claims.
 
 pub(crate) mod subscriptions;
 
@@ -15,20 +15,22 @@ use leasehold_core::{ErrorKind, Name};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use self::subscriptions::{News, Waiters};
+use self::subscriptions::{Event, Subscriptions};
 use crate::connection::api::Api;
 use crate::queue::claims::LocalClaims;
 use crate::queue::plan::{Plan, Successor};
 use crate::schema::keys::Keys;
-use crate::wire::{Entry, Op, Why};
+use crate::wire::{Entry, Op, OpError};
 
-/// How long a query blocks. Consul adds up to a sixteenth, and some proxies and releases of Consul 1.22 end a request after 30 s.
+/// How long a query blocks. Consul adds up to a sixteenth as jitter, and the total must stay below 30 s, after which
+/// some proxies and some releases of Consul 1.22 end a request.
 const WAIT: Duration = Duration::from_secs(25);
 /// The delay before a failed query is retried.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// With more subscriptions than this (two or three for each waiter), a missed notification wakes no waiter and the listener pauses. They all poll
-/// every second or two anyway, and rereading every queue after each miss would delay those polls until the claims expire.
+/// If there are more subscriptions than this (each waiter has two or three), a missed notification wakes no waiter, and
+/// the listener sleeps briefly. All waiters poll every second or two anyway, and rereading every queue after each miss
+/// would delay those polls until the claims expire.
 const WAKE_ALL_MAX: usize = 512;
 
 /// The value of a notification key.
@@ -37,45 +39,46 @@ pub(crate) struct Message {
     name: String,
     /// Claims that may be gone, or that have to reread their queue.
     keys: Vec<Key>,
-    /// The claims that this transaction has admitted. Its index is their token.
+    /// The claims that this transaction has admitted. The transaction's Raft index is their token.
     #[serde(rename = "let_in", default, skip_serializing_if = "Vec::is_empty")]
     admitted: Vec<Key>,
-    /// The one of them that now owns the lock key. Earlier releases neither send nor read it.
+    /// The admitted claim that now owns the lock key. Older versions of leasehold neither send nor read this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     owner: Option<Key>,
-    /// The [successors](Plan::successors) of the admitted claim. Earlier releases ignore them.
+    /// The [successors](Plan::successors) of the admitted claim. Older versions of leasehold ignore them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     successors: Vec<Successor>,
     /// Another client has evicted or revoked a claim of this session.
-    #[serde(default)]
-    upset: bool,
+    #[serde(rename = "upset", default)]
+    evicted: bool,
 }
 
 impl Message {
-    /// The message about these claims of a plan.
-    pub(crate) fn new(name: &Name, keys: Vec<Key>, plan: &Plan, upset: bool) -> Self {
+    /// Builds the message that tells one session what the plan does to its claims `keys`.
+    pub(crate) fn new(name: &Name, keys: Vec<Key>, plan: &Plan, evicted: bool) -> Self {
         let (admitted, keys): (Vec<_>, _) = keys.into_iter().partition(|key| plan.admitted.contains(key));
         let owner = plan.new_owner.clone().filter(|owner| admitted.contains(owner));
         let successors = if owner.is_some() { plan.successors.clone() } else { Vec::new() };
-        Self { name: name.as_str().to_owned(), keys, admitted, owner, successors, upset }
+        Self { name: name.as_str().to_owned(), keys, admitted, owner, successors, evicted }
     }
 
-    /// The operations that notify a session. They acquire its notification key again, because Consul counts
-    /// acquisitions.
+    /// The operations that notify a session. They release and reacquire its notification key, because Consul counts
+    /// acquisitions, and that count reveals missed notifications.
     pub(crate) fn ops(&self, keys: &Keys, session: &str) -> [Op; 3] {
         let notify_key = keys.notify_key(session);
         let value = serde_json::to_string(self).expect("a plain struct is always JSON");
-        // The key may not exist yet, and `unlock` fails unless the session holds it.
-        let there = Op::lock(&notify_key, session, 0, "");
-        [there, Op::unlock(&notify_key, session, 0), Op::lock(&notify_key, session, 0, &value)]
+        // Acquire the key first, because it may not exist yet, and `unlock` fails unless the session holds it.
+        let ensure_held = Op::lock(&notify_key, session, 0, "");
+        [ensure_held, Op::unlock(&notify_key, session, 0), Op::lock(&notify_key, session, 0, &value)]
     }
 }
 
 /// A session's state, as its listener has observed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SessionStatus {
-    /// Counts the events after which the session's claims must be rechecked, such as an eviction or a missed notification.
-    Upset(u64),
+    /// The session is not known to have ended. The number counts the events after which its claims must be rechecked,
+    /// such as an eviction or a missed notification.
+    Alive(u64),
     /// The session has ended.
     Over,
 }
@@ -86,7 +89,7 @@ pub(crate) struct Listener {
     pub(crate) api: Weak<Api>,
     pub(crate) keys: Keys,
     pub(crate) claims: Arc<LocalClaims>,
-    pub(crate) waiters: Arc<Waiters>,
+    pub(crate) waiters: Arc<Subscriptions>,
     pub(crate) session: Arc<str>,
     pub(crate) status: watch::Sender<SessionStatus>,
     pub(crate) clock: Arc<dyn leasehold_core::Clock>,
@@ -97,40 +100,41 @@ impl Listener {
     pub(crate) async fn listen(self) {
         let notify_key = self.keys.notify_key(&self.session);
         // The key's acquisition count, and the index of the last response.
-        let (mut taken, mut index) = (0, 0);
+        let (mut lock_index, mut index) = (0, 0);
         while let Some(api) = self.api.upgrade() {
-            let news = match index {
+            let update = match index {
                 0 => self.create_key(&api, &notify_key).await,
-                _ => api.news_of_key(&notify_key, index, WAIT).await.map(|news| {
-                    if news.interrupted {
+                _ => api.watch_key(&notify_key, index, WAIT).await.map(|update| {
+                    if update.interrupted {
                         self.recheck_all();
                     }
-                    news.value.map(|entry| (entry, news.index))
+                    update.value.map(|entry| (entry, update.index))
                 }),
             };
-            match news {
+            match update {
                 Ok(Some((entry, at))) => {
-                    let missed = entry.lock_index > taken + 1;
-                    self.hear(&entry, taken);
+                    let missed = entry.lock_index > lock_index + 1;
+                    self.process(&entry, lock_index);
                     if missed && self.waiters.subscriptions() > WAKE_ALL_MAX {
-                        self.clock.sleep_until(self.clock.now() + PAUSE).await;
+                        self.clock.sleep_until(self.clock.now() + RETRY_DELAY).await;
                     }
-                    taken = entry.lock_index;
-                    // The index decreases if the cluster was restored from a snapshot.
+                    lock_index = entry.lock_index;
+                    // If the index has decreased, the cluster was restored from a snapshot, so start again from index
+                    // 0.
                     index = if at < index { 0 } else { at.max(1) };
                 }
-                // The key was deleted, with its session or by an operator. Only a heartbeat shows which, because creating the key
-                // fails during the lock-delay.
+                // The key was deleted, either with its session or by an operator. Only a heartbeat can show which,
+                // because recreating the key fails during the lock-delay. So request a recheck of the session.
                 Ok(None) => {
-                    (taken, index) = (0, 0);
-                    self.upset();
+                    (lock_index, index) = (0, 0);
+                    self.request_recheck();
                 }
                 Err(error) if error.kind() == ErrorKind::Lost => {
                     self.status.send_replace(SessionStatus::Over);
                     self.waiters.notify_all();
                     return;
                 }
-                Err(_) => self.clock.sleep_until(self.clock.now() + PAUSE).await,
+                Err(_) => self.clock.sleep_until(self.clock.now() + RETRY_DELAY).await,
             }
         }
     }
@@ -143,13 +147,13 @@ impl Listener {
                 let index = entry.modify_index;
                 (entry, index)
             })),
-            Err(undone) if undone.is(&Why::NoSession) => Err(crate::error::lost("watch")),
-            Err(undone) => Err(undone.any_error("watch")),
+            Err(failure) if failure.is(&OpError::NoSession) => Err(crate::error::lost("watch")),
+            Err(failure) => Err(failure.any_error("watch")),
         }
     }
 
     /// Processes the current state of the notification key, given its previous acquisition count.
-    fn hear(&self, entry: &Entry, before: u64) {
+    fn process(&self, entry: &Entry, before: u64) {
         let message = (entry.lock_index == before + 1 && before > 0)
             .then(|| serde_json::from_str::<Message>(&entry.text()).ok())
             .flatten();
@@ -160,12 +164,12 @@ impl Listener {
                     self.claims.admit(key, entry.modify_index, is_owner, &message.successors);
                 }
                 if let Ok(name) = Name::new(&message.name) {
-                    let admitted = message.admitted.into_iter().map(News::Admitted);
-                    let news = admitted.chain(message.keys.into_iter().map(News::Gone));
-                    news.for_each(|news| self.waiters.notify(&name, news));
+                    let admitted = message.admitted.into_iter().map(Event::Admitted);
+                    let events = admitted.chain(message.keys.into_iter().map(Event::Gone));
+                    events.for_each(|event| self.waiters.notify(&name, event));
                 }
-                if message.upset {
-                    self.upset();
+                if message.evicted {
+                    self.request_recheck();
                 }
             }
             None if entry.lock_index == before => {}
@@ -179,12 +183,12 @@ impl Listener {
         if self.waiters.subscriptions() <= WAKE_ALL_MAX {
             self.waiters.notify_all();
         }
-        self.upset();
+        self.request_recheck();
     }
 
-    fn upset(&self) {
+    fn request_recheck(&self) {
         self.status.send_modify(|status| {
-            if let SessionStatus::Upset(times) = status {
+            if let SessionStatus::Alive(times) = status {
                 *times += 1;
             }
         });

@@ -10,40 +10,42 @@ use leasehold_core::Name;
 use leasehold_core::kit::ordered::Key;
 use tokio::sync::oneshot;
 
-/// How many notifications are kept for tasks that have read a queue but not yet subscribed.
+/// How many recent notifications are kept, so that a task that subscribes just after reading a queue does not miss any.
 const REMEMBERED: usize = 1024;
 
 /// What may have happened to a contender.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) enum News {
-    /// It is gone, or has to reread its queue.
+pub(crate) enum Event {
+    /// The contender may have been removed, or it has to reread its queue.
     Gone(Key),
-    /// It has been admitted.
+    /// The contender has been admitted.
     Admitted(Key),
 }
 
-type What = (Name, News);
+/// What a task subscribes to: one event on one lock.
+type Topic = (Name, Event);
 
 /// Wakes local waiters when a contender ahead of them may be gone, or when any client has admitted them.
 #[derive(Debug, Default)]
-pub(crate) struct Waiters(Mutex<State>);
+pub(crate) struct Subscriptions(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
     /// The sequence number of the latest notification.
     last: u64,
-    /// A subscriber with an older stamp wakes at once, because it may have missed a notification.
+    /// Notifications up to this sequence number have been forgotten. A subscriber with an older stamp wakes at once,
+    /// because it may have missed one of them.
     floor: u64,
-    recent: HashMap<What, u64>,
-    order: VecDeque<(u64, What)>,
-    waiting: HashMap<What, Vec<(u64, oneshot::Sender<()>)>>,
+    recent: HashMap<Topic, u64>,
+    order: VecDeque<(u64, Topic)>,
+    waiting: HashMap<Topic, Vec<(u64, oneshot::Sender<()>)>>,
     /// The id of the latest subscription.
-    listeners: u64,
+    last_id: u64,
 }
 
-impl Waiters {
+impl Subscriptions {
     fn lock(&self) -> MutexGuard<'_, State> {
-        // A panic cannot leave this state half updated.
+        // Poisoning is harmless, because a panic cannot leave this state half updated.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -53,12 +55,12 @@ impl Waiters {
     }
 
     /// Records a notification, and wakes its subscribers.
-    pub(crate) fn notify(&self, name: &Name, news: News) {
-        let what = (name.clone(), news);
+    pub(crate) fn notify(&self, name: &Name, event: Event) {
+        let topic = (name.clone(), event);
         let state = &mut *self.lock();
         state.last += 1;
-        state.recent.insert(what.clone(), state.last);
-        state.order.push_back((state.last, what.clone()));
+        state.recent.insert(topic.clone(), state.last);
+        state.order.push_back((state.last, topic.clone()));
         if state.order.len() > REMEMBERED
             && let Some((number, oldest)) = state.order.pop_front()
         {
@@ -67,7 +69,7 @@ impl Waiters {
                 state.recent.remove(&oldest);
             }
         }
-        wake(state.waiting.remove(&what));
+        wake(state.waiting.remove(&topic));
     }
 
     /// Wakes all subscribers, because notifications may have been missed.
@@ -80,58 +82,58 @@ impl Waiters {
         state.waiting.drain().for_each(|(_, waiting)| wake(Some(waiting)));
     }
 
-    /// For how many different notifications tasks are waiting.
+    /// The number of distinct notifications that tasks are waiting for.
     pub(crate) fn subscriptions(&self) -> usize {
         self.lock().waiting.len()
     }
 
     /// Returns a future that completes once this notification has arrived after `stamp`.
-    pub(crate) fn subscribe(self: &Arc<Self>, name: &Name, news: News, stamp: u64) -> Waiter {
-        let what = (name.clone(), news);
-        let (tell, told) = oneshot::channel();
+    pub(crate) fn subscribe(self: &Arc<Self>, name: &Name, event: Event, stamp: u64) -> Subscription {
+        let topic = (name.clone(), event);
+        let (sender, receiver) = oneshot::channel();
         let state = &mut *self.lock();
-        state.listeners += 1;
-        let number = state.listeners;
-        if stamp < state.floor || state.recent.get(&what).is_some_and(|news| *news > stamp) {
-            wake(Some(vec![(number, tell)]));
+        state.last_id += 1;
+        let number = state.last_id;
+        if stamp < state.floor || state.recent.get(&topic).is_some_and(|latest| *latest > stamp) {
+            wake(Some(vec![(number, sender)]));
         } else {
-            state.waiting.entry(what.clone()).or_default().push((number, tell));
+            state.waiting.entry(topic.clone()).or_default().push((number, sender));
         }
-        Waiter { waiters: Arc::clone(self), what, number, told }
+        Subscription { waiters: Arc::clone(self), topic, number, receiver }
     }
 }
 
 fn wake(waiting: Option<Vec<(u64, oneshot::Sender<()>)>>) {
-    for (_, tell) in waiting.into_iter().flatten() {
+    for (_, sender) in waiting.into_iter().flatten() {
         // The subscriber may have been dropped.
-        let _ = tell.send(());
+        let _ = sender.send(());
     }
 }
 
 /// A future that completes when its notification arrives.
 #[derive(Debug)]
-pub(crate) struct Waiter {
-    waiters: Arc<Waiters>,
-    what: What,
+pub(crate) struct Subscription {
+    waiters: Arc<Subscriptions>,
+    topic: Topic,
     number: u64,
-    told: oneshot::Receiver<()>,
+    receiver: oneshot::Receiver<()>,
 }
 
-impl Future for Waiter {
+impl Future for Subscription {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        Pin::new(&mut self.told).poll(cx).map(drop)
+        Pin::new(&mut self.receiver).poll(cx).map(drop)
     }
 }
 
-impl Drop for Waiter {
+impl Drop for Subscription {
     fn drop(&mut self) {
         let state = &mut *self.waiters.lock();
-        if let Some(waiting) = state.waiting.get_mut(&self.what) {
+        if let Some(waiting) = state.waiting.get_mut(&self.topic) {
             waiting.retain(|(number, _)| *number != self.number);
             if waiting.is_empty() {
-                state.waiting.remove(&self.what);
+                state.waiting.remove(&self.topic);
             }
         }
     }
@@ -144,12 +146,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn news_is_heard_before_and_after_it_is_listened_for_but_not_again() {
-        let waiters = Arc::new(Waiters::default());
-        let (name, gone) = (Name::new("m").unwrap(), || News::Gone("k".into()));
+    fn a_notification_wakes_only_subscribers_with_older_stamps() {
+        let waiters = Arc::new(Subscriptions::default());
+        let (name, gone) = (Name::new("m").unwrap(), || Event::Gone("k".into()));
         let before = waiters.stamp();
         let waits = waiters.subscribe(&name, gone(), before);
-        let others = [News::Gone("other".into()), News::Admitted("k".into())]
+        let others = [Event::Gone("other".into()), Event::Admitted("k".into())]
             .map(|n| waiters.subscribe(&name, n, before));
         waiters.notify(&name, gone());
         assert!(waits.now_or_never().is_some());
@@ -160,16 +162,16 @@ mod tests {
     }
 
     #[test]
-    fn what_was_missed_or_forgotten_concerns_everybody() {
-        let waiters = Arc::new(Waiters::default());
-        let (name, gone) = (Name::new("m").unwrap(), || News::Gone("k".into()));
+    fn missed_or_forgotten_notifications_wake_all_subscribers() {
+        let waiters = Arc::new(Subscriptions::default());
+        let (name, gone) = (Name::new("m").unwrap(), || Event::Gone("k".into()));
         let before = waiters.stamp();
         let waits = waiters.subscribe(&name, gone(), before);
         waiters.notify_all();
         assert!(waits.now_or_never().is_some());
         let before = waiters.stamp();
         for nth in 0..=REMEMBERED {
-            waiters.notify(&name, News::Gone(nth.to_string().into()));
+            waiters.notify(&name, Event::Gone(nth.to_string().into()));
         }
         assert!(waiters.subscribe(&name, gone(), before).now_or_never().is_some());
         assert!(waiters.subscribe(&name, gone(), waiters.stamp()).now_or_never().is_none());

@@ -14,13 +14,14 @@ use crate::schema::record::Record;
 use crate::wire::view::{Leaving, Lock, Position, QueueKey, View, fitting, key};
 use crate::wire::{LOCK_FLAGS, Op};
 
-/// The most waiters that one transaction admits. Each takes up to four of its 64 operations.
+/// The most waiters that one transaction admits. Each waiter takes up to four of the transaction's 64 operations.
 const ADMISSIONS_MAX: usize = 12;
 
-/// The most successors that a handoff passes on. They make each notification longer, and the queue is read once for all of them.
+/// The most successors that a handoff lists in its notification. Each makes the notification longer, but saves one
+/// later handoff from reading the whole queue.
 const SUCCESSORS_MAX: usize = 32;
 
-/// A waiter's queue key, without the queue's prefix, and the index that created it.
+/// A waiter's queue key, without the queue's prefix, and that key's create index.
 pub(crate) type Successor = (String, u64);
 
 /// The notifications to send, by session: the claims that are admitted or gone.
@@ -31,18 +32,19 @@ pub(crate) type Notifications = BTreeMap<Arc<str>, Vec<Key>>;
 pub(crate) struct Plan {
     /// The checks and writes, without the notifications.
     pub(crate) ops: Vec<Op>,
-    /// Whether it waits while the [pause key](Keys::pause) exists.
+    /// Whether the transaction must wait while the [pause key](Keys::pause) exists.
     pub(crate) obeys_pause: bool,
-    /// Whether it deletes the pause key.
+    /// Whether the transaction deletes the pause key.
     pub(crate) ends_pause: bool,
     /// The reads that end the transaction.
     pub(crate) reads: Vec<Op>,
     pub(crate) notifications: Notifications,
-    /// The waiters that it admits. Their token is the index of the transaction.
+    /// The waiters that the transaction admits. Their token is the transaction's Raft index.
     pub(crate) admitted: Vec<Key>,
-    /// The claim that it moves into the lock key.
+    /// The claim that the transaction moves into the lock key.
     pub(crate) new_owner: Option<Key>,
-    /// Whether it checks and then deletes the lock key. The result of that check is then out of date.
+    /// Whether the transaction checks and then deletes the lock key. The check's result still lists the key, and must
+    /// be discarded.
     pub(crate) deletes_lock_key: bool,
     /// Whether more waiters are to be admitted than fit into this transaction.
     pub(crate) is_partial: bool,
@@ -63,7 +65,7 @@ impl Plan {
     }
 }
 
-/// Which of the waiters that fit a plan admits. Clients that admit different waiters do not conflict.
+/// Selects which waiters a plan admits, among those that fit. Clients that admit different waiters do not conflict.
 #[derive(Debug)]
 pub(crate) enum Chosen {
     All,
@@ -88,7 +90,8 @@ pub(crate) struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    /// Admits the chosen waiters that fit. If no claim that fits owns the lock key, it also moves one into that key.
+    /// Admits the chosen waiters that fit. If none of the claims that fit owns the lock key, the plan also moves one of
+    /// them into that key.
     pub(crate) fn admit(&self, chosen: &Chosen) -> Plan {
         if self.view.foreign().is_some() {
             return Plan::default();
@@ -96,7 +99,8 @@ impl Planner<'_> {
         self.grant(&self.view.positions(), chosen)
     }
 
-    /// Removes a claim of the view. Unless that is a handoff between exclusive claims, it also reads what remains.
+    /// Removes a claim that is in the view. Unless this is a handoff between exclusive claims, the plan also reads the
+    /// remaining queue.
     pub(crate) fn remove(&self, leaving: Leaving<'_>) -> Plan {
         if !self.view.is_owned_by(leaving) {
             return self.remove_queue_keys(leaving);
@@ -118,7 +122,8 @@ impl Planner<'_> {
         plan
     }
 
-    /// The waiters of `view` that the removal of these claims admits. During a pause that is all, because other clients rely on it.
+    /// Chooses the waiters of `view` to admit after these claims are removed. During a pause it chooses all that fit,
+    /// because other clients then leave their admissions to this one.
     pub(crate) fn unblocked_by(&self, removed: &[Position<'_>], view: &View) -> Chosen {
         if self.view.paused_by.is_some() { Chosen::All } else { Chosen::Only(view.unblocked_by(removed)) }
     }
@@ -128,9 +133,11 @@ impl Planner<'_> {
         let (Some(owner), Some(lock)) = (self.view.owner(), &self.view.lock) else { return Plan::default() };
         let key = self.keys.lock(self.name);
         let mut ops = match owner.record.keep {
-            // Other programs count the key's acquisitions, and deleting it would reset that count.
+            // Unlock the key but keep it, because other programs count its acquisitions, and deleting it would reset
+            // that count.
             true => vec![Op::unchanged(&key, lock.index), Op::unlock(&key, owner.session, LOCK_FLAGS)],
-            // `delete-cas` would succeed for a missing key, and so hide a loss.
+            // Check the index separately, because `delete-cas` would succeed for a missing key, and so hide that the
+            // lock was lost.
             false => Op::remove(&key, lock.index).into(),
         };
         ops.extend(self.delete_queue_keys(leaving));
@@ -138,15 +145,17 @@ impl Planner<'_> {
         self.ending_pause(Plan { ops, deletes_lock_key, reads: vec![self.read_queue()], ..Plan::default() })
     }
 
-    /// What remains to be done after a removal if no waiter can be admitted: to end the pause that the removal began, and to wake
-    /// the first waiter if it has to watch another program's lock or the lock-delay.
+    /// The plan to apply after a removal if no waiter can be admitted. It ends the pause that the removal began. If the
+    /// lock key has no owner, it also wakes the first waiter, which then has to watch another program's lock or wait
+    /// out the lock-delay.
     pub(crate) fn without_admission(&self, left: Leaving<'_>) -> Plan {
         let mut plan = Plan::default();
         if self.view.paused_by.as_deref() == Some(left.session) {
             plan = self.ending_pause(plan);
         }
         if let (None, Some(first)) = (self.view.owner(), self.view.first_waiter()) {
-            // Earlier releases listen only for the claim ahead of them.
+            // Also name the claim that left, because waiters in older versions of leasehold listen only for the claim
+            // ahead of them.
             plan.notify(first.session, key(left.session, left.claim));
             plan.notify(first.session, first.key());
         }
@@ -172,14 +181,15 @@ impl Planner<'_> {
             (Some(_), _) if waiters.is_empty() => return plan,
             (Some(owner), Some(lock)) => plan.ops.extend(self.guard_lock_key(owner, lock)),
             _ => {
-                // The newest holder will probably leave last, so the lock key moves least often.
+                // Give the lock key to the newest holder. That claim will probably leave last, so the key has to move
+                // least often.
                 let newest_holder = || fitting.iter().rfind(|position| position.token.is_some());
                 let Some(new_owner) = waiters.pop().or_else(newest_holder).or(fitting.last()) else {
                     return plan;
                 };
                 self.move_into_lock_key(&mut plan, new_owner);
-                if let Some(early) = positions.iter().find(|position| position.is_owner()) {
-                    plan.ops.extend(self.put_back(early));
+                if let Some(owner) = positions.iter().find(|position| position.is_owner()) {
+                    plan.ops.extend(self.requeue(owner));
                 }
             }
         }
@@ -192,14 +202,16 @@ impl Planner<'_> {
         self.ending_pause(plan)
     }
 
-    /// Makes an admission fail if the lock key has changed, because another program may have it by now.
+    /// The operations that make an admission fail if the lock key has changed since the view was read, because another
+    /// program may hold the key by now.
     fn guard_lock_key(&self, owner: &Position<'_>, lock: &Lock) -> Vec<Op> {
         let key = self.keys.lock(self.name);
         let mut ops = vec![Op::unchanged(&key, lock.index)];
         let keeps_lock_key = |queue_key: &QueueKey| queue_key.record.held || queue_key.created <= lock.index;
         if !self.view.queue_keys.iter().any(keeps_lock_key) {
-            // Since the key last changed, the owner may have read an empty queue and be about to free it.
-            // A new index makes that release read again.
+            // All queue keys are newer than the lock key's last change, so the owner may have read an empty queue and
+            // be about to free the lock key. Rewriting the key gives it a new index, which makes that release fail and
+            // reread the queue.
             let record = Record { token: owner.token, joined: Some(owner.joined), ..owner.record.clone() };
             ops.push(Op::unlock(&key, owner.session, LOCK_FLAGS));
             ops.push(Op::lock(&key, owner.session, LOCK_FLAGS, &record.write()));
@@ -223,11 +235,12 @@ impl Planner<'_> {
         }
     }
 
-    /// Queues a claim that took the free lock key although others were waiting, at the position where it joined.
-    fn put_back(&self, early: &Position<'_>) -> [Op; 2] {
-        let record = Record { token: None, joined: Some(early.joined), keep: false, ..early.record.clone() };
-        let key = self.keys.put_back(self.name, early.session, early.record.claim);
-        [Op::absent(&key), Op::lock(&key, early.session, 0, &record.write())]
+    /// Moves a claim back into the queue, at the position where it joined. The claim had acquired the free lock key
+    /// although others were waiting.
+    fn requeue(&self, owner: &Position<'_>) -> [Op; 2] {
+        let record = Record { token: None, joined: Some(owner.joined), keep: false, ..owner.record.clone() };
+        let key = self.keys.requeue_key(self.name, owner.session, owner.record.claim);
+        [Op::absent(&key), Op::lock(&key, owner.session, 0, &record.write())]
     }
 
     fn delete_queue_keys(&self, leaving: Leaving<'_>) -> Vec<Op> {
@@ -236,7 +249,7 @@ impl Planner<'_> {
         own.flat_map(|queue_key| Op::remove(&queue_key.key, queue_key.index)).collect()
     }
 
-    /// The leading exclusive claims among these waiters.
+    /// The exclusive claims at the front of these waiters, up to the first shared claim.
     fn successors(&self, waiters: &[Position<'_>]) -> Vec<Successor> {
         let prefix = self.keys.queue(self.name);
         let successor = |waiter: &Position<'_>| {

@@ -19,7 +19,8 @@ impl Stored {
         Self { keys: Keys::of(&Config::new(Vec::new())), name: claim(0).name, entries: Vec::new() }
     }
 
-    /// Claims 1, 2, ... of the session `a` with these weights. The first owns the lock key, and the first `holders` hold.
+    /// A queue of the claims 1, 2, ... of the session `a`, with these weights. The first claim owns the lock key, and
+    /// the first `holders` claims hold the lock.
     fn queue(capacity: u32, holders: u32, weights: &[u32]) -> Self {
         let mut stored = Self::new();
         for (nth, weight) in (1..).zip(weights) {
@@ -59,7 +60,7 @@ fn leaving(id: u128) -> Leaving<'static> {
 }
 
 #[test]
-fn a_join_that_is_applied_late_does_not_put_a_holder_behind_its_waiters() {
+fn a_delayed_duplicate_join_does_not_demote_the_holder() {
     let (mut stored, one, two) = (Stored::new(), claim(1), claim(2));
     stored.put(stored.keys.lock(&one.name), "a", &Record { joined: Some(5), ..Record::of(&one, 0) }, 9);
     stored.put(stored.queue_key("b", 0), "b", &Record::of(&two, 0), 7);

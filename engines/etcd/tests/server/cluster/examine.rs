@@ -9,7 +9,7 @@ use crate::support::*;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn a_member_that_is_down_or_not_in_the_url_is_found() {
+async fn a_dead_or_unlisted_member_is_reported() {
     let cluster = Cluster::start().unwrap();
     let examine = async |url: String| {
         let engine = open(&format!("{url}?timeout=60s")).await;

@@ -1,28 +1,29 @@
-//! What becomes of those who hold and those who wait when a leader goes.
+//! What happens to holders and waiters when the leader stalls or a member is cut off.
 
 use leasehold_core::{ClaimRef, ErrorKind, Manner};
 use leasehold_testkit::etcd::{Cluster, Etcd as Node};
 
 use crate::support::*;
 
-/// The URL of a cluster, this member first: clients are connected to it.
-fn through(first: &Node, cluster: &Cluster) -> String {
+/// The cluster's URL with this member first, so that clients connect to that member.
+fn url_preferring(first: &Node, cluster: &Cluster) -> String {
     let mut members: Vec<&Node> = cluster.nodes().iter().collect();
     members.sort_by_key(|member| member.port() != first.port());
     let addresses: Vec<String> = members.iter().map(|member| member.addr().to_string()).collect();
     format!("etcd://{}?timeout=1s", addresses.join(","))
 }
 
-/// By the clock of a leader that stood still all leases are over when it goes on, though its successor has kept them. Before that was
-/// mended (issue 15247 of etcd) it always ended them; since then it looks whether it still leads, unless a tick of its own comes
-/// first. So `info()` says that validity is estimated: a holder may be told that it has lost its lock, and believes in it until then.
+/// When a stalled leader resumes, all leases have expired by its clock, although its successor has kept renewing them.
+/// Before the fix for etcd issue 15247, it always revoked them. Since the fix it first checks that it still leads,
+/// unless its timer fires before that check. This is why `info()` reports validity as estimated: a holder may lose its
+/// lock early, and considers its lease valid until it is notified.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn a_leader_that_stood_still_may_end_a_hold_and_then_the_next_token_is_higher() {
+async fn tokens_rise_even_if_a_stalled_leader_revokes_a_lease() {
     let cluster = Cluster::start().unwrap();
     let leader = cluster.leader().unwrap();
-    // Connected to another one, which is not paused.
-    let url = through(cluster.followers().unwrap()[0], &cluster);
+    // Connect to a follower, which is not paused.
+    let url = url_preferring(cluster.followers().unwrap()[0], &cluster);
     let ttl = 3 * SECOND;
     let (holder, other) = (client(&url, ttl).await, client(&url, ttl).await);
     let held = holder.mutex("r").unwrap().lock().await.unwrap();
@@ -30,10 +31,10 @@ async fn a_leader_that_stood_still_may_end_a_hold_and_then_the_next_token_is_hig
         let mutex = other.mutex("r").unwrap();
         async move { mutex.lock().await.unwrap() }
     });
-    until("one waits", async || standing(&**other.engine(), "r").await == 2).await;
+    until("one waits", async || claim_count(&**other.engine(), "r").await == 2).await;
     leader.pause().unwrap();
     cluster.leader_after(leader).unwrap();
-    // By the old leader's clock its lease is over now.
+    // After these renewals, the lease has expired by the old leader's clock.
     for _ in 0..4 {
         within("the hold is renewed", held.renewed(held.deadline())).await;
     }
@@ -46,7 +47,7 @@ async fn a_leader_that_stood_still_may_end_a_hold_and_then_the_next_token_is_hig
             biased;
             () = held.lost() => {
                 let next = within("the next one holds", &mut waiting).await.unwrap();
-                // A storage that has seen the higher token refuses the lower one.
+                // A fenced resource that has seen the higher token rejects the lower one.
                 assert!(next.token() > held.token());
                 return;
             }
@@ -61,15 +62,15 @@ async fn a_leader_that_stood_still_may_end_a_hold_and_then_the_next_token_is_hig
     within("the next one holds", waiting).await.unwrap().release().await.unwrap();
 }
 
-/// Its member still answers, with what was.
+/// A member that is cut off could still answer from its stale data, in which the holder does not exist.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn whoever_looks_through_a_member_that_is_cut_off_is_not_told_that_nobody_is_there() {
+async fn evicting_through_a_partitioned_member_fails_as_unavailable() {
     let cluster = Node::builder().divisible().start_cluster().unwrap();
     let behind = cluster.followers().unwrap()[0];
     let operator = client(&format!("etcd://{}?timeout=1s", behind.addr()), LONG).await;
     cluster.cut_off(behind).unwrap();
-    let holder = client(&through(cluster.leader().unwrap(), &cluster), LONG).await;
+    let holder = client(&url_preferring(cluster.leader().unwrap(), &cluster), LONG).await;
     let held = holder.mutex("r").unwrap().lock().await.unwrap();
     let claim = ClaimRef { name: held.name().clone(), id: held.id() };
     let error = operator.unlock(claim.clone(), Manner::Evict).await.unwrap_err();
