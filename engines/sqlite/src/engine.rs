@@ -18,11 +18,11 @@ use leasehold_core::kit::thread::{self, Worker};
 use leasehold_core::{Claim, ClaimRef, Env, Result};
 use tokio::runtime::Handle;
 
-use crate::aside::Aside;
-use crate::batch::{Answer, Op};
 use crate::config::Config;
-use crate::instance::{Inner, Mode};
-use crate::{examine, inspect, setting};
+use crate::queue::batch::{Answer, Op};
+use crate::queue::instance::{Inner, Mode};
+use crate::queue::side_requests::Aside;
+use crate::{doctor, listing, records};
 
 /// The most claims in one request, and the approximate limit for one transaction.
 const BATCH_MAX: usize = 1024;
@@ -42,7 +42,7 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     info.raise = true;
     info.notices_death = true;
     info.tokens_rise = TokensRise::ClockAhead;
-    info.warnings.extend(examine::library().warning());
+    info.warnings.extend(doctor::library().warning());
     info
 });
 
@@ -109,7 +109,7 @@ impl Sqlite {
         };
         let inner = Arc::new(opening.await?);
         info.warnings =
-            examine::at_open(&config, &inner.context.paths).iter().filter_map(Finding::warning).collect();
+            doctor::at_open(&config, &inner.context.paths).iter().filter_map(Finding::warning).collect();
         let batcher = Batcher::new(
             BATCH_MAX,
             |ops: Vec<(Arc<Inner>, Op)>| ops[0].0.clone().run(ops.into_iter().map(|(_, op)| op).collect()),
@@ -166,11 +166,11 @@ impl Engine for Sqlite {
     }
 
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
-        self.aside.read(move |store, context| inspect::page(store, context, &query))
+        self.aside.read(move |store, context| listing::page(store, context, &query))
     }
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
-        self.aside.run(move |store, context| setting::setting(store, context, change))
+        self.aside.run(move |store, context| records::setting(store, context, change))
     }
 
     fn jobs(&self) -> Option<Arc<dyn JobStore>> {
@@ -179,7 +179,7 @@ impl Engine for Sqlite {
 
     fn examine(&self) -> Work<Result<Vec<Finding>>> {
         let config = self.config.clone();
-        self.aside.run(move |store, context| examine::all(store, context, &config))
+        self.aside.run(move |store, context| doctor::all(store, context, &config))
     }
 
     fn close_files(&self) -> Work<()> {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use leasehold_core::{Error, ErrorKind};
 use rusqlite::ErrorCode;
 
-use crate::paths::Paths;
+use crate::connection::paths::Paths;
 
 const DISK_FULL: &str =
     "the disk of the database is full or has no free inodes; free some space, or name a file on another disk";

@@ -1,28 +1,15 @@
 #![doc = include_str!("docs.md")]
 
-mod aside;
-mod batch;
-mod boot;
 mod config;
-mod defaults;
+mod connection;
+mod doctor;
 mod engine;
 mod error;
-mod examine;
-#[cfg(unix)]
-mod filesystem;
-mod inspect;
-mod instance;
-mod jobs;
-mod maintenance;
-mod notify;
-mod paths;
-mod peers;
+mod listing;
 mod queue;
-mod service;
-mod setting;
-mod store;
+mod records;
+mod schema;
 mod system;
-mod wire;
 
 pub use config::Config;
 pub use engine::{Sqlite, info, service_info};

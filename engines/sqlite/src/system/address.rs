@@ -51,7 +51,7 @@ mod tests {
     use leasehold_core::Env;
 
     use super::*;
-    use crate::paths::Paths;
+    use crate::connection::paths::Paths;
     use crate::system::{bind, is_open};
     use crate::{Config, Sqlite};
 

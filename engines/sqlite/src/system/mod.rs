@@ -2,6 +2,8 @@
 
 #[cfg(unix)]
 mod address;
+#[cfg(unix)]
+mod filesystem;
 #[cfg(target_os = "linux")]
 mod linux;
 #[cfg(not(target_os = "linux"))]

@@ -14,10 +14,10 @@ use leasehold_core::{Error, ErrorKind, Result};
 pub(crate) use tokio::net::UnixDatagram as Receiver;
 
 use super::address::{short_path, with_address};
+pub(crate) use super::filesystem::{check as check_directory, check_file, is_in_memory};
 use crate::config::refuse;
-pub(crate) use crate::filesystem::{check as check_directory, check_file, is_in_memory};
-use crate::paths::{self, Paths};
-use crate::peers;
+use crate::connection::paths::{self, Paths};
+use crate::connection::peers;
 
 /// Whether [`kernel_id`] changes at each restart.
 pub(crate) const HAS_BOOT_ID: bool = true;

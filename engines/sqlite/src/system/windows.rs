@@ -21,8 +21,8 @@ use windows_sys::Win32::Storage::FileSystem::{
 use windows_sys::Win32::System::WindowsProgramming::DRIVE_REMOTE;
 
 use crate::config::refuse;
+use crate::connection::paths::Paths;
 use crate::error;
-use crate::paths::Paths;
 
 pub(crate) const HAS_BOOT_ID: bool = false;
 /// A notified waiter must confirm its grant in the database, because any local process can send to a loopback port.

@@ -12,7 +12,7 @@ use std::ptr::null_mut;
 use nix::libc::{self, F_RDLCK, F_UNLCK, F_WRLCK};
 
 use super::LockFile;
-use crate::store::INDEX;
+use crate::connection::store::INDEX;
 use crate::system::file_id;
 
 /// The offset of the bytes that writers, checkpoints and readers lock.

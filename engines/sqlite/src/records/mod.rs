@@ -1,12 +1,14 @@
 //! Reads and compare-and-sets stored text values: the engine's [setting](leasehold_core::Engine::setting), and the
 //! records of scheduled jobs.
 
+mod jobs;
+
 use leasehold_core::engine::Swap;
 use leasehold_core::{Outcome, Result};
 
+use crate::connection::store::{Context, Entry, Store, WAIT_MAX};
 use crate::error;
-use crate::store::{Context, Entry, Store, WAIT_MAX};
-use crate::wire::Cell;
+use crate::schema::Cell;
 
 /// Applies the compare-and-set `change`, if there is one, and returns the setting's resulting value.
 pub(crate) fn setting(store: &Store, context: &Context, change: Option<Swap>) -> Result<Option<String>> {

@@ -11,9 +11,9 @@ use leasehold_core::kit::inbox::Inbox;
 use leasehold_core::{ClaimId, Hint, Token};
 use tokio::task::AbortHandle;
 
-use crate::paths::Paths;
-use crate::peers;
-use crate::queue::Notification;
+use crate::connection::paths::Paths;
+use crate::connection::peers;
+use crate::queue::stored::Notification;
 use crate::system::{self, Receiver, Sender};
 
 /// The size of one notification in a datagram: a claim id of 16 bytes, and a token of 8.

@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use leasehold_core::Result;
 
+use crate::connection::paths::Paths;
+use crate::connection::store::Context;
 use crate::error;
-use crate::paths::Paths;
-use crate::store::Context;
 
 const MARKER: &str = "service";
 
@@ -70,7 +70,7 @@ mod tests {
 
     use super::*;
     use crate::Config;
-    use crate::store::Store;
+    use crate::connection::store::Store;
 
     #[test]
     fn only_service_mode_flushes_every_commit() {

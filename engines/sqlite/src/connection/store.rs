@@ -12,10 +12,11 @@ use std::time::Duration;
 
 use leasehold_core::{Env, Error, ErrorKind, Result, TOKEN_END};
 
-use crate::paths::{Identity, Paths, identity};
+use crate::connection::paths::{Identity, Paths, identity};
+use crate::connection::{boot, service};
+use crate::schema::{Begun, FileKind, Head, VERSION, Wire};
 use crate::system::LockFile;
-use crate::wire::{Begun, FileKind, Head, VERSION, Wire};
-use crate::{boot, error, service, system};
+use crate::{error, system};
 
 /// How many tokens one fsync reserves.
 pub(crate) const TOKEN_RESERVATION: u64 = 1 << 20;
@@ -115,7 +116,7 @@ impl Store {
             }
             store.initialize(context)?;
             for path in [LOG, INDEX].map(|suffix| paths.companion(suffix)) {
-                if let Some(identity) = crate::paths::identity(&path).map_err(io)? {
+                if let Some(identity) = crate::connection::paths::identity(&path).map_err(io)? {
                     store.companions.push((path, identity));
                 }
             }

@@ -9,15 +9,16 @@ use leasehold_core::kit::inbox::Inbox;
 use leasehold_core::kit::thread::{self, Worker};
 use leasehold_core::{Env, Error, Result};
 
-use crate::batch::{Answer, BatchError, Database, Done, Op};
 use crate::config::Config;
-use crate::notify::Notifier;
-use crate::paths::{Identity, Paths};
-use crate::peers::{self, Dead, LocalPeer};
-use crate::queue::Notification;
-use crate::service::Marker;
-use crate::store::{Context, Entry, Store};
-use crate::{boot, error, maintenance};
+use crate::connection::paths::{Identity, Paths};
+use crate::connection::peers::{self, Dead, LocalPeer};
+use crate::connection::service::Marker;
+use crate::connection::store::{Context, Entry, Store};
+use crate::connection::{boot, maintenance};
+use crate::error;
+use crate::queue::batch::{Answer, BatchError, Database, Done, Op};
+use crate::queue::notify::Notifier;
+use crate::queue::stored::Notification;
 
 /// The most attempts of one request. It is retried if the file is busy or was replaced, or if the reserved tokens ran out.
 const TRIES_MAX: usize = 8;

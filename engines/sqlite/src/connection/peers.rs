@@ -15,8 +15,8 @@ use hashbrown::HashMap;
 use leasehold_core::engine::Lifeline;
 use leasehold_core::{Env, Moment};
 
-use crate::boot::{OTHER_OFFSET, clock_id};
-use crate::paths::Paths;
+use crate::connection::boot::{OTHER_OFFSET, clock_id};
+use crate::connection::paths::Paths;
 
 /// How long a peer is cached as alive. A stale entry only delays the detection of a crash.
 const ALIVE_FOR: Duration = Duration::from_millis(200);

@@ -4,9 +4,9 @@
 use leasehold_core::Result;
 use rusqlite::Result as SqliteResult;
 
-use crate::paths::Identity;
-use crate::store::{self, Context, Store};
-use crate::wire::Wire;
+use crate::connection::paths::Identity;
+use crate::connection::store::{self, Context, Store};
+use crate::schema::Wire;
 
 /// Maintenance runs after this many commits of one engine.
 pub(crate) const EVERY_COMMITS: u32 = 2000;

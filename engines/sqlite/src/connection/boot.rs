@@ -8,10 +8,11 @@ use std::time::Duration;
 use leasehold_core::{Error, ErrorKind, Moment, Result};
 
 use crate::config::Config;
-use crate::store::Context;
+use crate::connection::peers;
+use crate::connection::store::Context;
+use crate::error;
+use crate::schema::{Head, Wire};
 use crate::system::{self, kernel_id};
-use crate::wire::{Head, Wire};
-use crate::{error, peers};
 
 const CLOCK_OFFSETS: &str = "/proc/self/timens_offsets";
 
@@ -141,7 +142,7 @@ mod tests {
 
     use super::*;
     use crate::Sqlite;
-    use crate::paths::Paths;
+    use crate::connection::paths::Paths;
 
     #[test]
     fn the_boot_id_is_a_uuid() {

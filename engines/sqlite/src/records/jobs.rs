@@ -3,10 +3,10 @@
 use leasehold_core::job::{Call, JobStore, Records};
 use leasehold_core::{Name, Query};
 
-use crate::aside::Aside;
-use crate::store::WAIT_MAX;
-use crate::wire::Cell;
-use crate::{error, setting, system};
+use crate::connection::store::WAIT_MAX;
+use crate::queue::side_requests::Aside;
+use crate::schema::Cell;
+use crate::{error, records, system};
 
 /// The most records in a page, which bounds its memory.
 const PAGE_MAX: usize = 1000;
@@ -14,13 +14,13 @@ const PAGE_MAX: usize = 1000;
 impl JobStore for Aside {
     fn read<'a>(&'a self, name: &'a Name) -> Call<'a, Option<String>> {
         let name = name.clone();
-        self.read(move |store, context| setting::read(store, context, Cell::Job(&name)))
+        self.read(move |store, context| records::read(store, context, Cell::Job(&name)))
     }
 
     fn swap<'a>(&'a self, name: &'a Name, expected: Option<&'a str>, new: Option<&'a str>) -> Call<'a, bool> {
         let (name, expected, new) = (name.clone(), expected.map(str::to_owned), new.map(str::to_owned));
         self.run(move |store, context| {
-            Ok(setting::swap(store, context, Cell::Job(&name), expected.as_deref(), new.as_deref())?
+            Ok(records::swap(store, context, Cell::Job(&name), expected.as_deref(), new.as_deref())?
                 == expected)
         })
     }

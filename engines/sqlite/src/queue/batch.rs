@@ -11,10 +11,11 @@ use leasehold_core::ledger::HandOver;
 use leasehold_core::{Batch, Claim, Error, Mint, Moment, Name, Outcome, Result, Standing};
 use std::time::Duration;
 
-use crate::peers::LivenessCache;
-use crate::queue::{Notification, StoredQueue};
-use crate::store::{Context, Store, TOKEN_RESERVATION};
-use crate::{boot, error};
+use crate::connection::boot;
+use crate::connection::peers::LivenessCache;
+use crate::connection::store::{Context, Store, TOKEN_RESERVATION};
+use crate::error;
+use crate::queue::stored::{Notification, StoredQueue};
 
 /// The longest poll interval of a claim that waits behind another process, because a crash sends no notification.
 const LIVENESS_POLL_INTERVAL: Duration = Duration::from_millis(400);

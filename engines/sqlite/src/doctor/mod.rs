@@ -1,5 +1,7 @@
 //! `examine`: checks the library, the path and the files.
 
+mod default_files;
+
 use std::fs;
 use std::path::Path;
 
@@ -7,9 +9,9 @@ use leasehold_core::Result;
 use leasehold_core::examine::{Finding, Severity};
 
 use crate::config::{Config, Create};
-use crate::paths::Paths;
-use crate::store::{Context, LOG, Store, WAIT_MAX};
-use crate::wire::Cell;
+use crate::connection::paths::Paths;
+use crate::connection::store::{Context, LOG, Store, WAIT_MAX};
+use crate::schema::Cell;
 use crate::{error, system};
 
 /// A larger write-ahead log gets a warning. Checkpoints normally keep the log below a quarter of this size.

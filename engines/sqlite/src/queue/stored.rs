@@ -4,7 +4,7 @@ use leasehold_core::ledger::{Entry, HandOver, Queue};
 use leasehold_core::{ClaimId, Hint, Moment, Name, Token};
 use rusqlite::Result;
 
-use crate::wire::{Stored, Wire};
+use crate::schema::{Stored, Wire};
 
 #[derive(Debug, Default)]
 pub(crate) struct StoredQueue {

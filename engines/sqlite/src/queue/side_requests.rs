@@ -7,8 +7,8 @@ use leasehold_core::kit::Work;
 use leasehold_core::kit::thread::{self, Worker};
 use tokio::sync::Semaphore;
 
-use crate::instance::Inner;
-use crate::store::{Context, Store};
+use crate::connection::store::{Context, Store};
+use crate::queue::instance::Inner;
 
 /// A connection has up to six file descriptors, and a process often may have only 1,024.
 const CONNECTIONS_MAX: usize = 16;

@@ -3,10 +3,11 @@
 use leasehold_core::engine::{Page, Query, QueueView};
 use leasehold_core::{Name, Result};
 
-use crate::queue::StoredQueue;
-use crate::store::{Context, Store};
-use crate::wire::Wire;
-use crate::{boot, error};
+use crate::connection::boot;
+use crate::connection::store::{Context, Store};
+use crate::error;
+use crate::queue::stored::StoredQueue;
+use crate::schema::Wire;
 
 const PAGE_QUEUES_MAX: usize = 1024;
 /// Once a page has this many claims, no further queue is added to it. This bounds the page's memory.

@@ -1,0 +1,6 @@
+pub(crate) mod boot;
+pub(crate) mod maintenance;
+pub(crate) mod paths;
+pub(crate) mod peers;
+pub(crate) mod service;
+pub(crate) mod store;

@@ -1,0 +1,5 @@
+pub(crate) mod batch;
+pub(crate) mod instance;
+mod notify;
+pub(crate) mod side_requests;
+pub(crate) mod stored;
