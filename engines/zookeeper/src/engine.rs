@@ -8,9 +8,9 @@ use leasehold_core::examine::Severity;
 use leasehold_core::kit::ordered::Ordered;
 use leasehold_core::{Env, Error, ErrorKind, Result};
 
-use crate::checks;
 use crate::config::Config;
-use crate::connect::{Ensemble, SessionConnector};
+use crate::connection::connector::{Ensemble, SessionConnector};
+use crate::doctor::checks;
 use crate::store::Tree;
 
 /// The most claims in one request.

@@ -6,8 +6,8 @@ use leasehold_core::kit::dns;
 use leasehold_core::{Error, ErrorKind, Outcome};
 use zookeeper_client::{Error as Cause, SessionState};
 
-use crate::budget::BYTES_MAX;
 use crate::config::{Config, Tls};
+use crate::queue::path_budget::BYTES_MAX;
 
 /// The error code `EPHEMERALONLOCALSESSION`, which the library does not know.
 const EPHEMERAL_ON_LOCAL_SESSION: i32 = -120;
@@ -132,7 +132,7 @@ pub(crate) fn session_over(state: Option<SessionState>) -> Error {
     }
 }
 
-/// One more node would exceed the session's [budget](crate::budget). Nothing has been sent.
+/// One more node would exceed the session's [budget](crate::queue::path_budget). Nothing has been sent.
 pub(crate) fn session_full() -> Error {
     let message = format!(
         "this client holds or waits for too many locks: their paths would exceed {BYTES_MAX} bytes, and ZooKeeper could \

@@ -4,7 +4,7 @@
 //! - **Order.** The leader assigns sequence numbers and zxids in the order of the creates. The zxid is the
 //!   token.
 //! - **Lifetime.** An ephemeral node exists until it is deleted or its session ends.
-//! - **Retries.** A repeated join [searches](crate::enter) for its node first.
+//! - **Retries.** A repeated join [searches](crate::queue::enter) for its node first.
 //! - **Leases.** A heartbeat is a transaction, so a server without a quorum cannot confirm it. A holder
 //!   relies on the session timeout less a [margin](safety_margin). This assumes that the leader does not end
 //!   a session early, as it can after a stall.
@@ -27,11 +27,11 @@ use leasehold_core::{Claim, ClaimRef, EngineInfo, Name, Result, Token};
 use zookeeper_client::{Acls, Client, Error as Cause};
 
 use crate::config::{Acl, Config};
-use crate::connect::{SessionConnector, silence};
+use crate::connection::connector::{SessionConnector, silence};
 use crate::error::{self, Request};
-use crate::keys::Keys;
-use crate::locks::Locks;
-use crate::session::{Session, terminal};
+use crate::queue::lock_cache::Locks;
+use crate::queue::session::{Session, terminal};
+use crate::schema::keys::Keys;
 
 /// The [`Store`] of the ZooKeeper engine: a queue is the ephemeral sequential children of a lock's node.
 pub struct Tree {

@@ -12,14 +12,14 @@ use leasehold_core::kit::ordered::{Key, Owned, Queue};
 use leasehold_core::{Claim, ClaimId, ClaimRef, Name, Result};
 use zookeeper_client::{Error as Cause, MultiWriteError};
 
-use crate::batch::{Delete, delete_behind};
-use crate::budget::Budget;
 use crate::error::{self, Request};
-use crate::node;
-use crate::record::{self, Record};
-use crate::session::Session;
+use crate::queue::batch::{Delete, delete_behind};
+use crate::queue::path_budget::Budget;
+use crate::queue::session::Session;
+use crate::queue::wait::Reservation;
+use crate::schema::node;
+use crate::schema::record::{self, Record};
 use crate::store::{Inner, lock};
-use crate::watch::Reservation;
 
 /// The most concurrent reads when `owned` checks a session's nodes for revocation.
 const REQUESTS_AT_A_TIME: usize = 64;

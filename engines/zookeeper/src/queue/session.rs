@@ -11,10 +11,10 @@ use leasehold_core::{Claim, ClaimId, Name, Token};
 use tokio::sync::{Notify, watch};
 use zookeeper_client::{Acls, Client, EventType, OneshotWatcher, SessionState};
 
-use crate::batch::Writes;
-use crate::budget::Budget;
-use crate::node::Share;
-use crate::watch::{BLOCKER_BYTES_MAX, OWN_BYTES_MAX, Reservation, WatchBudget};
+use crate::queue::batch::Writes;
+use crate::queue::path_budget::Budget;
+use crate::queue::wait::{BLOCKER_BYTES_MAX, OWN_BYTES_MAX, Reservation, WatchBudget};
+use crate::schema::node::Share;
 
 #[derive(Debug)]
 pub(crate) struct Session {
@@ -285,7 +285,8 @@ mod tests {
         let mut next_of = |number: i32| {
             for (id, number) in [(1, number), (2, number.wrapping_add(1))] {
                 let key = format!("/m/lock-{number:010}").into();
-                let mut contender = Contender::new(&crate::node::tests::claim(1, 1), key, token, number);
+                let mut contender =
+                    Contender::new(&crate::schema::node::tests::claim(1, 1), key, token, number);
                 contender.first = id == 1;
                 own.end(ClaimId(id), Some(contender));
             }
@@ -301,7 +302,7 @@ mod tests {
         assert!(own.begin(id) && !own.begin(id));
         own.end(id, None);
         assert!(own.begin(id), "the create was not applied");
-        let (claim, token) = (crate::node::tests::claim(1, 1), Token::new(7).unwrap());
+        let (claim, token) = (crate::schema::node::tests::claim(1, 1), Token::new(7).unwrap());
         own.end(id, Some(Contender::new(&claim, "/m/lock-0000000000".into(), token, 0)));
         assert!(!own.begin(id), "its node exists");
     }

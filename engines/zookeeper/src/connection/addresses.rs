@@ -14,7 +14,7 @@ use leasehold_core::{Env, Moment};
 use zookeeper_client::{Connector, Error as Cause};
 
 use crate::config::{Address, Config};
-use crate::spawner;
+use crate::connection::spawner;
 
 /// How long to wait for the other names once one is resolved. After that, the library resolves them by itself.
 const LOOKUP_MAX: Duration = Duration::from_millis(500);

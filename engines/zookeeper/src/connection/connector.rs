@@ -13,8 +13,9 @@ use leasehold_core::{Env, Error, ErrorKind, Outcome, Result};
 use zookeeper_client::{Client, Connector};
 
 use crate::config::Config;
+use crate::connection::{addresses, leader, spawner};
 use crate::engine::{LONGEST, SHORTEST};
-use crate::{addresses, error, leader, spawner};
+use crate::error;
 
 /// A session timeout above any server's limit. A session that requests it gets the server's maximum.
 const TOO_LONG: Duration = Duration::from_millis(i32::MAX as u64);
@@ -43,7 +44,7 @@ pub(crate) struct SessionConnector {
     /// The login of the first session.
     pub(crate) first_login: OnceLock<Login>,
     #[cfg(feature = "tls")]
-    encryption: Option<std::sync::Arc<crate::tls::Encryption>>,
+    encryption: Option<std::sync::Arc<crate::connection::tls::Encryption>>,
     pub(crate) env: Env,
 }
 
@@ -59,7 +60,7 @@ impl SessionConnector {
 
     #[cfg(feature = "tls")]
     fn with_tls(mut connector: Connector, config: Config, env: Env) -> Result<Self> {
-        let encryption = crate::tls::Encryption::start(&config, &env)?;
+        let encryption = crate::connection::tls::Encryption::start(&config, &env)?;
         if let Some(encryption) = &encryption {
             connector = encryption.apply(connector);
         }

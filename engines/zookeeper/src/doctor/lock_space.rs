@@ -4,9 +4,9 @@ use futures_util::future::join_all;
 use leasehold_core::examine::{Finding, Severity};
 use zookeeper_client::{Client, Error as Cause};
 
-use crate::keys::{JOB, Keys};
-use crate::node;
-use crate::record::Record;
+use crate::schema::keys::{JOB, Keys};
+use crate::schema::node;
+use crate::schema::record::Record;
 
 const CHECK: &str = "lock-space";
 /// How many nodes are visited. A node with more children than this is not listed.

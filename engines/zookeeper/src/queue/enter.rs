@@ -10,11 +10,11 @@ use leasehold_core::kit::ordered::{Key, Queue};
 use leasehold_core::{Claim, ErrorKind, Outcome, Result, Token};
 use zookeeper_client::{Client, CreateMode, Error as Cause};
 
-use crate::batch::{Create, Created, create_with_parent};
 use crate::error::{self, Request};
-use crate::node::{self, Node};
-use crate::record::Record;
-use crate::session::{Contender, Session};
+use crate::queue::batch::{Create, Created, create_with_parent};
+use crate::queue::session::{Contender, Session};
+use crate::schema::node::{self, Node};
+use crate::schema::record::Record;
 use crate::store::{Inner, lock};
 
 /// The most attempts to create a contender. Retries are needed because the server may delete the lock's node whenever

@@ -18,15 +18,16 @@ use leasehold_core::kit::ordered::Key;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use zookeeper_client::{Client, Error as Cause, EventType, OneshotWatcher};
 
-use crate::record::Record;
+use crate::error;
+use crate::schema::node;
+use crate::schema::record::Record;
 use crate::store::{Inner, lock};
-use crate::{error, node};
 
 /// The most bytes of watched paths for the contenders that block a session's waiters.
 pub(crate) const BLOCKER_BYTES_MAX: usize = 56 << 10;
 /// The most bytes of watched paths for a session's own contenders.
 pub(crate) const OWN_BYTES_MAX: usize = 32 << 10;
-/// The most bytes of watched paths for the nodes of [cached locks](crate::locks), over all sessions.
+/// The most bytes of watched paths for the nodes of [cached locks](crate::queue::lock_cache), over all sessions.
 pub(crate) const LOCK_BYTES_MAX: usize = 32 << 10;
 /// The delay between the polls of a waiter that has no watch.
 const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));

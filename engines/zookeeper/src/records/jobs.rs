@@ -7,8 +7,8 @@ use leasehold_core::{Name, Query, Result};
 use zookeeper_client::{Client, Error as Cause};
 
 use crate::error::{self, Request};
-use crate::keys::JOB;
-use crate::setting::Change;
+use crate::records::Change;
+use crate::schema::keys::JOB;
 use crate::store::Inner;
 
 const OPERATION: &str = "job";

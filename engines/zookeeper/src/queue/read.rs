@@ -10,9 +10,9 @@ use leasehold_core::{ClaimId, ClaimRef, Meta, Name, Result, Token};
 use zookeeper_client::{Client, Error as Cause, MultiReadResult, Stat};
 
 use crate::error::{self, Request};
-use crate::node::{self, Node, Share};
-use crate::record::{self, Record};
-use crate::session::Session;
+use crate::queue::session::Session;
+use crate::schema::node::{self, Node, Share};
+use crate::schema::record::{self, Record};
 use crate::store::{Inner, lock};
 
 /// How many nodes are read in one request.

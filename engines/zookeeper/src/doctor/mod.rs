@@ -1,5 +1,8 @@
 //! `examine`: asks each server of the URL for its state, and checks the user's rights.
 
+pub(crate) mod checks;
+mod lock_space;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
@@ -10,12 +13,12 @@ use leasehold_core::kit::failover::resolve;
 use leasehold_core::{Error, Result};
 use zookeeper_client::{Client, CreateMode, Error as Cause};
 
-use crate::checks::{self, Report};
 use crate::config::Address;
+use crate::connection::leader::{self, Status};
+use crate::connection::{connector, spawner};
+use crate::doctor::checks::Report;
 use crate::error::{self, Request};
-use crate::leader::{self, Status};
 use crate::store::Inner;
-use crate::{connect, lock_space, spawner};
 
 const OPERATION: &str = "examine";
 
@@ -26,7 +29,7 @@ impl Inner {
         let in_session = async {
             let rights = self.check_rights(client).await?;
             Ok::<_, Error>((
-                connect::read_voters(client).await,
+                connector::read_voters(client).await,
                 [rights, lock_space::check(client, &self.keys).await],
             ))
         };

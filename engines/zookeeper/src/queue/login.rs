@@ -8,7 +8,7 @@ use leasehold_core::credentials::logins::Verdict;
 use leasehold_core::{ErrorKind, Result};
 use zookeeper_client::Connector;
 
-use crate::connect::SessionConnector;
+use crate::connection::connector::SessionConnector;
 use crate::store::{Inner, lock};
 
 const SCHEME: &str = "digest";

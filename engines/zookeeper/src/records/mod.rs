@@ -4,6 +4,8 @@
 //! These nodes are never deleted: a recreated node restarts its version numbers, so a delayed write could pass its
 //! version check. Empty data stands for no value.
 
+mod jobs;
+
 use std::pin::pin;
 
 use futures_util::future::join;

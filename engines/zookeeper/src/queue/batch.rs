@@ -160,7 +160,7 @@ async fn create_in_transaction(
 /// Creates a lock's node and a contender under it in one round trip. If another client has just created the lock's
 /// node, the contender joins that queue.
 ///
-/// The creates must be separate transactions, because [`Locks::is_first`](crate::locks::Locks::is_first) counts
+/// The creates must be separate transactions, because [`Locks::is_first`](crate::queue::lock_cache::Locks::is_first) counts
 /// transactions to detect a recreated node. Published versions of leasehold rely on that count too.
 pub(crate) async fn create_with_parent(
     client: &Client,
