@@ -2,9 +2,11 @@
 
 use std::path::PathBuf;
 
+use leasehold_core::Result;
 use leasehold_core::examine::exclusion_at_risk;
 use leasehold_core::url::EngineUrl;
-use leasehold_core::{Error, ErrorKind, Result};
+
+use crate::error::refuse;
 
 /// URL options of other SQLite drivers, which are ignored because the engine configures its own connection. Each is
 /// also ignored with a leading `_`, as Go's drivers write it.
@@ -56,10 +58,6 @@ pub(crate) enum Create {
     FileAndDirectory,
 }
 
-pub(crate) fn refuse(message: impl Into<String>) -> Error {
-    Error::new(ErrorKind::InvalidInput, "engine URL", message)
-}
-
 impl Config {
     /// The settings for a database at `path`, which is created if it is missing.
     pub fn new(path: impl Into<PathBuf>) -> Self {
@@ -97,7 +95,7 @@ impl Config {
     /// With `mode=rw` the file must exist. The connection settings of other drivers are ignored.
     ///
     /// # Errors
-    /// [`ErrorKind::InvalidInput`] for an in-memory or read-only database, a host, or an unknown option.
+    /// [`ErrorKind::InvalidInput`](leasehold_core::ErrorKind::InvalidInput) for an in-memory or read-only database, a host, or an unknown option.
     pub fn from_url(mut url: EngineUrl) -> Result<Self> {
         let mode = url.take("mode");
         let path = path_of(url.rest())?;
@@ -139,7 +137,7 @@ impl Config {
     /// `$XDG_STATE_HOME/leasehold/locks.db`, by default in `~/.local/state`. On Windows, it is in `%LOCALAPPDATA%`.
     ///
     /// # Errors
-    /// [`ErrorKind::InvalidInput`] if neither `XDG_STATE_HOME` nor `HOME` is set to an absolute path.
+    /// [`ErrorKind::InvalidInput`](leasehold_core::ErrorKind::InvalidInput) if neither `XDG_STATE_HOME` nor `HOME` is set to an absolute path.
     pub fn default_path() -> Result<PathBuf> {
         crate::system::default_file()
     }
@@ -168,6 +166,8 @@ fn path_of(rest: &str) -> Result<&str> {
 #[cfg(test)]
 mod tests {
     use std::path::Path;
+
+    use leasehold_core::ErrorKind;
 
     use super::*;
     use crate::system::default_path;

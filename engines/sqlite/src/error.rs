@@ -8,8 +8,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use leasehold_core::{Error, ErrorKind};
 use rusqlite::ErrorCode;
 
-use crate::connection::paths::Paths;
-
 const DISK_FULL: &str =
     "the disk of the database is full or has no free inodes; free some space, or name a file on another disk";
 const QUOTA_EXCEEDED: &str = "the disk of the database is full for this user, whose quota is exceeded; free some space, or raise the quota";
@@ -41,6 +39,10 @@ fn probe(database: &Path) -> io::Result<()> {
     let mut file = File::create_new(&path)?;
     fs::remove_file(&path)?;
     file.write_all(&vec![0; PROBE_BYTES])
+}
+
+pub(crate) fn refuse(message: impl Into<String>) -> Error {
+    Error::new(ErrorKind::InvalidInput, "engine URL", message)
 }
 
 pub(crate) fn closed(path: &Path) -> Error {
@@ -138,20 +140,6 @@ pub(crate) fn direct_file(path: &Path) -> Error {
          that ends; name a new file for the service, and have those clients lock through the service with `leasehold://localhost`",
     )
     .with("file", path.display())
-}
-
-pub(crate) fn lost(operation: &'static str, paths: &Paths) -> Error {
-    Error::new(
-        ErrorKind::Unavailable,
-        operation,
-        format!(
-            "the lock service's database or its log was deleted or replaced, so remote holders may have locks that it does not \
-             know; stop the service, wait until the longest TTL and at-least hold have passed, delete the directory `{}`, and \
-             start it again",
-            paths.peers.display()
-        ),
-    )
-    .with("database", paths.path.display())
 }
 
 pub(crate) fn damaged(operation: &'static str, path: &Path) -> Error {

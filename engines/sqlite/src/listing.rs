@@ -4,7 +4,8 @@ use leasehold_core::engine::{Page, Query, QueueView};
 use leasehold_core::{Name, Result};
 
 use crate::connection::boot;
-use crate::connection::store::{Context, Store};
+use crate::connection::context::Context;
+use crate::connection::store::Store;
 use crate::error;
 use crate::queue::stored::StoredQueue;
 use crate::schema::Wire;

@@ -8,22 +8,17 @@ use std::time::Duration;
 use leasehold_core::{Error, ErrorKind, Moment, Result};
 
 use crate::config::Config;
+use crate::connection::clock::{OTHER_OFFSET, clock_id};
+use crate::connection::context::Context;
 use crate::connection::peers;
-use crate::connection::store::Context;
 use crate::error;
 use crate::schema::{Head, Wire};
 use crate::system::{self, kernel_id};
-
-const CLOCK_OFFSETS: &str = "/proc/self/timens_offsets";
 
 /// How many earlier boot ids a database remembers.
 const BOOTS_MAX: usize = 64;
 /// The allowance for clock skew between CPUs, so that skew is not mistaken for a restart.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
-
-/// The error message for a client whose boot-time clock has a different offset from that of a running client.
-pub(crate) const OTHER_OFFSET: &str = "a running process in another time namespace uses the database, so their clocks \
-                                       differ; run both in one time namespace, or use `leasehold serve` or a server engine";
 
 /// The boot id to store. Only service mode appends the time namespace's offset, because direct clients before 0.5 would
 /// mistake the changed id for a restart.
@@ -34,20 +29,6 @@ pub(crate) fn id(config: &Config) -> Result<String> {
     }
     let id = config.boot_id.clone().map_or_else(kernel_id, Ok)?;
     Ok(if config.service { clock_id(&id) } else { id })
-}
-
-/// Identifies this process's boot-time clock: `boot`, followed by `/` and its time namespace's offset if it has one.
-pub(crate) fn clock_id(boot: &str) -> String {
-    // A kernel without time namespaces has no such file.
-    with_offset(boot.into(), &std::fs::read_to_string(CLOCK_OFFSETS).unwrap_or_default())
-}
-
-fn with_offset(id: String, offsets: &str) -> String {
-    let boottime = offsets.lines().find_map(|line| line.strip_prefix("boottime")).unwrap_or_default();
-    match boottime.split_whitespace().collect::<Vec<_>>()[..] {
-        [seconds, nanos] if (seconds, nanos) != ("0", "0") => format!("{id}/{seconds}/{nanos}"),
-        _ => id,
-    }
 }
 
 /// Fails if a running process with another boot id has the database open. That proves that the machine has not
@@ -147,14 +128,6 @@ mod tests {
     #[test]
     fn the_boot_id_is_a_uuid() {
         assert_eq!(super::kernel_id().unwrap().len(), 36);
-    }
-
-    #[test]
-    fn a_time_namespace_with_an_offset_is_another_clock() {
-        let id = |offsets| super::with_offset("id".into(), offsets);
-        assert_eq!(id(""), "id");
-        assert_eq!(id("monotonic           9         0\nboottime            0         0\n"), "id");
-        assert_eq!(id("monotonic           0         0\nboottime          -70         5\n"), "id/-70/5");
     }
 
     #[tokio::test]

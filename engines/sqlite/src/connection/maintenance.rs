@@ -4,9 +4,11 @@
 use leasehold_core::Result;
 use rusqlite::Result as SqliteResult;
 
+use crate::connection::context::Context;
 use crate::connection::paths::Identity;
-use crate::connection::store::{self, Context, Store};
+use crate::connection::store::Store;
 use crate::schema::Wire;
+use crate::system::files::LOG;
 
 /// Maintenance runs after this many commits of one engine.
 pub(crate) const EVERY_COMMITS: u32 = 2000;
@@ -23,7 +25,7 @@ const LOG_PAGES_MAX: i64 = 24 * 1024;
 const LOG_BYTES_AT_OPEN: u64 = 8 << 20;
 
 pub(crate) fn at_open(context: &Context, identity: Identity) -> Result<()> {
-    let log = std::fs::metadata(context.paths.companion(store::LOG));
+    let log = std::fs::metadata(context.paths.companion(LOG));
     if log.is_ok_and(|log| log.len() > LOG_BYTES_AT_OPEN) { run(context, identity, false) } else { Ok(()) }
 }
 

@@ -1,4 +1,6 @@
 pub(crate) mod boot;
+mod clock;
+pub(crate) mod context;
 pub(crate) mod maintenance;
 pub(crate) mod paths;
 pub(crate) mod peers;

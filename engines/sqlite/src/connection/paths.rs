@@ -8,10 +8,11 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use leasehold_core::system::{mode, permissions};
+use leasehold_core::system::mode;
 use leasehold_core::{Error, ErrorKind, Result};
 
 use crate::config::{Config, Create};
+use crate::system::files::{FILE_BITS, peers_of, set_mode};
 use crate::{error, system};
 
 #[derive(Debug)]
@@ -21,14 +22,7 @@ pub(crate) struct Paths {
     /// The `-peers` directory, which has the turnstile, the liveness files and the sockets.
     pub peers: PathBuf,
     /// The permission bits of the database's directory.
-    mode: Option<u32>,
-}
-
-/// The path of a database's `-peers` directory.
-pub(crate) fn peers_of(database: &Path) -> PathBuf {
-    let mut peers = database.as_os_str().to_owned();
-    peers.push("-peers");
-    peers.into()
+    pub mode: Option<u32>,
 }
 
 /// A file's device and inode numbers, which reveal that it was replaced. On Windows they are always zero.
@@ -88,7 +82,7 @@ impl Paths {
     /// Creates the `-peers` directory if it is missing.
     pub(crate) fn create_peers_directory(&self) -> io::Result<()> {
         match system::private_directory().create(&self.peers) {
-            Ok(()) => self.copy_mode(&self.peers, 0o7777),
+            Ok(()) => set_mode(&self.peers, self.mode, 0o7777),
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Ok(()),
             Err(e) => Err(e),
         }
@@ -96,13 +90,7 @@ impl Paths {
 
     /// Gives a file the read and write permissions of the database's directory.
     pub(crate) fn share(&self, path: &Path) -> io::Result<()> {
-        self.copy_mode(path, 0o666)
-    }
-
-    fn copy_mode(&self, path: &Path, mask: u32) -> io::Result<()> {
-        self.mode
-            .and_then(|mode| permissions(mode & mask))
-            .map_or(Ok(()), |bits| fs::set_permissions(path, bits))
+        set_mode(path, self.mode, FILE_BITS)
     }
 
     /// Opens or creates a file in the `-peers` directory.

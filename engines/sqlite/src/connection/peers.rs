@@ -5,7 +5,6 @@
 //! process keeps its file lock, so it is never mistaken for dead. A missing or unreadable file proves nothing, so that
 //! peer's claims are left to expire.
 
-use std::ffi::OsStr;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -15,34 +14,14 @@ use hashbrown::HashMap;
 use leasehold_core::engine::Lifeline;
 use leasehold_core::{Env, Moment};
 
-use crate::connection::boot::{OTHER_OFFSET, clock_id};
+use crate::connection::clock::{OTHER_OFFSET, clock_id};
 use crate::connection::paths::Paths;
+use crate::system::files::{ALIVE, SOCKET, file_name, owner};
 
 /// How long a peer is cached as alive. A stale entry only delays the detection of a crash.
 const ALIVE_FOR: Duration = Duration::from_millis(200);
 /// The cache is cleared when it has this many peers.
 const CACHED_PEERS_MAX: usize = 4096;
-
-const ALIVE: &str = "alive";
-const SOCKET: &str = "sock";
-
-fn file_name(peer: i64, kind: &str) -> String {
-    format!("{peer:016x}.{kind}")
-}
-
-/// The file name of the socket on which a peer receives notifications.
-pub(crate) fn socket_name(peer: i64) -> String {
-    file_name(peer, SOCKET)
-}
-
-/// The inverse of [`socket_name`].
-pub(crate) fn socket_owner(name: &OsStr) -> Option<i64> {
-    owner(name, SOCKET)
-}
-
-fn owner(name: &OsStr, kind: &str) -> Option<i64> {
-    i64::from_str_radix(name.to_str()?.strip_suffix(kind)?.strip_suffix('.')?, 16).ok()
-}
 
 /// A random, non-negative peer id.
 #[expect(clippy::cast_possible_truncation, reason = "63 random bits are enough")]

@@ -8,10 +8,10 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use leasehold_core::Result;
+use leasehold_core::{Error, ErrorKind, Result};
 
+use crate::connection::context::Context;
 use crate::connection::paths::Paths;
-use crate::connection::store::Context;
 use crate::error;
 
 const MARKER: &str = "service";
@@ -57,9 +57,23 @@ pub(crate) fn check_not_lost(context: &Context) -> Result<()> {
     let marker = paths.peers.join(MARKER);
     let Some(recorded) = size(&marker)? else { return Ok(()) };
     if size(&paths.path)?.unwrap_or(0) == 0 || context.service && recorded > 0 {
-        return Err(error::lost("open", paths));
+        return Err(lost("open", paths));
     }
     Ok(())
+}
+
+pub(crate) fn lost(operation: &'static str, paths: &Paths) -> Error {
+    Error::new(
+        ErrorKind::Unavailable,
+        operation,
+        format!(
+            "the lock service's database or its log was deleted or replaced, so remote holders may have locks that it does not \
+             know; stop the service, wait until the longest TTL and at-least hold have passed, delete the directory `{}`, and \
+             start it again",
+            paths.peers.display()
+        ),
+    )
+    .with("database", paths.path.display())
 }
 
 #[cfg(test)]

@@ -10,12 +10,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::{Env, Error, ErrorKind, Result, TOKEN_END};
+use leasehold_core::{Error, ErrorKind, Result};
 
+use crate::connection::context::Context;
 use crate::connection::paths::{Identity, Paths, identity};
 use crate::connection::{boot, service};
-use crate::schema::{Begun, FileKind, Head, VERSION, Wire};
+use crate::schema::{FileKind, Head, VERSION, Wire};
 use crate::system::LockFile;
+use crate::system::files::{INDEX, LOG};
 use crate::{error, system};
 
 /// How many tokens one fsync reserves.
@@ -30,9 +32,6 @@ const SPINS_PER_TRY: usize = 64;
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(5);
 
 const TURNSTILE: &str = "turnstile";
-/// The file name suffix of the write-ahead log.
-pub(crate) const LOG: &str = "-wal";
-pub(crate) const INDEX: &str = "-shm";
 
 /// A connection to the database, with the identities of the files that it opened.
 #[derive(Debug)]
@@ -54,29 +53,6 @@ pub(crate) enum Entry {
     Busy,
     /// The file has been deleted or replaced.
     Replaced,
-}
-
-/// The configuration shared by all connections of an engine.
-#[derive(Debug)]
-pub(crate) struct Context {
-    pub paths: Arc<Paths>,
-    pub env: Env,
-    /// The [boot id](boot::id) of the clock that this engine reads.
-    pub boot: String,
-    /// Whether the file is in [service mode](crate::Config::for_service).
-    pub service: bool,
-}
-
-impl Context {
-    fn fail(&self, cause: rusqlite::Error) -> Error {
-        error::sqlite("open", &self.paths.path, cause)
-    }
-
-    /// The lower bound for tokens: the wall clock in microseconds, so that tokens rise even if the file is lost. It is
-    /// capped, so that a clock far in the future cannot exhaust the token range.
-    pub(crate) fn token_floor(&self) -> u64 {
-        self.env.clock.wall_micros().min(TOKEN_END / 2)
-    }
 }
 
 impl Store {
@@ -116,7 +92,7 @@ impl Store {
             }
             store.initialize(context)?;
             for path in [LOG, INDEX].map(|suffix| paths.companion(suffix)) {
-                if let Some(identity) = crate::connection::paths::identity(&path).map_err(io)? {
+                if let Some(identity) = super::paths::identity(&path).map_err(io)? {
                     store.companions.push((path, identity));
                 }
             }
@@ -163,7 +139,7 @@ impl Store {
     /// and keeps the ceiling well above both the counter and `wanted`.
     fn reserve(&self, context: &Context, wanted: u64, opening: bool) -> Result<()> {
         let fail = |e| context.fail(e);
-        wait_until(|| Ok(self.wire.begin().map_err(fail)? == Begun::Yes))?
+        wait_until(|| self.wire.begin().map_err(fail))?
             .ok_or_else(|| error::busy("open", &self.paths.path))?;
         if opening {
             boot::check_offset(context)?;
@@ -267,8 +243,7 @@ impl Store {
     }
 
     fn begin(&self) -> Result<bool> {
-        let begun = self.wire.begin().map_err(|e| error::sqlite("request", &self.paths.path, e))?;
-        Ok(begun == Begun::Yes)
+        self.wire.begin().map_err(|e| error::sqlite("request", &self.paths.path, e))
     }
 
     fn lock_turnstile(&self) -> Result<()> {

@@ -9,9 +9,11 @@ use leasehold_core::Result;
 use leasehold_core::examine::{Finding, Severity};
 
 use crate::config::{Config, Create};
+use crate::connection::context::Context;
 use crate::connection::paths::Paths;
-use crate::connection::store::{Context, LOG, Store, WAIT_MAX};
+use crate::connection::store::{Store, WAIT_MAX};
 use crate::schema::Cell;
+use crate::system::files::LOG;
 use crate::{error, system};
 
 /// A larger write-ahead log gets a warning. Checkpoints normally keep the log below a quarter of this size.

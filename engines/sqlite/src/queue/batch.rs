@@ -12,8 +12,9 @@ use leasehold_core::{Batch, Claim, Error, Mint, Moment, Name, Outcome, Result, S
 use std::time::Duration;
 
 use crate::connection::boot;
+use crate::connection::context::Context;
 use crate::connection::peers::LivenessCache;
-use crate::connection::store::{Context, Store, TOKEN_RESERVATION};
+use crate::connection::store::{Store, TOKEN_RESERVATION};
 use crate::error;
 use crate::queue::stored::{Notification, StoredQueue};
 

@@ -10,10 +10,11 @@ use leasehold_core::kit::thread::{self, Worker};
 use leasehold_core::{Env, Error, Result};
 
 use crate::config::Config;
+use crate::connection::context::Context;
 use crate::connection::paths::{Identity, Paths};
 use crate::connection::peers::{self, Dead, LocalPeer};
-use crate::connection::service::Marker;
-use crate::connection::store::{Context, Entry, Store};
+use crate::connection::service::{self, Marker};
+use crate::connection::store::{Entry, Store};
 use crate::connection::{boot, maintenance};
 use crate::error;
 use crate::queue::batch::{Answer, BatchError, Database, Done, Op};
@@ -162,7 +163,7 @@ impl Inner {
         let database = database.as_mut().ok_or_else(|| self.closed())?;
         for _ in 0..TRIES_MAX {
             if self.is_lost() {
-                return Err(error::lost("request", &self.context.paths));
+                return Err(service::lost("request", &self.context.paths));
             }
             match database.store.enter()? {
                 Entry::In => match work(database) {

@@ -12,8 +12,8 @@ use leasehold_core::{ClaimId, Hint, Token};
 use tokio::task::AbortHandle;
 
 use crate::connection::paths::Paths;
-use crate::connection::peers;
 use crate::queue::stored::Notification;
+use crate::system::files::{socket_name, socket_owner};
 use crate::system::{self, Receiver, Sender};
 
 /// The size of one notification in a datagram: a claim id of 16 bytes, and a token of 8.
@@ -37,7 +37,7 @@ pub(crate) struct Notifier {
 impl Notifier {
     /// Binds this peer's socket, and starts a task that delivers its notifications to `inbox`.
     pub(crate) fn open(paths: &Paths, me: i64, inbox: Inbox) -> io::Result<Self> {
-        let (socket, receiver, folder) = system::bind(paths, &peers::socket_name(me))?;
+        let (socket, receiver, folder) = system::bind(&paths.peers, &socket_name(me), paths.mode)?;
         let reader = tokio::spawn(read(receiver, inbox)).abort_handle();
         Ok(Self { me, socket, folder, reader })
     }
@@ -45,12 +45,12 @@ impl Notifier {
     /// The other peers that have a socket.
     pub(crate) fn others(&self) -> impl Iterator<Item = i64> {
         let files = fs::read_dir(&self.folder).into_iter().flatten().flatten();
-        files.filter_map(|file| peers::socket_owner(&file.file_name())).filter(|&peer| peer != self.me)
+        files.filter_map(|file| socket_owner(&file.file_name())).filter(|&peer| peer != self.me)
     }
 
     /// Removes the sockets that killed processes have left. No peer may be binding its socket meanwhile.
     pub(crate) fn remove_stale(&self) {
-        for address in self.others().map(|peer| self.folder.join(peers::socket_name(peer))) {
+        for address in self.others().map(|peer| self.folder.join(socket_name(peer))) {
             if self.socket.send_to(&[], &address).is_err_and(|e| e.kind() == io::ErrorKind::ConnectionRefused)
             {
                 let _ = fs::remove_file(address);
@@ -60,7 +60,7 @@ impl Notifier {
 
     /// Sends notifications to a peer, without blocking.
     pub(crate) fn tell(&self, peer: i64, news: &[Notification]) {
-        let address = self.folder.join(peers::socket_name(peer));
+        let address = self.folder.join(socket_name(peer));
         for news in news.chunks(ITEMS_MAX) {
             let mut datagram = Vec::with_capacity(news.len() * ITEM_BYTES);
             for item in news {
@@ -75,7 +75,7 @@ impl Notifier {
     /// Stops reading, and removes the socket's file.
     pub(crate) fn close(&self) {
         self.reader.abort();
-        let _ = fs::remove_file(self.folder.join(peers::socket_name(self.me)));
+        let _ = fs::remove_file(self.folder.join(socket_name(self.me)));
     }
 }
 

@@ -7,7 +7,8 @@ use leasehold_core::kit::Work;
 use leasehold_core::kit::thread::{self, Worker};
 use tokio::sync::Semaphore;
 
-use crate::connection::store::{Context, Store};
+use crate::connection::context::Context;
+use crate::connection::store::Store;
 use crate::queue::instance::Inner;
 
 /// A connection has up to six file descriptors, and a process often may have only 1,024.

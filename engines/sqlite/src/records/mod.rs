@@ -6,7 +6,8 @@ mod jobs;
 use leasehold_core::engine::Swap;
 use leasehold_core::{Outcome, Result};
 
-use crate::connection::store::{Context, Entry, Store, WAIT_MAX};
+use crate::connection::context::Context;
+use crate::connection::store::{Entry, Store, WAIT_MAX};
 use crate::error;
 use crate::schema::Cell;
 

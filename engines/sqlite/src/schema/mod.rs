@@ -86,14 +86,6 @@ pub(crate) enum FileKind {
     Later(i64),
 }
 
-/// Whether a write transaction could begin.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Begun {
-    Yes,
-    /// Another connection holds the write lock.
-    Busy,
-}
-
 impl Wire {
     /// Classifies a file through a read-only connection, so that a foreign file stays unchanged.
     pub(crate) fn inspect_file(path: &std::path::Path) -> Result<FileKind> {
@@ -177,12 +169,12 @@ impl Wire {
         self.db.prepare_cached(sql)?.execute([]).map(|_| ())
     }
 
-    /// Tries to begin a write transaction. `IMMEDIATE` takes the write lock before the first read, so nothing that the
+    /// Tries to begin a write transaction, and returns false if another connection holds the write lock. `IMMEDIATE` takes the write lock before the first read, so nothing that the
     /// transaction reads can change before it commits.
-    pub(crate) fn begin(&self) -> Result<Begun> {
+    pub(crate) fn begin(&self) -> Result<bool> {
         match self.run("BEGIN IMMEDIATE") {
-            Ok(()) => Ok(Begun::Yes),
-            Err(e) if e.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) => Ok(Begun::Busy),
+            Ok(()) => Ok(true),
+            Err(e) if e.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) => Ok(false),
             Err(e) => Err(e),
         }
     }

@@ -76,7 +76,8 @@ mod tests {
         let path = directory.path().join("locks.db");
         let _engine = Sqlite::open(Config::new(&path), Env::system()).await.unwrap();
         assert!(is_open(&path));
-        let (sender, receiver, sockets) = bind(&Paths::prepare(&Config::new(&path)).unwrap(), "s").unwrap();
+        let paths = Paths::prepare(&Config::new(&path)).unwrap();
+        let (sender, receiver, sockets) = bind(&paths.peers, "s", paths.mode).unwrap();
         sender.send_to(b"grant", &sockets.join("s")).unwrap();
         assert_eq!(receiver.recv(&mut [0; 8]).await.unwrap(), 5);
     }

@@ -2,6 +2,7 @@
 
 #[cfg(unix)]
 mod address;
+pub(crate) mod files;
 #[cfg(unix)]
 mod filesystem;
 #[cfg(target_os = "linux")]

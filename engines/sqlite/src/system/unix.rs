@@ -14,10 +14,9 @@ use leasehold_core::{Error, ErrorKind, Result};
 pub(crate) use tokio::net::UnixDatagram as Receiver;
 
 use super::address::{short_path, with_address};
+use super::files::{FILE_BITS, peers_of, set_mode, socket_owner};
 pub(crate) use super::filesystem::{check as check_directory, check_file, is_in_memory};
-use crate::config::refuse;
-use crate::connection::paths::{self, Paths};
-use crate::connection::peers;
+use crate::error::refuse;
 
 /// Whether [`kernel_id`] changes at each restart.
 pub(crate) const HAS_BOOT_ID: bool = true;
@@ -117,11 +116,11 @@ impl Sender {
 
 /// Binds the socket `name` in the database's `-peers` directory. Also returns a path to that directory, from which the
 /// caller builds the addresses of other peers' sockets.
-pub(crate) fn bind(paths: &Paths, name: &str) -> io::Result<(Sender, Receiver, PathBuf)> {
-    let open_folder = File::open(&paths.peers)?;
-    let folder = short_path(&open_folder, &paths.peers);
+pub(crate) fn bind(peers: &Path, name: &str, mode: Option<u32>) -> io::Result<(Sender, Receiver, PathBuf)> {
+    let open_folder = File::open(peers)?;
+    let folder = short_path(&open_folder, peers);
     let socket = with_address(&folder.join(name), |address| UnixDatagram::bind(address))?;
-    paths.share(&paths.peers.join(name))?;
+    set_mode(&peers.join(name), mode, FILE_BITS)?;
     socket.set_nonblocking(true)?;
     let receiver = Receiver::from_std(socket.try_clone()?)?;
     Ok((Sender { socket, _folder: open_folder }, receiver, folder))
@@ -130,10 +129,10 @@ pub(crate) fn bind(paths: &Paths, name: &str) -> io::Result<(Sender, Receiver, P
 /// Whether an engine has this database open. Every engine binds a socket, which accepts connections only while the
 /// engine's process is alive.
 pub(crate) fn is_open(database: &Path) -> bool {
-    let Ok(path) = fs::canonicalize(database).map(|path| paths::peers_of(&path)) else { return false };
+    let Ok(path) = fs::canonicalize(database).map(|path| peers_of(&path)) else { return false };
     let (Ok(directory), Ok(probe)) = (File::open(&path), UnixDatagram::unbound()) else { return false };
     let files = fs::read_dir(short_path(&directory, &path)).into_iter().flatten().flatten();
     files
-        .filter(|file| peers::socket_owner(&file.file_name()).is_some())
+        .filter(|file| socket_owner(&file.file_name()).is_some())
         .any(|file| with_address(&file.path(), |address| probe.connect(address)).is_ok())
 }

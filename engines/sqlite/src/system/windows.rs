@@ -20,9 +20,7 @@ use windows_sys::Win32::Storage::FileSystem::{
 };
 use windows_sys::Win32::System::WindowsProgramming::DRIVE_REMOTE;
 
-use crate::config::refuse;
-use crate::connection::paths::Paths;
-use crate::error;
+use crate::error::{self, refuse};
 
 pub(crate) const HAS_BOOT_ID: bool = false;
 /// A notified waiter must confirm its grant in the database, because any local process can send to a loopback port.
@@ -134,14 +132,14 @@ impl Sender {
 }
 
 /// The socket is a UDP port of the loopback interface, and the file `name` has its number.
-pub(crate) fn bind(paths: &Paths, name: &str) -> io::Result<(Sender, Receiver, PathBuf)> {
+pub(crate) fn bind(peers: &Path, name: &str, _: Option<u32>) -> io::Result<(Sender, Receiver, PathBuf)> {
     let open = || {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
         socket.set_nonblocking(true).map(|()| socket)
     };
     let receiver = Receiver::from_std(open()?)?;
-    fs::write(paths.peers.join(name), receiver.local_addr()?.port().to_string())?;
-    Ok((Sender(open()?), receiver, paths.peers.clone()))
+    fs::write(peers.join(name), receiver.local_addr()?.port().to_string())?;
+    Ok((Sender(open()?), receiver, peers.into()))
 }
 
 /// Whether an engine has the given database open. Always `false` on Windows, because this is only used to detect a

@@ -12,8 +12,8 @@ use std::ptr::null_mut;
 use nix::libc::{self, F_RDLCK, F_UNLCK, F_WRLCK};
 
 use super::LockFile;
-use crate::connection::store::INDEX;
 use crate::system::file_id;
+use crate::system::files::INDEX;
 
 /// The offset of the bytes that writers, checkpoints and readers lock.
 const LOCKS: c_int = 120;
