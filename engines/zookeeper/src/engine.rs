@@ -9,7 +9,7 @@ use leasehold_core::kit::ordered::Ordered;
 use leasehold_core::{Env, Error, ErrorKind, Result};
 
 use crate::config::Config;
-use crate::connection::connector::{Ensemble, SessionConnector};
+use crate::connection::connector::{Ensemble, LONGEST, SHORTEST, SessionConnector};
 use crate::doctor::checks;
 use crate::store::Tree;
 
@@ -17,9 +17,6 @@ use crate::store::Tree;
 const BATCH_MAX: usize = 1024;
 /// The default `tickTime`.
 const TICK_USUAL: Duration = Duration::from_secs(2);
-/// The default bounds of a session timeout, in ticks.
-pub(crate) const SHORTEST: u32 = 2;
-pub(crate) const LONGEST: u32 = 20;
 
 /// The ZooKeeper engine. Clones share the sessions.
 pub type ZooKeeper = Ordered<Tree>;

@@ -7,7 +7,6 @@ use leasehold_core::{Error, ErrorKind, Outcome};
 use zookeeper_client::{Error as Cause, SessionState};
 
 use crate::config::{Config, Tls};
-use crate::queue::path_budget::BYTES_MAX;
 
 /// The error code `EPHEMERALONLOCALSESSION`, which the library does not know.
 const EPHEMERAL_ON_LOCAL_SESSION: i32 = -120;
@@ -130,15 +129,6 @@ pub(crate) fn session_over(state: Option<SessionState>) -> Error {
         Some(_) => with_cause(error, Cause::ClientClosed),
         None => error,
     }
-}
-
-/// One more node would exceed the session's [budget](crate::queue::path_budget). Nothing has been sent.
-pub(crate) fn session_full() -> Error {
-    let message = format!(
-        "this client holds or waits for too many locks: their paths would exceed {BYTES_MAX} bytes, and ZooKeeper could \
-         not end the session (`jute.maxbuffer`); release some, shorten the names or the chroot, or use several clients"
-    );
-    Error::new(ErrorKind::Refused, "lock", message)
 }
 
 /// The error for a `missing` node that cannot be created because of its parent's ACL.

@@ -5,6 +5,7 @@ mod connection;
 mod doctor;
 mod engine;
 mod error;
+mod listing;
 mod queue;
 mod records;
 mod schema;

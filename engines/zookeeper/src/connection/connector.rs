@@ -14,8 +14,11 @@ use zookeeper_client::{Client, Connector};
 
 use crate::config::Config;
 use crate::connection::{addresses, leader, spawner};
-use crate::engine::{LONGEST, SHORTEST};
 use crate::error;
+
+/// The default bounds of a session timeout, in ticks.
+pub(crate) const SHORTEST: u32 = 2;
+pub(crate) const LONGEST: u32 = 20;
 
 /// A session timeout above any server's limit. A session that requests it gets the server's maximum.
 const TOO_LONG: Duration = Duration::from_millis(i32::MAX as u64);
@@ -42,9 +45,9 @@ pub(crate) struct SessionConnector {
     pub(crate) config: Config,
     connector: Connector,
     /// The login of the first session.
-    pub(crate) first_login: OnceLock<Login>,
+    first_login: OnceLock<Login>,
     #[cfg(feature = "tls")]
-    encryption: Option<std::sync::Arc<crate::connection::tls::Encryption>>,
+    encryption: Option<std::sync::Arc<super::tls::Encryption>>,
     pub(crate) env: Env,
 }
 
@@ -60,7 +63,7 @@ impl SessionConnector {
 
     #[cfg(feature = "tls")]
     fn with_tls(mut connector: Connector, config: Config, env: Env) -> Result<Self> {
-        let encryption = crate::connection::tls::Encryption::start(&config, &env)?;
+        let encryption = super::tls::Encryption::start(&config, &env)?;
         if let Some(encryption) = &encryption {
             connector = encryption.apply(connector);
         }
@@ -105,6 +108,18 @@ impl SessionConnector {
         let attempts = [false, true].into_iter().take(all.len().max(1));
         let connected = first_ready(env, until, attempts, attempt).await;
         connected.unwrap_or_else(|| Err(error::connect(config, None)))
+    }
+
+    /// Adds both the current login and this client's first login to a new session. With `acl=creator`, nodes created
+    /// before the login changed allow only the first.
+    async fn with_logins(&self, connector: Connector) -> Result<Connector> {
+        let current = self.config.logins.for_connection(&self.env).await?;
+        let first = self.first_login.get_or_init(|| Login::clone(&current));
+        let digests = [Some(first), Some(&*current).filter(|current| *current != first)]
+            .into_iter()
+            .flatten()
+            .filter_map(digest);
+        Ok(digests.fold(connector, |connector, digest| connector.with_auth(SCHEME, digest.as_bytes())))
     }
 
     /// Replaces the error by its cause, if that is a failed TLS handshake or a missing leader.
@@ -190,6 +205,12 @@ impl SessionConnector {
         let connector = self.connector.clone().with_session_timeout(asked);
         Ok(self.connect(connector).await?.session_timeout())
     }
+}
+
+pub(crate) const SCHEME: &str = "digest";
+
+pub(crate) fn digest(login: &Login) -> Option<String> {
+    Some(format!("{}:{}", login.user.as_deref().unwrap_or_default(), login.password.as_ref()?))
 }
 
 /// How long a connection may be silent before the client library reconnects, for a session with this `timeout`.

@@ -18,7 +18,7 @@ use crate::connection::leader::{self, Status};
 use crate::connection::{connector, spawner};
 use crate::doctor::checks::Report;
 use crate::error::{self, Request};
-use crate::store::Inner;
+use crate::queue::state::Inner;
 
 const OPERATION: &str = "examine";
 

@@ -12,10 +12,11 @@ use zookeeper_client::{Client, CreateMode, Error as Cause};
 
 use crate::error::{self, Request};
 use crate::queue::batch::{Create, Created, create_with_parent};
+use crate::queue::path_budget::session_full;
 use crate::queue::session::{Contender, Session};
+use crate::queue::state::{Inner, lock};
 use crate::schema::node::{self, Node};
 use crate::schema::record::Record;
-use crate::store::{Inner, lock};
 
 /// The most attempts to create a contender. Retries are needed because the server may delete the lock's node whenever
 /// it has no children.
@@ -223,7 +224,7 @@ impl Inner {
 
 /// Reserves room in the session for the node of a claim.
 fn reserve(session: &Session, claim: &Claim, prefix: &str) -> Result<()> {
-    session.budget(|budget| budget.reserve(claim.id, prefix)).then_some(()).ok_or_else(error::session_full)
+    session.budget(|budget| budget.reserve(claim.id, prefix)).then_some(()).ok_or_else(session_full)
 }
 
 /// The highest missing ancestor of a missing node, or else that node.

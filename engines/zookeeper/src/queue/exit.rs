@@ -16,10 +16,10 @@ use crate::error::{self, Request};
 use crate::queue::batch::{Delete, delete_behind};
 use crate::queue::path_budget::Budget;
 use crate::queue::session::Session;
-use crate::queue::wait::Reservation;
+use crate::queue::state::{Inner, lock};
+use crate::queue::watch_budget::Reservation;
 use crate::schema::node;
 use crate::schema::record::{self, Record};
-use crate::store::{Inner, lock};
 
 /// The most concurrent reads when `owned` checks a session's nodes for revocation.
 const REQUESTS_AT_A_TIME: usize = 64;

@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use leasehold_core::kit::Work;
 use leasehold_core::{Name, Token};
 
-use crate::queue::wait::{LOCK_BYTES_MAX, Reservation, WatchBudget};
+use crate::queue::watch_budget::{LOCK_BYTES_MAX, Reservation, WatchBudget};
 
 /// The cache. Each entry has a watch on the lock's node, so the watch budget bounds its size.
 pub(crate) struct Locks {

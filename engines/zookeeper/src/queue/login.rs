@@ -6,30 +6,9 @@
 use leasehold_core::credentials::Login;
 use leasehold_core::credentials::logins::Verdict;
 use leasehold_core::{ErrorKind, Result};
-use zookeeper_client::Connector;
 
-use crate::connection::connector::SessionConnector;
-use crate::store::{Inner, lock};
-
-const SCHEME: &str = "digest";
-
-fn digest(login: &Login) -> Option<String> {
-    Some(format!("{}:{}", login.user.as_deref().unwrap_or_default(), login.password.as_ref()?))
-}
-
-impl SessionConnector {
-    /// Adds both the current login and this client's first login to a new session. With `acl=creator`, nodes created
-    /// before the login changed allow only the first.
-    pub(crate) async fn with_logins(&self, connector: Connector) -> Result<Connector> {
-        let current = self.config.logins.for_connection(&self.env).await?;
-        let first = self.first_login.get_or_init(|| Login::clone(&current));
-        let digests = [Some(first), Some(&*current).filter(|current| *current != first)]
-            .into_iter()
-            .flatten()
-            .filter_map(digest);
-        Ok(digests.fold(connector, |connector, digest| connector.with_auth(SCHEME, digest.as_bytes())))
-    }
-}
+use crate::connection::connector::{SCHEME, digest};
+use crate::queue::state::{Inner, lock};
 
 impl Inner {
     /// Runs a request. If an ACL denies it, adds the current login to the open sessions and repeats it.

@@ -1,9 +1,11 @@
 mod batch;
 mod enter;
 mod exit;
-pub(crate) mod lock_cache;
+mod lock_cache;
 mod login;
-pub(crate) mod path_budget;
+mod path_budget;
 mod read;
 pub(crate) mod session;
+pub(crate) mod state;
 mod wait;
+mod watch_budget;

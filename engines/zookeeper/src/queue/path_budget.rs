@@ -5,11 +5,11 @@
 
 use std::collections::{HashMap, HashSet};
 
-use leasehold_core::ClaimId;
+use leasehold_core::{ClaimId, Error, ErrorKind};
 
 /// The most bytes that the paths of one session's nodes may take. This is below the largest transaction that a server
 /// can read: `jute.maxbuffer` plus `jute.maxbuffer.extrasize`, by default 2,097,150 bytes.
-pub(crate) const BYTES_MAX: usize = 2_000_000;
+const BYTES_MAX: usize = 2_000_000;
 /// What a path takes besides its prefix: the sequence number with its sign, and a length field.
 const BYTES_OVERHEAD: usize = 11 + 4;
 
@@ -59,6 +59,15 @@ impl Budget {
         self.nodes.retain(|id, reservation| reservation.sweeps >= sweep || listed.contains(id));
         self.bytes = self.nodes.values().map(|reservation| reservation.bytes).sum();
     }
+}
+
+/// One more node would exceed the session's [`Budget`]. Nothing has been sent.
+pub(crate) fn session_full() -> Error {
+    let message = format!(
+        "this client holds or waits for too many locks: their paths would exceed {BYTES_MAX} bytes, and ZooKeeper could \
+         not end the session (`jute.maxbuffer`); release some, shorten the names or the chroot, or use several clients"
+    );
+    Error::new(ErrorKind::Refused, "lock", message)
 }
 
 #[cfg(test)]

@@ -11,9 +11,8 @@ use zookeeper_client::{Client, Error as Cause, MultiReadResult, Stat};
 
 use crate::error::{self, Request};
 use crate::queue::session::Session;
+use crate::queue::state::{Inner, lock};
 use crate::schema::node::{self, Node, Share};
-use crate::schema::record::{self, Record};
-use crate::store::{Inner, lock};
 
 /// How many nodes are read in one request.
 const READ_TOGETHER: usize = 128;
@@ -22,19 +21,6 @@ const READ_TOGETHER: usize = 128;
 const CHROOT_BYTES_MAX: usize = 500_000;
 
 impl Inner {
-    /// The queue as the leader knows it, for inspection.
-    pub(crate) async fn queue_of_leader(&self, name: &Name) -> Result<Queue> {
-        let session = self.any_session().await?;
-        let queue = self.synced_queue(&session.client, name).await?;
-        if !queue.contenders.is_empty() {
-            return Ok(queue);
-        }
-        // A deposed leader may still answer `sync` from stale data. Before reporting the lock as free, confirm the
-        // quorum and read again.
-        self.confirm_quorum(&session.client, "look").await?;
-        self.queue(&session.client, name).await
-    }
-
     /// Reads the queue for a caller that will not wait. An empty result is not confirmed with a quorum, because the
     /// caller must still create its node to get the lock.
     pub(crate) async fn peek(&self, name: &Name) -> Result<Queue> {
@@ -42,19 +28,19 @@ impl Inner {
     }
 
     /// Reads a queue after a `sync`, because the connected server may lag behind the leader.
-    async fn synced_queue(&self, client: &Client, name: &Name) -> Result<Queue> {
+    pub(crate) async fn synced_queue(&self, client: &Client, name: &Name) -> Result<Queue> {
         let (caught_up, queue) = join(self.catch_up(client), self.queue(client, name)).await;
         caught_up.and(queue)
     }
 
     /// How many nodes fit into one read request.
-    fn read_together(&self) -> usize {
+    pub(crate) fn read_together(&self) -> usize {
         (CHROOT_BYTES_MAX / self.keys.top().len()).clamp(1, READ_TOGETHER)
     }
 
     /// Sends a `sync` at once. The session's later reads see everything that the leader had committed by
     /// then.
-    fn catch_up(&self, client: &Client) -> impl Future<Output = Result<()>> {
+    pub(crate) fn catch_up(&self, client: &Client) -> impl Future<Output = Result<()>> {
         let request = Request { operation: "look", path: self.keys.top() };
         client.sync(request.path).map_err(move |cause| error::request(request, cause))
     }
@@ -155,86 +141,6 @@ impl Inner {
         }
         Ok(out)
     }
-
-    pub(crate) async fn describe(&self, mut queue: Queue) -> Result<Queue> {
-        let session = self.any_session().await?;
-        let paths: Vec<_> = queue.contenders.iter().map(|contender| contender.key.to_string()).collect();
-        // Sync before reading the nodes, because `queue` may come from a server that is ahead of this session's server.
-        let (caught_up, read) =
-            join(self.catch_up(&session.client), self.read(&session.client, &paths)).await;
-        caught_up?;
-        let described = queue.contenders.drain(..).zip(read?).filter_map(|(mut contender, read)| {
-            let (data, stat) = match read {
-                Ok(read) => read,
-                Err(Cause::NoNode) => return None,
-                Err(_) => {
-                    contender.id = None;
-                    contender.meta = record::foreign(b"no permission to read its node");
-                    return Some(contender);
-                }
-            };
-            contender.token = u64::try_from(stat.czxid).ok().and_then(Token::new);
-            contender.since = u64::try_from(stat.ctime).ok().map(|millis| millis.saturating_mul(1000));
-            match Record::read(&data).filter(|_| contender.id.is_some()) {
-                Some(data) => {
-                    contender.ttl = Some(data.ttl());
-                    contender.revoked = data.revoked;
-                    contender.meta = data.meta();
-                }
-                // Another program's node. Clear the id, because Curator's node names also parse as claim ids.
-                None => {
-                    contender.id = None;
-                    contender.meta = record::foreign(&data);
-                }
-            }
-            if stat.ephemeral_owner == 0 {
-                let (owner, node) = (&contender.meta.owner, &contender.key);
-                contender.meta.owner =
-                    format!("{owner} (persistent node `{node}`: it stays until it is deleted)").into();
-            }
-            Some(contender)
-        });
-        let contenders = described.collect();
-        Ok(Queue { contenders, ..queue })
-    }
-
-    pub(crate) async fn names(&self, prefix: &str, after: Option<&Name>, limit: usize) -> Result<Vec<Name>> {
-        let (session, top) = (self.any_session().await?, self.keys.top());
-        let client = &session.client;
-        let failed = |cause| error::request(Request { operation: "look", path: top }, cause);
-        self.confirm_quorum(client, "look").await?;
-        let children = match client.list_children(top).await {
-            Ok(children) => children,
-            Err(Cause::NoNode) => return Ok(Vec::new()),
-            Err(cause) => return Err(failed(cause)),
-        };
-        let mut names: Vec<_> = children
-            .iter()
-            .filter_map(|child| self.keys.name(child))
-            .filter(|name| name.as_str().starts_with(prefix) && after.is_none_or(|after| name > after))
-            .collect();
-        names.sort_unstable();
-        let mut found = Vec::new();
-        for chunk in names.chunks(self.read_together()) {
-            let mut reader = client.new_multi_reader();
-            for name in chunk {
-                reader.add_get_children(&self.keys.path(name)).map_err(failed)?;
-            }
-            let listings = reader.commit().await.map_err(failed)?;
-            found.extend(
-                chunk
-                    .iter()
-                    .zip(listings)
-                    .filter(|(_, queue)| may_have_contenders(queue))
-                    .map(|(name, _)| name.clone()),
-            );
-            if found.len() >= limit {
-                break;
-            }
-        }
-        found.truncate(limit);
-        Ok(found)
-    }
 }
 
 /// A contender without the details that are in its node's data.
@@ -249,16 +155,5 @@ fn contender(key: Key, id: Option<ClaimId>, share: Share, token: Option<Token>) 
         since: None,
         revoked: false,
         meta: Meta::default(),
-    }
-}
-
-/// Whether a node may have contenders. One that cannot be read counts, so that reading its queue reports the error.
-fn may_have_contenders(read: &MultiReadResult) -> bool {
-    match read {
-        MultiReadResult::Children { children } => {
-            children.iter().any(|child| Node::parse(child.clone()).is_some())
-        }
-        MultiReadResult::Error { err: Cause::NoNode } => false,
-        _ => true,
     }
 }

@@ -13,7 +13,7 @@ use zookeeper_client::{Acls, Client, EventType, OneshotWatcher, SessionState};
 
 use crate::queue::batch::Writes;
 use crate::queue::path_budget::Budget;
-use crate::queue::wait::{BLOCKER_BYTES_MAX, OWN_BYTES_MAX, Reservation, WatchBudget};
+use crate::queue::watch_budget::{BLOCKER_BYTES_MAX, OWN_BYTES_MAX, Reservation, WatchBudget};
 use crate::schema::node::Share;
 
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub(crate) struct Session {
     /// The latest login that was added after a denied request.
     pub(crate) added_login: Mutex<Option<Login>>,
     /// How long the session can be relied on after a heartbeat: its timeout less the
-    /// [margin](crate::store::safety_margin).
+    /// [margin](crate::queue::state::safety_margin).
     pub(crate) granted: Duration,
     pub(crate) writes: Writes,
     /// The byte budget for watches on this session's own contenders.
@@ -84,9 +84,7 @@ impl LocalClaims {
             self.budget.free(id);
         }
     }
-}
 
-impl LocalClaims {
     /// This session's claim whose sequence number directly follows that of `first`. `None` unless `first` is known to
     /// be at the head of its queue, and also once the numbers have wrapped, because they can then repeat.
     fn next_of(&self, first: &Contender) -> Option<&ClaimId> {

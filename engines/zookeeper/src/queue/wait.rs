@@ -1,13 +1,6 @@
-//! Limits the total length of the paths that a session watches, and waits for a contender with or without a watch.
-//!
-//! After reconnecting, `zookeeper-client` 0.11 restores watches with one `SetWatches` request for each 128 KiB of paths. These
-//! requests share one xid, and the library tracks requests by xid, so it fails on the second reply and reconnects again,
-//! without end. The three budgets here therefore add up to less than 128 KiB. The rest is for cancelled requests, whose
-//! watches the library removes only after the reply.
+//! Waits for the contender that blocks a waiter: with a watch if the session has room for one, and otherwise by polling.
 
-use std::future::pending;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -15,53 +8,15 @@ use futures_util::future::{maybe_done, select};
 use leasehold_core::Name;
 use leasehold_core::kit::backoff::Backoff;
 use leasehold_core::kit::ordered::Key;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use zookeeper_client::{Client, Error as Cause, EventType, OneshotWatcher};
 
 use crate::error;
+use crate::queue::state::{Inner, lock};
 use crate::schema::node;
 use crate::schema::record::Record;
-use crate::store::{Inner, lock};
 
-/// The most bytes of watched paths for the contenders that block a session's waiters.
-pub(crate) const BLOCKER_BYTES_MAX: usize = 56 << 10;
-/// The most bytes of watched paths for a session's own contenders.
-pub(crate) const OWN_BYTES_MAX: usize = 32 << 10;
-/// The most bytes of watched paths for the nodes of [cached locks](crate::queue::lock_cache), over all sessions.
-pub(crate) const LOCK_BYTES_MAX: usize = 32 << 10;
 /// The delay between the polls of a waiter that has no watch.
 const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
-
-/// One watch's share of a [`WatchBudget`]. Drop the watcher before its reservation.
-pub(crate) type Reservation = OwnedSemaphorePermit;
-
-/// A limit on the total length of watched paths, in bytes.
-#[derive(Clone, Debug)]
-pub(crate) struct WatchBudget {
-    free: Arc<Semaphore>,
-    bytes: usize,
-}
-
-impl WatchBudget {
-    pub(crate) fn new(bytes: usize) -> Self {
-        Self { free: Arc::new(Semaphore::new(bytes)), bytes }
-    }
-
-    /// Reserves room for a path if there is some now.
-    pub(crate) fn try_reserve(&self, path: &str) -> Option<Reservation> {
-        Arc::clone(&self.free).try_acquire_many_owned(self.cost(path)?).ok()
-    }
-
-    /// Waits for room, first come first served. Never resolves for a path that is longer than the whole budget.
-    async fn reserve(&self, path: &str) -> Reservation {
-        let Some(cost) = self.cost(path) else { return pending().await };
-        Arc::clone(&self.free).acquire_many_owned(cost).await.expect("the semaphore is never closed")
-    }
-
-    fn cost(&self, path: &str) -> Option<u32> {
-        u32::try_from(path.len()).ok().filter(|_| path.len() <= self.bytes)
-    }
-}
 
 impl Inner {
     /// Resolves when the contender `key` may have been deleted or, with `or_granted`, has been granted.
@@ -123,21 +78,4 @@ async fn read(client: &Client, key: &str, watch: bool) -> Result<(Vec<u8>, Optio
         false => (client.list_children(parent).await?, None),
     };
     if children.iter().any(|one| one == child) { Ok((Vec::new(), watcher)) } else { Err(Cause::NoNode) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_path_that_can_never_fit_blocks_no_other() {
-        let budget = WatchBudget::new(4);
-        let mut too_long = pin!(budget.reserve("/long"));
-        assert!(too_long.as_mut().now_or_never().is_none());
-        let first = budget.try_reserve("/ab").unwrap();
-        let mut second = pin!(budget.reserve("/cd"));
-        assert!(second.as_mut().now_or_never().is_none());
-        drop(first);
-        assert!(second.now_or_never().is_some());
-    }
 }

@@ -7,9 +7,9 @@ use leasehold_core::{Name, Query, Result};
 use zookeeper_client::{Client, Error as Cause};
 
 use crate::error::{self, Request};
+use crate::queue::state::Inner;
 use crate::records::Change;
 use crate::schema::keys::JOB;
-use crate::store::Inner;
 
 const OPERATION: &str = "job";
 /// The most job records in a page. Larger replies would delay the heartbeats on the same connection.

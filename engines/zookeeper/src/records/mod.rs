@@ -14,7 +14,7 @@ use leasehold_core::{Error, ErrorKind, Result};
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Error as Cause, Permission};
 
 use crate::error::{self, Request};
-use crate::store::Inner;
+use crate::queue::state::Inner;
 
 /// A compare-and-set.
 #[derive(Clone, Copy)]
