@@ -6,7 +6,7 @@ use leasehold_core::Result;
 use leasehold_core::examine::exclusion_at_risk;
 use leasehold_core::url::EngineUrl;
 
-use crate::error::refuse;
+use crate::error::invalid_url;
 
 /// URL options of other SQLite drivers, which are ignored because the engine configures its own connection. Each is
 /// also ignored with a leading `_`, as Go's drivers write it.
@@ -44,12 +44,12 @@ pub struct Config {
     #[doc(hidden)]
     pub boot_id: Option<String>,
     pub(crate) warnings: Vec<String>,
-    /// Whether the URL named no file.
+    /// Whether this is the user's default file, because the URL named no file.
     pub(crate) is_default: bool,
     pub(crate) service: bool,
 }
 
-/// What opening creates if it is missing.
+/// What the engine may create when it opens a database that does not exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Create {
     Nothing,
@@ -101,7 +101,7 @@ impl Config {
         let path = path_of(url.rest())?;
         let name = path.trim_start_matches('/').trim_start_matches("file:");
         if name == ":memory:" || mode.as_deref() == Some("memory") {
-            return Err(refuse(
+            return Err(invalid_url(
                 "other processes cannot see an in-memory SQLite database; name a file, as in `sqlite:/var/lib/locks.db`, or use \
                  `memory:` for locks within one program",
             ));
@@ -111,7 +111,7 @@ impl Config {
             None | Some("rwc") => {}
             Some("rw") => config.create = Create::Nothing,
             Some(_) => {
-                return Err(refuse(
+                return Err(invalid_url(
                     "locks need write access; write `mode=rwc` or `mode=rw`, or remove `mode`",
                 ));
             }
@@ -148,7 +148,7 @@ impl Config {
     }
 }
 
-/// The path in the text after `sqlite:`. As in sqlx, `//` may precede a relative path too.
+/// Extracts the path from the text after `sqlite:`. As in sqlx, `//` may precede a relative path too.
 fn path_of(rest: &str) -> Result<&str> {
     if let Some(path) = leasehold_core::system::drive_path(rest) {
         return Ok(path);
@@ -156,7 +156,7 @@ fn path_of(rest: &str) -> Result<&str> {
     let Some(path) = rest.strip_prefix("//") else { return Ok(rest) };
     let first = path.split('/').next().unwrap_or_default();
     if path.is_empty() || first.contains([':', '@']) && first != ":memory:" {
-        return Err(refuse(
+        return Err(invalid_url(
             "expected a path after `sqlite://`, and no host or login; write `sqlite:/var/lib/locks.db`",
         ));
     }

@@ -19,9 +19,9 @@ use leasehold_core::{Claim, ClaimRef, Env, Result};
 use tokio::runtime::Handle;
 
 use crate::config::Config;
-use crate::queue::batch::{Answer, Op};
+use crate::queue::batch::{Op, Response};
 use crate::queue::instance::{Inner, Mode};
-use crate::queue::side_requests::Aside;
+use crate::queue::side_requests::SideRequests;
 use crate::{doctor, listing, records};
 
 /// The most claims in one request, and the approximate limit for one transaction.
@@ -61,11 +61,11 @@ pub fn service_info() -> EngineInfo {
 /// Locks between the processes of one machine, kept in a SQLite file.
 pub struct Sqlite {
     inner: Arc<Inner>,
-    /// Combines concurrent requests into one transaction. Each request carries its own `Arc<Inner>`, because one owned
-    /// by the batcher could keep the database open: a blocking thread may still hold the batcher as its waker after the
-    /// engine is dropped.
-    batcher: Batcher<(Arc<Inner>, Op), Answer>,
-    aside: Arc<Aside>,
+    /// Combines concurrent requests into one transaction. Each request carries its own `Arc<Inner>`, and the batcher
+    /// owns none. Otherwise the database could stay open after the engine is dropped, because a blocking thread may
+    /// still hold the batcher as its waker.
+    batcher: Batcher<(Arc<Inner>, Op), Response>,
+    side_requests: Arc<SideRequests>,
     config: Config,
     info: EngineInfo,
 }
@@ -115,16 +115,16 @@ impl Sqlite {
             |ops: Vec<(Arc<Inner>, Op)>| ops[0].0.clone().run(ops.into_iter().map(|(_, op)| op).collect()),
             move |rest| drop(runtime.spawn(rest)),
         );
-        let aside = Arc::new(Aside::new(inner.clone(), reader));
-        Ok(Self { inner, batcher, aside, config, info })
+        let side_requests = Arc::new(SideRequests::new(inner.clone(), reader));
+        Ok(Self { inner, batcher, side_requests, config, info })
     }
 
     fn standings(&self, op: Op, size: usize) -> Reply<Standing> {
-        let answer = self.batcher.submit((self.inner.clone(), op), size);
+        let response = self.batcher.submit((self.inner.clone(), op), size);
         Reply::later(async move {
-            match answer.await {
-                Answer::Standings(standings) => standings,
-                Answer::Left(_) => unreachable!("a join or refresh is answered with standings"),
+            match response.await {
+                Response::Standings(standings) => standings,
+                Response::Left(_) => unreachable!("a join or refresh is answered with standings"),
             }
         })
     }
@@ -152,11 +152,11 @@ impl Engine for Sqlite {
     }
 
     fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
-        let answer = self.batcher.submit((self.inner.clone(), Op::Leave(claims.into())), claims.len());
+        let response = self.batcher.submit((self.inner.clone(), Op::Leave(claims.into())), claims.len());
         Reply::later(async move {
-            match answer.await {
-                Answer::Left(left) => left,
-                Answer::Standings(_) => unreachable!("a leave is not answered with standings"),
+            match response.await {
+                Response::Left(left) => left,
+                Response::Standings(_) => unreachable!("a leave is not answered with standings"),
             }
         })
     }
@@ -166,20 +166,20 @@ impl Engine for Sqlite {
     }
 
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
-        self.aside.read(move |store, context| listing::page(store, context, &query))
+        self.side_requests.read(move |store, context| listing::page(store, context, &query))
     }
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
-        self.aside.run(move |store, context| records::setting(store, context, change))
+        self.side_requests.run(move |store, context| records::setting(store, context, change))
     }
 
     fn jobs(&self) -> Option<Arc<dyn JobStore>> {
-        Some(self.aside.clone())
+        Some(self.side_requests.clone())
     }
 
     fn examine(&self) -> Work<Result<Vec<Finding>>> {
         let config = self.config.clone();
-        self.aside.run(move |store, context| doctor::all(store, context, &config))
+        self.side_requests.run(move |store, context| doctor::all(store, context, &config))
     }
 
     fn close_files(&self) -> Work<()> {

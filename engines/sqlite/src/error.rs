@@ -12,7 +12,7 @@ const DISK_FULL: &str =
     "the disk of the database is full or has no free inodes; free some space, or name a file on another disk";
 const QUOTA_EXCEEDED: &str = "the disk of the database is full for this user, whose quota is exceeded; free some space, or raise the quota";
 
-/// More space than SQLite needs to open a database, whose WAL index takes 32 KiB.
+/// How much [`probe`] writes. This is more than SQLite needs to open a database, whose WAL index takes 32 KiB.
 const PROBE_BYTES: usize = 128 << 10;
 
 /// The longest path that SQLite opens on Unix. The limit for users is 13 bytes lower, because a new database is first
@@ -41,7 +41,7 @@ fn probe(database: &Path) -> io::Result<()> {
     file.write_all(&vec![0; PROBE_BYTES])
 }
 
-pub(crate) fn refuse(message: impl Into<String>) -> Error {
+pub(crate) fn invalid_url(message: impl Into<String>) -> Error {
     Error::new(ErrorKind::InvalidInput, "engine URL", message)
 }
 
@@ -65,7 +65,7 @@ pub(crate) fn sqlite(operation: &'static str, path: &Path, cause: rusqlite::Erro
         return error.with("database", path.display()).with_source(cause);
     }
     let message = match cause.sqlite_error_code() {
-        Some(ErrorCode::NotADatabase) => return not_ours(operation, path, "it is not a SQLite database"),
+        Some(ErrorCode::NotADatabase) => return foreign(operation, path, "it is not a SQLite database"),
         Some(ErrorCode::DatabaseCorrupt) => return damaged(operation, path).with_source(cause),
         Some(ErrorCode::CannotOpen) if path.as_os_str().len() > PATH_BYTES_MAX => {
             return Error::new(ErrorKind::Denied, operation, PATH_TOO_LONG).with("file", path.display());
@@ -113,7 +113,7 @@ pub(crate) fn no_directory(directory: &Path, cause: io::Error) -> Error {
     Error::new(ErrorKind::Denied, "open", message).with("directory", directory.display()).with("cause", cause)
 }
 
-pub(crate) fn not_ours(operation: &'static str, path: &Path, why: &str) -> Error {
+pub(crate) fn foreign(operation: &'static str, path: &Path, why: &str) -> Error {
     Error::new(
         ErrorKind::Corrupt,
         operation,

@@ -8,7 +8,7 @@ use crate::connection::context::Context;
 use crate::connection::store::Store;
 use crate::error;
 use crate::queue::stored::StoredQueue;
-use crate::schema::Wire;
+use crate::schema::Sql;
 
 const PAGE_QUEUES_MAX: usize = 1024;
 /// Once a page has this many claims, no further queue is added to it. This bounds the page's memory.
@@ -16,18 +16,18 @@ const PAGE_CLAIMS: usize = 2048;
 
 pub(crate) fn page(store: &Store, context: &Context, query: &Query) -> Result<Page> {
     let fail = |e| error::sqlite("inspect", &context.paths.path, e);
-    let wire = &store.wire;
-    wire.begin_read().map_err(fail)?;
-    let page = match wire.head().map_err(fail) {
-        Ok(head) if head.boot == context.boot => read(wire, context, query),
+    let sql = &store.sql;
+    sql.begin_read().map_err(fail)?;
+    let page = match sql.meta().map_err(fail) {
+        Ok(meta) if meta.boot == context.boot => read(sql, context, query),
         Ok(_) => Err(boot::superseded(context)),
         Err(e) => Err(e),
     };
-    wire.roll_back();
+    sql.roll_back();
     page
 }
 
-fn read(wire: &Wire, context: &Context, query: &Query) -> Result<Page> {
+fn read(sql: &Sql, context: &Context, query: &Query) -> Result<Page> {
     let limit = query.limit.min(PAGE_QUEUES_MAX);
     let mut page = Page::default();
     let mut last = query.after.as_ref().map(|name| name.as_str().to_owned());
@@ -35,7 +35,7 @@ fn read(wire: &Wire, context: &Context, query: &Query) -> Result<Page> {
         last = None;
     }
     let mut claims = 0;
-    while let Some(queue) = next(wire, context, query, &mut last)? {
+    while let Some(queue) = next(sql, context, query, &mut last)? {
         if page.queues.len() == limit {
             page.next = page.queues.last().map(|q| q.name.clone());
             break;
@@ -50,25 +50,21 @@ fn read(wire: &Wire, context: &Context, query: &Query) -> Result<Page> {
     Ok(page)
 }
 
-/// Returns the first matching queue after the name `last` that has an unexpired claim, and advances `last`.
-fn next(
-    wire: &Wire,
-    context: &Context,
-    query: &Query,
-    last: &mut Option<String>,
-) -> Result<Option<QueueView>> {
+/// Returns the next queue after the name `last` that matches the query's prefix and has an unexpired claim. Sets `last`
+/// to its name.
+fn next(sql: &Sql, context: &Context, query: &Query, last: &mut Option<String>) -> Result<Option<QueueView>> {
     let fail = |e| error::sqlite("inspect", &context.paths.path, e);
     loop {
         let name = match last {
-            Some(last) => wire.name_from(last, true),
-            None => wire.name_from(&query.prefix, false),
+            Some(last) => sql.name_from(last, true),
+            None => sql.name_from(&query.prefix, false),
         };
         let Some(name) = name.map_err(fail)?.filter(|name| name.starts_with(&query.prefix)) else {
             return Ok(None);
         };
         let checked = Name::new(&name)?;
         *last = Some(name);
-        let stored = StoredQueue::load(wire, &checked).map_err(fail)?;
+        let stored = StoredQueue::load(sql, &checked).map_err(fail)?;
         if let Some(view) = stored.queue.view(context.env.now(), &checked) {
             return Ok(Some(view));
         }

@@ -29,20 +29,20 @@ const SECOND: Duration = Duration::from_secs(1);
 
 fn main() -> ExitCode {
     let tests = trials![
-        a_killed_holder_is_passed_over_long_before_its_ttl,
-        a_killed_waiter_is_passed_over_too,
-        whoever_opens_next_ends_the_claims_of_the_dead_and_removes_their_files,
-        a_child_that_has_inherited_the_lifeline_delays_that,
+        a_killed_holder_is_released_long_before_its_ttl,
+        a_killed_waiter_is_skipped,
+        opening_removes_the_claims_and_files_of_dead_processes,
+        a_child_with_the_lifeline_keeps_its_dead_parents_lock,
         an_at_least_hold_survives_the_death_of_its_process,
         a_dead_waiter_gets_no_at_least_hold,
-        a_log_deleted_under_its_users_is_noticed,
-        a_waiter_in_another_process_is_told_with_its_token,
-        a_path_too_long_for_a_socket_will_do,
+        open_engines_detect_a_deleted_log,
+        a_waiter_in_another_process_is_notified_with_its_token,
+        notifications_work_at_a_path_too_long_for_a_socket,
         two_engines_in_one_process_exclude_each_other,
-        a_dropped_engine_leaves_its_claims_to_whoever_looks,
+        the_next_request_releases_a_dropped_engines_claims,
         one_request_may_name_many_resources,
-        a_request_waits_for_whoever_writes_and_is_done_even_if_its_caller_goes_away,
-        the_log_starts_again_under_requests_that_never_pause,
+        a_request_blocked_by_a_writer_completes_even_if_cancelled,
+        the_log_restarts_under_continuous_requests,
         short_lived_processes_do_not_let_the_log_grow,
         tasks_and_engines_and_processes_lose_no_update,
         a_killed_service_keeps_its_holds_and_queues,
@@ -59,19 +59,19 @@ fn main() -> ExitCode {
             the_index_grows_by_whole_pages_of_64_kib,
             holds_and_job_records_survive_a_backup,
             neither_a_backup_nor_a_fork_frees_the_write_lock,
-            a_forked_child_does_not_keep_the_locks_of_a_parent_that_is_killed_in_a_write,
+            a_forked_child_does_not_keep_its_killed_parents_write_lock,
             the_applications_own_connection_keeps_its_write_lock,
             the_log_stays_while_another_peer_is_alive,
-            a_burst_of_job_records_stays_within_the_usual_limit_of_descriptors,
+            a_burst_of_job_writes_stays_within_1024_descriptors,
         ]
     });
-    leasehold_testkit::trial::main(another, Vec::from_iter(tests))
+    leasehold_testkit::trial::main(child_main, Vec::from_iter(tests))
 }
 
 /// Another process with an engine, which reads one command per line.
-struct Other(Worker);
+struct Child(Worker);
 
-impl Other {
+impl Child {
     fn start(rig: &Rig) -> Self {
         let mode = if rig.service { "service" } else { "direct" };
         Self(Worker::another([rig.path().to_str().unwrap(), mode]).unwrap())
@@ -83,10 +83,10 @@ impl Other {
     }
 }
 
-/// The main function of an [`Other`].
+/// The main function of a [`Child`].
 #[expect(clippy::print_stdout, reason = "it talks to its parent")]
 #[expect(clippy::zombie_processes, reason = "its child is to outlive it")]
-fn another(arguments: &[String]) {
+fn child_main(arguments: &[String]) {
     #[cfg(target_os = "linux")]
     gvisor::preload(&arguments[0]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -107,7 +107,7 @@ fn another(arguments: &[String]) {
     for line in std::io::stdin().lines() {
         let line = line.unwrap();
         let words: Vec<&str> = line.split(' ').collect();
-        let said = match words[..] {
+        let reply = match words[..] {
             ["join", resource, id, at_least_s] => {
                 let mut claim = claim(resource, id.parse().unwrap());
                 claim.at_least = at_least_s.parse::<u32>().unwrap() * SECOND;
@@ -127,7 +127,7 @@ fn another(arguments: &[String]) {
                 format!("{:?}", runtime.block_on(hints.next()).unwrap())
             }
             ["list"] => runtime.block_on(engine.names("", 9)).len().to_string(),
-            // A child that has inherited the lifeline, as the one of `leasehold run` does.
+            // Starts a child that inherits the liveness file, as the command of `leasehold run` does.
             ["child"] => {
                 // `try_clone` would set close-on-exec.
                 let lifeline = nix::unistd::dup(engine.lifeline().unwrap()).unwrap();
@@ -139,11 +139,11 @@ fn another(arguments: &[String]) {
             ["burst"] => runtime.block_on(host::burst(&engine)),
             _ => panic!("what is `{line}`?"),
         };
-        println!("{said}");
+        println!("{reply}");
     }
 }
 
-/// As [`Rig::open`], on the clock of the machine, which other processes share.
+/// Like [`Rig::open`], but with the machine's real clock, which other processes share.
 async fn open(rig: &Rig) -> Sqlite {
     Sqlite::open(Config::new(rig.path()), Env::system()).await.unwrap()
 }
@@ -164,9 +164,9 @@ async fn until_held(engine: &Sqlite, resource: &str, id: u128) -> u64 {
     }
 }
 
-async fn a_killed_holder_is_passed_over_long_before_its_ttl() {
+async fn a_killed_holder_is_released_long_before_its_ttl() {
     let rig = Rig::new();
-    let mut other = Other::start(&rig);
+    let mut other = Child::start(&rig);
     assert!(other.ask("join r 1 0").await.starts_with("Held"));
     let engine = open(&rig).await;
     match engine.join_one(claim("r", 2)).await {
@@ -178,11 +178,11 @@ async fn a_killed_holder_is_passed_over_long_before_its_ttl() {
     assert_eq!(engine.look(&key("r", 1)).await, Standing::Gone);
 }
 
-async fn a_killed_waiter_is_passed_over_too() {
+async fn a_killed_waiter_is_skipped() {
     let rig = Rig::new();
     let engine = open(&rig).await;
     engine.join_one(claim("r", 1)).await;
-    let mut other = Other::start(&rig);
+    let mut other = Child::start(&rig);
     assert!(other.ask("join r 2 0").await.starts_with("Queued"));
     assert!(is_queued(&engine.join_one(claim("r", 3)).await));
     engine.release(&key("r", 1)).await;
@@ -190,23 +190,23 @@ async fn a_killed_waiter_is_passed_over_too() {
     until_held(&engine, "r", 3).await;
 }
 
-async fn whoever_opens_next_ends_the_claims_of_the_dead_and_removes_their_files() {
+async fn opening_removes_the_claims_and_files_of_dead_processes() {
     let rig = Rig::new();
-    let mut other = Other::start(&rig);
+    let mut other = Child::start(&rig);
     assert!(other.ask("join r 1 0").await.starts_with("Held"));
     drop(other);
     let engine = open(&rig).await;
     assert!(engine.names("", 10).await.is_empty());
-    let files = fs::read_dir(rig.folder.path().join("locks.db-peers")).unwrap();
+    let files = fs::read_dir(rig.dir.path().join("locks.db-peers")).unwrap();
     let mut kinds: Vec<_> =
         files.map(|f| f.unwrap().path().extension().map(|e| e.to_string_lossy().into_owned())).collect();
     kinds.sort();
     assert_eq!(kinds, [None, Some("alive".into()), Some("sock".into())], "the turnstile and our own");
 }
 
-async fn a_child_that_has_inherited_the_lifeline_delays_that() {
+async fn a_child_with_the_lifeline_keeps_its_dead_parents_lock() {
     let rig = Rig::new();
-    let mut other = Other::start(&rig);
+    let mut other = Child::start(&rig);
     assert!(other.ask("join r 1 0").await.starts_with("Held"));
     let child: i32 = other.ask("child").await.parse().unwrap();
     drop(other);
@@ -218,9 +218,9 @@ async fn a_child_that_has_inherited_the_lifeline_delays_that() {
 
 async fn an_at_least_hold_survives_the_death_of_its_process() {
     let rig = Rig::new();
-    let mut other = Other::start(&rig);
+    let mut other = Child::start(&rig);
     assert!(other.ask("join r 1 20").await.starts_with("Held"));
-    let path = fs::read_dir(rig.folder.path().join("locks.db-peers")).unwrap();
+    let path = fs::read_dir(rig.dir.path().join("locks.db-peers")).unwrap();
     assert_eq!(path.count(), 3);
     drop(other);
     // The unlocked liveness file proves that the holder is dead, but its minimum hold continues.
@@ -238,7 +238,7 @@ async fn a_dead_waiter_gets_no_at_least_hold() {
         if found_by == "release" {
             token(&engine.join_one(claim("r", 1)).await);
         }
-        let mut others = [Other::start(&rig), Other::start(&rig)];
+        let mut others = [Child::start(&rig), Child::start(&rig)];
         for (other, id) in others.iter_mut().zip([2, 4]) {
             other.ask(&format!("join r {id} 0")).await;
             assert!(other.ask(&format!("join r {} 20", id + 1)).await.starts_with("Queued"));
@@ -255,32 +255,33 @@ async fn a_dead_waiter_gets_no_at_least_hold() {
 }
 
 /// The next process to open the database creates a new log, and would not see the claims in the old one.
-async fn a_log_deleted_under_its_users_is_noticed() {
+async fn open_engines_detect_a_deleted_log() {
     for deleted in [&["locks.db-wal"][..], &["locks.db-shm"], &["locks.db-wal", "locks.db-shm"]] {
         let rig = Rig::new();
         let (engine, idle) = (open(&rig).await, open(&rig).await);
         let before = token(&engine.join_one(claim("r", 1)).await);
         for file in deleted {
-            fs::remove_file(rig.folder.path().join(file)).unwrap();
+            fs::remove_file(rig.dir.path().join(file)).unwrap();
         }
-        // Without its index SQLite reads a log from its beginning; without the log an index is of no use to it.
-        let mut late = deleted.contains(&"locks.db-shm").then(|| Other::start(&rig));
+        // Start another process at this point only if the index was deleted. SQLite rebuilds a missing index from the
+        // log, but cannot use an index whose log is missing.
+        let mut late = deleted.contains(&"locks.db-shm").then(|| Child::start(&rig));
         if let Some(late) = &mut late {
             late.ask("join r 2 0").await;
         }
         assert_eq!(engine.look(&key("r", 1)).await, Standing::Gone, "{deleted:?}");
         assert!(token(&engine.join_one(claim("r", 3)).await) > before);
         assert!(is_queued(&idle.join_one(claim("r", 4)).await), "{deleted:?}");
-        let mut late = late.unwrap_or_else(|| Other::start(&rig));
+        let mut late = late.unwrap_or_else(|| Child::start(&rig));
         assert!(late.ask("join r 2 0").await.starts_with("Queued"), "{deleted:?}");
     }
 }
 
-async fn a_waiter_in_another_process_is_told_with_its_token() {
+async fn a_waiter_in_another_process_is_notified_with_its_token() {
     let rig = Rig::new();
     let engine = open(&rig).await;
     let first = token(&engine.join_one(claim("r", 1)).await).get();
-    let mut other = Other::start(&rig);
+    let mut other = Child::start(&rig);
     assert!(other.ask("join r 2 0").await.starts_with("Queued"));
     engine.release(&key("r", 1)).await;
     // The waiter does not poll, so only the datagram can have notified it.
@@ -291,11 +292,11 @@ async fn a_waiter_in_another_process_is_told_with_its_token() {
     assert!(standing.contains(&format!("token: #{told},")), "{standing}");
 }
 
-async fn a_path_too_long_for_a_socket_will_do() {
+async fn notifications_work_at_a_path_too_long_for_a_socket() {
     let mut rig = Rig::new();
-    let deep = rig.folder.path().join("d".repeat(120));
+    let deep = rig.dir.path().join("d".repeat(120));
     fs::create_dir(&deep).unwrap();
-    let short = std::mem::replace(&mut rig.folder, tempfile::tempdir_in(deep).unwrap());
+    let short = std::mem::replace(&mut rig.dir, tempfile::tempdir_in(deep).unwrap());
     let (ours, theirs) = (rig.open().await, rig.open().await);
     ours.join_one(claim("r", 1)).await;
     assert!(is_queued(&theirs.join_one(claim("r", 2)).await));
@@ -318,7 +319,7 @@ async fn two_engines_in_one_process_exclude_each_other() {
     assert!(first < second && second < token(&ours.look(&key("r", 3)).await));
 }
 
-async fn a_dropped_engine_leaves_its_claims_to_whoever_looks() {
+async fn the_next_request_releases_a_dropped_engines_claims() {
     let rig = Rig::new();
     let (ours, theirs) = (rig.open().await, rig.open().await);
     ours.join_one(claim("r", 1)).await;
@@ -343,30 +344,30 @@ async fn one_request_may_name_many_resources() {
     assert_eq!((rest.queues.len(), rest.queues[0].name.as_str(), rest.next), (70, "r130", None));
 }
 
-async fn a_request_waits_for_whoever_writes_and_is_done_even_if_its_caller_goes_away() {
+async fn a_request_blocked_by_a_writer_completes_even_if_cancelled() {
     let rig = Rig::new();
     let engine = rig.open().await;
     let shell = rusqlite::Connection::open(rig.path()).unwrap();
     shell.execute_batch("BEGIN IMMEDIATE").unwrap();
-    let mut waits = Box::pin(engine.join_one(claim("r", 1)));
-    let mut leaves = Box::pin(engine.join_one(claim("s", 2)));
+    let mut awaited = Box::pin(engine.join_one(claim("r", 1)));
+    let mut cancelled = Box::pin(engine.join_one(claim("s", 2)));
     for _ in 0..3 {
-        assert!(futures_util::future::FutureExt::now_or_never(&mut waits).is_none());
-        assert!(futures_util::future::FutureExt::now_or_never(&mut leaves).is_none());
+        assert!(futures_util::future::FutureExt::now_or_never(&mut awaited).is_none());
+        assert!(futures_util::future::FutureExt::now_or_never(&mut cancelled).is_none());
     }
-    drop(leaves);
+    drop(cancelled);
     shell.execute_batch("COMMIT").unwrap();
-    token(&waits.await);
+    token(&awaited.await);
     token(&engine.look(&key("s", 2)).await);
 }
 
-async fn the_log_starts_again_under_requests_that_never_pause() {
+async fn the_log_restarts_under_continuous_requests() {
     let rig = Rig::new();
     let engine = rig.open().await;
-    // A log that starts again gets another salt in its header.
+    // When SQLite restarts the log from its beginning, it writes a new salt into the header.
     let header = || {
         let mut header = [0; 32];
-        let mut log = fs::File::open(rig.folder.path().join("locks.db-wal")).unwrap();
+        let mut log = fs::File::open(rig.dir.path().join("locks.db-wal")).unwrap();
         log.read_exact(&mut header).unwrap();
         header
     };
@@ -384,7 +385,7 @@ async fn the_log_starts_again_under_requests_that_never_pause() {
 
 async fn short_lived_processes_do_not_let_the_log_grow() {
     let rig = Rig::new();
-    // This engine stays open, because SQLite removes the log when the last connection closes.
+    // This connection stays open, because SQLite removes the log when the last connection closes.
     let shell = rusqlite::Connection::open(rig.open_and_close().await).unwrap();
     shell.execute_batch("PRAGMA wal_autocheckpoint = 0; CREATE TABLE filler (x)").unwrap();
     for _ in 0..10 {
@@ -403,7 +404,7 @@ async fn short_lived_processes_do_not_let_the_log_grow() {
 
 async fn tasks_and_engines_and_processes_lose_no_update() {
     let rig = Rig::new();
-    let counter = rig.folder.path().join("counter");
+    let counter = rig.dir.path().join("counter");
     fs::write(&counter, "0").unwrap();
     let engines = [open(&rig).await, open(&rig).await].map(std::sync::Arc::new);
     let tasks: Vec<_> = (0..8u128)

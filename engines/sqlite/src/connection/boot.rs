@@ -1,7 +1,8 @@
 //! Boot ids, and recovery after a restart of the machine.
 //!
-//! Stored deadlines are readings of the boot-time clock, which mean nothing in another boot. The database records which
-//! boot they belong to. An engine with a different boot id must convert the deadlines or be refused.
+//! Stored deadlines are readings of the boot-time clock, so they are meaningless after a restart. The database
+//! therefore records the id of the boot that they belong to. An engine with a different boot id must either convert the
+//! deadlines to its own clock, or refuse to use the database.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use crate::connection::clock::{OTHER_OFFSET, clock_id};
 use crate::connection::context::Context;
 use crate::connection::peers;
 use crate::error;
-use crate::schema::{Head, Wire};
+use crate::schema::{MetaRow, Sql};
 use crate::system::{self, kernel_id};
 
 /// How many earlier boot ids a database remembers.
@@ -20,8 +21,9 @@ const BOOTS_MAX: usize = 64;
 /// The allowance for clock skew between CPUs, so that skew is not mistaken for a restart.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
 
-/// The boot id to store. Only service mode appends the time namespace's offset, because direct clients before 0.5 would
-/// mistake the changed id for a restart.
+/// The boot id that this engine stores in the database. In service mode it includes the clock offset of the time
+/// namespace. Direct clients leave the offset out, because releases before 0.5 would mistake the different id for a
+/// restart.
 pub(crate) fn id(config: &Config) -> Result<String> {
     if config.service && !system::HAS_BOOT_ID {
         let message = "service mode needs a boot id, which Windows lacks; run the service on Linux";
@@ -37,7 +39,7 @@ pub(crate) fn id(config: &Config) -> Result<String> {
 pub(crate) fn check_restarted(context: &Context) -> Result<()> {
     let paths = &context.paths;
     let io = |e| error::file("open", &paths.peers, e);
-    if context.service || !peers::any_alive_outside(paths, &context.boot).map_err(io)? {
+    if context.service || !peers::any_alive_of_other_boot(paths, &context.boot).map_err(io)? {
         return Ok(());
     }
     let message = "a running process with another boot id uses the database, as in another container of gVisor, LXC or \
@@ -57,21 +59,24 @@ pub(crate) fn check_offset(context: &Context) -> Result<()> {
     Err(Error::new(ErrorKind::Unsupported, "open", OTHER_OFFSET).with("database", paths.path.display()))
 }
 
-/// Moves the stored claims and `head` from an earlier boot to this one, within a write transaction.
-pub(crate) fn take_over(wire: &Wire, context: &Context, head: &mut Head) -> rusqlite::Result<()> {
+/// Converts the stored claims and `meta` from the clock of an earlier boot to that of this boot. The caller has begun a
+/// write transaction, and must write `meta` back.
+pub(crate) fn take_over(sql: &Sql, context: &Context, meta: &mut MetaRow) -> rusqlite::Result<()> {
     if context.service {
-        // Count the remaining time from now, because remote holders may be alive. In a new container or on another
-        // machine, the clock may have started before the claims were written, so counting from zero would shorten them.
-        wire.rebase(wire.clock()?, context.env.now())?;
+        // Restart each claim's remaining time from now, because remote holders may still be alive. Counting from zero
+        // on the new clock, as direct clients do, could shorten the claims: in a new container or on another machine,
+        // that clock may have started before they were written.
+        sql.rebase(sql.clock()?, context.env.now())?;
     } else {
-        wire.rebase(Moment::BOOT, Moment::BOOT)?;
+        sql.rebase(Moment::BOOT, Moment::BOOT)?;
     }
-    let mut boots: Vec<&str> = head.boots.split(' ').filter(|boot| !boot.is_empty()).collect();
-    boots.push(&head.boot);
-    head.boots = boots[boots.len().saturating_sub(BOOTS_MAX)..].join(" ");
-    head.boot.clone_from(&context.boot);
-    // A crash may have lost the latest updates of the token counter, but no issued token exceeds the ceiling.
-    head.token = head.token.max(head.ceiling);
+    let mut boots: Vec<&str> = meta.boots.split(' ').filter(|boot| !boot.is_empty()).collect();
+    boots.push(&meta.boot);
+    meta.boots = boots[boots.len().saturating_sub(BOOTS_MAX)..].join(" ");
+    meta.boot.clone_from(&context.boot);
+    // A crash may have lost the latest updates of the token counter. No issued token exceeds the ceiling, so continue
+    // from there.
+    meta.token = meta.token.max(meta.ceiling);
     Ok(())
 }
 
@@ -80,14 +85,14 @@ pub(crate) fn take_over(wire: &Wire, context: &Context, head: &mut Head) -> rusq
 ///
 /// A restart goes unnoticed if the new clock has passed the time of the last write. The old claims then expire late,
 /// but never early: the new clock started at zero, so it needs at least their remaining time to reach their deadlines.
-pub(crate) fn infer_restart(wire: &Wire, context: &Context, head: &mut Head) -> rusqlite::Result<()> {
-    if wire.last_write()? > context.env.now() + CLOCK_TOLERANCE {
-        wire.rebase(Moment::BOOT, Moment::BOOT)?;
+pub(crate) fn infer_restart(sql: &Sql, context: &Context, meta: &mut MetaRow) -> rusqlite::Result<()> {
+    if sql.last_write()? > context.env.now() + CLOCK_TOLERANCE {
+        sql.rebase(Moment::BOOT, Moment::BOOT)?;
     }
     // A crash may have lost the latest updates of the token counter. The caller normally covers that by raising the
     // counter to the wall clock. If the clock is behind, skip to the ceiling, which no issued token exceeds.
-    if context.token_floor() < head.token {
-        head.token = head.token.max(head.ceiling);
+    if context.token_floor() < meta.token {
+        meta.token = meta.token.max(meta.ceiling);
     }
     Ok(())
 }
@@ -153,10 +158,11 @@ mod tests {
         assert!(refused.to_string().contains("another time namespace"), "{refused}");
         assert_eq!(token(&holder.look(&claim("r", 1)).await), held);
 
-        // An engine that opened the database just before that peer appeared is refused too.
+        // An engine that passed the first check just before that peer appeared is refused when it creates its liveness
+        // file.
         let files = || fs::read_dir(&paths.peers).unwrap().count();
         let before = files();
-        let refused = peers::LocalPeer::enter(&paths, &Env::system(), &boot).unwrap_err();
+        let refused = peers::LocalPeer::register(&paths, &Env::system(), &boot).unwrap_err();
         assert!(refused.to_string().contains("another time namespace"), "{refused}");
         assert_eq!(files(), before);
 

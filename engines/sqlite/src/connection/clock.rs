@@ -24,7 +24,7 @@ fn with_offset(id: String, offsets: &str) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_time_namespace_with_an_offset_is_another_clock() {
+    fn a_time_namespace_offset_changes_the_clock_id() {
         let id = |offsets| super::with_offset("id".into(), offsets);
         assert_eq!(id(""), "id");
         assert_eq!(id("monotonic           9         0\nboottime            0         0\n"), "id");

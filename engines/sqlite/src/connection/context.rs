@@ -23,8 +23,8 @@ impl Context {
         error::sqlite("open", &self.paths.path, cause)
     }
 
-    /// The lower bound for tokens: the wall clock in microseconds, so that tokens rise even if the file is lost. It is
-    /// capped, so that a clock far in the future cannot exhaust the token range.
+    /// The lower bound for new tokens: the wall clock in microseconds, so that tokens keep rising even if the file is
+    /// lost. The bound is capped, so that a clock far in the future cannot exhaust the token range.
     pub(crate) fn token_floor(&self) -> u64 {
         self.env.clock.wall_micros().min(TOKEN_END / 2)
     }

@@ -1,3 +1,14 @@
+//! Opens and checks the database, and detects changes around it: replaced files, dead processes and restarts.
+//!
+//! - `store` is one connection. It begins write transactions and reserves tokens.
+//! - `maintenance` checkpoints the write-ahead log in the background.
+//! - `boot` recovers from a restart of the machine, and refuses clients that read different clocks.
+//! - `service` keeps the lock service from starting again with a lost database.
+//! - `peers` detects that another process has died.
+//! - `clock` identifies this process's boot-time clock.
+//! - `context` is what all connections of an engine share.
+//! - `paths` resolves and checks the database's path, and creates the files beside it.
+
 pub(crate) mod boot;
 mod clock;
 pub(crate) mod context;

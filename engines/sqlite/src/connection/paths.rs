@@ -19,13 +19,15 @@ use crate::{error, system};
 pub(crate) struct Paths {
     /// The database file, with symbolic links resolved, so that all processes use the same files beside it.
     pub path: PathBuf,
-    /// The `-peers` directory, which has the turnstile, the liveness files and the sockets.
+    /// The `-peers` directory, which contains the [turnstile](super::store), the [liveness files](super::peers) and the
+    /// notification sockets.
     pub peers: PathBuf,
     /// The permission bits of the database's directory.
     pub mode: Option<u32>,
 }
 
-/// A file's device and inode numbers, which reveal that it was replaced. On Windows they are always zero.
+/// A file's device and inode numbers. If they change, the file at that path was replaced. On Windows they are always
+/// zero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Identity([u64; 2]);
 
@@ -94,7 +96,7 @@ impl Paths {
     }
 
     /// Opens or creates a file in the `-peers` directory.
-    pub(crate) fn open_beside(&self, name: &str) -> io::Result<File> {
+    pub(crate) fn open_peer_file(&self, name: &str) -> io::Result<File> {
         let path = self.peers.join(name);
         let open = || OpenOptions::new().read(true).write(true).open(&path);
         match system::private_file().read(true).write(true).create_new(true).open(&path) {

@@ -25,7 +25,7 @@ const CACHED_PEERS_MAX: usize = 4096;
 
 /// A random, non-negative peer id.
 #[expect(clippy::cast_possible_truncation, reason = "63 random bits are enough")]
-pub(crate) fn draw_id(env: &Env) -> i64 {
+pub(crate) fn random_id(env: &Env) -> i64 {
     (env.rng.next() as u64 >> 1) as i64
 }
 
@@ -40,16 +40,16 @@ pub(crate) struct LocalPeer {
 
 impl LocalPeer {
     /// Creates and locks a liveness file with an unused peer id. The file contains the [`clock_id`].
-    pub(crate) fn enter(paths: &Paths, env: &Env, boot: &str) -> io::Result<Self> {
+    pub(crate) fn register(paths: &Paths, env: &Env, boot: &str) -> io::Result<Self> {
         loop {
-            let id = draw_id(env);
+            let id = random_id(env);
             // Lock the file under a temporary name first. If another process found it unlocked under its final name,
             // that process would take this peer for dead.
             let (new, path) = (file_name(id, "new"), paths.peers.join(file_name(id, ALIVE)));
             if id == 0 || path.try_exists()? {
                 continue;
             }
-            let new = (paths.peers.join(&new), paths.open_beside(&new)?);
+            let new = (paths.peers.join(&new), paths.open_peer_file(&new)?);
             match new.1.try_lock() {
                 Ok(()) => {}
                 Err(TryLockError::WouldBlock) => continue,
@@ -63,8 +63,9 @@ impl LocalPeer {
                 done => done?,
             }
             fs::remove_file(&new.0)?;
-            // Repeat the check of `boot::check_offset`, which two engines that open at once can both pass before either
-            // has a liveness file. By this point each has created its file, so at least one sees the other.
+            // Repeat the check of `boot::check_offset`, because two engines that open at the same time can both pass it
+            // before either has a liveness file. By this point each has created its file, so at least one sees the
+            // other.
             if any_alive_with_other_offset(paths, boot)? {
                 remove(&paths.peers, id);
                 return Err(io::Error::other(OTHER_OFFSET));
@@ -79,7 +80,7 @@ impl LocalPeer {
     }
 
     /// Removes this engine's socket and liveness file. Call it only when the engine has no stored claims.
-    pub(crate) fn retire(&self) {
+    pub(crate) fn remove_files(&self) {
         remove(&self.directory, self.id);
     }
 }
@@ -121,28 +122,28 @@ impl LivenessCache {
     }
 }
 
-/// A dead peer whose files remain. Several engines may clean up after it at once.
+/// A dead peer whose files still exist. Several engines may remove them at the same time.
 #[derive(Debug)]
-pub(crate) struct Dead {
+pub(crate) struct DeadPeer {
     pub id: i64,
     directory: PathBuf,
 }
 
-impl Dead {
+impl DeadPeer {
     /// Removes the peer's files. Release its claims first, because the liveness file is the only proof that it died.
-    pub(crate) fn bury(self) {
+    pub(crate) fn remove_files(self) {
         remove(&self.directory, self.id);
     }
 }
 
-/// Finds the dead peers whose liveness files still exist.
-pub(crate) fn dead(paths: &Paths) -> io::Result<Vec<Dead>> {
+/// Finds the dead peers whose liveness files have not been removed yet.
+pub(crate) fn dead(paths: &Paths) -> io::Result<Vec<DeadPeer>> {
     let mut dead = Vec::new();
     for peer in liveness_files(paths)? {
         let (id, file) = peer?;
         // Probe with a shared lock, because an exclusive one would make the peer look alive to other engines.
         if file.try_lock_shared().is_ok() {
-            dead.push(Dead { id, directory: paths.peers.clone() });
+            dead.push(DeadPeer { id, directory: paths.peers.clone() });
         }
     }
     Ok(dead)
@@ -150,7 +151,7 @@ pub(crate) fn dead(paths: &Paths) -> io::Result<Vec<Dead>> {
 
 /// Whether a live peer has a boot id other than `boot`. A peer from a release before 0.5 records no boot id, so it
 /// counts as different.
-pub(crate) fn any_alive_outside(paths: &Paths, boot: &str) -> io::Result<bool> {
+pub(crate) fn any_alive_of_other_boot(paths: &Paths, boot: &str) -> io::Result<bool> {
     any_alive(paths, |_, theirs| !is_of_boot(theirs, boot))
 }
 
@@ -168,7 +169,8 @@ fn is_of_boot(clock_id: &str, boot: &str) -> bool {
     clock_id.split('/').next() == Some(boot)
 }
 
-/// Whether a peer is alive whose id and clock id satisfy `selects`. An unreadable clock id counts as empty.
+/// Whether any live peer satisfies `selects`, which gets the peer's id and the clock id in its liveness file. An
+/// unreadable clock id is passed as an empty string.
 fn any_alive(paths: &Paths, selects: impl Fn(i64, &str) -> bool) -> io::Result<bool> {
     for peer in liveness_files(paths)? {
         let (id, file) = peer?;
@@ -181,7 +183,7 @@ fn any_alive(paths: &Paths, selects: impl Fn(i64, &str) -> bool) -> io::Result<b
     Ok(false)
 }
 
-/// The liveness files that can be opened, each with its peer.
+/// The liveness files that this process can open, each with its peer id.
 fn liveness_files(paths: &Paths) -> io::Result<impl Iterator<Item = io::Result<(i64, File)>>> {
     let open =
         |entry: fs::DirEntry| Some((owner(&entry.file_name(), ALIVE)?, File::open(entry.path()).ok()?));

@@ -20,15 +20,15 @@ const MARKER: &str = "service";
 /// until a service finds the database deleted or replaced.
 #[derive(Debug)]
 pub(crate) struct Marker {
-    /// The marker file. It stays open instead of being reopened by path, so that this process cannot mark a newer
-    /// database at the same path as lost.
+    /// The marker file. It stays open instead of being reopened by path. So if an operator has since reset the
+    /// database, this process writes to the deleted marker, and cannot mark the new database as lost.
     file: File,
     lost: AtomicBool,
 }
 
 impl Marker {
     pub(crate) fn open(paths: &Paths) -> io::Result<Self> {
-        Ok(Self { file: paths.open_beside(MARKER)?, lost: AtomicBool::new(false) })
+        Ok(Self { file: paths.open_peer_file(MARKER)?, lost: AtomicBool::new(false) })
     }
 
     /// Whether this engine has seen its database deleted or replaced.
@@ -93,9 +93,9 @@ mod tests {
             let paths = Arc::new(Paths::prepare(&Config::new(directory.path().join("locks.db"))).unwrap());
             let context = Context { paths, env: Env::system(), boot: "boot".into(), service };
             let store = Store::open(&context, None).unwrap();
-            assert_eq!(store.wire.flushes_commits(), service);
-            store.extend(&context, 0).unwrap();
-            assert_eq!(store.wire.flushes_commits(), service);
+            assert_eq!(store.sql.flushes_commits(), service);
+            store.reserve_tokens(&context, 0).unwrap();
+            assert_eq!(store.sql.flushes_commits(), service);
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Opens or creates the database, begins write transactions, reserves tokens, and detects replaced files.
 //!
-//! Exclusion rests on SQLite's write lock, but that lock is unfair: a blocked writer sleeps and retries, while a busy
-//! process begins one transaction after another. Each writer therefore first locks the *turnstile* file, and unlocks it
-//! once its transaction has begun. A blocked writer keeps the turnstile, so the current one cannot overtake it. The
-//! turnstile also serializes opening and creating the database.
+//! Exclusion depends on SQLite's write lock, but that lock is unfair: a blocked writer sleeps and retries, while a busy
+//! process begins one transaction after another. Each writer therefore first locks a separate file, the *turnstile*,
+//! and unlocks it once its transaction has begun. A blocked writer keeps the turnstile locked, so the active writer
+//! cannot begin another transaction before it. The turnstile also serializes opening and creating the database.
 
 use std::fs::{self, TryLockError};
 use std::path::PathBuf;
@@ -15,20 +15,20 @@ use leasehold_core::{Error, ErrorKind, Result};
 use crate::connection::context::Context;
 use crate::connection::paths::{Identity, Paths, identity};
 use crate::connection::{boot, service};
-use crate::schema::{FileKind, Head, VERSION, Wire};
+use crate::schema::{FileKind, MetaRow, Sql, VERSION};
 use crate::system::LockFile;
 use crate::system::files::{INDEX, LOG};
 use crate::{error, system};
 
-/// How many tokens one fsync reserves.
+/// How many tokens are reserved at a time. Each reservation costs an fsync.
 pub(crate) const TOKEN_RESERVATION: u64 = 1 << 20;
 /// The initial backoff while waiting for the turnstile or the write lock.
 const BACKOFF_MIN: Duration = Duration::from_micros(20);
 const BACKOFF_MAX: Duration = Duration::from_micros(500);
-/// The attempts of [`spin_until`]. With the spins between them, they take 20 to 50 µs.
+/// How often [`spin_until`] tries. With the spinning between them, all attempts take 20 to 50 µs.
 const SPIN_TRIES: usize = 12;
 const SPINS_PER_TRY: usize = 64;
-/// The total backoff after which waiting for the turnstile or the write lock fails.
+/// How long to wait for the turnstile or the write lock before failing, as the sum of the backoff delays.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(5);
 
 const TURNSTILE: &str = "turnstile";
@@ -36,19 +36,20 @@ const TURNSTILE: &str = "turnstile";
 /// A connection to the database, with the identities of the files that it opened.
 #[derive(Debug)]
 pub(crate) struct Store {
-    pub wire: Wire,
+    pub sql: Sql,
     pub identity: Identity,
     paths: Arc<Paths>,
-    /// The write-ahead log and its index. Empty for a connection from [`again`](Self::again).
+    /// The paths and identities of the write-ahead log and its index, when this connection opened them. Empty for a
+    /// connection from [`open_extra`](Self::open_extra).
     companions: Vec<(PathBuf, Identity)>,
     turnstile: Arc<LockFile>,
 }
 
 /// The result of an attempt to begin a write transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Entry {
+pub(crate) enum Begin {
     /// A write transaction has begun.
-    In,
+    Started,
     /// Another connection holds the write lock or the turnstile.
     Busy,
     /// The file has been deleted or replaced.
@@ -77,10 +78,10 @@ impl Store {
                 create(context)?;
                 continue;
             };
-            check(context)?;
-            let wire = Wire::open(&paths.path).map_err(|e| context.fail(e))?;
+            check_kind(context)?;
+            let sql = Sql::open(&paths.path).map_err(|e| context.fail(e))?;
             let mut store = Self {
-                wire,
+                sql,
                 identity,
                 paths: paths.clone(),
                 companions: Vec::new(),
@@ -102,23 +103,24 @@ impl Store {
     }
 
     /// Opens another connection to an initialized database, for slow work that must not occupy the main one.
-    pub(crate) fn again(context: &Context, identity: Identity) -> Result<Self> {
+    pub(crate) fn open_extra(context: &Context, identity: Identity) -> Result<Self> {
         let paths = context.paths.clone();
         let turnstile = open_turnstile(&paths).map_err(|e| error::file("open", &paths.path, e))?;
-        let wire = Wire::open(&paths.path).map_err(|e| context.fail(e))?;
-        Ok(Self { wire, identity, paths, companions: Vec::new(), turnstile })
+        let sql = Sql::open(&paths.path).map_err(|e| context.fail(e))?;
+        Ok(Self { sql, identity, paths, companions: Vec::new(), turnstile })
     }
 
     /// Checks the file's integrity, and runs the first transaction. The caller holds the turnstile.
     fn initialize(&self, context: &Context) -> Result<()> {
         let fail = |e| context.fail(e);
-        self.wire.set_busy_timeout(WAIT_MAX).map_err(fail)?;
-        if !self.wire.passes_quick_check().map_err(fail)? {
+        self.sql.set_busy_timeout(WAIT_MAX).map_err(fail)?;
+        if !self.sql.passes_quick_check().map_err(fail)? {
             return Err(error::damaged("open", &self.paths.path));
         }
-        self.wire.set_busy_timeout(Duration::ZERO).map_err(fail)?;
-        // A copy from `VACUUM INTO` has a rollback journal, with which readers and writers would block each other.
-        wait_until(|| self.wire.use_log().map_err(fail))?
+        self.sql.set_busy_timeout(Duration::ZERO).map_err(fail)?;
+        // Switch to WAL mode, because a copy from `VACUUM INTO` uses a rollback journal, with which readers and writers
+        // would block each other.
+        wait_until(|| self.sql.enable_wal().map_err(fail))?
             .ok_or_else(|| error::busy("open", &self.paths.path))?;
         self.reserve_durably(context, 0, true)
     }
@@ -126,107 +128,111 @@ impl Store {
     /// Runs [`reserve`](Self::reserve) with fsync on commit, because the new ceiling must be durable before tokens
     /// above the old one are issued. The caller holds the turnstile.
     fn reserve_durably(&self, context: &Context, wanted: u64, opening: bool) -> Result<()> {
-        self.wire.flush_commits(true).map_err(|e| context.fail(e))?;
+        self.sql.flush_commits(true).map_err(|e| context.fail(e))?;
         let done = self.reserve(context, wanted, opening);
         if done.is_err() {
-            self.wire.roll_back();
+            self.sql.roll_back();
         }
-        self.wire.flush_commits(context.service).map_err(|e| context.fail(e))?;
+        self.sql.flush_commits(context.service).map_err(|e| context.fail(e))?;
         done
     }
 
-    /// In one transaction, recovers from a restart, deletes expired claims, raises the token counter to the wall clock,
-    /// and keeps the ceiling well above both the counter and `wanted`.
+    /// In one transaction: recovers from a restart, deletes expired claims, raises the token counter to the wall clock,
+    /// and reserves tokens. Afterwards the ceiling is at least half of [`TOKEN_RESERVATION`] above both the counter and
+    /// the token `wanted`.
     fn reserve(&self, context: &Context, wanted: u64, opening: bool) -> Result<()> {
         let fail = |e| context.fail(e);
-        wait_until(|| self.wire.begin().map_err(fail))?
+        wait_until(|| self.sql.begin().map_err(fail))?
             .ok_or_else(|| error::busy("open", &self.paths.path))?;
         if opening {
             boot::check_offset(context)?;
         }
-        let stored = self.wire.head().map_err(fail)?;
-        let mut head = stored.clone();
-        if head.boot != context.boot {
-            // A direct client may not take over if the file lists its boot id as an earlier one, because two machines
-            // must be using the file in turn. A service may do so when it opens the file, because its volume can move
-            // to another machine and back.
+        let stored = self.sql.meta().map_err(fail)?;
+        let mut meta = stored.clone();
+        if meta.boot != context.boot {
+            // The stored times belong to another boot, so this engine must convert them to its own clock. A direct
+            // client may not do that if the file lists the client's boot id as an earlier one, because then two
+            // machines are using the file in turn. A service may do it whenever it opens the file, because its volume
+            // can move to another machine and back.
             let may_take_over = if context.service {
                 opening
             } else {
-                head.boots.split(' ').all(|boot| boot != context.boot)
+                meta.boots.split(' ').all(|boot| boot != context.boot)
             };
             if !may_take_over {
                 return Err(boot::superseded(context));
             }
             boot::check_restarted(context)?;
-            boot::take_over(&self.wire, context, &mut head).map_err(fail)?;
+            boot::take_over(&self.sql, context, &mut meta).map_err(fail)?;
         } else if opening && !system::HAS_BOOT_ID {
-            boot::infer_restart(&self.wire, context, &mut head).map_err(fail)?;
+            boot::infer_restart(&self.sql, context, &mut meta).map_err(fail)?;
         }
         if context.service {
-            self.wire.set_clock(context.env.now()).map_err(fail)?;
+            self.sql.set_clock(context.env.now()).map_err(fail)?;
         }
         // Delete the expired claims of all locks, because a request cleans up only its own lock's queue, and some locks
         // are never requested again.
-        self.wire.delete_expired(context.env.now()).map_err(fail)?;
-        head.token = head.token.max(context.token_floor());
-        let used = head.token.max(wanted);
-        if head.ceiling < used + TOKEN_RESERVATION / 2 {
-            head.ceiling = used + TOKEN_RESERVATION;
+        self.sql.delete_expired(context.env.now()).map_err(fail)?;
+        meta.token = meta.token.max(context.token_floor());
+        let used = meta.token.max(wanted);
+        if meta.ceiling < used + TOKEN_RESERVATION / 2 {
+            meta.ceiling = used + TOKEN_RESERVATION;
         } else if opening {
-            // Opening may have recovered a ceiling that a killed process wrote to the log and never flushed. SQLite
-            // flushes the log only if this commit changes something, so force a change.
-            head.ceiling += 1;
+            // The ceiling that was just read may be one that a killed process wrote to the log and never flushed.
+            // SQLite flushes the log only if this commit changes something, so force a change.
+            meta.ceiling += 1;
         }
-        if head != stored {
-            self.wire.set_head(&head).map_err(fail)?;
+        if meta != stored {
+            self.sql.set_meta(&meta).map_err(fail)?;
         }
-        self.wire.commit().map_err(fail)
+        self.sql.commit().map_err(fail)
     }
 
-    /// Durably reserves tokens beyond both `wanted` and the last one issued.
-    pub(crate) fn extend(&self, context: &Context, wanted: u64) -> Result<()> {
+    /// Reserves tokens above both `wanted` and the last issued token, and flushes the reservation to the disk. Also
+    /// deletes expired claims.
+    pub(crate) fn reserve_tokens(&self, context: &Context, wanted: u64) -> Result<()> {
         self.lock_turnstile()?;
         let done = self.reserve_durably(context, wanted, false);
         self.unlock_turnstile()?;
         done
     }
 
-    /// Tries to begin a write transaction without sleeping. It spins for about the duration of one transaction.
-    pub(crate) fn enter_at_once(&self) -> Result<Entry> {
+    /// Tries to begin a write transaction without sleeping. If another connection is writing, spins for about as long
+    /// as a transaction takes, and then gives up.
+    pub(crate) fn try_begin_write(&self) -> Result<Begin> {
         // A panic may have left a transaction open.
-        self.wire.roll_back();
-        if !self.is_same()? {
-            return Ok(Entry::Replaced);
+        self.sql.roll_back();
+        if !self.is_current()? {
+            return Ok(Begin::Replaced);
         }
         if !spin_until(|| try_lock(&self.turnstile)).map_err(|e| self.io(e))? {
-            return Ok(Entry::Busy);
+            return Ok(Begin::Busy);
         }
         let begun = spin_until(|| self.begin());
         self.unlock_turnstile()?;
-        Ok(if begun? { Entry::In } else { Entry::Busy })
+        Ok(if begun? { Begin::Started } else { Begin::Busy })
     }
 
     /// Begins a write transaction, waiting up to [`WAIT_MAX`] each for the turnstile and the write lock.
-    pub(crate) fn enter(&self) -> Result<Entry> {
-        self.wire.roll_back();
+    pub(crate) fn begin_write(&self) -> Result<Begin> {
+        self.sql.roll_back();
         self.lock_turnstile()?;
         let begun = wait_until(|| self.begin());
         self.unlock_turnstile()?;
         begun?.ok_or_else(|| error::busy("request", &self.paths.path))?;
-        match self.is_same() {
-            Ok(true) => Ok(Entry::In),
+        match self.is_current() {
+            Ok(true) => Ok(Begin::Started),
             // Roll back after an error too, because an open transaction would block all other writers.
             other => {
-                self.wire.roll_back();
-                other.map(|_| Entry::Replaced)
+                self.sql.roll_back();
+                other.map(|_| Begin::Replaced)
             }
         }
     }
 
     /// Whether the paths of the database, its log and its index still lead to the files that this connection opened. If
     /// any was replaced, a process that opens the database now would not share this one's claims or write lock.
-    pub(crate) fn is_same(&self) -> Result<bool> {
+    pub(crate) fn is_current(&self) -> Result<bool> {
         let mut same = self.paths.identity().map_err(|e| self.io(e))? == Some(self.identity);
         for (path, opened) in &self.companions {
             same = same && identity(path).map_err(|e| self.io(e))? == Some(*opened);
@@ -235,15 +241,15 @@ impl Store {
     }
 
     /// Runs `work` while holding the turnstile, so that no other engine opens the database or begins to write.
-    pub(crate) fn undisturbed<T>(&self, work: impl FnOnce(&Wire) -> T) -> Result<T> {
+    pub(crate) fn with_turnstile<T>(&self, work: impl FnOnce(&Sql) -> T) -> Result<T> {
         self.lock_turnstile()?;
-        let done = work(&self.wire);
+        let done = work(&self.sql);
         self.unlock_turnstile()?;
         Ok(done)
     }
 
     fn begin(&self) -> Result<bool> {
-        self.wire.begin().map_err(|e| error::sqlite("request", &self.paths.path, e))
+        self.sql.begin().map_err(|e| error::sqlite("request", &self.paths.path, e))
     }
 
     fn lock_turnstile(&self) -> Result<()> {
@@ -260,13 +266,14 @@ impl Store {
         error::file("request", &self.paths.path, cause)
     }
 
-    /// Deletes the remaining files of a database of which one file was deleted or replaced.
+    /// After the database, its log or its index was deleted or replaced, deletes whichever of this connection's files
+    /// are still at their paths.
     ///
     /// This keeps SQLite from reading the old write-ahead log as part of a new database, and from deleting the new log
     /// when this connection closes. The database file is deleted even if only its log was lost, for two reasons: every
     /// process notices a missing database, and SQLite would otherwise keep using the old `-shm` index in this process.
     fn discard_files(&self) {
-        self.wire.keep_log_on_close();
+        self.sql.keep_log_on_close();
         let file = (self.paths.path.clone(), self.identity);
         for (path, opened) in self.companions.iter().chain([&file]) {
             if identity(path).ok().flatten() == Some(*opened) {
@@ -278,8 +285,8 @@ impl Store {
 
 impl Drop for Store {
     fn drop(&mut self) {
-        if !self.is_same().unwrap_or(false) {
-            self.wire.keep_log_on_close();
+        if !self.is_current().unwrap_or(false) {
+            self.sql.keep_log_on_close();
         }
     }
 }
@@ -305,13 +312,13 @@ fn create(context: &Context) -> Result<()> {
         let _ = fs::remove_file(paths.peers.join(leftover));
     }
     let token = context.token_floor();
-    let head =
-        Head { boot: context.boot.clone(), boots: String::new(), token, ceiling: token + TOKEN_RESERVATION };
-    Wire::create(&new, &head, context.service).map_err(|e| error::sqlite("open", &new, e))?;
+    let ceiling = token + TOKEN_RESERVATION;
+    let meta = MetaRow { boot: context.boot.clone(), boots: String::new(), token, ceiling };
+    Sql::create(&new, &meta, context.service).map_err(|e| error::sqlite("open", &new, e))?;
     paths.share(&new).map_err(io)?;
-    let put = fs::hard_link(&new, &paths.path);
+    let linked = fs::hard_link(&new, &paths.path);
     fs::remove_file(&new).map_err(io)?;
-    match put {
+    match linked {
         Err(e) if e.kind() != std::io::ErrorKind::AlreadyExists => Err(io(e)),
         _ => {
             // Flush the directory entry, or a power failure could lose the new file and its token reservation.
@@ -321,16 +328,16 @@ fn create(context: &Context) -> Result<()> {
 }
 
 /// Refuses a file of another application, a later schema, or the other mode (direct or service).
-fn check(context: &Context) -> Result<()> {
+fn check_kind(context: &Context) -> Result<()> {
     let paths = &context.paths;
-    match Wire::inspect_file(&paths.path).map_err(|e| error::sqlite("open", &paths.path, e))? {
+    match Sql::inspect_file(&paths.path).map_err(|e| error::sqlite("open", &paths.path, e))? {
         FileKind::Direct if context.service => Err(error::direct_file(&paths.path)),
         FileKind::Service if !context.service => Err(error::service_file(&paths.path)),
         FileKind::Direct | FileKind::Service => Ok(()),
-        FileKind::Foreign(0) => Err(error::not_ours("open", &paths.path, "it belongs to another application")),
+        FileKind::Foreign(0) => Err(error::foreign("open", &paths.path, "it belongs to another application")),
         FileKind::Foreign(id) => {
             let why = format!("its application id is {id:#x}");
-            Err(error::not_ours("open", &paths.path, &why))
+            Err(error::foreign("open", &paths.path, &why))
         }
         FileKind::Later(version) => Err(Error::new(
             ErrorKind::Unsupported,
@@ -345,7 +352,7 @@ fn check(context: &Context) -> Result<()> {
 }
 
 fn open_turnstile(paths: &Paths) -> std::io::Result<Arc<LockFile>> {
-    LockFile::open(&paths.peers.join(TURNSTILE), || paths.open_beside(TURNSTILE)).map(Arc::new)
+    LockFile::open(&paths.peers.join(TURNSTILE), || paths.open_peer_file(TURNSTILE)).map(Arc::new)
 }
 
 fn try_lock(file: &LockFile) -> std::io::Result<bool> {
@@ -437,16 +444,16 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let context = context(&directory.path().join("locks.db"));
         let log_bytes = || fs::metadata(context.paths.companion(LOG)).unwrap().len();
-        // Leave a new ceiling in the log without an fsync, as a process does that is killed during its commit.
+        // Leave a new ceiling in the log without an fsync, like a process that is killed during its commit.
         let killed = Store::open(&context, None).unwrap();
         killed.reserve(&context, 2 * TOKEN_RESERVATION, false).unwrap();
-        killed.wire.keep_log_on_close();
+        killed.sql.keep_log_on_close();
         drop(killed);
         let unflushed = log_bytes();
         let store = Store::open(&context, None).unwrap();
         let flushed = log_bytes();
         assert!(flushed > unflushed);
-        store.extend(&context, 0).unwrap();
+        store.reserve_tokens(&context, 0).unwrap();
         assert_eq!(log_bytes(), flushed, "an open engine writes only when it needs tokens");
     }
 }

@@ -6,8 +6,8 @@ use crate::config::Config;
 use crate::system::is_open;
 
 impl Config {
-    /// Returns a warning if this configuration uses a default file while a process has the other default file open.
-    /// There are two: `locks.db` for direct clients, and `service.db` for the [lock service](Self::for_service). Locks
+    /// Returns a warning if this configuration uses one of the two default files while a process has the other one
+    /// open. They are `locks.db` for direct clients, and `service.db` for the [lock service](Self::for_service). Locks
     /// in one do not exclude locks in the other.
     pub fn other_default_in_use(&self) -> Option<Finding> {
         let direct = Self::of_user().ok().filter(|_| self.is_default)?;

@@ -1,4 +1,6 @@
-//! `examine`: checks the library, the path and the files.
+//! The checks of `leasehold doctor`: the SQLite library, the path and the files. Some also run when the engine opens.
+//!
+//! `default_files` has the check that direct clients and the lock service do not each use their own default file.
 
 mod default_files;
 
@@ -12,18 +14,20 @@ use crate::config::{Config, Create};
 use crate::connection::context::Context;
 use crate::connection::paths::Paths;
 use crate::connection::store::{Store, WAIT_MAX};
-use crate::schema::Cell;
+use crate::schema::RecordKey;
 use crate::system::files::LOG;
 use crate::{error, system};
 
-/// A larger write-ahead log gets a warning. Checkpoints normally keep the log below a quarter of this size.
+/// `doctor` warns if the write-ahead log is larger than this. Checkpoints normally keep it below a quarter of this
+/// size.
 const LOG_BYTES_MAX: u64 = 256 << 20;
-/// Less free disk space gets a warning, because the write-ahead log needs room to grow between checkpoints.
+/// `doctor` warns if less disk space is free, because the write-ahead log needs room to grow between checkpoints.
 const FREE_BYTES_MIN: u64 = 64 << 20;
-/// Fewer free inodes get a warning, because each client creates files when it opens the database.
+/// `doctor` warns if fewer inodes are free, because each client creates files when it opens the database.
 const FREE_INODES_MIN: u128 = 100;
-/// How far tokens may lead the wall clock without a warning. Each restart of the machine can add about a second,
-/// because tokens then skip to the ceiling.
+/// `doctor` warns if the last token, read as a time in microseconds, is further ahead of the wall clock than this. A
+/// small lead is normal: after each restart of the machine, tokens skip to the reserved ceiling, which adds up to about
+/// a second.
 const LEAD_SECONDS_MAX: u64 = 60;
 
 /// Checks the linked SQLite version. The application's other dependencies can force an old rusqlite, and with it an old
@@ -57,14 +61,15 @@ pub(crate) fn all(store: &Store, context: &Context, config: &Config) -> Result<V
     let paths = &context.paths;
     let (fail, io) =
         (|e| error::sqlite("examine", &paths.path, e), |e| error::file("examine", &paths.path, e));
-    store.wire.set_busy_timeout(WAIT_MAX).map_err(fail)?;
-    let (head, setting) = (store.wire.head().map_err(fail)?, store.wire.value(Cell::Setting).map_err(fail)?);
+    store.sql.set_busy_timeout(WAIT_MAX).map_err(fail)?;
+    let (meta, setting) =
+        (store.sql.meta().map_err(fail)?, store.sql.value(RecordKey::Setting).map_err(fail)?);
     let directory = paths.path.parent().unwrap_or(&paths.peers);
     let (free_bytes, free_inodes) = system::free_space(directory).map_err(io)?;
     let mut findings = at_open(config, paths);
     findings.extend([
         lock_space(&paths.path, config, system::hard_links(&paths.path).map_err(io)?),
-        clock(head.token.saturating_sub(context.env.clock.wall_micros()) / 1_000_000),
+        clock(meta.token.saturating_sub(context.env.clock.wall_micros()) / 1_000_000),
     ]);
     findings.extend(
         (!config.service).then(|| {
@@ -131,14 +136,16 @@ fn clock(lead_seconds: u64) -> Finding {
     )
 }
 
-/// Whether the stored JSON `setting` has a nonzero token offset, which keeps tokens rising for locks that were moved
-/// here from another engine. The setting also holds this engine's identity for routing, which is harmless to lose.
+/// Whether the stored JSON `setting` has a nonzero token offset. That offset is added to the tokens of locks that were
+/// moved here from another engine, so that they keep rising. The setting also holds this engine's identity for routing,
+/// but losing that is harmless.
 fn has_offset(setting: &str) -> bool {
     setting.split("\"offset\":").skip(1).any(|value| !value.starts_with('0'))
 }
 
 /// Warns if a direct client's database is in memory and stores a token offset for locks moved from another engine. Only
-/// that offset needs a disk: a restart of the machine ends all holders, and tokens continue from the wall clock.
+/// that offset must survive a restart of the machine, because the restart ends all holders, and tokens continue from
+/// the wall clock.
 fn persistence(in_memory: bool, has_offset: bool) -> Finding {
     match (in_memory, has_offset) {
         (false, _) => Finding::fine(
@@ -225,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_that_differ_between_processes_are_a_second_lock_space() {
+    fn default_and_relative_paths_get_a_warning() {
         let default = Config { create: Create::FileAndDirectory, ..Config::new("/home/me/locks.db") };
         for (config, words) in [(default, "under `sudo`"), (Config::new("locks.db"), "relative")] {
             let warning = lock_space(Path::new("/home/me/locks.db"), &config, 1).warning().unwrap();
@@ -234,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_file_of_a_service_is_one_lock_space() {
+    fn the_default_file_of_a_service_gets_no_warning() {
         let default = Config { create: Create::FileAndDirectory, ..Config::new("/home/me/service.db") };
         assert_eq!(lock_space(Path::new("/home/me/service.db"), &default.for_service(), 1).warning(), None);
     }

@@ -1,8 +1,10 @@
-//! Runs a batch of requests in one transaction: loads their queues, applies the ledger's rule, and writes the changes.
+//! Runs a batch of requests in one transaction: loads their queues, applies the requests with
+//! [`leasehold_core::ledger::Queue`], which decides the grants, and writes the changes.
 //!
-//! SQLite allows one write transaction at a time. The cache is validated and the clock is read inside it, so each grant
-//! takes all earlier grants and renewals into account. Answers and notifications are returned only after the commit,
-//! and a transaction that would issue a token above the durable ceiling is rolled back.
+//! SQLite allows one write transaction at a time. The cache is validated and the clock is read inside that transaction,
+//! so each grant takes all earlier grants and renewals into account. Responses and notifications are returned only
+//! after the commit. A transaction is rolled back if it would issue a token above the *ceiling*, the highest token that
+//! has been reserved on the disk.
 
 use hashbrown::HashMap;
 use leasehold_core::claim::{Leave, Manner, Refresh};
@@ -18,7 +20,8 @@ use crate::connection::store::{Store, TOKEN_RESERVATION};
 use crate::error;
 use crate::queue::stored::{Notification, StoredQueue};
 
-/// The longest poll interval of a claim that waits behind another process, because a crash sends no notification.
+/// The longest poll interval of a claim that waits behind a claim of another process. The waiter must poll because it
+/// gets no notification if that process crashes.
 const LIVENESS_POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// The cache is cleared when it has more queues than this.
 const CACHED_QUEUES_MAX: usize = 4096;
@@ -32,27 +35,27 @@ pub(crate) enum Op {
     Leave(Batch<Leave>),
 }
 
-/// The answer to an [`Op`], with one result for each claim.
+/// The response to an [`Op`], with one result for each claim.
 #[derive(Debug)]
-pub(crate) enum Answer {
+pub(crate) enum Response {
     Standings(Batch<Result<Standing>>),
     Left(Batch<Result<Left>>),
 }
 
 impl Op {
-    /// An answer that fails every claim of the request with `why`.
-    pub(crate) fn fail(&self, why: &Error) -> Answer {
+    /// A response that fails every claim of the request with the error `why`.
+    pub(crate) fn fail(&self, why: &Error) -> Response {
         match self {
             Self::Join(claims) | Self::Try(claims) => {
-                Answer::Standings(claims.iter().map(|_| Err(why.clone())).collect())
+                Response::Standings(claims.iter().map(|_| Err(why.clone())).collect())
             }
-            Self::Refresh(claims) => Answer::Standings(claims.iter().map(|_| Err(why.clone())).collect()),
-            Self::Leave(claims) => Answer::Left(claims.iter().map(|_| Err(why.clone())).collect()),
+            Self::Refresh(claims) => Response::Standings(claims.iter().map(|_| Err(why.clone())).collect()),
+            Self::Leave(claims) => Response::Left(claims.iter().map(|_| Err(why.clone())).collect()),
         }
     }
 }
 
-impl Answer {
+impl Response {
     fn is_refusal(&self) -> bool {
         matches!(self, Self::Standings(all) if all.iter().all(|standing| matches!(standing, Ok(Standing::Refused(_)))))
     }
@@ -60,10 +63,10 @@ impl Answer {
 
 /// The result of a committed transaction.
 #[derive(Debug)]
-pub(crate) struct Done {
-    pub answers: Vec<Answer>,
-    pub news: Vec<Notification>,
-    /// Whether less than half of the token reservation is left, so that maintenance should raise the ceiling.
+pub(crate) struct Commit {
+    pub responses: Vec<Response>,
+    pub grants: Vec<Notification>,
+    /// Whether less than half of the reserved tokens are left, in which case maintenance should reserve more.
     pub tokens_low: bool,
 }
 
@@ -87,23 +90,25 @@ pub(crate) struct Database {
     ceiling: u64,
     pub liveness: LivenessCache,
     /// This engine's peer id. It is 0 in service mode, where claims outlive the process.
-    me: i64,
+    own_id: i64,
 }
 
+/// The state of one running transaction. Requests change the cached queues, and `write` then stores the changes.
 struct Transaction<'a> {
     store: &'a Store,
     queues: &'a mut HashMap<Name, StoredQueue>,
     liveness: &'a mut LivenessCache,
     context: &'a Context,
-    me: i64,
+    own_id: i64,
     now: Moment,
     mint: Mint,
     handoffs: Vec<HandOver>,
+    /// The locks whose queues may have changed.
     touched: Vec<Name>,
 }
 
 impl Database {
-    pub(crate) fn new(store: Store, me: i64) -> Self {
+    pub(crate) fn new(store: Store, own_id: i64) -> Self {
         Self {
             store,
             queues: HashMap::new(),
@@ -111,42 +116,44 @@ impl Database {
             last_token: 0,
             ceiling: 0,
             liveness: LivenessCache::default(),
-            me,
+            own_id,
         }
     }
 
     /// Applies `ops` in the write transaction that the caller has begun, and commits it or rolls it back.
-    pub(crate) fn work(&mut self, context: &Context, ops: &[Op]) -> std::result::Result<Done, BatchError> {
-        self.transact(context, |transaction| ops.iter().map(|op| transaction.answer(op)).collect())
+    pub(crate) fn apply(&mut self, context: &Context, ops: &[Op]) -> std::result::Result<Commit, BatchError> {
+        self.transact(context, |transaction| ops.iter().map(|op| transaction.apply(op)).collect())
     }
 
-    /// Answers a batch of tries in a read transaction, if all are refused and no queue changes. A refusal cannot break
-    /// exclusion, so it needs no write lock. In every other case, including an error, returns `None`: the caller must
-    /// run the batch in a write transaction.
-    pub(crate) fn refuse_tries(&mut self, context: &Context, ops: &[Op]) -> Option<Vec<Answer>> {
-        if !ops.iter().all(|op| matches!(op, Op::Try(_))) || !self.store.is_same().ok()? {
+    /// The fast path for a batch of `try_claim` requests: runs them in a read transaction, and returns the responses if
+    /// all are refused and no queue changes. A refusal cannot break exclusion, so it needs no write lock. In every
+    /// other case, including an error, returns `None`, and the caller must run the batch in a write transaction.
+    pub(crate) fn try_refuse_read_only(&mut self, context: &Context, ops: &[Op]) -> Option<Vec<Response>> {
+        if !ops.iter().all(|op| matches!(op, Op::Try(_))) || !self.store.is_current().ok()? {
             return None;
         }
-        self.store.wire.begin_read().ok()?;
-        let answers = self.dry_run(context, ops);
-        self.store.wire.roll_back();
-        answers
+        self.store.sql.begin_read().ok()?;
+        let responses = self.dry_run(context, ops);
+        self.store.sql.roll_back();
+        responses
     }
 
-    /// Applies requests to the cached queues only. Returns the answers if they are all refusals, and no queue has
-    /// changed.
-    fn dry_run(&mut self, context: &Context, ops: &[Op]) -> Option<Vec<Answer>> {
+    /// Applies requests to the cached queues, without writing to the database. Returns the responses if they are all
+    /// refusals and no queue has changed. Otherwise drops those queues from the cache, because they may no longer match
+    /// their rows.
+    fn dry_run(&mut self, context: &Context, ops: &[Op]) -> Option<Vec<Response>> {
         let version = self.validate_cache(context).ok()?;
         let mut transaction = self.transaction(context);
-        let answers: Vec<Answer> = ops.iter().map(|op| transaction.answer(op).ok()).collect::<Option<_>>()?;
+        let responses: Vec<Response> =
+            ops.iter().map(|op| transaction.apply(op).ok()).collect::<Option<_>>()?;
         let Transaction { queues, touched, .. } = transaction;
-        let is_refusal = answers.iter().all(Answer::is_refusal)
+        let is_refusal = responses.iter().all(Response::is_refusal)
             && touched.iter().all(|name| queues[name.as_str()].is_unchanged());
         if !is_refusal {
             touched.iter().for_each(|name| drop(queues.remove(name.as_str())));
         }
         self.version = Some(version);
-        is_refusal.then_some(answers)
+        is_refusal.then_some(responses)
     }
 
     /// Releases all claims of the `dead` peers in the write transaction that the caller has begun, and commits it.
@@ -154,11 +161,11 @@ impl Database {
         &mut self,
         context: &Context,
         dead: &[i64],
-    ) -> std::result::Result<Done, BatchError> {
+    ) -> std::result::Result<Commit, BatchError> {
         self.transact(context, |transaction| {
             let fail = |e| error::sqlite("release", &transaction.context.paths.path, e);
             for &peer in dead {
-                for name in transaction.store.wire.names_of(peer).map_err(fail)? {
+                for name in transaction.store.sql.names_of(peer).map_err(fail)? {
                     let name = Name::new(&name)?;
                     transaction.release(&name, dead)?;
                     transaction.touched.push(name);
@@ -171,11 +178,11 @@ impl Database {
     fn transact(
         &mut self,
         context: &Context,
-        work: impl FnOnce(&mut Transaction<'_>) -> Result<Vec<Answer>>,
-    ) -> std::result::Result<Done, BatchError> {
-        let done = self.attempt(context, work);
+        work: impl FnOnce(&mut Transaction<'_>) -> Result<Vec<Response>>,
+    ) -> std::result::Result<Commit, BatchError> {
+        let done = self.run_and_commit(context, work);
         if done.is_err() {
-            self.store.wire.roll_back();
+            self.store.sql.roll_back();
         }
         done
     }
@@ -184,17 +191,17 @@ impl Database {
     /// until the caller sets `self.version`, so the cached changes of a failed transaction are never used.
     fn validate_cache(&mut self, context: &Context) -> Result<i64> {
         let fail = |e| error::sqlite("request", &context.paths.path, e);
-        let wire = &self.store.wire;
-        let version = wire.data_version().map_err(fail)?;
+        let sql = &self.store.sql;
+        let version = sql.data_version().map_err(fail)?;
         if self.version.take() != Some(version) || self.queues.len() > CACHED_QUEUES_MAX {
             self.queues.clear();
-            let head = wire.head().map_err(fail)?;
-            if head.boot != context.boot {
-                // This engine stored its boot id when it opened, so an engine with a different boot id has since taken
-                // over. The stored deadlines now refer to that engine's clock.
+            let meta = sql.meta().map_err(fail)?;
+            if meta.boot != context.boot {
+                // This engine stored its boot id when it opened the database, so an engine with a different boot id has
+                // taken the database over since then. The stored deadlines now refer to that engine's clock.
                 return Err(boot::superseded(context));
             }
-            (self.last_token, self.ceiling) = (head.token, head.ceiling);
+            (self.last_token, self.ceiling) = (meta.token, meta.ceiling);
         }
         Ok(version)
     }
@@ -205,8 +212,9 @@ impl Database {
             queues: &mut self.queues,
             liveness: &mut self.liveness,
             context,
-            me: self.me,
-            // Read after the transaction has begun, so that time never goes back from one writer to the next.
+            own_id: self.own_id,
+            // Read the clock after the transaction has begun, so that no writer uses an earlier time than the previous
+            // writer did.
             now: context.env.now(),
             mint: Mint::above(self.last_token),
             handoffs: Vec::new(),
@@ -214,52 +222,54 @@ impl Database {
         }
     }
 
-    fn attempt(
+    /// Runs `work`, writes its changes, and commits. After an error, the caller must roll back.
+    fn run_and_commit(
         &mut self,
         context: &Context,
-        work: impl FnOnce(&mut Transaction<'_>) -> Result<Vec<Answer>>,
-    ) -> std::result::Result<Done, BatchError> {
+        work: impl FnOnce(&mut Transaction<'_>) -> Result<Vec<Response>>,
+    ) -> std::result::Result<Commit, BatchError> {
         let fail = |e| BatchError::Failed(error::sqlite("request", &context.paths.path, e));
         let version = self.validate_cache(context).map_err(BatchError::Failed)?;
         let mut transaction = self.transaction(context);
-        let answers = work(&mut transaction).map_err(BatchError::Failed)?;
-        let news = transaction.write().map_err(fail)?;
+        let responses = work(&mut transaction).map_err(BatchError::Failed)?;
+        let grants = transaction.write().map_err(fail)?;
         let (last_token, now) = (transaction.mint.last(), transaction.now);
-        let wire = &self.store.wire;
+        let sql = &self.store.sql;
         if last_token > self.ceiling {
             return Err(BatchError::OutOfTokens(last_token));
         }
         if last_token > self.last_token {
-            wire.set_token(last_token).map_err(fail)?;
+            sql.set_token(last_token).map_err(fail)?;
         }
         if context.service {
-            // Storing the time also ensures that every commit has a change to write, and therefore fsyncs the log.
-            // Otherwise an answer could depend on an earlier commit that a killed process never flushed.
-            wire.set_clock(now).map_err(fail)?;
+            // Store the time, from which claims get their remaining TTL after a reboot. This also gives every commit a
+            // change to write, so that SQLite fsyncs the log. Otherwise a response could depend on an earlier commit
+            // that a killed process never flushed.
+            sql.set_clock(now).map_err(fail)?;
         }
-        wire.commit().map_err(|e| {
+        sql.commit().map_err(|e| {
             let error = error::sqlite("commit", &context.paths.path, e);
             BatchError::Failed(error.with_outcome(Outcome::Unknown))
         })?;
         self.last_token = last_token;
         self.version = Some(version);
-        Ok(Done { answers, news, tokens_low: self.ceiling - last_token < TOKEN_RESERVATION / 2 })
+        Ok(Commit { responses, grants, tokens_low: self.ceiling - last_token < TOKEN_RESERVATION / 2 })
     }
 }
 
 impl Transaction<'_> {
-    fn answer(&mut self, op: &Op) -> Result<Answer> {
+    fn apply(&mut self, op: &Op) -> Result<Response> {
         Ok(match op {
-            Op::Join(claims) => {
-                Answer::Standings(claims.iter().map(|claim| self.join(claim).map(Ok)).collect::<Result<_>>()?)
-            }
-            Op::Try(claims) => Answer::Standings(
+            Op::Join(claims) => Response::Standings(
+                claims.iter().map(|claim| self.join(claim).map(Ok)).collect::<Result<_>>()?,
+            ),
+            Op::Try(claims) => Response::Standings(
                 claims.iter().map(|claim| self.try_claim(claim).map(Ok)).collect::<Result<_>>()?,
             ),
-            Op::Refresh(requests) => Answer::Standings(
+            Op::Refresh(requests) => Response::Standings(
                 requests.iter().map(|request| self.refresh(request).map(Ok)).collect::<Result<_>>()?,
             ),
-            Op::Leave(requests) => Answer::Left(
+            Op::Leave(requests) => Response::Left(
                 requests.iter().map(|request| self.leave(request).map(Ok)).collect::<Result<_>>()?,
             ),
         })
@@ -299,17 +309,17 @@ impl Transaction<'_> {
         name: &Name,
         work: impl FnOnce(&mut StoredQueue, &mut Mint, &mut Vec<HandOver>) -> Standing,
     ) -> Result<Standing> {
-        let me = self.me;
-        let shared = self.load_queue(name)?.has_other_peers(me);
-        if shared {
+        let own_id = self.own_id;
+        let has_others = self.load_queue(name)?.has_other_peers(own_id);
+        if has_others {
             self.release_dead_peers(name)?;
         }
         let Self { queues, mint, handoffs, .. } = self;
         let stored = queues.get_mut(name.as_str()).expect("it has just been loaded");
         let mut standing = work(stored, mint, handoffs);
         if let Standing::Queued { ahead, look_again, .. } = &mut standing
-            && shared
-            && stored.waits_for_others(me, *ahead)
+            && has_others
+            && stored.waits_for_others(own_id, *ahead)
         {
             *look_again = (*look_again).min(LIVENESS_POLL_INTERVAL);
         }
@@ -320,20 +330,21 @@ impl Transaction<'_> {
     fn load_queue(&mut self, name: &Name) -> Result<&mut StoredQueue> {
         if !self.queues.contains_key(name.as_str()) {
             let fail = |e| error::sqlite("request", &self.context.paths.path, e);
-            let stored = StoredQueue::load(&self.store.wire, name).map_err(fail)?;
+            let stored = StoredQueue::load(&self.store.sql, name).map_err(fail)?;
             self.queues.insert(name.clone(), stored);
         }
         Ok(self.queues.get_mut(name.as_str()).expect("it is there or has just been put there"))
     }
 
     fn release_dead_peers(&mut self, name: &Name) -> Result<()> {
-        let me = self.me;
-        let mut dead = self.load_queue(name)?.other_peers(me);
+        let own_id = self.own_id;
+        let mut dead = self.load_queue(name)?.other_peers(own_id);
         dead.retain(|&peer| self.liveness.is_dead(&self.context.paths, peer, self.now));
         self.release(name, &dead)
     }
 
-    /// Releases the claims of `peers` in one queue. As in a normal release, a minimum hold continues.
+    /// Releases the claims of `peers` in one queue. As in a normal release, a holder with a minimum hold (`at_least`)
+    /// keeps the lock until that time has passed.
     ///
     /// Claims are released from the back of the queue to the front. Otherwise releasing a dead holder could grant the
     /// lock to a dead waiter, and start that waiter's minimum hold.
@@ -355,11 +366,11 @@ impl Transaction<'_> {
             self.touched.sort_unstable();
             self.touched.dedup();
         }
-        let mut news = Vec::new();
+        let mut grants = Vec::new();
         for name in &self.touched {
             let stored = self.queues.get_mut(name.as_str()).expect("what was touched is there");
-            stored.store(&self.store.wire, name, self.now, self.me, &self.handoffs, &mut news)?;
+            stored.store(&self.store.sql, name, self.now, self.own_id, &self.handoffs, &mut grants)?;
         }
-        Ok(news)
+        Ok(grants)
     }
 }

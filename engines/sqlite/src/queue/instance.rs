@@ -1,5 +1,5 @@
-//! The state of an open engine, and how it runs a batch: in the caller's own poll if the database is free, and otherwise on the
-//! engine's thread.
+//! The state of an open engine, and how it runs a batch of requests. If the database's write lock is free, the batch
+//! runs directly in the task that polls the request. Otherwise it moves to the engine's worker thread, which may block.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
@@ -12,12 +12,12 @@ use leasehold_core::{Env, Error, Result};
 use crate::config::Config;
 use crate::connection::context::Context;
 use crate::connection::paths::{Identity, Paths};
-use crate::connection::peers::{self, Dead, LocalPeer};
+use crate::connection::peers::{self, DeadPeer, LocalPeer};
 use crate::connection::service::{self, Marker};
-use crate::connection::store::{Entry, Store};
+use crate::connection::store::{Begin, Store};
 use crate::connection::{boot, maintenance};
 use crate::error;
-use crate::queue::batch::{Answer, BatchError, Database, Done, Op};
+use crate::queue::batch::{BatchError, Commit, Database, Op, Response};
 use crate::queue::notify::Notifier;
 use crate::queue::stored::Notification;
 
@@ -28,8 +28,8 @@ pub(crate) struct Inner {
     pub(crate) context: Context,
     /// `None` once the files are closed.
     database: Mutex<Option<Database>>,
-    /// Whether the database's files are still open. A thread holds a read lock on this flag while it uses a separate
-    /// connection, so that `close` waits for that thread. Lock this before `database`.
+    /// Whether the database's files are still open. A thread holds a read lock on this flag while it uses an extra
+    /// connection, so that `close` waits for that thread. Lock order: `is_open`, then `database`.
     is_open: RwLock<bool>,
     pub(crate) mode: Mode,
     notifier: Notifier,
@@ -44,9 +44,10 @@ pub(crate) struct Inner {
 }
 
 pub(crate) enum Mode {
-    /// Claims end with this process.
+    /// The engine locks for its own process, and its claims are released when that process dies.
     Direct(LocalPeer),
-    /// Claims belong to remote clients, and are stored without a peer.
+    /// The engine locks for remote clients. Their claims must outlive this process, so they are stored without a peer
+    /// id.
     Service(Marker),
 }
 
@@ -60,17 +61,17 @@ impl Inner {
         let _ = maintenance::at_open(&context, store.identity);
         let io = |e| error::file("open", &paths.peers, e);
         let inbox = Inbox::default();
-        let (mode, me, notifier) = if config.service {
+        let (mode, own_id, notifier) = if config.service {
             let marker = Marker::open(&paths).map_err(io)?;
-            let bind = || Notifier::open(&paths, peers::draw_id(&context.env), inbox.clone());
-            let notifier = store.undisturbed(|_| bind().inspect(Notifier::remove_stale))?;
+            let bind = || Notifier::open(&paths, peers::random_id(&context.env), inbox.clone());
+            let notifier = store.with_turnstile(|_| bind().inspect(Notifier::remove_stale))?;
             (Mode::Service(marker), 0, notifier.map_err(io)?)
         } else {
-            let own = LocalPeer::enter(&paths, &context.env, &context.boot).map_err(io)?;
-            let me = own.id;
-            (Mode::Direct(own), me, Notifier::open(&paths, me, inbox.clone()).map_err(io)?)
+            let own = LocalPeer::register(&paths, &context.env, &context.boot).map_err(io)?;
+            let own_id = own.id;
+            (Mode::Direct(own), own_id, Notifier::open(&paths, own_id, inbox.clone()).map_err(io)?)
         };
-        let database = Mutex::new(Some(Database::new(store, me)));
+        let database = Mutex::new(Some(Database::new(store, own_id)));
         let is_open = RwLock::new(true);
         let (commits, maintenance) = (AtomicU32::new(0), AtomicBool::new(false));
         let inner = Self { context, database, is_open, mode, notifier, inbox, worker, commits, maintenance };
@@ -89,8 +90,8 @@ impl Inner {
         }
         let ids: Vec<i64> = dead.iter().map(|dead| dead.id).collect();
         let done = self.transact(|database| database.release_all(&self.context, &ids))?;
-        self.tell(done.news);
-        dead.into_iter().for_each(Dead::bury);
+        self.notify(done.grants);
+        dead.into_iter().for_each(DeadPeer::remove_files);
         Ok(())
     }
 
@@ -100,10 +101,10 @@ impl Inner {
         self.database.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn run(self: Arc<Self>, ops: Vec<Op>) -> Work<Vec<Answer>> {
+    pub(crate) fn run(self: Arc<Self>, ops: Vec<Op>) -> Work<Vec<Response>> {
         Box::pin(async move {
             match self.try_run(ops) {
-                Ok(answers) => answers,
+                Ok(responses) => responses,
                 Err(ops) => {
                     let inner = self.clone();
                     self.worker.run(move || inner.run_blocking(&ops)).await
@@ -112,8 +113,8 @@ impl Inner {
         })
     }
 
-    /// Runs the batch on this thread, or returns it if that would block.
-    fn try_run(self: &Arc<Self>, ops: Vec<Op>) -> std::result::Result<Vec<Answer>, Vec<Op>> {
+    /// Runs the batch on the calling thread. If that would block, returns the requests as `Err`, for the worker thread.
+    fn try_run(self: &Arc<Self>, ops: Vec<Op>) -> std::result::Result<Vec<Response>, Vec<Op>> {
         if self.context.service {
             // In service mode, every commit waits for an fsync.
             return Err(ops);
@@ -122,11 +123,11 @@ impl Inner {
         let Some(database) = &mut *guard else {
             return Ok(ops.iter().map(|op| op.fail(&self.closed())).collect());
         };
-        if let Some(answers) = database.refuse_tries(&self.context, &ops) {
-            return Ok(answers);
+        if let Some(responses) = database.try_refuse_read_only(&self.context, &ops) {
+            return Ok(responses);
         }
-        let Ok(Entry::In) = database.store.enter_at_once() else { return Err(ops) };
-        match database.work(&self.context, &ops) {
+        let Ok(Begin::Started) = database.store.try_begin_write() else { return Err(ops) };
+        match database.apply(&self.context, &ops) {
             Ok(done) => {
                 let identity = database.store.identity;
                 drop(guard);
@@ -137,15 +138,15 @@ impl Inner {
         }
     }
 
-    /// Runs the batch on the engine's thread, where it may wait for the write lock and the disk.
-    fn run_blocking(self: &Arc<Self>, ops: &[Op]) -> Vec<Answer> {
+    /// Runs the batch on the worker thread, where it may wait for the write lock and the disk.
+    fn run_blocking(self: &Arc<Self>, ops: &[Op]) -> Vec<Response> {
         if !self.is_lost()
             && let Some(database) = &mut *self.database()
-            && let Some(answers) = database.refuse_tries(&self.context, ops)
+            && let Some(responses) = database.try_refuse_read_only(&self.context, ops)
         {
-            return answers;
+            return responses;
         }
-        match self.transact(|database| Ok((database.work(&self.context, ops)?, database.store.identity))) {
+        match self.transact(|database| Ok((database.apply(&self.context, ops)?, database.store.identity))) {
             Ok((done, identity)) => self.finish(done, identity),
             Err(why) => ops.iter().map(|op| op.fail(&why)).collect(),
         }
@@ -155,6 +156,8 @@ impl Inner {
         matches!(&self.mode, Mode::Service(marker) if marker.is_lost())
     }
 
+    /// Begins a write transaction for `work`, which must commit it or roll it back. Retries after reserving more tokens, or
+    /// after opening a file that has replaced the database.
     fn transact<T>(
         &self,
         mut work: impl FnMut(&mut Database) -> std::result::Result<T, BatchError>,
@@ -165,27 +168,30 @@ impl Inner {
             if self.is_lost() {
                 return Err(service::lost("request", &self.context.paths));
             }
-            match database.store.enter()? {
-                Entry::In => match work(database) {
+            match database.store.begin_write()? {
+                Begin::Started => match work(database) {
                     Ok(done) => return Ok(done),
-                    Err(BatchError::OutOfTokens(wanted)) => database.store.extend(&self.context, wanted)?,
+                    Err(BatchError::OutOfTokens(wanted)) => {
+                        database.store.reserve_tokens(&self.context, wanted)?
+                    }
                     Err(BatchError::Failed(why)) => return Err(why),
                 },
-                Entry::Replaced => match &self.mode {
+                Begin::Replaced => match &self.mode {
                     Mode::Direct(own) => {
                         let store = Store::open(&self.context, Some(&database.store))?;
                         *database = Database::new(store, own.id);
                     }
                     Mode::Service(marker) => marker.set_lost(),
                 },
-                Entry::Busy => {}
+                Begin::Busy => {}
             }
         }
         Err(error::busy("request", &self.context.paths.path))
     }
 
-    fn finish(self: &Arc<Self>, done: Done, identity: Identity) -> Vec<Answer> {
-        self.tell(done.news);
+    /// After a commit, notifies the new holders, and starts maintenance if it is due.
+    fn finish(self: &Arc<Self>, done: Commit, identity: Identity) -> Vec<Response> {
+        self.notify(done.grants);
         let commits = self.commits.fetch_add(1, Ordering::Relaxed) + 1;
         if (done.tokens_low || commits >= maintenance::EVERY_COMMITS)
             && !self.maintenance.swap(true, Ordering::Relaxed)
@@ -202,47 +208,47 @@ impl Inner {
                 self.maintenance.store(false, Ordering::Relaxed);
             }
         }
-        done.answers
+        done.responses
     }
 
     /// Notifies the waiters that have become holders.
-    fn tell(&self, mut news: Vec<Notification>) {
+    fn notify(&self, mut grants: Vec<Notification>) {
         let deliver =
-            |news: &[Notification]| news.iter().for_each(|item| self.inbox.deliver(item.id, item.hint()));
+            |grants: &[Notification]| grants.iter().for_each(|item| self.inbox.deliver(item.id, item.hint()));
         match &self.mode {
-            _ if news.is_empty() => {}
+            _ if grants.is_empty() => {}
             Mode::Direct(own) => {
-                news.sort_unstable_by_key(|item| item.peer);
-                for news in news.chunk_by(|a, b| a.peer == b.peer) {
-                    if news[0].peer == own.id {
-                        deliver(news);
-                    } else if news[0].peer != 0 {
-                        self.notifier.tell(news[0].peer, news);
+                grants.sort_unstable_by_key(|item| item.peer);
+                for grants in grants.chunk_by(|a, b| a.peer == b.peer) {
+                    if grants[0].peer == own.id {
+                        deliver(grants);
+                    } else if grants[0].peer != 0 {
+                        self.notifier.send(grants[0].peer, grants);
                     }
                 }
             }
             // Notify every service process that uses the database, because a remote waiter may have joined through one
             // process and now be polling another.
             Mode::Service(_) => {
-                deliver(&news);
-                self.notifier.others().for_each(|peer| self.notifier.tell(peer, &news));
+                deliver(&grants);
+                self.notifier.others().for_each(|peer| self.notifier.send(peer, &grants));
             }
         }
     }
 
-    /// Runs `work` on another connection to the file that the path leads to now.
+    /// Runs `work` on a new connection to the file that is now at the database's path.
     pub(crate) fn on_new_connection<T>(&self, work: impl FnOnce(&Store, &Context) -> Result<T>) -> Result<T> {
-        self.while_open(|| work(&Store::again(&self.context, self.identity()?)?, &self.context))
+        self.while_open(|| work(&Store::open_extra(&self.context, self.identity()?)?, &self.context))
     }
 
     fn identity(&self) -> Result<Identity> {
         if let Some(database) = &*self.database()
-            && database.store.is_same()?
+            && database.store.is_current()?
         {
             return Ok(database.store.identity);
         }
         // If the file was replaced, running an empty transaction opens the new one.
-        self.transact(|database| database.work(&self.context, &[]).map(|_| database.store.identity))
+        self.transact(|database| database.apply(&self.context, &[]).map(|_| database.store.identity))
     }
 
     fn while_open<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
@@ -254,12 +260,13 @@ impl Inner {
         error::closed(&self.context.paths.path)
     }
 
-    /// Waits for the work that has begun, and closes the files unless claims still need them.
+    /// Waits for running requests and maintenance, and then closes the files, unless this engine still has claims to
+    /// renew.
     pub(crate) fn close(self: &Arc<Self>) -> Work<()> {
         let inner = self.clone();
         Box::pin(self.worker.run(move || {
             let mut is_open = inner.is_open.write().unwrap_or_else(PoisonError::into_inner);
-            let database = inner.database().take_if(|database| inner.retire(database));
+            let database = inner.database().take_if(|database| inner.prepare_close(database));
             if database.is_some() {
                 *is_open = false;
                 inner.notifier.close();
@@ -268,30 +275,32 @@ impl Inner {
     }
 
     /// Prepares the database for closing. Returns false if this engine has claims to renew.
-    fn retire(&self, database: &mut Database) -> bool {
+    fn prepare_close(&self, database: &mut Database) -> bool {
         match &self.mode {
             // Remove the liveness file only if this engine has no stored claims. Otherwise other engines need that file
             // to detect that the claims' owner has exited.
             Mode::Direct(own) => {
-                if database.store.is_same().unwrap_or(false)
-                    && database.store.wire.names_of(own.id).is_ok_and(|names| names.is_empty())
+                if database.store.is_current().unwrap_or(false)
+                    && database.store.sql.names_of(own.id).is_ok_and(|names| names.is_empty())
                 {
-                    own.retire();
+                    own.remove_files();
                 }
-                // A peer with POSIX locks may have lost them, and SQLite would then take this connection for the last.
+                // SQLite deletes the log when the last connection closes. A live peer that uses POSIX locks may have
+                // lost them, and SQLite would then mistake this connection for the last one. So keep the log while any
+                // peer is alive.
                 if peers::any_alive_except(&self.context.paths, own.id).unwrap_or(false) {
-                    database.store.wire.keep_log_on_close();
+                    database.store.sql.keep_log_on_close();
                 }
-                !database.store.wire.has_renewable(own.id).unwrap_or(true)
+                !database.store.sql.has_renewable(own.id).unwrap_or(true)
             }
             // Record the time of closing with an empty transaction. After a reboot, each claim gets the TTL that it had
             // left at the last recorded time, so an older record would prolong the claim.
             Mode::Service(marker) => {
-                let _ = database.store.wire.flush_commits(false);
-                match database.store.enter_at_once() {
-                    Ok(Entry::In) => drop(database.work(&self.context, &[])),
-                    Ok(Entry::Replaced) => marker.set_lost(),
-                    Ok(Entry::Busy) | Err(_) => {}
+                let _ = database.store.sql.flush_commits(false);
+                match database.store.try_begin_write() {
+                    Ok(Begin::Started) => drop(database.apply(&self.context, &[])),
+                    Ok(Begin::Replaced) => marker.set_lost(),
+                    Ok(Begin::Busy) | Err(_) => {}
                 }
                 true
             }
@@ -302,7 +311,7 @@ impl Inner {
 impl Drop for Inner {
     fn drop(&mut self) {
         if let Some(database) = &mut *self.database() {
-            self.retire(database);
+            self.prepare_close(database);
         }
     }
 }

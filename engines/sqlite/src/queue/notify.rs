@@ -1,8 +1,8 @@
 //! Notifies a waiting claim that it now holds the lock. Each engine has a datagram socket next to the
 //! database, and the process that grants the lock sends the claim's id and token to it.
 //!
-//! Delivery is best effort: a lost or late datagram only adds latency. A process that can write the database
-//! can also forge a datagram, which gives it no power that it did not have.
+//! Delivery is best effort: a lost or late datagram only adds latency. A process that can write the database can also
+//! forge a datagram, but gains nothing by it, because it could change the claims directly.
 
 use std::path::PathBuf;
 use std::{fs, io};
@@ -18,39 +18,40 @@ use crate::system::{self, Receiver, Sender};
 
 /// The size of one notification in a datagram: a claim id of 16 bytes, and a token of 8.
 const ITEM_BYTES: usize = 24;
-/// How many items one datagram carries. macOS refuses more than 2,048 bytes.
+/// The most notifications in a datagram that this engine sends. macOS refuses datagrams of more than 2,048 bytes.
 const ITEMS_MAX: usize = 2048 / ITEM_BYTES;
-/// The most items in a received datagram. Releases up to 0.4 send this many.
+/// The most notifications in a datagram that this engine receives. Releases up to 0.4 send this many.
 const RECEIVED_ITEMS_MAX: usize = 128;
 
 /// The socket of this engine.
 #[derive(Debug)]
 pub(crate) struct Notifier {
-    me: i64,
+    own_id: i64,
     socket: Sender,
     /// The directory that contains all peers' sockets. On Linux this is a `/proc/self/fd` path, which is valid only
     /// until `socket` is dropped.
-    folder: PathBuf,
+    directory: PathBuf,
     reader: AbortHandle,
 }
 
 impl Notifier {
     /// Binds this peer's socket, and starts a task that delivers its notifications to `inbox`.
-    pub(crate) fn open(paths: &Paths, me: i64, inbox: Inbox) -> io::Result<Self> {
-        let (socket, receiver, folder) = system::bind(&paths.peers, &socket_name(me), paths.mode)?;
+    pub(crate) fn open(paths: &Paths, own_id: i64, inbox: Inbox) -> io::Result<Self> {
+        let (socket, receiver, directory) = system::bind(&paths.peers, &socket_name(own_id), paths.mode)?;
         let reader = tokio::spawn(read(receiver, inbox)).abort_handle();
-        Ok(Self { me, socket, folder, reader })
+        Ok(Self { own_id, socket, directory, reader })
     }
 
     /// The other peers that have a socket.
     pub(crate) fn others(&self) -> impl Iterator<Item = i64> {
-        let files = fs::read_dir(&self.folder).into_iter().flatten().flatten();
-        files.filter_map(|file| socket_owner(&file.file_name())).filter(|&peer| peer != self.me)
+        let files = fs::read_dir(&self.directory).into_iter().flatten().flatten();
+        files.filter_map(|file| socket_owner(&file.file_name())).filter(|&peer| peer != self.own_id)
     }
 
-    /// Removes the sockets that killed processes have left. No peer may be binding its socket meanwhile.
+    /// Removes the socket files that killed processes have left behind. The caller must ensure that no peer is binding
+    /// its socket at the same time.
     pub(crate) fn remove_stale(&self) {
-        for address in self.others().map(|peer| self.folder.join(socket_name(peer))) {
+        for address in self.others().map(|peer| self.directory.join(socket_name(peer))) {
             if self.socket.send_to(&[], &address).is_err_and(|e| e.kind() == io::ErrorKind::ConnectionRefused)
             {
                 let _ = fs::remove_file(address);
@@ -59,11 +60,11 @@ impl Notifier {
     }
 
     /// Sends notifications to a peer, without blocking.
-    pub(crate) fn tell(&self, peer: i64, news: &[Notification]) {
-        let address = self.folder.join(socket_name(peer));
-        for news in news.chunks(ITEMS_MAX) {
-            let mut datagram = Vec::with_capacity(news.len() * ITEM_BYTES);
-            for item in news {
+    pub(crate) fn send(&self, peer: i64, grants: &[Notification]) {
+        let address = self.directory.join(socket_name(peer));
+        for grants in grants.chunks(ITEMS_MAX) {
+            let mut datagram = Vec::with_capacity(grants.len() * ITEM_BYTES);
+            for item in grants {
                 datagram.extend_from_slice(&item.id.0.to_be_bytes());
                 datagram.extend_from_slice(&item.token.get().to_be_bytes());
             }
@@ -75,7 +76,7 @@ impl Notifier {
     /// Stops reading, and removes the socket's file.
     pub(crate) fn close(&self) {
         self.reader.abort();
-        let _ = fs::remove_file(self.folder.join(socket_name(self.me)));
+        let _ = fs::remove_file(self.directory.join(socket_name(self.own_id)));
     }
 }
 

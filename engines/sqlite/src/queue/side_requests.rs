@@ -11,18 +11,20 @@ use crate::connection::context::Context;
 use crate::connection::store::Store;
 use crate::queue::instance::Inner;
 
-/// A connection has up to six file descriptors, and a process often may have only 1,024.
+/// The most connections that [`SideRequests::run`] has open at once. Each uses up to six file descriptors, and a
+/// process is often limited to 1,024.
 const CONNECTIONS_MAX: usize = 16;
 
-pub(crate) struct Aside {
+pub(crate) struct SideRequests {
     pub(crate) inner: Arc<Inner>,
     /// The thread that runs every [`read`](Self::read) in service mode; `None` otherwise. If each read had its own
-    /// thread, remote clients could occupy all cores, and the allocator would retain a large queue's memory per thread.
+    /// thread, remote clients could occupy all cores, and the allocator would keep the memory of a large queue
+    /// allocated for each of those threads.
     reader: Option<Worker>,
     connections: Arc<Semaphore>,
 }
 
-impl Aside {
+impl SideRequests {
     pub(crate) fn new(inner: Arc<Inner>, reader: Option<Worker>) -> Self {
         Self { inner, reader, connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)) }
     }

@@ -1,10 +1,10 @@
-//! The queue of one resource, and the database rows that store its claims.
+//! The queue of one lock, and the database rows that store its claims.
 
 use leasehold_core::ledger::{Entry, HandOver, Queue};
 use leasehold_core::{ClaimId, Hint, Moment, Name, Token};
 use rusqlite::Result;
 
-use crate::schema::{Stored, Wire};
+use crate::schema::{ClaimRow, Sql};
 
 #[derive(Debug, Default)]
 pub(crate) struct StoredQueue {
@@ -13,7 +13,7 @@ pub(crate) struct StoredQueue {
     rows: Vec<Row>,
 }
 
-/// The identifying and the mutable columns of a stored claim.
+/// The columns that identify a stored claim, and those that can change after it is inserted.
 #[derive(Clone, Copy, Debug)]
 struct Row {
     seq: i64,
@@ -46,7 +46,7 @@ impl Row {
     }
 }
 
-/// Tells `peer` that its waiting claim `id` has been granted.
+/// A notification for `peer` that its waiting claim `id` has been granted the lock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Notification {
     pub peer: i64,
@@ -61,20 +61,20 @@ impl Notification {
 }
 
 impl StoredQueue {
-    pub(crate) fn load(wire: &Wire, name: &Name) -> Result<Self> {
-        let stored = wire.claims(name)?;
+    pub(crate) fn load(sql: &Sql, name: &Name) -> Result<Self> {
+        let stored = sql.claims(name)?;
         let rows = stored.iter().map(|s| Row::of(s.seq, s.peer, &s.entry)).collect();
         Ok(Self { queue: Queue::from_entries(stored.into_iter().map(|s| s.entry)), rows })
     }
 
-    /// Whether a stored claim belongs to a peer other than `me`. Claims with the peer id 0 belong to none.
-    pub(crate) fn has_other_peers(&self, me: i64) -> bool {
-        self.rows.iter().any(|row| row.peer != me && row.peer != 0)
+    /// Whether any stored claim belongs to a peer other than `own_id`. The peer id 0 means that a claim has no peer.
+    pub(crate) fn has_other_peers(&self, own_id: i64) -> bool {
+        self.rows.iter().any(|row| row.peer != own_id && row.peer != 0)
     }
 
-    pub(crate) fn other_peers(&self, me: i64) -> Vec<i64> {
+    pub(crate) fn other_peers(&self, own_id: i64) -> Vec<i64> {
         let mut other_peers: Vec<i64> =
-            self.rows.iter().map(|r| r.peer).filter(|&p| p != me && p != 0).collect();
+            self.rows.iter().map(|r| r.peer).filter(|&p| p != own_id && p != 0).collect();
         other_peers.sort_unstable();
         other_peers.dedup();
         other_peers
@@ -86,29 +86,29 @@ impl StoredQueue {
     }
 
     /// Whether any of the first `ahead` claims belongs to another peer.
-    pub(crate) fn waits_for_others(&self, me: i64, ahead: u32) -> bool {
+    pub(crate) fn waits_for_others(&self, own_id: i64, ahead: u32) -> bool {
         let mut rows = self.rows.iter();
         self.queue.entries().take(ahead as usize).any(|entry| {
             let row = rows.find(|row| row.id == entry.id);
-            row.is_some_and(|row| row.peer != me && row.peer != 0)
+            row.is_some_and(|row| row.peer != own_id && row.peer != 0)
         })
     }
 
-    /// Whether the queue is the same as its rows.
+    /// Whether the queue in memory still matches its stored rows, so that there is nothing to write.
     pub(crate) fn is_unchanged(&self) -> bool {
         let entries = self.queue.entries();
         entries.len() == self.rows.len()
             && entries.zip(&self.rows).all(|(entry, row)| row.id == entry.id && row.matches(entry))
     }
 
-    /// Writes the changed rows, and adds a notification for each of them that is in `handoffs`, which must be sorted by
-    /// claim id. New rows belong to the peer `me`.
+    /// Inserts, updates and deletes rows until they match the queue in memory. New rows belong to the peer `own_id`. Adds a
+    /// notification for each written claim that is in `handoffs`, which must be sorted by claim id.
     pub(crate) fn store(
         &mut self,
-        wire: &Wire,
+        sql: &Sql,
         name: &Name,
         now: Moment,
-        me: i64,
+        own_id: i64,
         handoffs: &[HandOver],
         notifications: &mut Vec<Notification>,
     ) -> Result<()> {
@@ -127,7 +127,7 @@ impl StoredQueue {
             // queue.
             let mut row = rows.next();
             while let Some(gone) = row.filter(|row| row.id != entry.id) {
-                wire.delete(name, gone.seq)?;
+                sql.delete(name, gone.seq)?;
                 row = rows.next();
             }
             let (seq, peer) = match row {
@@ -136,21 +136,21 @@ impl StoredQueue {
                     continue;
                 }
                 Some(row) => {
-                    wire.update(name, row.seq, entry, now)?;
+                    sql.update(name, row.seq, entry, now)?;
                     (row.seq, row.peer)
                 }
                 None => {
                     seq += 1;
                     let entry = entry.clone();
-                    wire.insert(name, &Stored { seq, peer: me, written: now, entry })?;
-                    (seq, me)
+                    sql.insert(name, &ClaimRow { seq, peer: own_id, written: now, entry })?;
+                    (seq, own_id)
                 }
             };
             notify(peer, entry);
             kept.push(Row::of(seq, peer, entry));
         }
         for gone in rows {
-            wire.delete(name, gone.seq)?;
+            sql.delete(name, gone.seq)?;
         }
         self.rows = kept;
         Ok(())

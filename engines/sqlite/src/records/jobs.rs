@@ -4,23 +4,23 @@ use leasehold_core::job::{Call, JobStore, Records};
 use leasehold_core::{Name, Query};
 
 use crate::connection::store::WAIT_MAX;
-use crate::queue::side_requests::Aside;
-use crate::schema::Cell;
+use crate::queue::side_requests::SideRequests;
+use crate::schema::RecordKey;
 use crate::{error, records, system};
 
 /// The most records in a page, which bounds its memory.
 const PAGE_MAX: usize = 1000;
 
-impl JobStore for Aside {
+impl JobStore for SideRequests {
     fn read<'a>(&'a self, name: &'a Name) -> Call<'a, Option<String>> {
         let name = name.clone();
-        self.read(move |store, context| records::read(store, context, Cell::Job(&name)))
+        self.read(move |store, context| records::read(store, context, RecordKey::Job(&name)))
     }
 
     fn swap<'a>(&'a self, name: &'a Name, expected: Option<&'a str>, new: Option<&'a str>) -> Call<'a, bool> {
         let (name, expected, new) = (name.clone(), expected.map(str::to_owned), new.map(str::to_owned));
         self.run(move |store, context| {
-            Ok(records::swap(store, context, Cell::Job(&name), expected.as_deref(), new.as_deref())?
+            Ok(records::swap(store, context, RecordKey::Job(&name), expected.as_deref(), new.as_deref())?
                 == expected)
         })
     }
@@ -29,8 +29,8 @@ impl JobStore for Aside {
         let query = Query { limit: query.limit.min(PAGE_MAX), ..query.clone() };
         self.read(move |store, context| {
             let fail = |e| error::sqlite("job", &context.paths.path, e);
-            store.wire.set_busy_timeout(WAIT_MAX).map_err(fail)?;
-            Ok(Records::page(&query, store.wire.jobs(&query).map_err(fail)?))
+            store.sql.set_busy_timeout(WAIT_MAX).map_err(fail)?;
+            Ok(Records::page(&query, store.sql.jobs(&query).map_err(fail)?))
         })
     }
 

@@ -1,4 +1,5 @@
-//! All SQL statements other than the schema, and the conversion of rows.
+//! What is stored, and how. `schema.sql` creates the tables of the locks. This file has all other SQL statements, and
+//! converts rows.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,34 +16,37 @@ use crate::system;
 const APPLICATION_ID: i64 = 0x6c73_6864;
 /// The version of the schema.
 pub(crate) const VERSION: i64 = 1;
-/// The version of a file in service mode. Releases without that mode refuse it as a later schema.
+/// The schema version of a file in service mode. Releases without service mode take it for a newer schema, and refuse
+/// the file.
 const SERVICE_VERSION: i64 = 1001;
-/// Half of SQLite's default, because each commit copies and checksums whole pages.
+/// The page size. It is half of SQLite's default, because each commit copies and checksums whole pages.
 const PAGE_BYTES: u32 = 2048;
 /// How long opening waits for another connection that is closing the database.
 const WAIT_TO_OPEN: Duration = Duration::from_secs(5);
 
+/// A SQLite connection, with a method for each statement.
 #[derive(Debug)]
-pub(crate) struct Wire {
+pub(crate) struct Sql {
     db: Connection,
 }
 
 /// The single row of the table `meta`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct MetaRow {
     /// The boot id of the clock that all stored times refer to.
     pub boot: String,
     /// Earlier boot ids, oldest first, separated by spaces.
     pub boots: String,
-    /// The token counter: every new token is greater. A power failure can lose a direct client's latest updates.
+    /// The token counter: every new token is greater than this. Direct clients do not fsync their commits, so a power
+    /// failure can lose the latest updates.
     pub token: u64,
-    /// The highest durably reserved token. No greater one is issued.
+    /// The highest token that has been reserved on the disk. No greater token is issued until this is raised.
     pub ceiling: u64,
 }
 
 /// A row of the table `claim`.
 #[derive(Debug)]
-pub(crate) struct Stored {
+pub(crate) struct ClaimRow {
     pub seq: i64,
     pub peer: i64,
     pub written: Moment,
@@ -51,12 +55,12 @@ pub(crate) struct Stored {
 
 /// Identifies a stored text value that never expires. The first write creates its table.
 #[derive(Clone, Copy)]
-pub(crate) enum Cell<'a> {
+pub(crate) enum RecordKey<'a> {
     Setting,
     Job(&'a Name),
 }
 
-impl Cell<'_> {
+impl RecordKey<'_> {
     pub(crate) const fn table(self) -> &'static str {
         match self {
             Self::Setting => "setting",
@@ -64,7 +68,7 @@ impl Cell<'_> {
         }
     }
 
-    /// The name, definition and value of its key column.
+    /// The name, the SQL definition and the value of the primary key column in this record's table.
     fn key(self) -> (&'static str, &'static str, Value) {
         match self {
             Self::Setting => ("one", "INTEGER PRIMARY KEY CHECK (one = 1)", Value::Integer(1)),
@@ -86,7 +90,7 @@ pub(crate) enum FileKind {
     Later(i64),
 }
 
-impl Wire {
+impl Sql {
     /// Classifies a file through a read-only connection, so that a foreign file stays unchanged.
     pub(crate) fn inspect_file(path: &std::path::Path) -> Result<FileKind> {
         let db = system::connect(path, OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX)?;
@@ -103,7 +107,7 @@ impl Wire {
     }
 
     /// Creates a complete database in a new file, and flushes it to the disk.
-    pub(crate) fn create(path: &std::path::Path, head: &Head, service: bool) -> Result<()> {
+    pub(crate) fn create(path: &std::path::Path, meta: &MetaRow, service: bool) -> Result<()> {
         let db = system::connect(path, OpenFlags::default())?;
         let version = if service { SERVICE_VERSION } else { VERSION };
         db.execute_batch(&format!(
@@ -113,7 +117,7 @@ impl Wire {
         ))?;
         db.execute(
             "INSERT INTO meta VALUES (1, ?1, ?2, ?3, ?4)",
-            params![head.boot, head.boots, signed(head.token), signed(head.ceiling)],
+            params![meta.boot, meta.boots, signed(meta.token), signed(meta.ceiling)],
         )?;
         if service {
             db.execute_batch("ALTER TABLE meta ADD COLUMN clock_ns INTEGER NOT NULL DEFAULT 0")?;
@@ -126,14 +130,14 @@ impl Wire {
     pub(crate) fn open(path: &std::path::Path) -> Result<Self> {
         let db = system::connect(path, OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX)?;
         db.set_prepared_statement_cache_capacity(32);
-        // Without the query planner stability guarantee, SQLite replans a statement whenever a parameter changes, at
-        // five times the statement's cost.
+        // Turn on the query planner stability guarantee (QPSG). Without it, SQLite plans a statement again whenever a
+        // parameter changes, which costs five times as much as the statement itself.
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
         // Wait if the file is busy, because another connection briefly locks it exclusively when it is the last to
         // close.
         db.busy_timeout(WAIT_TO_OPEN)?;
-        // Checkpoints are left to maintenance, so that they delay no request. Only macOS needs `fullfsync`: its plain
-        // fsync leaves the data in the disk's cache.
+        // Turn off automatic checkpoints, because they would delay requests. The `maintenance` module runs them
+        // instead. `fullfsync` matters only on macOS, where a plain fsync leaves the data in the disk's cache.
         db.execute_batch(
             "PRAGMA synchronous = NORMAL; PRAGMA fullfsync = ON; PRAGMA wal_autocheckpoint = 0;",
         )?;
@@ -151,17 +155,17 @@ impl Wire {
     }
 
     /// Switches the file to a write-ahead log, unless it has one. Returns false if another connection prevents that for now.
-    pub(crate) fn use_log(&self) -> Result<bool> {
+    pub(crate) fn enable_wal(&self) -> Result<bool> {
         match self.db.pragma_update(None, "journal_mode", "WAL") {
             Err(e) if e.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) => Ok(false),
             result => result.map(|()| true),
         }
     }
 
-    /// Keeps SQLite from checkpointing and deleting the log on close, for when another process may be using the file at
-    /// that path.
+    /// Keeps SQLite from checkpointing and deleting the log when this connection closes. Call it if another process may
+    /// be using the log at that path.
     pub(crate) fn keep_log_on_close(&self) {
-        // It cannot fail on an open connection; if it did, closing would behave as SQLite usually does.
+        // This cannot fail on an open connection. If it did, SQLite would only close the connection in its usual way.
         let _ = self.db.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true);
     }
 
@@ -169,8 +173,8 @@ impl Wire {
         self.db.prepare_cached(sql)?.execute([]).map(|_| ())
     }
 
-    /// Tries to begin a write transaction, and returns false if another connection holds the write lock. `IMMEDIATE` takes the write lock before the first read, so nothing that the
-    /// transaction reads can change before it commits.
+    /// Tries to begin a write transaction, and returns false if another connection holds the write lock. `IMMEDIATE`
+    /// takes the write lock before the first read, so nothing that the transaction reads can change before it commits.
     pub(crate) fn begin(&self) -> Result<bool> {
         match self.run("BEGIN IMMEDIATE") {
             Ok(()) => Ok(true),
@@ -210,11 +214,11 @@ impl Wire {
         self.db.prepare_cached("PRAGMA data_version")?.query_row([], |row| row.get(0))
     }
 
-    pub(crate) fn head(&self) -> Result<Head> {
+    pub(crate) fn meta(&self) -> Result<MetaRow> {
         self.db.prepare_cached("SELECT boot, boots, token, ceiling FROM meta WHERE one = 1")?.query_row(
             [],
             |row| {
-                Ok(Head {
+                Ok(MetaRow {
                     boot: row.get(0)?,
                     boots: row.get(1)?,
                     token: unsigned(row, 2)?,
@@ -224,10 +228,10 @@ impl Wire {
         )
     }
 
-    pub(crate) fn set_head(&self, head: &Head) -> Result<()> {
+    pub(crate) fn set_meta(&self, meta: &MetaRow) -> Result<()> {
         self.db
             .prepare_cached("UPDATE meta SET boot = ?1, boots = ?2, token = ?3, ceiling = ?4 WHERE one = 1")?
-            .execute(params![head.boot, head.boots, signed(head.token), signed(head.ceiling)])
+            .execute(params![meta.boot, meta.boots, signed(meta.token), signed(meta.ceiling)])
             .map(|_| ())
     }
 
@@ -260,18 +264,18 @@ impl Wire {
         self.db.query_row("SELECT count(*) > 0 FROM sqlite_schema WHERE name = ?1", [table], |row| row.get(0))
     }
 
-    pub(crate) fn value(&self, cell: Cell<'_>) -> Result<Option<String>> {
-        if !self.has_table(cell.table())? {
+    pub(crate) fn value(&self, record: RecordKey<'_>) -> Result<Option<String>> {
+        if !self.has_table(record.table())? {
             return Ok(None);
         }
-        let (table, (column, _, key)) = (cell.table(), cell.key());
+        let (table, (column, _, key)) = (record.table(), record.key());
         let select = format!("SELECT value FROM {table} WHERE {column} = ?1");
         self.db.query_row(&select, [key], |row| row.get(0)).optional()
     }
 
-    /// Stores `value` in `cell`, or deletes the cell's row if `value` is `None`. Creates the table if it is missing.
-    pub(crate) fn set_value(&self, cell: Cell<'_>, value: Option<&str>) -> Result<()> {
-        let (table, (column, definition, key)) = (cell.table(), cell.key());
+    /// Stores `value` in `record`, or deletes the cell's row if `value` is `None`. Creates the table if it is missing.
+    pub(crate) fn set_value(&self, record: RecordKey<'_>, value: Option<&str>) -> Result<()> {
+        let (table, (column, definition, key)) = (record.table(), record.key());
         self.db.execute_batch(&format!(
             "CREATE TABLE IF NOT EXISTS {table} ({column} {definition}, value TEXT NOT NULL) STRICT"
         ))?;
@@ -284,7 +288,7 @@ impl Wire {
         .map(|_| ())
     }
 
-    /// The first `query.limit + 1` job records that match.
+    /// The first `query.limit + 1` job records that match `query`. The extra record shows that there is another page.
     pub(crate) fn jobs(&self, query: &Query) -> Result<Vec<(Name, String)>> {
         if !self.has_table("job")? {
             return Ok(Vec::new());
@@ -307,8 +311,8 @@ impl Wire {
         Ok(records)
     }
 
-    /// The claims of one resource, in order.
-    pub(crate) fn claims(&self, name: &Name) -> Result<Vec<Stored>> {
+    /// The claims of one lock, in queue order.
+    pub(crate) fn claims(&self, name: &Name) -> Result<Vec<ClaimRow>> {
         let mut claims = self.db.prepare_cached(
             "SELECT seq, peer, written_ns, id, capacity, weight, at_least_ns, joined_ns, deadline_ns, keep_ns, \
              token, revoked, owner, payload FROM claim WHERE name = ?1 ORDER BY seq",
@@ -316,7 +320,7 @@ impl Wire {
         claims.query_map([name.as_str()], stored)?.collect()
     }
 
-    /// The lowest lock name from `from` on, or after `from` if `exclusive`.
+    /// The lowest stored lock name that is at least `from`, or greater than `from` if `exclusive`.
     pub(crate) fn name_from(&self, from: &str, exclusive: bool) -> Result<Option<String>> {
         let sql = if exclusive {
             "SELECT name FROM claim WHERE name > ?1 ORDER BY name LIMIT 1"
@@ -340,7 +344,7 @@ impl Wire {
         self.db.prepare("SELECT 1 FROM claim WHERE peer = ?1 AND NOT revoked")?.exists([peer])
     }
 
-    pub(crate) fn insert(&self, name: &Name, stored: &Stored) -> Result<()> {
+    pub(crate) fn insert(&self, name: &Name, stored: &ClaimRow) -> Result<()> {
         let entry = &stored.entry;
         self.db
             .prepare_cached(
@@ -439,7 +443,7 @@ fn invalid_column(column: usize, kind: Type) -> rusqlite::Error {
     rusqlite::Error::FromSqlConversionFailure(column, kind, Box::new(FromSqlError::InvalidType))
 }
 
-fn stored(row: &Row<'_>) -> Result<Stored> {
+fn stored(row: &Row<'_>) -> Result<ClaimRow> {
     let at = |column| Ok::<_, rusqlite::Error>(Moment::from_nanos(unsigned(row, column)?));
     let id: [u8; 16] = row.get(3)?;
     let token = match row.get::<_, Option<i64>>(10)? {
@@ -448,7 +452,7 @@ fn stored(row: &Row<'_>) -> Result<Stored> {
     };
     let owner = row.get_ref(12)?.as_str().map_err(|_| invalid_column(12, Type::Text))?;
     let payload = row.get_ref(13)?.as_str_or_null().map_err(|_| invalid_column(13, Type::Text))?;
-    Ok(Stored {
+    Ok(ClaimRow {
         seq: row.get(0)?,
         peer: row.get(1)?,
         written: at(2)?,

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use leasehold_core::clock::{Rng, SystemRng};
 
-/// The longest path in an address on macOS. Linux allows 107 bytes.
+/// The longest path that fits into a socket address on macOS. Linux allows 107 bytes.
 const ADDRESS_MAX: usize = 103;
 
 /// On Linux, returns a short `/proc/self/fd` alias of `directory`. On other systems and in unit tests, returns
@@ -56,7 +56,7 @@ mod tests {
     use crate::{Config, Sqlite};
 
     #[test]
-    fn only_a_path_that_macos_would_refuse_gets_a_link_and_a_failure_removes_it() {
+    fn only_long_paths_get_a_link_which_a_failure_removes() {
         for length in [103, 104] {
             let path = PathBuf::from(format!("/{}/s", "d".repeat(length - 3)));
             let mut used = PathBuf::new();

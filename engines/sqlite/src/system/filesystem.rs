@@ -140,7 +140,7 @@ fn kind_of_device(table: &str, device: &str) -> Option<String> {
     behind.split(' ').next().map(str::to_owned)
 }
 
-/// Refuses every directory: the file system types that the check needs are specific to each system.
+/// On other systems, refuses every directory, because the check would need to know that system's file system types.
 #[cfg(not(any(target_os = "linux", target_os = "macos")))]
 pub(crate) fn check(_: &Path) -> Result<()> {
     let message =
@@ -216,7 +216,7 @@ mod tests {
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
     fn a_mounted_file_is_refused_with_the_reason() {
-        // The check accepts no mount point, so `/proc` can stand in for a mounted file.
+        // The check refuses every mount point, so `/proc` can stand in for a mounted file.
         insta::assert_snapshot!(check_file(Path::new("/proc")).unwrap_err());
         check_file(Path::new("/proc/self")).unwrap();
     }

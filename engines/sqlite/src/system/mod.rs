@@ -1,4 +1,10 @@
-//! What differs between Unix and Windows: boots, files, locks and sockets.
+//! What differs between operating systems: boot ids, files, file locks and sockets.
+//!
+//! - `unix` and `windows` define the same items.
+//! - `linux` replaces SQLite's file locks with locks that belong to a connection. Other systems use `plain_locks`.
+//! - `filesystem` refuses shared file systems on Unix.
+//! - `address` reaches a Unix socket whose path is too long for a socket address.
+//! - `files` has the names and permissions of the files beside a database, on all systems.
 
 #[cfg(unix)]
 mod address;

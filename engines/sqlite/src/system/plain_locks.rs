@@ -1,4 +1,4 @@
-//! SQLite's own file locks, for systems other than Linux.
+//! On systems other than Linux, connections use SQLite's own file locks, and a lock file is a plain `File`.
 
 use std::fs::File;
 use std::io;

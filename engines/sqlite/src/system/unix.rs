@@ -1,4 +1,4 @@
-//! Linux and macOS.
+//! The implementation for Linux and macOS.
 
 use std::ffi::OsString;
 pub(crate) use std::fs::canonicalize;
@@ -16,7 +16,7 @@ pub(crate) use tokio::net::UnixDatagram as Receiver;
 use super::address::{short_path, with_address};
 use super::files::{FILE_BITS, peers_of, set_mode, socket_owner};
 pub(crate) use super::filesystem::{check as check_directory, check_file, is_in_memory};
-use crate::error::refuse;
+use crate::error::invalid_url;
 
 /// Whether [`kernel_id`] changes at each restart.
 pub(crate) const HAS_BOOT_ID: bool = true;
@@ -29,7 +29,7 @@ const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 #[cfg(target_os = "macos")]
 const BOOT_ID: &str = "kern.bootsessionuuid";
 
-/// The id that the kernel drew when it started.
+/// The boot id: a random id that the kernel generates each time it starts.
 pub(crate) fn kernel_id() -> Result<String> {
     #[cfg(not(target_os = "macos"))]
     let id = std::fs::read_to_string(BOOT_ID);
@@ -59,7 +59,7 @@ pub(crate) fn default_path(state: Option<OsString>, home: Option<OsString>) -> R
         .or_else(|| absolute(home).map(|home| home.join(".local/state")))
         .map(|state| state.join(Path::new("leasehold/locks.db")))
         .ok_or_else(|| {
-            refuse(
+            invalid_url(
                 "neither `XDG_STATE_HOME` nor `HOME` is set to an absolute path, so there is no default file \
                  for the locks; name one, as in `sqlite:/var/lib/locks.db`, or use a server engine to lock between machines",
             )
@@ -105,7 +105,7 @@ pub(crate) fn lifeline(file: &File) -> Lifeline<'_> {
 pub(crate) struct Sender {
     socket: UnixDatagram,
     /// The sockets' directory, kept open so that its `/proc/self/fd` alias from [`short_path`] stays valid.
-    _folder: File,
+    _directory: File,
 }
 
 impl Sender {
@@ -114,16 +114,16 @@ impl Sender {
     }
 }
 
-/// Binds the socket `name` in the database's `-peers` directory. Also returns a path to that directory, from which the
-/// caller builds the addresses of other peers' sockets.
+/// Binds the socket `name` in the database's directory `peers`, and gives it the read and write bits of `mode`. Also
+/// returns a path to that directory, from which the caller builds the addresses of other peers' sockets.
 pub(crate) fn bind(peers: &Path, name: &str, mode: Option<u32>) -> io::Result<(Sender, Receiver, PathBuf)> {
-    let open_folder = File::open(peers)?;
-    let folder = short_path(&open_folder, peers);
-    let socket = with_address(&folder.join(name), |address| UnixDatagram::bind(address))?;
+    let open_directory = File::open(peers)?;
+    let directory = short_path(&open_directory, peers);
+    let socket = with_address(&directory.join(name), |address| UnixDatagram::bind(address))?;
     set_mode(&peers.join(name), mode, FILE_BITS)?;
     socket.set_nonblocking(true)?;
     let receiver = Receiver::from_std(socket.try_clone()?)?;
-    Ok((Sender { socket, _folder: open_folder }, receiver, folder))
+    Ok((Sender { socket, _directory: open_directory }, receiver, directory))
 }
 
 /// Whether an engine has this database open. Every engine binds a socket, which accepts connections only while the

@@ -1,4 +1,4 @@
-//! Windows. `unix.rs` describes each item.
+//! The implementation for Windows. `unix.rs` documents the items that both files define.
 
 #![expect(unsafe_code, reason = "the standard library lacks these calls")]
 
@@ -20,7 +20,7 @@ use windows_sys::Win32::Storage::FileSystem::{
 };
 use windows_sys::Win32::System::WindowsProgramming::DRIVE_REMOTE;
 
-use crate::error::{self, refuse};
+use crate::error::{self, invalid_url};
 
 pub(crate) const HAS_BOOT_ID: bool = false;
 /// A notified waiter must confirm its grant in the database, because any local process can send to a loopback port.
@@ -34,7 +34,7 @@ pub(crate) fn default_file() -> Result<PathBuf> {
     let directory = std::env::var_os("LOCALAPPDATA").map(PathBuf::from).filter(|path| path.is_absolute());
     let message = "`LOCALAPPDATA` is not set to an absolute path, so there is no default file for the locks; name one, as in \
                    `sqlite:C:/data/locks.db`";
-    Ok(directory.ok_or_else(|| refuse(message))?.join(r"leasehold\locks.db"))
+    Ok(directory.ok_or_else(|| invalid_url(message))?.join(r"leasehold\locks.db"))
 }
 
 /// Accepts only local NTFS and ReFS volumes. Network, cluster and cloud drives are shared between machines, and FAT has
@@ -77,7 +77,7 @@ fn local_file_system(directory: &Path) -> io::Result<Option<String>> {
 /// Refuses the alternate data stream `FILE:NAME`, which a misplaced drive letter or port would create.
 pub(crate) fn check_file(file: &Path) -> Result<()> {
     if file.file_name().is_some_and(|name| name.as_encoded_bytes().contains(&b':')) {
-        return Err(refuse("a file name cannot contain `:` on Windows; name another file"));
+        return Err(invalid_url("a file name cannot contain `:` on Windows; name another file"));
     }
     Ok(())
 }
@@ -131,7 +131,7 @@ impl Sender {
     }
 }
 
-/// The socket is a UDP port of the loopback interface, and the file `name` has its number.
+/// Binds a UDP port of the loopback interface, and writes its number to the file `name`, where other peers look it up.
 pub(crate) fn bind(peers: &Path, name: &str, _: Option<u32>) -> io::Result<(Sender, Receiver, PathBuf)> {
     let open = || {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;

@@ -11,12 +11,12 @@ use leasehold_sqlite::{Config, Sqlite};
 pub use leasehold_testkit::requests::*;
 use leasehold_testkit::time::ManualClock;
 
-/// When the tests begin, in microseconds since 1970.
+/// The simulated wall clock at the start of each test, in microseconds since 1970.
 pub const WALL: u64 = 1_780_000_000_000_000;
 
 /// A directory with a database, and a simulated machine: its clock and its boot id.
 pub struct Rig {
-    pub folder: tempfile::TempDir,
+    pub dir: tempfile::TempDir,
     pub clock: Arc<ManualClock>,
     pub boot: String,
     pub service: bool,
@@ -25,16 +25,16 @@ pub struct Rig {
 impl Rig {
     pub fn new() -> Self {
         let clock = Arc::new(ManualClock::new(Moment::BOOT + Duration::from_secs(1000), WALL));
-        Self { folder: tempfile::tempdir().unwrap(), clock, boot: "boot-1".into(), service: false }
+        Self { dir: tempfile::tempdir().unwrap(), clock, boot: "boot-1".into(), service: false }
     }
 
-    /// Its engines open in service mode.
+    /// A rig whose engines open in service mode.
     pub fn for_service() -> Self {
         Self { service: true, ..Self::new() }
     }
 
     pub fn path(&self) -> PathBuf {
-        self.folder.path().join("locks.db")
+        self.dir.path().join("locks.db")
     }
 
     pub fn config(&self) -> Config {
@@ -57,16 +57,17 @@ impl Rig {
         self.path()
     }
 
-    /// The liveness files.
+    /// The paths of all liveness files.
     pub fn peers(&self) -> Vec<PathBuf> {
         let list = |directory: PathBuf| {
             directory.read_dir().into_iter().flatten().map(|entry| entry.unwrap().path())
         };
-        let files = list(self.folder.path().into()).flat_map(list);
+        let files = list(self.dir.path().into()).flat_map(list);
         files.filter(|path| path.extension().is_some_and(|kind| kind == "alive")).collect()
     }
 
-    /// The machine starts again, or another one mounts the directory. Neither sees the earlier file locks.
+    /// Simulates a restart of the machine, or another machine that mounts the directory. Neither would see the earlier
+    /// file locks, so each liveness file is replaced by an unlocked copy.
     pub fn reboot(&mut self, boot: &str, uptime: Duration) {
         for path in self.peers() {
             let unlocked = path.with_extension("copy");

@@ -17,15 +17,14 @@ fn files(directory: &Path) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_closed_engine_leaves_its_directory_alone() {
+async fn a_closed_engine_creates_no_files_and_fails_requests() {
     for (rig, kept) in [(Rig::new(), &["turnstile"][..]), (Rig::for_service(), &["service", "turnstile"])] {
         let engine = rig.open().await;
-        let (jobs, job, peers) =
-            (engine.jobs().unwrap(), name("job"), rig.folder.path().join("locks.db-peers"));
-        // A cancelled request goes on in its thread.
+        let (jobs, job, peers) = (engine.jobs().unwrap(), name("job"), rig.dir.path().join("locks.db-peers"));
+        // A cancelled request keeps running on its thread.
         drop(jobs.swap(&job, None, Some("ran")).now_or_never());
         engine.close_files().await;
-        assert_eq!(files(rig.folder.path()), ["locks.db", "locks.db-peers"]);
+        assert_eq!(files(rig.dir.path()), ["locks.db", "locks.db-peers"]);
         assert_eq!(files(&peers), kept);
 
         fs::remove_dir_all(peers).unwrap();
@@ -37,12 +36,12 @@ async fn a_closed_engine_leaves_its_directory_alone() {
         }
         engine.close_files().await;
         drop((engine, jobs));
-        assert!(files(rig.folder.path()).is_empty());
+        assert!(files(rig.dir.path()).is_empty());
     }
 }
 
 #[tokio::test]
-async fn a_held_lock_keeps_the_files_open_and_its_at_least_hold_does_not() {
+async fn closing_is_prevented_by_a_holder_but_not_a_minimum_hold() {
     let rig = Rig::new();
     let client = Client::new(rig.open().await).unwrap();
     let _guard = client.mutex("a").unwrap().at_least(Duration::from_secs(3600)).lock().await.unwrap();
@@ -50,5 +49,5 @@ async fn a_held_lock_keeps_the_files_open_and_its_at_least_hold_does_not() {
     assert!(is_queued(&rig.open().await.join(&[claim("a", 1)]).await.remove(0).unwrap()));
     client.shutdown(Duration::from_secs(60)).await.unwrap();
     client.engine().close_files().await;
-    assert_eq!(files(rig.folder.path()), ["locks.db", "locks.db-peers"]);
+    assert_eq!(files(rig.dir.path()), ["locks.db", "locks.db-peers"]);
 }

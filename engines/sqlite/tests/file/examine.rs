@@ -15,11 +15,11 @@ async fn each_misconfiguration_is_found_after_opening() {
     let rig = Rig::new();
     let engine = rig.open().await;
     assert_finds(&engine, &[]).await;
-    fs::hard_link(rig.path(), rig.folder.path().join("other.db")).unwrap();
-    fs::set_permissions(rig.folder.path(), fs::Permissions::from_mode(0o1777)).unwrap();
+    fs::hard_link(rig.path(), rig.dir.path().join("other.db")).unwrap();
+    fs::set_permissions(rig.dir.path(), fs::Permissions::from_mode(0o1777)).unwrap();
     fs::File::options()
         .write(true)
-        .open(rig.folder.path().join("locks.db-wal"))
+        .open(rig.dir.path().join("locks.db-wal"))
         .unwrap()
         .set_len(300 << 20)
         .unwrap();
@@ -35,8 +35,8 @@ async fn each_misconfiguration_is_found_after_opening() {
 
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
-async fn a_file_in_memory_is_a_risk_once_it_has_a_token_offset() {
-    let rig = Rig { folder: tempfile::tempdir_in("/dev/shm").unwrap(), ..Rig::new() };
+async fn examine_warns_of_a_token_offset_stored_in_memory() {
+    let rig = Rig { dir: tempfile::tempdir_in("/dev/shm").unwrap(), ..Rig::new() };
     let engine = rig.open().await;
     let persistence = async || {
         engine

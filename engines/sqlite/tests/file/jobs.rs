@@ -23,7 +23,7 @@ async fn records_survive_a_restart_and_a_read_creates_nothing() {
 
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
-async fn only_a_file_in_memory_has_a_warning() {
+async fn job_records_get_a_warning_only_on_a_tmpfs() {
     for parent in ["/dev/shm", env!("CARGO_TARGET_TMPDIR")] {
         let directory = tempfile::tempdir_in(parent).unwrap();
         let engine =

@@ -19,7 +19,7 @@ pub(crate) async fn next_token(engine: &Sqlite, resource: &str, id: u128) -> u64
 }
 
 #[tokio::test]
-async fn a_lease_of_another_boot_lives_until_our_own_clock_has_reached_its_ttl() {
+async fn after_a_reboot_a_lease_lasts_until_uptime_reaches_its_ttl() {
     let mut rig = Rig::new();
     let engine = rig.open().await;
     let before = token(&engine.join_one(claim("r", 1)).await);
@@ -35,7 +35,7 @@ async fn a_lease_of_another_boot_lives_until_our_own_clock_has_reached_its_ttl()
 }
 
 #[tokio::test]
-async fn a_lease_of_another_boot_is_dead_at_once_if_the_machine_has_been_up_for_longer() {
+async fn after_a_reboot_a_lease_shorter_than_the_uptime_has_expired() {
     let mut rig = Rig::new();
     rig.open().await.join_one(claim("r", 1)).await;
     rig.reboot("boot-2", 31 * SECOND);
@@ -43,14 +43,14 @@ async fn a_lease_of_another_boot_is_dead_at_once_if_the_machine_has_been_up_for_
 }
 
 #[tokio::test]
-async fn an_at_least_hold_goes_on_after_a_restart() {
+async fn a_minimum_hold_continues_after_a_reboot() {
     let mut rig = Rig::new();
     let engine = rig.open().await;
     let mut kept = claim("r", 1);
     kept.at_least = 60 * SECOND;
     engine.join_one(kept).await;
     rig.clock.advance(20 * SECOND);
-    // The rest of the minimum hold counts from here.
+    // After the reboot, the claim keeps the 40 s of its minimum hold that are left at this release.
     engine.release(&key("r", 1)).await;
     drop(engine);
     rig.reboot("boot-2", 39 * SECOND);
@@ -61,7 +61,7 @@ async fn an_at_least_hold_goes_on_after_a_restart() {
 }
 
 #[tokio::test]
-async fn what_is_over_goes_when_the_database_is_opened_even_if_nobody_asks_for_it() {
+async fn opening_deletes_expired_claims_of_unused_locks() {
     let mut rig = Rig::new();
     let path = rig.path();
     let rows = || -> i64 {
@@ -72,7 +72,7 @@ async fn what_is_over_goes_when_the_database_is_opened_even_if_nobody_asks_for_i
         let mut kept = claim("used once", 1);
         kept.at_least = 60 * SECOND;
         rig.open().await.join_one(kept).await;
-        // Its owner is known to be dead from here on, and the hold goes on.
+        // The next engine finds the claim's owner dead, but keeps the row because of the minimum hold.
         rig.open_and_close().await;
         assert_eq!(rows(), 1);
         rig.clock.advance(60 * SECOND);
@@ -117,33 +117,34 @@ async fn a_boot_id_that_alternates_is_refused() {
     let ours = rig.open().await;
     rig.reboot("boot-2", 1000 * SECOND);
     let theirs = rig.open().await;
-    // The first machine still runs: it is refused within its next request, and when it opens anew.
+    // The first machine is still running. Its next request is refused, and so is opening the file again.
     let refused = ours.try_join(claim("r", 1)).await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Unsupported);
     rig.reboot("boot-1", 1000 * SECOND);
     assert_eq!(rig.try_open().await.unwrap_err().kind(), ErrorKind::Unsupported);
-    let looked = ours.inspect(Query { limit: 1, ..Query::default() }).await.unwrap_err();
-    assert_eq!(looked.kind(), ErrorKind::Unsupported);
+    let listed = ours.inspect(Query { limit: 1, ..Query::default() }).await.unwrap_err();
+    assert_eq!(listed.kind(), ErrorKind::Unsupported);
     token(&theirs.join_one(claim("r", 2)).await);
-    let said =
-        refused.to_string().replace(&rig.folder.path().canonicalize().unwrap().display().to_string(), "DIR");
-    insta::assert_snapshot!(said);
+    let message =
+        refused.to_string().replace(&rig.dir.path().canonicalize().unwrap().display().to_string(), "DIR");
+    insta::assert_snapshot!(message);
 }
 
 #[tokio::test]
-async fn each_hold_of_any_lock_takes_the_next_token() {
+async fn grants_of_all_locks_get_consecutive_tokens() {
     for rig in [Rig::new(), Rig::for_service()] {
         let engine = rig.open().await;
         let mut tokens = Vec::new();
         for (resource, id) in [("a", 10), ("b", 20), ("a", 30)] {
             let [first, second] = [id, id + 1].map(|id| claim(resource, id));
             tokens.push(token(&engine.join_one(&first).await).get());
-            // Waiting and renewing take none.
+            // Waiting and renewing use no token.
             ahead(&engine.join_one(&second).await);
             token(&engine.look(&first).await);
             engine.release(&first).await;
             tokens.push(token(&engine.look(&second).await).get());
-            // The next hold follows an expiry, and the wall clock is far ahead by then.
+            // Let the claim expire. The wall clock moves far ahead, but the next token must still be the counter's next
+            // value.
             rig.clock.advance(60 * SECOND);
         }
         assert!(tokens.is_sorted_by(|a, b| a + 1 == *b), "{tokens:?}");
@@ -163,25 +164,25 @@ async fn tokens_rise_when_the_clock_is_set_back() {
 }
 
 #[tokio::test]
-async fn an_absurd_clock_does_not_use_up_the_tokens() {
+async fn a_far_future_clock_does_not_exhaust_the_tokens() {
     let rig = Rig::new();
     rig.clock.set_wall(u64::MAX);
     assert!(next_token(&rig.open().await, "r", 1).await <= (1 << 52) + 1);
 }
 
-/// All that a power loss leaves is what has been flushed: the files as they are when the engine has opened.
+/// A power loss keeps only what was flushed, which here is the state of the files just after the engine opened.
 #[tokio::test]
-async fn tokens_rise_over_a_power_loss_even_if_the_clock_is_set_back() {
+async fn tokens_rise_after_a_power_loss_with_the_clock_set_back() {
     let mut rig = Rig::new();
     let engine = rig.open().await;
-    let flushed = ["locks.db", "locks.db-wal"].map(|file| fs::read(rig.folder.path().join(file)).unwrap());
+    let flushed = ["locks.db", "locks.db-wal"].map(|file| fs::read(rig.dir.path().join(file)).unwrap());
     let mut last = 0;
     for id in 1..100 {
         last = next_token(&engine, "r", id).await;
     }
     drop(engine);
     for (file, content) in ["locks.db", "locks.db-wal"].iter().zip(flushed) {
-        fs::write(rig.folder.path().join(file), content).unwrap();
+        fs::write(rig.dir.path().join(file), content).unwrap();
     }
     rig.reboot("boot-2", SECOND);
     rig.clock.set_wall(WALL / 2);
@@ -189,7 +190,7 @@ async fn tokens_rise_over_a_power_loss_even_if_the_clock_is_set_back() {
 }
 
 #[tokio::test]
-async fn no_token_is_above_what_the_disk_knows() {
+async fn no_token_exceeds_the_stored_ceiling() {
     let rig = Rig::new();
     let engine = rig.open().await;
     next_token(&engine, "r", 1).await;
@@ -204,7 +205,7 @@ async fn no_token_is_above_what_the_disk_knows() {
 
 /// A documented limit: tokens can repeat if an older file is restored *and* the clock is behind.
 #[tokio::test]
-async fn tokens_may_repeat_if_an_old_file_comes_back_and_the_clock_is_behind_too() {
+async fn tokens_may_repeat_after_a_restore_with_the_clock_behind() {
     let rig = Rig::new();
     drop(rig.open().await);
     let old = fs::read(rig.path()).unwrap();
@@ -222,12 +223,12 @@ async fn tokens_may_repeat_if_an_old_file_comes_back_and_the_clock_is_behind_too
 
 /// The files of the database as they are now.
 pub(crate) fn files(rig: &Rig) -> Vec<(&'static str, Option<Vec<u8>>)> {
-    ["locks.db", "locks.db-wal"].map(|file| (file, fs::read(rig.folder.path().join(file)).ok())).into()
+    ["locks.db", "locks.db-wal"].map(|file| (file, fs::read(rig.dir.path().join(file)).ok())).into()
 }
 
 /// If the disk ignores fsync, a power loss restores the previous token ceiling.
 #[tokio::test]
-async fn tokens_may_fall_if_the_disk_lies_and_the_clock_is_behind() {
+async fn tokens_may_fall_after_a_lost_fsync_with_the_clock_behind() {
     let mut rig = Rig::new();
     rig.open_and_close().await;
     let really_flushed = files(&rig);
@@ -236,7 +237,7 @@ async fn tokens_may_fall_if_the_disk_lies_and_the_clock_is_behind() {
     let before = next_token(&engine, "r", 1).await;
     drop(engine);
     for (file, content) in really_flushed {
-        let path = rig.folder.path().join(file);
+        let path = rig.dir.path().join(file);
         match content {
             Some(content) => fs::write(path, content).unwrap(),
             None => drop(fs::remove_file(path)),
@@ -252,15 +253,15 @@ async fn tokens_may_fall_if_the_disk_lies_and_the_clock_is_behind() {
     assert!(next_token(&rig.open().await, "r", 3).await > before);
 }
 
-/// A virtual machine that is restored from a snapshot with its memory: two timelines of one boot and one clock.
+/// Restoring a virtual machine from a memory snapshot gives two copies with the same boot id and the same clock.
 #[tokio::test]
-async fn two_timelines_of_one_machine_both_hold_and_their_tokens_say_nothing() {
+async fn two_clones_of_a_machine_grant_the_same_token() {
     let ours = Rig::new();
     ours.open_and_close().await;
     let theirs = Rig::new();
     for (file, content) in files(&ours) {
         if let Some(content) = content {
-            fs::write(theirs.folder.path().join(file), content).unwrap();
+            fs::write(theirs.dir.path().join(file), content).unwrap();
         }
     }
     let first = token(&ours.open().await.join_one(claim("r", 1)).await);
@@ -269,15 +270,15 @@ async fn two_timelines_of_one_machine_both_hold_and_their_tokens_say_nothing() {
 }
 
 #[tokio::test]
-async fn a_deleted_file_is_made_anew_and_its_claims_are_gone() {
+async fn a_deleted_file_is_recreated_without_its_claims() {
     for all in [true, false] {
         let rig = Rig::new();
         let (ours, theirs, idle) = (rig.open().await, rig.open().await, rig.open().await);
         let before = token(&ours.join_one(claim("r", 1)).await);
         fs::remove_file(rig.path()).unwrap();
         if all {
-            fs::remove_file(rig.folder.path().join("locks.db-wal")).unwrap();
-            fs::remove_file(rig.folder.path().join("locks.db-shm")).unwrap();
+            fs::remove_file(rig.dir.path().join("locks.db-wal")).unwrap();
+            fs::remove_file(rig.dir.path().join("locks.db-shm")).unwrap();
         }
         rig.clock.advance(SECOND);
         // This breaks exclusion, but the new holder has the higher token.
@@ -296,11 +297,11 @@ async fn a_deleted_file_is_made_anew_and_its_claims_are_gone() {
 }
 
 #[tokio::test]
-async fn a_replaced_file_is_opened_anew_without_the_log_of_the_old_one() {
+async fn a_replaced_file_is_reopened_without_the_old_log() {
     let rig = Rig::new();
     let engine = rig.open().await;
     drop(engine);
-    let backup = rig.folder.path().join("backup");
+    let backup = rig.dir.path().join("backup");
     fs::copy(rig.path(), &backup).unwrap();
     let engine = rig.open().await;
     let before = token(&engine.join_one(claim("r", 1)).await);
@@ -311,11 +312,11 @@ async fn a_replaced_file_is_opened_anew_without_the_log_of_the_old_one() {
 }
 
 #[tokio::test]
-async fn the_folder_of_the_peers_may_be_deleted() {
+async fn deleting_the_peers_directory_does_not_break_exclusion() {
     let rig = Rig::new();
     let (ours, theirs) = (rig.open().await, rig.open().await);
     ours.join_one(claim("r", 1)).await;
-    fs::remove_dir_all(rig.folder.path().join("locks.db-peers")).unwrap();
+    fs::remove_dir_all(rig.dir.path().join("locks.db-peers")).unwrap();
     // Without its liveness file, a holder cannot be proven dead, so it keeps the lock.
     assert!(is_queued(&theirs.join_one(claim("r", 2)).await));
     let late = rig.open().await;
@@ -329,13 +330,13 @@ async fn refused(rig: &Rig, content: &[u8]) -> (ErrorKind, String) {
     fs::write(rig.path(), content).unwrap();
     let error = rig.try_open().await.unwrap_err();
     assert_eq!(fs::read(rig.path()).unwrap(), content, "the file was touched");
-    let folder = rig.folder.path().canonicalize().unwrap().display().to_string();
-    (error.kind(), error.to_string().replace(&folder, "DIR"))
+    let dir = rig.dir.path().canonicalize().unwrap().display().to_string();
+    (error.kind(), error.to_string().replace(&dir, "DIR"))
 }
 
 fn database(sql: &str) -> Vec<u8> {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("x.db");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("x.db");
     let db = Connection::open(&path).unwrap();
     db.execute_batch(sql).unwrap();
     db.close().unwrap();
@@ -343,18 +344,18 @@ fn database(sql: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn files_that_are_not_ours_are_left_as_they_are() {
+async fn foreign_and_damaged_files_are_refused_and_left_unchanged() {
     let rig = Rig::new();
     drop(rig.open().await);
     let ours = fs::read(rig.path()).unwrap();
     let mut damaged = ours.clone();
-    // A table's page with a corrupt header.
+    // Corrupt the header of every page but the first.
     for page in damaged.chunks_mut(2048).skip(1) {
         page[..64].fill(0xa5);
     }
     let mut later = ours.clone();
     later[60..64].copy_from_slice(&7u32.to_be_bytes());
-    let said = [
+    let errors = [
         refused(&rig, &b"my shopping list, which is important\n".repeat(99)).await,
         refused(&rig, &database("CREATE TABLE mine (x); INSERT INTO mine VALUES (1)")).await,
         refused(
@@ -366,14 +367,14 @@ async fn files_that_are_not_ours_are_left_as_they_are() {
         refused(&rig, &damaged).await,
         refused(&rig, &ours[..2048]).await,
     ];
-    insta::assert_debug_snapshot!(said);
+    insta::assert_debug_snapshot!(errors);
     // The path is still usable.
     fs::write(rig.path(), &ours).unwrap();
     token(&rig.open().await.join_one(claim("r", 1)).await);
 }
 
 #[tokio::test]
-async fn an_empty_file_is_taken_over() {
+async fn an_empty_file_becomes_a_new_database() {
     let rig = Rig::new();
     fs::write(rig.path(), b"").unwrap();
     token(&rig.open().await.join_one(claim("r", 1)).await);
@@ -381,17 +382,17 @@ async fn an_empty_file_is_taken_over() {
 
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
-async fn places_that_cannot_be_are_refused() {
+async fn unusable_paths_are_refused() {
     let rig = Rig::new();
-    let folder = rig.folder.path().canonicalize().unwrap();
-    fs::write(folder.join("file"), b"").unwrap();
-    let socket = folder.join("socket");
+    let dir = rig.dir.path().canonicalize().unwrap();
+    fs::write(dir.join("file"), b"").unwrap();
+    let socket = dir.join("socket");
     let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
-    let mut said = Vec::new();
+    let mut errors = Vec::new();
     for path in [
-        folder.join("missing/locks.db"),
-        folder.join("file/locks.db"),
-        folder.clone(),
+        dir.join("missing/locks.db"),
+        dir.join("file/locks.db"),
+        dir.clone(),
         socket.clone(),
         // Not even root can create a file here.
         "/sys/locks.db".into(),
@@ -399,14 +400,14 @@ async fn places_that_cannot_be_are_refused() {
     ] {
         let config = leasehold_sqlite::Config::new(path);
         let error = Sqlite::open(config, leasehold_core::Env::system()).await.unwrap_err();
-        said.push((error.kind(), error.to_string().replace(&folder.display().to_string(), "DIR")));
+        errors.push((error.kind(), error.to_string().replace(&dir.display().to_string(), "DIR")));
     }
-    insta::assert_debug_snapshot!(said);
+    insta::assert_debug_snapshot!(errors);
     assert!(socket.exists(), "what is no file is not ours to replace");
 }
 
 #[tokio::test]
-async fn a_url_never_opens_another_file_in_silence() {
+async fn a_mistyped_url_causes_an_error_or_a_warning() {
     let rig = Rig::new();
     let open = async |url: &str| {
         let config = leasehold_sqlite::Config::from_url(leasehold_core::url::EngineUrl::parse(url)?)?;
@@ -428,16 +429,16 @@ fn mode(path: &Path) -> u32 {
 }
 
 #[tokio::test]
-async fn files_get_the_permission_bits_of_the_folder() {
-    for (folder, file) in [(0o700, 0o600), (0o2770, 0o660), (0o777, 0o666)] {
+async fn files_get_the_permission_bits_of_their_directory() {
+    for (dir, file) in [(0o700, 0o600), (0o2770, 0o660), (0o777, 0o666)] {
         let rig = Rig::new();
-        fs::set_permissions(rig.folder.path(), fs::Permissions::from_mode(folder)).unwrap();
+        fs::set_permissions(rig.dir.path(), fs::Permissions::from_mode(dir)).unwrap();
         let engine = rig.open().await;
         engine.join_one(claim("r", 1)).await;
-        let peers = rig.folder.path().join("locks.db-peers");
-        assert_eq!(mode(&peers), folder);
+        let peers = rig.dir.path().join("locks.db-peers");
+        assert_eq!(mode(&peers), dir);
         let mut seen = 0;
-        for entry in fs::read_dir(rig.folder.path()).unwrap().chain(fs::read_dir(&peers).unwrap()) {
+        for entry in fs::read_dir(rig.dir.path()).unwrap().chain(fs::read_dir(&peers).unwrap()) {
             let path = entry.unwrap().path();
             if path != peers {
                 assert_eq!(mode(&path), file, "{}", path.display());
@@ -450,7 +451,7 @@ async fn files_get_the_permission_bits_of_the_folder() {
 }
 
 #[tokio::test]
-async fn a_copy_from_vacuum_into_keeps_its_holds_and_is_not_blocked_by_readers() {
+async fn a_vacuum_into_copy_keeps_its_holds_and_switches_to_wal() {
     let (original, restored) = (Rig::new(), Rig::new());
     let before =
         token(&original.open().await.join_one(Claim { at_least: 60 * SECOND, ..claim("r", 1) }).await);

@@ -19,16 +19,16 @@ use crate::recovery::{SECOND, files, next_token};
 const NANO: Duration = Duration::from_nanos(1);
 
 fn describe(rig: &Rig, error: &Error) -> String {
-    let directory = rig.folder.path().canonicalize().unwrap().display().to_string();
+    let directory = rig.dir.path().canonicalize().unwrap().display().to_string();
     format!("{:?}: {}", error.kind(), error.to_string().replace(&directory, "DIR"))
 }
 
-/// Stops the engine and keeps only what it had written before.
+/// Simulates a power failure: drops the engine, and undoes whatever it writes while closing.
 fn cut_power(rig: &Rig, engine: Sqlite) {
     let written = files(rig);
     drop(engine);
     for (file, content) in written {
-        fs::write(rig.folder.path().join(file), content.unwrap()).unwrap();
+        fs::write(rig.dir.path().join(file), content.unwrap()).unwrap();
     }
 }
 
@@ -41,7 +41,7 @@ async fn assert_held_for(rig: &Rig, engine: &Sqlite, left: Duration) {
 }
 
 #[tokio::test]
-async fn a_hold_keeps_its_remaining_time_after_a_power_cut_whatever_the_clocks_say() {
+async fn a_hold_keeps_its_remaining_time_after_a_power_failure() {
     // The second case is a new container, or another machine, whose clock started long before the claim.
     for (uptime, wall) in [(SECOND, WALL / 2), (1_000_000 * SECOND, WALL * 2)] {
         let mut rig = Rig::for_service();
@@ -60,7 +60,7 @@ async fn a_hold_keeps_its_remaining_time_after_a_power_cut_whatever_the_clocks_s
 }
 
 #[tokio::test]
-async fn holders_and_waiters_continue_after_a_reboot_and_expired_claims_do_not() {
+async fn only_unexpired_claims_survive_a_reboot() {
     let mut rig = Rig::for_service();
     let engine = rig.open().await;
     token(&engine.join_one(claim("expired", 1)).await);
@@ -78,7 +78,7 @@ async fn holders_and_waiters_continue_after_a_reboot_and_expired_claims_do_not()
 }
 
 #[tokio::test]
-async fn an_at_least_hold_ends_although_every_boot_is_shorter() {
+async fn a_minimum_hold_counts_down_across_several_reboots() {
     let mut rig = Rig::for_service();
     let mut engine = rig.open().await;
     token(&engine.join_one(Claim { at_least: 100 * SECOND, ..claim("r", 1) }).await);
@@ -93,7 +93,7 @@ async fn an_at_least_hold_ends_although_every_boot_is_shorter() {
 }
 
 #[tokio::test]
-async fn a_service_with_another_boot_id_takes_the_file_over_and_can_hand_it_back() {
+async fn services_with_different_boot_ids_take_over_in_turn() {
     let mut rig = Rig::for_service();
     let old = rig.open().await;
     token(&old.join_one(claim("r", 1)).await);
@@ -122,7 +122,7 @@ async fn each_mode_refuses_the_file_of_the_other_and_leaves_it_unchanged() {
         refusals.push(describe(&rig, &rig.try_open().await.unwrap_err()));
         assert!(files(&rig) == before, "the files have changed");
         assert_eq!(token(&engine.look(&key("r", 1)).await), held);
-        // Released clients open only version 1.
+        // Direct clients of published releases open only schema version 1, so they refuse a service's file.
         let db = Connection::open(rig.path()).unwrap();
         let version: i64 = db.pragma_query_value(None, "user_version", |row| row.get(0)).unwrap();
         assert_eq!(version, if service { 1001 } else { 1 });
@@ -153,16 +153,16 @@ async fn the_released_binary_refuses_the_file_and_leaves_it_unchanged() {
 }
 
 #[tokio::test]
-async fn a_file_lost_under_a_service_is_refused_until_an_operator_resets_it() {
+async fn losing_a_file_disables_the_service_until_it_is_reset() {
     for lost in ["locks.db", "locks.db-wal", "locks.db-shm", "replaced"] {
         let rig = Rig::for_service();
-        let backup = rig.folder.path().join("backup");
+        let backup = rig.dir.path().join("backup");
         fs::copy(rig.open_and_close().await, &backup).unwrap();
         let (engine, idle) = (rig.open().await, rig.open().await);
         let before = token(&engine.join_one(claim("r", 1)).await);
         match lost {
             "replaced" => fs::rename(backup, rig.path()).unwrap(),
-            file => fs::remove_file(rig.folder.path().join(file)).unwrap(),
+            file => fs::remove_file(rig.dir.path().join(file)).unwrap(),
         }
         let errors = [
             engine.try_join(claim("r", 2)).await.unwrap_err(),
@@ -175,26 +175,26 @@ async fn a_file_lost_under_a_service_is_refused_until_an_operator_resets_it() {
         }
         drop((engine, idle));
         rig.clock.advance(30 * SECOND);
-        fs::remove_dir_all(rig.folder.path().join("locks.db-peers")).unwrap();
+        fs::remove_dir_all(rig.dir.path().join("locks.db-peers")).unwrap();
         assert!(token(&rig.open().await.join_one(claim("r", 2)).await) > before, "{lost}");
     }
 }
 
 #[tokio::test]
-async fn a_log_lost_under_an_idle_service_is_noticed_when_it_stops() {
+async fn an_idle_service_detects_a_deleted_log_when_it_stops() {
     let rig = Rig::for_service();
     let engine = rig.open().await;
     token(&engine.join_one(claim("r", 1)).await);
-    fs::remove_file(rig.folder.path().join("locks.db-wal")).unwrap();
+    fs::remove_file(rig.dir.path().join("locks.db-wal")).unwrap();
     drop(engine);
     assert_eq!(rig.try_open().await.unwrap_err().kind(), ErrorKind::Unavailable);
 }
 
 #[tokio::test]
-async fn a_file_lost_while_the_service_is_stopped_is_not_created_again() {
+async fn a_stopped_services_missing_file_is_not_recreated() {
     let mut rig = Rig::for_service();
     let held = token(&rig.open().await.join_one(claim("r", 1)).await);
-    let elsewhere = rig.folder.path().join("elsewhere");
+    let elsewhere = rig.dir.path().join("elsewhere");
     fs::rename(rig.path(), &elsewhere).unwrap();
     for service in [false, true] {
         rig.service = service;
@@ -211,9 +211,9 @@ async fn a_file_lost_while_the_service_is_stopped_is_not_created_again() {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn a_file_in_memory_is_unsafe() {
     let on_disk =
-        Rig { folder: tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), ..Rig::for_service() };
+        Rig { dir: tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), ..Rig::for_service() };
     assert_finds(&on_disk.open().await, &[]).await;
-    let rig = Rig { folder: tempfile::tempdir_in("/dev/shm").unwrap(), ..Rig::for_service() };
+    let rig = Rig { dir: tempfile::tempdir_in("/dev/shm").unwrap(), ..Rig::for_service() };
     let engine = rig.open().await;
     assert_eq!(engine.info().warnings.len(), 1);
     Findings::of_new(&engine).await.has("persistence", Severity::Unsafe, "remote holders");
@@ -221,9 +221,9 @@ async fn a_file_in_memory_is_unsafe() {
 
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
-async fn expired_claims_of_unused_names_are_deleted_while_the_service_runs() {
-    // In memory, because this takes thousands of commits.
-    let rig = Rig { folder: tempfile::tempdir_in("/dev/shm").unwrap(), ..Rig::for_service() };
+async fn a_running_service_deletes_expired_claims_of_unused_locks() {
+    // The database is on a tmpfs, because this test takes thousands of commits.
+    let rig = Rig { dir: tempfile::tempdir_in("/dev/shm").unwrap(), ..Rig::for_service() };
     let engine = rig.open().await;
     token(&engine.join_one(claim("used once", 1)).await);
     rig.clock.advance(30 * SECOND);
@@ -236,11 +236,11 @@ async fn expired_claims_of_unused_names_are_deleted_while_the_service_runs() {
     .await;
 }
 
-/// Records the threads that read it, as every transaction does.
+/// A clock that records which threads read it. Every transaction reads the clock.
 #[derive(Debug, Default)]
-struct Readers(Mutex<Vec<ThreadId>>);
+struct RecordingClock(Mutex<Vec<ThreadId>>);
 
-impl Clock for Readers {
+impl Clock for RecordingClock {
     fn now(&self) -> Moment {
         self.0.lock().unwrap().push(thread::current().id());
         Moment::BOOT
@@ -257,7 +257,7 @@ impl Clock for Readers {
 
 #[tokio::test]
 async fn requests_share_one_transaction_on_a_blocking_thread() {
-    let (rig, clock) = (Rig::for_service(), Arc::new(Readers::default()));
+    let (rig, clock) = (Rig::for_service(), Arc::new(RecordingClock::default()));
     let engine = Sqlite::open(rig.config(), Env { clock: clock.clone(), ..Env::system() }).await.unwrap();
     clock.0.lock().unwrap().clear();
     let joins: Vec<_> = (1..=10).map(|id| engine.join_one(claim("r", id))).collect();

@@ -15,7 +15,7 @@ async fn attempt(engine: &Sqlite, claim: Claim) -> Standing {
 }
 
 #[tokio::test]
-async fn a_try_is_refused_while_another_connection_has_the_write_lock() {
+async fn refusing_a_try_does_not_need_the_write_lock() {
     for rig in [Rig::new(), Rig::for_service()] {
         let (holder, other) = (rig.open().await, rig.open().await);
         token(&attempt(&holder, claim("r", 1)).await);
@@ -34,7 +34,7 @@ async fn a_try_is_refused_while_another_connection_has_the_write_lock() {
 }
 
 #[tokio::test]
-async fn a_refused_try_stores_the_removal_of_a_waiter_or_of_an_expired_holder() {
+async fn a_refused_try_still_deletes_withdrawn_and_expired_claims() {
     for rig in [Rig::new(), Rig::for_service()] {
         let engine = rig.open().await;
         let file = Connection::open(rig.path()).unwrap();

@@ -1,4 +1,4 @@
-//! What else the engine's process does: it reads the files, opens them with its own SQLite, and forks.
+//! The engine in a process that also reads the database's files, opens them with its own SQLite, or forks.
 
 use leasehold_core::Moment;
 use leasehold_core::clock::{BootClock, Sleep};
@@ -14,7 +14,8 @@ fn back_up(path: &str) {
     }
 }
 
-/// Runs SQL in another process with SQLite's own locks, as an earlier release has them. It does not wait for a lock.
+/// Runs SQL in another process that uses SQLite's own POSIX locks, as earlier releases do. The statement fails instead
+/// of waiting for a lock.
 pub(super) async fn shell(rig: &Rig, sql: &str) -> String {
     Worker::another([rig.path().to_str().unwrap(), "shell", sql]).unwrap().line().await.unwrap()
 }
@@ -34,7 +35,8 @@ pub(super) fn stay_open(path: &str) {
     std::io::stdin().read_to_end(&mut Vec::new()).unwrap();
 }
 
-/// Stalls an engine that opens, in its first write transaction. Before that, the process reads the files and forks.
+/// A clock that stalls an opening engine inside its first write transaction. Before stalling, it reads the database's
+/// files and forks.
 #[derive(Debug)]
 pub(super) struct StallingClock(pub(super) String);
 
@@ -93,7 +95,7 @@ pub(super) async fn neither_a_backup_nor_a_fork_frees_the_write_lock() {
     assert_eq!(shell(&rig, "BEGIN IMMEDIATE").await, "database is locked");
 }
 
-pub(super) async fn a_forked_child_does_not_keep_the_locks_of_a_parent_that_is_killed_in_a_write() {
+pub(super) async fn a_forked_child_does_not_keep_its_killed_parents_write_lock() {
     let rig = Rig::new();
     let engine = open(&rig).await;
     let mut writer = stall_in_a_write(&rig).await;
@@ -113,13 +115,14 @@ pub(super) async fn the_applications_own_connection_keeps_its_write_lock() {
     assert_eq!(shell(&rig, "BEGIN IMMEDIATE").await, "database is locked");
 }
 
-/// An earlier release that has read the files has only the lock on its liveness file left.
+/// A client of an earlier release loses its POSIX locks if it reads the files. Only the lock on its liveness file then
+/// shows that it still uses the log.
 pub(super) async fn the_log_stays_while_another_peer_is_alive() {
     let rig = Rig::new();
     let engine = rig.open().await;
-    let peer = fs::File::create(rig.folder.path().join("locks.db-peers/0000000000000001.alive")).unwrap();
+    let peer = fs::File::create(rig.dir.path().join("locks.db-peers/0000000000000001.alive")).unwrap();
     peer.lock().unwrap();
-    let log = rig.folder.path().join("locks.db-wal");
+    let log = rig.dir.path().join("locks.db-wal");
     engine.close_files().await;
     assert!(log.exists());
     peer.unlock().unwrap();
@@ -127,16 +130,17 @@ pub(super) async fn the_log_stays_while_another_peer_is_alive() {
     assert!(!log.exists());
 }
 
-/// On a kernel with pages of that size, other SQLite connections ignore a part of the index that does not fill its page.
+/// On a kernel with 64 KiB pages, other SQLite connections ignore the end of the index if it does not fill a whole
+/// page.
 pub(super) async fn the_index_grows_by_whole_pages_of_64_kib() {
     let rig = Rig::new();
     let _engine = rig.open().await;
-    assert_eq!(fs::metadata(rig.folder.path().join("locks.db-shm")).unwrap().len(), 64 << 10);
+    assert_eq!(fs::metadata(rig.dir.path().join("locks.db-shm")).unwrap().len(), 64 << 10);
 }
 
-pub(super) async fn a_burst_of_job_records_stays_within_the_usual_limit_of_descriptors() {
+pub(super) async fn a_burst_of_job_writes_stays_within_1024_descriptors() {
     let rig = Rig::new();
-    assert_eq!(Other::start(&rig).ask("burst").await, "0 failed");
+    assert_eq!(Child::start(&rig).ask("burst").await, "0 failed");
 }
 
 #[expect(unsafe_code, reason = "it lowers this process's limit")]

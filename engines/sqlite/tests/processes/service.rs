@@ -1,7 +1,7 @@
 //! Service mode across processes.
 //!
-//! A waiter's place lasts 5 s, which a loaded machine can exceed. So the workers of these tests, too, have a clock that
-//! stands still.
+//! A waiting claim expires after 5 s, and a loaded machine can take longer than that. So the child processes of these
+//! tests also use a stopped clock.
 
 use std::fs;
 
@@ -9,16 +9,16 @@ use futures_util::StreamExt;
 use leasehold_core::{Engine, Hint};
 use leasehold_testkit::events::within;
 
-use crate::Other;
+use crate::Child;
 use crate::common::*;
 
-async fn hold(service: &mut Other, resource: &str, id: u128) -> u64 {
+async fn hold(service: &mut Child, resource: &str, id: u128) -> u64 {
     service.ask(&format!("hold {resource} {id}")).await.parse().unwrap()
 }
 
 pub(crate) async fn a_killed_service_keeps_its_holds_and_queues() {
     let rig = Rig::for_service();
-    let mut killed = Other::start(&rig);
+    let mut killed = Child::start(&rig);
     let held = hold(&mut killed, "r", 1).await;
     for id in [2, 3] {
         assert!(killed.ask(&format!("join r {id} 0")).await.starts_with("Queued"));
@@ -39,7 +39,7 @@ pub(crate) async fn a_killed_service_keeps_its_holds_and_queues() {
     engine.release(&key("r", 1)).await;
     let hint = within("the waiter of the killed process is notified", hints.next()).await;
     assert_eq!(hint, Some(Hint::Held(token(&engine.look(&key("r", 2)).await))));
-    let files = fs::read_dir(rig.folder.path().join("locks.db-peers")).unwrap();
+    let files = fs::read_dir(rig.dir.path().join("locks.db-peers")).unwrap();
     assert_eq!(files.count(), 3, "the turnstile, the marker and one socket");
 }
 
@@ -47,7 +47,7 @@ pub(crate) async fn a_service_killed_during_requests_keeps_every_acknowledged_ho
     let rig = Rig::for_service();
     let mut acknowledged = Vec::new();
     for round in 1..=3 {
-        let mut service = Other::start(&rig);
+        let mut service = Child::start(&rig);
         let ids = round * 1000..round * 1000 + 200;
         for id in ids.clone() {
             service.0.say(&format!("hold r{id} {id}")).unwrap();
@@ -65,7 +65,7 @@ pub(crate) async fn a_service_killed_during_requests_keeps_every_acknowledged_ho
 
 pub(crate) async fn two_services_share_queues_and_notify_each_other() {
     let rig = Rig::for_service();
-    let mut old = Other::start(&rig);
+    let mut old = Child::start(&rig);
     let first = hold(&mut old, "r", 1).await;
     assert!(old.ask("join r 2 0").await.starts_with("Queued"));
     let new = rig.open().await;

@@ -15,11 +15,11 @@ use super::LockFile;
 use crate::system::file_id;
 use crate::system::files::INDEX;
 
-/// The offset of the bytes that writers, checkpoints and readers lock.
+/// The offset in the `-shm` file of the first byte that SQLite's writers, checkpoints and readers lock.
 const LOCKS: c_int = 120;
-/// Every connection has a shared lock on this byte. SQLite calls it the dead man's switch.
+/// Every connection holds a shared lock on this byte while it uses the index. SQLite calls it the dead man's switch.
 const IN_USE: Range<c_int> = 128..129;
-/// No SQLite locks this byte.
+/// A byte that SQLite never locks, so it is free for testing how the kernel reports locks.
 const UNUSED: Range<c_int> = 200..201;
 const PAGE_MIN: usize = 4 << 10;
 const PAGE_MAX: usize = 64 << 10;
@@ -27,7 +27,7 @@ const PAGE_MAX: usize = 64 << 10;
 pub(super) struct Index {
     pub(super) path: PathBuf,
     file: LockFile,
-    /// The same file.
+    /// A second descriptor of the same file, which is used only for `mmap` and never holds a lock.
     for_mapping: LockFile,
     /// The address and length of each mapping.
     mappings: Vec<(*mut c_void, usize)>,
@@ -36,22 +36,26 @@ pub(super) struct Index {
 impl Index {
     /// Opens or creates the index, and empties it if no connection is using it. SQLite then rebuilds it from the log.
     pub(super) fn open(database: &Path) -> io::Result<Self> {
-        let (like, mut path) = (fs::metadata(database)?, database.to_owned());
+        let (db_file, mut path) = (fs::metadata(database)?, database.to_owned());
         path.as_mut_os_string().push(INDEX);
         let file = LockFile::open(&path, || {
-            let file = options().create(true).mode(like.mode() & 0o777).open(&path)?;
+            let file = options().create(true).mode(db_file.mode() & 0o777).open(&path)?;
             if file.metadata()?.len() == 0 {
-                // All users of the database need access, whatever this process's umask is, and also if it runs as root.
+                // Give a new index the database's permissions and owner, because all users of the database need access,
+                // whatever this process's umask is, and even if it runs as root.
                 let _ = (
-                    file.set_permissions(like.permissions()),
-                    fchown(&file, Some(like.uid()), Some(like.gid())),
+                    file.set_permissions(db_file.permissions()),
+                    fchown(&file, Some(db_file.uid()), Some(db_file.gid())),
                 );
             }
             Ok(file)
         })?;
-        // Only the sole user gets the write lock. gVisor does not report the read locks of other SQLite connections, so this tries the
-        // lock instead of asking. If another connection has the write lock, the read lock fails and SQLite retries from the start.
-        // The last try covers a connection that has died in between, before it emptied the file.
+        // Find out whether this is the index's only user by trying to write-lock `IN_USE`. Querying the lock would not
+        // work on gVisor, which does not report the read locks of other SQLite connections.
+        //
+        // If the write lock fails, take the read lock that every user holds. That fails too if another connection holds
+        // the write lock, and SQLite then retries from the start. Otherwise try the write lock once more, because the
+        // connection that blocked the first attempt may have died before it emptied the file.
         let is_sole_user = || match file.set_lock(F_WRLCK, IN_USE) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(false),
             result => result.map(|()| true),
@@ -76,11 +80,14 @@ impl Index {
         self.file.set_lock(kind, LOCKS + first..LOCKS + first + count)
     }
 
-    /// Maps these bytes of the file. Returns null if the file ends before them and must not grow.
+    /// Maps these bytes of the file into memory. Returns null if the file is too short for them and `may_grow` is
+    /// false.
     pub(super) fn map(&mut self, bytes: Range<usize>, may_grow: bool) -> io::Result<*mut c_void> {
-        // Other SQLite connections map only whole pages of the kernel, so the file grows by the largest size that those have.
+        // Grow the file in multiples of the largest page size that a kernel may have, because other SQLite connections
+        // map only whole pages.
         let end = if may_grow { bytes.end.next_multiple_of(PAGE_MAX) } else { bytes.end };
-        // Allocate each page now, because a store to a sparse page raises SIGBUS if the disk is full.
+        // Allocate each page on the disk now, because writing to a sparse page through the mapping raises SIGBUS if the
+        // disk is full.
         for page in self.file.with(File::metadata)?.len() as usize / PAGE_MIN..end / PAGE_MIN {
             if !may_grow {
                 return Ok(null_mut());

@@ -1,9 +1,10 @@
-//! Descriptors for the locks that belong to an open file description: `flock` and OFD locks.
+//! File descriptors for the two kinds of lock that belong to an open file description: `flock` and OFD locks.
 //!
-//! They are kept in a pool, for two reasons:
-//! - A forked child shares each description, and would keep the locks of a killed parent. So the child closes them all.
-//! - Closing a descriptor frees the POSIX locks that the application's own SQLite has on that file. So an unused descriptor stays
-//!   open for reuse while its file has any lock.
+//! The descriptors are kept in a process-wide pool, for two reasons:
+//! - A forked child shares its parent's open file descriptions, so it would keep the locks after the parent is killed.
+//!   A fork handler therefore closes all descriptors of the pool in the child.
+//! - Closing any descriptor of a file releases the process's POSIX locks on that file, including those of the
+//!   application's own SQLite. An unused descriptor therefore stays open, for reuse, while its file has any lock.
 //!
 //! The pool has no mutex, because the application's fork handlers may wait for a thread that is using it.
 
@@ -26,23 +27,25 @@ use crate::system::file_id;
 pub(super) const WHOLE_FILE: Range<c_int> = 0..0;
 const CLOSED: c_int = -1;
 
-/// A linked list that only grows.
+/// The head of the pool: a linked list of slots, which are added but never removed.
 static POOL: AtomicPtr<Slot> = AtomicPtr::new(std::ptr::null_mut());
 static FORKS_BEGUN: AtomicUsize = AtomicUsize::new(0);
 static FORKS_ENDED: AtomicUsize = AtomicUsize::new(0);
-/// Whether the kernel reports a read lock only to a query of the same kind, OFD or POSIX. gVisor does that.
+/// Whether the kernel hides OFD read locks from POSIX queries, and POSIX read locks from OFD queries, as gVisor does.
 static HIDES_READERS: AtomicBool = AtomicBool::new(false);
 
 #[derive(Debug)]
 struct Slot {
     descriptor: AtomicI32,
     in_use: AtomicBool,
-    /// A child's copy of a memory mapping also keeps the description open, so one that is mapped is never locked.
+    /// Whether this descriptor is for `mmap`. Such a descriptor is never locked, because a forked child inherits the
+    /// mapping, which keeps the open file description and its locks alive even after the child has closed the
+    /// descriptor.
     for_mapping: bool,
     next: AtomicPtr<Self>,
 }
 
-/// The exclusive use of a slot.
+/// Exclusive access to a slot. Dropping it returns the slot to the pool.
 #[derive(Debug)]
 struct Borrowed(&'static Slot);
 
@@ -51,7 +54,7 @@ struct Borrowed(&'static Slot);
 pub(crate) struct LockFile(Borrowed);
 
 impl LockFile {
-    /// Reuses a descriptor of the file at `path`, or calls `open`.
+    /// Reuses an idle descriptor of the file at `path` if the pool has one, and otherwise calls `open`.
     pub(crate) fn open(path: &Path, open: impl Fn() -> io::Result<File>) -> io::Result<Self> {
         Self::open_for(false, path, open)
     }
@@ -61,7 +64,7 @@ impl LockFile {
         path: &Path,
         open: impl Fn() -> io::Result<File>,
     ) -> io::Result<Self> {
-        watch_forks();
+        register_fork_handlers();
         let suitable = || idle_slots().filter(|slot| slot.0.for_mapping == for_mapping);
         if let Ok(wanted) = fs::symlink_metadata(path)
             && let Some(slot) =
@@ -77,7 +80,9 @@ impl LockFile {
                 if FORKS_BEGUN.load(SeqCst) == forks {
                     return Ok(Self(slot));
                 }
-                // A child may have inherited the descriptor before it was in the pool.
+                // The process forked while the file was being opened, so the child may have inherited the descriptor
+                // before it was in the pool, and would not close it. Open the file again, to get a description that no
+                // child shares.
                 slot.0.close();
             }
             std::thread::yield_now();
@@ -94,14 +99,17 @@ impl LockFile {
         self.0.fcntl(F_OFD_SETLK, kind, bytes).map(drop)
     }
 
-    /// The kind of another owner's lock on `bytes`, or `F_UNLCK`.
+    /// The kind of lock that another owner holds on `bytes`, or `F_UNLCK` if there is none.
     pub(super) fn other_lock(&self, bytes: Range<c_int>) -> io::Result<c_int> {
         self.0.fcntl(F_OFD_GETLK, F_WRLCK, bytes)
     }
 
-    /// Adds a POSIX read lock on `bytes` if the kernel hides OFD read locks from other SQLite connections, which would otherwise wait in
-    /// vain for a write lock. It tests the kernel on the `unused` bytes. The lock is never released, because it is one with the lock
-    /// of the application's own SQLite.
+    /// Adds a POSIX read lock on `bytes` if the kernel hides OFD read locks from other SQLite connections. Those
+    /// connections would otherwise see no reader, and keep trying for a write lock that they cannot get. To test the
+    /// kernel, this locks and queries the `unused` bytes.
+    ///
+    /// The POSIX lock is never released, because it belongs to the process: releasing it would also release the lock
+    /// that the application's own SQLite has on these bytes.
     pub(super) fn show_to_posix_users(&self, bytes: Range<c_int>, unused: Range<c_int>) -> io::Result<()> {
         self.set_lock(F_RDLCK, unused.clone())?;
         if self.0.fcntl(F_GETLK, F_WRLCK, unused)? == F_UNLCK {
@@ -188,8 +196,9 @@ fn add_slot(for_mapping: bool) -> Borrowed {
     Borrowed(slot)
 }
 
-/// Registers the fork handlers. Doing that twice is harmless, whereas a fork during a `Once` would block the child.
-fn watch_forks() {
+/// Registers the fork handlers while the pool is still empty. Two threads may both register them, which is harmless. A
+/// `Once` would be worse, because a child that is forked while it runs would block on it forever.
+fn register_fork_handlers() {
     extern "C" fn before() {
         FORKS_BEGUN.fetch_add(1, SeqCst);
     }

@@ -1,5 +1,6 @@
-//! SQLite's `unix` VFS, with OFD locks in place of POSIX locks. It locks the same bytes, and the two kinds conflict, so every
-//! other SQLite treats each of these connections as another process.
+//! SQLite's `unix` VFS, with open file description (OFD) locks in place of POSIX locks. It locks the same bytes, and
+//! the two kinds of lock conflict even within a process. So every other SQLite connection treats a connection of this
+//! VFS as if it were in another process.
 //!
 //! SQLite calls a file's methods one at a time, with valid pointers. That is the safety condition of each function here.
 
@@ -17,7 +18,8 @@ use super::index::{self, Index};
 use super::lock_file::{LockFile, WHOLE_FILE};
 
 const NAME: &CStr = c"leasehold";
-// The lock bytes of SQLite's file format. Its PENDING byte is left out: that only keeps a writer from starving without a log.
+// The bytes that SQLite's file format sets aside for locks. This VFS does not lock the PENDING byte, because that only
+// keeps readers from starving a writer when there is no write-ahead log.
 const RESERVED: Range<c_int> = 0x4000_0001..0x4000_0002;
 const SHARED: Range<c_int> = 0x4000_0002..0x4000_0200;
 
@@ -66,12 +68,12 @@ unsafe extern "C" fn open(
     }
     let path = PathBuf::from(OsStr::from_bytes(unsafe { CStr::from_ptr(name) }.to_bytes()));
     let file = match LockFile::open(&path, || index::options().open(&path)) {
-        // A kernel without OFD locks keeps SQLite's own.
+        // If the kernel has no OFD locks, keep SQLite's own locking.
         Ok(file) if file.other_lock(RESERVED).is_err() => return result,
         Ok(file) => file,
-        // So does a file that this user can only read, which may belong to another application.
+        // Also keep it for a file that this user can only read, which may belong to another application.
         Err(e) if is_denied(&e) => return result,
-        // SQLite closes the handle, because it has methods.
+        // No cleanup is needed: even after a failed open, SQLite closes a handle whose `pMethods` is set.
         Err(_) => return ffi::SQLITE_CANTOPEN,
     };
     let unix_methods = unsafe { (*handle).pMethods };
@@ -107,7 +109,9 @@ unsafe extern "C" fn lock(handle: *mut sqlite3_file, level: c_int) -> c_int {
     let result = match level {
         ffi::SQLITE_LOCK_SHARED => file.set_lock(F_RDLCK, SHARED),
         ffi::SQLITE_LOCK_RESERVED => file.set_lock(F_WRLCK, RESERVED),
-        // An exclusive lock allows deleting the log. Another SQLite may still use it, and have lost only its lock on this file.
+        // Refuse the exclusive lock while the index has other users, because it would allow SQLite to delete the log.
+        // Another SQLite connection may still be using the log, although it has lost its POSIX lock on the database
+        // file.
         _ if index.as_ref().is_some_and(Index::has_other_users) => return ffi::SQLITE_BUSY,
         _ => file.set_lock(F_WRLCK, SHARED),
     };
