@@ -66,7 +66,7 @@ pub struct Tls {
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
-fn refuse(message: impl Into<String>) -> Error {
+fn invalid_url(message: impl Into<String>) -> Error {
     Error::new(ErrorKind::InvalidInput, "engine URL", message)
 }
 
@@ -116,7 +116,7 @@ impl Config {
             None | Some("open") => Acl::Open,
             Some("creator") => Acl::Creator,
             Some(other) => {
-                return Err(refuse(format!(
+                return Err(invalid_url(format!(
                     "unknown value in `acl={other}`; write `acl=open` (all clients) or `acl=creator` (only this user)"
                 )));
             }
@@ -136,7 +136,7 @@ impl Config {
         }
         config.warnings = url.finish()?;
         if config.acl == Acl::Creator && !has_login && config.tls.is_none() {
-            return Err(refuse(
+            return Err(invalid_url(
                 "`acl=creator` needs an authenticated client; write `USER:PASSWORD@` before the hosts, or use TLS with a \
                  client certificate",
             ));
@@ -148,7 +148,7 @@ impl Config {
         self.login.clone().map(Login::from).unwrap_or_default()
     }
 
-    /// The servers in one text, for errors.
+    /// The servers' addresses, separated by commas, for error messages.
     pub(crate) fn servers(&self) -> String {
         self.servers.iter().map(Address::to_string).collect::<Vec<_>>().join(",")
     }
@@ -156,7 +156,7 @@ impl Config {
 
 fn positive(option: &str, text: &str) -> Result<Duration> {
     match parse_duration(text)? {
-        Duration::ZERO => Err(refuse(format!("`{option}` must be more than zero; write `{option}=2s`"))),
+        Duration::ZERO => Err(invalid_url(format!("`{option}` must be more than zero; write `{option}=2s`"))),
         span => Ok(span),
     }
 }
@@ -169,10 +169,10 @@ fn hosts(url: &EngineUrl) -> Result<Config> {
     };
     let mut config = Config::new(hosts.split(',').map(address).collect::<Result<_>>()?);
     if let Some(login) = login {
-        let (user, password) = login
-            .split_once(':')
-            .or_else(|| url.has_callback().then_some((login, "")))
-            .ok_or_else(|| refuse("the engine URL has a user but no password; write `USER:PASSWORD@`"))?;
+        let (user, password) =
+            login.split_once(':').or_else(|| url.has_callback().then_some((login, ""))).ok_or_else(|| {
+                invalid_url("the engine URL has a user but no password; write `USER:PASSWORD@`")
+            })?;
         config.login = Some((decode(user)?, decode(password)?));
     }
     config.chroot = chroot(&decode(path)?)?;
@@ -186,7 +186,7 @@ fn chroot(path: &str) -> Result<String> {
     }
     let bad = |part: &str| matches!(part, "" | "." | "..") || part.chars().any(char::is_control);
     if let Some(part) = path.split('/').find(|part| bad(part)) {
-        return Err(refuse(format!(
+        return Err(invalid_url(format!(
             "`/{path}` is not a valid ZooKeeper path, because `{part}` cannot name a node; write `{EXAMPLE}`"
         )));
     }
@@ -198,11 +198,11 @@ fn tls(url: &mut EngineUrl) -> Result<Option<Tls>> {
     match (options.without_negotiation(false)?, options.files.ca) {
         (None, _) => Ok(None),
         (Some(Mode::VerifyFull), Some(ca)) => Ok(Some(Tls { ca, identity: options.files.identity })),
-        (Some(Mode::VerifyFull), None) => Err(refuse(
+        (Some(Mode::VerifyFull), None) => Err(invalid_url(
             "TLS for ZooKeeper needs `ca=FILE`, the CA of the servers' certificates in PEM; for a public CA, name the \
              system's bundle, such as `/etc/ssl/certs/ca-certificates.crt`",
         )),
-        (Some(_), _) => Err(refuse(
+        (Some(_), _) => Err(invalid_url(
             "the ZooKeeper client always verifies the server's certificate and host name; write \
              `sslmode=verify-full&ca=FILE`, and connect by a name that the certificate has",
         )),
@@ -217,7 +217,7 @@ mod tests {
         Config::from_url(EngineUrl::parse(url)?)
     }
 
-    /// The servers and the chroot, and whatever differs from the defaults.
+    /// Describes the servers, the chroot, and each option that differs from its default.
     fn summary(config: &Config) -> String {
         let mut parts = vec![format!("{}{}", config.servers(), config.chroot)];
         parts.extend(config.login.as_ref().map(|(user, password)| format!("login={user}/{password}")));

@@ -9,14 +9,14 @@ use leasehold_core::kit::ordered::Ordered;
 use leasehold_core::{Env, Error, ErrorKind, Result};
 
 use crate::config::Config;
-use crate::connection::connector::{Ensemble, LONGEST, SHORTEST, SessionConnector};
+use crate::connection::connector::{Ensemble, SessionConnector, TICKS_MAX, TICKS_MIN};
 use crate::doctor::checks;
 use crate::store::Tree;
 
 /// The most claims in one request.
 const BATCH_MAX: usize = 1024;
-/// The default `tickTime`.
-const TICK_USUAL: Duration = Duration::from_secs(2);
+/// ZooKeeper's default `tickTime`, the unit in which servers measure session timeouts.
+const TICK_DEFAULT: Duration = Duration::from_secs(2);
 
 /// The ZooKeeper engine. Clones share the sessions.
 pub type ZooKeeper = Ordered<Tree>;
@@ -28,8 +28,8 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     info.clock = ClockKind::Session;
     info.wakeups = Wakeups::Push;
     info.validity = Validity::Estimated;
-    info.ttl_min = TICK_USUAL * SHORTEST;
-    info.ttl_max = TICK_USUAL * LONGEST;
+    info.ttl_min = TICK_DEFAULT * TICKS_MIN;
+    info.ttl_max = TICK_DEFAULT * TICKS_MAX;
     // Each distinct TTL needs its own session and connection, so round TTLs to limit their number.
     info.ttl_step = Duration::from_secs(1);
     info.batch_max = BATCH_MAX;
@@ -39,7 +39,8 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     info.cheap_waiters = true;
     info.session_per_ttl = true;
     info.tokens_rise = TokensRise::Consensus;
-    // Curator's mutex does not see the nodes of a reader/writer lock.
+    // A mutex and a reader/writer lock cannot share a name, because Curator's mutex ignores the nodes of a
+    // reader/writer lock.
     info.separate_kinds = true;
     info
 });
@@ -67,7 +68,7 @@ pub async fn open(config: Config, env: Env) -> Result<ZooKeeper> {
     let connector = SessionConnector::new(config, env.clone())?;
     let (inspection, ensemble) = connector.discover().await?;
     let (shortest, longest) = ensemble.bounds;
-    let tick = given.unwrap_or((shortest / SHORTEST).max(longest / LONGEST));
+    let tick = given.unwrap_or((shortest / TICKS_MIN).max(longest / TICKS_MAX));
     let mut info = info_of(&ensemble, tick)?;
     info.warnings.extend_from_slice(&connector.config.warnings);
     Ok(Ordered::new(Tree::new(info, connector, inspection, tick), env))
@@ -76,7 +77,7 @@ pub async fn open(config: Config, env: Env) -> Result<ZooKeeper> {
 /// The capabilities and guarantees of this ensemble.
 fn info_of(ensemble: &Ensemble, tick: Duration) -> Result<EngineInfo> {
     let (shortest, longest) = ensemble.bounds;
-    if longest < tick * SHORTEST {
+    if longest < tick * TICKS_MIN {
         let message = format!(
             "the servers' longest session timeout, {longest:?}, is less than two ticks of {tick:?}; raise their \
              `maxSessionTimeout`, or set `tick=` to their `tickTime`"
@@ -84,7 +85,7 @@ fn info_of(ensemble: &Ensemble, tick: Duration) -> Result<EngineInfo> {
         return Err(Error::new(ErrorKind::Unsupported, "connect", message));
     }
     let mut info = INFO.clone();
-    info.ttl_min = shortest.max(tick * SHORTEST);
+    info.ttl_min = shortest.max(tick * TICKS_MIN);
     info.ttl_max = longest;
     if matches!(ensemble.voters, None | Some(1)) {
         info.durability = Durability::SingleNode;

@@ -26,7 +26,7 @@ pub(crate) fn is_lost(cause: &Cause) -> bool {
 }
 
 /// Whether the server has processed the request and rejected it.
-pub(crate) fn is_answer(cause: &Cause) -> bool {
+pub(crate) fn is_rejection(cause: &Cause) -> bool {
     matches!(
         cause,
         Cause::NoNode
@@ -41,7 +41,8 @@ pub(crate) fn is_answer(cause: &Cause) -> bool {
     )
 }
 
-/// Converts a lost session into a transient error. For requests that involve no claim, and so can use a new session.
+/// Converts the error for a lost session into a transient one. Use it for requests that involve no claim, because those
+/// can be retried on a new session.
 pub(crate) fn lost_as_transient(error: Error) -> Error {
     match error.kind() {
         ErrorKind::Lost => Error::new(
@@ -141,7 +142,7 @@ pub(crate) fn may_not_create(operation: &'static str, missing: &str) -> Error {
     with_cause(Error::new(ErrorKind::Denied, operation, message), Cause::NoAuth)
 }
 
-/// The lock's path is used for something else. Nothing was written.
+/// The error for a lock whose path is used for something else. Nothing was written.
 pub(crate) fn not_a_lock(operation: &'static str, path: &str, why: &str) -> Error {
     let message = format!(
         "`{path}` is not a lock ({why}), and was left unchanged; choose another lock name, or another chroot in the engine URL"
@@ -149,7 +150,7 @@ pub(crate) fn not_a_lock(operation: &'static str, path: &str, why: &str) -> Erro
     Error::new(ErrorKind::Refused, operation, message)
 }
 
-/// No session could be opened, so no request was sent.
+/// The error for a session that could not be opened. No request was sent.
 pub(crate) fn connect(config: &Config, cause: Option<Cause>) -> Error {
     let servers = config.servers();
     let error = match cause {
@@ -157,7 +158,7 @@ pub(crate) fn connect(config: &Config, cause: Option<Cause>) -> Error {
             return request(Request { operation: "connect", path: config.chroot.as_str() }, cause)
                 .with("servers", servers);
         }
-        // The library does not pass on network errors, so this one comes from its TLS setup.
+        // The library does not report network errors to its caller, so a `Custom` error must come from its TLS setup.
         Some(cause @ Cause::Custom(_)) => Error::new(
             ErrorKind::InvalidInput,
             "connect",
@@ -189,14 +190,14 @@ fn cannot_connect(config: &Config) -> Error {
     Error::new(ErrorKind::Unavailable, "connect", message)
 }
 
-/// The servers that answer have no leader.
+/// The error for an ensemble whose reachable servers have no leader.
 pub(crate) fn no_leader(operation: &'static str, config: &Config) -> Error {
     let message =
         "the ensemble has no leader; a majority of its servers must be up and able to reach each other";
     Error::new(ErrorKind::Unavailable, operation, message).with("servers", config.servers())
 }
 
-/// A request has timed out, usually while the library was reconnecting.
+/// The error for a request that has timed out, usually while the library was reconnecting.
 pub(crate) fn unanswered(operation: &'static str, config: &Config, timeout: Duration) -> Error {
     let message = format!("no ZooKeeper server answered within {timeout:?}");
     Error::new(ErrorKind::Unavailable, operation, message).with("servers", config.servers())

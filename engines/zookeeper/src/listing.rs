@@ -11,19 +11,20 @@ use crate::schema::node::Node;
 use crate::schema::record::{self, Record};
 
 impl Inner {
-    /// The queue as the leader knows it, for inspection.
+    /// Reads an up-to-date queue for `inspect`, even if the connected server lags behind the leader.
     pub(crate) async fn queue_of_leader(&self, name: &Name) -> Result<Queue> {
         let session = self.any_session().await?;
         let queue = self.synced_queue(&session.client, name).await?;
         if !queue.contenders.is_empty() {
             return Ok(queue);
         }
-        // A deposed leader may still answer `sync` from stale data. Before reporting the lock as free, confirm the
-        // quorum and read again.
+        // A leader that has been replaced may still answer `sync` from stale data. So before reporting the lock as
+        // free, confirm the quorum and read again.
         self.confirm_quorum(&session.client, "look").await?;
         self.queue(&session.client, name).await
     }
 
+    /// Adds the details from each contender's node, such as its owner and token. Omits contenders that have been deleted.
     pub(crate) async fn describe(&self, mut queue: Queue) -> Result<Queue> {
         let session = self.any_session().await?;
         let paths: Vec<_> = queue.contenders.iter().map(|contender| contender.key.to_string()).collect();
@@ -49,7 +50,8 @@ impl Inner {
                     contender.revoked = data.revoked;
                     contender.meta = data.meta();
                 }
-                // Another program's node. Clear the id, because Curator's node names also parse as claim ids.
+                // This node belongs to another program. Clear the id, because Curator's node names also parse as claim
+                // ids.
                 None => {
                     contender.id = None;
                     contender.meta = record::foreign(&data);
@@ -83,7 +85,7 @@ impl Inner {
             .collect();
         names.sort_unstable();
         let mut found = Vec::new();
-        for chunk in names.chunks(self.read_together()) {
+        for chunk in names.chunks(self.read_batch_size()) {
             let mut reader = client.new_multi_reader();
             for name in chunk {
                 reader.add_get_children(&self.keys.path(name)).map_err(failed)?;
@@ -105,7 +107,8 @@ impl Inner {
     }
 }
 
-/// Whether a node may have contenders. One that cannot be read counts, so that reading its queue reports the error.
+/// Whether a lock's node may have contenders. Returns true for a node that cannot be read, so that reading its queue
+/// then reports the error.
 fn may_have_contenders(read: &MultiReadResult) -> bool {
     match read {
         MultiReadResult::Children { children } => {

@@ -1,13 +1,13 @@
-//! ZooKeeper as a [`Store`]. A contender is an ephemeral sequential child of its lock's node.
+//! ZooKeeper as a [`Store`]. Each claim is a *contender*: an ephemeral sequential child of its lock's node.
 //!
-//! It keeps the store's contract as follows:
-//! - **Order.** The leader assigns sequence numbers and zxids in the order of the creates. The zxid is the
-//!   token.
+//! The engine meets the contract of `Store` as follows:
+//! - **Order.** The leader assigns sequence numbers and zxids (transaction ids) in the order of the creates. A
+//!   contender's token is the zxid of its create.
 //! - **Lifetime.** An ephemeral node exists until it is deleted or its session ends.
-//! - **Retries.** A repeated join [searches](crate::queue::enter) for its node first.
-//! - **Leases.** A heartbeat is a transaction, so a server without a quorum cannot confirm it. A holder
-//!   relies on the session timeout less a [margin](crate::queue::state::safety_margin). This assumes that the leader does not end
-//!   a session early, as it can after a stall.
+//! - **Retries.** A repeated join first [searches](Inner::enter) for the node that an earlier attempt may have created.
+//! - **Leases.** A heartbeat is a transaction, so a server without a quorum cannot confirm it. A holder relies on the
+//!   session timeout minus a [margin](crate::queue::state::safety_margin). This assumes that the leader does not end a
+//!   session early, which it can do after it has stalled.
 
 use std::fmt;
 use std::pin::pin;
@@ -93,7 +93,7 @@ impl Store for Tree {
     }
 
     /// Lists the queue in the same round trip as the create. The caller learns from the listing that it holds the lock,
-    /// so with a separate request the lock would be held but unused for a round trip.
+    /// so a separate request would leave the lock held but unused for a round trip.
     fn try_enter(&self, session: &SessionId, claim: &Claim) -> Work<Result<Queue>> {
         self.add_contender(session, claim, true)
     }

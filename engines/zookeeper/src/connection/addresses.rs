@@ -1,7 +1,8 @@
-//! The addresses that the client library gets for a session.
+//! Builds the list of addresses that is passed to the client library for a session.
 //!
-//! The library tries them in random order, one at a time, and keeps the list for reconnecting. Each silent address
-//! costs a full timeout. For a host name, the library uses only the first IP address that accepts a connection.
+//! The library tries the addresses one at a time, in random order, and keeps the list for reconnecting. Each address
+//! that does not respond costs a full timeout. For a host name, the library uses only the first IP address that accepts
+//! a connection.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -16,18 +17,19 @@ use zookeeper_client::{Connector, Error as Cause};
 use crate::config::{Address, Config};
 use crate::connection::spawner;
 
-/// How long to wait for the other names once one is resolved. After that, the library resolves them by itself.
+/// How long to wait for the other host names once the first is resolved. Names that take longer are passed on
+/// unresolved, and the library resolves them itself.
 const LOOKUP_MAX: Duration = Duration::from_millis(500);
 /// How long to wait for the remaining probes after one has reached a working server.
 const PROBE_GRACE: Duration = Duration::from_millis(250);
 
-/// The configured servers, and the IP addresses of each name that has several.
+/// The addresses of the configured servers. Without TLS, a host name with several IP addresses adds each of them.
 pub(crate) async fn all(config: &Config, env: &Env, mut until: Moment) -> Vec<String> {
     let look_up = |nth: usize| async move { (nth, resolve(&config.servers[nth].host, 0).await) };
     let mut lookups: FuturesUnordered<_> = (0..config.servers.len()).map(look_up).collect();
     if config.tls.is_some() {
-        // The library checks the certificate against the host that it is given, so that must be the name. The lookups only start,
-        // so that a timeout can name DNS.
+        // Pass only the host names, because the library checks the certificate against the host that it is given. The
+        // lookups are started but not awaited, so that a later timeout error can report a slow DNS lookup as its cause.
         lookups.count().now_or_never();
         return config.servers.iter().map(|server| format!("tcp+tls://{server}")).collect();
     }
@@ -40,8 +42,8 @@ pub(crate) async fn all(config: &Config, env: &Env, mut until: Moment) -> Vec<St
     expanded.concat()
 }
 
-/// Lists the server's IP addresses if it has several, and its name, which may resolve differently later. A slow name is replaced by
-/// its addresses, because the library's own lookup would time out.
+/// Lists the server's IP addresses if it has several, followed by its name, which may resolve differently later. If
+/// resolving the name is slow, lists only the IP addresses, because the library's own lookup would time out.
 fn expand(server: &Address, found: &[SocketAddr], is_slow: bool) -> Vec<String> {
     let found = found.iter().filter(|_| is_slow || found.len() > 1);
     let numeric = found.map(|address| Address { host: address.ip().to_string(), port: server.port });
@@ -75,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_with_several_addresses_stands_for_each_of_them() {
+    fn a_host_name_expands_to_all_its_addresses() {
         let server = Address { host: "zk".to_owned(), port: 7 };
         let found = ["127.0.0.1:0", "[::1]:0"].map(|address| address.parse().unwrap());
         assert_eq!([0, 1].map(|count| expand(&server, &found[..count], false)), [["tcp://zk:7"]; 2]);

@@ -1,4 +1,4 @@
-//! Opens sessions, and discovers the ensemble's size and session timeouts.
+//! Opens sessions with the client's logins, and discovers the ensemble's size and the session timeouts that it allows.
 
 use std::pin::Pin;
 use std::sync::OnceLock;
@@ -16,14 +16,15 @@ use crate::config::Config;
 use crate::connection::{addresses, leader, spawner};
 use crate::error;
 
-/// The default bounds of a session timeout, in ticks.
-pub(crate) const SHORTEST: u32 = 2;
-pub(crate) const LONGEST: u32 = 20;
+/// A server's default minimum and maximum session timeouts, as multiples of its `tickTime`.
+pub(crate) const TICKS_MIN: u32 = 2;
+pub(crate) const TICKS_MAX: u32 = 20;
 
 /// A session timeout above any server's limit. A session that requests it gets the server's maximum.
 const TOO_LONG: Duration = Duration::from_millis(i32::MAX as u64);
-/// To find the servers' minimum session timeout, a probe first requests a timeout in this range. The client library
-/// gives each server two fifths of that timeout to answer.
+/// To find the servers' minimum session timeout, the client opens a probe session with a timeout in this range, and
+/// sees whether the server raises it. The client library gives each server two fifths of the requested timeout to
+/// answer.
 const PROBE_TIMEOUT: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
 
 /// What a client discovers when it first connects.
@@ -36,7 +37,7 @@ pub(crate) struct Ensemble {
     pub(crate) voters: Option<usize>,
 }
 
-/// The range for the lower limit of [`silence`]. Within this range, that limit is 1.5 ticks.
+/// The lower limit of [`silence_limit`] is 1.5 ticks, clamped to this range.
 const SILENCE_MIN: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(1));
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
@@ -44,7 +45,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 pub(crate) struct SessionConnector {
     pub(crate) config: Config,
     connector: Connector,
-    /// The login of the first session.
+    /// The login with which this client opened its first session.
     first_login: OnceLock<Login>,
     #[cfg(feature = "tls")]
     encryption: Option<std::sync::Arc<super::tls::Encryption>>,
@@ -81,7 +82,7 @@ impl SessionConnector {
 
     pub(crate) async fn open(&self, timeout: Duration, tick: Duration) -> Result<Client> {
         let connector = self.connector.clone().with_session_timeout(timeout);
-        match self.connect(connector.with_connection_timeout(silence(timeout, tick))).await {
+        match self.connect(connector.with_connection_timeout(silence_limit(timeout, tick))).await {
             Ok(client) => Ok(client),
             Err(error) => Err(self.explain(error).await),
         }
@@ -122,7 +123,7 @@ impl SessionConnector {
         Ok(digests.fold(connector, |connector, digest| connector.with_auth(SCHEME, digest.as_bytes())))
     }
 
-    /// Replaces the error by its cause, if that is a failed TLS handshake or a missing leader.
+    /// If `error` was caused by a failed TLS handshake or a missing leader, returns an error that says so instead.
     async fn explain(&self, error: Error) -> Error {
         #[cfg(feature = "tls")]
         if let Some(encryption) = self.encryption.as_ref().filter(|_| error.kind() == ErrorKind::Unavailable)
@@ -163,10 +164,10 @@ impl SessionConnector {
         let discovery = async {
             let connector = self.connector.clone().with_session_timeout(TOO_LONG);
             let longest = self.connect(connector.with_connection_timeout(self.config.timeout / 2)).await?;
-            // Probe for the minimum session timeout from two ticks upwards. No TTL is shorter than that, and a probe
-            // with a shorter timeout could fail on a slow link.
-            let tick = self.config.tick.unwrap_or(longest.session_timeout() / LONGEST);
-            let least = tick.saturating_mul(SHORTEST).clamp(PROBE_TIMEOUT.0, PROBE_TIMEOUT.1);
+            // Start the probe for the minimum session timeout at two ticks. No TTL is shorter than that, and a probe
+            // with a shorter timeout could fail on a slow network.
+            let tick = self.config.tick.unwrap_or(longest.session_timeout() / TICKS_MAX);
+            let least = tick.saturating_mul(TICKS_MIN).clamp(PROBE_TIMEOUT.0, PROBE_TIMEOUT.1);
             let (shortest, voters) = join(self.shortest(least), read_voters(&longest)).await;
             let bounds = (shortest?, longest.session_timeout());
             Ok((longest, Ensemble { bounds, voters }))
@@ -178,9 +179,9 @@ impl SessionConnector {
         }
     }
 
-    /// The shortest session timeout that the servers allow, or `least` if that is more. A server raises a
-    /// timeout that is too short. The library abandons a connection attempt after the requested timeout, so a
-    /// failed probe is repeated with twice as much.
+    /// Finds the shortest session timeout that the servers allow, or returns `least` if that is longer. It requests
+    /// `least`, because a server raises a timeout that is too short to its minimum. The library abandons a connection
+    /// attempt after the requested timeout, so a failed probe is repeated with twice the timeout.
     async fn shortest(&self, least: Duration) -> Result<Duration> {
         let mut asked = least;
         let granted = loop {
@@ -215,11 +216,12 @@ pub(crate) fn digest(login: &Login) -> Option<String> {
 
 /// How long a connection may be silent before the client library reconnects, for a session with this `timeout`.
 ///
-/// Only the library can move a session to a new connection, so a slow renewal cannot be repeated on a second one. For
-/// an application's elected leader to survive a dead connection, this limit must fit between its renewal and the start
-/// of its grace period. For a `timeout` below 12 ticks no limit fits, and a shorter limit would only drop connections
-/// whenever the server pauses.
-pub(crate) fn silence(timeout: Duration, tick: Duration) -> Duration {
+/// Only the library can move a session to a new connection, so the engine cannot repeat a slow renewal on a second
+/// connection. An application that holds a lock as its elected leader survives a dead connection only if the library
+/// reconnects between the renewal and the start of that application's grace period, so this limit must fit into that
+/// interval. For a `timeout` below 12 ticks no limit fits, and a shorter one would only drop connections whenever the
+/// server pauses.
+pub(crate) fn silence_limit(timeout: Duration, tick: Duration) -> Duration {
     let shortest = (tick * 12 / 8).clamp(SILENCE_MIN.0, SILENCE_MIN.1);
     (timeout / 8).clamp(shortest, SILENCE_MAX).min(timeout * 2 / 5)
 }

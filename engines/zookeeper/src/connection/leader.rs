@@ -17,7 +17,7 @@ const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 /// A server's state, from its reply to `srvr`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Status {
-    /// It is the leader, or has one.
+    /// The server is the leader, or follows one.
     Serving,
     Leaderless,
     /// There was no usable reply, for example because the command is not allowed.
@@ -36,7 +36,8 @@ impl Status {
     }
 }
 
-/// Whether a server reports that it has no leader, and none is serving.
+/// Whether the ensemble lacks a leader: at least one server reports that it has none, and no server is serving
+/// requests.
 pub(crate) async fn is_missing(config: &Config, clock: &dyn Clock) -> bool {
     // The command is sent in plain text, which a TLS port does not accept.
     if config.tls.is_some() {

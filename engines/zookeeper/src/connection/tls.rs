@@ -1,4 +1,5 @@
-//! TLS through the client library, which neither reads files nor says why a handshake has failed.
+//! TLS. The client library neither reads certificate files nor reports why a handshake failed, so this module does
+//! both.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -20,7 +21,8 @@ use crate::config::{Address, Config};
 
 /// How often the certificate files are reread. The library reconnects without notice, so they cannot be read on demand.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a probe may take. A successful probe takes the whole time, because it waits for a refusal that never comes.
+/// How long a test connection may take. A successful one takes the whole time, because it waits in case the server
+/// refuses the client's certificate.
 const PROBE_TIME: Duration = Duration::from_secs(1);
 
 /// The certificates of one engine.
@@ -35,7 +37,8 @@ pub(crate) struct Encryption {
 }
 
 impl Encryption {
-    /// Reads the files, and keeps reading them until the result is dropped. `None` for plain text.
+    /// Reads the certificate files, and starts a task that rereads them until the result is dropped. Returns `None` if
+    /// TLS is not configured.
     pub(crate) fn start(config: &Config, env: &Env) -> Result<Option<Arc<Self>>> {
         let Some(files) = config.tls.clone() else { return Ok(None) };
         // The library uses the process's default crypto provider, and panics if the build has two and neither is the
@@ -58,7 +61,7 @@ impl Encryption {
         connector.with_tls(TlsOptions::new().with_certs(self.certs.clone()))
     }
 
-    /// Passes changed files to the library.
+    /// Passes the certificates to the library again if their files have changed.
     fn reload(&self) {
         let current = self.setup.contents();
         let mut last = self.contents.lock().unwrap_or_else(PoisonError::into_inner);

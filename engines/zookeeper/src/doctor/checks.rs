@@ -1,4 +1,4 @@
-//! The checks of what the servers report. They do no I/O.
+//! Turns what the servers report about themselves into findings. These checks do no I/O.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use leasehold_core::examine::{Finding, Severity};
 
-/// The share of `maxClientCnxns`, in percent, from which it counts as nearly reached.
+/// `doctor` warns if one host uses at least this percentage of `maxClientCnxns`.
 const NEARLY_FULL: u64 = 80;
 /// Snapshots and logs beyond this size suggest that nothing purges them.
 const FILES_MAX: u64 = 10 << 30;
@@ -30,12 +30,12 @@ impl Report {
         field(&self.srvr, "Mode: ").filter(|mode| *mode != "read-only")
     }
 
-    /// Whether it is the leader of an ensemble, or standalone.
+    /// Whether the server is the leader of an ensemble, or standalone.
     pub(crate) fn leads(&self) -> bool {
         matches!(self.mode(), Some("leader" | "standalone"))
     }
 
-    /// Its id in the ensemble, if `conf` is allowed.
+    /// The server's id in the ensemble, if the server allows the `conf` command.
     pub(crate) fn id(&self) -> Option<u64> {
         self.number("serverId=")
     }
@@ -50,7 +50,7 @@ impl Report {
     }
 
     /// The finding for a check that cannot run, because the server does not allow the four-letter `commands`.
-    pub(crate) fn hidden(&self, check: &'static str, what: &str, commands: &str) -> Finding {
+    pub(crate) fn unreported(&self, check: &'static str, what: &str, commands: &str) -> Finding {
         let message = format!("the server {} does not report {what}", self.address);
         Finding::new(
             check,
@@ -71,7 +71,7 @@ impl Report {
         peers.for_each(|(host, _)| *by_host.entry(host).or_default() += 1);
         let busiest = by_host.into_iter().max_by_key(|(_, count)| *count);
         let (Some(limit), Some((host, count))) = (self.number("maxClientCnxns="), busiest) else {
-            return self.hidden("limits", "its connections and their limit", "`conf` and `cons`");
+            return self.unreported("limits", "its connections and their limit", "`conf` and `cons`");
         };
         let mut found = format!(
             "the host {host} has {count} connections to the server {} (`maxClientCnxns={limit}`)",
@@ -106,7 +106,7 @@ impl Report {
     /// not report `autopurge.purgeInterval`.
     pub(crate) fn purging(&self) -> Finding {
         let Some(bytes) = self.number("dataDirSize=").max(self.number("dataLogSize=")) else {
-            return self.hidden("compaction", "the size of its snapshots and logs", "`conf`");
+            return self.unreported("compaction", "the size of its snapshots and logs", "`conf`");
         };
         let found =
             format!("the larger data directory of the server {} takes {} MiB", self.address, bytes >> 20);
@@ -120,7 +120,7 @@ impl Report {
     }
 }
 
-/// The size of the ensemble, if `/zookeeper/config` is readable.
+/// The finding on the ensemble's size. `voters` is `None` if `/zookeeper/config` is not readable.
 pub(crate) fn size(voters: Option<usize>) -> Finding {
     const CHECK: &str = "replication";
     match voters {

@@ -9,11 +9,11 @@ use crate::schema::node;
 use crate::schema::record::Record;
 
 const CHECK: &str = "lock-space";
-/// How many nodes are visited. A node with more children than this is not listed.
+/// The most nodes that the walk visits. It also skips the children of a node that has more than this many.
 const NODES_MAX: usize = 500;
 
 enum Visit {
-    /// A claim of leasehold.
+    /// The node is a claim that a leasehold client created.
     Claim,
     Children(Vec<String>),
     /// The node has too many children to list.

@@ -1,4 +1,8 @@
-//! `examine`: asks each server of the URL for its state, and checks the user's rights.
+//! The checks of `leasehold doctor`. This file asks each server of the URL for its state, and checks the user's
+//! permissions.
+//!
+//! - `checks` turns the servers' replies into findings.
+//! - `lock_space` looks for locks under another chroot.
 
 pub(crate) mod checks;
 mod lock_space;
@@ -75,7 +79,7 @@ impl Inner {
                 CHECK,
                 format!("`{top}` does not exist yet; the first lock creates it if its parent's ACL allows"),
             )),
-            Err(cause) if error::is_answer(&cause) => {
+            Err(cause) if error::is_rejection(&cause) => {
                 let message =
                     format!("the user cannot create locks under `{top}` ({cause}), so new lock names fail");
                 let remedy = "check the login in the engine URL, and grant it the create, read, write and delete permissions there";
@@ -111,7 +115,7 @@ impl Inner {
                     [report.connections(), report.purging()].into_iter().chain(report.tick(self.tick)),
                 ),
                 Status::Leaderless => findings.push(cannot_serve(&report.address, "it has no leader")),
-                Status::Unknown => findings.push(report.hidden("replication", "its role", "`srvr`")),
+                Status::Unknown => findings.push(report.unreported("replication", "its role", "`srvr`")),
             }
         }
         let serving: Vec<&Report> = reports.iter().filter(|report| report.mode().is_some()).collect();
@@ -152,7 +156,7 @@ impl Inner {
         reports.len() < count
     }
 
-    /// The reports of a host's IP addresses. Fails only if none answers.
+    /// Gets a report from each IP address of a host. Fails only if none of them answers.
     async fn reports(&self, server: &Address) -> io::Result<Vec<Report>> {
         let ips = self.io_in_time(resolve(&server.host, server.port)).await?;
         let answers = join_all(ips.into_iter().map(|ip| self.io_in_time(report(server, ip)))).await;

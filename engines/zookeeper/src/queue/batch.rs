@@ -54,7 +54,7 @@ pub(crate) struct Delete {
 
 /// The batchers of one session.
 pub(crate) struct Writes {
-    /// `None` is a barrier, which completes after all earlier creates.
+    /// An item of `None` creates nothing. It is a barrier, which completes after all earlier creates.
     creates: Batcher<Option<Create>, Option<Result<Created, Cause>>>,
     deletes: Batcher<Delete, Result<bool, Cause>>,
 }
@@ -68,13 +68,13 @@ impl fmt::Debug for Writes {
 impl Writes {
     pub(crate) fn new(client: &Client, acls: Acls<'static>) -> Self {
         let runtime = Handle::current();
-        let orphans = move |rest: Work<()>| drop(runtime.spawn(rest));
+        let spawn = move |rest: Work<()>| drop(runtime.spawn(rest));
         let (creator, deleter) = (client.clone(), client.clone());
         let create = move |creates| -> Work<_> { Box::pin(create_all(creator.clone(), acls, creates)) };
         let delete = move |deletes| -> Work<_> { Box::pin(delete_all(deleter.clone(), deletes)) };
         Self {
-            creates: Batcher::new(BYTES_MAX, create, orphans.clone()),
-            deletes: Batcher::new(BYTES_MAX, delete, orphans),
+            creates: Batcher::new(BYTES_MAX, create, spawn.clone()),
+            deletes: Batcher::new(BYTES_MAX, delete, spawn),
         }
     }
 
@@ -85,14 +85,14 @@ impl Writes {
     }
 
     /// Waits until all creates that were submitted earlier have been answered or have failed.
-    pub(crate) async fn settled(&self) {
+    pub(crate) async fn wait_for_creates(&self) {
         self.creates.submit(None, 0).await;
     }
 
     /// Deletes a contender, and returns whether its successor existed at that moment.
     pub(crate) async fn delete(&self, delete: Delete) -> Result<bool, Cause> {
-        let texts = delete.key.len() + delete.next.as_ref().map_or(0, |next| next.len());
-        self.deletes.submit(delete, texts + 2 * BYTES_OVERHEAD).await
+        let path_bytes = delete.key.len() + delete.next.as_ref().map_or(0, |next| next.len());
+        self.deletes.submit(delete, path_bytes + 2 * BYTES_OVERHEAD).await
     }
 }
 
@@ -104,9 +104,9 @@ async fn create_all(
     creates: Vec<Option<Create>>,
 ) -> Vec<Option<Result<Created, Cause>>> {
     if let [Some(create)] = &creates[..] {
-        return vec![Some(create_alone(&client, acls, create).await)];
+        return vec![Some(create_single(&client, acls, create).await)];
     }
-    let mut answers: Vec<_> = creates.iter().map(|_| None).collect();
+    let mut outcomes: Vec<_> = creates.iter().map(|_| None).collect();
     let mut counts: HashMap<&str, usize> = HashMap::new();
     let mut transactions: Vec<Vec<(usize, &Create)>> = Vec::new();
     for (at, create) in creates.iter().enumerate().filter_map(|(at, create)| Some((at, create.as_ref()?))) {
@@ -117,13 +117,13 @@ async fn create_all(
         }
         *nth += 1;
     }
-    // The transactions are pipelined, in order.
+    // `join_all` sends the transactions in order, without waiting for the earlier replies.
     let done =
         join_all(transactions.into_iter().map(|creates| create_in_transaction(&client, acls, creates))).await;
     for (at, created) in done.into_iter().flatten() {
-        answers[at] = Some(created);
+        outcomes[at] = Some(created);
     }
-    answers
+    outcomes
 }
 
 async fn create_in_transaction(
@@ -132,36 +132,36 @@ async fn create_in_transaction(
     mut creates: Vec<(usize, &Create)>,
 ) -> Vec<(usize, Result<Created, Cause>)> {
     let options = CreateMode::EphemeralSequential.with_acls(acls);
-    let mut answers = Vec::with_capacity(creates.len());
+    let mut outcomes = Vec::with_capacity(creates.len());
     while creates.len() > 1 {
         let written = transact(client, &creates, |writer, (_, create)| {
             writer.add_create(&create.prefix, &create.data, &options)
         });
         match written.await {
             Ok(results) => {
-                answers.extend(transaction_results(client, &creates, results).await);
-                return answers;
+                outcomes.extend(transaction_results(client, &creates, results).await);
+                return outcomes;
             }
             Err(MultiWriteError::OperationFailed { index, source }) => {
-                answers.push((creates.remove(index).0, Err(source)));
+                outcomes.push((creates.remove(index).0, Err(source)));
             }
             Err(MultiWriteError::RequestFailed { source }) => {
-                answers.extend(creates.iter().map(|(at, _)| (*at, Err(source.clone()))));
-                return answers;
+                outcomes.extend(creates.iter().map(|(at, _)| (*at, Err(source.clone()))));
+                return outcomes;
             }
         }
     }
     for (at, create) in creates {
-        answers.push((at, create_alone(client, acls, create).await));
+        outcomes.push((at, create_single(client, acls, create).await));
     }
-    answers
+    outcomes
 }
 
 /// Creates a lock's node and a contender under it in one round trip. If another client has just created the lock's
 /// node, the contender joins that queue.
 ///
-/// The creates must be separate transactions, because [`Locks::is_first`](crate::queue::lock_cache::Locks::is_first) counts
-/// transactions to detect a recreated node. Published versions of leasehold rely on that count too.
+/// The two creates must be separate transactions, because [`is_first`](super::lock_cache::LockCache::is_first) counts
+/// transactions to rule out that a lock's node was recreated. Published releases of leasehold rely on that count too.
 pub(crate) async fn create_with_parent(
     client: &Client,
     acls: Acls<'static>,
@@ -170,10 +170,10 @@ pub(crate) async fn create_with_parent(
     // `create` sends the request without being awaited. If the parent is still missing afterwards, the contender's
     // create fails with `NoNode`.
     drop(client.create(&create.parent, &[], &CreateMode::Container.with_acls(acls)));
-    create_alone(client, acls, create).await
+    create_single(client, acls, create).await
 }
 
-async fn create_alone(client: &Client, acls: Acls<'static>, create: &Create) -> Result<Created, Cause> {
+async fn create_single(client: &Client, acls: Acls<'static>, create: &Create) -> Result<Created, Cause> {
     let options = CreateMode::EphemeralSequential.with_acls(acls);
     // The listing includes the new node: each call sends its request at once, and the server answers in order.
     let created = client.create(&create.prefix, &create.data, &options);
@@ -225,42 +225,43 @@ async fn transaction_results(
 
 fn to_created(create: &Create, number: &str, zxid: i64) -> Created {
     let key = format!("{}{number}", create.prefix).into();
-    // An unparsable number becomes `i32::MAX`, which counts as wrapped and is never used for ordering.
+    // A sequence number that cannot be parsed becomes `i32::MAX`. That value is treated as a wrapped counter, so it is
+    // never used for ordering.
     Created { key, number: number.parse().unwrap_or(i32::MAX), zxid, children: None }
 }
 
 /// Deletes contenders in one transaction, and returns for each whether its `next` existed. If a step fails, the
 /// transaction is repeated without that step.
 async fn delete_all(client: Client, mut deletes: Vec<Delete>) -> Vec<Result<bool, Cause>> {
-    let mut answers: Vec<Option<Result<bool, Cause>>> = deletes.iter().map(|_| None).collect();
+    let mut outcomes: Vec<Option<Result<bool, Cause>>> = deletes.iter().map(|_| None).collect();
     loop {
-        let left = || deletes.iter().enumerate().filter(|(at, _)| answers[*at].is_none());
+        let left = || deletes.iter().enumerate().filter(|(at, _)| outcomes[*at].is_none());
         let steps: Vec<_> = left().flat_map(|(at, delete)| steps(at, delete)).collect();
         if let [(at, Step::Delete(key))] = steps[..] {
-            answers[at] = Some(client.delete(key, None).await.map(|()| false));
+            outcomes[at] = Some(client.delete(key, None).await.map(|()| false));
             break;
         }
         match transact(&client, &steps, |writer, (_, step)| step.add_to(writer)).await {
             Ok(_) => {
                 let done: Vec<_> = left().map(|(at, delete)| (at, delete.next.is_some())).collect();
-                done.into_iter().for_each(|(at, next)| answers[at] = Some(Ok(next)));
+                done.into_iter().for_each(|(at, next)| outcomes[at] = Some(Ok(next)));
                 break;
             }
             Err(MultiWriteError::OperationFailed { index, source }) => match steps[index] {
-                (at, Step::Delete(_)) => answers[at] = Some(Err(source)),
-                // The successor is missing or unreadable.
+                (at, Step::Delete(_)) => outcomes[at] = Some(Err(source)),
+                // The successor is missing or unreadable, so repeat the transaction without checking it.
                 (at, Step::Check(_)) => deletes[at].next = None,
             },
             Err(MultiWriteError::RequestFailed { source }) => {
-                answers.iter_mut().filter(|a| a.is_none()).for_each(|a| *a = Some(Err(source.clone())));
+                outcomes.iter_mut().filter(|a| a.is_none()).for_each(|a| *a = Some(Err(source.clone())));
                 break;
             }
         }
-        if answers.iter().all(Option::is_some) {
+        if outcomes.iter().all(Option::is_some) {
             break;
         }
     }
-    answers.into_iter().map(|answer| answer.expect("all have been answered")).collect()
+    outcomes.into_iter().map(|outcome| outcome.expect("all have been answered")).collect()
 }
 
 /// Deletes a contender if all `blockers` exist. The request is not batched, because a failed check would delay the

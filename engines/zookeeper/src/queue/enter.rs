@@ -25,7 +25,7 @@ const CREATE_ATTEMPTS: usize = 5;
 /// What is known about a lock's node before a contender is created in it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Parent {
-    /// An earlier request found that the node is a lock.
+    /// An earlier request found that the node is a lock, rather than another program's data.
     Known,
     /// This join has just found that the node is a lock. Nothing is cached about its queue, which must be listed.
     Checked,
@@ -33,21 +33,22 @@ enum Parent {
 }
 
 impl Inner {
+    /// Creates the claim's contender, or finds the one that an earlier attempt created, and returns the queue.
     pub(crate) async fn enter(&self, id: &SessionId, claim: &Claim, with_listing: bool) -> Result<Queue> {
         let session = self.session(id)?;
         let parent = self.keys.path(&claim.name);
         let prefix = format!("{parent}/{}", node::prefix(claim));
-        let found = if !session.begin(claim.id) {
+        let found = if !session.begin_create(claim.id) {
             if let Some(queue) = self.find(&session, &parent, claim).await? {
                 return Ok(queue);
             }
             Parent::Known
-        } else if lock(&self.locks).knows(&claim.name) {
+        } else if lock(&self.locks).contains(&claim.name) {
             Parent::Known
         } else {
             self.check_parent(&session.client, &parent, claim)
                 .await
-                .inspect_err(|_| session.end(claim.id, None))?
+                .inspect_err(|_| session.end_create(claim.id, None))?
         };
         let with_listing = match found {
             Parent::Known => with_listing,
@@ -58,13 +59,14 @@ impl Inner {
         match self.create_contender(&session, create, claim, found).await {
             Ok((created, token)) => {
                 let contender = Contender::new(claim, created.key, token, created.number);
-                session.end(claim.id, Some(contender));
-                // Number 0 under a lock node that was just created is the head of the queue: only the first child gets
-                // that number, and a new node's counter cannot have wrapped.
+                session.end_create(claim.id, Some(contender));
+                // Fast path: find out whether the contender is at the head without listing the queue. It is if the
+                // lock's node was just missing and the contender got number 0, because only a node's first child gets
+                // that number, and a new node's counter cannot have wrapped. The cache may also prove it.
                 let first = found == Parent::Missing && created.number == 0
                     || lock(&self.locks).is_first(&claim.name, created.number, token);
-                // The head of the queue needs no listing, unless it is a semaphore permit: a later claim may have seen
-                // the permit waiting, and must be notified of its grant.
+                // A semaphore permit needs the listing even at the head of the queue, because a later claim may have
+                // seen the permit waiting, and must be notified of its grant.
                 if first && !is_permit(claim.weight, claim.capacity) {
                     session.mark_first(claim.id);
                     if let Some(queue) = self.queue_of_first(&session, claim.id) {
@@ -75,14 +77,15 @@ impl Inner {
             }
             Err(error) => {
                 if error.outcome() == Outcome::NotApplied {
-                    session.end(claim.id, None);
+                    session.end_create(claim.id, None);
                 }
                 Err(error)
             }
         }
     }
 
-    /// The queue of a contender that has just been created. It is read now, unless it was `listed` with the create.
+    /// The queue of a contender that has just been created. Uses `listed` if the children were listed together with the
+    /// create, and otherwise lists them now.
     async fn queue_after_create(
         &self,
         session: &Session,
@@ -96,7 +99,8 @@ impl Inner {
         };
         match listed {
             Ok(children) => self.order_or_leave(session, parent, children, claim).await,
-            // The node exists. An unknown outcome makes the caller retry the join or remove the node.
+            // The listing failed, but the contender was created. Report an unknown outcome, so that the caller retries
+            // the join or removes the node.
             Err(cause) => Err(error::request(Request { operation: "lock", path: parent }, cause)
                 .with_outcome(Outcome::Unknown)),
         }
@@ -126,7 +130,7 @@ impl Inner {
                     return Err(error::not_a_lock("lock", parent, &what));
                 }
                 if let Some((watcher, reservation)) = watcher.zip(reservation) {
-                    lock(&self.locks).learn(&claim.name, Box::pin(watcher.changed().map(drop)), reservation);
+                    lock(&self.locks).insert(&claim.name, Box::pin(watcher.changed().map(drop)), reservation);
                 }
                 Ok(Parent::Checked)
             }
@@ -185,7 +189,7 @@ impl Inner {
             error::request(Request { operation: "lock", path: parent }, cause).with_outcome(Outcome::Unknown)
         };
         let client = &session.client;
-        session.writes.settled().await;
+        session.writes.wait_for_creates().await;
         // The create may have gone through another server, so this one must first catch up with the leader.
         let (synced, listed) = join(client.sync(parent), client.list_children(parent)).await;
         let children = match (synced, listed) {
@@ -199,10 +203,11 @@ impl Inner {
         let Some(stat) = client.check_stat(&key).await.map_err(failed)? else { return Ok(None) };
         let token = self.token(&key, stat.czxid)?;
         let number = Node::parse(child.clone()).map_or(i32::MAX, |node| node.number);
-        session.end(claim.id, Some(Contender::new(claim, key, token, number)));
+        session.end_create(claim.id, Some(Contender::new(claim, key, token, number)));
         self.order_or_leave(session, parent, children, claim).await.map(Some)
     }
 
+    /// Sorts `children` into a queue. If an ACL prevents that, deletes the claim's contender.
     async fn order_or_leave(
         &self,
         session: &Session,
@@ -214,20 +219,20 @@ impl Inner {
         if ordered.as_ref().is_err_and(|error| error.kind() == ErrorKind::Denied)
             && let Some(own) = session.contender(claim.id)
         {
-            // An ACL hides the claim's position, so the claim can never be granted. Delete its node; if that fails, a
-            // sweep retries.
+            // The queue can only be sorted by reading its nodes, and an ACL denies that, so the claim can never be
+            // granted. Delete its node. If that fails, a later sweep deletes it.
             drop(Box::pin(self.exit(&claim.name, &own.key)).await);
         }
         ordered
     }
 }
 
-/// Reserves room in the session for the node of a claim.
+/// Reserves room for a claim's node in the session's [path budget](super::path_budget).
 fn reserve(session: &Session, claim: &Claim, prefix: &str) -> Result<()> {
     session.budget(|budget| budget.reserve(claim.id, prefix)).then_some(()).ok_or_else(session_full)
 }
 
-/// The highest missing ancestor of a missing node, or else that node.
+/// Returns the highest ancestor of the missing node `path` that is also missing, or `path` itself if its parent exists.
 async fn first_missing<'a>(client: &Client, path: &'a str) -> &'a str {
     let mut missing = path;
     while let Some((above, _)) = missing.rsplit_once('/')

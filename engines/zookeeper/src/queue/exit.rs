@@ -14,7 +14,7 @@ use zookeeper_client::{Error as Cause, MultiWriteError};
 
 use crate::error::{self, Request};
 use crate::queue::batch::{Delete, delete_behind};
-use crate::queue::path_budget::Budget;
+use crate::queue::path_budget::PathBudget;
 use crate::queue::session::Session;
 use crate::queue::state::{Inner, lock};
 use crate::queue::watch_budget::Reservation;
@@ -24,7 +24,7 @@ use crate::schema::record::{self, Record};
 /// The most concurrent reads when `owned` checks a session's nodes for revocation.
 const REQUESTS_AT_A_TIME: usize = 64;
 
-/// Marks a contender of this client while its delete is in flight.
+/// A guard that marks one of this client's contenders as being deleted, until the guard is dropped.
 struct Leaving {
     session: Arc<Session>,
     id: ClaimId,
@@ -41,7 +41,7 @@ impl Drop for Leaving {
 impl Inner {
     pub(crate) async fn exit(&self, name: &Name, key: &Key) -> Result<Left> {
         let id = node::id_of(key);
-        let Some(leaving) = id.and_then(|id| self.leave(id)) else {
+        let Some(leaving) = id.and_then(|id| self.begin_delete(id)) else {
             return Ok(self
                 .delete(&*self.any_session().await?, Delete { key: key.clone(), next: None })
                 .await?
@@ -57,7 +57,8 @@ impl Inner {
         Ok(left)
     }
 
-    /// Deletes a waiter's node if all `blockers` still exist, and otherwise returns the queue.
+    /// Deletes a waiter's node if all `blockers`, the contenders that keep it waiting, still exist. Otherwise the
+    /// waiter may have been granted the lock, so this keeps its node and returns the queue.
     pub(crate) async fn withdraw(
         &self,
         session: &SessionId,
@@ -69,7 +70,7 @@ impl Inner {
         if blockers.is_empty() {
             return self.queue_up_to(&session, claim).await.map(Some);
         }
-        let _leaving = self.leave(claim.id);
+        let _leaving = self.begin_delete(claim.id);
         // Read the queue in the same round trip. If the delete fails, the claim may have been granted, and the lock
         // would sit idle during a separate read.
         let (deleted, queue) =
@@ -81,7 +82,8 @@ impl Inner {
                 Ok(None)
             }
             Err(MultiWriteError::OperationFailed { source: Cause::NoNode, .. }) => queue.map(Some),
-            // Another user's ACL denies the read that checking a blocker needs, so delete without the checks.
+            // Checking a blocker needs permission to read it, which another user's ACL denies. Delete the node without
+            // the checks.
             Err(MultiWriteError::OperationFailed { source: Cause::NoAuth, .. }) => {
                 self.exit(&claim.name, key).await.map(|_| None)
             }
@@ -100,9 +102,9 @@ impl Inner {
     }
 
     /// Marks a contender as being deleted until the result is dropped. `None` if it does not belong to this client.
-    fn leave(&self, id: ClaimId) -> Option<Leaving> {
+    fn begin_delete(&self, id: ClaimId) -> Option<Leaving> {
         let sessions = lock(&self.sessions);
-        let owner = |session: &Arc<Session>| Some((Arc::clone(session), session.leave(id)?));
+        let owner = |session: &Arc<Session>| Some((Arc::clone(session), session.begin_delete(id)?));
         let (session, next) = sessions.values().find_map(owner)?;
         Some(Leaving { session, id, next })
     }
@@ -135,18 +137,21 @@ impl Inner {
         }
     }
 
+    /// Marks a granted permit in its node, which triggers the watch of the next waiter. Failures are ignored.
     pub(crate) async fn announce(&self, session: &SessionId, claim: &Claim, key: &Key) {
         let Ok(session) = self.session(session) else { return };
         session.will_write(claim.id);
-        // Write only if the node is unchanged (version 0), so that this cannot undo a revocation.
-        drop(session.client.set_data(key, &Record::of(claim).let_in().write(), Some(0)).await);
+        // Write only if the node is unchanged (version 0), so that this write cannot undo a revocation.
+        drop(session.client.set_data(key, &Record::of(claim).granted().write(), Some(0)).await);
     }
 
+    /// The periodic *sweep*: lists the session's contenders, and finds out which are revoked. It also watches those that
+    /// fit into the watch budget, and frees the path budget of nodes that no longer exist.
     pub(crate) async fn owned(&self, id: &SessionId) -> Result<Vec<Owned>> {
         let session = self.session(id)?;
         let top = self.keys.top();
-        let sweep = session.budget(Budget::start_sweep);
-        session.writes.settled().await;
+        let sweep = session.budget(PathBudget::start_sweep);
+        session.writes.wait_for_creates().await;
         let listed = session.client.list_ephemerals(top).await;
         let paths =
             listed.map_err(|cause| error::request(Request { operation: "sweep", path: top }, cause))?;

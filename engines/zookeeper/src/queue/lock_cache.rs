@@ -1,5 +1,5 @@
-//! Caches which nodes are locks and, for each lock, the last contender that this client released from the head of the
-//! queue.
+//! A cache that saves requests when this client takes a lock again. It records which nodes were checked to be locks
+//! and, for each lock, the last contender that this client released from the head of the queue.
 
 use std::collections::HashMap;
 
@@ -10,12 +10,12 @@ use leasehold_core::{Name, Token};
 use crate::queue::watch_budget::{LOCK_BYTES_MAX, Reservation, WatchBudget};
 
 /// The cache. Each entry has a watch on the lock's node, so the watch budget bounds its size.
-pub(crate) struct Locks {
+pub(crate) struct LockCache {
     known: HashMap<Name, Lock>,
     watches: WatchBudget,
 }
 
-impl Default for Locks {
+impl Default for LockCache {
     fn default() -> Self {
         Self { known: HashMap::new(), watches: WatchBudget::new(LOCK_BYTES_MAX) }
     }
@@ -36,9 +36,9 @@ struct Released {
     token: Token,
 }
 
-impl Locks {
+impl LockCache {
     /// Whether the node was checked to be a lock, and no change has been reported since.
-    pub(crate) fn knows(&mut self, name: &Name) -> bool {
+    pub(crate) fn contains(&mut self, name: &Name) -> bool {
         let known =
             self.known.get_mut(name).is_some_and(|lock| lock.changed.as_mut().now_or_never().is_none());
         if !known {
@@ -56,7 +56,7 @@ impl Locks {
     }
 
     /// Caches that the node of `name` is a lock. The entry is valid until `changed` resolves.
-    pub(crate) fn learn(&mut self, name: &Name, changed: Work<()>, reservation: Reservation) {
+    pub(crate) fn insert(&mut self, name: &Name, changed: Work<()>, reservation: Reservation) {
         self.known.insert(name.clone(), Lock { changed, _reservation: reservation, released: None });
     }
 
@@ -67,14 +67,14 @@ impl Locks {
         }
     }
 
-    /// Whether a new contender is certainly at the head of its queue, so that the queue need not be listed. That holds
-    /// if this client released sequence number `n` from the head, and the new contender is `n + 1` under the same
-    /// parent node.
+    /// Whether a new contender is certainly at the head of its queue, so that the queue need not be listed. That is the
+    /// case if this client released sequence number `n` from the head, the new contender has `n + 1`, and the lock's
+    /// node (their parent) has not been recreated in between.
     ///
-    /// Numbers restart if the parent is deleted and recreated, and the watch may report that too late. But
-    /// reaching `n + 1` again takes at least `n + 5` transactions: deleting the released contender, deleting
-    /// and creating the parent, and creating the contenders 0 to `n + 1`. Tokens are zxids, so a smaller
-    /// difference between the two tokens proves that the parent is the same.
+    /// Sequence numbers restart if the parent is deleted and recreated, and the watch may report that too late. But
+    /// reaching `n + 1` again takes at least `n + 5` transactions: deleting the released contender, deleting and
+    /// creating the parent, and creating the contenders 0 to `n + 1`. Tokens are zxids, which rise with every
+    /// transaction. So if the two tokens differ by less than `n + 5`, the parent is still the same.
     ///
     /// This assumes that no client combines two of those steps in one transaction.
     pub(crate) fn is_first(&self, name: &Name, number: i32, token: Token) -> bool {
@@ -95,33 +95,33 @@ mod tests {
         Token::new(number).unwrap()
     }
 
-    fn learn(locks: &mut Locks, name: &Name, changed: Work<()>) {
+    fn insert(locks: &mut LockCache, name: &Name, changed: Work<()>) {
         let reservation = locks.reserve(name.as_str()).unwrap();
-        locks.learn(name, changed, reservation);
+        locks.insert(name, changed, reservation);
     }
 
     #[test]
-    fn the_next_number_is_first_if_nothing_else_can_have_happened() {
-        let (name, mut locks) = (Name::new("m").unwrap(), Locks::default());
-        assert!(!locks.knows(&name) && !locks.is_first(&name, 0, token(9)));
+    fn the_next_number_is_first_unless_the_parent_may_be_new() {
+        let (name, mut locks) = (Name::new("m").unwrap(), LockCache::default());
+        assert!(!locks.contains(&name) && !locks.is_first(&name, 0, token(9)));
         locks.record_release(&name, 7, token(100));
-        assert!(!locks.knows(&name), "a release does not check the node");
-        learn(&mut locks, &name, Box::pin(pending()));
-        assert!(locks.knows(&name) && !locks.is_first(&name, 0, token(9)));
+        assert!(!locks.contains(&name), "a release does not check the node");
+        insert(&mut locks, &name, Box::pin(pending()));
+        assert!(locks.contains(&name) && !locks.is_first(&name, 0, token(9)));
         locks.record_release(&name, 7, token(100));
         assert!(locks.is_first(&name, 8, token(102)));
         assert!(!locks.is_first(&name, 9, token(102)), "another contender has the number 8");
-        // 101 deletes the contender, 102 and 103 recreate the parent, 104 to 111 create the contenders 0 to
-        // 7, and 112 this one.
+        // The earliest that a recreated parent can reach number 8: transaction 101 deletes the contender, 102 and 103
+        // recreate the parent, 104 to 111 create the contenders 0 to 7, and 112 creates contender 8.
         assert!(locks.is_first(&name, 8, token(111)));
         assert!(!locks.is_first(&name, 8, token(112)));
         assert!(!locks.is_first(&name, 8, token(50)), "the servers have been restored");
     }
 
     #[test]
-    fn wrapped_numbers_prove_nothing() {
-        let (name, mut locks) = (Name::new("m").unwrap(), Locks::default());
-        learn(&mut locks, &name, Box::pin(pending()));
+    fn a_wrapped_number_is_never_taken_for_first() {
+        let (name, mut locks) = (Name::new("m").unwrap(), LockCache::default());
+        insert(&mut locks, &name, Box::pin(pending()));
         for last in [i32::MAX - 1, i32::MAX, i32::MIN] {
             locks.record_release(&name, last, token(100));
             assert!(!locks.is_first(&name, last.wrapping_add(1), token(102)));
@@ -130,20 +130,20 @@ mod tests {
 
     #[test]
     fn a_changed_node_leaves_the_cache() {
-        let (name, mut locks) = (Name::new("m").unwrap(), Locks::default());
-        learn(&mut locks, &name, Box::pin(ready(())));
+        let (name, mut locks) = (Name::new("m").unwrap(), LockCache::default());
+        insert(&mut locks, &name, Box::pin(ready(())));
         locks.record_release(&name, 7, token(100));
-        assert!(!locks.knows(&name) && !locks.is_first(&name, 8, token(102)));
+        assert!(!locks.contains(&name) && !locks.is_first(&name, 8, token(102)));
     }
 
     #[test]
     fn a_full_cache_makes_room_for_new_locks() {
-        let mut locks = Locks::default();
+        let mut locks = LockCache::default();
         let names: Vec<_> =
             (0..=LOCK_BYTES_MAX / 8).map(|nth| Name::new(&format!("{nth:08}")).unwrap()).collect();
         for name in &names {
-            learn(&mut locks, name, Box::pin(pending()));
+            insert(&mut locks, name, Box::pin(pending()));
         }
-        assert!(!locks.knows(&names[0]) && locks.knows(names.last().unwrap()));
+        assert!(!locks.contains(&names[0]) && locks.contains(names.last().unwrap()));
     }
 }

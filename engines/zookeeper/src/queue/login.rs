@@ -1,7 +1,7 @@
 //! Credential rotation. ZooKeeper treats each password as a separate identity, and a session may have several.
 //!
-//! The server accepts any password, and only denies the requests that an ACL does not allow. So a new login is added to
-//! a session, which also keeps its earlier logins.
+//! The server accepts any password, and only denies the requests that an ACL does not allow. So after a denied request,
+//! the engine adds the new login to its open sessions, which also keep their earlier logins.
 
 use leasehold_core::credentials::Login;
 use leasehold_core::credentials::logins::Verdict;

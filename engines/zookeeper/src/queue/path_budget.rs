@@ -10,12 +10,12 @@ use leasehold_core::{ClaimId, Error, ErrorKind};
 /// The most bytes that the paths of one session's nodes may take. This is below the largest transaction that a server
 /// can read: `jute.maxbuffer` plus `jute.maxbuffer.extrasize`, by default 2,097,150 bytes.
 const BYTES_MAX: usize = 2_000_000;
-/// What a path takes besides its prefix: the sequence number with its sign, and a length field.
+/// The bytes that a path needs in addition to its prefix: the sequence number with its sign, and a length field.
 const BYTES_OVERHEAD: usize = 11 + 4;
 
-/// The nodes that a session has or may have.
+/// A reservation for each node that a session has, or may have because a request's outcome is unknown.
 #[derive(Debug, Default)]
-pub(crate) struct Budget {
+pub(crate) struct PathBudget {
     nodes: HashMap<ClaimId, Reservation>,
     bytes: usize,
     /// How many sweeps have started. A sweep lists the session's nodes, and frees the reservations that have none.
@@ -25,11 +25,11 @@ pub(crate) struct Budget {
 #[derive(Debug)]
 struct Reservation {
     bytes: usize,
-    /// The value of [`Budget::sweeps`] when this reservation was made.
+    /// The value of [`PathBudget::sweeps`] when this reservation was made.
     sweeps: u64,
 }
 
-impl Budget {
+impl PathBudget {
     /// Reserves room for a claim's node, or renews its reservation. Returns `false` if there is no room.
     pub(crate) fn reserve(&mut self, id: ClaimId, prefix: &str) -> bool {
         self.free(id);
@@ -61,7 +61,7 @@ impl Budget {
     }
 }
 
-/// One more node would exceed the session's [`Budget`]. Nothing has been sent.
+/// The error for a claim whose node would exceed the session's [`PathBudget`]. No request has been sent.
 pub(crate) fn session_full() -> Error {
     let message = format!(
         "this client holds or waits for too many locks: their paths would exceed {BYTES_MAX} bytes, and ZooKeeper could \
@@ -75,8 +75,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sweep_frees_only_what_is_older_than_it_and_not_listed() {
-        let (mut budget, third) = (Budget::default(), "x".repeat(BYTES_MAX / 3 - BYTES_OVERHEAD));
+    fn a_sweep_frees_only_older_reservations_without_a_node() {
+        let (mut budget, third) = (PathBudget::default(), "x".repeat(BYTES_MAX / 3 - BYTES_OVERHEAD));
         let [listed, missing, in_flight, next, last] = [1, 2, 3, 4, 5].map(ClaimId);
         assert!(budget.reserve(listed, &third) && budget.reserve(missing, &third));
         let sweep = budget.start_sweep();

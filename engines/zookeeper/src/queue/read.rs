@@ -1,7 +1,7 @@
 //! Reads the queue of a lock: the children of its node, in order.
 //!
-//! A grant needs no `sync`. A server applies transactions in order, so a listing that shows a contender also
-//! shows every earlier one that still exists. A stale listing can only delay a grant.
+//! Deciding a grant needs no `sync` with the leader. A server applies transactions in order, so a listing that shows a
+//! contender also shows every earlier one that still exists. A stale listing can therefore only delay a grant.
 
 use futures_util::TryFutureExt;
 use futures_util::future::join;
@@ -14,10 +14,10 @@ use crate::queue::session::Session;
 use crate::queue::state::{Inner, lock};
 use crate::schema::node::{self, Node, Share};
 
-/// How many nodes are read in one request.
-const READ_TOGETHER: usize = 128;
-/// The most bytes that the repeated chroot may take in one read request. The rest of each path is under 1 KB, so the
-/// request stays below the server's limit of a megabyte.
+/// The most nodes that are read in one request.
+const READ_BATCH_MAX: usize = 128;
+/// The most bytes that the chroot, which is repeated in every path, may take in one read request. The rest of each path
+/// is under 1 KB, so the request stays below the server's limit of a megabyte.
 const CHROOT_BYTES_MAX: usize = 500_000;
 
 impl Inner {
@@ -34,8 +34,8 @@ impl Inner {
     }
 
     /// How many nodes fit into one read request.
-    pub(crate) fn read_together(&self) -> usize {
-        (CHROOT_BYTES_MAX / self.keys.top().len()).clamp(1, READ_TOGETHER)
+    pub(crate) fn read_batch_size(&self) -> usize {
+        (CHROOT_BYTES_MAX / self.keys.top().len()).clamp(1, READ_BATCH_MAX)
     }
 
     /// Sends a `sync` at once. The session's later reads see everything that the leader had committed by
@@ -58,9 +58,9 @@ impl Inner {
     pub(crate) async fn order(&self, client: &Client, parent: &str, children: Vec<String>) -> Result<Queue> {
         let mut nodes: Vec<_> = children.into_iter().filter_map(Node::parse).collect();
         if !node::order(&mut nodes) {
-            nodes = self.order_by_transaction(client, parent, nodes).await?;
+            nodes = self.order_by_zxid(client, parent, nodes).await?;
         }
-        let queue = self.in_order(parent, nodes);
+        let queue = self.to_queue(parent, nodes);
         if let Some(id) = queue.contenders.first().and_then(|first| first.id) {
             lock(&self.sessions).values().for_each(|session| session.mark_first(id));
         }
@@ -69,7 +69,7 @@ impl Inner {
 
     /// Reads the queue at least up to this claim. Sends no request if the claim is known to be at the head.
     pub(crate) async fn queue_up_to(&self, session: &Session, claim: &ClaimRef) -> Result<Queue> {
-        if session.comes_first(claim.id).await
+        if session.is_head(claim.id).await
             && let Some(queue) = self.queue_of_first(session, claim.id)
         {
             return Ok(queue);
@@ -83,8 +83,8 @@ impl Inner {
         Some(Queue { contenders: vec![contender(own.key, Some(id), own.share, Some(own.token))], stamp: 0 })
     }
 
-    /// Converts sorted nodes into a queue. Only this client's contenders get their tokens.
-    fn in_order(&self, parent: &str, nodes: Vec<Node>) -> Queue {
+    /// Converts sorted nodes into a queue. A listing has no zxids, so only this client's contenders get their tokens.
+    fn to_queue(&self, parent: &str, nodes: Vec<Node>) -> Queue {
         let sessions: Vec<_> = lock(&self.sessions).values().cloned().collect();
         let to_contender = |node: Node| {
             let token = node.id.and_then(|id| sessions.iter().find_map(|session| session.token(id)));
@@ -95,12 +95,7 @@ impl Inner {
 
     /// Sorts contenders by the zxids that created them, and omits deleted ones. An unreadable node is an
     /// error, because it could be ahead of any other.
-    async fn order_by_transaction(
-        &self,
-        client: &Client,
-        parent: &str,
-        nodes: Vec<Node>,
-    ) -> Result<Vec<Node>> {
+    async fn order_by_zxid(&self, client: &Client, parent: &str, nodes: Vec<Node>) -> Result<Vec<Node>> {
         let paths: Vec<_> = nodes.iter().map(|node| format!("{parent}/{}", node.child)).collect();
         let read = self.read(client, &paths).await?;
         let mut found = Vec::with_capacity(nodes.len());
@@ -115,7 +110,8 @@ impl Inner {
         Ok(found.into_iter().map(|(_, node)| node).collect())
     }
 
-    /// Reads nodes in batches. A missing or unreadable node has an error of its own.
+    /// Reads the data of nodes in batches. Returns a result for each path, so a missing or unreadable node does not
+    /// fail the others.
     pub(crate) async fn read(
         &self,
         client: &Client,
@@ -123,7 +119,7 @@ impl Inner {
     ) -> Result<Vec<Result<(Vec<u8>, Stat), Cause>>> {
         // `commit` sends at once, so the requests are pipelined.
         let mut requests = Vec::new();
-        for chunk in paths.chunks(self.read_together()) {
+        for chunk in paths.chunks(self.read_batch_size()) {
             let mut reader = client.new_multi_reader();
             for path in chunk {
                 reader.add_get_data(path).expect("the servers themselves have named these paths");

@@ -1,4 +1,5 @@
-//! A ZooKeeper session, and the local state of its contenders. The library reconnects until the session ends.
+//! A ZooKeeper session, and what this client knows about the session's contenders. The library reconnects by itself
+//! until the session ends.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,7 +13,7 @@ use tokio::sync::{Notify, watch};
 use zookeeper_client::{Acls, Client, EventType, OneshotWatcher, SessionState};
 
 use crate::queue::batch::Writes;
-use crate::queue::path_budget::Budget;
+use crate::queue::path_budget::PathBudget;
 use crate::queue::watch_budget::{BLOCKER_BYTES_MAX, OWN_BYTES_MAX, Reservation, WatchBudget};
 use crate::schema::node::Share;
 
@@ -22,7 +23,7 @@ pub(crate) struct Session {
     pub(crate) client: Client,
     /// The latest login that was added after a denied request.
     pub(crate) added_login: Mutex<Option<Login>>,
-    /// How long the session can be relied on after a heartbeat: its timeout less the
+    /// How long a holder can rely on the session after a heartbeat: the session's timeout minus the
     /// [margin](crate::queue::state::safety_margin).
     pub(crate) granted: Duration,
     pub(crate) writes: Writes,
@@ -31,9 +32,9 @@ pub(crate) struct Session {
     /// The byte budget for watches on the contenders that block this session's waiters.
     pub(crate) blocker_watches: WatchBudget,
     own: Mutex<LocalClaims>,
-    /// Notified when a delete of one of its contenders has succeeded or failed.
-    exits: Notify,
-    /// Signals that another client has changed or deleted one of its contenders.
+    /// Notified when a request to delete one of the session's contenders has succeeded or failed.
+    delete_ended: Notify,
+    /// Signals that another client has changed or deleted one of the session's contenders.
     external_changes: watch::Sender<()>,
 }
 
@@ -41,10 +42,10 @@ pub(crate) struct Session {
 struct LocalClaims {
     stored: HashMap<ClaimId, Contender>,
     /// An index of `stored` by lock and sequence number.
-    numbered: HashMap<(Name, i32), ClaimId>,
+    by_number: HashMap<(Name, i32), ClaimId>,
     /// The claims whose create is in flight or had an unknown outcome.
-    sent: HashSet<ClaimId>,
-    budget: Budget,
+    pending: HashSet<ClaimId>,
+    budget: PathBudget,
 }
 
 /// A contender that this session has created.
@@ -71,25 +72,26 @@ impl Contender {
 }
 
 impl LocalClaims {
-    fn begin(&mut self, id: ClaimId) -> bool {
-        !self.stored.contains_key(&id) && self.sent.insert(id)
+    fn begin_create(&mut self, id: ClaimId) -> bool {
+        !self.stored.contains_key(&id) && self.pending.insert(id)
     }
 
-    fn end(&mut self, id: ClaimId, contender: Option<Contender>) {
-        self.sent.remove(&id);
+    fn end_create(&mut self, id: ClaimId, contender: Option<Contender>) {
+        self.pending.remove(&id);
         if let Some(contender) = contender {
-            self.numbered.insert((contender.name.clone(), contender.number), id);
+            self.by_number.insert((contender.name.clone(), contender.number), id);
             self.stored.insert(id, contender);
         } else {
             self.budget.free(id);
         }
     }
 
-    /// This session's claim whose sequence number directly follows that of `first`. `None` unless `first` is known to
-    /// be at the head of its queue, and also once the numbers have wrapped, because they can then repeat.
-    fn next_of(&self, first: &Contender) -> Option<&ClaimId> {
+    /// The claim of this session whose sequence number directly follows that of `first`, and which is therefore its
+    /// successor. Returns `None` unless `first` is known to be at the head of its queue. Also returns `None` once the
+    /// numbers have wrapped, because they can then repeat.
+    fn successor(&self, first: &Contender) -> Option<&ClaimId> {
         let next = first.number.checked_add(1).filter(|next| first.first && (1..i32::MAX).contains(next))?;
-        self.numbered.get(&(first.name.clone(), next))
+        self.by_number.get(&(first.name.clone(), next))
     }
 }
 
@@ -104,7 +106,7 @@ impl Session {
             own_watches: WatchBudget::new(OWN_BYTES_MAX),
             blocker_watches: WatchBudget::new(BLOCKER_BYTES_MAX),
             own: Mutex::default(),
-            exits: Notify::new(),
+            delete_ended: Notify::new(),
             external_changes: watch::Sender::new(()),
         }
     }
@@ -115,18 +117,18 @@ impl Session {
     }
 
     /// Records the start of a create. Returns `false` if the claim may already have a node.
-    pub(crate) fn begin(&self, id: ClaimId) -> bool {
-        self.own().begin(id)
+    pub(crate) fn begin_create(&self, id: ClaimId) -> bool {
+        self.own().begin_create(id)
     }
 
     /// Runs `change` on the budget that limits the total path length of this session's nodes.
-    pub(crate) fn budget<T>(&self, change: impl FnOnce(&mut Budget) -> T) -> T {
+    pub(crate) fn budget<T>(&self, change: impl FnOnce(&mut PathBudget) -> T) -> T {
         change(&mut self.own().budget)
     }
 
     /// Records the outcome of a create. `None` means that it was certainly not applied.
-    pub(crate) fn end(&self, id: ClaimId, contender: Option<Contender>) {
-        self.own().end(id, contender);
+    pub(crate) fn end_create(&self, id: ClaimId, contender: Option<Contender>) {
+        self.own().end_create(id, contender);
     }
 
     pub(crate) fn contender(&self, id: ClaimId) -> Option<Contender> {
@@ -144,15 +146,15 @@ impl Session {
         }
     }
 
-    /// Marks a contender as leaving, and returns its [successor](LocalClaims::next_of). The outer `None`
-    /// means that it is not in this session.
-    pub(crate) fn leave(&self, id: ClaimId) -> Option<Option<(ClaimId, Key)>> {
+    /// Marks a contender as being deleted, and returns its [successor](LocalClaims::successor) if that is known. The
+    /// outer `None` means that the contender is not in this session.
+    pub(crate) fn begin_delete(&self, id: ClaimId) -> Option<Option<(ClaimId, Key)>> {
         let mut own = self.own();
-        own.sent.remove(&id);
+        own.pending.remove(&id);
         let contender = own.stored.get_mut(&id)?;
         contender.leaving = true;
         let contender = contender.clone();
-        let next = own.next_of(&contender);
+        let next = own.successor(&contender);
         let next = next.and_then(|id| own.stored.get(id).map(|next| (*id, next.key.clone())));
         Some(next)
     }
@@ -162,7 +164,7 @@ impl Session {
         if let Some(contender) = self.own().stored.get_mut(&id) {
             contender.leaving = false;
         }
-        self.exits.notify_waiters();
+        self.delete_ended.notify_waiters();
     }
 
     /// Forgets a deleted contender. Returns whether it was this session's and was deleted by another client.
@@ -170,22 +172,22 @@ impl Session {
         let mut own = self.own();
         let Some(contender) = own.stored.remove(&id) else { return false };
         own.budget.free(id);
-        own.numbered.remove(&(contender.name, contender.number));
+        own.by_number.remove(&(contender.name, contender.number));
         !contender.leaving
     }
 
     /// Whether a contender is known to be at the head of its queue. If this session is deleting the contender's
     /// predecessor, waits for the result of that delete.
-    pub(crate) async fn comes_first(&self, id: ClaimId) -> bool {
+    pub(crate) async fn is_head(&self, id: ClaimId) -> bool {
         loop {
-            let exit = self.exits.notified();
+            let exit = self.delete_ended.notified();
             {
                 let own = self.own();
                 let Some(contender) = own.stored.get(&id) else { return false };
                 if contender.first {
                     return true;
                 }
-                let before = own.numbered.get(&(contender.name.clone(), contender.number.wrapping_sub(1)));
+                let before = own.by_number.get(&(contender.name.clone(), contender.number.wrapping_sub(1)));
                 if !before.and_then(|before| own.stored.get(before)).is_some_and(|before| before.leaving) {
                     return false;
                 }
@@ -194,7 +196,8 @@ impl Session {
         }
     }
 
-    /// Whether a watched contender is revoked. `None` if it has no watch, and must be read.
+    /// Whether a watched contender is revoked. Returns `None` if it has no watch, in which case the caller must read
+    /// its node.
     pub(crate) fn is_revoked(&self, id: ClaimId) -> Option<bool> {
         self.own().stored.get(&id)?.revoked
     }
@@ -230,8 +233,8 @@ impl Session {
         });
     }
 
-    /// Keeps this client's next write to a contender from being reported as an external change. The next periodic check
-    /// of the session's nodes sets a new watch.
+    /// Call this before writing to one of this session's contenders, so that the write is not reported as a change by
+    /// another client. The next sweep of the session's nodes sets a new watch.
     pub(crate) fn will_write(&self, id: ClaimId) {
         self.unwatch(id);
     }
@@ -251,7 +254,7 @@ impl Session {
                 return;
             }
             tokio::select! {
-                () = terminal(&mut state) => {}
+                () = session_end(&mut state) => {}
                 // This also resolves if the session is dropped.
                 _ = external_changes.changed() => {}
             }
@@ -268,7 +271,7 @@ impl Session {
 }
 
 /// Resolves when a session is over.
-pub(crate) async fn terminal(state: &mut zookeeper_client::StateWatcher) {
+pub(crate) async fn session_end(state: &mut zookeeper_client::StateWatcher) {
     while !state.changed().await.is_terminated() {}
 }
 
@@ -280,28 +283,31 @@ mod tests {
     fn wrapped_numbers_identify_no_successor() {
         let mut own = LocalClaims::default();
         let token = Token::new(7).unwrap();
-        let mut next_of = |number: i32| {
+        let mut successor = |number: i32| {
             for (id, number) in [(1, number), (2, number.wrapping_add(1))] {
                 let key = format!("/m/lock-{number:010}").into();
                 let mut contender =
                     Contender::new(&crate::schema::node::tests::claim(1, 1), key, token, number);
                 contender.first = id == 1;
-                own.end(ClaimId(id), Some(contender));
+                own.end_create(ClaimId(id), Some(contender));
             }
-            own.next_of(&own.stored[&ClaimId(1)]).copied()
+            own.successor(&own.stored[&ClaimId(1)]).copied()
         };
-        assert_eq!([next_of(0), next_of(7), next_of(i32::MAX - 2)], [Some(ClaimId(2)); 3]);
-        assert_eq!([next_of(i32::MAX - 1), next_of(i32::MAX), next_of(i32::MIN), next_of(-2)], [None; 4]);
+        assert_eq!([successor(0), successor(7), successor(i32::MAX - 2)], [Some(ClaimId(2)); 3]);
+        assert_eq!(
+            [successor(i32::MAX - 1), successor(i32::MAX), successor(i32::MIN), successor(-2)],
+            [None; 4]
+        );
     }
 
     #[test]
     fn a_claim_that_may_have_a_node_is_not_created_again() {
         let (mut own, id) = (LocalClaims::default(), ClaimId(1));
-        assert!(own.begin(id) && !own.begin(id));
-        own.end(id, None);
-        assert!(own.begin(id), "the create was not applied");
+        assert!(own.begin_create(id) && !own.begin_create(id));
+        own.end_create(id, None);
+        assert!(own.begin_create(id), "the create was not applied");
         let (claim, token) = (crate::schema::node::tests::claim(1, 1), Token::new(7).unwrap());
-        own.end(id, Some(Contender::new(&claim, "/m/lock-0000000000".into(), token, 0)));
-        assert!(!own.begin(id), "its node exists");
+        own.end_create(id, Some(Contender::new(&claim, "/m/lock-0000000000".into(), token, 0)));
+        assert!(!own.begin_create(id), "its node exists");
     }
 }

@@ -9,10 +9,10 @@ use leasehold_core::{EngineInfo, Result, Token};
 use zookeeper_client::{Acls, Client, Error as Cause};
 
 use crate::config::{Acl, Config};
-use crate::connection::connector::{SessionConnector, silence};
+use crate::connection::connector::{SessionConnector, silence_limit};
 use crate::error::{self, Request};
-use crate::queue::lock_cache::Locks;
-use crate::queue::session::{Session, terminal};
+use crate::queue::lock_cache::LockCache;
+use crate::queue::session::{Session, session_end};
 use crate::schema::keys::Keys;
 
 /// State shared by all operations.
@@ -22,21 +22,22 @@ pub(crate) struct Inner {
     pub(crate) keys: Keys,
     /// The servers' `tickTime`.
     pub(crate) tick: Duration,
-    /// A session for requests that belong to no claim, used while none of `sessions` is connected. It is closed once
-    /// one of them is available, because servers limit the connections per host.
+    /// A session for requests that belong to no claim, such as `inspect`. It is used while none of `sessions` is
+    /// connected, and is closed once one of them is, because servers limit the connections per host.
     pub(crate) inspection: tokio::sync::Mutex<Option<Arc<Session>>>,
     pub(crate) sessions: Mutex<BTreeMap<SessionId, Arc<Session>>>,
-    pub(crate) locks: Mutex<Locks>,
+    pub(crate) locks: Mutex<LockCache>,
 }
 
 /// The part of a session's timeout that a holder must not rely on after a heartbeat.
 ///
-/// The leader expires sessions, and followers report their active sessions to it every half tick. If a
-/// follower is cut off before it reports a heartbeat, the leader counts from its previous report. The margin
-/// allows a whole tick for that, plus the longest gap between the client's packets. The library pings after
-/// three eighths of the [`silence`] limit and checks every eighth, so that gap is under half of the limit.
+/// Only the leader expires sessions, and followers report their active sessions to it every half tick. If a follower is
+/// cut off before it reports a heartbeat, the leader counts the timeout from the follower's previous report, so the
+/// session ends earlier than the holder would expect. The margin allows a whole tick for that, plus the longest gap
+/// between the client's packets. That gap is under half of the [`silence_limit`] limit, because the library pings after three
+/// eighths of the limit, and checks for that every eighth.
 pub(crate) fn safety_margin(timeout: Duration, tick: Duration) -> Duration {
-    silence(timeout, tick) / 2 + tick
+    silence_limit(timeout, tick) / 2 + tick
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -74,7 +75,8 @@ impl Inner {
         Ok(Arc::clone(inspection.insert(Arc::new(Session::new(client, Duration::ZERO, self.acls())))))
     }
 
-    /// Closes the session for inspection once its requests have ended, unless it is just being opened.
+    /// Drops the `inspection` session, which closes once its running requests have ended. Does nothing while that
+    /// session is being opened.
     fn close_inspection_session(&self) {
         if let Ok(mut inspection) = self.inspection.try_lock() {
             *inspection = None;
@@ -118,8 +120,8 @@ impl Inner {
         let transaction = client.new_check_writer(request.path, None).map_err(failed)?;
         match transaction.commit().await.map_err(Cause::from) {
             Ok(_) => Ok(()),
-            // A failed check is also committed by a quorum.
-            Err(cause) if error::is_answer(&cause) || cause == Cause::RuntimeInconsistent => Ok(()),
+            // A transaction whose check fails is also committed by a quorum, so that reply is just as good a proof.
+            Err(cause) if error::is_rejection(&cause) || cause == Cause::RuntimeInconsistent => Ok(()),
             Err(cause) => Err(failed(cause)),
         }
     }
@@ -132,7 +134,7 @@ impl Inner {
         }
         // The library closes a session when its last handle is dropped.
         drop(session);
-        terminal(&mut state).await;
+        session_end(&mut state).await;
     }
 }
 

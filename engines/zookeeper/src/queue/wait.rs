@@ -19,7 +19,8 @@ use crate::schema::record::Record;
 const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 impl Inner {
-    /// Resolves when the contender `key` may have been deleted or, with `or_granted`, has been granted.
+    /// Resolves when the contender `key` may have been deleted. With `or_granted`, also resolves when that contender
+    /// has announced its grant.
     ///
     /// The requests use the session of the waiter `own`, because another session's server may be silent or may lag.
     /// While that session's watch budget is used up, this polls instead of watching.
@@ -51,7 +52,7 @@ impl Inner {
                 }
                 // The connection failed. Retry without a delay, because the library holds requests until it has
                 // reconnected.
-                Err(cause) if !error::is_answer(&cause) && !error::is_lost(&cause) => {}
+                Err(cause) if !error::is_rejection(&cause) && !error::is_lost(&cause) => {}
                 Err(_) => return,
             }
         }
@@ -60,7 +61,8 @@ impl Inner {
 
 /// Reads a contender's data, and watches it if `watch` is set.
 ///
-/// Servers send no events for a node that the client may not read, so in that case this uses the children of its parent.
+/// Servers send no events for a node that the client may not read. For such a node, this lists and watches the children
+/// of its parent instead, and returns empty data.
 async fn read(client: &Client, key: &str, watch: bool) -> Result<(Vec<u8>, Option<OneshotWatcher>), Cause> {
     let read = match watch {
         true => client.get_and_watch_data(key).await.map(|(data, _, watcher)| (data, Some(watcher))),

@@ -1,9 +1,9 @@
 //! Limits the total length of the paths that a session watches.
 //!
-//! After reconnecting, `zookeeper-client` 0.11 restores watches with one `SetWatches` request for each 128 KiB of paths. These
-//! requests share one xid, and the library tracks requests by xid, so it fails on the second reply and reconnects again,
-//! without end. The three budgets here therefore add up to less than 128 KiB. The rest is for cancelled requests, whose
-//! watches the library removes only after the reply.
+//! After reconnecting, `zookeeper-client` 0.11 restores its watches with one `SetWatches` request for each 128 KiB of
+//! paths. These requests share one request id (xid), by which the library tracks them. It therefore fails on the second
+//! reply and reconnects again, forever. To keep to one request, the three budgets here add up to less than 128 KiB. The
+//! remainder is left for cancelled requests, whose watches the library removes only after their replies.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ impl WatchBudget {
         Self { free: Arc::new(Semaphore::new(bytes)), bytes }
     }
 
-    /// Reserves room for a path if there is some now.
+    /// Reserves room for a path, or returns `None` if the budget has too little left.
     pub(crate) fn try_reserve(&self, path: &str) -> Option<Reservation> {
         Arc::clone(&self.free).try_acquire_many_owned(self.cost(path)?).ok()
     }
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_that_can_never_fit_blocks_no_other() {
+    fn a_path_longer_than_the_budget_blocks_no_other_reservation() {
         let budget = WatchBudget::new(4);
         let mut too_long = pin!(budget.reserve("/long"));
         assert!(too_long.as_mut().now_or_never().is_none());

@@ -1,5 +1,5 @@
-//! Reads and compare-and-sets for job records and for the value of `Engine::setting`. Each value is the data of a
-//! persistent node.
+//! Job records and the value of `Engine::setting`. Each is stored as the data of a persistent node. This file reads and
+//! compare-and-sets one value, and `jobs` builds the `JobStore` on that.
 //!
 //! These nodes are never deleted: a recreated node restarts its version numbers, so a delayed write could pass its
 //! version check. Empty data stands for no value.
@@ -82,8 +82,9 @@ impl Inner {
     /// Reads a node's data and version. `None` if the node does not exist.
     async fn read_value(&self, client: &Client, request: Request<'_>) -> Result<Option<(String, i32)>> {
         let Request { operation, path } = request;
-        // A deposed leader still answers `sync`, so confirm the quorum with a transaction before reading. `get_data`
-        // sends as soon as it is called, so the `async` block delays the call until the transaction is sent.
+        // A leader that has been replaced still answers `sync`, so confirm the quorum with a transaction before
+        // reading. `get_data` sends its request as soon as it is called, so the `async` block delays the call until the
+        // transaction has been sent.
         let read = async { client.get_data(path).await };
         let (confirmed, read) = join(self.confirm_quorum(client, operation), read).await;
         confirmed?;

@@ -24,17 +24,18 @@ impl Keys {
         Self { chroot: chroot.to_owned() }
     }
 
-    /// The node of which the locks are children.
+    /// The parent of all locks' nodes: the chroot, or `/` without one.
     pub(crate) fn top(&self) -> &str {
         if self.chroot.is_empty() { "/" } else { &self.chroot }
     }
 
-    /// The node of a lock, of which its contenders are children.
+    /// The path of a lock's node, which is the parent of its contenders.
     pub(crate) fn path(&self, name: &Name) -> String {
         format!("{}/{}", self.chroot, self.component(name.as_str()))
     }
 
-    /// Warns of a name that is escaped in its path.
+    /// Returns a warning if `name` must be escaped in its path, because Curator and kazoo would then use a different
+    /// node.
     pub(crate) fn name_warning(&self, name: &Name) -> Option<String> {
         let remedy = "to share the lock, move the directories into the URL's path, and use a name that needs no escape";
         respelled(name.as_str(), &self.component(name.as_str()), "Curator or kazoo", remedy)
@@ -56,7 +57,8 @@ impl Keys {
         format!("{}/%probe", self.chroot)
     }
 
-    /// The lock name for a child of [`top`](Self::top). `None` if no name is escaped to this component.
+    /// The name of the lock whose node is the child `component` of [`top`](Self::top). Returns `None` if `component` is
+    /// not exactly how some name is escaped.
     pub(crate) fn name(&self, component: &str) -> Option<Name> {
         let name = Name::new(&decode(component).ok()?).ok()?;
         (self.component(name.as_str()) == component).then_some(name)
@@ -102,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_names_are_spelled_as_they_are() {
+    fn ordinary_names_are_not_escaped() {
         let (bare, rooted) = (Keys::new(""), Keys::new("/a/b"));
         assert_eq!((bare.top(), rooted.top()), ("/", "/a/b"));
         for plain in ["orders", "a.b-c_d", "...", "größe 5", "zookeeper2"] {

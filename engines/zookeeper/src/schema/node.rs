@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use leasehold_core::ClaimId;
 use leasehold_core::claim::{CAPACITY_MAX, Claim};
 
-/// The part of a lock that a contender takes.
+/// How much of a lock a contender takes: `weight` out of `capacity`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Share {
     pub(crate) weight: u32,
@@ -22,11 +22,12 @@ impl Share {
 const MUTEX: Share = Share { weight: 1, capacity: 1 };
 const READER: Share = Share { weight: 1, capacity: CAPACITY_MAX };
 const WRITER: Share = Share { weight: CAPACITY_MAX, capacity: CAPACITY_MAX };
-/// A contender of an unknown kind is treated as exclusive.
+/// The share of another program's contender whose kind is unknown. It is treated as exclusive.
 const FOREIGN: Share = Share { weight: u32::MAX, capacity: CAPACITY_MAX };
 
-/// The text before the sequence number, for each kind of claim. A permit has `permits-W-of-C-lock-`, which
-/// ends like a mutex so that other programs' mutexes wait for it.
+/// The text before the sequence number, for each kind of claim. A semaphore permit uses
+/// `permits-WEIGHT-of-CAPACITY-lock-` instead, which ends like the text of a mutex, so that other programs' mutexes
+/// wait for it.
 const BASES: [(&str, Share); 3] = [("lock-", MUTEX), ("__READ__", READER), ("__WRIT__", WRITER)];
 
 /// The marker of kazoo's read locks.
@@ -39,34 +40,34 @@ const WRAP: i32 = i32::MAX;
 /// A contender's node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Node {
-    /// Its name, without its parent's path.
+    /// The node's name, without its parent's path.
     pub(crate) child: String,
-    /// The UUID in its name. Curator's nodes have one too.
+    /// The UUID in the node's name, which is the claim's id. Curator's nodes have a UUID too.
     pub(crate) id: Option<ClaimId>,
     pub(crate) share: Share,
-    /// The number that the server has appended.
+    /// The sequence number that the server appended to the name.
     pub(crate) number: i32,
 }
 
 impl Node {
-    /// Reads a node's name; `None` if it is not that of a contender.
+    /// Parses a node's name. Returns `None` if it is not the name of a contender.
     pub(crate) fn parse(child: String) -> Option<Self> {
-        if let Some((id, share, number)) = protected(&child) {
+        if let Some((id, share, number)) = parse_protected(&child) {
             return Some(Self { child, id: Some(id), share, number });
         }
-        let (base, number) = numbered(&child)?;
+        let (base, number) = split_number(&child)?;
         let share = if base.ends_with(KAZOO_READER) { READER } else { FOREIGN };
         Some(Self { child, id: None, share, number })
     }
 }
 
-/// The claim of a contender, by the path of its node.
+/// Extracts the claim id from the path of a contender's node.
 pub(crate) fn id_of(path: &str) -> Option<ClaimId> {
     let child = path.rsplit('/').next()?;
-    protected(child).map(|(id, _, _)| id)
+    parse_protected(child).map(|(id, _, _)| id)
 }
 
-/// The name that a claim's node begins with; the server appends the number.
+/// The name of a claim's node without the sequence number, which the server appends.
 pub(crate) fn prefix(claim: &Claim) -> String {
     let share = Share::of(claim);
     let mut out = protection(claim.id);
@@ -85,7 +86,7 @@ pub(crate) fn protection(id: ClaimId) -> String {
 }
 
 /// Parses a name such as `_c_UUID-lock-0000000007` into its claim id, its share of the lock and its sequence number.
-fn protected(child: &str) -> Option<(ClaimId, Share, i32)> {
+fn parse_protected(child: &str) -> Option<(ClaimId, Share, i32)> {
     let rest = child.strip_prefix("_c_")?;
     let (uuid, rest) = rest.split_at_checked(36)?;
     let rest = rest.strip_prefix('-')?;
@@ -102,8 +103,8 @@ fn protected(child: &str) -> Option<(ClaimId, Share, i32)> {
     Some((id, share, number.parse().ok()?))
 }
 
-/// Splits any name that ends with a sequence number of ten digits.
-fn numbered(child: &str) -> Option<(&str, i32)> {
+/// Splits a name that ends with ten digits into its prefix and that sequence number.
+fn split_number(child: &str) -> Option<(&str, i32)> {
     let (base, last) = child.split_at_checked(child.len().checked_sub(10)?)?;
     if !last.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
@@ -149,7 +150,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_back() {
+    fn node_names_round_trip() {
         for (weight, capacity, base) in [
             (1, 1, "lock-"),
             (1, CAPACITY_MAX, "__READ__"),
@@ -199,7 +200,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn numbers_order_until_they_wrap() {
+    fn sequence_numbers_give_the_order_until_they_wrap() {
         let (known, numbers) = ordered(&[
             &format!("{UUID}lock-0000000009"),
             "abc__lock__0000000003",

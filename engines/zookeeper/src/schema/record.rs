@@ -8,7 +8,7 @@ use leasehold_core::Claim;
 use leasehold_core::claim::Meta;
 use serde::{Deserialize, Serialize};
 
-/// The format's version. Data without it is treated as another program's.
+/// The version of the format. Data without this version is treated as another program's.
 const VERSION: u32 = 1;
 
 /// Curator writes this into a holder's node to request a release.
@@ -23,7 +23,8 @@ pub(crate) struct Record {
     ttl_ms: u64,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) revoked: bool,
-    /// Set when a permit is granted, to trigger the next waiter's watch.
+    /// Whether this semaphore permit has been granted. The holder writes it to trigger the next waiter's watch. The
+    /// field's name is part of the stored format.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) let_in: bool,
 }
@@ -40,7 +41,7 @@ impl Record {
         }
     }
 
-    pub(crate) fn let_in(self) -> Self {
+    pub(crate) fn granted(self) -> Self {
         Self { let_in: true, ..self }
     }
 
@@ -81,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_back_and_nothing_else() {
+    fn records_round_trip_and_foreign_data_is_not_parsed() {
         let data = Record {
             leasehold: VERSION,
             owner: "host:1".into(),

@@ -1,4 +1,4 @@
-//! Engines and clients on a server, and the bare client beside them.
+//! Helpers that open engines, leasehold clients, and plain ZooKeeper clients.
 
 use std::time::Duration;
 
@@ -28,35 +28,35 @@ pub(crate) async fn open_without_timers(url: &str) -> ZooKeeper {
     within("the engine connects", leasehold_zookeeper::open(config, frozen_clock())).await.unwrap()
 }
 
-/// A client of an engine of its own.
+/// A client with its own engine, and therefore its own sessions.
 pub(crate) async fn client(url: &str, ttl: Duration) -> Client {
     Client::builder(open(url).await).ttl(ttl).spawn().unwrap()
 }
 
-/// The bare client, for looking and for being somebody else.
+/// A plain ZooKeeper client, with which a test inspects nodes or acts as another program.
 pub(crate) async fn bare(url: &str) -> Bare {
     let hosts = url.trim_start_matches("zookeeper://").split(['/', '?']).next().unwrap();
     Bare::connector().with_session_timeout(10 * SECOND).connect(hosts).await.unwrap()
 }
 
-/// Lets a moment pass where nothing tells that something has changed.
+/// Sleeps briefly between polls, for conditions that have no notification.
 pub(crate) async fn pause() {
     BootClock.sleep_until(BootClock.now() + Duration::from_millis(10)).await;
 }
 
-/// A claim to all of a mutex, for ten seconds.
+/// A claim on a mutex, with a TTL of ten seconds.
 pub(crate) fn claim(resource: &str, id: u128) -> Claim {
     Claim { ttl: 10 * SECOND, ..requests::claim(resource, id) }
 }
 
-/// A claim to a part of something.
+/// A claim on `weight` out of a lock's `capacity`.
 pub(crate) fn share(resource: &str, id: u128, (weight, capacity): (u32, u32)) -> Claim {
     Claim { capacity, weight, ..claim(resource, id) }
 }
 
-/// The children of a node, sorted; none if it is not there.
+/// The sorted children of a node. Returns an empty list if the node does not exist.
 pub(crate) async fn children(bare: &Bare, path: &str) -> Vec<String> {
-    // Whatever was agreed on before is seen.
+    // Sync first, so that the listing includes every transaction that has been committed.
     bare.sync(path).await.unwrap();
     let mut children = bare.list_children(path).await.unwrap_or_default();
     children.sort();

@@ -1,4 +1,4 @@
-//! Many at a time: who wakes, and what it costs the server.
+//! Many claims at once: which waiters a release wakes, and how many requests the server gets.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -10,11 +10,11 @@ use leasehold_core::{Claim, Engine, Hint, Standing};
 use leasehold_testkit::wakeups::{no_herd, nobody_oversleeps};
 
 use crate::common::*;
-use crate::support::{self, Place, last_transaction, url};
+use crate::support::{self, Fixture, last_transaction, url};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_200_waiters_a_release_wakes_the_next_one() {
-    // Alone, for requests are counted.
+async fn a_release_wakes_only_the_first_of_200_waiters() {
+    // Use a separate server, because the test counts its requests.
     let server = support::start();
     let mut engines = Vec::new();
     for _ in 0..10 {
@@ -45,14 +45,15 @@ async fn of_200_waiters_a_release_wakes_the_next_one() {
         let (who, hint) = within("the next one is let in", waiting.next()).await.unwrap();
         assert!(who == next && matches!(hint, Some(Hint::Held(_))), "{who} was told {hint:?}");
         assert!(waiting.next().now_or_never().is_none(), "somebody else was told something");
-        // The release, one look, a few heartbeats and pings: whoever else had woken would have looked too.
+        // Expect the release, one read of the queue, and a few heartbeats and pings. Every other waiter that woke would
+        // have read the queue too.
         let packets = server.packets_received().unwrap() - before;
         assert!(packets < 40, "a release cost {packets} requests");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_released_mutex_wakes_one_and_a_permit_three_and_nobody_oversleeps() {
+async fn a_release_wakes_few_waiters_and_no_wakeup_is_lost() {
     let server = support::start();
     let url = url(&server, "");
     // The library keeps its sessions alive by itself.
@@ -63,7 +64,7 @@ async fn a_released_mutex_wakes_one_and_a_permit_three_and_nobody_oversleeps() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: over 10 s"]
-async fn heartbeats_and_sweeps_take_no_request_for_each_lock() {
+async fn heartbeats_and_sweeps_need_no_request_per_lock() {
     let server = support::start();
     let client = client(&url(&server, ""), 6 * SECOND).await;
     let mut guards = Vec::new();
@@ -74,7 +75,7 @@ async fn heartbeats_and_sweeps_take_no_request_for_each_lock() {
             .collect()
             .await;
         guards.extend(more);
-        // The first sweep watches as many as fit into 32 KiB, at 69 bytes a path.
+        // The first sweep watches as many nodes as fit into the budget of 32 KiB, at 69 bytes for each path.
         let watched = many.min(32 * 1024 / 69);
         within("they are watched", async {
             while server
@@ -97,7 +98,7 @@ async fn heartbeats_and_sweeps_take_no_request_for_each_lock() {
             }
         })
         .await;
-        // Heartbeats, pings, and at most five sweeps, which read the unwatched nodes 128 at a time.
+        // Allow for heartbeats, pings, and at most five sweeps, which read the unwatched nodes 128 at a time.
         let allowed = 40 + 5 * (many - watched).div_ceil(128) as u64;
         let requests = server.packets_received().unwrap() - packets - own;
         assert!(requests < allowed, "with {many} locks, four heartbeats came with {requests} requests");
@@ -108,7 +109,7 @@ async fn heartbeats_and_sweeps_take_no_request_for_each_lock() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn like_ttls_share_a_connection() {
+async fn similar_ttls_share_a_connection() {
     let server = support::start();
     let client = client(&url(&server, ""), 21 * SECOND).await;
     let mut guards = Vec::new();
@@ -126,9 +127,9 @@ async fn like_ttls_share_a_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn claims_that_arrive_together_keep_their_order_and_their_own_tokens() {
-    let place = Place::new();
-    let engine = open_without_timers(&place.url()).await;
+async fn batched_claims_hold_in_turn_with_rising_tokens() {
+    let fixture = Fixture::new();
+    let engine = open_without_timers(&fixture.url()).await;
     let claims: Vec<_> =
         (0..60).map(|id| Claim { ttl: 60 * SECOND, ..claim(&format!("m{}", id % 3), id + 1) }).collect();
     let replies = claims.iter().map(|claim| engine.join_one(claim));

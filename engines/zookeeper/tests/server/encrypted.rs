@@ -1,4 +1,4 @@
-//! TLS, with certificates of both sides: built only with the feature `tls`.
+//! TLS with server and client certificates. These tests need the feature `tls`.
 
 use leasehold_core::Error;
 use leasehold_core::claim::Manner;
@@ -6,8 +6,8 @@ use leasehold_testkit::zookeeper::ZooKeeper as Server;
 
 use crate::common::*;
 
-/// What is said, without what is another one each time.
-fn said(server: &Server, error: &Error) -> String {
+/// The error's kind and message, with placeholders for the parts that differ between runs.
+fn message(server: &Server, error: &Error) -> String {
     format!("{}: {error}", error.kind())
         .replace(&server.tls_addr(), "SERVER")
         .replace(&server.addr().to_string(), "SERVER")
@@ -15,18 +15,18 @@ fn said(server: &Server, error: &Error) -> String {
 }
 
 #[tokio::test]
-async fn certificates() {
+async fn tls_clients_share_locks_and_reconnect() {
     let server = Server::builder().tls().start().unwrap();
     let (one, other) = (open(&server.tls_url()).await, open_without_timers(&server.tls_url()).await);
     let (first, second) = (claim("m", 1), claim("m", 2));
     let held = token(&one.join_one(&first).await);
     assert_eq!(ahead(&other.join_one(&second).await), 1);
-    // Whoever comes without encryption sees the same locks.
+    // A client without TLS sees the same locks.
     let plain = open_without_timers(&server.url()).await;
     assert_eq!(ahead(&plain.join_one(&claim("m", 3)).await), 2);
     one.release(&first).await;
     assert!(token(&other.look(&second).await) > held);
-    // A connection that has ended is made anew with encryption.
+    // After the server restarts, the client reconnects with TLS.
     server.kill().unwrap();
     server.restart().unwrap();
     let release = async { while other.try_leave(&second.key(), Manner::Release).await.is_err() {} };
@@ -37,7 +37,7 @@ async fn certificates() {
 }
 
 #[tokio::test]
-async fn who_has_no_certificate_or_the_wrong_one_is_told() {
+async fn a_missing_or_wrong_certificate_is_explained() {
     let server = Server::builder().tls().start().unwrap();
     let (tls, folder) = (server.tls_addr(), server.folder().display());
     let ca = format!("ca={folder}/ca.pem");
@@ -53,7 +53,7 @@ async fn who_has_no_certificate_or_the_wrong_one_is_told() {
         format!("zookeeper://{tls}?tls=true&{ca}&cert={folder}/client.pem&key={folder}/server.key"),
     ] {
         let error = within("it is refused", try_open(&url)).await.map(drop).expect_err(&url);
-        all.push(said(&server, &error));
+        all.push(message(&server, &error));
     }
     insta::assert_debug_snapshot!(all);
     assert!(try_open(&server.tls_url()).await.is_ok());
@@ -69,7 +69,7 @@ async fn a_reconnection_uses_the_current_files() {
     token(&engine.join_one(&claim("m", 1)).await);
     server.kill().unwrap();
     std::fs::copy(server.folder().join("client.pem"), &copy).unwrap();
-    // This takes much longer than the engine needs to notice the file.
+    // This request takes much longer to time out than the engine needs to notice the changed file.
     leave().await.unwrap_err();
     server.restart().unwrap();
     let refusal = async { while !leave().await.unwrap_err().to_string().contains("CA is unknown") {} };

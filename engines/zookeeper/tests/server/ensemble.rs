@@ -1,4 +1,4 @@
-//! The engine on three servers, while the leader is killed, stands still, or is cut off, and while there is no majority.
+//! The engine on three servers, while the leader is killed, paused or partitioned, and while there is no quorum.
 
 use futures_util::future::join;
 use leasehold_core::claim::Manner;
@@ -10,18 +10,18 @@ use tokio::task::JoinHandle;
 
 use crate::common::*;
 
-/// How long sessions last here: longer than any election.
+/// The session timeout in these tests, which is longer than any election.
 const TTL: std::time::Duration = std::time::Duration::from_secs(60);
 
-/// Of two clients, one holds and the other waits.
-struct Scene {
+/// Two clients, of which one holds a lock and the other waits for it.
+struct Contention {
     holder: Client,
     guard: Guard,
     waiting: JoinHandle<Guard>,
 }
 
-impl Scene {
-    async fn set(url: &str) -> Self {
+impl Contention {
+    async fn start(url: &str) -> Self {
         let (holder, waiter) = (client(url, TTL).await, client(url, TTL).await);
         let guard = holder.mutex("m").unwrap().lock().await.unwrap();
         let bare = bare(url).await;
@@ -35,9 +35,10 @@ impl Scene {
         Self { holder, guard, waiting }
     }
 
-    /// All goes on as if nothing had happened; the next one's token.
-    async fn goes_on(self) -> Token {
-        // Whoever locks anew, in the same session, needs the leader.
+    /// Asserts that the holder and the waiter were not affected by a fault, and that the handoff works. Returns the
+    /// token of a new lock.
+    async fn assert_unaffected(self) -> Token {
+        // Taking another lock in the same session needs a working leader.
         let other = within("the session lives on", self.holder.mutex("other").unwrap().lock()).await.unwrap();
         assert!(self.guard.is_valid() && !self.waiting.is_finished());
         let before = self.guard.token();
@@ -59,19 +60,19 @@ fn url(ensemble: &Ensemble) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn a_leader_that_is_killed_or_stands_still_is_not_missed() {
+async fn locks_survive_a_killed_or_paused_leader() {
     let ensemble = Ensemble::start_with(&kind()).unwrap();
     let url = url(&ensemble);
     let mut last = None;
     for fault in ["kill", "pause"] {
-        let scene = Scene::set(&url).await;
+        let contention = Contention::start(&url).await;
         let (old, leader) = ensemble.leader().unwrap();
         match fault {
             "kill" => leader.kill().unwrap(),
             _ => leader.pause().unwrap(),
         }
         ensemble.await_leader_other_than(old).unwrap();
-        let token = scene.goes_on().await;
+        let token = contention.assert_unaffected().await;
         assert!(last.is_none_or(|last| last < token));
         last = Some(token);
         match fault {
@@ -84,21 +85,21 @@ async fn a_leader_that_is_killed_or_stands_still_is_not_missed() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn a_leader_that_is_cut_off_lets_nobody_in_any_more() {
+async fn a_holder_on_a_partitioned_leader_loses_its_lock() {
     let (ensemble, partition) = Ensemble::start_partitionable_with(kind()).unwrap();
     let (old, leader) = ensemble.leader().unwrap();
-    // A client that knows nobody else, and does not hear that there is another leader.
+    // This client knows only the old leader's address, so it cannot move to the new leader.
     let alone = client(&format!("{}?tick=500ms", leader.url()), 3 * SECOND).await;
-    let believed = alone.mutex("alone").unwrap().lock().await.unwrap();
-    let scene = Scene::set(&url(&ensemble)).await;
+    let stale = alone.mutex("alone").unwrap().lock().await.unwrap();
+    let contention = Contention::start(&url(&ensemble)).await;
     partition.cut_off(old).unwrap();
-    // It can confirm nothing, although its server answers: that takes a majority.
-    within("it stops believing", believed.lost()).await;
+    // The client's server still answers, but cannot confirm a heartbeat without a quorum.
+    within("it stops believing", stale.lost()).await;
     ensemble.await_leader_other_than(old).unwrap();
     let all = client(&url(&ensemble), TTL).await;
     let next = within("the others can have it", all.mutex("alone").unwrap().lock()).await.unwrap();
-    assert!(!believed.is_valid() && next.token() > believed.token());
-    scene.goes_on().await;
+    assert!(!stale.is_valid() && next.token() > stale.token());
+    contention.assert_unaffected().await;
     partition.heal(old).unwrap();
     ensemble.await_serving().unwrap();
     next.release().await.unwrap();
@@ -108,7 +109,7 @@ async fn a_leader_that_is_cut_off_lets_nobody_in_any_more() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn without_a_majority_nobody_is_let_in_and_that_is_said() {
+async fn without_a_quorum_locking_fails_and_the_error_says_why() {
     let ensemble = Ensemble::start_with(&kind().property("readonlymode.enabled", "true")).unwrap();
     let url = url(&ensemble);
     let client = client(&url, 3 * SECOND).await;
@@ -125,14 +126,14 @@ async fn without_a_majority_nobody_is_let_in_and_that_is_said() {
         }
     })
     .await;
-    // Whether its patience ends before the connection does is chance.
+    // Either the wait times out first or the connection fails first, depending on timing.
     match client.mutex("m").unwrap().lock_timeout(2 * SECOND).await.map(|guard| guard.is_some()) {
         Ok(got_it) => assert!(!got_it, "nobody can have it without a majority"),
         Err(error) => assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}"),
     }
     let error = within("it gives up", client.mutex("m").unwrap().lock()).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
-    // Whoever comes now is told at once.
+    // A client that connects now gets an error that names the cause.
     let error = try_open(&format!("{url}&timeout=1s")).await.unwrap_err();
     let servers = ensemble.url();
     insta::assert_snapshot!(error.to_string().replace(servers.trim_start_matches("zookeeper://"), "SERVERS"));
@@ -143,15 +144,16 @@ async fn without_a_majority_nobody_is_let_in_and_that_is_said() {
     assert!(next.token() > guard.token());
 }
 
-/// A client at a server that has not heard yet of somebody's lock must neither take it for free nor leave it alone.
+/// A client's server may not have seen a new claim yet. The client must still list that lock, and be able to evict its
+/// holder.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn whoever_looks_through_a_server_that_lags_sees_what_the_leader_knows() {
+async fn listing_and_evicting_through_a_lagging_follower_see_new_claims() {
     let (ensemble, partition) = Ensemble::start_partitionable_with(kind()).unwrap();
     let (_, leader) = ensemble.leader().unwrap();
     let (late, follower) = ensemble.follower().unwrap();
     let (here, there) = (open(leader.url().as_str()).await, open(follower.url().as_str()).await);
-    // Much longer than the leader and the other follower need.
+    // Delay this follower for much longer than the leader and the other follower need to commit.
     partition.lag(late, SECOND / 4);
     let (one, two) = (claim("one", 1), claim("two", 2));
     token(&here.join_one(&one).await);
@@ -164,10 +166,11 @@ async fn whoever_looks_through_a_server_that_lags_sees_what_the_leader_knows() {
     );
 }
 
-/// It still answers `sync` and reads from its own data, while the others may elect a leader that grants the lock.
+/// A partitioned leader still answers `sync` and reads from its own data, while the other servers may elect a new
+/// leader that grants the lock.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn a_leader_that_is_cut_off_does_not_report_a_lock_as_free() {
+async fn a_partitioned_leader_does_not_report_a_lock_as_free() {
     let (ensemble, partition) = Ensemble::start_partitionable_with(kind()).unwrap();
     let (old, leader) = ensemble.leader().unwrap();
     let engine = open(&format!("{}?tick=500ms", leader.url())).await;
@@ -184,7 +187,7 @@ async fn a_leader_that_is_cut_off_does_not_report_a_lock_as_free() {
 #[ignore = "long: needs a cluster"]
 async fn followers_can_read_the_end_of_a_full_session() {
     let ensemble = Ensemble::start_with(&kind()).unwrap();
-    // The sum of the paths counts, so a long chroot stands for many locks.
+    // The limit applies to the total length of the paths, so a long chroot reaches it with few locks.
     let client = client(&format!("{}/{}?tick=500ms", ensemble.url(), "x".repeat(20_000)), TTL).await;
     let mut guards = Vec::new();
     let refusal = loop {

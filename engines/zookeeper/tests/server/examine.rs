@@ -6,7 +6,7 @@ use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::zookeeper::ZooKeeper as Server;
 
 use crate::common::*;
-use crate::support::{Place, url};
+use crate::support::{Fixture, url};
 
 #[tokio::test]
 async fn other_chroots_missing_rights_and_a_nearly_full_server_are_found() {
@@ -43,18 +43,19 @@ async fn other_chroots_missing_rights_and_a_nearly_full_server_are_found() {
 
 #[tokio::test]
 async fn two_standalone_servers_in_one_url_are_unsafe() {
-    let (place, other) =
-        (Place::new(), Server::builder().option("4lw.commands.whitelist", "srvr").start().unwrap());
-    let both = format!("zookeeper://{},{}{}", place.server.addr(), other.addr(), place.chroot);
+    let (fixture, other) =
+        (Fixture::new(), Server::builder().option("4lw.commands.whitelist", "srvr").start().unwrap());
+    let both = format!("zookeeper://{},{}{}", fixture.server.addr(), other.addr(), fixture.chroot);
     let findings = Findings::of_new(&open(&both).await).await;
     findings.has("lock-space", Unsafe, "different ensembles").has("limits", Unknown, "`conf` and `cons`");
 }
 
 #[tokio::test]
 async fn one_server_at_two_addresses_is_one_ensemble() {
-    let place = Place::new();
-    let balancer = Proxy::before(place.server.addr(), 0).unwrap();
-    let both = format!("zookeeper://{},{}{}?timeout=60s", place.server.addr(), balancer.addr(), place.chroot);
+    let fixture = Fixture::new();
+    let balancer = Proxy::before(fixture.server.addr(), 0).unwrap();
+    let both =
+        format!("zookeeper://{},{}{}?timeout=60s", fixture.server.addr(), balancer.addr(), fixture.chroot);
     let findings = Findings::of_new(&open(&both).await).await;
     assert!(findings.0.iter().all(|finding| finding.severity < Unsafe), "{findings:#?}");
 }

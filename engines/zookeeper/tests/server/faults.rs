@@ -1,4 +1,4 @@
-//! A connection that breaks, a session that ends, a server that dies, stands still, or has its nodes changed by hand.
+//! Broken connections, ended sessions, killed or paused servers, and nodes that an operator changes.
 
 use std::fs;
 use std::net::TcpListener;
@@ -13,21 +13,21 @@ use leasehold_testkit::zookeeper::{TICK, ZooKeeper as Server};
 use zookeeper_client::{Acl, Acls, AuthId, CreateMode, Permission};
 
 use crate::common::{self, *};
-use crate::support::{self, LONG, Place, url};
+use crate::support::{self, Fixture, LONG, url};
 
-/// The URL of a place, with a proxy before its server.
-fn through(proxy: &Proxy, place: &Place) -> String {
-    place.url().replace(&place.server.addr().to_string(), &proxy.addr().to_string())
+/// The fixture's URL, changed to connect through `proxy`.
+fn through(proxy: &Proxy, fixture: &Fixture) -> String {
+    fixture.url().replace(&fixture.server.addr().to_string(), &proxy.addr().to_string())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_contender_whose_answer_was_lost_is_found_again() {
-    let place = Place::new();
-    let proxy = Proxy::before(place.server.addr(), 1).unwrap();
-    let (engine, bare) = (open(&through(&proxy, &place)).await, bare(&place.url()).await);
+async fn a_retried_join_finds_its_node_after_a_lost_reply() {
+    let fixture = Fixture::new();
+    let proxy = Proxy::before(fixture.server.addr(), 1).unwrap();
+    let (engine, bare) = (open(&through(&proxy, &fixture)).await, bare(&fixture.url()).await);
     let (first, claim) = (claim("other", 1), claim("m", 4));
     token(&engine.join_one(&first).await);
-    // So that nothing need be looked at before.
+    // Use the lock first, so that the engine caches it, and the next join starts with its create instead of a read.
     for before in [2, 3].map(|id| common::claim("m", id)) {
         token(&engine.join_one(&before).await);
         engine.release(&before).await;
@@ -35,7 +35,7 @@ async fn a_contender_whose_answer_was_lost_is_found_again() {
     proxy.drop_way(Way::ToClient);
     let reply = engine.join(std::slice::from_ref(&claim));
     let joining = tokio::spawn(async { reply.await.remove(0) });
-    let path = format!("{}/m", place.chroot);
+    let path = format!("{}/m", fixture.chroot);
     within("the request has arrived", async {
         while children(&bare, &path).await.is_empty() {
             pause().await;
@@ -48,7 +48,7 @@ async fn a_contender_whose_answer_was_lost_is_found_again() {
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::Unknown), "{error}");
     let held = token(&within("it is found", engine.join_one(&claim)).await);
     assert_eq!(children(&bare, &path).await.len(), 1);
-    // It is as good as any other.
+    // The recovered claim can be refreshed and released like any other.
     assert_eq!(token(&engine.look(&claim).await), held);
     engine.release(&claim).await;
     assert_eq!(children(&bare, &path).await, [""; 0]);
@@ -56,38 +56,39 @@ async fn a_contender_whose_answer_was_lost_is_found_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_long_way_makes_no_session_shorter_than_the_server_allows() {
+async fn a_slow_network_does_not_lower_the_minimum_ttl() {
     let server = Server::builder().option("minSessionTimeout", "1200").start().unwrap();
     let proxy = Proxy::before(server.addr(), 1).unwrap();
-    // Longer than half the shortest session, to and fro: the next that is asked for is longer than it.
+    // The delay makes the first probe for the minimum session timeout fail, so the next probe requests more than that
+    // minimum.
     proxy.delay(TICK, Duration::ZERO);
     let engine = open(&format!("zookeeper://{}?timeout=60s", proxy.addr())).await;
     assert!(engine.info().ttl_min >= Duration::from_millis(1200), "{:?}", engine.info().ttl_min);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn asked_twice_at_once_it_stands_in_line_once() {
-    let place = Place::new();
-    let (engine, bare) = (open(&place.url()).await, bare(&place.url()).await);
+async fn a_join_repeated_after_cancellation_creates_one_node() {
+    let fixture = Fixture::new();
+    let (engine, bare) = (open(&fixture.url()).await, bare(&fixture.url()).await);
     token(&engine.join_one(&claim("other", 1)).await);
     for id in 2..20 {
         let claim = claim(&format!("m{id}"), id);
         drop(engine.try_join(&claim).now_or_never());
         token(&engine.join_one(&claim).await);
-        assert_eq!(children(&bare, &format!("{}/m{id}", place.chroot)).await.len(), 1);
+        assert_eq!(children(&bare, &format!("{}/m{id}", fixture.chroot)).await.len(), 1);
         engine.release(&claim).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn asked_many_times_at_once_it_stands_in_line_once() {
-    let place = Place::new();
-    let (engine, bare) = (open(&place.url()).await, bare(&place.url()).await);
+async fn concurrent_joins_of_one_claim_create_one_node() {
+    let fixture = Fixture::new();
+    let (engine, bare) = (open(&fixture.url()).await, bare(&fixture.url()).await);
     token(&engine.join_one(&claim("other", 1)).await);
     for id in 2..20 {
         let claim = claim(&format!("m{id}"), id);
-        let path = format!("{}/m{id}", place.chroot);
-        // Nothing is known of the lock, so they look, and make its node.
+        let path = format!("{}/m{id}", fixture.chroot);
+        // The lock is not cached, so these joins read its node, and then create it.
         let answers = within("all are answered", join_all((0..8).map(|_| engine.join_one(&claim)))).await;
         let tokens: Vec<_> = answers.iter().map(token).collect();
         assert_eq!(children(&bare, &path).await.len(), 1);
@@ -98,15 +99,15 @@ async fn asked_many_times_at_once_it_stands_in_line_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_that_has_ended_is_the_end_of_all_it_held() {
-    // No guard ends by its own deadline here, nor is one renewed before the test is over.
-    let place = Place::patient();
-    let client = client(&place.url(), LONG).await;
+async fn an_ended_session_loses_all_its_locks() {
+    // The TTL is so long that no guard expires or is renewed during the test.
+    let fixture = Fixture::with_long_sessions();
+    let client = client(&fixture.url(), LONG).await;
     let mut guards = Vec::new();
     for nth in 0..20 {
         guards.push(client.mutex(&format!("m{nth}")).unwrap().lock().await.unwrap());
     }
-    place.server.end_sessions().unwrap();
+    fixture.server.end_sessions().unwrap();
     within("all are known to be lost", join_all(guards.iter().map(|guard| guard.lost()))).await;
     for guard in &guards {
         let reason = guard.renewal_error().unwrap().to_string();
@@ -117,7 +118,7 @@ async fn a_session_that_has_ended_is_the_end_of_all_it_held() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_holds_nothing_can_look_after_any_outage() {
+async fn inspect_recovers_after_its_session_expires() {
     let server = Server::builder().option("maxSessionTimeout", "4000").start().unwrap();
     let proxy = Proxy::before(server.addr(), 1).unwrap();
     let url = url(&server, "").replace(&server.addr().to_string(), &proxy.addr().to_string());
@@ -139,7 +140,7 @@ async fn who_holds_nothing_can_look_after_any_outage() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hold_is_not_longer_than_what_was_confirmed() {
+async fn a_guard_expires_while_the_server_is_paused() {
     let server = support::start();
     let client = client(&url(&server, ""), 2 * SECOND).await;
     let guard = client.mutex("m").unwrap().lock().await.unwrap();
@@ -152,7 +153,7 @@ async fn a_hold_is_not_longer_than_what_was_confirmed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn holds_outlive_a_server_that_is_killed_and_comes_back() {
+async fn holds_survive_a_server_crash_and_restart() {
     let server = support::start();
     let client = client(&url(&server, ""), 20 * SECOND).await;
     let guard = client.mutex("m").unwrap().lock().await.unwrap();
@@ -162,7 +163,7 @@ async fn holds_outlive_a_server_that_is_killed_and_comes_back() {
     });
     server.kill().unwrap();
     server.restart().unwrap();
-    // Confirmed anew, by the same session.
+    // Taking another lock confirms that the same session has reconnected.
     let other = within("another can be had", client.mutex("other").unwrap().lock()).await.unwrap();
     assert!(guard.is_valid() && other.token() > guard.token());
     guard.release().await.unwrap();
@@ -179,7 +180,7 @@ async fn holds_outlive_a_server_that_is_killed_and_comes_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn where_all_data_is_lost_tokens_begin_anew_and_a_fence_says_so() {
+async fn after_data_loss_tokens_restart_and_a_fence_refuses_them() {
     let server = support::start();
     let wipe = || {
         server.kill().unwrap();
@@ -191,12 +192,12 @@ async fn where_all_data_is_lost_tokens_begin_anew_and_a_fence_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_contender_that_is_deleted_or_revoked_by_hand_is_lost() {
-    let place = Place::new();
-    let (client, bare) = (client(&place.url(), 2 * SECOND).await, bare(&place.url()).await);
+async fn deleting_or_revoking_a_node_ends_its_hold() {
+    let fixture = Fixture::new();
+    let (client, bare) = (client(&fixture.url(), 2 * SECOND).await, bare(&fixture.url()).await);
     for by_hand in ["delete", "__REVOKE__"] {
         let guard = client.mutex("m").unwrap().lock().await.unwrap();
-        let path = format!("{}/m", place.chroot);
+        let path = format!("{}/m", fixture.chroot);
         let node = format!("{path}/{}", children(&bare, &path).await[0]);
         match by_hand {
             "delete" => bare.delete(&node, None).await.unwrap(),
@@ -210,13 +211,13 @@ async fn a_contender_that_is_deleted_or_revoked_by_hand_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_revocation_that_is_read_beside_what_cannot_be_is_heard_of() {
-    let place = Place::new();
-    let (client, bare) = (client(&place.url(), 4 * SECOND).await, bare(&place.url()).await);
+async fn a_revocation_is_detected_although_another_node_is_unreadable() {
+    let fixture = Fixture::new();
+    let (client, bare) = (client(&fixture.url(), 4 * SECOND).await, bare(&fixture.url()).await);
     let mut held = Vec::new();
     for name in ["revoked", "unreadable"] {
         let guard = client.mutex(name).unwrap().lock().await.unwrap();
-        let path = format!("{}/{name}", place.chroot);
+        let path = format!("{}/{name}", fixture.chroot);
         held.push((guard, format!("{path}/{}", children(&bare, &path).await[0])));
     }
     let [(revoked, node), (_other, unreadable)] = &held[..] else { panic!("two are held") };
@@ -225,7 +226,7 @@ async fn a_revocation_that_is_read_beside_what_cannot_be_is_heard_of() {
     allow(Permission::ADMIN).await;
     bare.set_data(node, b"__REVOKE__", None).await.unwrap();
     within("it has been read", async {
-        while !place.server.ask("wchp").unwrap().contains(node) {
+        while !fixture.server.ask("wchp").unwrap().contains(node) {
             pause().await;
         }
     })
@@ -235,21 +236,21 @@ async fn a_revocation_that_is_read_beside_what_cannot_be_is_heard_of() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn silent_servers_leave_time_for_the_one_that_answers() {
-    let place = Place::new();
+async fn connecting_succeeds_despite_many_unresponsive_servers() {
+    let fixture = Fixture::new();
     let silent = [(); 20].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     let hosts: String =
         silent.iter().map(|listener| format!("{},", listener.local_addr().unwrap())).collect();
-    let url = format!("{}&timeout=60s", place.url().replace("://", &format!("://{hosts}")));
+    let url = format!("{}&timeout=60s", fixture.url().replace("://", &format!("://{hosts}")));
     let client = client(&url, 60 * SECOND).await;
     drop(within("a session is opened", client.mutex("m").unwrap().lock()).await.unwrap());
 }
 
 #[tokio::test]
 async fn a_persistent_node_in_a_queue_is_shown_with_its_remedy() {
-    let place = Place::new();
-    let (engine, bare) = (open(&place.url()).await, bare(&place.url()).await);
-    let node = format!("{}/m/lock-0000000000", place.chroot);
+    let fixture = Fixture::new();
+    let (engine, bare) = (open(&fixture.url()).await, bare(&fixture.url()).await);
+    let node = format!("{}/m/lock-0000000000", fixture.chroot);
     bare.mkdir(&node, &CreateMode::Persistent.with_acls(Acls::anyone_all())).await.unwrap();
     let page = engine.inspect(leasehold_core::Query { limit: 1, ..Default::default() }).await.unwrap();
     assert_eq!(

@@ -1,5 +1,7 @@
-"""kazoo's locks, by lines on standard input: SERVERS PATH. "acquire KIND" and "release KIND" with KIND one of mutex, read
-and write; "count FILE N" adds one to the number in a file, N times, under the mutex. Each is answered by a line."""
+"""Takes kazoo's locks for a test. The arguments are SERVERS and PATH. Reads one command per line, and answers each with a line.
+
+"acquire KIND" and "release KIND" take and release a lock, where KIND is mutex, read or write.
+"count FILE N" increments the number in a file N times, each time under the mutex."""
 
 import sys
 
@@ -8,7 +10,7 @@ from kazoo.client import KazooClient
 servers, path = sys.argv[1:]
 client = KazooClient(servers)
 client.start()
-# What leasehold and Curator put there. A reader does not wait for readers.
+# The patterns in the node names of leasehold and Curator. A reader does not wait for other readers.
 whole, readers = ["-lock-", "__WRIT__"], ["__READ__"]
 locks = {
     "mutex": client.Lock(path, extra_lock_patterns=whole + readers),

@@ -5,7 +5,7 @@ use leasehold_testkit::jobs::{belong_to_the_lock_space, create};
 use leasehold_testkit::zookeeper::ZooKeeper as Server;
 
 use crate::common::*;
-use crate::support::{Place, url};
+use crate::support::{Fixture, url};
 
 #[tokio::test]
 async fn each_chroot_has_its_records() {
@@ -16,9 +16,9 @@ async fn each_chroot_has_its_records() {
 
 #[tokio::test]
 async fn users_that_share_a_chroot_have_their_own_jobs() {
-    let place = Place::new();
+    let fixture = Fixture::new();
     let (alice, other) =
-        (open(&place.url().replace("://", "://alice:sesame@")).await, open(&place.url()).await);
+        (open(&fixture.url().replace("://", "://alice:sesame@")).await, open(&fixture.url()).await);
     create(&other, "first", "ran").await;
     create(&alice, "private", "ran").await;
     create(&other, "second", "ran").await;

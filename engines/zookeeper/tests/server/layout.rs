@@ -1,4 +1,4 @@
-//! What is stored, under which names, in which order, and that it goes away.
+//! The stored nodes: their names, data and order, and their removal.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -10,7 +10,7 @@ use leasehold_testkit::zookeeper::{Java, ZooKeeper as Server};
 use zookeeper_client::{Acls, CreateMode};
 
 use crate::common::*;
-use crate::support::{self, Place, url};
+use crate::support::{self, Fixture, url};
 
 #[tokio::test]
 async fn contenders_are_named_as_curator_names_them() {
@@ -34,7 +34,7 @@ async fn contenders_are_named_as_curator_names_them() {
         assert_ne!(stat.ephemeral_owner, 0, "it ends with its session");
         engine.release(&claim).await;
     }
-    // The parents go by themselves, up to the chroot, which we have made too.
+    // The server removes the empty parents, including the chroot, because the engine created them as containers.
     within("nothing is left behind", async {
         while bare.check_stat("/a").await.unwrap().is_some() {
             pause().await;
@@ -46,19 +46,19 @@ async fn contenders_are_named_as_curator_names_them() {
 /// Clients of every release infer from the number of transactions that a lock's node cannot have been recreated.
 #[tokio::test]
 async fn a_new_lock_and_its_first_contender_take_a_transaction_each() {
-    let place = Place::new();
-    let (engine, bare) = (open(&place.url()).await, bare(&place.url()).await);
+    let fixture = Fixture::new();
+    let (engine, bare) = (open(&fixture.url()).await, bare(&fixture.url()).await);
     for (id, name) in [(1, "creates-the-chroot"), (2, "m")] {
         let held = token(&engine.join_one(&claim(name, id)).await);
-        let node = bare.check_stat(&format!("{}/{name}", place.chroot)).await.unwrap().unwrap();
+        let node = bare.check_stat(&format!("{}/{name}", fixture.chroot)).await.unwrap().unwrap();
         assert!(node.czxid.unsigned_abs() < held.get());
     }
 }
 
 #[tokio::test]
-async fn only_one_of_the_claims_that_find_a_lock_missing_holds_it() {
-    let place = Place::new();
-    let engine = open_without_timers(&place.url()).await;
+async fn only_one_concurrent_claim_on_a_new_lock_holds_it() {
+    let fixture = Fixture::new();
+    let engine = open_without_timers(&fixture.url()).await;
     token(&engine.join_one(&claim("creates-the-chroot", 9)).await);
     let standings = join_all([1, 2, 3].map(|id| engine.join_one(claim("m", id)))).await;
     token(&standings[0]);
@@ -67,8 +67,8 @@ async fn only_one_of_the_claims_that_find_a_lock_missing_holds_it() {
 
 #[tokio::test]
 async fn any_name_can_be_locked_and_is_shown_as_given() {
-    let place = Place::new();
-    let (engine, bare) = (open(&place.url()).await, bare(&place.url()).await);
+    let fixture = Fixture::new();
+    let (engine, bare) = (open(&fixture.url()).await, bare(&fixture.url()).await);
     let long = "/".repeat(255);
     let mut names =
         vec!["plain", "a/b/c", "/", ".", "..", "../x", "50%", "größe", "😀", "\u{fffd}", "zookeeper", &long];
@@ -85,8 +85,8 @@ async fn any_name_can_be_locked_and_is_shown_as_given() {
     assert_eq!(page.queues.len(), 5);
     let rest = Query { after: page.next, limit: 100, ..Query::default() };
     assert_eq!(engine.inspect(rest).await.unwrap().queues.len(), names.len() - 5);
-    // One level each, and what needs no spelling is spelled as it is.
-    let nodes = children(&bare, &place.chroot).await;
+    // Each name is one path component, and is escaped only where necessary.
+    let nodes = children(&bare, &fixture.chroot).await;
     assert_eq!(nodes.len(), names.len());
     assert!(nodes.contains(&"plain".to_owned()) && nodes.contains(&"größe".to_owned()));
     assert!(nodes.contains(&"a%2Fb%2Fc".to_owned()));
@@ -111,14 +111,14 @@ async fn at_the_root_zookeepers_own_node_is_not_a_lock() {
 }
 
 #[tokio::test]
-async fn onlookers_see_who_holds_who_waits_and_others() {
-    let place = Place::new();
-    let (one, two) = (open(&place.url()).await, open(&place.url()).await);
+async fn inspect_shows_holders_waiters_and_foreign_contenders() {
+    let fixture = Fixture::new();
+    let (one, two) = (open(&fixture.url()).await, open(&fixture.url()).await);
     let (first, second) = (claim("m", 1), claim("m", 2));
     let held = token(&one.join_one(&first).await);
     assert_eq!(ahead(&two.join_one(&second).await), 1);
-    let bare = bare(&place.url()).await;
-    let kazoo = format!("{}/m/92f1b4b6e4a84e0d8d2a1c2d3e4f5a6b__lock__", place.chroot);
+    let bare = bare(&fixture.url()).await;
+    let kazoo = format!("{}/m/92f1b4b6e4a84e0d8d2a1c2d3e4f5a6b__lock__", fixture.chroot);
     let ephemeral = CreateMode::EphemeralSequential.with_acls(Acls::anyone_all());
     bare.create(&kazoo, b"10.0.0.1", &ephemeral).await.unwrap();
     let page = two.inspect(Query { limit: 1, ..Query::default() }).await.unwrap();
@@ -129,11 +129,11 @@ async fn onlookers_see_who_holds_who_waits_and_others() {
     assert_eq!(&*c.meta.owner, "another client: 10.0.0.1");
 }
 
-/// Where the server's count of a node's children ends, numbers tell no order any more.
+/// Once the server's 32-bit sequence counter overflows, the numbers no longer give the order of the queue.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a Java compiler"]
-async fn the_end_of_the_servers_numbers_does_not_matter() {
-    let (server, url) = after_many(i32::MAX - 2).await;
+async fn the_queue_keeps_its_order_after_sequence_numbers_wrap() {
+    let (server, url) = server_with_counter(i32::MAX - 2).await;
     let bare = bare(&server.url()).await;
     let engines = [open(&url).await, open(&url).await];
     let of = |claim: &Claim| &engines[usize::from(claim.id.0.is_multiple_of(2))];
@@ -166,9 +166,9 @@ async fn the_end_of_the_servers_numbers_does_not_matter() {
     }
 }
 
-/// A server on which the lock `m` has had so many contenders, and the URL of its locks.
-pub(crate) async fn after_many(count: i32) -> (Server, String) {
-    // One that looks for what is empty only once a minute.
+/// Starts a server on which the lock `m` appears to have had `count` contenders. Also returns the engine URL.
+pub(crate) async fn server_with_counter(count: i32) -> (Server, String) {
+    // A default server removes empty containers only once a minute, so the lock's node stays.
     let server = Server::start().unwrap();
     let url = format!("{}/locks", server.url());
     let first = open(&url).await;
@@ -181,7 +181,7 @@ pub(crate) async fn after_many(count: i32) -> (Server, String) {
     (server, url)
 }
 
-/// Has a server that is stopped believe that a node has had so many children.
+/// Edits the files of a stopped server, to set the sequence counter of the node `path` to `count`.
 fn set_counter(server: &Server, path: &str, count: i32) {
     let java = Java::compile(&[Java::COUNTER]).unwrap();
     let (program, words) = java.command("Counter").unwrap();

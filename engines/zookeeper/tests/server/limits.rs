@@ -7,12 +7,12 @@ use leasehold_core::{ErrorKind, Outcome};
 use leasehold_testkit::proxy::Proxy;
 
 use crate::common::*;
-use crate::support::{LONG, Place, url};
+use crate::support::{Fixture, LONG, url};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_session_refuses_more_locks_and_its_end_does_not_break_the_server() {
-    let server = Place::patient().server;
-    // The sum of the paths counts, so a long chroot stands for many locks.
+async fn a_full_session_refuses_more_locks_and_ends_safely() {
+    let server = Fixture::with_long_sessions().server;
+    // The limit applies to the total length of the paths, so a long chroot reaches it with few locks.
     let chroot = format!("/{}", "x".repeat(20_000));
     let client = client(&url(&server, &chroot), LONG).await;
     let lock = async |nth: usize| client.mutex(&format!("m{nth}")).unwrap().lock().await;
@@ -37,8 +37,8 @@ async fn a_full_session_refuses_more_locks_and_its_end_does_not_break_the_server
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: 1,500 locks"]
 async fn the_list_of_names_may_be_longer_than_a_request() {
-    let place = Place::patient();
-    let client = client(&place.url(), LONG).await;
+    let fixture = Fixture::with_long_sessions();
+    let client = client(&fixture.url(), LONG).await;
     // An escaped slash takes three bytes, so the names add up to more than `jute.maxbuffer`.
     let _guards: Vec<_> = stream::iter(0..1500)
         .map(async |nth| client.mutex(&format!("{nth:04}{}", "/".repeat(250))).unwrap().lock().await.unwrap())
@@ -50,22 +50,22 @@ async fn the_list_of_names_may_be_longer_than_a_request() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fifty_clients_on_one_host_fit_the_default_connection_limit() {
-    let place = Place::patient();
+    let fixture = Fixture::with_long_sessions();
     let mut guards = Vec::new();
     for nth in 0..50 {
-        let client = client(&place.url(), LONG).await;
+        let client = client(&fixture.url(), LONG).await;
         guards.push(within("it locks", client.mutex(&format!("m{nth}")).unwrap().lock()).await.unwrap());
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_with_more_paths_than_it_can_watch_reconnects_and_misses_nothing() {
-    let place = Place::new();
-    let proxy = Proxy::before(place.server.addr(), 1).unwrap();
+async fn a_session_beyond_its_watch_budget_reconnects_and_misses_nothing() {
+    let fixture = Fixture::new();
+    let proxy = Proxy::before(fixture.server.addr(), 1).unwrap();
     // With this chroot the paths of the locks alone exceed 128 KiB, and so do those of the holders.
-    let url = url(&place.server, &format!("{}/{}", place.chroot, "x".repeat(12_000)));
-    let engine = open(&url.replace(&place.server.addr().to_string(), &proxy.addr().to_string())).await;
-    let (store, bare) = (engine.store(), bare(&place.url()).await);
+    let url = url(&fixture.server, &format!("{}/{}", fixture.chroot, "x".repeat(12_000)));
+    let engine = open(&url.replace(&fixture.server.addr().to_string(), &proxy.addr().to_string())).await;
+    let (store, bare) = (engine.store(), bare(&fixture.url()).await);
     let session = store.open(60 * SECOND).await.unwrap().id;
     let (mut holders, mut waits) = (Vec::new(), Vec::new());
     for nth in 0..12 {
@@ -89,7 +89,7 @@ async fn a_session_with_more_paths_than_it_can_watch_reconnects_and_misses_nothi
     })
     .await;
     assert!(!waits.iter().any(|wait| wait.is_finished()), "a waiter woke although its holder is there");
-    // A waiter that has a watch keeps it, so the last waiters can only poll.
+    // The first waiters have used up the watch budget, and keep their watches, so the last waiters must poll.
     for (holder, wait) in holders.iter().zip(&mut waits).skip(10).rev() {
         bare.delete(holder, None).await.unwrap();
         within("the waiter wakes", wait).await.unwrap();

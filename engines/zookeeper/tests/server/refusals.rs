@@ -1,4 +1,4 @@
-//! What cannot be done is said, with what to do.
+//! Refused requests, and error messages that give the cause and the remedy.
 
 use leasehold_core::{Client, ErrorKind};
 use leasehold_testkit::zookeeper::ZooKeeper as Server;
@@ -6,21 +6,21 @@ use std::time::Duration;
 use zookeeper_client::{Acl, Acls, AuthId, CreateMode, Permission};
 
 use crate::common::*;
-use crate::support::{self, Place};
+use crate::support::{self, Fixture};
 
-/// Without what differs from run to run.
-fn said(error: &leasehold_core::Error, place: &Place) -> String {
-    error.to_string().replace(&place.chroot, "/CHROOT")
+/// The error's message, with a placeholder for the chroot, which differs between runs.
+fn message(error: &leasehold_core::Error, fixture: &Fixture) -> String {
+    error.to_string().replace(&fixture.chroot, "/CHROOT")
 }
 
 #[tokio::test]
-async fn what_is_not_a_lock_is_left_as_it_is() {
-    let place = Place::new();
-    let (engine, bare) = (open(&place.url()).await, bare(&place.url()).await);
+async fn a_non_lock_node_is_refused_and_left_unchanged() {
+    let fixture = Fixture::new();
+    let (engine, bare) = (open(&fixture.url()).await, bare(&fixture.url()).await);
     let open_to_all = Acls::anyone_all();
     let (node, ephemeral) =
         (CreateMode::Persistent.with_acls(open_to_all), CreateMode::Ephemeral.with_acls(open_to_all));
-    let path = |rest: &str| format!("{}{rest}", place.chroot);
+    let path = |rest: &str| format!("{}{rest}", fixture.chroot);
     for (at, data) in [("", ""), ("/data", "x=1"), ("/tree", ""), ("/tree/brokers", "")] {
         bare.create(&path(at), data.as_bytes(), &node).await.unwrap();
     }
@@ -31,14 +31,14 @@ async fn what_is_not_a_lock_is_left_as_it_is() {
         let error = engine.try_join(&claim(name, id)).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Refused);
         assert_eq!(bare.check_stat(&path(&format!("/{name}"))).await.unwrap(), before, "{name} was touched");
-        all.push(said(&error, &place));
+        all.push(message(&error, &fixture));
     }
     insta::assert_debug_snapshot!(all);
     assert_eq!(engine.names("", 10).await, [""; 0]);
 }
 
 #[tokio::test]
-async fn what_has_come_into_the_place_of_a_lock_is_left_as_it_is() {
+async fn a_node_that_replaced_a_cached_lock_is_refused() {
     let server = support::start();
     let (engine, bare) = (open(&support::url(&server, "")).await, bare(&server.url()).await);
     for id in 1..=3 {
@@ -53,7 +53,8 @@ async fn what_has_come_into_the_place_of_a_lock_is_left_as_it_is() {
     .await;
     bare.create("/m", b"x=1", &CreateMode::Persistent.with_acls(Acls::anyone_all())).await.unwrap();
     let before = bare.check_stat("/m").await.unwrap();
-    // With the answer to this it has been told of everything that was before.
+    // The server sends watch events before later replies, so after this request the engine knows that the node has
+    // changed.
     assert_eq!(engine.names("", 10).await, [""; 0]);
     let error = engine.try_join(&claim("m", 4)).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Refused, "{error}");
@@ -61,28 +62,28 @@ async fn what_has_come_into_the_place_of_a_lock_is_left_as_it_is() {
 }
 
 #[tokio::test]
-async fn who_may_not_is_told_what_is_missing() {
-    let place = Place::new();
-    let bare = bare(&place.url()).await;
-    bare.create(&place.chroot, b"", &CreateMode::Persistent.with_acls(Acls::anyone_all())).await.unwrap();
+async fn a_denied_join_names_the_missing_permissions() {
+    let fixture = Fixture::new();
+    let bare = bare(&fixture.url()).await;
+    bare.create(&fixture.chroot, b"", &CreateMode::Persistent.with_acls(Acls::anyone_all())).await.unwrap();
     let read_only = [Acl::new(Permission::READ, AuthId::anyone())];
-    let forbidden = format!("{}/forbidden", place.chroot);
+    let forbidden = format!("{}/forbidden", fixture.chroot);
     bare.create(&forbidden, b"", &CreateMode::Persistent.with_acls(Acls::new(&read_only))).await.unwrap();
-    let engine = open(&place.url()).await;
+    let engine = open(&fixture.url()).await;
     let error = engine.try_join(&claim("forbidden", 1)).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Denied);
-    let mut all = vec![said(&error, &place)];
+    let mut all = vec![message(&error, &fixture)];
 
-    let login = |login: &str| place.url().replace("://", &format!("://{login}@"));
+    let login = |login: &str| fixture.url().replace("://", &format!("://{login}@"));
     let alice = open(&login("alice:sesame")).await;
     assert!(!format!("{alice:?}").contains("sesame"), "passwords are not printed");
     let mine = claim("hers", 2);
     token(&alice.join_one(&mine).await);
-    for (id, other) in (3..).zip([place.url(), login("alice:sesamo"), login("bob:sesame")]) {
+    for (id, other) in (3..).zip([fixture.url(), login("alice:sesamo"), login("bob:sesame")]) {
         let error = open(&other).await.try_join(&claim("hers", id)).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Denied);
         assert!(!format!("{error:?}").contains("sesamo"), "passwords are not printed");
-        all.push(said(&error, &place));
+        all.push(message(&error, &fixture));
     }
     all.dedup();
     insta::assert_debug_snapshot!(all);
@@ -90,10 +91,10 @@ async fn who_may_not_is_told_what_is_missing() {
 }
 
 #[tokio::test]
-async fn who_may_not_make_the_chroot_is_told_which_node_refuses_until_somebody_makes_it() {
-    let place = Place::new();
+async fn a_denied_chroot_creation_names_the_node_that_denies_it() {
+    let fixture = Fixture::new();
     let user = |login: &str, below: &str| {
-        let url = support::url(&place.server, &format!("{}{below}", place.chroot));
+        let url = support::url(&fixture.server, &format!("{}{below}", fixture.chroot));
         url.replace("://", &format!("://{login}@"))
     };
     let alice = open(&user("alice:sesame", "/alice")).await;
@@ -102,22 +103,22 @@ async fn who_may_not_make_the_chroot_is_told_which_node_refuses_until_somebody_m
     for below in ["/bob/jobs", "/bob", ""] {
         let error = open(&user("bob:poppy", below)).await.try_join(&claim("m", 2)).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Denied);
-        all.push(said(&error, &place));
+        all.push(message(&error, &fixture));
     }
     insta::assert_debug_snapshot!(all);
 
-    // Whoever has the node above makes one for bob.
-    let bare = bare(&place.url()).await;
+    // Alice owns the parent node, so use her login to create a node for Bob.
+    let bare = bare(&fixture.url()).await;
     for login in ["alice:sesame", "bob:poppy"] {
         bare.auth("digest", login.as_bytes()).await.unwrap();
     }
-    let his = format!("{}/bob", place.chroot);
+    let his = format!("{}/bob", fixture.chroot);
     bare.create(&his, b"", &CreateMode::Persistent.with_acls(Acls::creator_all())).await.unwrap();
     token(&open(&user("bob:poppy", "/bob/jobs")).await.join_one(&claim("m", 3)).await);
 }
 
 #[tokio::test]
-async fn where_all_must_log_in_nobody_else_is_let_in() {
+async fn enforced_authentication_refuses_a_client_without_a_login() {
     let server = Server::builder()
         .property("zookeeper.enforce.auth.enabled", "true")
         .property("zookeeper.enforce.auth.schemes", "digest")
@@ -131,7 +132,7 @@ async fn where_all_must_log_in_nobody_else_is_let_in() {
 }
 
 #[tokio::test]
-async fn where_there_is_no_server_that_is_said_in_time() {
+async fn connecting_to_a_dead_server_times_out_as_unavailable() {
     let server = support::start();
     let url = format!("{}?timeout=500ms", server.url());
     server.kill().unwrap();
@@ -141,7 +142,7 @@ async fn where_there_is_no_server_that_is_said_in_time() {
 }
 
 #[tokio::test]
-async fn sessions_have_bounds_and_they_are_said() {
+async fn ttls_outside_the_session_timeout_bounds_are_refused() {
     let server = Server::start().unwrap();
     let client = Client::builder(open(&server.url()).await).ttl(3 * SECOND).spawn().unwrap();
     let mut all = Vec::new();

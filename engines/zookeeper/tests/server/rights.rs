@@ -1,4 +1,4 @@
-//! Clients of several users in one line: whose nodes one may not read counts all the same.
+//! Clients of several users in one queue. A contender blocks later ones even if they may not read its node.
 
 use std::sync::{Arc, Mutex};
 
@@ -9,20 +9,20 @@ use leasehold_core::{Engine, ErrorKind, Hint, Manner, Name, Query};
 use zookeeper_client::{Acls, CreateMode};
 
 use crate::common::*;
-use crate::layout::after_many;
-use crate::support::{self, Place, url};
+use crate::layout::server_with_counter;
+use crate::support::{self, Fixture, url};
 
-/// The same for somebody whose nodes nobody else may read.
-fn privately(url: &str) -> String {
+/// Adds a login to `url`, so that other users cannot read the nodes that this client creates.
+fn as_alice(url: &str) -> String {
     url.replace("://", "://alice:sesame@")
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_changed_password_is_added_to_an_open_session() {
-    let place = Place::new();
-    let (old, new) = (privately(&place.url()), place.url().replace("://", "://alice:changed@"));
-    // The shared parent is for all users.
-    let all = open_without_timers(&place.url()).await;
+    let fixture = Fixture::new();
+    let (old, new) = (as_alice(&fixture.url()), fixture.url().replace("://", "://alice:changed@"));
+    // A client without a login creates the shared parent, so that all users may use it.
+    let all = open_without_timers(&fixture.url()).await;
     token(&all.join_one(&claim("all", 1)).await);
     let file = Arc::new(Mutex::new(old.clone()));
     let read = Arc::clone(&file);
@@ -42,17 +42,17 @@ async fn a_changed_password_is_added_to_an_open_session() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_may_not_read_the_one_ahead_sees_it_and_waits_for_it_without_asking_on_and_on() {
-    // Alone, for requests are counted.
+async fn a_waiter_behind_an_unreadable_node_waits_without_polling() {
+    // Use a separate server, because the test counts its requests.
     let server = support::start();
     let url = url(&server, "");
     let (all, alice, bare) = (
         open_without_timers(&url).await,
-        open_without_timers(&privately(&url)).await,
+        open_without_timers(&as_alice(&url)).await,
         bare(&server.url()).await,
     );
     let (first, hers, next) = (claim("m", 1), claim("m", 2), claim("m", 3));
-    // So the lock's own node is for everybody.
+    // The client without a login joins first, so that all users may use the lock's node.
     token(&all.join_one(&first).await);
     assert_eq!(ahead(&alice.join_one(&hers).await), 1);
     all.release(&first).await;
@@ -81,12 +81,13 @@ async fn who_may_not_read_the_one_ahead_sees_it_and_waits_for_it_without_asking_
     assert!(matches!(hint, Some(Hint::Held(token)) if token > held), "{hint:?}");
 }
 
-/// There the order is that of the transactions which made the nodes, and who may not read a node cannot ask for that.
+/// After the sequence numbers wrap, the queue is ordered by the zxids of its nodes. A client that may not read a node
+/// cannot get its zxid.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a Java compiler"]
-async fn where_numbers_end_nobody_passes_one_that_it_may_not_read() {
-    let (server, url) = after_many(i32::MAX - 1).await;
-    let (all, alice, bare) = (open(&url).await, open(&privately(&url)).await, bare(&server.url()).await);
+async fn after_numbers_wrap_joining_behind_an_unreadable_node_is_denied() {
+    let (server, url) = server_with_counter(i32::MAX - 1).await;
+    let (all, alice, bare) = (open(&url).await, open(&as_alice(&url)).await, bare(&server.url()).await);
     let hers = claim("m", 1);
     let held = token(&alice.join_one(&hers).await);
     let error = all.try_join(&claim("m", 2)).await.unwrap_err();
@@ -97,17 +98,17 @@ async fn where_numbers_end_nobody_passes_one_that_it_may_not_read() {
 }
 
 #[tokio::test]
-async fn a_lock_that_may_not_be_read_is_an_error_and_not_free() {
-    let place = Place::new();
+async fn inspecting_an_unreadable_lock_fails() {
+    let fixture = Fixture::new();
     let create = CreateMode::Persistent.with_acls(Acls::anyone_all());
-    bare(&place.url()).await.create(&place.chroot, b"", &create).await.unwrap();
+    bare(&fixture.url()).await.create(&fixture.chroot, b"", &create).await.unwrap();
     let _guard =
-        client(&privately(&place.url()), 60 * SECOND).await.mutex("m").unwrap().lock().await.unwrap();
-    let engine = open(&place.url()).await;
+        client(&as_alice(&fixture.url()), 60 * SECOND).await.mutex("m").unwrap().lock().await.unwrap();
+    let engine = open(&fixture.url()).await;
     for query in [Query { limit: 10, ..Query::default() }, Query::exactly(&Name::new("m").unwrap())] {
         let error = engine.inspect(query).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Denied, "{error}");
-        assert!(error.to_string().contains(&format!("`{}/m`", place.chroot)), "{error}");
+        assert!(error.to_string().contains(&format!("`{}/m`", fixture.chroot)), "{error}");
     }
     assert_eq!(engine.names("other", 10).await, [""; 0]);
 }

@@ -1,4 +1,4 @@
-//! One server for all tests that do not harm it, each with a chroot of its own.
+//! Test servers. Tests that do not disturb a server share one, and each uses its own chroot.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -6,30 +6,30 @@ use std::time::Duration;
 
 use leasehold_testkit::zookeeper::{Builder, TICK, ZooKeeper as Server};
 
-/// A TTL that no test outlives: what is left behind hangs its test.
+/// A TTL longer than any test. A claim that is wrongly left behind then hangs its test instead of expiring.
 pub(crate) const LONG: Duration = Duration::from_secs(3600);
 
-/// The server, as long as some test uses it.
+/// The shared server. It stops when no test is using it.
 static SHARED: Mutex<Weak<Server>> = Mutex::new(Weak::new());
 
-/// A place of a test's own.
-pub(crate) struct Place {
+/// A server, and a chroot on it that only one test uses.
+pub(crate) struct Fixture {
     pub(crate) server: Arc<Server>,
-    /// The path under which its locks are.
+    /// The parent of the test's locks.
     pub(crate) chroot: String,
 }
 
-impl Place {
+impl Fixture {
     pub(crate) fn new() -> Self {
-        static PLACES: AtomicU32 = AtomicU32::new(0);
+        static COUNT: AtomicU32 = AtomicU32::new(0);
         let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
         let server = shared.upgrade().unwrap_or_else(|| Arc::new(builder().start().unwrap()));
         *shared = Arc::downgrade(&server);
-        Self { server, chroot: format!("/place{}", PLACES.fetch_add(1, Ordering::Relaxed)) }
+        Self { server, chroot: format!("/place{}", COUNT.fetch_add(1, Ordering::Relaxed)) }
     }
 
-    /// One on a server of its own, whose sessions last for [`LONG`].
-    pub(crate) fn patient() -> Self {
+    /// A fixture with its own server, which allows sessions as long as [`LONG`].
+    pub(crate) fn with_long_sessions() -> Self {
         let server = Server::builder().option("maxSessionTimeout", "7200000").start().unwrap();
         Self { server: Arc::new(server), chroot: String::new() }
     }
@@ -42,16 +42,16 @@ impl Place {
 
 /// The URL of the engine under this path.
 pub(crate) fn url(server: &Server, chroot: &str) -> String {
-    // Its longest session is not twenty ticks.
+    // Set `tick`, because the engine would otherwise derive a wrong one from the server's raised `maxSessionTimeout`.
     format!("{}{chroot}?tick={}ms", server.url(), TICK.as_millis())
 }
 
-/// Keeps sessions for as long as a test takes.
+/// A server whose maximum session timeout is long enough for a test.
 fn builder() -> Builder {
     Server::builder().option("maxSessionTimeout", "60000")
 }
 
-/// A server that removes what is empty at once, not once a minute.
+/// Starts a server that removes empty container nodes every 100 ms, instead of once a minute.
 pub(crate) fn start() -> Server {
     builder().property("znode.container.checkIntervalMs", "100").start().unwrap()
 }

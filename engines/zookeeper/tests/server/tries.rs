@@ -1,4 +1,4 @@
-//! What a try costs the server, and the condition of a withdrawal.
+//! What a try costs the server, and when a waiter may be withdrawn.
 
 use leasehold_core::engine::Refusal;
 use leasehold_core::kit::ordered::Store;
@@ -7,7 +7,7 @@ use leasehold_zookeeper::ZooKeeper;
 use zookeeper_client::{Acls, CreateMode};
 
 use crate::common::*;
-use crate::support::{Place, last_transaction};
+use crate::support::{Fixture, last_transaction};
 
 const BUSY: Standing = Standing::Refused(Refusal::Busy);
 
@@ -16,29 +16,30 @@ async fn attempt(engine: &ZooKeeper, claim: Claim) -> Standing {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refused_try_is_no_transaction() {
-    let place = Place::patient();
-    let (holder, other) = (open_without_timers(&place.url()).await, open_without_timers(&place.url()).await);
+async fn a_refused_try_needs_no_transaction() {
+    let fixture = Fixture::with_long_sessions();
+    let (holder, other) =
+        (open_without_timers(&fixture.url()).await, open_without_timers(&fixture.url()).await);
     token(&attempt(&holder, share("permits", 1, (2, 3))).await);
-    let foreign = bare(&place.url()).await;
+    let foreign = bare(&fixture.url()).await;
     foreign.mkdir("/mutex", &CreateMode::Persistent.with_acls(Acls::anyone_all())).await.unwrap();
     let options = CreateMode::EphemeralSequential.with_acls(Acls::anyone_all());
     foreign.create("/mutex/0123__lock__", b"", &options).await.unwrap();
     // Connecting opens further sessions, and closing them is a transaction.
     until("each client has one session", async || {
-        place.server.ask("cons").unwrap().lines().filter(|line| line.contains("sid=")).count() == 3
+        fixture.server.ask("cons").unwrap().lines().filter(|line| line.contains("sid=")).count() == 3
     })
     .await;
-    let before = last_transaction(&place.server);
+    let before = last_transaction(&fixture.server);
     assert_eq!(attempt(&other, share("permits", 2, (2, 3))).await, BUSY);
     assert_eq!(attempt(&other, claim("mutex", 3)).await, BUSY);
-    assert_eq!(last_transaction(&place.server), before);
+    assert_eq!(last_transaction(&fixture.server), before);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiter_is_withdrawn_only_while_its_blocker_exists() {
-    let place = Place::new();
-    let engine = open_without_timers(&place.url()).await;
+    let fixture = Fixture::new();
+    let engine = open_without_timers(&fixture.url()).await;
     let (store, claims) = (engine.store(), [1, 2, 3].map(|id| claim("m", id)));
     let (name, session) = (&claims[0].name, store.open(60 * SECOND).await.unwrap().id);
     let mut keys = Vec::new();
@@ -53,10 +54,10 @@ async fn a_waiter_is_withdrawn_only_while_its_blocker_exists() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_waiter_is_withdrawn_behind_a_holder_whose_node_it_may_not_read() {
-    let place = Place::new();
-    let all = open_without_timers(&place.url()).await;
-    let alice = open_without_timers(&place.url().replace("://", "://alice:sesame@")).await;
+async fn a_waiter_behind_an_unreadable_holder_can_be_withdrawn() {
+    let fixture = Fixture::new();
+    let all = open_without_timers(&fixture.url()).await;
+    let alice = open_without_timers(&fixture.url().replace("://", "://alice:sesame@")).await;
     // The first claim creates the lock's node, for all users.
     token(&all.join_one(claim("m", 1)).await);
     alice.join_one(claim("m", 2)).await;
