@@ -18,12 +18,13 @@ use leasehold_core::{
 };
 
 use crate::agreement::Agreement;
-use crate::batch::{Verb, fail_all, split};
-use crate::config::Config;
-use crate::home::Home;
-use crate::host::{Connector, Host, lock};
-use crate::table::Table;
-use crate::{doubt, info, inspect};
+use crate::config::{Config, doubt};
+use crate::listing;
+use crate::routing::home::Home;
+use crate::routing::table::Table;
+use crate::support::batch::{Verb, fail_all, split};
+use crate::support::host::{Connector, Host, lock};
+use crate::support::info;
 
 /// Creates the routing engine. It does no I/O: engines are connected when the first name is locked.
 ///
@@ -205,7 +206,7 @@ impl Engine for Tiers {
 
     fn inspect(&self, query: Query) -> Work<Result<Page>> {
         let inner = Arc::clone(&self.0);
-        Box::pin(async move { inspect::page(&inner.table, query).await })
+        Box::pin(async move { listing::page(&inner.table, query).await })
     }
 
     fn alarms(&self) -> Alarms {

@@ -1,29 +1,24 @@
 #![doc = include_str!("docs.md")]
 
 mod agreement;
-mod batch;
 mod config;
-mod doubt;
+mod connection;
 mod engine;
 mod file;
-mod home;
-mod host;
-mod identity;
-mod index;
-mod info;
-mod inspect;
-mod jobs;
+mod listing;
 mod moving;
-mod stored;
-mod table;
-mod tier;
+mod operator;
+mod records;
+mod routing;
+mod schema;
+mod support;
 
 pub use config::{Config, EngineUrl, Location, Move, Phase, Placement, RouteConfig};
 pub use engine::open;
 pub use file::*;
-pub use host::Connector;
-pub use moving::operator::{EngineState, RouteMove};
 pub use moving::view::MoveStage;
+pub use operator::{EngineState, RouteMove};
+pub use support::host::Connector;
 
 /// The primary of the [companion](leasehold_core::Name::companion) names that the router locks for itself.
 const OWN_NAME: &str = "leasehold";

@@ -11,7 +11,7 @@ use xxhash_rust::xxh64::xxh64;
 
 use crate::agreement::notice::Notice;
 use crate::config::{Config, Move, Placement, RouteConfig};
-use crate::stored::StoredPattern;
+use crate::schema::pattern::StoredPattern;
 
 /// The text in one payload, which leaves room for its header.
 const PART_BYTES: usize = PAYLOAD_BYTES_MAX - 32 - 17 * SENIORS_MAX;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use leasehold_core::Moment;
 
-use crate::host::lock;
+use crate::support::host::lock;
 
 #[derive(Default)]
 pub(super) struct Cover {

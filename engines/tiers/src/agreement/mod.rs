@@ -22,10 +22,10 @@ use leasehold_core::kit::Work;
 use leasehold_core::{Engine, Moment, Name, Result};
 
 use crate::config::Config;
-use crate::home::Home;
-use crate::host::{Host, Signal, lock};
-use crate::table::Table;
-use crate::tier::{OWN_TTL, Tier};
+use crate::connection::tier::{OWN_TTL, Tier};
+use crate::routing::home::Home;
+use crate::routing::table::Table;
+use crate::support::host::{Host, Signal, lock};
 use cover::Cover;
 use verdict::Meeting;
 use watch::Watch;

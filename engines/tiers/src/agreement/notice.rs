@@ -8,7 +8,7 @@ use leasehold_core::engine::Reach;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh64::xxh64;
 
-use crate::tier::Tier;
+use crate::connection::tier::Tier;
 
 const TAG: &str = "notice ";
 /// Engines beyond this many bytes are left out, so that a notice fits into a payload.

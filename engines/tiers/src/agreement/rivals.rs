@@ -9,7 +9,7 @@ use leasehold_core::Moment;
 use crate::agreement::announcement::{Own, Seen};
 use crate::agreement::notice::{Identities, Notice};
 use crate::config::Config;
-use crate::tier::OWN_TTL;
+use crate::connection::tier::OWN_TTL;
 
 /// A client that yields reads every second, so a longer gap between two reads is an outage.
 const GAP_MAX: Duration = Duration::from_secs(3);

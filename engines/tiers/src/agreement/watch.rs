@@ -14,8 +14,8 @@ use crate::agreement::notice::Notice;
 use crate::agreement::rivals::{Rival, Rivals};
 use crate::agreement::{GRACE, Shared};
 use crate::config::Config;
-use crate::host::{Flight, lock};
-use crate::tier::{OWN_TTL, Tier};
+use crate::connection::tier::{OWN_TTL, Tier};
+use crate::support::host::{Flight, lock};
 
 const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval while other routes may be holding up this client, or its announcement is missing or out of date.

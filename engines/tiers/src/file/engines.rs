@@ -11,7 +11,7 @@ use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode, utf
 use super::Context;
 use super::field::Field;
 use super::secret::{self, Secret};
-use crate::EngineUrl;
+use crate::config::EngineUrl;
 
 pub(super) const ENGINES_MAX: usize = 256;
 

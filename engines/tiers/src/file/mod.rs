@@ -18,7 +18,8 @@ use std::path::{Path, PathBuf};
 
 use leasehold_core::{Error, ErrorKind, Pattern, Result, url};
 
-use crate::{Config, Connector};
+use crate::config::Config;
+use crate::support::host::Connector;
 use field::Field;
 use problem::Report;
 

@@ -6,7 +6,7 @@ use super::engines::Engines;
 use super::field::Field;
 use super::problem::quoted;
 use super::{Region, placement, rules};
-use crate::{Placement, RouteConfig};
+use crate::config::{Placement, RouteConfig};
 
 const ROUTES_MAX: usize = 1000;
 

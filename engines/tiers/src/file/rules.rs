@@ -9,7 +9,7 @@ use leasehold_core::{EngineInfo, Guarantee};
 
 use super::engines::Engines;
 use super::field::Field;
-use crate::Placement;
+use crate::config::Placement;
 
 /// Levels that every engine has, such as `Reach::Process`, have no word.
 const GUARANTEES: [(&str, Guarantee); 16] = [

@@ -2,7 +2,7 @@
 //!
 //! Its token is the old engine's before the cut-over, and the new engine's after it. The record is read once both are held, so a
 //! claim sees the cut-over if an earlier holder of the lock saw it. A claim that learns of it only then is withdrawn, because its
-//! [tag](super::tag) has the old token, and the client joins again.
+//! [tag](crate::schema::tag) has the old token, and the client joins again.
 //!
 //! A try is a try on each engine. If the new one refuses it, its hold on the old one is removed.
 
@@ -20,13 +20,13 @@ use leasehold_core::{
     Query, Refresh, Reply, Result, Standing, Token,
 };
 
-use crate::batch::{Verb, fail_all, only};
-use crate::host::lock;
+use crate::connection::tier::Tier;
 use crate::moving::Plan;
 use crate::moving::claims::{Claims, Tracked};
-use crate::moving::record::Record;
-use crate::moving::tag::Tag;
-use crate::tier::Tier;
+use crate::schema::record::Record;
+use crate::schema::tag::Tag;
+use crate::support::batch::{Verb, fail_all, only};
+use crate::support::host::lock;
 
 /// The engine for the names that move from `old` to `new`. When shards change, these are the same engine for some names.
 #[derive(Clone)]

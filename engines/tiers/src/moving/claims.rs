@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use leasehold_core::{Claim, ClaimId, Moment};
 
-use crate::host::Signal;
+use crate::support::host::Signal;
 
 /// How long after its TTL a claim is still known, because the engines count from when a request reaches them.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(60);

@@ -2,9 +2,10 @@
 
 use leasehold_core::{Error, ErrorKind, Name, Result};
 
-use crate::moving::entry::{Entry, State};
-use crate::moving::{Plan, Scope};
-use crate::tier::Tier;
+use crate::connection::tier::Tier;
+use crate::moving::Plan;
+use crate::schema::entry::{Entry, State};
+use crate::schema::scope::Scope;
 
 /// Checks a route that lives on `engines` against the known record of one of them. Returns a warning if only some of its names
 /// would be refused.

@@ -7,10 +7,10 @@ use std::time::Duration;
 use leasehold_core::url::format_duration;
 use leasehold_core::{Claim, ClaimId, Engine, ErrorKind, Leave, Manner, Meta, Query, Result, Standing};
 
-use crate::batch::only;
 use crate::config::shard;
+use crate::connection::tier::{OWN_TTL, Tier};
 use crate::moving::{Plan, names};
-use crate::tier::{OWN_TTL, Tier};
+use crate::support::batch::only;
 
 /// Time for a claim of the phase `both` to get from the old engine to the new one.
 const TRANSIT: Duration = Duration::from_millis(250);

@@ -8,10 +8,10 @@ use futures_util::future::try_join_all;
 use leasehold_core::{Engine, Error, ErrorKind, Name, Outcome, Query, Result};
 
 use crate::config::shard;
-use crate::jobs::is_tombstone;
-use crate::moving::entry::{Entry, State};
+use crate::connection::tier::Tier;
 use crate::moving::{Plan, names};
-use crate::tier::Tier;
+use crate::records::is_tombstone;
+use crate::schema::entry::{Entry, State};
 
 const PAGE_SIZE: usize = 1000;
 /// How many records a cut-over copies at a time.

@@ -1,26 +1,20 @@
-//! Moving a route to other engines: the stored [`record`], the steps that change it, and the engine of the phase `both`.
+//! Moving a route to other engines: the stored record, the steps that change it, and the engine of the phase `both`.
 
 pub(crate) mod both;
-pub(crate) mod cache;
 mod claims;
-mod entry;
 pub(crate) mod history;
 mod holds;
 pub(crate) mod jobs;
 pub(crate) mod offsets;
-pub(crate) mod operator;
-pub(crate) mod record;
-mod scope;
 mod steps;
-pub(crate) mod tag;
 #[cfg(test)]
 mod tests;
 pub(crate) mod view;
 
 use leasehold_core::{Error, ErrorKind, Guarantee};
 
-use crate::tier::Tier;
-pub(crate) use scope::Scope;
+use crate::connection::tier::Tier;
+use crate::schema::scope::Scope;
 
 /// One move. The engines are sorted by name.
 #[derive(Debug)]
@@ -32,7 +26,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    fn tiers(&self) -> impl Iterator<Item = &Tier> {
+    pub(crate) fn tiers(&self) -> impl Iterator<Item = &Tier> {
         self.from.iter().chain(&self.to)
     }
 
@@ -46,6 +40,6 @@ impl Plan {
     }
 }
 
-fn names(tiers: &[Tier]) -> Vec<String> {
+pub(crate) fn names(tiers: &[Tier]) -> Vec<String> {
     tiers.iter().map(|tier| tier.name().to_string()).collect()
 }

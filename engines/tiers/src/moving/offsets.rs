@@ -3,9 +3,9 @@
 use leasehold_core::engine::TokensRise;
 use leasehold_core::{Engine, EngineInfo, ErrorKind, Guarantee, Result, TOKEN_END};
 
+use crate::connection::tier::Tier;
 use crate::moving::Plan;
 use crate::moving::view::Seen;
-use crate::tier::Tier;
 
 /// How far one engine's tokens for different names, and those issued during a cut-over, may be from a probe's. As microseconds, this
 /// is 203 days. A move adds at most twice as much to the tokens, so their range allows about 200 moves.
@@ -13,7 +13,7 @@ const SPREAD: u64 = 1 << 44;
 
 /// How an engine's current token is found.
 #[derive(Clone, Copy)]
-pub(super) enum Sample {
+pub(crate) enum Sample {
     /// By a lock.
     Probe,
     /// From the kind of engine, which changes nothing there.

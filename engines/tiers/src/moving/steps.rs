@@ -7,20 +7,20 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use leasehold_core::{ErrorKind, Result};
 
-use crate::identity::Identity;
+use crate::connection::identity::Identity;
+use crate::connection::tier::Tier;
 use crate::moving::Plan;
-use crate::moving::entry::State;
 use crate::moving::holds::Hold;
 use crate::moving::offsets::Sample;
-use crate::moving::record::Record;
 use crate::moving::view::{MoveStage, Seen, View};
-use crate::tier::Tier;
+use crate::schema::entry::State;
+use crate::schema::record::Record;
 
 /// How long a client waits for an old engine that it no longer needs.
 const OLD_ENGINE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a cut-over is still to store.
-pub(super) struct Remainder<'a> {
+pub(crate) struct Remainder<'a> {
     ceiling: u64,
     offsets: Vec<(&'a Seen<'a>, u64)>,
     holds: Vec<Hold<'a>>,
@@ -112,7 +112,7 @@ impl Plan {
     }
 
     /// Retires the old engines, copies their job records, and stores in each new one an offset that lifts its tokens above theirs.
-    pub(super) async fn cut_over(&self) -> Result<()> {
+    pub(crate) async fn cut_over(&self) -> Result<()> {
         loop {
             self.mark().await?;
             let view = View::read(self, &self.from, &self.to).await?;
@@ -131,7 +131,7 @@ impl Plan {
     }
 
     /// Computes and checks all that is still to be stored.
-    pub(super) async fn remainder<'a>(
+    pub(crate) async fn remainder<'a>(
         &self,
         view: &View<'_>,
         stages: &[(&'a Seen<'a>, MoveStage)],

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 use leasehold_core::Result;
 
-use crate::moving::entry::{Entry, State};
+use crate::connection::tier::Tier;
 use crate::moving::offsets::Sample;
-use crate::moving::record::Record;
 use crate::moving::{Plan, history};
-use crate::tier::Tier;
+use crate::schema::entry::{Entry, State};
+use crate::schema::record::Record;
 
 /// The progress of a move.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize)]
@@ -28,13 +28,13 @@ pub enum MoveStage {
 
 /// An engine, and its record at one time.
 #[derive(Clone)]
-pub(super) struct Seen<'a> {
+pub(crate) struct Seen<'a> {
     pub(super) tier: &'a Tier,
     pub(super) record: Arc<Record>,
 }
 
 /// The records of some or all engines of a move.
-pub(super) struct View<'a> {
+pub(crate) struct View<'a> {
     plan: &'a Plan,
     pub(super) from: Vec<Seen<'a>>,
     pub(super) to: Vec<Seen<'a>>,
@@ -67,7 +67,7 @@ impl<'a> Seen<'a> {
 impl<'a> View<'a> {
     /// A move is marked in the new engines, retired in the old ones and then done in the new ones. This order of reads never shows
     /// one of those steps without the one before it.
-    pub(super) async fn read(plan: &'a Plan, from: &'a [Tier], to: &'a [Tier]) -> Result<Self> {
+    pub(crate) async fn read(plan: &'a Plan, from: &'a [Tier], to: &'a [Tier]) -> Result<Self> {
         let mut view = Self { plan, from: Seen::read_all(from).await?, to: Seen::read_all(to).await? };
         if view.to.iter().any(|new| new.record.arrival(plan) == Some(State::Done)) {
             view.from = Seen::read_all(from).await?;
@@ -77,7 +77,7 @@ impl<'a> View<'a> {
     }
 
     /// The stage of each new engine, which is the earliest that it has with any old one.
-    pub(super) async fn stages(&self, sample: Sample) -> Result<Vec<(&Seen<'a>, MoveStage)>> {
+    pub(crate) async fn stages(&self, sample: Sample) -> Result<Vec<(&Seen<'a>, MoveStage)>> {
         let mut stages = Vec::new();
         for new in &self.to {
             let mut earliest = MoveStage::Done;

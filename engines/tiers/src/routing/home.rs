@@ -9,12 +9,13 @@ use leasehold_core::route::Route;
 use leasehold_core::{Engine, EngineInfo, Error, ErrorKind, Guarantee, Name, Result};
 
 use crate::config::Phase;
-use crate::host::Flight;
-use crate::info::weakest;
+use crate::connection::tier::Tier;
 use crate::moving::both::Both;
 use crate::moving::jobs::Transfer;
-use crate::moving::{Plan, Scope, history, offsets};
-use crate::tier::Tier;
+use crate::moving::{Plan, history, offsets};
+use crate::schema::scope::Scope;
+use crate::support::host::Flight;
+use crate::support::info::weakest;
 
 /// A route in one region.
 pub(crate) struct Placed {

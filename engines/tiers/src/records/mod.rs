@@ -9,10 +9,10 @@ use futures_util::future::try_join_all;
 use leasehold_core::job::{Call, JobStore, Records, unsupported};
 use leasehold_core::{ErrorKind, Name, Query, Result};
 
+use crate::connection::tier::Tier;
 use crate::engine::Inner;
-use crate::home::Home;
-use crate::inspect::may_start_with;
-use crate::tier::Tier;
+use crate::listing::may_start_with;
+use crate::routing::home::Home;
 
 /// How a tombstone begins. A client with the engine's own URL reads it as an empty history.
 const TOMBSTONE: &str = r#"{"version":1,"runs":[],"forgotten":"#;

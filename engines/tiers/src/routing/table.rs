@@ -7,13 +7,14 @@ use leasehold_core::route::{Lane, Route};
 use leasehold_core::{Engine, Error, ErrorKind, Name, Result};
 
 use crate::config::{Config, Placement, RouteConfig};
-use crate::home::{Home, Placed};
-use crate::host::Host;
-use crate::index::Index;
-use crate::info::weakest;
-use crate::moving::{Plan, Scope};
-use crate::stored::StoredPattern;
-use crate::tier::Tier;
+use crate::connection::tier::Tier;
+use crate::moving::Plan;
+use crate::routing::home::{Home, Placed};
+use crate::routing::index::Index;
+use crate::schema::pattern::StoredPattern;
+use crate::schema::scope::Scope;
+use crate::support::host::Host;
+use crate::support::info::weakest;
 
 pub(crate) struct Table {
     pub(crate) config: Config,

@@ -1,5 +1,7 @@
 //! The routing configuration, and where it puts a name.
 
+pub(crate) mod doubt;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;

@@ -6,14 +6,14 @@ use futures_util::future::try_join_all;
 use leasehold_core::{Engine, Env, Result};
 
 use crate::config::Config;
-use crate::home::Placed;
-use crate::host::{Connector, Host};
-use crate::moving::entry::Entry;
+use crate::connection::tier::Tier;
 use crate::moving::offsets::Sample;
 use crate::moving::view::{MoveStage, View};
 use crate::moving::{Plan, history};
-use crate::table::Table;
-use crate::tier::Tier;
+use crate::routing::home::Placed;
+use crate::routing::table::Table;
+use crate::schema::entry::Entry;
+use crate::support::host::{Connector, Host};
 
 /// One route in one region, with its `move` if it has one. `leasehold move` is built on this.
 ///
@@ -121,7 +121,7 @@ impl RouteMove {
     /// The features that the old engines have and a new one lacks. Locks that use them fail from the phase `both` on.
     pub fn lost_features(&self) -> Vec<&'static str> {
         let features = |tiers: &[Tier]| {
-            let info = crate::info::weakest(tiers.iter().map(Engine::info));
+            let info = crate::support::info::weakest(tiers.iter().map(Engine::info));
             [(info.at_least, "minimum holds"), (info.shared, "readers"), (info.permits(), "semaphores")]
         };
         let pairs =

@@ -4,11 +4,13 @@ use leasehold_core::engine::{QueueView, SETTING_BYTES_MAX};
 use leasehold_core::{Error, ErrorKind, Name, Outcome, Pattern, Result, Standing, Token};
 use serde::{Deserialize, Serialize};
 
-use crate::identity::Identity;
-use crate::moving::entry::{Entry, State};
-use crate::moving::{Plan, Scope, tag};
-use crate::stored::StoredPattern;
-use crate::tier::Tier;
+use crate::connection::identity::Identity;
+use crate::connection::tier::Tier;
+use crate::moving::Plan;
+use crate::schema::entry::{Entry, State};
+use crate::schema::pattern::StoredPattern;
+use crate::schema::scope::Scope;
+use crate::schema::tag;
 
 const FORMAT: u32 = 1;
 
@@ -78,7 +80,7 @@ impl Record {
     }
 
     /// Gives a clone its own identity, unless another client has done so.
-    pub(super) fn replace_identity(&mut self, old: &Identity, new: Identity) {
+    pub(crate) fn replace_identity(&mut self, old: &Identity, new: Identity) {
         if self.identity.as_ref() == Some(old) {
             let mentions = self.moves.iter_mut().flat_map(|entry| entry.identities.values_mut());
             mentions.filter(|identity| *identity == old).for_each(|identity| *identity = new.clone());
@@ -87,7 +89,7 @@ impl Record {
     }
 
     /// Makes `entry` the latest. It replaces an earlier entry for the same names, which keep their offset.
-    pub(super) fn put(&mut self, mut entry: Entry) {
+    pub(crate) fn put(&mut self, mut entry: Entry) {
         if let Some(at) = self.moves.iter().position(|earlier| earlier.scope == entry.scope) {
             let Entry { offset, floor, .. } = self.moves.remove(at);
             (entry.previous, entry.offset, entry.floor) =
@@ -101,21 +103,21 @@ impl Record {
     }
 
     /// The latest entry for this name.
-    pub(super) fn latest(&self, name: &Name) -> Option<&Entry> {
+    pub(crate) fn latest(&self, name: &Name) -> Option<&Entry> {
         self.matching(name).next_back()
     }
 
     /// The latest entry whose pattern covers the whole scope.
-    pub(super) fn entry(&self, scope: &Scope) -> Option<&Entry> {
+    pub(crate) fn entry(&self, scope: &Scope) -> Option<&Entry> {
         self.overlapping(scope).rfind(|entry| entry.scope.covers(scope))
     }
 
-    pub(super) fn mentions(&self, scope: &Scope) -> bool {
+    pub(crate) fn mentions(&self, scope: &Scope) -> bool {
         self.overlapping(scope).next().is_some()
     }
 
     /// The latest entry by which some names of the scope do not live on `engines`. `here` has this record.
-    pub(super) fn objector(&self, scope: &Scope, engines: &[Tier], here: &Tier) -> Option<&Entry> {
+    pub(crate) fn objector(&self, scope: &Scope, engines: &[Tier], here: &Tier) -> Option<&Entry> {
         let mut later: Vec<&Entry> = Vec::new();
         for entry in self.overlapping(scope).rev() {
             let is_replaced =
@@ -129,7 +131,7 @@ impl Record {
     }
 
     /// The state of this move on one of its new engines; `None` if it has not begun there.
-    pub(super) fn arrival(&self, plan: &Plan) -> Option<State> {
+    pub(crate) fn arrival(&self, plan: &Plan) -> Option<State> {
         self.entry(&plan.scope).filter(|entry| entry.has_targets_of(plan))?.status()
     }
 
@@ -141,7 +143,7 @@ impl Record {
     }
 
     /// Whether release 0.1.0-2 may have performed the cut-over. It copies no job records.
-    pub(super) fn is_done_by_first_release(&self, plan: &Plan) -> bool {
+    pub(crate) fn is_done_by_first_release(&self, plan: &Plan) -> bool {
         self.is_done(plan) && self.entry(&plan.scope).is_some_and(|entry| entry.identities.is_empty())
     }
 
@@ -151,7 +153,7 @@ impl Record {
     }
 
     /// Whether this new engine issues the tokens of a name that moves.
-    pub(super) fn has_arrived(&self, name: &Name, plan: &Plan) -> bool {
+    pub(crate) fn has_arrived(&self, name: &Name, plan: &Plan) -> bool {
         self.latest(name)
             .is_some_and(|entry| entry.status() == Some(State::Done) && entry.has_targets_of(plan))
     }
@@ -165,12 +167,12 @@ impl Record {
     }
 
     /// The shift of this name's tokens before the cut-over of `plan`, on the old engine `here`.
-    pub(super) fn shift_before(&self, name: &Name, plan: &Plan, here: &Tier) -> Shift {
+    pub(crate) fn shift_before(&self, name: &Name, plan: &Plan, here: &Tier) -> Shift {
         Shift { offset: offset_before(self.matching(name), plan, here), floor: 0 }
     }
 
     /// The highest offset that any name of `plan` had before its cut-over, on the old engine `here`.
-    pub(super) fn highest_offset_before(&self, plan: &Plan, here: &Tier) -> u64 {
+    pub(crate) fn highest_offset_before(&self, plan: &Plan, here: &Tier) -> u64 {
         offset_before(self.overlapping(&plan.scope), plan, here)
     }
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 use leasehold_core::engine::Swap;
 use leasehold_core::{Engine, ErrorKind, Moment, Result};
 
-use crate::host::{Flight, lock};
-use crate::identity::Identity;
-use crate::moving::record::Record;
-use crate::tier::Tier;
+use crate::connection::identity::Identity;
+use crate::connection::tier::Tier;
+use crate::schema::record::Record;
+use crate::support::host::{Flight, lock};
 
 /// How long new claims rely on a record. A stalled client's announcement lasts longer, and no cut-over happens before it ends.
 const MAX_AGE: Duration = Duration::from_secs(5);
@@ -37,7 +37,7 @@ impl Tier {
     }
 
     pub(crate) fn can_store(&self) -> bool {
-        crate::identity::can_store(self.info()) && !self.cache().unsupported.load(Acquire)
+        crate::connection::identity::can_store(self.info()) && !self.cache().unsupported.load(Acquire)
     }
 
     /// Whether the record was read recently. Halfway through that time it is read again, so that a busy client never waits for it.

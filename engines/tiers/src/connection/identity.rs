@@ -1,4 +1,4 @@
-//! An engine's identity: a random number in its [record](crate::moving::record), which does not depend on its name in a file.
+//! An engine's identity: a random number in its [record](crate::schema::record), which does not depend on its name in a file.
 //!
 //! A clone or a restored backup has the identity of its original, so only a fresh write proves that two tiers are one engine.
 
@@ -9,7 +9,7 @@ use leasehold_core::engine::Reach;
 use leasehold_core::{Engine, EngineInfo, Error, ErrorKind, Guard, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::tier::Tier;
+use crate::connection::tier::Tier;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -5,33 +5,34 @@ use std::collections::BTreeMap;
 use leasehold_core::engine::word;
 use serde::{Deserialize, Serialize};
 
-use crate::identity::Identity;
-use crate::moving::{Plan, Scope, names};
-use crate::tier::Tier;
+use crate::connection::identity::Identity;
+use crate::connection::tier::Tier;
+use crate::moving::{Plan, names};
+use crate::schema::scope::Scope;
 
 /// The latest move of one [`Scope`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub(super) struct Entry {
+pub(crate) struct Entry {
     #[serde(flatten)]
-    pub(super) scope: Scope,
+    pub(crate) scope: Scope,
     /// The engines' names in the file of the move. They matter to the shard hash, and to the first release.
-    pub(super) from: Vec<String>,
-    pub(super) to: Vec<String>,
+    pub(crate) from: Vec<String>,
+    pub(crate) to: Vec<String>,
     /// The identities of those engines. Empty if the first release wrote the record last.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) identities: BTreeMap<String, Identity>,
-    pub(super) state: State,
+    pub(crate) identities: BTreeMap<String, Identity>,
+    pub(crate) state: State,
     /// The state of a superseded entry, which still applies to the names that no later entry matches.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) was: Option<State>,
-    pub(super) offset: u64,
-    pub(super) previous: u64,
-    pub(super) floor: u64,
+    pub(crate) was: Option<State>,
+    pub(crate) offset: u64,
+    pub(crate) previous: u64,
+    pub(crate) floor: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum State {
+pub(crate) enum State {
     /// Clients have held both engines, and the cut-over is still to come.
     Pending,
     /// The route lives on this engine.
@@ -44,7 +45,7 @@ pub(super) enum State {
 
 impl Entry {
     /// An entry that does not say where its names live.
-    pub(super) fn blank(scope: Scope) -> Self {
+    pub(crate) fn blank(scope: Scope) -> Self {
         Self {
             scope,
             from: Vec::new(),
@@ -58,23 +59,23 @@ impl Entry {
         }
     }
 
-    pub(super) fn new(plan: &Plan, state: State) -> Self {
+    pub(crate) fn new(plan: &Plan, state: State) -> Self {
         let identities = plan.tiers().filter_map(|tier| Some((tier.name().to_string(), tier.identity()?)));
         let (from, to, identities) = (names(&plan.from), names(&plan.to), identities.collect());
         Self { from, to, identities, state, ..Self::blank(plan.scope.clone()) }
     }
 
     /// The state that applies to this entry's names; `None` if it says nothing about them.
-    pub(super) fn status(&self) -> Option<State> {
+    pub(crate) fn status(&self) -> Option<State> {
         if self.state == State::Superseded { self.was } else { Some(self.state) }
     }
 
-    pub(super) fn status_word(&self) -> Option<String> {
+    pub(crate) fn status_word(&self) -> Option<String> {
         self.status().as_ref().map(word)
     }
 
     /// Whether this entry, which `here` stores, lets its names live on `engines`. `here` is one of them.
-    pub(super) fn allows(&self, engines: &[Tier], here: &Tier) -> bool {
+    pub(crate) fn allows(&self, engines: &[Tier], here: &Tier) -> bool {
         let home = match self.status() {
             Some(State::Pending) => &self.from,
             Some(State::Done) => &self.to,
@@ -88,12 +89,12 @@ impl Entry {
     }
 
     /// Whether this entry, which a new engine of `plan` stores, has the same new engines. A single one is that engine itself.
-    pub(super) fn has_targets_of(&self, plan: &Plan) -> bool {
+    pub(crate) fn has_targets_of(&self, plan: &Plan) -> bool {
         self.to.len() == 1 && plan.to.len() == 1 || same_shards(&self.to, &plan.to)
     }
 
     /// Whether this entry, which an old engine of `plan` stores, sends its names to the new engines, of which `new` is one.
-    pub(super) fn leads_to(&self, plan: &Plan, new: &Tier) -> bool {
+    pub(crate) fn leads_to(&self, plan: &Plan, new: &Tier) -> bool {
         self.has_targets_of(plan)
             && self.means(if let [only] = &self.to[..] { only } else { new.name() }, new)
     }
@@ -107,7 +108,7 @@ impl Entry {
     }
 
     /// Why a configuration that this entry does not allow is refused, and the remedy. It follows the route's pattern.
-    pub(super) fn objection(&self, scope: &Scope) -> String {
+    pub(crate) fn objection(&self, scope: &Scope) -> String {
         let (from, to) = (self.from.join(", "), self.to.join(", "));
         let subject = if self.scope.pattern == scope.pattern {
             String::new()

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 use leasehold_core::{Engine, Page, Pattern, Query, Result};
 
-use crate::moving::Scope;
-use crate::table::Table;
+use crate::routing::table::Table;
+use crate::schema::scope::Scope;
 
 /// Fails if an engine that may have matching names fails, because a page cannot say that it is incomplete.
 pub(crate) async fn page(table: &Table, query: Query) -> Result<Page> {

@@ -16,11 +16,11 @@ use leasehold_core::{
     Query, Refresh, Reply, Result, Standing,
 };
 
-use crate::batch::{Verb, fail_all};
 use crate::config::EngineUrl;
-use crate::host::{Flight, Host, Signal, lock};
-use crate::moving::cache::Cache;
-use crate::moving::record::Shift;
+use crate::connection::cache::Cache;
+use crate::schema::record::Shift;
+use crate::support::batch::{Verb, fail_all};
+use crate::support::host::{Flight, Host, Signal, lock};
 
 /// The TTL of the router's own claims, if the engine allows it.
 pub(crate) const OWN_TTL: Duration = Duration::from_secs(10);

@@ -3,7 +3,7 @@
 use leasehold_core::{Name, Pattern};
 use serde::{Deserialize, Serialize};
 
-use crate::stored::StoredPattern;
+use crate::schema::pattern::StoredPattern;
 
 /// The names that move together: those of one route, in one region if the name carries it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -15,7 +15,7 @@ pub(crate) struct Scope {
 }
 
 impl Scope {
-    pub(super) fn matches(&self, name: &Name) -> bool {
+    pub(crate) fn matches(&self, name: &Name) -> bool {
         let name = name.primary();
         self.pattern.matches(name)
             && self.pattern.region(name) == self.region.as_deref()
@@ -28,19 +28,19 @@ impl Scope {
     }
 
     /// Whether both are the same route, whatever routes come before it.
-    pub(super) fn is_route_of(&self, other: &Self) -> bool {
+    pub(crate) fn is_route_of(&self, other: &Self) -> bool {
         self.pattern == other.pattern && self.region == other.region
     }
 
     /// False only if no name is in both.
-    pub(super) fn overlaps(&self, other: &Self) -> bool {
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
         let (own, others) = (self.in_region(), other.in_region());
         let excludes = |scope: &Self, names| scope.except.iter().any(|except| except.covers(names));
         own.overlaps(&others) && !excludes(self, &others) && !excludes(other, &own)
     }
 
     /// Whether this pattern matches all names of the other's, regardless of earlier routes.
-    pub(super) fn covers(&self, other: &Self) -> bool {
+    pub(crate) fn covers(&self, other: &Self) -> bool {
         self.in_region().covers(&other.in_region())
     }
 

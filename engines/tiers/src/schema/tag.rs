@@ -8,7 +8,7 @@ const TOKEN: &str = " #token=";
 const OFFSET: &str = " #offset=";
 
 #[derive(Clone, Copy)]
-pub(super) enum Tag {
+pub(crate) enum Tag {
     /// The token that the old engine has issued.
     Token(Token),
     /// The offset before the cut-over, on a shard that keeps the name.
@@ -16,7 +16,7 @@ pub(super) enum Tag {
 }
 
 impl Tag {
-    pub(super) fn attach(self, claim: &Claim) -> Claim {
+    pub(crate) fn attach(self, claim: &Claim) -> Claim {
         let owner = match self {
             Self::Token(token) => format!("{}{TOKEN}{token}", claim.meta.owner),
             Self::Offset(offset) => format!("{}{OFFSET}{offset}", claim.meta.owner),
@@ -26,7 +26,7 @@ impl Tag {
 }
 
 /// Removes a listed claim's tag, and gives it the token that its holder has. `offset` applies if it has no tag.
-pub(super) fn resolve(claim: &mut ClaimView, offset: u64) {
+pub(crate) fn resolve(claim: &mut ClaimView, offset: u64) {
     let (owner, raw) = (claim.meta.owner.clone(), claim.token.map_or(0, Token::get));
     let split =
         |key| owner.rsplit_once(key).and_then(|(owner, value)| Some((owner, value.parse::<u64>().ok()?)));

@@ -1,0 +1,8 @@
+//! Access to one configured engine, which this crate calls a *tier*.
+//!
+//! - `tier`: connects on first use, caches the engine's move record, and adds the record's offsets to tokens.
+//! - `identity`: finds out whether two tiers are the same engine.
+
+mod cache;
+pub(crate) mod identity;
+pub(crate) mod tier;
