@@ -8,6 +8,7 @@ mod file;
 mod listing;
 mod moving;
 mod operator;
+mod queue;
 mod records;
 mod routing;
 mod schema;

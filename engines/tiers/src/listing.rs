@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
-use leasehold_core::{Engine, Page, Pattern, Query, Result};
+use leasehold_core::{Engine, Page, Query, Result};
 
 use crate::routing::table::Table;
-use crate::schema::scope::Scope;
+use crate::schema::scope::may_start_with;
 
 /// Fails if an engine that may have matching names fails, because a page cannot say that it is incomplete.
 pub(crate) async fn page(table: &Table, query: Query) -> Result<Page> {
@@ -41,17 +41,4 @@ pub(crate) async fn page(table: &Table, query: Query) -> Result<Page> {
         next = queues.last().map(|queue| queue.name.clone());
     }
     Ok(Page { queues, next })
-}
-
-/// False only if no name of the scope starts with `prefix`.
-pub(crate) fn may_start_with(scope: &Scope, prefix: &str) -> bool {
-    let fixed = scope.pattern.prefix();
-    let whole_segments = prefix.rsplit_once('/').map(|(segments, _)| segments);
-    let region = whole_segments.and_then(|segments| scope.pattern.region(segments));
-    let is_taken = |earlier: &Pattern| {
-        earlier.as_str().ends_with("**") && whole_segments.is_some_and(|segments| earlier.matches(segments))
-    };
-    (fixed.starts_with(prefix) || prefix.starts_with(fixed))
-        && region.is_none_or(|region| Some(region) == scope.region.as_deref())
-        && !scope.except.iter().any(|earlier| is_taken(earlier))
 }

@@ -7,9 +7,10 @@ use leasehold_core::{Engine, Env, Result};
 
 use crate::config::Config;
 use crate::connection::tier::Tier;
+use crate::moving::history;
 use crate::moving::offsets::Sample;
+use crate::moving::plan::Plan;
 use crate::moving::view::{MoveStage, View};
-use crate::moving::{Plan, history};
 use crate::routing::home::Placed;
 use crate::routing::table::Table;
 use crate::schema::entry::Entry;

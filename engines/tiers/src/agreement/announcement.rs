@@ -9,7 +9,7 @@ use leasehold_core::engine::ClaimView;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh64::xxh64;
 
-use crate::agreement::notice::Notice;
+use crate::agreement::notice::{Notice, json};
 use crate::config::{Config, Move, Placement, RouteConfig};
 use crate::schema::pattern::StoredPattern;
 
@@ -92,10 +92,6 @@ fn sorted(placement: &Placement) -> Placement {
         Placement::Regional(regions) => regions.values_mut().for_each(|engines| engines.sort()),
     }
     placement
-}
-
-pub(super) fn json(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("routes consist of strings, lists and maps with string keys")
 }
 
 /// The announcements in a queue, by digest. Claims in another format are skipped.

@@ -8,11 +8,11 @@ mod cover;
 mod dispute;
 mod notice;
 mod rivals;
+mod shared;
 mod verdict;
 mod watch;
 
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -22,16 +22,14 @@ use leasehold_core::kit::Work;
 use leasehold_core::{Engine, Moment, Name, Result};
 
 use crate::config::Config;
-use crate::connection::tier::{OWN_TTL, Tier};
+use crate::connection::tier::OWN_TTL;
 use crate::routing::home::Home;
 use crate::routing::table::Table;
-use crate::support::host::{Host, Signal, lock};
-use cover::Cover;
+use crate::support::host::{Host, lock};
+use shared::{GRACE, Shared};
 use verdict::Meeting;
 use watch::Watch;
 
-/// How long a client's first lock waits for the engines that are not its own, and `close` for any engine.
-const GRACE: Duration = Duration::from_secs(1);
 /// An announcement's TTL, and time for the surveys before and after it.
 const OBSERVATION: Duration = OWN_TTL.saturating_add(Duration::from_secs(5));
 
@@ -43,31 +41,6 @@ pub(crate) struct Agreement {
     started: OnceLock<Moment>,
     /// When a caller with a timeout can wait no longer for the engines that are not its own.
     grace_end: Mutex<Moment>,
-}
-
-/// What the watches of one client have in common.
-#[derive(Default)]
-struct Shared {
-    tiers: Vec<Tier>,
-    /// Set by the first `join`. A client that only inspects or checks announces nothing.
-    announcing: AtomicBool,
-    /// Set once a claim has been let through.
-    has_locked: AtomicBool,
-    /// Set once any watch has seen other routes, so that clients which agree skip the comparison.
-    rivals_seen: AtomicBool,
-    /// See [`Notice::since`](notice::Notice::since).
-    since: AtomicU64,
-    cover: Cover,
-    closed: Signal,
-}
-
-impl Shared {
-    fn identities(&self) -> notice::Identities {
-        self.tiers
-            .iter()
-            .filter_map(|tier| Some((tier.name().to_string(), notice::identity(tier)?)))
-            .collect()
-    }
 }
 
 impl Agreement {

@@ -37,7 +37,7 @@ impl Notice {
             bytes += name.len() + identity.len() + 6;
             bytes <= ENGINES_BYTES_MAX
         });
-        format!("{TAG}{}", super::announcement::json(&Self { engines: engines.collect(), ..*self }))
+        format!("{TAG}{}", json(&Self { engines: engines.collect(), ..*self }))
     }
 
     pub(super) fn parse(payload: &str) -> Option<Self> {
@@ -67,4 +67,8 @@ pub(super) fn known<'a>(engines: &'a Identities, name: &str) -> Option<&'a str> 
 
 pub(super) fn is_local(identity: &str) -> bool {
     identity.starts_with(LOCAL)
+}
+
+pub(super) fn json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("routes consist of strings, lists and maps with string keys")
 }

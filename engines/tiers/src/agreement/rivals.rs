@@ -8,7 +8,7 @@ use leasehold_core::Moment;
 
 use crate::agreement::announcement::{Own, Seen};
 use crate::agreement::notice::{Identities, Notice};
-use crate::config::Config;
+use crate::config::{Config, RouteConfig};
 use crate::connection::tier::OWN_TTL;
 
 /// A client that yields reads every second, so a longer gap between two reads is an outage.
@@ -94,11 +94,7 @@ fn rivals(seen: &Seen, own: Option<&Notice>) -> Vec<Arc<Rival>> {
     }
     let rival = |(owner, engines, twin_since): (&Arc<str>, _, _)| {
         let (config, here) = seen.routes()?;
-        let placements = config.routes.iter().flat_map(|route| {
-            std::iter::once(&route.placement).chain(route.moving.iter().map(|moving| &moving.to))
-        });
-        let names: BTreeSet<_> =
-            placements.flat_map(|placement| placement.regions()).flat_map(|(_, names)| names).collect();
+        let names: BTreeSet<_> = config.routes.iter().flat_map(RouteConfig::engine_names).collect();
         let digests = names.into_iter().map(|name| (name.clone(), Own::new(&config, name).digest)).collect();
         Some(Arc::new(Rival { config, here, owner: Arc::clone(owner), engines, digests, twin_since }))
     };

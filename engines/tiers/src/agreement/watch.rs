@@ -12,7 +12,7 @@ use leasehold_core::{Client, Engine, Error, ErrorKind, Guard, Moment, Name, Quer
 use crate::agreement::announcement::{self, Own, Seen};
 use crate::agreement::notice::Notice;
 use crate::agreement::rivals::{Rival, Rivals};
-use crate::agreement::{GRACE, Shared};
+use crate::agreement::shared::{GRACE, Shared};
 use crate::config::Config;
 use crate::connection::tier::{OWN_TTL, Tier};
 use crate::support::host::{Flight, lock};

@@ -121,6 +121,12 @@ impl RouteConfig {
         self.ttl.unwrap_or(TTL_DEFAULT.min(self.max_ttl.unwrap_or(Duration::MAX)))
     }
 
+    /// The names of the route's engines in all regions, including those that it moves to. A name may repeat.
+    pub(crate) fn engine_names(&self) -> impl Iterator<Item = &String> {
+        let placements = std::iter::once(&self.placement).chain(self.moving.iter().map(|moving| &moving.to));
+        placements.flat_map(Placement::regions).flat_map(|(_, engines)| engines)
+    }
+
     /// Two regions of a per-region move that would need different token offsets for the same names on one engine.
     pub(crate) fn entangled_regions(&self) -> Option<(&str, &str)> {
         let to = &self.moving.as_ref().filter(|_| self.is_per_region())?.to;

@@ -2,36 +2,15 @@
 //!
 //! A clone or a restored backup has the identity of its original, so only a fresh write proves that two tiers are one engine.
 
-use std::fmt;
 use std::time::Duration;
 
 use leasehold_core::engine::Reach;
-use leasehold_core::{Engine, EngineInfo, Error, ErrorKind, Guard, Result};
-use serde::{Deserialize, Serialize};
+use leasehold_core::{Engine, Error, ErrorKind, Guard, Result};
 
 use crate::connection::tier::Tier;
+use crate::schema::identity::Identity;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
-
-#[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub(crate) struct Identity(pub(crate) String);
-
-impl Identity {
-    pub(crate) fn random(tier: &Tier) -> Self {
-        Self(format!("{:016x}", tier.host().env.rng.next() as u64))
-    }
-}
-
-impl fmt::Display for Identity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.escape_debug().fmt(f)
-    }
-}
-
-/// Whether an engine can store a record. Session locks, quorums and the lock service cannot.
-pub(crate) const fn can_store(info: &EngineInfo) -> bool {
-    !(info.own_queues || info.majority || info.is_service)
-}
 
 impl Tier {
     /// The identity as it was last read.

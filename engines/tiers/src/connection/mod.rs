@@ -2,7 +2,8 @@
 //!
 //! - `tier`: connects on first use, caches the engine's move record, and adds the record's offsets to tokens.
 //! - `identity`: finds out whether two tiers are the same engine.
+//! - `jobs`: reads and writes the engine's job records.
 
-mod cache;
-pub(crate) mod identity;
+mod identity;
+mod jobs;
 pub(crate) mod tier;

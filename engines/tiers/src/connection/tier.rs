@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -12,18 +14,21 @@ use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
 use leasehold_core::{
-    Batch, Claim, ClaimRef, Client, Engine, EngineInfo, Error, ErrorKind, Hint, Hints, Leave, Name, Page,
-    Query, Refresh, Reply, Result, Standing,
+    Batch, Claim, ClaimRef, Client, Engine, EngineInfo, Error, ErrorKind, Hint, Hints, Leave, Moment, Name,
+    Page, Query, Refresh, Reply, Result, Standing,
 };
 
 use crate::config::EngineUrl;
-use crate::connection::cache::Cache;
-use crate::schema::record::Shift;
+use crate::schema::identity::Identity;
+use crate::schema::record::{Record, Shift};
 use crate::support::batch::{Verb, fail_all};
 use crate::support::host::{Flight, Host, Signal, lock};
 
 /// The TTL of the router's own claims, if the engine allows it.
 pub(crate) const OWN_TTL: Duration = Duration::from_secs(10);
+
+/// How long new claims rely on a record. A stalled client's announcement lasts longer, and no cut-over happens before it ends.
+const MAX_AGE: Duration = Duration::from_secs(5);
 
 /// A handle to one configured engine. Clones share the connection.
 #[derive(Clone)]
@@ -41,6 +46,20 @@ struct Inner {
     cache: Cache,
     /// Whether this tier and those of these names are one engine, as far as that has been proved.
     proofs: Mutex<BTreeMap<Arc<str>, bool>>,
+}
+
+#[derive(Default)]
+struct Cache {
+    record: Mutex<Option<Arc<Record>>>,
+    /// Whether the record has been read and has no moves, so that requests need not lock it.
+    unmoved: AtomicBool,
+    /// Until when the record is current, in nanoseconds.
+    current_until: AtomicU64,
+    /// The value of `current_until` for which a read was last started in the background.
+    prefetched: AtomicU64,
+    reading: Flight,
+    /// Whether the engine has refused a change as unsupported.
+    unsupported: AtomicBool,
 }
 
 pub(crate) struct Connection {
@@ -95,10 +114,6 @@ impl Tier {
         [self.info(), &self.0.defaults].iter().any(|info| info.tokens_rise == TokensRise::Consensus)
     }
 
-    pub(crate) fn cache(&self) -> &Cache {
-        &self.0.cache
-    }
-
     /// The earlier result of [`is_same`](Self::is_same).
     pub(crate) fn proof(&self, other: &Self) -> Option<bool> {
         lock(&self.0.proofs).get(other.name()).copied()
@@ -150,6 +165,24 @@ impl Tier {
         Ok(())
     }
 
+    /// Sends a request to the engine, after connecting if necessary. No offsets are added to the tokens in the reply.
+    pub(crate) fn send_raw<I: Clone + Send + Sync + 'static, T: Send + 'static>(
+        &self,
+        items: &[I],
+        send: fn(&dyn Engine, &[I]) -> Reply<T>,
+    ) -> Reply<T> {
+        if let Some(engine) = self.raw() {
+            return send(&**engine, items);
+        }
+        let (tier, items) = (self.clone(), items.to_vec());
+        Reply::later(async move {
+            match tier.connect().await {
+                Ok(connection) => send(&*connection.engine, &items).await,
+                Err(error) => fail_all(items.len(), &error),
+            }
+        })
+    }
+
     /// Sends a request, and shifts the tokens in its reply.
     fn standings<I: Clone + Send + Sync + 'static>(
         &self,
@@ -177,6 +210,92 @@ impl Tier {
     }
 }
 
+/// Reading, caching and changing the engine's move record.
+impl Tier {
+    /// Whether the record is known to have no moves.
+    pub(crate) fn is_unmoved(&self) -> bool {
+        self.0.cache.unmoved.load(Acquire)
+    }
+
+    pub(crate) fn can_store(&self) -> bool {
+        crate::support::info::can_store(self.info()) && !self.0.cache.unsupported.load(Acquire)
+    }
+
+    /// Whether the record was read recently. Halfway through that time it is read again, so that a busy client never waits for it.
+    pub(crate) fn is_current(&self) -> bool {
+        let (cache, until) = (&self.0.cache, self.0.cache.current_until.load(Acquire));
+        let left = Moment::from_nanos(until).since(self.host().env.now());
+        if !left.is_zero() && left < MAX_AGE / 2 && cache.prefetched.swap(until, AcqRel) != until {
+            let tier = self.clone();
+            self.host().connector.spawn(Box::pin(async move { drop(tier.read_record().await) }));
+        }
+        !left.is_zero()
+    }
+
+    /// Reads the record again unless it is current. Concurrent callers share one request.
+    pub(crate) async fn make_current(&self) -> Result<()> {
+        if self.is_current() {
+            return Ok(());
+        }
+        let tier = self.clone();
+        self.0.cache.reading.run(self.host(), async move { tier.read_record().await.map(drop) }).await
+    }
+
+    /// The record as it was last read.
+    pub(crate) fn known_record(&self) -> Option<Arc<Record>> {
+        lock(&self.0.cache.record).clone()
+    }
+
+    /// The record as it was last read; the first call reads it.
+    pub(crate) async fn record(&self) -> Result<Arc<Record>> {
+        match self.known_record() {
+            Some(record) => Ok(record),
+            None => self.read_record().await,
+        }
+    }
+
+    pub(crate) async fn read_record(&self) -> Result<Arc<Record>> {
+        let sent = self.host().env.now();
+        let stored = self.setting(None).await?;
+        let record = self.remember(self.parse(stored.as_deref())?);
+        self.0.cache.current_until.fetch_max((sent + MAX_AGE).as_nanos(), AcqRel);
+        Ok(record)
+    }
+
+    /// Applies `change` to the record, again if another client changes it first. The engine also gets an identity if it has none,
+    /// and gets its record back if it has lost it.
+    pub(crate) async fn update_record(&self, change: impl Fn(&mut Record)) -> Result<()> {
+        let mut stored = self.setting(None).await?;
+        loop {
+            let before = self.parse(stored.as_deref())?;
+            let mut after = Record::clone(&self.remember(before.clone()));
+            after.identity.get_or_insert_with(|| Identity::random(&self.host().env));
+            change(&mut after);
+            if after == before {
+                return Ok(());
+            }
+            let now = self.host().env.clock.wall_micros();
+            let new = after.into_next_text(now).map_err(|error| self.blame(error))?;
+            stored = self.setting(Some(Swap { expected: stored, new })).await.inspect_err(|error| {
+                self.0.cache.unsupported.fetch_or(error.kind() == ErrorKind::Unsupported, AcqRel);
+            })?;
+        }
+    }
+
+    fn parse(&self, stored: Option<&str>) -> Result<Record> {
+        Record::parse(stored).map_err(|error| self.blame(error))
+    }
+
+    /// Keeps a record unless a newer one has been read, and returns the newest.
+    fn remember(&self, read: Record) -> Arc<Record> {
+        let mut known = lock(&self.0.cache.record);
+        known.take_if(|known| !known.is_newer_than(&read));
+        let newest = known.get_or_insert_with(|| Arc::new(read));
+        self.0.cache.unmoved.store(newest.is_empty(), Release);
+        Arc::clone(newest)
+    }
+}
+
 impl Engine for Tier {
     fn info(&self) -> &EngineInfo {
         self.raw().map_or(&self.0.defaults, |engine| engine.info())
@@ -199,16 +318,7 @@ impl Engine for Tier {
     }
 
     fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
-        if let Some(engine) = self.raw() {
-            return engine.leave_checked(claims);
-        }
-        let (tier, claims) = (self.clone(), claims.to_vec());
-        Reply::later(async move {
-            match tier.connect().await {
-                Ok(connection) => connection.engine.leave_checked(&claims).await,
-                Err(error) => fail_all(claims.len(), &error),
-            }
-        })
+        self.send_raw(claims, |engine, claims| engine.leave_checked(claims))
     }
 
     fn watch(&self, claim: &ClaimRef) -> Hints {

@@ -8,7 +8,7 @@ use leasehold_core::credentials::Credentials;
 use leasehold_core::url::{decode, has_comment, split_scheme};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode, utf8_percent_encode};
 
-use super::Context;
+use super::context::Context;
 use super::field::Field;
 use super::secret::{self, Secret};
 use crate::config::EngineUrl;

@@ -2,6 +2,7 @@
 
 // `text` decodes the file and parses it. `field` gives typed access to its values, and `problem` collects what is wrong with them.
 // `engines`, `secret`, `routes`, `placement` and `rules` each read one part.
+mod context;
 mod engines;
 mod field;
 mod placement;
@@ -20,6 +21,7 @@ use leasehold_core::{Error, ErrorKind, Pattern, Result, url};
 
 use crate::config::Config;
 use crate::support::host::Connector;
+use context::{Context, Region};
 use field::Field;
 use problem::Report;
 
@@ -47,14 +49,6 @@ pub struct ConfigFile {
     pub unmet: Vec<Problem>,
     /// Settings that are valid but probably unintended, such as a pattern that is written as a regular expression.
     pub warnings: Vec<Problem>,
-}
-
-/// What a file is read against.
-struct Context<'a> {
-    /// Where relative paths start.
-    directory: &'a Path,
-    variable: &'a dyn Fn(&str) -> Option<OsString>,
-    connector: Option<&'a dyn Connector>,
 }
 
 impl Config {
@@ -133,22 +127,6 @@ impl ConfigFile {
             unmet: Vec::new(),
             warnings: Vec::new(),
         }
-    }
-}
-
-/// The client's region.
-enum Region {
-    /// Its name, and the key or variable that gave it.
-    Named(String, &'static str),
-    /// Why there is none.
-    Missing(&'static str),
-    /// A problem with it has been reported.
-    Invalid,
-}
-
-impl Region {
-    fn name(self) -> Option<String> {
-        if let Self::Named(name, _) = self { Some(name) } else { None }
     }
 }
 

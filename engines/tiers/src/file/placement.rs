@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::engines::{ENGINES_MAX, Engines};
 use super::field::Field;
 use crate::config::{Move, Phase, Placement};
-use crate::connection::identity::can_store;
+use crate::support::info::can_store;
 
 const PHASES: [(&str, Phase); 3] = [("old", Phase::Old), ("both", Phase::Both), ("new", Phase::New)];
 

@@ -2,10 +2,11 @@
 
 use leasehold_core::Pattern;
 
+use super::context::Region;
 use super::engines::Engines;
 use super::field::Field;
 use super::problem::quoted;
-use super::{Region, placement, rules};
+use super::{placement, rules};
 use crate::config::{Placement, RouteConfig};
 
 const ROUTES_MAX: usize = 1000;

@@ -2,9 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use super::context::Context;
 use super::field::Field;
 use super::problem::quoted;
-use super::{Context, text};
+use super::text;
 
 const SECRET_BYTES_MAX: u64 = 64 * 1024;
 

@@ -21,11 +21,11 @@ use leasehold_core::{
 };
 
 use crate::connection::tier::Tier;
-use crate::moving::Plan;
 use crate::moving::claims::{Claims, Tracked};
+use crate::moving::plan::Plan;
 use crate::schema::record::Record;
 use crate::schema::tag::Tag;
-use crate::support::batch::{Verb, fail_all, only};
+use crate::support::batch::{Verb, only};
 use crate::support::host::lock;
 
 /// The engine for the names that move from `old` to `new`. When shards change, these are the same engine for some names.
@@ -53,7 +53,7 @@ impl Both {
             tracked.as_ref().map_or_else(|| claim.clone(), |tracked| self.0.for_old(tracked))
         };
         let claims: Vec<_> = claims.iter().zip(&tracked).map(for_old).collect();
-        self.continue_all(send_raw(&self.0.old, &claims, join_verb(is_try)), tracked, is_try)
+        self.continue_all(self.0.old.send_raw(&claims, join_verb(is_try)), tracked, is_try)
     }
 
     /// Continues each claim from the old engine's answer, with the TTL of its request.
@@ -218,20 +218,6 @@ fn join_verb(is_try: bool) -> Verb<Claim> {
     if is_try { |engine, claims| engine.try_claim(claims) } else { |engine, claims| engine.join(claims) }
 }
 
-/// Sends to an engine without its offsets.
-fn send_raw<I: Clone + Send + Sync + 'static>(tier: &Tier, items: &[I], send: Verb<I>) -> Reply<Standing> {
-    if let Some(engine) = tier.raw() {
-        return send(&**engine, items);
-    }
-    let (tier, items) = (tier.clone(), items.to_vec());
-    Reply::later(async move {
-        match tier.connect().await {
-            Ok(connection) => send(&*connection.engine, &items).await,
-            Err(error) => fail_all(items.len(), &error),
-        }
-    })
-}
-
 impl Engine for Both {
     fn info(&self) -> &EngineInfo {
         &self.0.info
@@ -250,7 +236,7 @@ impl Engine for Both {
         let track = |ask: &Refresh| (lock(&self.0.claims).refresh(ask.claim.id, ask.ttl, now), ask.ttl);
         let tracked = claims.iter().map(track).collect();
         self.continue_all(
-            send_raw(&self.0.old, claims, |engine, claims| engine.refresh(claims)),
+            self.0.old.send_raw(claims, |engine, claims| engine.refresh(claims)),
             tracked,
             false,
         )

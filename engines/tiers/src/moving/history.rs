@@ -3,7 +3,7 @@
 use leasehold_core::{Error, ErrorKind, Name, Result};
 
 use crate::connection::tier::Tier;
-use crate::moving::Plan;
+use crate::moving::plan::Plan;
 use crate::schema::entry::{Entry, State};
 use crate::schema::scope::Scope;
 

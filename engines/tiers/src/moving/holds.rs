@@ -9,7 +9,7 @@ use leasehold_core::{Claim, ClaimId, Engine, ErrorKind, Leave, Manner, Meta, Que
 
 use crate::config::shard;
 use crate::connection::tier::{OWN_TTL, Tier};
-use crate::moving::{Plan, names};
+use crate::moving::plan::{Plan, names};
 use crate::support::batch::only;
 
 /// Time for a claim of the phase `both` to get from the old engine to the new one.

@@ -9,9 +9,9 @@ use leasehold_core::{Engine, Error, ErrorKind, Name, Outcome, Query, Result};
 
 use crate::config::shard;
 use crate::connection::tier::Tier;
-use crate::moving::{Plan, names};
-use crate::records::is_tombstone;
+use crate::moving::plan::{Plan, names};
 use crate::schema::entry::{Entry, State};
+use crate::schema::tombstone::is_tombstone;
 
 const PAGE_SIZE: usize = 1000;
 /// How many records a cut-over copies at a time.

@@ -4,42 +4,12 @@ pub(crate) mod both;
 mod claims;
 pub(crate) mod history;
 mod holds;
+mod interpret;
 pub(crate) mod jobs;
 pub(crate) mod offsets;
+pub(crate) mod plan;
+mod snapshot;
 mod steps;
 #[cfg(test)]
 mod tests;
 pub(crate) mod view;
-
-use leasehold_core::{Error, ErrorKind, Guarantee};
-
-use crate::connection::tier::Tier;
-use crate::schema::scope::Scope;
-
-/// One move. The engines are sorted by name.
-#[derive(Debug)]
-pub(crate) struct Plan {
-    pub(crate) scope: Scope,
-    pub(crate) from: Vec<Tier>,
-    pub(crate) to: Vec<Tier>,
-    pub(crate) require: Vec<Guarantee>,
-}
-
-impl Plan {
-    pub(crate) fn tiers(&self) -> impl Iterator<Item = &Tier> {
-        self.from.iter().chain(&self.to)
-    }
-
-    /// Whether the move is known to lead from one engine to another name of the same engine. It then changes nothing.
-    pub(crate) fn is_rename(&self) -> bool {
-        matches!((&self.from[..], &self.to[..]), ([old], [new]) if old.is_known_same(new))
-    }
-
-    fn refusal(&self, kind: ErrorKind, tier: &Tier, why: &str) -> Error {
-        tier.blame(Error::new(kind, "move a route", format!("the route `{}` {why}", self.scope.pattern)))
-    }
-}
-
-pub(crate) fn names(tiers: &[Tier]) -> Vec<String> {
-    tiers.iter().map(|tier| tier.name().to_string()).collect()
-}

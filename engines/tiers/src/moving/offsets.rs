@@ -4,8 +4,8 @@ use leasehold_core::engine::TokensRise;
 use leasehold_core::{Engine, EngineInfo, ErrorKind, Guarantee, Result, TOKEN_END};
 
 use crate::connection::tier::Tier;
-use crate::moving::Plan;
-use crate::moving::view::Seen;
+use crate::moving::plan::Plan;
+use crate::moving::snapshot::Seen;
 
 /// How far one engine's tokens for different names, and those issued during a cut-over, may be from a probe's. As microseconds, this
 /// is 203 days. A move adds at most twice as much to the tokens, so their range allows about 200 moves.

@@ -7,13 +7,14 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use leasehold_core::{ErrorKind, Result};
 
-use crate::connection::identity::Identity;
 use crate::connection::tier::Tier;
-use crate::moving::Plan;
 use crate::moving::holds::Hold;
 use crate::moving::offsets::Sample;
-use crate::moving::view::{MoveStage, Seen, View};
+use crate::moving::plan::Plan;
+use crate::moving::snapshot::Seen;
+use crate::moving::view::{MoveStage, View};
 use crate::schema::entry::State;
+use crate::schema::identity::Identity;
 use crate::schema::record::Record;
 
 /// How long a client waits for an old engine that it no longer needs.
@@ -182,7 +183,10 @@ async fn identify(from: &[Tier], to: &[Tier]) -> Result<()> {
             if !old.is_same(new).await?
                 && let Some(shared) = shared
             {
-                new.update_record(|record| record.replace_identity(&shared, Identity::random(new))).await?;
+                new.update_record(|record| {
+                    record.replace_identity(&shared, Identity::random(&new.host().env))
+                })
+                .await?;
             }
         }
     }

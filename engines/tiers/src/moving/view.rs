@@ -1,15 +1,13 @@
 //! Decides from the records of a move's engines how far it has got.
 
-use std::sync::Arc;
-
-use futures_util::future::try_join_all;
 use leasehold_core::Result;
 
 use crate::connection::tier::Tier;
+use crate::moving::history;
 use crate::moving::offsets::Sample;
-use crate::moving::{Plan, history};
-use crate::schema::entry::{Entry, State};
-use crate::schema::record::Record;
+use crate::moving::plan::Plan;
+use crate::moving::snapshot::Seen;
+use crate::schema::entry::State;
 
 /// The progress of a move.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize)]
@@ -26,42 +24,11 @@ pub enum MoveStage {
     Done,
 }
 
-/// An engine, and its record at one time.
-#[derive(Clone)]
-pub(crate) struct Seen<'a> {
-    pub(super) tier: &'a Tier,
-    pub(super) record: Arc<Record>,
-}
-
 /// The records of some or all engines of a move.
 pub(crate) struct View<'a> {
     plan: &'a Plan,
     pub(super) from: Vec<Seen<'a>>,
     pub(super) to: Vec<Seen<'a>>,
-}
-
-impl<'a> Seen<'a> {
-    pub(super) fn known(tier: &'a Tier) -> Option<Self> {
-        Some(Self { tier, record: tier.known_record()? })
-    }
-
-    async fn read_all(tiers: &'a [Tier]) -> Result<Vec<Self>> {
-        try_join_all(tiers.iter().map(async |tier| Ok(Self { tier, record: tier.read_record().await? })))
-            .await
-    }
-
-    /// Stores the entry of a move, unless another client has changed the route's state here since it was seen. So a client that
-    /// stalls cannot undo a later step. Returns whether the entry has this state afterwards.
-    pub(super) async fn write(&self, plan: &Plan, state: State, offset: u64, floor: u64) -> Result<bool> {
-        let seen = self.record.entry(&plan.scope);
-        let change = |record: &mut Record| {
-            if record.entry(&plan.scope) == seen {
-                record.put(Entry { offset, floor, ..Entry::new(plan, state) });
-            }
-        };
-        self.tier.update_record(change).await?;
-        Ok(self.tier.record().await?.entry(&plan.scope).is_some_and(|entry| entry.state == state))
-    }
 }
 
 impl<'a> View<'a> {

@@ -3,62 +3,15 @@
 //! A move leaves copies behind. Removing the record of a name that has moved therefore stores a *tombstone*, which later moves copy
 //! like a record, so that no old copy comes back. This module hides tombstones from its callers.
 
-use std::sync::Arc;
-
 use futures_util::future::try_join_all;
-use leasehold_core::job::{Call, JobStore, Records, unsupported};
-use leasehold_core::{ErrorKind, Name, Query, Result};
+use leasehold_core::job::{Call, JobStore, Records};
+use leasehold_core::{Name, Query, Result};
 
 use crate::connection::tier::Tier;
-use crate::engine::Inner;
-use crate::listing::may_start_with;
+use crate::queue::Inner;
 use crate::routing::home::Home;
-
-/// How a tombstone begins. A client with the engine's own URL reads it as an empty history.
-const TOMBSTONE: &str = r#"{"version":1,"runs":[],"forgotten":"#;
-
-pub(crate) fn is_tombstone(record: &str) -> bool {
-    record.starts_with(TOMBSTONE)
-}
-
-/// No two are equal, so that a delayed copy cannot replace a later one.
-fn tombstone(tier: &Tier) -> String {
-    format!(r#"{TOMBSTONE}"{:016x}"}}"#, tier.host().env.rng.next() as u64)
-}
-
-/// An engine's own records, including tombstones.
-impl Tier {
-    pub(crate) async fn has_jobs(&self) -> Result<bool> {
-        Ok(self.connect().await?.engine.jobs().is_some())
-    }
-
-    async fn job_store(&self) -> Result<Arc<dyn JobStore>> {
-        let engine = &self.connect().await?.engine;
-        engine.jobs().ok_or_else(|| self.blame(unsupported(engine.info())))
-    }
-
-    pub(crate) async fn read_job(&self, name: &Name) -> Result<Option<String>> {
-        self.job_store().await?.read(name).await.map_err(|error| self.blame(error))
-    }
-
-    pub(crate) async fn swap_job(
-        &self,
-        name: &Name,
-        expected: Option<&str>,
-        new: Option<&str>,
-    ) -> Result<bool> {
-        self.job_store().await?.swap(name, expected, new).await.map_err(|error| self.blame(error))
-    }
-
-    /// The page is empty if the engine has no job records. A lock service tells that only when it is asked.
-    pub(crate) async fn list_jobs(&self, query: &Query) -> Result<Records> {
-        let Some(store) = self.connect().await?.engine.jobs() else { return Ok(Records::default()) };
-        match store.list(query).await {
-            Err(error) if error.kind() == ErrorKind::Unsupported => Ok(Records::default()),
-            page => page.map_err(|error| self.blame(error)),
-        }
-    }
-}
+use crate::schema::scope::may_start_with;
+use crate::schema::tombstone::{is_tombstone, tombstone};
 
 impl JobStore for Inner {
     fn read<'a>(&'a self, name: &'a Name) -> Call<'a, Option<String>> {
@@ -79,7 +32,7 @@ impl JobStore for Inner {
             let marker = match (expected, new) {
                 (None, None) => return Ok(true),
                 (_, None) if transfer.is_some() || tier.read_record().await?.has_moved(name) => {
-                    Some(tombstone(tier))
+                    Some(tombstone(&tier.host().env))
                 }
                 _ => None,
             };

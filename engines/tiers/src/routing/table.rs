@@ -8,7 +8,7 @@ use leasehold_core::{Engine, Error, ErrorKind, Name, Result};
 
 use crate::config::{Config, Placement, RouteConfig};
 use crate::connection::tier::Tier;
-use crate::moving::Plan;
+use crate::moving::plan::Plan;
 use crate::routing::home::{Home, Placed};
 use crate::routing::index::Index;
 use crate::schema::pattern::StoredPattern;
@@ -114,15 +114,8 @@ impl Table {
 
     /// The tiers that this client may connect to: all but those that serve only other regions' clients.
     pub(crate) fn reachable(&self) -> impl Iterator<Item = &Tier> {
-        self.tiers.values().map(|(tier, _)| tier).filter(|tier| {
-            let routed = |route: &RouteConfig| {
-                let placements =
-                    std::iter::once(&route.placement).chain(route.moving.iter().map(|moving| &moving.to));
-                placements
-                    .flat_map(Placement::regions)
-                    .flat_map(|(_, engines)| engines)
-                    .any(|name| **name == **tier.name())
-            };
+        self.all_tiers().filter(|tier| {
+            let routed = |route: &RouteConfig| route.engine_names().any(|name| **name == **tier.name());
             self.routes
                 .iter()
                 .flatten()

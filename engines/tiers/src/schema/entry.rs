@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 use leasehold_core::engine::word;
 use serde::{Deserialize, Serialize};
 
-use crate::connection::identity::Identity;
-use crate::connection::tier::Tier;
-use crate::moving::{Plan, names};
+use crate::schema::identity::Identity;
 use crate::schema::scope::Scope;
 
 /// The latest move of one [`Scope`].
@@ -59,12 +57,6 @@ impl Entry {
         }
     }
 
-    pub(crate) fn new(plan: &Plan, state: State) -> Self {
-        let identities = plan.tiers().filter_map(|tier| Some((tier.name().to_string(), tier.identity()?)));
-        let (from, to, identities) = (names(&plan.from), names(&plan.to), identities.collect());
-        Self { from, to, identities, state, ..Self::blank(plan.scope.clone()) }
-    }
-
     /// The state that applies to this entry's names; `None` if it says nothing about them.
     pub(crate) fn status(&self) -> Option<State> {
         if self.state == State::Superseded { self.was } else { Some(self.state) }
@@ -72,39 +64,6 @@ impl Entry {
 
     pub(crate) fn status_word(&self) -> Option<String> {
         self.status().as_ref().map(word)
-    }
-
-    /// Whether this entry, which `here` stores, lets its names live on `engines`. `here` is one of them.
-    pub(crate) fn allows(&self, engines: &[Tier], here: &Tier) -> bool {
-        let home = match self.status() {
-            Some(State::Pending) => &self.from,
-            Some(State::Done) => &self.to,
-            Some(State::Retired) => return false,
-            Some(State::Superseded) | None => return true,
-        };
-        match &home[..] {
-            [only] => engines.len() == 1 && (self.status() == Some(State::Done) || self.means(only, here)),
-            shards => same_shards(shards, engines) && self.means(here.name(), here),
-        }
-    }
-
-    /// Whether this entry, which a new engine of `plan` stores, has the same new engines. A single one is that engine itself.
-    pub(crate) fn has_targets_of(&self, plan: &Plan) -> bool {
-        self.to.len() == 1 && plan.to.len() == 1 || same_shards(&self.to, &plan.to)
-    }
-
-    /// Whether this entry, which an old engine of `plan` stores, sends its names to the new engines, of which `new` is one.
-    pub(crate) fn leads_to(&self, plan: &Plan, new: &Tier) -> bool {
-        self.has_targets_of(plan)
-            && self.means(if let [only] = &self.to[..] { only } else { new.name() }, new)
-    }
-
-    /// Whether one of this entry's engine names stands for this tier.
-    fn means(&self, name: &str, tier: &Tier) -> bool {
-        if self.identities.is_empty() {
-            return name == &**tier.name();
-        }
-        self.identities.get(name).is_some_and(|identity| tier.identity().as_ref() == Some(identity))
     }
 
     /// Why a configuration that this entry does not allow is refused, and the remedy. It follows the route's pattern.
@@ -127,9 +86,4 @@ impl Entry {
              restore it, or see `leasehold move --forget`"
         )
     }
-}
-
-/// Shards are compared by name, because their names decide which of them has a lock.
-fn same_shards(names: &[String], tiers: &[Tier]) -> bool {
-    names.iter().map(String::as_str).eq(tiers.iter().map(|tier| &**tier.name()))
 }

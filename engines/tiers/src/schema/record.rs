@@ -4,10 +4,8 @@ use leasehold_core::engine::{QueueView, SETTING_BYTES_MAX};
 use leasehold_core::{Error, ErrorKind, Name, Outcome, Pattern, Result, Standing, Token};
 use serde::{Deserialize, Serialize};
 
-use crate::connection::identity::Identity;
-use crate::connection::tier::Tier;
-use crate::moving::Plan;
 use crate::schema::entry::{Entry, State};
+use crate::schema::identity::Identity;
 use crate::schema::pattern::StoredPattern;
 use crate::schema::scope::Scope;
 use crate::schema::tag;
@@ -31,7 +29,7 @@ pub(crate) struct Record {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Shift {
     pub(crate) offset: u64,
-    floor: u64,
+    pub(crate) floor: u64,
 }
 
 impl Record {
@@ -116,46 +114,9 @@ impl Record {
         self.overlapping(scope).next().is_some()
     }
 
-    /// The latest entry by which some names of the scope do not live on `engines`. `here` has this record.
-    pub(crate) fn objector(&self, scope: &Scope, engines: &[Tier], here: &Tier) -> Option<&Entry> {
-        let mut later: Vec<&Entry> = Vec::new();
-        for entry in self.overlapping(scope).rev() {
-            let is_replaced =
-                later.iter().any(|later| later.scope.covers(scope) || later.scope.covers(&entry.scope));
-            if !is_replaced && !entry.allows(engines, here) {
-                return Some(entry);
-            }
-            later.push(entry);
-        }
-        None
-    }
-
-    /// The state of this move on one of its new engines; `None` if it has not begun there.
-    pub(crate) fn arrival(&self, plan: &Plan) -> Option<State> {
-        self.entry(&plan.scope).filter(|entry| entry.has_targets_of(plan))?.status()
-    }
-
-    /// Whether this new engine has been cut over for this very route.
-    pub(crate) fn is_done(&self, plan: &Plan) -> bool {
-        self.entry(&plan.scope).is_some_and(|entry| {
-            entry.state == State::Done && entry.scope.is_route_of(&plan.scope) && entry.has_targets_of(plan)
-        })
-    }
-
-    /// Whether release 0.1.0-2 may have performed the cut-over. It copies no job records.
-    pub(crate) fn is_done_by_first_release(&self, plan: &Plan) -> bool {
-        self.is_done(plan) && self.entry(&plan.scope).is_some_and(|entry| entry.identities.is_empty())
-    }
-
     /// Whether a move of this name has ever involved this engine.
     pub(crate) fn has_moved(&self, name: &Name) -> bool {
         self.latest(name).is_some()
-    }
-
-    /// Whether this new engine issues the tokens of a name that moves.
-    pub(crate) fn has_arrived(&self, name: &Name, plan: &Plan) -> bool {
-        self.latest(name)
-            .is_some_and(|entry| entry.status() == Some(State::Done) && entry.has_targets_of(plan))
     }
 
     /// The shift of this name's tokens now.
@@ -166,39 +127,18 @@ impl Record {
         })
     }
 
-    /// The shift of this name's tokens before the cut-over of `plan`, on the old engine `here`.
-    pub(crate) fn shift_before(&self, name: &Name, plan: &Plan, here: &Tier) -> Shift {
-        Shift { offset: offset_before(self.matching(name), plan, here), floor: 0 }
-    }
-
-    /// The highest offset that any name of `plan` had before its cut-over, on the old engine `here`.
-    pub(crate) fn highest_offset_before(&self, plan: &Plan, here: &Tier) -> u64 {
-        offset_before(self.overlapping(&plan.scope), plan, here)
-    }
-
     /// Whether a name of this scope may have an offset.
     pub(crate) fn shifts(&self, scope: &Scope) -> bool {
         self.overlapping(scope).any(|entry| entry.offset > 0)
     }
 
-    fn matching(&self, name: &Name) -> impl DoubleEndedIterator<Item = &Entry> {
+    pub(crate) fn matching(&self, name: &Name) -> impl DoubleEndedIterator<Item = &Entry> {
         self.moves.iter().filter(|entry| entry.scope.matches(name))
     }
 
-    fn overlapping(&self, scope: &Scope) -> impl DoubleEndedIterator<Item = &Entry> {
+    pub(crate) fn overlapping(&self, scope: &Scope) -> impl DoubleEndedIterator<Item = &Entry> {
         self.moves.iter().filter(|entry| entry.scope.overlaps(scope))
     }
-}
-
-/// A cut-over changes an old engine's offset only if that engine is also a new shard.
-fn offset_before<'a>(entries: impl Iterator<Item = &'a Entry>, plan: &Plan, here: &Tier) -> u64 {
-    let is_cut_over = |entry: &Entry| {
-        entry.state == State::Done
-            && entry.scope.is_route_of(&plan.scope)
-            && entry.has_targets_of(plan)
-            && !entry.allows(&plan.from, here)
-    };
-    entries.map(|entry| if is_cut_over(entry) { entry.previous } else { entry.offset }).max().unwrap_or(0)
 }
 
 impl Shift {

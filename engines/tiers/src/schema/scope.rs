@@ -50,3 +50,16 @@ impl Scope {
         self.region.as_deref().and_then(fill).unwrap_or_else(|| self.pattern.0.clone())
     }
 }
+
+/// False only if no name of the scope starts with `prefix`.
+pub(crate) fn may_start_with(scope: &Scope, prefix: &str) -> bool {
+    let fixed = scope.pattern.prefix();
+    let whole_segments = prefix.rsplit_once('/').map(|(segments, _)| segments);
+    let region = whole_segments.and_then(|segments| scope.pattern.region(segments));
+    let is_taken = |earlier: &Pattern| {
+        earlier.as_str().ends_with("**") && whole_segments.is_some_and(|segments| earlier.matches(segments))
+    };
+    (fixed.starts_with(prefix) || prefix.starts_with(fixed))
+        && region.is_none_or(|region| Some(region) == scope.region.as_deref())
+        && !scope.except.iter().any(|earlier| is_taken(earlier))
+}

@@ -1,5 +1,7 @@
 //! Splits a batch by destination, and puts the answers back in order.
 
+use std::ptr;
+
 use futures_util::future::join_all;
 use leasehold_core::{Batch, Engine, Error, ErrorKind, Outcome, Reply, Result, Standing};
 
@@ -54,4 +56,13 @@ pub(crate) fn split<I: Clone, D: PartialEq, T: Send + 'static>(
         }
         answers.into_iter().map(|answer| answer.unwrap_or_else(|| Err(no_answer()))).collect()
     })
+}
+
+/// A reference that compares by address.
+pub(crate) struct Same<'a, T: ?Sized>(pub(crate) &'a T);
+
+impl<T: ?Sized> PartialEq for Same<'_, T> {
+    fn eq(&self, other: &Self) -> bool {
+        ptr::addr_eq(self.0, other.0)
+    }
 }

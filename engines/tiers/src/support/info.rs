@@ -44,3 +44,8 @@ pub(crate) fn weakest<'a>(engines: impl IntoIterator<Item = &'a EngineInfo>) -> 
     all.warnings.clear();
     all
 }
+
+/// Whether an engine can store a record. Session locks, quorums and the lock service cannot.
+pub(crate) const fn can_store(info: &EngineInfo) -> bool {
+    !(info.own_queues || info.majority || info.is_service)
+}

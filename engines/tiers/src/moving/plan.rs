@@ -1,0 +1,34 @@
+//! A configured move: which lock names go from which engines to which.
+
+use leasehold_core::{Error, ErrorKind, Guarantee};
+
+use crate::connection::tier::Tier;
+use crate::schema::scope::Scope;
+
+/// One move. The engines are sorted by name.
+#[derive(Debug)]
+pub(crate) struct Plan {
+    pub(crate) scope: Scope,
+    pub(crate) from: Vec<Tier>,
+    pub(crate) to: Vec<Tier>,
+    pub(crate) require: Vec<Guarantee>,
+}
+
+impl Plan {
+    pub(super) fn tiers(&self) -> impl Iterator<Item = &Tier> {
+        self.from.iter().chain(&self.to)
+    }
+
+    /// Whether the move is known to lead from one engine to another name of the same engine. It then changes nothing.
+    pub(crate) fn is_rename(&self) -> bool {
+        matches!((&self.from[..], &self.to[..]), ([old], [new]) if old.is_known_same(new))
+    }
+
+    pub(super) fn refusal(&self, kind: ErrorKind, tier: &Tier, why: &str) -> Error {
+        tier.blame(Error::new(kind, "move a route", format!("the route `{}` {why}", self.scope.pattern)))
+    }
+}
+
+pub(super) fn names(tiers: &[Tier]) -> Vec<String> {
+    tiers.iter().map(|tier| tier.name().to_string()).collect()
+}
