@@ -6,9 +6,10 @@ use leasehold_core::tls::{Mode, Tls};
 use leasehold_core::url::EngineUrl;
 use leasehold_core::{Error, Result};
 
+use crate::environment::variable;
 use crate::error::refuse;
 use crate::profile::{Profile, REGION_VARIABLES, endpoint_variable, endpoint_variables};
-use crate::{Service, Settings, variable};
+use crate::{Service, Settings};
 
 /// Every request is signed for a region, though a compatible server may not check which.
 const REGION_OF_OWN_SERVER: &str = "us-east-1";

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-use crate::variable;
+use crate::environment::variable;
 
 /// The settings of one section. A nested one has a key such as `s3.endpoint_url`.
 pub(crate) type Section = HashMap<String, String>;

@@ -8,6 +8,7 @@ mod addresses;
 mod client;
 mod credentials;
 mod endpoint;
+mod environment;
 mod error;
 mod files;
 mod options;
@@ -18,6 +19,7 @@ mod transport;
 
 pub use client::Client;
 pub use endpoint::Endpoint;
+pub use environment::variable;
 pub use error::{Fault, excerpt, refuse};
 pub use options::{Options, access_key};
-pub use settings::{CA_BUNDLE, Service, Settings, variable};
+pub use settings::{CA_BUNDLE, Service, Settings};

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use crate::environment::variable;
 use crate::files::Files;
-use crate::variable;
 
 pub(crate) const REGION_VARIABLES: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
 

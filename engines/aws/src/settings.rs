@@ -1,6 +1,5 @@
 //! What an engine tells the client about its service and its URL.
 
-use std::env;
 use std::path::Path;
 use std::time::Duration;
 
@@ -52,9 +51,4 @@ impl Settings<'_> {
     pub fn profile_setting(&self, key: &str) -> Option<String> {
         Profile::read(self.profile).get(key)
     }
-}
-
-/// An environment variable, unless it is empty.
-pub fn variable(name: &str) -> Option<String> {
-    env::var(name).ok().filter(|value| !value.is_empty())
 }

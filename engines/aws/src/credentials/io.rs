@@ -12,9 +12,9 @@ use leasehold_core::kit::http::Pool;
 use leasehold_core::kit::retry::Attempts;
 use reqsign_core::{CommandExecute, CommandOutput, Error, FileRead, HttpSend, Result, StaticEnv};
 
+use crate::environment::variable;
 use crate::error::{causes, excerpt};
 use crate::profile::Profile;
-use crate::variable;
 
 /// The least time that a provider gets to answer. The instance metadata service gets less, because it may be unreachable by design.
 const ANSWER_MIN: Duration = Duration::from_secs(10);

@@ -13,10 +13,11 @@ use reqsign_aws_v4::{
 use reqsign_core::{Context, Error, ProvideCredential, Result, Signer};
 
 use super::io::{Process, variables};
+use crate::environment::variable;
 use crate::error::causes;
 use crate::files::{Files, Section, words};
 use crate::profile::Profile;
-use crate::{Service, Settings, variable};
+use crate::{Service, Settings};
 
 const USE_THE_CLI: &str =
     "use a profile with `credential_process = aws configure export-credentials --profile NAME`";
