@@ -11,11 +11,10 @@ use leasehold_core::{Env, Error, ErrorKind, Result};
 use crate::config::Config;
 use crate::connection::Connection;
 use crate::examine;
+use crate::record::TTL_MIN;
 use crate::store::LeaseStore;
 use crate::wire::Call;
 
-/// Holders renew after a third of their TTL, and each renewal advances `renewTime` by a second.
-pub(crate) const TTL_MIN: Duration = Duration::from_secs(3);
 /// How often waiters read a Lease while they have no watch.
 const POLL: Duration = Duration::from_secs(1);
 /// Waiters that write more often delay the renewals of a client-go holder too.

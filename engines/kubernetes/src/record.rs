@@ -7,6 +7,8 @@ use leasehold_core::kit::record::{Record, StoredClaim, Versioned};
 use leasehold_core::{Name, Result};
 use serde_json::{Value, json};
 
+/// Holders renew after a third of their TTL, and each renewal advances `renewTime` by a second.
+pub(crate) const TTL_MIN: Duration = Duration::from_secs(3);
 const ANNOTATION: &str = "leasehold/record";
 /// The observation of a foreign holder: its beat, a space, and when that was [seen](StoredClaim::seen).
 const OBSERVED: &str = "leasehold/observed";

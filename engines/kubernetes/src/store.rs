@@ -15,8 +15,7 @@ use serde_json::Value;
 
 use crate::config::Config;
 use crate::connection::Connection;
-use crate::engine::TTL_MIN;
-use crate::record::{self, LABEL, Lease, Stored};
+use crate::record::{self, LABEL, Lease, Stored, TTL_MIN};
 use crate::wire::Call;
 use crate::{error, examine, watch};
 

@@ -11,6 +11,7 @@ use yaml_rust2::{Yaml, YamlLoader};
 
 use super::access::{self, Access, Login, Source};
 use super::exec::Plugin;
+use super::file::read_text;
 use super::tls::{Pem, Tls};
 use crate::error::invalid;
 
@@ -86,7 +87,7 @@ pub(super) fn load(files: Vec<PathBuf>, context: Option<&str>) -> Result<Access>
 }
 
 fn parse(file: &Path) -> Result<Value> {
-    let text = access::read_text("the kubeconfig", file)?;
+    let text = read_text("the kubeconfig", file)?;
     let documents = YamlLoader::load_from_str(text.trim_start_matches('\u{feff}')).map_err(|why| {
         invalid(format!(
             "the kubeconfig `{}` is not valid YAML at line {}; correct it",

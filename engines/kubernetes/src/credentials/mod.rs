@@ -1,7 +1,16 @@
 //! Finds the cluster, and keeps its credentials current.
+//!
+//! - `discovery`: chooses between the pod's service account and a kubeconfig.
+//! - `kubeconfig`: reads kubeconfig files.
+//! - `access`: the result of either: the cluster's address, and how to log in.
+//! - `exec`: runs a credential plug-in.
+//! - `tls`: the certificates of the cluster and of the user.
+//! - `file`: reads a file, up to a size limit.
 
 mod access;
+mod discovery;
 mod exec;
+mod file;
 mod kubeconfig;
 mod tls;
 
@@ -55,7 +64,7 @@ impl Session {
         let token = match &access.login {
             Login::None => None,
             Login::Token(token) => Some(token.clone()),
-            Login::TokenFile(path) => Some(access::read_text("the token file", path)?),
+            Login::TokenFile(path) => Some(file::read_text("the token file", path)?),
             Login::Exec(plugin) => {
                 let issued = plugin.run(env, exec::TIMEOUT).await?;
                 tls.identity = issued.identity;

@@ -8,7 +8,7 @@ use leasehold_core::kit::http::{Connector, Pool};
 use leasehold_core::tls::{self, Mode, Setup};
 use rustls::pki_types::ServerName;
 
-use super::access::read_text;
+use super::file::read_text;
 use crate::error::invalid;
 
 /// How long an idle connection is kept. The API server closes one after 90 s, and load balancers often after 60 s.
