@@ -16,7 +16,7 @@ use leasehold_core::{
 };
 
 use crate::agreement::Agreement;
-use crate::config::{Config, doubt};
+use crate::config::{Config, lint};
 use crate::listing;
 use crate::queue::Inner;
 use crate::routing::table::Table;
@@ -32,7 +32,7 @@ pub fn open(config: Config, connector: Arc<dyn Connector>, env: Env) -> Result<A
     let host = Host { connector, env };
     let table = Table::new(config, &host)?;
     let mut info = info::weakest(table.homes().map(|home| &home.route().info));
-    info.warnings.extend(table.config.routes.iter().filter_map(|route| doubt::warning(&route.pattern)));
+    info.warnings.extend(table.config.routes.iter().filter_map(|route| lint::warning(&route.pattern)));
     let agreement = Agreement::new(&table, host.clone());
     Ok(Arc::new(Tiers(Arc::new(Inner { host, table, info, agreement, required: Mutex::default() }))))
 }

@@ -4,12 +4,12 @@
 //! announce. It refuses the names that it would place differently from a client that was there first.
 
 mod announcement;
-mod cover;
+mod comparison;
 mod dispute;
 mod notice;
 mod rivals;
 mod shared;
-mod verdict;
+mod ttl;
 mod watch;
 
 use std::sync::atomic::Ordering::SeqCst;
@@ -26,8 +26,8 @@ use crate::connection::tier::OWN_TTL;
 use crate::routing::home::Home;
 use crate::routing::table::Table;
 use crate::support::host::{Host, lock};
+use comparison::Meeting;
 use shared::{GRACE, Shared};
-use verdict::Meeting;
 use watch::Watch;
 
 /// An announcement's TTL, and time for the surveys before and after it.

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-use crate::agreement::cover::Cover;
 use crate::agreement::notice;
+use crate::agreement::ttl::Cover;
 use crate::connection::tier::Tier;
 use crate::support::host::Signal;
 

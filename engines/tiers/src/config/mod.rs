@@ -1,6 +1,6 @@
 //! The routing configuration, and where it puts a name.
 
-pub(crate) mod doubt;
+pub(crate) mod lint;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -212,7 +212,7 @@ impl<'a> Field<'a> {
 
     pub(super) fn pattern(self) -> Option<Pattern> {
         let pattern = Pattern::new(self.string()?).map_err(|error| self.error(error.to_string())).ok()?;
-        if let Some(warning) = crate::config::doubt::warning(&pattern) {
+        if let Some(warning) = crate::config::lint::warning(&pattern) {
             self.warn(&warning);
         }
         Some(pattern)
