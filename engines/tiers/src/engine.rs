@@ -1,4 +1,4 @@
-//! The routing engine: sends each request to the home of its name.
+//! The routing engine's implementations of `Engine` and `Router`. Most methods forward to the engine of the lock name.
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -18,9 +18,9 @@ use leasehold_core::{
 use crate::agreement::Agreement;
 use crate::config::{Config, lint};
 use crate::listing;
-use crate::queue::Inner;
+use crate::queue::Dispatcher;
 use crate::routing::table::Table;
-use crate::support::batch::{Same, split};
+use crate::support::batch::{ByAddress, split};
 use crate::support::host::{Connector, Host, lock};
 use crate::support::info;
 
@@ -34,10 +34,10 @@ pub fn open(config: Config, connector: Arc<dyn Connector>, env: Env) -> Result<A
     let mut info = info::weakest(table.homes().map(|home| &home.route().info));
     info.warnings.extend(table.config.routes.iter().filter_map(|route| lint::warning(&route.pattern)));
     let agreement = Agreement::new(&table, host.clone());
-    Ok(Arc::new(Tiers(Arc::new(Inner { host, table, info, agreement, required: Mutex::default() }))))
+    Ok(Arc::new(Tiers(Arc::new(Dispatcher { host, table, info, agreement, required: Mutex::default() }))))
 }
 
-struct Tiers(Arc<Inner>);
+struct Tiers(Arc<Dispatcher>);
 
 impl Engine for Tiers {
     fn info(&self) -> &EngineInfo {
@@ -61,13 +61,14 @@ impl Engine for Tiers {
     }
 
     fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
-        let destination = |ask: &Leave| Ok(Same(&*self.0.table.home(&ask.claim.name)?.engine));
-        split(claims, destination, |Same(engine), claims| engine.leave_checked(claims))
+        let destination = |request: &Leave| Ok(ByAddress(&*self.0.table.home(&request.claim.name)?.engine));
+        split(claims, destination, |ByAddress(engine), claims| engine.leave_checked(claims))
     }
 
     fn watch(&self, claim: &ClaimRef) -> Hints {
         match self.0.table.home(&claim.name) {
-            // The token in a hint could lack its offset.
+            // Another client may have performed the cut-over, so the token in a hint could lack its new offset. The waiter must
+            // poll instead.
             Ok(home) if home.awaits_cut_over() => Box::pin(home.engine.watch(claim).map(|_| Hint::Look)),
             Ok(home) => home.engine.watch(claim),
             Err(_) => Box::pin(stream::empty()),
@@ -141,7 +142,7 @@ impl Router for Tiers {
     fn connect_all(&self) -> Work<Result<()>> {
         let inner = Arc::clone(&self.0);
         Box::pin(async move {
-            // The first lock then need not wait for an engine that is already silent.
+            // Starting the surveys now finds unresponsive engines early, so that the first lock need not wait for them.
             inner.agreement.start();
             join_all(inner.table.homes().map(|home| home.check())).await.into_iter().collect()
         })

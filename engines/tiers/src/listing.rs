@@ -1,4 +1,4 @@
-//! Lists the locks of all homes as one sequence of pages.
+//! Lists the locks of all routes and engines as one sequence of pages.
 
 use std::sync::Arc;
 
@@ -8,7 +8,8 @@ use leasehold_core::{Engine, Page, Query, Result};
 use crate::routing::table::Table;
 use crate::schema::scope::may_start_with;
 
-/// Fails if an engine that may have matching names fails, because a page cannot say that it is incomplete.
+/// Returns one page of locks, merged from all engines that may have matching names. Fails if any of those engines fails, because
+/// a page cannot say that it is incomplete.
 pub(crate) async fn page(table: &Table, query: Query) -> Result<Page> {
     if let Some(name) = query.first()
         && let Ok(home) = table.home(&name)
@@ -25,7 +26,8 @@ pub(crate) async fn page(table: &Table, query: Query) -> Result<Page> {
         }
     }
     let pages = try_join_all(engines.iter().map(|engine| engine.inspect(query.clone()))).await?;
-    // Beyond the end of the shortest page, one engine's names are unknown.
+    // The merged page ends at the lowest name at which an engine's page ends, because that engine's later names have not been
+    // read.
     let mut next = pages.iter().filter_map(|page| page.next.clone()).min();
     let mut queues = Vec::new();
     for (page, engine) in pages.into_iter().zip(engines) {

@@ -1,4 +1,4 @@
-//! An operator's view of a route's move, and the cut-over on request.
+//! The interface for operators: shows the state of a route's move, and performs its cut-over on request.
 
 use std::sync::Arc;
 
@@ -11,20 +11,21 @@ use crate::moving::history;
 use crate::moving::offsets::Sample;
 use crate::moving::plan::Plan;
 use crate::moving::view::{MoveStage, View};
-use crate::routing::home::Placed;
+use crate::routing::home::ResolvedRoute;
 use crate::routing::table::Table;
 use crate::schema::entry::Entry;
 use crate::support::host::{Connector, Host};
 
 /// One route in one region, with its `move` if it has one. `leasehold move` is built on this.
 ///
-/// It does not see other clients. Before a cut-over, [connect](leasehold_core::Client::connect_route) a client in the phase `new`,
-/// which is refused while a client in the phase `old` runs.
+/// This type does not check the routes of other clients. So before a cut-over, [connect](leasehold_core::Client::connect_route)
+/// a client in the phase `new`: that connection is refused while any client in the phase `old` is running.
 pub struct RouteMove {
     route: usize,
     region: Option<String>,
-    placed: Placed,
-    /// The engines that may have a record of these names. Those of other regions have records of their own locks.
+    resolved: ResolvedRoute,
+    /// The engines whose move records may mention this route's names. For a per-region route, this leaves out the engines of
+    /// other regions, because they use the same names for different locks.
     tiers: Vec<Tier>,
 }
 
@@ -41,7 +42,7 @@ pub struct EngineState {
 }
 
 impl RouteMove {
-    /// Every route in every region, including other regions than the client's. It does no I/O.
+    /// Returns one value for each route in each of its regions, including regions other than the client's. It does no I/O.
     ///
     /// # Errors
     /// As for [`open`](crate::open).
@@ -50,13 +51,13 @@ impl RouteMove {
         let mut all = Vec::new();
         for (index, route) in config.routes.iter().enumerate() {
             for (region, _) in route.placement.regions() {
-                let placed = table.place(route, &config.routes[..index], region)?;
-                let mut tiers = placed.engines.clone();
-                tiers.extend(placed.moving.iter().flat_map(|(_, plan)| plan.to.clone()));
+                let resolved = table.resolve_route(route, &config.routes[..index], region)?;
+                let mut tiers = resolved.engines.clone();
+                tiers.extend(resolved.moving.iter().flat_map(|(_, plan)| plan.to.clone()));
                 if !route.is_per_region() {
                     tiers = table.all_tiers().cloned().collect();
                 }
-                all.push(Self { route: index, region: region.map(str::to_owned), placed, tiers });
+                all.push(Self { route: index, region: region.map(str::to_owned), resolved, tiers });
             }
         }
         Ok(all)
@@ -74,11 +75,11 @@ impl RouteMove {
 
     /// Whether the route has a `move` that changes this region's engines.
     pub const fn is_moving(&self) -> bool {
-        self.placed.moving.is_some()
+        self.resolved.moving.is_some()
     }
 
     fn plan(&self) -> Option<&Plan> {
-        self.placed.moving.as_ref().map(|(_, plan)| &**plan)
+        self.resolved.moving.as_ref().map(|(_, plan)| &**plan)
     }
 
     /// Reads what the engine of this name has stored about the route.
@@ -93,7 +94,7 @@ impl RouteMove {
             return Ok(EngineState::default());
         };
         let record = tier.read_record().await?;
-        let entry = record.entry(&self.placed.scope);
+        let entry = record.entry(&self.resolved.scope);
         Ok(EngineState {
             identity: record.identity.as_ref().map(ToString::to_string),
             state: entry.and_then(Entry::status_word),
@@ -104,15 +105,15 @@ impl RouteMove {
     /// The progress of the move; `None` if the route is not moving.
     ///
     /// # Errors
-    /// If an engine fails, the records contradict the configuration, or the cut-over is bound to be refused.
+    /// If an engine fails, if the stored move records contradict the configuration, or if the cut-over is certain to be refused.
     ///
     /// # Cancel safety
     /// It changes nothing.
     pub async fn stage(&self) -> Result<Option<MoveStage>> {
         let Some(plan) = self.plan() else {
-            for tier in &self.placed.engines {
+            for tier in &self.resolved.engines {
                 tier.read_record().await?;
-                history::check_route(&self.placed.scope, &self.placed.engines, tier)?;
+                history::check_route(&self.resolved.scope, &self.resolved.engines, tier)?;
             }
             return Ok(None);
         };
@@ -130,13 +131,14 @@ impl RouteMove {
         pairs.filter(|((old, _), (new, _))| *old && !new).map(|((_, name), _)| name).collect()
     }
 
-    /// Runs every check of the cut-over, with real tokens and holds.
+    /// Runs every check of the cut-over without performing it. Unlike [`stage`](Self::stage), it measures the engines' real
+    /// tokens, and looks for held locks that the new engines could not take over.
     ///
     /// # Errors
     /// If the cut-over would fail now.
     ///
     /// # Cancel safety
-    /// It stores nothing, and only takes locks with new names.
+    /// It stores nothing. The only locks that it takes have new, random names.
     pub async fn rehearse(&self) -> Result<()> {
         let Some(plan) = self.plan() else { return Ok(()) };
         for old in &plan.from {
@@ -165,7 +167,7 @@ impl RouteMove {
     /// # Cancel safety
     /// If the future is dropped, only some engines may have been updated. Calling this again is safe.
     pub async fn forget(&self) -> Result<()> {
-        let scope = &self.placed.scope;
+        let scope = &self.resolved.scope;
         let records = try_join_all(self.tiers.iter().map(Tier::read_record)).await?;
         for (tier, _) in self.tiers.iter().zip(records).filter(|(_, record)| record.mentions(scope)) {
             tier.update_record(|record| record.put(Entry::blank(scope.clone()))).await?;
@@ -174,6 +176,7 @@ impl RouteMove {
     }
 }
 
+/// Runs the checks of the cut-over unless it is complete, and returns the stage of the whole move.
 async fn examine(plan: &Plan, sample: Sample) -> Result<MoveStage> {
     let view = View::read(plan, &plan.from, &plan.to).await?;
     let stages = view.stages(sample).await?;

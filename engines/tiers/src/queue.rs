@@ -12,79 +12,84 @@ use leasehold_core::{
 use crate::agreement::Agreement;
 use crate::routing::home::Home;
 use crate::routing::table::Table;
-use crate::support::batch::{Same, Verb, fail_all, split};
+use crate::support::batch::{ByAddress, Method, fail_all, split};
 use crate::support::host::{Host, lock};
 
-pub(crate) struct Inner {
+/// The routing engine's state, which its `Engine`, `Router` and `JobStore` implementations share.
+pub(crate) struct Dispatcher {
     pub(crate) host: Host,
     pub(crate) table: Table,
     pub(crate) info: EngineInfo,
     pub(crate) agreement: Agreement,
-    /// What the client requires of every route.
+    /// The guarantees that the client requires of every route.
     pub(crate) required: Mutex<Vec<Guarantee>>,
 }
 
-/// Where a request goes. Equal destinations share a batch.
+/// Where a request goes. Requests with equal destinations are sent as one batch.
 #[derive(PartialEq)]
 enum Destination<'a> {
-    Engine(Same<'a, dyn Engine>),
-    Unopened(Same<'a, Arc<Home>>),
+    Engine(ByAddress<'a, dyn Engine>),
+    /// A home that must first be opened, or read its move records again.
+    Unopened(ByAddress<'a, Arc<Home>>),
 }
 
-impl Inner {
-    /// Connects to a home's engines, and checks everything that does not depend on the name.
-    async fn check(&self, home: &Home, patience: Duration) -> Result<()> {
-        let (checked, surveyed) = join(home.check(), self.agreement.survey(home, patience)).await;
+impl Dispatcher {
+    /// Connects to a home's engines, and runs the checks that do not depend on the lock name. `max_wait` limits the wait for the
+    /// survey of the other engines.
+    async fn check(&self, home: &Home, max_wait: Duration) -> Result<()> {
+        let (checked, surveyed) = join(home.check(), self.agreement.survey(home, max_wait)).await;
         checked?;
         home.require(&lock(&self.required).clone())?;
         surveyed
     }
 
-    /// The home of a name that passes every check of its route. It changes nothing in the engines.
+    /// Returns the home of a lock name, or an error if the name fails a check of its route. This writes nothing to the engines.
     pub(crate) async fn checked_home(&self, name: &Name) -> Result<&Home> {
         let home = self.table.home(name)?;
         self.check(home, Duration::MAX).await?;
-        self.agreement.settle(name, &self.table.config).await?;
+        self.agreement.check_or_wait(name, &self.table.config).await?;
         home.make_current().await?;
         home.admit(name, self.table.all_tiers())?;
         Ok(home)
     }
 
-    /// Prepares a home for its first claims, or for the first after a pause.
+    /// Prepares a home for claims. The first call runs all checks and the move's next step. Later calls only read the move
+    /// records again, if the cached ones are too old.
     async fn open(&self, home: &Home, claims: &[Claim]) -> Result<()> {
         if home.is_open() {
             return home.make_current().await;
         }
         if self.agreement.announce() {
             for home in self.table.homes().filter(|home| home.is_moving()).map(Arc::clone) {
-                // If this fails, the home's first lock reports it.
+                // An error is ignored here, because the home's first lock repeats this step and reports it.
                 self.host.connector.spawn(Box::pin(async move { drop(home.mark_pending().await) }));
             }
         }
-        let life = claims.iter().map(Claim::waiting_ttl).min().unwrap_or_default();
-        self.check(home, life / 4).await?;
+        let shortest_ttl = claims.iter().map(Claim::waiting_ttl).min().unwrap_or_default();
+        self.check(home, shortest_ttl / 4).await?;
         for claim in claims {
-            // A client that disagrees with the others must not cut over.
-            self.agreement.settle(&claim.name, &self.table.config).await?;
+            // This check precedes `home.open`, because a client whose routes disagree with those of other clients must not
+            // perform the cut-over.
+            self.agreement.check_or_wait(&claim.name, &self.table.config).await?;
         }
         home.open().await
     }
 
-    pub(crate) fn join(self: &Arc<Self>, claims: &[Claim], send: Verb<Claim>) -> Reply<Standing> {
+    pub(crate) fn join(self: &Arc<Self>, claims: &[Claim], send: Method<Claim>) -> Reply<Standing> {
         let destination = |claim: &Claim| {
             self.agreement.note_ttl(claim.ttl);
             let home = self.table.home(&claim.name)?;
             if !home.is_open() || !home.is_current() {
-                return Ok(Destination::Unopened(Same(home)));
+                return Ok(Destination::Unopened(ByAddress(home)));
             }
             check_ttl(claim, &home.route().info)?;
             home.admit(&claim.name, self.table.all_tiers())?;
             self.agreement.admit(&claim.name, &self.table.config)?;
-            Ok(Destination::Engine(Same(&*home.engine)))
+            Ok(Destination::Engine(ByAddress(&*home.engine)))
         };
         split(claims, destination, |destination, claims| match destination {
-            Destination::Engine(Same(engine)) => send(engine, claims),
-            Destination::Unopened(Same(home)) => {
+            Destination::Engine(ByAddress(engine)) => send(engine, claims),
+            Destination::Unopened(ByAddress(home)) => {
                 let (inner, home, claims) = (Arc::clone(self), Arc::clone(home), claims.to_vec());
                 Reply::later(async move {
                     match inner.open(&home, &claims).await {
@@ -96,26 +101,27 @@ impl Inner {
         })
     }
 
-    /// A claim that joined through another client may have a token from after the cut-over.
-    pub(crate) fn refresh(&self, asks: &[Refresh]) -> Reply<Standing> {
-        let destination = |ask: &Refresh| {
-            self.agreement.note_ttl(ask.ttl);
-            let home = self.table.home(&ask.claim.name)?;
-            home.admit_renewal(&ask.claim.name)?;
+    /// Renews claims. If a cut-over may have happened, this first reads the offsets again, because a claim that joined through
+    /// another client may have a token from after the cut-over.
+    pub(crate) fn refresh(&self, requests: &[Refresh]) -> Reply<Standing> {
+        let destination = |request: &Refresh| {
+            self.agreement.note_ttl(request.ttl);
+            let home = self.table.home(&request.claim.name)?;
+            home.admit_renewal(&request.claim.name)?;
             Ok(if home.awaits_cut_over() {
-                Destination::Unopened(Same(home))
+                Destination::Unopened(ByAddress(home))
             } else {
-                Destination::Engine(Same(&*home.engine))
+                Destination::Engine(ByAddress(&*home.engine))
             })
         };
-        split(asks, destination, |destination, asks| match destination {
-            Destination::Engine(Same(engine)) => engine.refresh(asks),
-            Destination::Unopened(Same(home)) => {
-                let (home, asks) = (Arc::clone(home), asks.to_vec());
+        split(requests, destination, |destination, requests| match destination {
+            Destination::Engine(ByAddress(engine)) => engine.refresh(requests),
+            Destination::Unopened(ByAddress(home)) => {
+                let (home, requests) = (Arc::clone(home), requests.to_vec());
                 Reply::later(async move {
                     match home.follow_cut_over().await {
-                        Ok(()) => home.engine.refresh(&asks).await,
-                        Err(error) => fail_all(asks.len(), &error),
+                        Ok(()) => home.engine.refresh(&requests).await,
+                        Err(error) => fail_all(requests.len(), &error),
                     }
                 })
             }
@@ -123,7 +129,8 @@ impl Inner {
     }
 }
 
-/// The client may have checked the TTL before the server's own limits were known.
+/// Checks a claim's TTL against the engine's limits. The client's own check is not enough, because it may have run before the
+/// engine was connected and had reported its real limits.
 fn check_ttl(claim: &Claim, info: &EngineInfo) -> Result<()> {
     if (info.ttl_min..=info.ttl_max).contains(&claim.ttl) {
         return Ok(());

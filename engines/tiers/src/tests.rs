@@ -22,7 +22,7 @@ impl Servers {
         client(Arc::clone(self) as _, routes)
     }
 
-    /// The token of one lock of a client that then shuts down.
+    /// Starts a client, takes one lock, shuts the client down, and returns the lock's token.
     pub(crate) async fn token(
         self: &Arc<Self>,
         routes: impl IntoIterator<Item = RouteConfig>,
@@ -80,9 +80,9 @@ fn the_shard_hash_is_stable_and_ignores_the_order_of_the_list() {
 }
 
 #[tokio::test]
-async fn a_newcomer_is_refused_only_the_names_in_dispute() {
+async fn a_later_client_is_refused_only_names_that_it_routes_differently() {
     let servers = Arc::<Servers>::default();
-    // Enough routes to need several claims.
+    // With this many routes, the announcement is split over several claims.
     let many = || (0..200).map(|n| route(&format!("filler-é/{n}/**"), "a"));
     let first = servers.client(many().chain([route("**", "a")]));
     token(&first, "x/1").await.unwrap();

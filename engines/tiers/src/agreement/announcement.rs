@@ -1,4 +1,4 @@
-//! A client's routes as the payloads of claims.
+//! Encodes a client's routes as the payloads of claims, and decodes those of other clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,17 +13,19 @@ use crate::agreement::notice::{Notice, json};
 use crate::config::{Config, Move, Placement, RouteConfig};
 use crate::schema::pattern::StoredPattern;
 
-/// The text in one payload, which leaves room for its header.
+/// The most bytes of route text in one payload. The rest of the payload is reserved for its header.
 const PART_BYTES: usize = PAYLOAD_BYTES_MAX - 32 - 17 * SENIORS_MAX;
-/// An announcement with more seniors yields to every other.
+/// The most *seniors* that a payload lists. A senior is an earlier announcement to which this one yields. An announcement with
+/// more seniors lists `*`, and yields to all others.
 const SENIORS_MAX: usize = 4;
-/// Routes beyond this many bytes are not announced. The first match wins, so the earlier ones are still right.
+/// Routes beyond this many bytes are not announced. The announced routes are still correct for their names, because the first
+/// matching route applies.
 const TEXT_BYTES_MAX: usize = 16 * PART_BYTES;
 
 /// What a client announces on one engine.
 #[derive(Serialize, Deserialize)]
 struct Text {
-    /// That engine's name in the client's configuration.
+    /// The name that the client's configuration gives the engine on which this is announced.
     here: String,
     /// The client's region, if a route depends on it.
     region: Option<String>,
@@ -31,14 +33,14 @@ struct Text {
 }
 
 /// This client's announcement on one engine.
-pub(super) struct Own {
+pub(super) struct OwnRoutes {
     pub(super) digest: u64,
     parts: Vec<String>,
 }
 
-/// The announcement of all clients that have the same routes.
-pub(super) struct Seen {
-    /// The clients' notices with their claims and owners, in the order of the queue.
+/// An announcement as it was read from an engine. All clients with the same routes share one.
+pub(super) struct SeenRoutes {
+    /// Each announcing client's notice, with the id and the owner of its claim, in queue order.
     pub(super) notices: Vec<(ClaimId, Arc<str>, Notice)>,
     pub(super) owner: Arc<str>,
     parts: BTreeMap<usize, String>,
@@ -46,7 +48,7 @@ pub(super) struct Seen {
     seniors: BTreeSet<String>,
 }
 
-impl Own {
+impl OwnRoutes {
     pub(super) fn new(config: &Config, here: &str) -> Self {
         let mut bytes = 0;
         let routes = config.routes.iter().map(|route| {
@@ -67,7 +69,8 @@ impl Own {
         Self { digest, parts }
     }
 
-    /// The payloads, with the digests that this client yields to. Later clients with the same routes adopt those.
+    /// The payloads to announce. Each lists `seniors`, the digests of the announcements to which this client yields, so that
+    /// later clients with the same routes yield to them too.
     pub(super) fn payloads(&self, seniors: &BTreeSet<u64>) -> Vec<String> {
         let seniors = match seniors.len() {
             0 => "-".to_owned(),
@@ -95,7 +98,7 @@ fn sorted(placement: &Placement) -> Placement {
 }
 
 /// The announcements in a queue, by digest. Claims in another format are skipped.
-pub(super) fn read(claims: &[ClaimView]) -> BTreeMap<u64, Seen> {
+pub(super) fn read(claims: &[ClaimView]) -> BTreeMap<u64, SeenRoutes> {
     let mut all = BTreeMap::new();
     for claim in claims {
         let Some((digest, seniors, at, count, part)) = claim.meta.payload.as_deref().and_then(split_payload)
@@ -103,7 +106,7 @@ pub(super) fn read(claims: &[ClaimView]) -> BTreeMap<u64, Seen> {
             continue;
         };
         let owner = Arc::clone(&claim.meta.owner);
-        let seen = all.entry(digest).or_insert(Seen {
+        let seen = all.entry(digest).or_insert(SeenRoutes {
             notices: Vec::new(),
             owner,
             parts: BTreeMap::new(),
@@ -129,7 +132,7 @@ fn split_payload(payload: &str) -> Option<(u64, &str, usize, usize, &str)> {
     Some((digest, fields.next()?, fields.next()?.parse().ok()?, fields.next()?.parse().ok()?, fields.next()?))
 }
 
-impl Seen {
+impl SeenRoutes {
     pub(super) fn yields_to(&self, digest: u64) -> bool {
         self.seniors.contains("*") || self.seniors.contains(&format!("{digest:016x}"))
     }
@@ -138,7 +141,7 @@ impl Seen {
         self.parts.len() == self.count
     }
 
-    /// The announced routes, and the announcing engine's name in them.
+    /// The announced routes, and the name that they use for the engine on which they were announced.
     pub(super) fn routes(&self) -> Option<(Config, String)> {
         let text: Text =
             serde_json::from_str(&self.parts.values().map(String::as_str).collect::<String>()).ok()?;

@@ -1,38 +1,39 @@
-//! Compares this client's home for a name with an earlier client's.
+//! Compares how this client and an earlier client route a lock name.
 //!
-//! Engine names mean nothing across files. Two names are one engine if the other client's announcement under its name is on this
-//! client's engine, or else if their identities are equal.
+//! Engine names cannot be compared between configurations. An engine of the other client is taken to be one of this client's if
+//! the announcement that the other client makes for it appears on this client's engine, or else if their identities are equal.
 
 use std::sync::Arc;
 
 use leasehold_core::{Error, ErrorKind, Name, Result};
 
-use crate::agreement::dispute::Stance;
+use crate::agreement::dispute::Routing;
 use crate::agreement::notice::{self, is_local, known};
 use crate::agreement::rivals::Rival;
 use crate::agreement::watch::Watch;
 use crate::config::Config;
 
-/// A rival, and the engine on which it was seen.
-pub(super) struct Meeting<'a> {
+/// A comparison with one rival. `here` watches the engine on which the rival's announcement was read.
+pub(super) struct Comparison<'a> {
     pub(super) watches: &'a [Arc<Watch>],
     pub(super) here: &'a Watch,
     pub(super) rival: &'a Rival,
 }
 
-impl Meeting<'_> {
-    /// Refuses a name that the rival places elsewhere.
+impl Comparison<'_> {
+    /// Fails if the rival routes this lock name in a way that conflicts with this client's `config`.
     pub(super) fn check(&self, name: &Name, config: &Config) -> Result<()> {
         let rival = self.rival;
-        let Some(own) = Stance::new(config, config.region.as_deref(), |name| self.is_own_here(name), name)
+        let Some(own) = Routing::new(config, config.region.as_deref(), |name| self.is_own_here(name), name)
         else {
             return Ok(());
         };
-        // A per-region name is meant to have a home in each region.
+        // On a per-region route, each region has its own lock for a name by design. So the rival's routes are evaluated for this
+        // client's region.
         let per_region = config.locate(name).is_ok_and(|at| config.routes[at.route].is_per_region());
         let region = if per_region { &config.region } else { &rival.config.region };
         let Some(theirs) =
-            Stance::new(&rival.config, region.as_deref(), |name| self.is_rival_here(name), name)
+            Routing::new(&rival.config, region.as_deref(), |name| self.is_rival_here(name), name)
         else {
             return Ok(());
         };
@@ -59,26 +60,27 @@ impl Meeting<'_> {
             rival.owner.escape_debug(),
             theirs.description.escape_debug()
         );
-        Err(self.here.tier.blame(Error::new(ErrorKind::Refused, "lock", message)))
+        Err(self.here.tier.label(Error::new(ErrorKind::Refused, "lock", message)))
     }
 
     fn watch(&self, name: &str) -> Option<&Watch> {
         self.watches.iter().map(|watch| &**watch).find(|watch| **watch.tier.name() == *name)
     }
 
-    /// Whether this engine name of this client's means the engine of the meeting.
+    /// Whether `name`, an engine name in this client's configuration, means the engine on which the rival was seen.
     fn is_own_here(&self, name: &str) -> bool {
         let (here, Some(other)) = (&self.here.tier, self.watch(name)) else { return false };
         here.is_known_same(&other.tier)
             || match (here.identity(), other.tier.identity()) {
-                // A clone has the identity of its original.
+                // Equal identities count unless a probe has shown that the engines differ, because a clone has the identity of
+                // its original.
                 (Some(own), Some(others)) => own == others && here.proof(&other.tier) != Some(false),
                 (None, None) => other.tier.known_record().is_some() && self.here.shows(other.digest()),
                 _ => false,
             }
     }
 
-    /// The same for an engine name of the rival's.
+    /// Whether `name`, an engine name in the rival's configuration, means the engine on which the rival was seen.
     fn is_rival_here(&self, name: &str) -> bool {
         let Rival { here, engines, digests, .. } = self.rival;
         let differs =
@@ -99,12 +101,13 @@ impl Meeting<'_> {
             && others.is_none_or(is_local)
             && !watch.is_on_host_of(&rival.owner)
         {
-            // Each host is meant to have its own.
+            // The engine is host-local and the rival runs on another host, so their engines differ by design.
             return true;
         }
         match identity.zip(others) {
             Some((identity, others)) => identity == others,
-            // Under another name, the rival would have announced its routes on this engine.
+            // Without identities, equal names count as the same engine. Different names do not, because the rival's announcement
+            // would appear on this engine if it used it. That holds only if announcements can be read here.
             None => own == theirs || !watch.shows_clients(),
         }
     }

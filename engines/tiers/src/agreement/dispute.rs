@@ -1,21 +1,22 @@
-//! Decides, on one engine, whether two configurations give a name different homes.
+//! Decides whether two configurations route a lock name in conflicting ways, as seen from one engine.
 //!
-//! Two files may call an engine by different names. So each is only asked what it does with the engine where both were seen.
+//! Two configurations may have different names for the same engine. So the comparison uses only the role that each gives to one
+//! engine: the engine on which both clients have announced their routes.
 
 use leasehold_core::Name;
 
 use crate::config::{Config, Phase};
 
-/// What a configuration does with a name, seen from one engine.
-pub(super) struct Stance<'a> {
+/// How one configuration routes a lock name, as seen from one engine.
+pub(super) struct Routing<'a> {
     role: Role,
     /// Whether the name is in the phase `both` of a move.
     both: bool,
     /// The shards that the name is hashed over, sorted; none if it has a single engine.
     shards: Vec<&'a str>,
-    /// The engines that hold the name, which differ only in the phase `both`.
+    /// The first and the second engine that hold the lock. They are the same except in the phase `both`.
     pub(super) engines: [&'a str; 2],
-    /// For messages.
+    /// This routing in words, for error messages.
     pub(super) description: String,
 }
 
@@ -23,15 +24,16 @@ pub(super) struct Stance<'a> {
 enum Role {
     /// The name is held on this engine alone.
     Only,
-    /// It is held here first, and then on another.
+    /// The lock is taken on this engine first, and then on another one.
     First,
-    /// It is held on another first, and then here.
+    /// The lock is taken on another engine first, and then on this one.
     Second,
     Elsewhere,
 }
 
-impl<'a> Stance<'a> {
-    /// `None` if a client of this configuration and region cannot lock the name.
+impl<'a> Routing<'a> {
+    /// Returns `None` if a client with this configuration and region cannot lock the name. `is_here` says whether an engine name
+    /// of the configuration means this engine.
     pub(super) fn new(
         config: &'a Config,
         region: Option<&str>,
@@ -69,14 +71,15 @@ impl<'a> Stance<'a> {
         self.role != Role::Elsewhere
     }
 
-    /// Whether clients with these stances could both hold the name, or issue tokens that are out of order.
+    /// Whether two clients with these routings could hold the lock at the same time, or get tokens that are out of order.
     pub(super) fn disputes(&self, other: &Self) -> bool {
         use Role::{Elsewhere, First, Only, Second};
         match (self.role, other.role) {
             (Only, Elsewhere) | (Elsewhere, Only) | (First, Second) | (Second, First) => true,
             (First | Second, Elsewhere) => other.both,
             (Elsewhere, First | Second) => self.both,
-            // A name that stays on its shard has the same home, but another token offset after the cut-over.
+            // Different lists of shards conflict even if this name stays on its shard, because the cut-over changes the name's
+            // token offset.
             (Only, Only) => !self.both && !other.both && self.shards != other.shards,
             _ => false,
         }

@@ -1,7 +1,16 @@
-//! Detects clients whose routes give a name another home.
+//! Detects clients whose routes put the same lock name on different engines, which could give that lock two holders.
 //!
-//! Each client [announces](announcement) its routes on every engine that it can reach, and [watches](watch) what the others
-//! announce. It refuses the names that it would place differently from a client that was there first.
+//! Each client *announces* its routes on every engine that it can reach, in the payloads of read locks. It also *surveys* each
+//! engine periodically: it reads the other clients' announcements, and updates its own. If two clients route a name differently,
+//! the one that came later *yields*: it refuses to lock that name.
+//!
+//! - `comparison`: compares this client's routing of a name with an earlier client's.
+//! - `watch`: the background task that surveys one engine.
+//! - `rivals`: decides which of the announcements on one engine came before this client's.
+//! - `dispute`: decides whether two routings of a name conflict on one engine.
+//! - `shared`: the state that all watches of a client share.
+//! - `announcement`, `notice`: the formats of the payloads.
+//! - `ttl`: the TTL that an announcement needs.
 
 mod announcement;
 mod comparison;
@@ -26,12 +35,13 @@ use crate::connection::tier::OWN_TTL;
 use crate::routing::home::Home;
 use crate::routing::table::Table;
 use crate::support::host::{Host, lock};
-use comparison::Meeting;
+use comparison::Comparison;
 use shared::{GRACE, Shared};
 use watch::Watch;
 
-/// An announcement's TTL, and time for the surveys before and after it.
-const OBSERVATION: Duration = OWN_TTL.saturating_add(Duration::from_secs(5));
+/// How long a new client waits for a dead client's announcement to expire: the announcement's TTL, plus time for one survey
+/// before and one after it.
+const EXPIRY_WAIT: Duration = OWN_TTL.saturating_add(Duration::from_secs(5));
 
 pub(crate) struct Agreement {
     host: Host,
@@ -39,7 +49,8 @@ pub(crate) struct Agreement {
     shared: Arc<Shared>,
     /// When the watches started.
     started: OnceLock<Moment>,
-    /// When a caller with a timeout can wait no longer for the engines that are not its own.
+    /// The deadline for waiting on the surveys of engines that do not hold the requested lock. Callers with short timeouts bring
+    /// it forward.
     grace_end: Mutex<Moment>,
 }
 
@@ -52,7 +63,7 @@ impl Agreement {
         Self { host, watches, shared, started: OnceLock::new(), grace_end: Mutex::new(Moment::NEVER) }
     }
 
-    /// Starts the surveys in the background, unless they run.
+    /// Starts the surveys in the background, unless they are already running.
     pub(crate) fn start(&self) {
         self.started.get_or_init(|| {
             self.watches
@@ -62,12 +73,13 @@ impl Agreement {
         });
     }
 
-    /// Has the announcements outlast a claim with this TTL.
+    /// Records the TTL of a claim, so that this client's announcements get a TTL that outlasts the claim.
     pub(crate) fn note_ttl(&self, ttl: Duration) {
-        self.shared.cover.note(ttl);
+        self.shared.lock_ttls.note(ttl);
     }
 
-    /// Leaves a caller with this timeout half of it for its own engine.
+    /// Limits the wait for unrelated engines to half of a caller's timeout, so that the other half remains for the lock's own
+    /// engine.
     pub(crate) fn note_timeout(&self, timeout: Duration) {
         if timeout < 2 * GRACE {
             let mut end = lock(&self.grace_end);
@@ -75,30 +87,31 @@ impl Agreement {
         }
     }
 
-    /// Has the surveys announce this client's routes from now on. Returns true the first time.
+    /// Makes the surveys announce this client's routes from now on. Returns true on the first call.
     pub(crate) fn announce(&self) -> bool {
         self.shared.since.fetch_min(self.host.env.clock.wall_micros(), SeqCst);
         !self.shared.announcing.swap(true, SeqCst)
     }
 
-    /// Waits until this home's engines have been surveyed. The other engines get `patience`, unless they have been silent for the grace period.
-    pub(crate) async fn survey(&self, home: &Home, patience: Duration) -> Result<()> {
+    /// Waits until this home's engines have been surveyed. It also waits for the other engines, but for at most `max_wait`, and
+    /// not for one that has already been unresponsive for [`GRACE`].
+    pub(crate) async fn survey(&self, home: &Home, max_wait: Duration) -> Result<()> {
         let clock = &self.host.env.clock;
         self.start();
         let (own, others): (Vec<_>, Vec<_>) =
             self.watches.iter().partition(|watch| home.tiers.iter().any(|tier| tier.is(&watch.tier)));
         let now = clock.now();
-        let end = (now + patience).min(*lock(&self.grace_end));
+        let end = (now + max_wait).min(*lock(&self.grace_end));
         let others = others
             .into_iter()
             .map(|watch| clock.in_time(watch.grace_end(now).min(end), watch.first_survey()));
         join(try_join_all(own.into_iter().map(Watch::first_survey)), join_all(others)).await.0?;
-        // The identities of all engines are known only now.
-        self.watches.iter().for_each(|watch| watch.inherit());
+        // Adopting a rank needs the identities of all engines, which are known only after these surveys.
+        self.watches.iter().for_each(|watch| watch.adopt_rank());
         Ok(())
     }
 
-    /// Lets a claim through, unless an earlier client places its name elsewhere.
+    /// Admits a claim, unless an earlier client routes its lock name to another engine.
     pub(crate) fn admit(&self, name: &Name, config: &Config) -> Result<()> {
         self.check(name, config)?;
         if !self.shared.has_locked.load(SeqCst) {
@@ -117,14 +130,15 @@ impl Agreement {
     fn check_on(&self, here: &Watch, name: &Name, config: &Config) -> Result<()> {
         here.rivals()
             .iter()
-            .try_for_each(|rival| Meeting { watches: &self.watches, here, rival }.check(name, config))
+            .try_for_each(|rival| Comparison { watches: &self.watches, here, rival }.check(name, config))
     }
 
-    /// Like [`check`](Self::check), but first outwaits an announcement that may be a dead client's. An engine with an observed clock
-    /// shows that to each new client for one TTL, so short-lived clients would be refused for ever.
-    pub(crate) async fn settle(&self, name: &Name, config: &Config) -> Result<()> {
+    /// Like [`check`](Self::check), but if a conflicting announcement may belong to a dead client, this first waits for it to
+    /// expire. On an engine with [`ClockKind::Observed`], each new client sees such an announcement for a whole TTL, so without
+    /// the wait, short-lived clients would always be refused.
+    pub(crate) async fn check_or_wait(&self, name: &Name, config: &Config) -> Result<()> {
         let clock = &self.host.env.clock;
-        let until = self.started.get().map_or(Moment::BOOT, |&started| started + OBSERVATION);
+        let until = self.started.get().map_or(Moment::BOOT, |&started| started + EXPIRY_WAIT);
         let observed = self.watches.iter().filter(|watch| watch.tier.info().clock == ClockKind::Observed);
         while clock.now() < until && observed.clone().any(|watch| self.check_on(watch, name, config).is_err())
         {
@@ -133,12 +147,12 @@ impl Agreement {
         self.check(name, config)
     }
 
-    /// What keeps this client from seeing the others' routes.
+    /// One warning for each engine on which this client cannot see the routes of other clients.
     pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
         self.watches.iter().filter_map(|watch| watch.warning())
     }
 
-    /// Withdraws the announcements, which would otherwise hold up a changed configuration until they expire.
+    /// Withdraws this client's announcements. Otherwise they would block clients with a changed configuration until they expire.
     pub(crate) fn close(&self) -> Work<()> {
         self.shared.closed.set();
         let (clock, watches) = (Arc::clone(&self.host.env.clock), self.watches.clone());

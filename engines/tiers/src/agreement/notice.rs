@@ -1,5 +1,5 @@
-//! The part of an announcement that differs between clients with the same routes. It is a claim of its own, which clients of
-//! 0.1.0-2 neither write nor read.
+//! The *notice*: the part of an announcement that differs between clients with the same routes. It is the payload of a separate
+//! claim, which clients of release 0.1.0-2 neither write nor read.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::connection::tier::Tier;
 const TAG: &str = "notice ";
 /// Engines beyond this many bytes are left out, so that a notice fits into a payload.
 const ENGINES_BYTES_MAX: usize = 900;
-/// Starts the identity of an engine that each host has for itself.
+/// The prefix of the identity of a host-local engine, of which each host has its own instance.
 const LOCAL: &str = "local:";
 
 /// Identities by engine name. The identity is empty if the engine has none, and missing if the client has not reached the engine.
@@ -23,7 +23,8 @@ pub(super) type Identities = BTreeMap<String, String>;
 pub(super) struct Notice {
     /// The digest of the routes.
     pub(super) digest: u64,
-    /// Since when clients have run with these routes and engines, in microseconds of a wall clock.
+    /// The wall time, in microseconds, since which clients have been running with these routes and engines. This is the client's
+    /// *rank*: if nothing else decides which of two clients came first, the lower value wins.
     pub(super) since: u64,
     /// The TTL of the announcement.
     pub(super) ttl_ms: u64,
@@ -44,7 +45,7 @@ impl Notice {
         serde_json::from_str(payload.strip_prefix(TAG)?).ok()
     }
 
-    /// Whether an engine name is known to mean another engine in `others`.
+    /// Whether some engine name has one known identity in this notice, and a different one in `others`.
     pub(super) fn conflicts(&self, others: &Identities) -> bool {
         others
             .keys()
@@ -52,10 +53,11 @@ impl Notice {
     }
 }
 
-/// What a client announces of an engine; `None` until it has reached it.
+/// The identity that this client announces for an engine; `None` until it has read the engine's record.
 pub(super) fn identity(tier: &Tier) -> Option<String> {
     if tier.info().reach < Reach::Network {
-        // The stored identity differs on each host, which would make every host's announcement unique.
+        // A hash of the URL replaces the stored identity, which differs on each host and would make every host's announcement
+        // unique.
         return Some(format!("{LOCAL}{:016x}", xxh64(tier.url().0.as_bytes(), 0)));
     }
     tier.known_record().map(|_| tier.identity().map(|identity| identity.0).unwrap_or_default())

@@ -1,4 +1,4 @@
-//! The TTL that an announcement needs to outlast its client's locks, if the client or the engine stalls.
+//! Computes the TTL of a client's announcements. They must outlast the client's locks, even if the client or the engine stalls.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -11,14 +11,14 @@ use leasehold_core::Moment;
 use crate::support::host::lock;
 
 #[derive(Default)]
-pub(super) struct Cover {
+pub(super) struct LockTtls {
     /// The longest TTL in milliseconds that was requested since `recent` was updated.
     latest: AtomicU64,
-    /// Until when a claim with each TTL may be valid.
+    /// For each recently requested TTL, the time until which a claim with that TTL may be valid.
     recent: Mutex<BTreeMap<Duration, Moment>>,
 }
 
-impl Cover {
+impl LockTtls {
     pub(super) fn note(&self, ttl: Duration) {
         let ttl = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         if ttl > self.latest.load(SeqCst) {
@@ -26,7 +26,8 @@ impl Cover {
         }
     }
 
-    /// An announcement is renewed when a third of its TTL has passed, so it needs 1.5 times the longest lock's.
+    /// The TTL that an announcement needs now: 1.5 times the longest TTL of a lock. It is renewed after a third of its TTL, so
+    /// the remaining two thirds always cover that lock.
     pub(super) fn ttl(&self, now: Moment) -> Duration {
         let mut recent = lock(&self.recent);
         let latest = Duration::from_millis(self.latest.swap(0, SeqCst));

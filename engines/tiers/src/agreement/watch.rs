@@ -9,57 +9,60 @@ use futures_util::future::{join_all, try_join_all};
 use leasehold_core::engine::ClockKind;
 use leasehold_core::{Client, Engine, Error, ErrorKind, Guard, Moment, Name, Query, Result};
 
-use crate::agreement::announcement::{self, Own, Seen};
+use crate::agreement::announcement::{self, OwnRoutes, SeenRoutes};
 use crate::agreement::notice::Notice;
 use crate::agreement::rivals::{Rival, Rivals};
 use crate::agreement::shared::{GRACE, Shared};
 use crate::config::Config;
 use crate::connection::tier::{OWN_TTL, Tier};
-use crate::support::host::{Flight, lock};
+use crate::support::host::{SingleFlight, lock};
 
 const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
-/// The interval while other routes may be holding up this client, or its announcement is missing or out of date.
+/// The shorter survey interval. It applies while another client's routes may be blocking this client, or while this client's
+/// announcement is missing or out of date.
 const URGENT_INTERVAL: Duration = Duration::from_secs(1);
-/// How many clients make the same announcement. This keeps the queue short, and survives the exit of some.
+/// How many of the clients with the same routes announce them. A limit keeps the queue short, and with several announcers, the
+/// announcement survives when some of them exit.
 const ANNOUNCERS: usize = 3;
-/// How long an announcement may wait for its claims. Readers do not queue behind each other.
+/// The timeout for acquiring the claims of an announcement. It can be short, because they are read locks, which do not wait for
+/// each other.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Watch {
     pub(super) tier: Tier,
-    own: Own,
+    own: OwnRoutes,
     shared: Arc<Shared>,
-    surveying: Flight,
+    surveying: SingleFlight,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    /// Whether a survey has been completed, and whether it announced.
+    /// `None` until a survey has completed. After that, whether announcing was switched on during the latest survey.
     surveyed: Option<bool>,
-    /// When the first survey began that the engine has not answered.
+    /// Since when the engine has been unresponsive: the start of the oldest survey that it has not answered.
     silent_since: Option<Moment>,
     /// The notice of the latest survey.
     notice: Option<Notice>,
-    /// The claims of the announcement, the notice's first.
+    /// The claims that carry this client's announcement. The first of them carries the notice.
     guards: Vec<Guard>,
     /// The payloads of `guards`.
     announced: Vec<String>,
     rivals: Rivals,
-    /// Why this engine does not allow the comparison.
+    /// The error that prevents reading or announcing routes on this engine, if there is one.
     obstacle: Option<Error>,
 }
 
 impl Watch {
     pub(super) fn new(tier: &Tier, config: &Config, shared: &Arc<Shared>) -> Self {
-        let (tier, own, shared) = (tier.clone(), Own::new(config, tier.name()), Arc::clone(shared));
-        Self { tier, own, shared, surveying: Flight::default(), state: Mutex::default() }
+        let (tier, own, shared) = (tier.clone(), OwnRoutes::new(config, tier.name()), Arc::clone(shared));
+        Self { tier, own, shared, surveying: SingleFlight::default(), state: Mutex::default() }
     }
 
     /// Surveys the engine at intervals until the router is closed.
     pub(super) async fn run(self: Arc<Self>) {
         let clock = Arc::clone(&self.tier.host().env.clock);
-        // An engine that is down is reported to the callers that need it.
+        // An error is not reported here. If the engine is down, the callers that need it get the error from their own survey.
         let mut result = self.first_survey().await;
         let mut due = clock.now() + SURVEY_INTERVAL;
         while clock.in_time(clock.now() + URGENT_INTERVAL, self.shared.closed.wait()).await.is_none() {
@@ -87,7 +90,7 @@ impl Watch {
         Ok(())
     }
 
-    /// Until when a lock on another engine may wait for this one.
+    /// The time until which a lock on another engine may wait for the survey of this engine.
     pub(super) fn grace_end(&self, now: Moment) -> Moment {
         lock(&self.state).silent_since.unwrap_or(now) + GRACE
     }
@@ -100,7 +103,7 @@ impl Watch {
             let client = &watch.tier.connect().await?.client;
             watch.identify(announcing).await?;
             let obstacle = match watch.compare(client, announcing).await {
-                Err(error) if error.is_transient() => return Err(watch.tier.blame(error)),
+                Err(error) if error.is_transient() => return Err(watch.tier.label(error)),
                 result => result.err(),
             };
             let mut state = lock(&watch.state);
@@ -110,27 +113,29 @@ impl Watch {
         self.surveying.run(self.tier.host(), step).await
     }
 
-    /// Reads the engine's identity, and finds out whether the tiers that have the same one are this engine or its clones.
+    /// Reads the engine's identity. For each other tier with the same identity, it then probes whether that is the same engine
+    /// or a clone.
     async fn identify(&self, announcing: bool) -> Result<()> {
         let identity = match self.tier.identify(announcing).await {
             Err(error) if error.is_transient() => return Err(error),
             identity => identity.ok().flatten().filter(|_| announcing),
         };
         let clock = &self.tier.host().env.clock;
-        let namesakes =
+        let candidates =
             self.shared.tiers.iter().filter(|other| identity.is_some() && other.identity() == identity);
-        // Without a proof, they count as one engine until the next survey.
-        clock.in_time(clock.now() + GRACE, join_all(namesakes.map(|other| self.tier.is_same(other)))).await;
+        // If a probe fails or times out, the two tiers count as one engine until the next survey.
+        clock.in_time(clock.now() + GRACE, join_all(candidates.map(|other| self.tier.is_same(other)))).await;
         Ok(())
     }
 
-    /// What this client has to say beside its routes now.
+    /// Builds the notice that this client would announce now.
     fn notice(&self) -> Notice {
         let (info, now) = (self.tier.info(), self.tier.host().env.now());
-        // With an observed clock, each new client has to outwait a dead client's whole TTL.
-        let cover =
-            if info.clock == ClockKind::Observed { Duration::ZERO } else { self.shared.cover.ttl(now) };
-        let ttl = cover.max(OWN_TTL).max(info.ttl_min).min(info.ttl_max);
+        // With an observed clock, the TTL is not extended to outlast the locks, because each new client would have to wait for
+        // that whole TTL before a dead client's announcement expires.
+        let lock_ttls =
+            if info.clock == ClockKind::Observed { Duration::ZERO } else { self.shared.lock_ttls.ttl(now) };
+        let ttl = lock_ttls.max(OWN_TTL).max(info.ttl_min).min(info.ttl_max);
         Notice {
             digest: self.own.digest,
             since: self.shared.since.load(SeqCst),
@@ -150,24 +155,26 @@ impl Watch {
         let name = Name::new(&format!("{}#leasehold-routes", crate::OWN_NAME))?;
         let seen = read(client, &name).await?;
         let is_first = !seen.contains_key(&self.own.digest);
-        // Other clients may start to lock while these routes are not announced. One that has locked before keeps its rank.
+        // A client whose routes are not announced yet is a newcomer and yields, because other clients may have started to lock
+        // meanwhile. A client that has already taken a lock keeps its rank.
         let is_newcomer = is_first && !self.shared.has_locked.load(SeqCst);
-        let (notice, seniors) = self.note(seen, is_newcomer);
+        let (notice, seniors) = self.update(seen, is_newcomer);
         if !announcing || !self.is_needed(&notice) || self.shared.closed.is_set() {
             lock(&self.state).guards.clear();
             return Ok(());
         }
         self.announce(client, &name, &notice, &seniors).await?;
         if is_first {
-            // Of two clients that announce at once, at least one sees the other now.
-            let (_, seniors) = self.note(read(client, &name).await?, is_newcomer);
+            // Read again after announcing. If two clients announce at the same time, at least one of them then sees the other.
+            let (_, seniors) = self.update(read(client, &name).await?, is_newcomer);
             self.announce(client, &name, &notice, &seniors).await?;
         }
         Ok(())
     }
 
-    /// Takes in a read of the queue. Returns this client's notice and its seniors.
-    fn note(&self, seen: BTreeMap<u64, Seen>, is_newcomer: bool) -> (Notice, BTreeSet<u64>) {
+    /// Updates the state from the announcements that were just read. Returns this client's notice, and the digests to which it
+    /// yields.
+    fn update(&self, seen: BTreeMap<u64, SeenRoutes>, is_newcomer: bool) -> (Notice, BTreeSet<u64>) {
         let (notice, mut state) = (self.notice(), lock(&self.state));
         state.rivals.update(seen, &notice, is_newcomer, self.tier.host().env.now());
         self.shared.rivals_seen.fetch_or(!state.rivals.list.is_empty(), SeqCst);
@@ -175,27 +182,30 @@ impl Watch {
         let is_shown =
             |guard: &Guard| own.is_some_and(|own| own.notices.iter().any(|(id, ..)| *id == guard.id()));
         if !state.guards.first().is_some_and(is_shown) {
-            // The engine may have lost the claims before their deadline.
+            // This client's notice is not in the queue. The engine may have lost the claims although their guards are still
+            // valid, so they must be announced again.
             state.announced.clear();
         }
         let seniors = state.rivals.seniors.clone();
         state.notice = Some(notice.clone());
         drop(state);
-        self.inherit();
+        self.adopt_rank();
         (notice, seniors)
     }
 
-    /// Adopts the rank of earlier clients that have the same routes and engines, so that it survives their restart.
-    pub(super) fn inherit(&self) {
+    /// Adopts the earliest `since` of the clients that have the same routes and engines, so that their precedence survives when
+    /// they are restarted one by one.
+    pub(super) fn adopt_rank(&self) {
         let (engines, state) = (self.shared.identities(), lock(&self.state));
-        for (.., twin) in state.rivals.seen.get(&self.own.digest).into_iter().flat_map(|own| &own.notices) {
-            if engines.len() == self.shared.tiers.len() && twin.engines == engines {
-                self.shared.since.fetch_min(twin.since, SeqCst);
+        for (.., peer) in state.rivals.seen.get(&self.own.digest).into_iter().flat_map(|own| &own.notices) {
+            if engines.len() == self.shared.tiers.len() && peer.engines == engines {
+                self.shared.since.fetch_min(peer.since, SeqCst);
             }
         }
     }
 
-    /// False if enough earlier claims say what this client would, for as long.
+    /// Whether this client needs to announce. It does not if [`ANNOUNCERS`] claims ahead of its own already announce the same
+    /// routes and engines, with a TTL that is at least as long.
     fn is_needed(&self, own: &Notice) -> bool {
         let state = lock(&self.state);
         let notices = state.rivals.seen.get(&own.digest).into_iter().flat_map(|seen| &seen.notices);
@@ -205,7 +215,7 @@ impl Watch {
             < ANNOUNCERS
     }
 
-    /// Replaces this client's claims, unless they are valid and say the same.
+    /// Replaces the claims of this client's announcement, unless they are still valid and have the same payloads.
     async fn announce(
         &self,
         client: &Client,
@@ -227,7 +237,8 @@ impl Watch {
             let reader = reader.clone().payload(payload);
             async move { reader.read_timeout(CLAIM_TIMEOUT).await }
         };
-        // The notice comes first, because routes without one would be taken for those of a client that never yields.
+        // The notice is claimed first, because other clients would take routes without a notice for those of an older release,
+        // to which they must yield.
         let mut guards = vec![claim(&payloads[0]).await?];
         guards.extend(try_join_all(payloads[1..].iter().map(claim)).await?);
         let mut state = lock(&self.state);
@@ -236,12 +247,12 @@ impl Watch {
         Ok(())
     }
 
-    /// The digest of this client's routes here.
+    /// The digest of this client's announcement on this engine.
     pub(super) fn digest(&self) -> u64 {
         self.own.digest
     }
 
-    /// The clients that came first.
+    /// The clients on this engine whose routes take precedence over this client's.
     pub(super) fn rivals(&self) -> Vec<Arc<Rival>> {
         let since = self.shared.since.load(SeqCst);
         let state = lock(&self.state);
@@ -249,7 +260,7 @@ impl Watch {
             .rivals
             .list
             .iter()
-            .filter(|rival| rival.twin_since.is_none_or(|twin| twin < since))
+            .filter(|rival| rival.peer_since.is_none_or(|peer| peer < since))
             .cloned()
             .collect()
     }
@@ -265,10 +276,10 @@ impl Watch {
         state.surveyed.is_some() && state.obstacle.is_none()
     }
 
-    /// Whether the announcement of this owner, `HOST:PID`, comes from this host.
+    /// Whether `owner`, which has the form `HOST:PID`, is a process on this host.
     pub(super) fn is_on_host_of(&self, owner: &str) -> bool {
         let host = |owner: &str| owner.rsplit_once(':').map(|(host, _)| host.to_owned());
-        // Once the tier is connected, this is ready at once.
+        // If the tier is already connected, `connect` completes without waiting.
         let connection =
             self.tier.raw().and_then(|_| futures_util::FutureExt::now_or_never(self.tier.connect()));
         connection.and_then(Result::ok).is_some_and(|own| host(own.client.owner()) == host(owner))
@@ -283,7 +294,7 @@ impl Watch {
     }
 
     pub(super) async fn withdraw(self: &Arc<Self>) {
-        // A survey that is in flight may be about to announce.
+        // Wait for a survey that is in flight, because it may be about to announce.
         if self.tier.raw().is_some() {
             drop(self.surveying.run(self.tier.host(), async { Ok(()) }).await);
         }
@@ -292,7 +303,7 @@ impl Watch {
     }
 }
 
-async fn read(client: &Client, name: &Name) -> Result<BTreeMap<u64, Seen>> {
+async fn read(client: &Client, name: &Name) -> Result<BTreeMap<u64, SeenRoutes>> {
     let queue = client.inspect(Query::exactly(name)).await?.queue(name);
     Ok(queue.map(|queue| announcement::read(&queue.claims)).unwrap_or_default())
 }

@@ -1,11 +1,11 @@
-//! Valid patterns that seem to be written in another syntax, and so do not match the names that their author meant.
+//! Warns about valid patterns that seem to be written in another syntax, and so do not match the names that their author meant.
 
 use leasehold_core::Pattern;
 
 /// Last segments that mean "everything below" as a prefix, in a regular expression, in SQL or in a message broker.
 const REST: [&str; 8] = ["", ".*", ".+", "(.+)", "%", "#", ">", "..."];
 
-/// A warning with the likely spelling, if the pattern is doubtful.
+/// If the pattern seems to be written in another syntax, returns a warning that suggests the intended pattern.
 pub(crate) fn warning(pattern: &Pattern) -> Option<String> {
     let text = pattern.as_str();
     let bare = text.strip_prefix('^').unwrap_or(text);
@@ -31,7 +31,7 @@ pub(crate) fn warning(pattern: &Pattern) -> Option<String> {
     })
 }
 
-/// The segment, with `*` from its first foreign wildcard on.
+/// Guesses the intended segment: replaces everything from its first wildcard of another syntax onwards with `*`.
 fn likely_segment(segment: &str) -> String {
     let is_placeholder = segment.len() > 1 && segment.starts_with([':', '<', '$']);
     if is_placeholder || segment.contains('|') || [".*", "+"].contains(&segment) {
@@ -39,7 +39,7 @@ fn likely_segment(segment: &str) -> String {
     }
     let wildcard = segment.find(['[', '?', '\\']).or_else(|| segment.find(".+"));
     let wildcard = wildcard.or_else(|| segment.strip_suffix('%').map(str::len));
-    // `jobs.*` is a valid prefix of dotted names, but `jobs-.*` is not meant as one.
+    // `jobs.*` is a sensible pattern for dotted names, so it stays. `jobs-.*` is probably a regular expression.
     let wildcard = wildcard
         .or_else(|| segment.strip_suffix(".*").filter(|text| text.ends_with(['-', '_', ':'])).map(str::len));
     wildcard.map_or_else(|| segment.to_owned(), |at| format!("{}*", segment[..at].trim_end_matches('(')))

@@ -1,4 +1,6 @@
-//! The routing configuration, and where it puts a name.
+//! The routing configuration, and how it maps a lock name to an engine.
+//!
+//! `lint` warns about patterns that seem to be written in another syntax.
 
 pub(crate) mod lint;
 
@@ -23,7 +25,8 @@ pub struct Config {
     pub routes: Vec<RouteConfig>,
     /// The groups of names that metrics are labelled with.
     pub metric_groups: Vec<Pattern>,
-    /// The sources of the URLs that have a part from a file. They are found by URL, because a program may replace `engines`.
+    /// For each URL that was read from a file, wholly or in part: how to read it again. Entries are looked up by URL instead of
+    /// by engine name, because a program may replace `engines`.
     pub(crate) credentials: Vec<(EngineUrl, Credentials)>,
 }
 
@@ -103,7 +106,7 @@ pub struct Location<'a> {
 }
 
 impl RouteConfig {
-    /// A route without rules of its own.
+    /// Creates a route with no TTL settings, required guarantees, fencing rule or move.
     pub const fn new(pattern: Pattern, placement: Placement) -> Self {
         Self {
             pattern,
@@ -116,7 +119,7 @@ impl RouteConfig {
         }
     }
 
-    /// The TTL of a lock that sets none, on a client with the default TTL.
+    /// The TTL that a lock on this route gets if neither the lock nor its client sets one.
     pub fn default_ttl(&self) -> Duration {
         self.ttl.unwrap_or(TTL_DEFAULT.min(self.max_ttl.unwrap_or(Duration::MAX)))
     }
@@ -127,8 +130,9 @@ impl RouteConfig {
         placements.flat_map(Placement::regions).flat_map(|(_, engines)| engines)
     }
 
-    /// Two regions of a per-region move that would need different token offsets for the same names on one engine.
-    pub(crate) fn entangled_regions(&self) -> Option<(&str, &str)> {
+    /// Finds two regions of a per-region route that share an engine but move differently. Such a move is invalid, because that
+    /// engine would need two different token offsets for the same lock names.
+    pub(crate) fn conflicting_regions(&self) -> Option<(&str, &str)> {
         let to = &self.moving.as_ref().filter(|_| self.is_per_region())?.to;
         let sides = |(region, old)| Some((region?, [old, to.engines(region)?]));
         let regions: Vec<_> = self.placement.regions().into_iter().filter_map(sides).collect();
@@ -188,7 +192,7 @@ impl Config {
         self.locate_on(self.routes.iter().position(|route| route.pattern.matches(text)), name, own_region)
     }
 
-    /// The same, given the first route that matches.
+    /// Like [`locate_in`](Self::locate_in), for a caller that already has the index of the first matching route.
     pub(crate) fn locate_on(
         &self,
         route: Option<usize>,
@@ -231,8 +235,9 @@ impl Config {
     }
 }
 
-/// Rendezvous hashing: the engine with the highest `XXH64(name, seed = XXH64(engine, seed = 0))`, and the greater engine name on
-/// a tie. This is a stored format: a change gives names a second home.
+/// Chooses a lock name's shard by rendezvous hashing: the engine with the highest `XXH64(name, seed = XXH64(engine, seed = 0))`
+/// wins, and on a tie the greater engine name. This function must never change, because clients of different releases would then
+/// hold the same lock on different engines.
 pub(crate) fn shard<'a>(engines: &'a [String], name: &str) -> Option<&'a str> {
     match engines {
         [engine] => Some(engine),

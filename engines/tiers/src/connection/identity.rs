@@ -1,6 +1,7 @@
-//! An engine's identity: a random number in its [record](crate::schema::record), which does not depend on its name in a file.
+//! Reads and stores an engine's [`Identity`], and finds out whether two tiers are the same engine.
 //!
-//! A clone or a restored backup has the identity of its original, so only a fresh write proves that two tiers are one engine.
+//! A clone or a restored backup has the identity of its original. Equal identities therefore prove nothing: the proof is that a
+//! new lock, taken on one tier, is busy on the other.
 
 use std::time::Duration;
 
@@ -13,13 +14,14 @@ use crate::schema::identity::Identity;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Tier {
-    /// The identity as it was last read.
+    /// The engine's identity according to the cached move record.
     pub(crate) fn identity(&self) -> Option<Identity> {
         self.known_record()?.identity.clone()
     }
 
-    /// Reads the record again. With `write`, it stores an identity if there is none, and restores a record that the engine has lost.
-    /// An engine or a login that does not allow this is no error.
+    /// Reads the move record again, and returns the engine's identity. With `write`, this also stores an identity if there is
+    /// none, and restores the record if the engine has lost it. If the engine or the login does not allow that write, it only
+    /// reads.
     pub(crate) async fn identify(&self, write: bool) -> Result<Option<Identity>> {
         self.connect().await?;
         if write && self.can_store() {
@@ -31,7 +33,8 @@ impl Tier {
         Ok(self.read_record().await?.identity.clone())
     }
 
-    /// Whether both tiers are one lock space. Unless their identities differ, it locks a new name on one and tries it on the other.
+    /// Whether both tiers lead to the same set of locks. If their URLs and identities do not settle that, this takes a lock with
+    /// a new name on `self`, and checks whether that lock is busy on `other`.
     pub(crate) async fn is_same(&self, other: &Self) -> Result<bool> {
         if self.is_known_same(other) {
             return Ok(true);
@@ -46,7 +49,7 @@ impl Tier {
         }
         let held = self.probe().await?;
         let tried = other.connect().await?.client.mutex(held.name().as_str())?.try_lock().await;
-        let same = tried.map_err(|error| other.blame(error))?.is_none();
+        let same = tried.map_err(|error| other.label(error))?.is_none();
         if !held.is_valid() {
             return Err(self.too_slow());
         }
@@ -55,9 +58,9 @@ impl Tier {
         Ok(same)
     }
 
-    /// Whether both tiers are known to be one lock space, without I/O.
+    /// Whether both tiers are already known to lead to the same set of locks. It does no I/O.
     pub(crate) fn is_known_same(&self, other: &Self) -> bool {
-        // Each `memory:` is a new engine.
+        // Equal URLs prove nothing for an in-process engine, because each `memory:` URL opens a new one.
         let is_shared = self.info().reach > Reach::Process;
         self.is(other) || is_shared && self.url() == other.url() || self.proof(other) == Some(true)
     }
@@ -66,10 +69,10 @@ impl Tier {
     pub(crate) async fn probe(&self) -> Result<Guard> {
         let name = format!("{}#leasehold-probe-{:032x}", crate::OWN_NAME, self.host().env.rng.next());
         let locked = self.connect().await?.client.mutex(&name)?.lock_timeout(PROBE_TIMEOUT).await;
-        locked.map_err(|error| self.blame(error))?.ok_or_else(|| self.too_slow())
+        locked.map_err(|error| self.label(error))?.ok_or_else(|| self.too_slow())
     }
 
     fn too_slow(&self) -> Error {
-        self.blame(Error::new(ErrorKind::Unavailable, "probe", "the engine did not grant a new lock in time"))
+        self.label(Error::new(ErrorKind::Unavailable, "probe", "the engine did not grant a new lock in time"))
     }
 }

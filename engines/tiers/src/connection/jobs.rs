@@ -14,11 +14,11 @@ impl Tier {
 
     pub(crate) async fn job_store(&self) -> Result<Arc<dyn JobStore>> {
         let engine = &self.connect().await?.engine;
-        engine.jobs().ok_or_else(|| self.blame(unsupported(engine.info())))
+        engine.jobs().ok_or_else(|| self.label(unsupported(engine.info())))
     }
 
     pub(crate) async fn read_job(&self, name: &Name) -> Result<Option<String>> {
-        self.job_store().await?.read(name).await.map_err(|error| self.blame(error))
+        self.job_store().await?.read(name).await.map_err(|error| self.label(error))
     }
 
     pub(crate) async fn swap_job(
@@ -27,15 +27,16 @@ impl Tier {
         expected: Option<&str>,
         new: Option<&str>,
     ) -> Result<bool> {
-        self.job_store().await?.swap(name, expected, new).await.map_err(|error| self.blame(error))
+        self.job_store().await?.swap(name, expected, new).await.map_err(|error| self.label(error))
     }
 
-    /// The page is empty if the engine has no job records. A lock service tells that only when it is asked.
+    /// Lists the engine's job records, or returns an empty page if the engine does not support them. A lock service reveals that
+    /// only by answering the request with `Unsupported`.
     pub(crate) async fn list_jobs(&self, query: &Query) -> Result<Records> {
         let Some(store) = self.connect().await?.engine.jobs() else { return Ok(Records::default()) };
         match store.list(query).await {
             Err(error) if error.kind() == ErrorKind::Unsupported => Ok(Records::default()),
-            page => page.map_err(|error| self.blame(error)),
+            page => page.map_err(|error| self.label(error)),
         }
     }
 }

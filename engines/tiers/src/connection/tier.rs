@@ -1,4 +1,5 @@
-//! One configured engine. It connects at its first request, and adds the stored offsets to its tokens.
+//! One configured engine. It connects at its first request, caches the engine's move record, and adds the record's offsets to
+//! the engine's tokens.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,13 +22,14 @@ use leasehold_core::{
 use crate::config::EngineUrl;
 use crate::schema::identity::Identity;
 use crate::schema::record::{Record, Shift};
-use crate::support::batch::{Verb, fail_all};
-use crate::support::host::{Flight, Host, Signal, lock};
+use crate::support::batch::{Method, fail_all};
+use crate::support::host::{Host, Signal, SingleFlight, lock};
 
 /// The TTL of the router's own claims, if the engine allows it.
 pub(crate) const OWN_TTL: Duration = Duration::from_secs(10);
 
-/// How long new claims rely on a record. A stalled client's announcement lasts longer, and no cut-over happens before it ends.
+/// How long new claims may rely on a cached move record. This is safe even if the client stalls, because the announcement of its
+/// routes lasts longer than this, and no other client performs a cut-over before that announcement has expired.
 const MAX_AGE: Duration = Duration::from_secs(5);
 
 /// A handle to one configured engine. Clones share the connection.
@@ -40,36 +42,38 @@ struct Inner {
     credentials: Credentials,
     defaults: EngineInfo,
     host: Host,
-    connecting: Flight,
+    connecting: SingleFlight,
     connection: OnceLock<Connection>,
     connected: Signal,
     cache: Cache,
-    /// Whether this tier and those of these names are one engine, as far as that has been proved.
+    /// The cached results of [`Tier::is_same`], by the other tier's name.
     proofs: Mutex<BTreeMap<Arc<str>, bool>>,
 }
 
+/// The newest move record that has been read from the engine.
 #[derive(Default)]
 struct Cache {
     record: Mutex<Option<Arc<Record>>>,
-    /// Whether the record has been read and has no moves, so that requests need not lock it.
+    /// Whether the record has been read and has no moves. This is the fast path: requests then skip the mutex of `record`.
     unmoved: AtomicBool,
-    /// Until when the record is current, in nanoseconds.
+    /// The [`Moment`], in nanoseconds, until which new claims may rely on the cached record.
     current_until: AtomicU64,
-    /// The value of `current_until` for which a read was last started in the background.
+    /// The value that `current_until` had when a background read was last started, so that only one starts for each value.
     prefetched: AtomicU64,
-    reading: Flight,
-    /// Whether the engine has refused a change as unsupported.
+    reading: SingleFlight,
+    /// Whether the engine has answered a write of the record with `Unsupported`.
     unsupported: AtomicBool,
 }
 
 pub(crate) struct Connection {
-    /// The engine itself, without offsets.
+    /// The underlying engine, whose tokens have no offsets added.
     pub(crate) engine: Arc<dyn Engine>,
     /// A client of that engine, for the router's own claims.
     pub(crate) client: Client,
 }
 
-/// A client sees only this configuration's routes, so it would not apply the fencing rule of a lock service behind them.
+/// Refuses an engine, such as a lock service, that has routes of its own which require fencing. The client sees only this
+/// configuration's routes, so it would not enforce that requirement.
 fn refuse_hidden_fencing(engine: &dyn Engine) -> Result<()> {
     let routes = engine.router().map(|router| router.routes()).unwrap_or_default();
     let Some(route) = routes.iter().find(|route| route.fencing_required) else { return Ok(()) };
@@ -89,7 +93,7 @@ impl Tier {
             credentials,
             defaults: host.connector.describe(&url.0).map_err(|error| error.with("tier", name))?,
             host: host.clone(),
-            connecting: Flight::default(),
+            connecting: SingleFlight::default(),
             connection: OnceLock::new(),
             connected: Signal::default(),
             cache: Cache::default(),
@@ -109,12 +113,13 @@ impl Tier {
         &self.0.url
     }
 
-    /// Whether all names share one counter. A cluster with a single member reports weaker tokens than its kind, but counts alike.
+    /// Whether the engine takes the tokens of all lock names from one counter. This also checks the engine's defaults, because a
+    /// cluster with a single member reports a weaker `tokens_rise`, but still has one counter.
     pub(crate) fn has_one_counter(&self) -> bool {
         [self.info(), &self.0.defaults].iter().any(|info| info.tokens_rise == TokensRise::Consensus)
     }
 
-    /// The earlier result of [`is_same`](Self::is_same).
+    /// The cached result of [`is_same`](Self::is_same), if it has compared these two tiers.
     pub(crate) fn proof(&self, other: &Self) -> Option<bool> {
         lock(&self.0.proofs).get(other.name()).copied()
     }
@@ -128,11 +133,11 @@ impl Tier {
     }
 
     /// Adds this tier's name to an error.
-    pub(crate) fn blame(&self, error: Error) -> Error {
+    pub(crate) fn label(&self, error: Error) -> Error {
         if error.context().any(|(what, _)| what == "tier") { error } else { error.with("tier", self.name()) }
     }
 
-    /// The engine without offsets, once it is connected.
+    /// The underlying engine, whose tokens have no offsets added. `None` until it is connected.
     pub(crate) fn raw(&self) -> Option<&Arc<dyn Engine>> {
         self.0.connection.get().map(|connection| &connection.engine)
     }
@@ -146,7 +151,7 @@ impl Tier {
                 .connecting
                 .run(self.host(), self.clone().open())
                 .await
-                .map_err(|error| self.blame(error))?;
+                .map_err(|error| self.label(error))?;
         }
     }
 
@@ -183,12 +188,12 @@ impl Tier {
         })
     }
 
-    /// Sends a request, and shifts the tokens in its reply.
+    /// Sends a request, and adds each lock name's stored offset to the token in its reply.
     fn standings<I: Clone + Send + Sync + 'static>(
         &self,
         items: &[I],
         name: fn(&I) -> &Name,
-        send: Verb<I>,
+        send: Method<I>,
     ) -> Reply<Standing> {
         if let Some(engine) = self.raw().filter(|_| self.is_unmoved()) {
             return send(&**engine, items);
@@ -221,7 +226,8 @@ impl Tier {
         crate::support::info::can_store(self.info()) && !self.0.cache.unsupported.load(Acquire)
     }
 
-    /// Whether the record was read recently. Halfway through that time it is read again, so that a busy client never waits for it.
+    /// Whether the cached record is younger than [`MAX_AGE`]. Once it is half that old, this starts a read in the background, so
+    /// that a busy client never has to wait for one.
     pub(crate) fn is_current(&self) -> bool {
         let (cache, until) = (&self.0.cache, self.0.cache.current_until.load(Acquire));
         let left = Moment::from_nanos(until).since(self.host().env.now());
@@ -232,7 +238,7 @@ impl Tier {
         !left.is_zero()
     }
 
-    /// Reads the record again unless it is current. Concurrent callers share one request.
+    /// Reads the record again unless the cached one is recent enough. Concurrent callers share one request.
     pub(crate) async fn make_current(&self) -> Result<()> {
         if self.is_current() {
             return Ok(());
@@ -241,12 +247,12 @@ impl Tier {
         self.0.cache.reading.run(self.host(), async move { tier.read_record().await.map(drop) }).await
     }
 
-    /// The record as it was last read.
+    /// The cached move record; `None` if it has not been read yet.
     pub(crate) fn known_record(&self) -> Option<Arc<Record>> {
         lock(&self.0.cache.record).clone()
     }
 
-    /// The record as it was last read; the first call reads it.
+    /// The cached move record. If there is none yet, this reads it from the engine.
     pub(crate) async fn record(&self) -> Result<Arc<Record>> {
         match self.known_record() {
             Some(record) => Ok(record),
@@ -262,8 +268,8 @@ impl Tier {
         Ok(record)
     }
 
-    /// Applies `change` to the record, again if another client changes it first. The engine also gets an identity if it has none,
-    /// and gets its record back if it has lost it.
+    /// Applies `change` to the stored record by compare-and-set, and retries if another client changes the record first. This
+    /// also stores an identity if the engine has none, and restores the cached record if the engine has lost its own.
     pub(crate) async fn update_record(&self, change: impl Fn(&mut Record)) -> Result<()> {
         let mut stored = self.setting(None).await?;
         loop {
@@ -275,7 +281,7 @@ impl Tier {
                 return Ok(());
             }
             let now = self.host().env.clock.wall_micros();
-            let new = after.into_next_text(now).map_err(|error| self.blame(error))?;
+            let new = after.into_next_text(now).map_err(|error| self.label(error))?;
             stored = self.setting(Some(Swap { expected: stored, new })).await.inspect_err(|error| {
                 self.0.cache.unsupported.fetch_or(error.kind() == ErrorKind::Unsupported, AcqRel);
             })?;
@@ -283,10 +289,10 @@ impl Tier {
     }
 
     fn parse(&self, stored: Option<&str>) -> Result<Record> {
-        Record::parse(stored).map_err(|error| self.blame(error))
+        Record::parse(stored).map_err(|error| self.label(error))
     }
 
-    /// Keeps a record unless a newer one has been read, and returns the newest.
+    /// Caches a record that was just read, unless the cached one is newer. Returns the newer of the two.
     fn remember(&self, read: Record) -> Arc<Record> {
         let mut known = lock(&self.0.cache.record);
         known.take_if(|known| !known.is_newer_than(&read));
@@ -310,7 +316,7 @@ impl Engine for Tier {
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        self.standings(claims, |ask| &ask.claim.name, |engine, claims| engine.refresh(claims))
+        self.standings(claims, |request| &request.claim.name, |engine, claims| engine.refresh(claims))
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
@@ -342,7 +348,7 @@ impl Engine for Tier {
             tier.make_current().await?;
             let record = tier.record().await?;
             let mut page =
-                tier.connect().await?.engine.inspect(query).await.map_err(|error| tier.blame(error))?;
+                tier.connect().await?.engine.inspect(query).await.map_err(|error| tier.label(error))?;
             page.queues.iter_mut().for_each(|queue| record.shift(&queue.name).queue(queue));
             Ok(page)
         })
@@ -360,7 +366,7 @@ impl Engine for Tier {
     }
 
     fn gone_reason(&self, claim: &ClaimRef) -> Option<Error> {
-        self.raw()?.gone_reason(claim).map(|error| self.blame(error))
+        self.raw()?.gone_reason(claim).map(|error| self.label(error))
     }
 
     fn name_warning(&self, name: &Name) -> Option<String> {
@@ -379,7 +385,7 @@ impl Engine for Tier {
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
         let tier = self.clone();
         Box::pin(async move {
-            tier.connect().await?.engine.setting(change).await.map_err(|error| tier.blame(error))
+            tier.connect().await?.engine.setting(change).await.map_err(|error| tier.label(error))
         })
     }
 

@@ -5,9 +5,9 @@ use std::path::Path;
 
 use crate::support::host::Connector;
 
-/// What a file is read against.
+/// The inputs for reading a file, besides its text.
 pub(super) struct Context<'a> {
-    /// Where relative paths start.
+    /// The directory against which relative paths are resolved.
     pub(super) directory: &'a Path,
     pub(super) variable: &'a dyn Fn(&str) -> Option<OsString>,
     pub(super) connector: Option<&'a dyn Connector>,
@@ -15,11 +15,11 @@ pub(super) struct Context<'a> {
 
 /// The client's region.
 pub(super) enum Region {
-    /// Its name, and the key or variable that gave it.
+    /// The region's name, and the key or variable that it came from.
     Named(String, &'static str),
-    /// Why there is none.
+    /// No region is set. The text explains why, for error messages.
     Missing(&'static str),
-    /// A problem with it has been reported.
+    /// The region is invalid, and that has already been reported.
     Invalid,
 }
 

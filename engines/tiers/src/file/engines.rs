@@ -25,7 +25,7 @@ pub(super) struct Engines {
     /// All names, including those of invalid engines. `None` if the table is invalid, so that routes report no further errors.
     pub(super) names: Option<BTreeSet<String>>,
     pub(super) urls: BTreeMap<String, EngineUrl>,
-    /// How to read again the URLs that have a part from a file.
+    /// For each URL that was read from a file, wholly or in part: how to read it again.
     pub(super) credentials: Vec<(EngineUrl, Credentials)>,
     /// Each engine's defaults, if there is a connector.
     pub(super) infos: BTreeMap<String, EngineInfo>,
@@ -55,8 +55,8 @@ impl Engines {
                 "an engine cannot be another configuration; copy its engines and routes into this file",
             );
         }
-        let url = anchored(&url, context.directory).unwrap_or(url);
-        // Each `memory:` is a separate engine.
+        let url = with_absolute_path(&url, context.directory).unwrap_or(url);
+        // Several engines may have the URL `memory:`, because each of them is a separate engine.
         let is_same = |other: &EngineUrl| {
             scheme != "memory" && other.0.trim_end_matches('/') == url.trim_end_matches('/')
         };
@@ -92,7 +92,8 @@ impl Engines {
             "url" => written_url(field)?.to_owned(),
             _ => secret::read(field, context, &mut self.variables)?.trim().to_owned(),
         };
-        // The engine's error would quote a single word as an unknown scheme, and it may be a password.
+        // Refuse a single word here, because it may be a password, and the connector's error would quote it as an unknown
+        // scheme.
         if !url.contains([':', '=']) {
             return field
                 .refuse("the value is not an engine URL; start it with a scheme, as in `redis://HOST`");
@@ -144,12 +145,14 @@ fn written_url(field: Field<'_>) -> Option<&str> {
     Some(url)
 }
 
-/// The absolute form of a `sqlite:` URL with a relative path. Clients in different directories would otherwise use different locks.
-fn anchored(url: &str, directory: &Path) -> Option<String> {
+/// Resolves the relative path of a `sqlite:` URL against `directory`. Otherwise clients with different working directories would
+/// use different locks. Returns `None` for any other URL.
+fn with_absolute_path(url: &str, directory: &Path) -> Option<String> {
     let (scheme, rest) = split_scheme(url).ok().filter(|(scheme, _)| scheme.starts_with("sqlite"))?;
     let (path, options) = rest.split_at(rest.find('?').unwrap_or(rest.len()));
     let path = decode(path.strip_prefix("//").unwrap_or(path)).ok()?;
-    // The engine gives an absolute path, no path, `:memory:` and a login their own meaning or error.
+    // An absolute path, an empty path, `:memory:` and a login are left unchanged, because the SQLite engine interprets or
+    // refuses those itself.
     let first = path.split('/').next()?;
     if first.is_empty() || first.ends_with(":memory:") || rest.starts_with("//") && first.contains([':', '@'])
     {

@@ -1,4 +1,5 @@
-//! Typed access to the document's values. A method that returns `None` for a value that exists has reported why.
+//! Typed access to the document's values. If a value exists but a method returns `None` for it, the method has already reported
+//! the error.
 
 use std::time::Duration;
 
@@ -125,7 +126,8 @@ impl<'a> Field<'a> {
         Some(Self { key: key.get_ref(), key_at, value: value.get_ref(), at, report: self.report })
     }
 
-    /// The entry with one of these keys. A second one is reported.
+    /// Returns the table's entry that has one of these keys. If there are several, it returns the first, and reports the others
+    /// as conflicts.
     pub(super) fn one_of(self, keys: &[&str]) -> Option<Self> {
         let mut found: Vec<_> = keys.iter().filter_map(|key| self.get(key)).collect();
         found.sort_by_key(|field| field.key_at);
@@ -137,7 +139,7 @@ impl<'a> Field<'a> {
         found.first().copied()
     }
 
-    /// The items of a list. A string is a list of one.
+    /// The items of a list. A single string counts as a list with one item.
     pub(super) fn list(self, max: usize) -> Option<Vec<Self>> {
         match self.value {
             DeValue::String(_) => Some(vec![self]),
@@ -195,7 +197,7 @@ impl<'a> Field<'a> {
         valid
     }
 
-    /// The meaning of one of these words, in any case.
+    /// Looks the value up in `words`, ignoring case, and returns the value that is paired with it.
     pub(super) fn word<T: Copy>(self, what: &str, words: &[(&str, T)]) -> Option<T> {
         let known = || words.iter().map(|(word, _)| *word);
         if !self.value.is_str() {

@@ -1,7 +1,11 @@
 //! Reads a `leasehold.toml`.
+//!
+//! - `engines`, `secret`, `routes`, `placement`, `rules`: each reads one part of the file.
+//! - `context`: the inputs that those parts share.
+//! - `field`: typed access to the file's values.
+//! - `problem`: collects the errors and warnings, with their positions.
+//! - `text`: decodes the file, and parses it as TOML.
 
-// `text` decodes the file and parses it. `field` gives typed access to its values, and `problem` collects what is wrong with them.
-// `engines`, `secret`, `routes`, `placement` and `rules` each read one part.
 mod context;
 mod engines;
 mod field;
@@ -44,8 +48,8 @@ pub struct ConfigFile {
     pub region_line: Option<usize>,
     /// The environment variables that the file names for its secrets.
     pub secret_variables: Vec<String>,
-    /// The rules that an engine does not meet with its default settings. They do not stop a client: the server's answer at the
-    /// route's first connection decides.
+    /// The route rules that an engine does not meet with default server settings. They do not stop a client from starting,
+    /// because the server may be set up differently. The client checks them again when it first connects to the route.
     pub unmet: Vec<Problem>,
     /// Settings that are valid but probably unintended, such as a pattern that is written as a regular expression.
     pub warnings: Vec<Problem>,
@@ -108,7 +112,7 @@ impl ConfigFile {
         Ok(file)
     }
 
-    /// The result is complete only if no problem was reported.
+    /// Reads the parsed document. The result is complete only if no problem was reported.
     fn of_document(root: Field<'_>, context: &Context<'_>) -> Self {
         root.table(&["region", "engines", "routes", "metrics"]);
         let (region, region_line) = region(root, context);
@@ -135,7 +139,7 @@ fn region(root: Field<'_>, context: &Context<'_>) -> (Region, Option<usize>) {
     let written = root.get("region").map(|field| (field.identifier(), field.line()));
     let variable = (context.variable)(REGION).map(|value| value.to_string_lossy().trim().to_owned());
     match (variable, written) {
-        // An empty variable was probably meant to override the file, whose region may then be the wrong one.
+        // An empty variable was probably meant to override the file's region, so falling back to that region could be wrong.
         (Some(name), _) if name.is_empty() => {
             (Region::Missing("LEASEHOLD_REGION is empty; set it to this client's region, or unset it"), None)
         }

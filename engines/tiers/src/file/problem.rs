@@ -64,7 +64,7 @@ pub(super) fn quoted(text: &str) -> String {
 
 /// Suggests the known word nearest to `word`, or lists them all.
 pub(super) fn suggest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>, none: &str) -> String {
-    // The cost of the comparison grows with the length.
+    // The word is truncated, because the cost of the comparison grows with its length.
     let word: String = word.chars().take(64).collect();
     suggestion(&word.to_lowercase(), known, none)
 }
@@ -73,7 +73,7 @@ pub(super) fn suggest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>, 
 pub(super) struct Report<'a> {
     path: &'a Path,
     text: &'a str,
-    /// The offset of each line.
+    /// The byte offset at which each line starts.
     lines: Vec<usize>,
     errors: RefCell<Vec<Problem>>,
     unmet: RefCell<Vec<Problem>>,
@@ -129,7 +129,7 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// The unmet rules of a valid file, or all problems of an invalid one.
+    /// Returns `Ok` with the unmet rules if the file is valid, and otherwise `Err` with all of its problems.
     pub(super) fn finish(&self) -> Result<Vec<Problem>, Vec<Problem>> {
         let mut problems = self.errors.take();
         let valid = problems.is_empty();

@@ -26,7 +26,7 @@ pub(super) fn read(root: Field<'_>, engines: &Engines, region: &Region) -> Vec<(
     tables.into_iter().filter_map(|table| route(table, &mut earlier, engines, region)).collect()
 }
 
-/// Reads every part before it gives up, so that one run reports all problems.
+/// Reads one route. It continues after an invalid part, so that one run reports all problems.
 fn route(
     table: Field<'_>,
     earlier: &mut Vec<(Pattern, usize)>,
@@ -52,7 +52,7 @@ fn route(
         moving,
         ..RouteConfig::new(pattern, placement?)
     };
-    if let Some((field, (one, other))) = table.get("move").zip(route.entangled_regions()) {
+    if let Some((field, (one, other))) = table.get("move").zip(route.conflicting_regions()) {
         field.error(format!(
             "the regions `{one}` and `{other}` share an engine but move differently, so their tokens could fall; give each \
              region its own engines"
@@ -61,7 +61,8 @@ fn route(
     Some((route, line))
 }
 
-/// The route's pattern and its line, which are added to `earlier`.
+/// Reads the route's pattern, and adds it and its line to `earlier`. Reports an error if an earlier pattern makes the route
+/// unreachable.
 fn pattern(table: Field<'_>, earlier: &mut Vec<(Pattern, usize)>) -> Option<(Pattern, usize)> {
     let field = table
         .get("pattern")

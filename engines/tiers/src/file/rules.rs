@@ -11,7 +11,7 @@ use super::engines::Engines;
 use super::field::Field;
 use crate::config::Placement;
 
-/// Levels that every engine has, such as `Reach::Process`, have no word.
+/// The words that `require` accepts. There is none for a level that every engine has, such as `Reach::Process`.
 const GUARANTEES: [(&str, Guarantee); 16] = [
     ("correctness", Guarantee::Purpose(Purpose::Correctness)),
     ("efficiency", Guarantee::Purpose(Purpose::Efficiency)),
@@ -79,7 +79,7 @@ fn ttl(field: Field<'_>, max_ttl: Option<Duration>, infos: &Infos<'_>) -> Option
     {
         let cause = format!("`{key}` of {shown} is outside the range of the engine `{name}`");
         let remedy = format!("use {} to {}", format_duration(info.ttl_min), format_duration(info.ttl_max));
-        // The limits of a session are settings of the server.
+        // A session's TTL limits depend on the server's settings, so this is only an unmet rule and not an error.
         if info.clock == ClockKind::Session {
             field.unmet(format!("{cause} with default server settings; {remedy}, or ask the server with `leasehold check --connect`"));
         } else {

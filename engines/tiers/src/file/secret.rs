@@ -36,7 +36,7 @@ pub(super) struct Secret {
 }
 
 impl Secret {
-    /// The value that `field` has given.
+    /// `first` is the value that has just been read for `field`. If the field names a file, its path is kept for later reads.
     pub(super) fn new(first: String, field: Field<'_>, context: &Context<'_>) -> Self {
         let name = field.key.ends_with("_file").then(|| field.string()).flatten();
         Self { first, file: name.map(|name| context.directory.join(name)) }
@@ -56,7 +56,7 @@ fn read_file(path: &Path) -> Result<String, String> {
         .and_then(|bytes| text::decode(&bytes).map_err(|(_, why)| why.to_owned()))
 }
 
-/// How messages name the variable, and its value.
+/// Reads a secret from a variable. Returns a description of the variable for messages, and its value.
 fn from_variable(field: Field<'_>, name: &str, context: &Context<'_>) -> Option<(String, String)> {
     let key = field.key;
     if !name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c)) {
@@ -64,7 +64,7 @@ fn from_variable(field: Field<'_>, name: &str, context: &Context<'_>) -> Option<
             "`{key}` takes the name of an environment variable; write only the name, without `$`, and not its value"
         ));
     }
-    // Text that does not look like a variable's name may be the secret itself.
+    // A name with lower-case letters is not quoted, because the user may have written the secret itself there.
     let subject = if name.contains(char::is_lowercase) {
         format!("the variable that `{key}` names")
     } else {
@@ -77,13 +77,13 @@ fn from_variable(field: Field<'_>, name: &str, context: &Context<'_>) -> Option<
     }
 }
 
-/// How messages name the file, and its text.
+/// Reads a secret from a file. Returns a description of the file for messages, and its text.
 fn from_file(field: Field<'_>, name: &str, context: &Context<'_>) -> Option<(String, String)> {
     let path = context.directory.join(name);
     let subject = if path.exists() || name.contains('/') && !name.contains(':') {
         format!("the file {}", quoted(&path.to_string_lossy()))
     } else {
-        // The text may be the secret itself.
+        // The name is not quoted, because the user may have written the secret itself there.
         format!("the file that `{}` names", field.key)
     };
     match read_file(&path) {

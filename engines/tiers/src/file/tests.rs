@@ -37,7 +37,7 @@ regions = { eu = "eu", us = "us" }
 move = { phase = "both", regions = { eu = "global", us = "us" } }
 "#;
 
-/// Describes any URL with the weakest guarantees. `etcd:` has sessions.
+/// A connector that reports the weakest guarantees for every URL, and a session clock for `etcd:`.
 struct Describing;
 
 impl Connector for Describing {
@@ -217,7 +217,7 @@ const MISTAKES: &[(&str, &str, &str, &str)] = &[
 ];
 
 #[test]
-fn a_mistake_is_reported_once_with_its_position_and_without_secrets() {
+fn each_mistake_is_reported_once_with_position_and_without_secrets() {
     let mut wrong = Vec::new();
     for (old, new, position, part) in MISTAKES {
         let mut problems = read(edited(old, new)).err().unwrap_or_default();
@@ -243,7 +243,7 @@ fn all_problems_are_reported_in_order() {
 }
 
 #[test]
-fn rules_that_the_server_decides_do_not_stop_a_client() {
+fn rules_that_depend_on_server_settings_are_not_errors() {
     let file = read(edited("\"90s\"", "'1ms'")).unwrap();
     assert_eq!(file.unmet.iter().map(|problem| problem.line).collect::<Vec<_>>(), [Some(14), Some(16)]);
     let problems =
@@ -278,7 +278,7 @@ fn unusable_files_and_limits_name_the_cause() {
 }
 
 #[test]
-fn relative_sqlite_paths_start_at_the_real_file() {
+fn relative_sqlite_paths_resolve_against_the_symlink_target() {
     let directory = TempDir::new().unwrap();
     let (real, link) = (directory.path().join("a?%"), directory.path().join("link.toml"));
     fs::create_dir(&real).unwrap();
@@ -298,7 +298,7 @@ fn relative_sqlite_paths_start_at_the_real_file() {
 }
 
 #[test]
-fn a_doubtful_pattern_is_only_a_warning() {
+fn a_pattern_in_another_syntax_is_only_a_warning() {
     let directory = TempDir::new().unwrap();
     let path = directory.path().join("leasehold.toml");
     fs::write(&path, "engines.a.url = 'memory:'\n[[routes]]\npattern = 'pay/'\nengine = 'a'").unwrap();

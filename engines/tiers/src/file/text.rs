@@ -54,7 +54,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<String, (String, &'static str)> {
     }
 }
 
-/// The valid start of the text, and whether that is all of it.
+/// Decodes UTF-16. Returns the text before the first invalid unit, and whether the whole input was valid.
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> (String, bool) {
     let units = bytes.as_chunks().0.iter().copied().map(unit);
     let text: String = char::decode_utf16(units).map_while(Result::ok).collect();
@@ -75,7 +75,8 @@ pub(super) fn parse(text: &str) -> Result<DeValue<'_>, (usize, String)> {
     })
 }
 
-/// Finds a character that word processors and web pages put into text.
+/// Finds a character that is typical of text pasted from a word processor or a web page, such as a typographic quote. Returns
+/// its offset and a message.
 fn pasted_character(line: &str) -> Option<(usize, String)> {
     let code = line.split(" #").next()?;
     code.char_indices().find_map(|(offset, c)| {

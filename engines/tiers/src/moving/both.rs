@@ -1,10 +1,12 @@
 //! The phase `both` of a move: a claim is held on the old engine first, and then on the new one under the same id.
 //!
-//! Its token is the old engine's before the cut-over, and the new engine's after it. The record is read once both are held, so a
-//! claim sees the cut-over if an earlier holder of the lock saw it. A claim that learns of it only then is withdrawn, because its
-//! [tag](crate::schema::tag) has the old token, and the client joins again.
+//! The claim gets the old engine's token before the cut-over, and the new engine's token after it. The move record is read once
+//! both engines hold the claim, so the claim sees the cut-over if any earlier holder of the lock saw it. A claim that first
+//! learns of the cut-over from that read is withdrawn, because its [tag](crate::schema::tag) has the old token. The client then
+//! joins again.
 //!
-//! A try is a try on each engine. If the new one refuses it, its hold on the old one is removed.
+//! `try_claim` is sent as a `try_claim` to each engine in turn. If the new engine refuses the claim, the claim is removed from
+//! the old one.
 
 use std::fmt;
 use std::sync::atomic::Ordering::SeqCst;
@@ -25,7 +27,7 @@ use crate::moving::claims::{Claims, Tracked};
 use crate::moving::plan::Plan;
 use crate::schema::record::Record;
 use crate::schema::tag::Tag;
-use crate::support::batch::{Verb, only};
+use crate::support::batch::{Method, only};
 use crate::support::host::lock;
 
 /// The engine for the names that move from `old` to `new`. When shards change, these are the same engine for some names.
@@ -53,10 +55,11 @@ impl Both {
             tracked.as_ref().map_or_else(|| claim.clone(), |tracked| self.0.for_old(tracked))
         };
         let claims: Vec<_> = claims.iter().zip(&tracked).map(for_old).collect();
-        self.continue_all(self.0.old.send_raw(&claims, join_verb(is_try)), tracked, is_try)
+        self.continue_all(self.0.old.send_raw(&claims, join_method(is_try)), tracked, is_try)
     }
 
-    /// Continues each claim from the old engine's answer, with the TTL of its request.
+    /// Awaits the old engine's reply, and takes each claim on to the new engine if the old one has granted it. Each claim comes
+    /// with the TTL of its request.
     fn continue_all(
         &self,
         old: Reply<Standing>,
@@ -69,7 +72,8 @@ impl Both {
             let answers = old.await.into_iter().zip(claims).map(|(old, (tracked, ttl))| async move {
                 let Some(tracked) = tracked else { return Ok(Standing::Gone) };
                 let old = old.map_err(|error| inner.old_failed(&tracked, error))?;
-                // The old engine has the claim now, so the client must withdraw it whatever the new one says.
+                // The old engine has stored the claim. So any error gets an unknown outcome, which makes the client withdraw the
+                // claim.
                 let standing = inner
                     .advance(&tracked, old, ttl, is_try)
                     .await
@@ -85,16 +89,17 @@ impl Both {
 }
 
 impl Inner {
-    /// Forgets a claim that the old engine has rejected outright, because its client sends no `leave` for it.
+    /// Handles an error of the old engine. If the error is permanent and the request was not applied, this forgets a claim that
+    /// was not yet granted, because the client will send no `leave` for it.
     fn old_failed(&self, tracked: &Tracked, error: Error) -> Error {
         if !error.is_transient() && error.outcome() == Outcome::NotApplied && tracked.granted.get().is_none()
         {
             lock(&self.claims).remove(&tracked.claim.id);
         }
-        self.old.blame(error)
+        self.old.label(error)
     }
 
-    /// Whether these names keep their engine, perhaps under another name.
+    /// Whether the old and the new engine are the same, possibly under two names.
     fn stays(&self) -> bool {
         self.old.is_known_same(&self.new)
     }
@@ -104,12 +109,13 @@ impl Inner {
         *tracked.after_cut_over.get_or_init(|| self.new.known_record().is_some_and(has_arrived))
     }
 
-    /// The claim as the new engine gets it.
+    /// The claim to send to the new engine. Unless the cut-over is known to have happened, its owner gets `tag`.
     fn tagged(&self, tracked: &Tracked, tag: Tag) -> Claim {
         if self.is_after_cut_over(tracked) { tracked.claim.clone() } else { tag.attach(&tracked.claim) }
     }
 
-    /// The claim as the old engine gets it.
+    /// The claim to send to the old engine. If that is also the new engine, the claim is tagged with its offset before the
+    /// cut-over.
     fn for_old(&self, tracked: &Tracked) -> Claim {
         let Some(record) = self.old.known_record().filter(|_| self.stays()) else {
             return tracked.claim.clone();
@@ -120,6 +126,8 @@ impl Inner {
         )
     }
 
+    /// Given the claim's standing on the old engine, returns its standing on both. The new engine is asked only once the old one
+    /// has granted the claim.
     async fn advance(
         &self,
         tracked: &Tracked,
@@ -131,7 +139,7 @@ impl Inner {
         let name = &tracked.claim.name;
         let old_token =
             self.old.record().await?.shift_before(name, &self.plan, &self.old).token(old_token)?;
-        let new = if self.stays() { old } else { self.ask_new(tracked, old_token, ttl, is_try).await? };
+        let new = if self.stays() { old } else { self.send_new(tracked, old_token, ttl, is_try).await? };
         Ok(match new {
             Standing::Held { token, ttl } => match self.token(tracked, old_token, token).await? {
                 Some(token) => Standing::Held { token, ttl: ttl.min(old_ttl) },
@@ -145,7 +153,8 @@ impl Inner {
                 Standing::Queued { ahead, ttl: ttl.min(old_ttl), look_again }
             }
             Standing::Refused(why) => {
-                // A client does not withdraw a claim that was refused, but does after an error.
+                // The claim must be removed from the old engine here, because a client does not withdraw a refused claim. If the
+                // removal fails, the error makes the client withdraw it.
                 evict(&self.old, &tracked.claim).await?;
                 Standing::Refused(why)
             }
@@ -153,28 +162,31 @@ impl Inner {
         })
     }
 
-    async fn ask_new(&self, tracked: &Tracked, old: Token, ttl: Duration, is_try: bool) -> Result<Standing> {
+    /// Joins, tries or renews the claim on the new engine. `old` is the token that the old engine has granted.
+    async fn send_new(&self, tracked: &Tracked, old: Token, ttl: Duration, is_try: bool) -> Result<Standing> {
         let (engine, claim) = (&self.new.connect().await?.engine, &tracked.claim);
         if tracked.left.load(SeqCst) {
             return Ok(Standing::Gone);
         }
         let refresh = async || {
             let answer = only(engine.refresh(&[Refresh { claim: claim.key(), ttl, raise: None }])).await;
-            answer.map_err(|error| self.new.blame(error))
+            answer.map_err(|error| self.new.label(error))
         };
         let had_joined = tracked.joined_new.is_set();
-        // A claim that has had a token must not join again: if it has expired, a later holder may have had a higher one.
+        // Renew instead of joining again. If a claim that was granted has since expired, a later holder may have had a higher
+        // token, so the claim must not be granted again.
         if had_joined && (!is_try || tracked.granted.get().is_some()) {
             return refresh().await;
         }
-        let answer = only(join_verb(is_try)(&**engine, &[self.tagged(tracked, Tag::Token(old))])).await;
+        let answer = only(join_method(is_try)(&**engine, &[self.tagged(tracked, Tag::Token(old))])).await;
         if let Ok(Standing::Refused(_)) = answer {
-            // An overlapping request for the claim may have been granted. Otherwise none is from now on.
+            // If a concurrent request for the same claim has already been granted, the grant stands. Otherwise this sets
+            // `granted` to false, so that no request for the claim is granted later.
             if *tracked.granted.get_or_init(|| false) {
                 return refresh().await;
             }
             tracked.left.store(true, SeqCst);
-            // A refresh in flight may have queued the claim after this refusal.
+            // A concurrent `refresh` may have queued the claim on the new engine after this refusal, so remove it there.
             if !had_joined && tracked.joined_new.is_set() {
                 evict(&self.new, claim).await?;
             }
@@ -182,14 +194,17 @@ impl Inner {
         }
         let answer = answer.inspect(|_| tracked.joined_new.set());
         if tracked.left.load(SeqCst) {
-            // The `leave` or the last try may have arrived before this `join`.
+            // The claim has ended meanwhile. Its `leave` or its refused try may have reached the new engine before this `join`
+            // did, so remove it again.
             drop(evict(&self.new, claim).await);
             return Ok(Standing::Gone);
         }
-        answer.map_err(|error| self.new.blame(error))
+        answer.map_err(|error| self.new.label(error))
     }
 
-    /// The token of a claim that both engines hold; `None` if it must be withdrawn.
+    /// Chooses the token of a claim that both engines hold: the old engine's before the cut-over, and the new engine's after it.
+    /// Returns `None` if the claim must be withdrawn, because it was tagged before a cut-over that has now happened, or was
+    /// refused meanwhile.
     async fn token(&self, tracked: &Tracked, old: Token, new: Token) -> Result<Option<Token>> {
         let name = &tracked.claim.name;
         if self.is_after_cut_over(tracked) && *tracked.granted.get_or_init(|| true) {
@@ -207,14 +222,14 @@ impl Inner {
     }
 }
 
-/// Removes a claim that its owner never got. If this fails, the claim expires.
+/// Removes a claim that was never granted to the client. If this fails, the claim expires after its TTL.
 async fn evict(tier: &Tier, claim: &Claim) -> Result<()> {
     only(tier.leave(&[Leave { claim: claim.key(), manner: Manner::Evict }]))
         .await
-        .map_err(|error| tier.blame(error))
+        .map_err(|error| tier.label(error))
 }
 
-fn join_verb(is_try: bool) -> Verb<Claim> {
+fn join_method(is_try: bool) -> Method<Claim> {
     if is_try { |engine, claims| engine.try_claim(claims) } else { |engine, claims| engine.join(claims) }
 }
 
@@ -233,7 +248,7 @@ impl Engine for Both {
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
         let now = self.0.old.host().env.now();
-        let track = |ask: &Refresh| (lock(&self.0.claims).refresh(ask.claim.id, ask.ttl, now), ask.ttl);
+        let track = |req: &Refresh| (lock(&self.0.claims).refresh(req.claim.id, req.ttl, now), req.ttl);
         let tracked = claims.iter().map(track).collect();
         self.continue_all(
             self.0.old.send_raw(claims, |engine, claims| engine.refresh(claims)),
@@ -261,9 +276,11 @@ impl Engine for Both {
         if self.0.stays() {
             return old.leave_checked(claims);
         }
-        // The new engine comes first, so that the next holder of the old one usually finds it free.
+        // The request to the new engine is sent first, so that the next claim that the old engine grants usually finds the new
+        // one free.
         let replies = join(new.leave_checked(claims), old.leave_checked(claims));
-        // A hold needs both engines, because other clients may use only one. A waiter may never have reached the new one.
+        // A holder counts as missing if either engine has lost its claim, because clients in other phases use only one of the
+        // engines. That does not apply to a waiter, which may never have reached the new engine.
         let merge = |((new, old), was_held): ((Result<Left>, Result<Left>), bool)| {
             Ok(Left::missing_if([new?, old?].contains(&Left::Missing) && was_held))
         };
@@ -277,11 +294,11 @@ impl Engine for Both {
         let joined = lock(claims).get(&claim.id).map(|tracked| tracked.joined_new.wait());
         let (new, key) = (new.clone(), claim.clone());
         let later = stream::iter(joined).then(|joined| joined).flat_map(move |()| new.watch(&key));
-        // A grant by one engine is only a reason to look.
+        // A grant by one engine does not mean that the claim holds the lock, so each hint only makes the client poll.
         Box::pin(stream::select(old.watch(claim), later).map(|_| Hint::Look))
     }
 
-    /// Lists the engine that issues the tokens.
+    /// Lists the locks on the engine that issues the tokens: the old one before the cut-over, and the new one after it.
     fn inspect(&self, query: Query) -> Work<Result<Page>> {
         let inner = Arc::clone(&self.0);
         Box::pin(async move {
@@ -306,7 +323,8 @@ impl Engine for Both {
     }
 
     fn explain_busy(&self, name: &Name) -> Work<Option<String>> {
-        // The engine that has refused the caller answers at once, and the other may have to read first.
+        // Takes the first explanation that arrives. The engine that refused the caller answers at once, whereas the other may
+        // need a request.
         let [old, new] = [&self.0.old, &self.0.new].map(|tier| stream::once(tier.explain_busy(name)));
         Box::pin(async move { stream::select(old, new).filter_map(std::future::ready).next().await })
     }

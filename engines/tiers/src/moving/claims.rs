@@ -1,4 +1,4 @@
-//! What the phase `both` remembers of each claim.
+//! The state that the engine of the phase `both` keeps for each claim.
 
 use std::collections::HashMap;
 use std::sync::atomic::AtomicBool;
@@ -9,14 +9,16 @@ use leasehold_core::{Claim, ClaimId, Moment};
 
 use crate::support::host::Signal;
 
-/// How long after its TTL a claim is still known, because the engines count from when a request reaches them.
+/// How long a claim is remembered beyond its TTL. A margin is needed because an engine starts the TTL only when the request
+/// reaches it.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(60);
 
-/// The claims that have joined through this engine, and when each can no longer be alive.
+/// The claims that have joined through this engine, each with the time by which it has certainly expired.
 #[derive(Default)]
 pub(super) struct Claims {
     by_id: HashMap<ClaimId, (Arc<Tracked>, Moment)>,
-    /// Expired claims are removed at this size. The lock service sends no request for a claim whose owner has died.
+    /// When `by_id` reaches this size, expired claims are removed. They can accumulate in a lock service, which sends no `leave`
+    /// for a claim whose owner has died.
     sweep_at: usize,
 }
 
@@ -50,11 +52,13 @@ pub(super) struct Tracked {
     pub(super) claim: Claim,
     /// Set when the new engine has answered the claim's `join`.
     pub(super) joined_new: Signal,
-    /// Whether the cut-over was known when the claim was sent to the new engine. If not, it was tagged with its old token.
+    /// Whether this client knew of the cut-over when it first sent the claim to the new engine. If not, the claim was tagged
+    /// with its old token.
     pub(super) after_cut_over: OnceLock<bool>,
-    /// Decided once: true when both engines hold the claim, unless the cut-over has made its tag wrong. False if the new engine
-    /// has refused it.
+    /// Whether the claim is granted, which is decided only once. It becomes true when both engines hold the claim. It becomes
+    /// false if the new engine refuses the claim, or if a cut-over has made the token in its tag wrong.
     pub(super) granted: OnceLock<bool>,
+    /// Set when the claim has ended, by a `leave` or by a refused try.
     pub(super) left: AtomicBool,
 }
 

@@ -1,4 +1,4 @@
-//! Refuses a configuration that puts names on other engines than a move has left them on.
+//! Refuses a configuration that routes lock names to other engines than those on which an earlier move has left them.
 
 use leasehold_core::{Error, ErrorKind, Name, Result};
 
@@ -7,17 +7,17 @@ use crate::moving::plan::Plan;
 use crate::schema::entry::{Entry, State};
 use crate::schema::scope::Scope;
 
-/// Checks a route that lives on `engines` against the known record of one of them. Returns a warning if only some of its names
-/// would be refused.
+/// Checks a route on `engines` against the cached move record of `here`, which is one of those engines. Fails if a conflicting
+/// entry covers the whole route, and returns a warning if it covers only some names.
 pub(crate) fn check_route(scope: &Scope, engines: &[Tier], here: &Tier) -> Result<Option<String>> {
     let Some(record) = here.known_record() else { return Ok(None) };
-    match record.objector(scope, engines, here) {
+    match record.conflicting_entry(scope, engines, here) {
         Some(entry) if entry.scope.covers(scope) => Err(refusal(scope, entry, here)),
-        entry => Ok(entry.map(|entry| format!("the route `{}` {}", scope.pattern, entry.objection(scope)))),
+        entry => Ok(entry.map(|entry| format!("the route `{}` {}", scope.pattern, entry.explain(scope)))),
     }
 }
 
-/// The same for one name.
+/// Fails if the cached move record of `here` does not allow this lock name on `engines`.
 pub(crate) fn check_name(name: &Name, scope: &Scope, engines: &[Tier], here: &Tier) -> Result<()> {
     let Some(record) = here.known_record() else { return Ok(()) };
     record
@@ -26,8 +26,8 @@ pub(crate) fn check_name(name: &Name, scope: &Scope, engines: &[Tier], here: &Ti
         .map_or(Ok(()), |entry| Err(refusal(scope, entry, here)))
 }
 
-/// Refuses a name that another engine knows to have moved, unless `here` has an entry for it too. The home of a moved name has one,
-/// so `here` is another engine or has lost its record.
+/// Refuses a name if another engine's record says that it has moved, but the record of `here` does not mention it. The engine to
+/// which a name has moved always has an entry for it, so `here` is the wrong engine or has lost its record.
 pub(crate) fn check_elsewhere<'a>(
     name: &Name,
     scope: &Scope,
@@ -38,7 +38,8 @@ pub(crate) fn check_elsewhere<'a>(
         others.filter(|tier| !tier.is_unmoved()).filter_map(|tier| Some((tier, tier.known_record()?)))
     {
         let Some(entry) = record.latest(name) else { continue };
-        // A narrower route may be for new names. An old engine without a record can only be recognized by its name.
+        // The entry is ignored for a route with a narrower pattern, which may be meant for names that were never used. The
+        // exception is an old engine of that move which cannot store a record, and so can only be recognized by its name.
         let applies = scope.covers(&entry.scope)
             || !here.can_store() && entry.from.iter().any(|old| **old == **here.name());
         if matches!(entry.status(), Some(State::Done | State::Retired))
@@ -51,7 +52,8 @@ pub(crate) fn check_elsewhere<'a>(
     Ok(())
 }
 
-/// Refuses a name that came to a moving route after its cut-over, and so has no offset.
+/// Refuses a name that became part of a moving route only after the route's cut-over, because no offset was stored for that
+/// name.
 pub(crate) fn check_included(name: &Name, plan: &Plan, new: &Tier) -> Result<()> {
     if new.known_record().is_some_and(|record| record.is_done(plan) && record.latest(name).is_none()) {
         let why = "was cut over while this name had an earlier route, so its tokens could fall; restore that route, and move it separately";
@@ -60,7 +62,8 @@ pub(crate) fn check_included(name: &Name, plan: &Plan, new: &Tier) -> Result<()>
     Ok(())
 }
 
-/// Refuses to renew a claim on an engine that its name has left, because the claim excludes no client there.
+/// Refuses to renew a claim on an engine that the lock name has moved away from, because a claim there no longer excludes other
+/// clients.
 pub(crate) fn check_renewal(name: &Name, scope: &Scope, here: &Tier) -> Result<()> {
     let Some(record) = (!here.is_unmoved()).then(|| here.known_record()).flatten() else { return Ok(()) };
     let retired = record.latest(name).filter(|entry| entry.status() == Some(State::Retired));
@@ -68,6 +71,6 @@ pub(crate) fn check_renewal(name: &Name, scope: &Scope, here: &Tier) -> Result<(
 }
 
 pub(super) fn refusal(scope: &Scope, entry: &Entry, tier: &Tier) -> Error {
-    let message = format!("the route `{}` {}", scope.pattern, entry.objection(scope));
-    tier.blame(Error::new(ErrorKind::Refused, "connect", message))
+    let message = format!("the route `{}` {}", scope.pattern, entry.explain(scope));
+    tier.label(Error::new(ErrorKind::Refused, "connect", message))
 }

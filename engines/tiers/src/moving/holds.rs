@@ -1,4 +1,5 @@
-//! Copies to the new engine the holds that only the old one has: minimum holds and service claims from before the phase `both`.
+//! At the cut-over, copies to the new engine the holds that only the old engine has. Those are minimum holds, and claims made
+//! through the lock service, that began before the phase `both`.
 
 use std::collections::BTreeSet;
 use std::slice;
@@ -12,25 +13,26 @@ use crate::connection::tier::{OWN_TTL, Tier};
 use crate::moving::plan::{Plan, names};
 use crate::support::batch::only;
 
-/// Time for a claim of the phase `both` to get from the old engine to the new one.
-const TRANSIT: Duration = Duration::from_millis(250);
+/// How long a claim in the phase `both` may take to reach the new engine after the old one has granted it. A hold is copied only
+/// if it is still missing after this time.
+const TRANSIT_TIME: Duration = Duration::from_millis(250);
 const PAGE_SIZE: usize = 1000;
 
-/// A claim for the new engine, whose minimum hold is the time that the original has left.
+/// A copy of a hold for the new engine. Its minimum hold is the time that the original has left.
 pub(super) struct Hold<'a> {
     new: &'a Tier,
     claim: Claim,
 }
 
 impl Plan {
-    /// The holds that these new engines lack. Fails if one of them cannot be copied.
+    /// Returns the holds that the old engines have and `targets` lack. Fails if one of them cannot be copied.
     pub(super) async fn holds<'a>(&self, targets: &[&'a Tier]) -> Result<Vec<Hold<'a>>> {
         let first: BTreeSet<_> = self.missing(targets).await?.iter().map(|hold| hold.claim.id).collect();
         if first.is_empty() {
             return Ok(Vec::new());
         }
         let clock = &self.from[0].host().env.clock;
-        clock.sleep_until(clock.now() + TRANSIT).await;
+        clock.sleep_until(clock.now() + TRANSIT_TIME).await;
         let mut holds = self.missing(targets).await?;
         holds.retain(|hold| first.contains(&hold.claim.id));
         match holds.iter().find(|hold| hold.claim.at_least.is_zero() || !hold.new.info().at_least) {
@@ -48,7 +50,7 @@ impl Plan {
             for (claim, _) in self.list(old).await?.into_iter().filter(|(_, is_held)| *is_held) {
                 let home = shard(&to, claim.name.primary());
                 let Some(&new) = targets.iter().find(|new| Some(&**new.name()) == home) else { continue };
-                // The copy's id follows from the original's, so that a repeated cut-over finds it.
+                // The copy's id is derived from the original's, so that a repeated cut-over recognizes the copy.
                 let id = ClaimId(claim.id.0 ^ u128::from(u64::MAX));
                 if !old.is_known_same(new)
                     && [claim.id, id].iter().all(|&id| !present.contains(&(new.name(), id)))
@@ -81,7 +83,7 @@ impl Plan {
                         ttl: view.ttl_left,
                         at_least: view.ttl_left,
                         raise: None,
-                        // A copy is no leader, so it has no address.
+                        // The payload may be a leader's address. It is dropped, because the copy is not a leader.
                         meta: Meta { payload: None, ..view.meta },
                     };
                     claims.push((claim, view.token.is_some()));
@@ -97,10 +99,10 @@ impl Hold<'_> {
     pub(super) async fn copy(&self, plan: &Plan) -> Result<()> {
         let engine = &self.new.connect().await?.engine;
         let joined = only(engine.join(slice::from_ref(&self.claim))).await;
-        let is_held = matches!(joined.map_err(|error| self.new.blame(error))?, Standing::Held { .. });
+        let is_held = matches!(joined.map_err(|error| self.new.label(error))?, Standing::Held { .. });
         let leave =
             Leave { claim: self.claim.key(), manner: if is_held { Manner::Release } else { Manner::Evict } };
-        // The minimum hold applies whether or not this arrives.
+        // The result is ignored, because the minimum hold keeps the lock taken whether or not this `leave` arrives.
         engine.leave(&[leave]).await;
         if is_held { Ok(()) } else { Err(self.obstacle(plan)) }
     }

@@ -15,7 +15,8 @@ impl Entry {
         Self { from, to, identities, state, ..Self::blank(plan.scope.clone()) }
     }
 
-    /// Whether this entry, which `here` stores, lets its names live on `engines`. `here` is one of them.
+    /// Whether this entry allows its lock names to be routed to `engines`. `here` is the one of those engines that stores the
+    /// entry.
     pub(super) fn allows(&self, engines: &[Tier], here: &Tier) -> bool {
         let home = match self.status() {
             Some(State::Pending) => &self.from,
@@ -29,18 +30,21 @@ impl Entry {
         }
     }
 
-    /// Whether this entry, which a new engine of `plan` stores, has the same new engines. A single one is that engine itself.
+    /// Whether this entry names the same new engines as `plan`. The entry must come from one of those engines. If both have a
+    /// single new engine, its name is not compared, because it can only be the engine that stores the entry.
     pub(super) fn has_targets_of(&self, plan: &Plan) -> bool {
         self.to.len() == 1 && plan.to.len() == 1 || same_shards(&self.to, &plan.to)
     }
 
-    /// Whether this entry, which an old engine of `plan` stores, sends its names to the new engines, of which `new` is one.
+    /// Whether this entry, which is stored on an old engine of `plan`, describes a move to the plan's new engines. `new` is one
+    /// of those.
     pub(super) fn leads_to(&self, plan: &Plan, new: &Tier) -> bool {
         self.has_targets_of(plan)
             && self.means(if let [only] = &self.to[..] { only } else { new.name() }, new)
     }
 
-    /// Whether one of this entry's engine names stands for this tier.
+    /// Whether the engine that this entry calls `name` is `tier`. This compares identities, or names if the entry has no
+    /// identities.
     fn means(&self, name: &str, tier: &Tier) -> bool {
         if self.identities.is_empty() {
             return name == &**tier.name();
@@ -49,14 +53,15 @@ impl Entry {
     }
 }
 
-/// Shards are compared by name, because their names decide which of them has a lock.
+/// Shards are compared by name, because the names are the input of the hash that assigns each lock to a shard.
 fn same_shards(names: &[String], tiers: &[Tier]) -> bool {
     names.iter().map(String::as_str).eq(tiers.iter().map(|tier| &**tier.name()))
 }
 
 impl Record {
-    /// The latest entry by which some names of the scope do not live on `engines`. `here` has this record.
-    pub(super) fn objector(&self, scope: &Scope, engines: &[Tier], here: &Tier) -> Option<&Entry> {
+    /// Finds the latest entry that forbids routing some of the scope's names to `engines`, and that no later entry overrides.
+    /// `here` is the engine that stores this record.
+    pub(super) fn conflicting_entry(&self, scope: &Scope, engines: &[Tier], here: &Tier) -> Option<&Entry> {
         let mut later: Vec<&Entry> = Vec::new();
         for entry in self.overlapping(scope).rev() {
             let is_replaced =
@@ -69,30 +74,31 @@ impl Record {
         None
     }
 
-    /// The state of this move on one of its new engines; `None` if it has not begun there.
-    pub(super) fn arrival(&self, plan: &Plan) -> Option<State> {
+    /// The state of `plan` in this record, which must be that of one of its new engines. `None` if the move has not begun there.
+    pub(super) fn target_state(&self, plan: &Plan) -> Option<State> {
         self.entry(&plan.scope).filter(|entry| entry.has_targets_of(plan))?.status()
     }
 
-    /// Whether this new engine has been cut over for this very route.
+    /// Whether this record of a new engine shows the cut-over of `plan` as done. The entry must be for the same route, not for a
+    /// wider one.
     pub(crate) fn is_done(&self, plan: &Plan) -> bool {
         self.entry(&plan.scope).is_some_and(|entry| {
             entry.state == State::Done && entry.scope.is_route_of(&plan.scope) && entry.has_targets_of(plan)
         })
     }
 
-    /// Whether release 0.1.0-2 may have performed the cut-over. It copies no job records.
+    /// Whether a client of release 0.1.0-2 may have performed the cut-over. That release does not copy job records.
     pub(super) fn is_done_by_first_release(&self, plan: &Plan) -> bool {
         self.is_done(plan) && self.entry(&plan.scope).is_some_and(|entry| entry.identities.is_empty())
     }
 
-    /// Whether this new engine issues the tokens of a name that moves.
+    /// Whether this record of a new engine shows that `name` has been cut over, so that this engine now issues its tokens.
     pub(super) fn has_arrived(&self, name: &Name, plan: &Plan) -> bool {
         self.latest(name)
             .is_some_and(|entry| entry.status() == Some(State::Done) && entry.has_targets_of(plan))
     }
 
-    /// The shift of this name's tokens before the cut-over of `plan`, on the old engine `here`.
+    /// The offset that this name's tokens had before the cut-over of `plan`. This record must be that of the old engine `here`.
     pub(super) fn shift_before(&self, name: &Name, plan: &Plan, here: &Tier) -> Shift {
         Shift { offset: offset_before(self.matching(name), plan, here), floor: 0 }
     }
@@ -103,7 +109,8 @@ impl Record {
     }
 }
 
-/// A cut-over changes an old engine's offset only if that engine is also a new shard.
+/// The highest offset of these entries before the cut-over of `plan`. It differs from the current offset only if the old engine
+/// `here` is also one of the new shards.
 fn offset_before<'a>(entries: impl Iterator<Item = &'a Entry>, plan: &Plan, here: &Tier) -> u64 {
     let is_cut_over = |entry: &Entry| {
         entry.state == State::Done

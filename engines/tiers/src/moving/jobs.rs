@@ -1,8 +1,11 @@
 //! Moves job records. A record is on the old engine until the cut-over, and on the new one after it.
 //!
-//! The cut-over marks the old engine, copies its records, and then marks the new one as done. After each request to the old engine, a
-//! client reads those marks. Without the first, the copy is still to come. With it, the client copies that record itself. With the
-//! second, its request came too late and does not count.
+//! The cut-over marks the old engine as retired, copies its job records, and then marks the new engine as done. A client reads
+//! those two marks after each of its requests to the old engine:
+//!
+//! - If neither is set, the copying has not begun, and will include the client's change.
+//! - If only the first is set, the copying may have missed the change, so the client copies that job record itself.
+//! - If the second is set, the request came too late, and its result does not count.
 
 use futures_util::future::try_join_all;
 use leasehold_core::{Engine, Error, ErrorKind, Name, Outcome, Query, Result};
@@ -17,7 +20,7 @@ const PAGE_SIZE: usize = 1000;
 /// How many records a cut-over copies at a time.
 const COPIES_AT_ONCE: usize = 8;
 
-/// The records that move from one engine to another.
+/// Reads and writes job records while they move from the engine `old` to the engine `new`.
 #[derive(Clone, Copy)]
 pub(crate) struct Transfer<'a> {
     pub(crate) plan: &'a Plan,
@@ -26,7 +29,7 @@ pub(crate) struct Transfer<'a> {
 }
 
 impl<'a> Transfer<'a> {
-    /// The engine that has the records now.
+    /// The engine that currently has the valid job records.
     pub(crate) async fn engine(self) -> Result<&'a Tier> {
         let Self { plan, old, new } = self;
         let is_done = new.record().await?.is_done(plan) || new.read_record().await?.is_done(plan);
@@ -36,10 +39,12 @@ impl<'a> Transfer<'a> {
     pub(crate) async fn read(self, name: &Name) -> Result<Option<String>> {
         if self.may_be_on_old(name).await? {
             let record = self.old.read_job(name).await?;
-            // A writer whose swap has failed halfway reads its record, and relies on what it finds.
+            // A read needs confirming too, because a writer whose swap had an unknown outcome reads the record, and relies on
+            // what it finds.
             match self.confirm(name).await {
                 Ok(false) => {}
-                // A login that may only read is not that writer.
+                // If the copy is denied, the login is read-only. The caller then cannot be such a writer, so it gets the record
+                // anyway.
                 Err(error) if error.kind() != ErrorKind::Denied => return Err(error),
                 Ok(true) | Err(_) => return Ok(record),
             }
@@ -69,14 +74,17 @@ impl<'a> Transfer<'a> {
         Err(Error::new(ErrorKind::Unavailable, "job", message).with_outcome(Outcome::Unknown))
     }
 
-    /// By the new engine's setting as it was last read. If the old engine has no job records, they start on the new one.
+    /// Whether the job record may still be on the old engine, according to the new engine's cached move record. If the old
+    /// engine does not support job records, they are on the new engine from the start.
     async fn may_be_on_old(self, name: &Name) -> Result<bool> {
         Ok(!self.new.record().await?.has_arrived(name, self.plan) && self.old.has_jobs().await?)
     }
 
-    /// Makes sure that what the old engine has now survives the cut-over. Returns false if that has already happened.
+    /// Makes sure that the job record that is now on the old engine survives the cut-over, by copying it if the cut-over may
+    /// have begun. Returns false if the cut-over is already done, so that the old engine's record no longer counts.
     async fn confirm(self, name: &Name) -> Result<bool> {
-        // A shard that stays is marked as pending and then as done, perhaps before the others. A lock service cannot be marked.
+        // Besides `Retired`, two cases require a copy. An old shard that is also a new one is never retired: it is marked as
+        // pending and then as done, possibly before the other shards. And a lock service cannot be marked at all.
         let setting = self.old.read_record().await?;
         if matches!(setting.latest(name).and_then(Entry::status), Some(State::Retired | State::Pending))
             || setting.has_arrived(name, self.plan)
@@ -87,8 +95,11 @@ impl<'a> Transfer<'a> {
         Ok(!self.new.read_record().await?.has_arrived(name, self.plan))
     }
 
-    /// Copies one record, and returns false if it is too late for that. The order of the reads keeps a delayed copy from replacing
-    /// a later record: the original is at least as recent as the copy that it replaces, which is from before the cut-over.
+    /// Copies one job record to the new engine. Returns false if the cut-over is already done.
+    ///
+    /// The order of the three reads keeps a delayed copy from overwriting a later record. The original is read after the
+    /// existing copy, so it is at least as recent. The move record is read last, so it proves that the existing copy is from
+    /// before the cut-over.
     async fn copy(self, name: &Name) -> Result<bool> {
         loop {
             let copy = self.new.read_job(name).await?;
@@ -107,15 +118,15 @@ impl<'a> Transfer<'a> {
     }
 }
 
-/// A record that has to move.
-struct Moving<'a> {
+/// A job record that the cut-over must copy.
+struct JobToCopy<'a> {
     transfer: Transfer<'a>,
     name: Name,
     is_tombstone: bool,
 }
 
 impl Plan {
-    /// Fails if one of these new engines has no job records, and would get one.
+    /// Fails if a job record would have to move to one of these new engines, and that engine does not support job records.
     pub(super) async fn check_jobs(&self, targets: &[&Tier]) -> Result<()> {
         let without: Vec<_> = targets.iter().copied().filter(|new| new.jobs().is_none()).collect();
         let Some(job) = self.moving_jobs(&without).await?.into_iter().find(|job| !job.is_tombstone) else {
@@ -139,7 +150,7 @@ impl Plan {
         Ok(())
     }
 
-    async fn moving_jobs<'a>(&'a self, targets: &[&'a Tier]) -> Result<Vec<Moving<'a>>> {
+    async fn moving_jobs<'a>(&'a self, targets: &[&'a Tier]) -> Result<Vec<JobToCopy<'a>>> {
         let (from, to, mut jobs) = (names(&self.from), names(&self.to), Vec::new());
         if targets.is_empty() {
             return Ok(jobs);
@@ -152,14 +163,14 @@ impl Plan {
                 for (name, record) in page.records {
                     let is_shard =
                         |all: &[String], tier: &Tier| shard(all, name.primary()) == Some(&**tier.name());
-                    // What an old engine has of another shard's names is left from an earlier move.
+                    // A record whose name hashes to another old shard is a stale copy from an earlier move, so it is skipped.
                     if self.scope.matches(&name)
                         && is_shard(&from, old)
                         && let Some(new) =
                             targets.iter().find(|new| is_shard(&to, new) && !old.is_known_same(new))
                     {
                         let transfer = Transfer { plan: self, old, new };
-                        jobs.push(Moving { transfer, name, is_tombstone: is_tombstone(&record) });
+                        jobs.push(JobToCopy { transfer, name, is_tombstone: is_tombstone(&record) });
                     }
                 }
                 query.after = page.next;

@@ -5,18 +5,19 @@ use leasehold_core::{Engine, EngineInfo, ErrorKind, Guarantee, Result, TOKEN_END
 
 use crate::connection::tier::Tier;
 use crate::moving::plan::Plan;
-use crate::moving::snapshot::Seen;
+use crate::moving::snapshot::Snapshot;
 
-/// How far one engine's tokens for different names, and those issued during a cut-over, may be from a probe's. As microseconds, this
-/// is 203 days. A move adds at most twice as much to the tokens, so their range allows about 200 moves.
-const SPREAD: u64 = 1 << 44;
+/// The safety margin around a sampled token. It covers the differences between the tokens of different lock names on one engine,
+/// and the tokens that are issued during the cut-over. For tokens that count microseconds, it is 203 days. A move adds at most
+/// twice this margin to the tokens, so their range allows about 200 moves.
+const MARGIN: u64 = 1 << 44;
 
 /// How an engine's current token is found.
 #[derive(Clone, Copy)]
 pub(crate) enum Sample {
-    /// By a lock.
+    /// Takes a lock with a new name, and uses its token.
     Probe,
-    /// From the kind of engine, which changes nothing there.
+    /// Estimates the token from the kind of engine, without writing to it.
     Estimate,
 }
 
@@ -33,14 +34,14 @@ impl Sample {
 pub(crate) fn weaken(info: &mut EngineInfo) {
     info.orders_foreign = false;
     if info.tokens_rise != TokensRise::Consensus {
-        // A clock does not restore a lost offset.
+        // Tokens that start from a clock normally survive data loss, but the stored offset would be lost with the data.
         info.tokens_rise = TokensRise::WithData;
     }
 }
 
 impl Plan {
-    /// A bound on the tokens that the old engines issue for any name until the cut-over is complete.
-    pub(super) async fn ceiling(&self, from: &[Seen<'_>], sample: Sample) -> Result<u64> {
+    /// An upper bound on the tokens that the old engines issue for any name until the cut-over is complete.
+    pub(super) async fn ceiling(&self, from: &[Snapshot<'_>], sample: Sample) -> Result<u64> {
         let mut ceiling = 0;
         for old in from {
             ceiling = ceiling.max(self.ceiling_of(old.tier, sample.token(old.tier).await?));
@@ -50,7 +51,7 @@ impl Plan {
 
     fn ceiling_of(&self, old: &Tier, token: u64) -> u64 {
         let offset = old.known_record().map_or(0, |record| record.highest_offset_before(self, old));
-        token.max(estimate(old)).saturating_add(SPREAD).saturating_add(offset)
+        token.max(estimate(old)).saturating_add(MARGIN).saturating_add(offset)
     }
 
     /// The offset that lifts this engine's future tokens for any name above `ceiling`.
@@ -60,14 +61,15 @@ impl Plan {
     }
 
     fn offset_at(&self, new: &Tier, ceiling: u64, token: u64, require: &[Guarantee]) -> Result<u64> {
-        // A counter for each name may have started at any time in the past.
+        // If the engine has a counter for each name, those counters may have started at any time in the past, so the sample says
+        // nothing about the lowest of them.
         let lowest = if new.info().tokens_rise == TokensRise::WithData && !new.has_one_counter() {
             0
         } else {
-            token.saturating_sub(SPREAD)
+            token.saturating_sub(MARGIN)
         };
         let offset = ceiling.saturating_sub(lowest);
-        if token.saturating_add(offset) >= TOKEN_END - SPREAD {
+        if token.saturating_add(offset) >= TOKEN_END - MARGIN {
             let why = "cannot move, because its tokens would come too close to 2^53; use new lock names on the new engine";
             return Err(self.refusal(ErrorKind::Refused, new, why));
         }
@@ -84,8 +86,8 @@ impl Plan {
         Ok(offset)
     }
 
-    /// Fails if the cut-over between these engines is bound to be refused. It does no I/O.
-    pub(crate) fn foresee(&self, old: &Tier, new: &Tier, require: &[Guarantee]) -> Result<()> {
+    /// Fails if the cut-over between these engines is certain to be refused, judging by estimated tokens. It does no I/O.
+    pub(crate) fn precheck(&self, old: &Tier, new: &Tier, require: &[Guarantee]) -> Result<()> {
         if self.is_rename() || new.known_record().is_none_or(|record| record.is_done(self)) {
             return Ok(());
         }
@@ -103,11 +105,12 @@ impl Plan {
         Err(self.refusal(ErrorKind::Unsupported, new, &why))
     }
 
-    /// Whether the old engine's tokens are above the bound of the new engine's last cut-over.
+    /// Whether the old engine's tokens are above the floor that the new engine stored at its last cut-over. If so, that
+    /// cut-over's offset is too low for this old engine.
     pub(super) async fn is_above_floor(
         &self,
-        old: &Seen<'_>,
-        new: &Seen<'_>,
+        old: &Snapshot<'_>,
+        new: &Snapshot<'_>,
         sample: Sample,
     ) -> Result<bool> {
         let token = sample.token(old.tier).await?;
@@ -116,7 +119,8 @@ impl Plan {
     }
 }
 
-/// Engines without a single counter may have several that start at the clock.
+/// Estimates an engine's current token. A single counter starts at 1. Any other engine may have counters that start at the wall
+/// time in microseconds.
 fn estimate(tier: &Tier) -> u64 {
     if tier.has_one_counter() { 1 } else { tier.host().env.clock.wall_micros() }
 }

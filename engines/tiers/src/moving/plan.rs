@@ -5,7 +5,7 @@ use leasehold_core::{Error, ErrorKind, Guarantee};
 use crate::connection::tier::Tier;
 use crate::schema::scope::Scope;
 
-/// One move. The engines are sorted by name.
+/// One move of a route. The old engines (`from`) and the new ones (`to`) are each sorted by name.
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(crate) scope: Scope,
@@ -19,13 +19,14 @@ impl Plan {
         self.from.iter().chain(&self.to)
     }
 
-    /// Whether the move is known to lead from one engine to another name of the same engine. It then changes nothing.
+    /// Whether the move's only old engine and only new engine are known to be the same engine under two names. Such a move
+    /// changes nothing.
     pub(crate) fn is_rename(&self) -> bool {
         matches!((&self.from[..], &self.to[..]), ([old], [new]) if old.is_known_same(new))
     }
 
     pub(super) fn refusal(&self, kind: ErrorKind, tier: &Tier, why: &str) -> Error {
-        tier.blame(Error::new(kind, "move a route", format!("the route `{}` {why}", self.scope.pattern)))
+        tier.label(Error::new(kind, "move a route", format!("the route `{}` {why}", self.scope.pattern)))
     }
 }
 

@@ -12,12 +12,12 @@ use crate::schema::record::Record;
 
 /// An engine, and its record at one time.
 #[derive(Clone)]
-pub(crate) struct Seen<'a> {
+pub(crate) struct Snapshot<'a> {
     pub(super) tier: &'a Tier,
     pub(super) record: Arc<Record>,
 }
 
-impl<'a> Seen<'a> {
+impl<'a> Snapshot<'a> {
     pub(super) fn known(tier: &'a Tier) -> Option<Self> {
         Some(Self { tier, record: tier.known_record()? })
     }
@@ -27,8 +27,9 @@ impl<'a> Seen<'a> {
             .await
     }
 
-    /// Stores the entry of a move, unless another client has changed the route's state here since it was seen. So a client that
-    /// stalls cannot undo a later step. Returns whether the entry has this state afterwards.
+    /// Stores the move's entry with this state, unless another client has changed the route's entry since this snapshot was
+    /// read. That condition keeps a stalled client from undoing a later step. Returns whether the stored entry has this state
+    /// afterwards.
     pub(super) async fn write(&self, plan: &Plan, state: State, offset: u64, floor: u64) -> Result<bool> {
         let seen = self.record.entry(&plan.scope);
         let change = |record: &mut Record| {

@@ -1,4 +1,5 @@
-//! The two steps of a move that change stored records. Any number of clients may run either at once, or die halfway.
+//! The two steps of a move that change stored records: marking the move as pending, and the cut-over. Any number of clients may
+//! run either step concurrently, and a client may die in the middle of one.
 
 use std::slice;
 use std::sync::Arc;
@@ -11,37 +12,38 @@ use crate::connection::tier::Tier;
 use crate::moving::holds::Hold;
 use crate::moving::offsets::Sample;
 use crate::moving::plan::Plan;
-use crate::moving::snapshot::Seen;
+use crate::moving::snapshot::Snapshot;
 use crate::moving::view::{MoveStage, View};
 use crate::schema::entry::State;
 use crate::schema::identity::Identity;
 use crate::schema::record::Record;
 
-/// How long a client waits for an old engine that it no longer needs.
+/// How long a client in the phase `new` waits for the old engine's record, once the new engine has been cut over.
 const OLD_ENGINE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What a cut-over is still to store.
+/// What a cut-over has yet to store: the floor, the offset of each new engine, and the copies of holds.
 pub(crate) struct Remainder<'a> {
     ceiling: u64,
-    offsets: Vec<(&'a Seen<'a>, u64)>,
+    offsets: Vec<(&'a Snapshot<'a>, u64)>,
     holds: Vec<Hold<'a>>,
 }
 
 impl Plan {
-    /// The stage between two engines. It changes nothing.
+    /// Reads the stage of the move between one old and one new engine. This writes nothing.
     pub(crate) async fn read_stage(&self, old: &Tier, new: &Tier) -> Result<MoveStage> {
         let view = View::read(self, slice::from_ref(old), slice::from_ref(new)).await?;
         Ok(view.stages(Sample::Estimate).await?[0].1)
     }
 
-    /// Records in the new engines that the move has begun, so that a client which skips the cut-over is refused. Once that is done,
-    /// it needs only these two engines.
+    /// Records in all new engines that the move has begun, so that a client which skips the cut-over is refused. If that has
+    /// already been recorded, only `old` and `new` need to be reachable.
     pub(crate) async fn begin(&self, old: &Tier, new: &Tier) -> Result<()> {
         identify(slice::from_ref(old), slice::from_ref(new)).await?;
         match self.read_stage(old, new).await? {
             MoveStage::NotStarted => self.mark().await,
             MoveStage::Pending if !self.is_marked(&*new.record().await?) => {
-                // The entry is from an earlier try or release. The cut-over replaces it anyway.
+                // The entry is from an earlier attempt at this move, or from an earlier release. A failure to update it is
+                // ignored, because the cut-over replaces it anyway.
                 drop(self.mark().await);
                 Ok(())
             }
@@ -49,8 +51,8 @@ impl Plan {
         }
     }
 
-    /// Refuses the phase `both` if the new engine has been cut over but the old one does not know, because clients may still take
-    /// their tokens from either.
+    /// Refuses the phase `both` if the new engine has been cut over but the old engine has no record of that, because clients
+    /// could then take tokens from either engine.
     pub(crate) fn check_confirmed(&self, old: &Tier, new: &Tier) -> Result<()> {
         let is_done = new.known_record().is_some_and(|record| record.is_done(self));
         if is_done && self.known_stage(old, new)? == Some(MoveStage::Interrupted) {
@@ -85,7 +87,7 @@ impl Plan {
         }
     }
 
-    /// Makes sure that `new` has been cut over. If it has, no other engine needs to be up.
+    /// Performs the cut-over unless `new` has already been cut over. In that case, no other engine needs to be reachable.
     pub(crate) async fn finish(self: &Arc<Self>, old: &Tier, new: &Tier) -> Result<()> {
         if !new.read_record().await?.is_done(self) {
             return self.cut_over().await;
@@ -100,7 +102,8 @@ impl Plan {
                 .await
                 .or_else(|error| if error.kind() == ErrorKind::Denied { Ok(()) } else { Err(error) });
         }
-        // A client may have died before it reached every shard. One that is down must not hold up this home.
+        // The client that performed the cut-over may have died before it reached every shard. The other shards are checked in
+        // the background, so that a shard that is down does not delay locks on this one.
         for shard in self.to.iter().filter(|shard| !shard.is(new)) {
             let (plan, shard) = (Arc::clone(self), shard.clone());
             new.host().connector.spawn(Box::pin(async move {
@@ -131,11 +134,11 @@ impl Plan {
         }
     }
 
-    /// Computes and checks all that is still to be stored.
+    /// Computes what the cut-over has yet to store, and fails if any of it is impossible.
     pub(crate) async fn remainder<'a>(
         &self,
         view: &View<'_>,
-        stages: &[(&'a Seen<'a>, MoveStage)],
+        stages: &[(&'a Snapshot<'a>, MoveStage)],
         sample: Sample,
     ) -> Result<Remainder<'a>> {
         let (ceiling, mut offsets) = (self.ceiling(&view.from, sample).await?, Vec::new());
@@ -146,7 +149,8 @@ impl Plan {
         }
         let targets: Vec<_> = offsets.iter().map(|(new, _)| new.tier).collect();
         self.check_jobs(&targets).await?;
-        // Until the phase `both` is deployed, every hold is on the old engine alone.
+        // An estimate skips the holds, because it may run before clients are in the phase `both`, when every hold is still on
+        // the old engine alone.
         let holds = match sample {
             Sample::Probe => self.holds(&targets).await?,
             Sample::Estimate => Vec::new(),
@@ -154,10 +158,12 @@ impl Plan {
         Ok(Remainder { ceiling, offsets, holds })
     }
 
-    /// Returns false if another client has interfered.
+    /// Performs the writes of the cut-over. Returns false if another client has changed a record meanwhile, and the caller must
+    /// start again.
     async fn store(&self, view: &View<'_>, remainder: Remainder<'_>) -> Result<bool> {
         try_join_all(remainder.holds.iter().map(|hold| hold.copy(self))).await?;
-        // The old engines come first. A stale `done` there would make a later move back skip its cut-over.
+        // The old engines are retired before the new ones are marked as done. Otherwise a crash could leave a stale `done` entry
+        // on an old engine, and a later move back to that engine would skip its cut-over.
         for old in &view.from {
             let stays = self.to.iter().any(|new| new.is_known_same(old.tier));
             if !stays && old.tier.can_store() && !old.write(self, State::Retired, 0, 0).await? {
@@ -174,7 +180,7 @@ impl Plan {
     }
 }
 
-/// Gives every engine an identity, and a new engine that is a clone of an old one a new identity.
+/// Stores an identity in every engine that has none. A new engine that is a clone of an old one gets a fresh identity.
 async fn identify(from: &[Tier], to: &[Tier]) -> Result<()> {
     try_join_all(from.iter().chain(to).map(|tier| tier.identify(true))).await?;
     for old in from {

@@ -1,4 +1,4 @@
-//! Moves over memory engines.
+//! Tests of moves between memory engines.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::tests::{Servers, moving, route, token};
 use crate::{Config, EngineUrl, Phase, RouteConfig};
 
 #[tokio::test]
-async fn tokens_rise_over_a_move_and_back_and_other_routes_keep_theirs() {
+async fn repeated_moves_raise_tokens_and_leave_other_routes_alone() {
     let servers = Arc::<Servers>::default();
     let neighbour = || route("x/kept", "b");
     let kept = servers.token([neighbour()], "x/kept").await.unwrap();
@@ -31,7 +31,7 @@ async fn tokens_rise_over_a_move_and_back_and_other_routes_keep_theirs() {
 }
 
 #[tokio::test]
-async fn a_try_in_the_phase_both_is_held_by_both_engines_or_by_neither() {
+async fn try_in_phase_both_holds_both_engines_or_neither() {
     let (name, ttl, at_least) = (Name::new("x/1").unwrap(), Duration::from_secs(600), Duration::ZERO);
     let claim = Claim {
         name: name.clone(),
@@ -59,7 +59,8 @@ async fn a_try_in_the_phase_both_is_held_by_both_engines_or_by_neither() {
             }
             count
         };
-        // The first lock opens the route, which must not find a hold on the old engine alone.
+        // The first lock opens the route. That must happen before the direct lock below, so that it finds no hold on the old
+        // engine alone.
         token(&client, "x/0").await.unwrap();
         let direct = Client::new(servers.get(taken)).unwrap();
         let guard = direct.mutex("x/1").unwrap().lock().await.unwrap();
@@ -99,7 +100,7 @@ async fn a_skipped_cut_over_and_a_retired_engine_are_refused() {
 }
 
 #[tokio::test]
-async fn connecting_does_not_cut_over_and_a_client_that_only_inspects_sees_it_later() {
+async fn an_inspecting_client_follows_the_cut_over_without_performing_it() {
     let (servers, name) = (Arc::<Servers>::default(), Name::new("x/1").unwrap());
     let [inspector, holder] = [(); 2].map(|()| servers.client([moving("x/**", "a", Phase::New, "b")]));
     inspector.connect_route(&name).await.unwrap();
@@ -110,7 +111,7 @@ async fn connecting_does_not_cut_over_and_a_client_that_only_inspects_sees_it_la
 }
 
 #[tokio::test]
-async fn names_that_stay_behind_keep_their_offset_when_their_old_route_moves_on() {
+async fn names_split_off_before_a_second_move_keep_their_offset() {
     let servers = Arc::<Servers>::default();
     let before = servers.token([moving("x/**", "a", Phase::New, "b")], "x/vip/1").await.unwrap();
     let routes = || [route("x/vip/**", "b"), moving("x/**", "b", Phase::New, "c")];
@@ -119,7 +120,7 @@ async fn names_that_stay_behind_keep_their_offset_when_their_old_route_moves_on(
 }
 
 #[tokio::test]
-async fn an_idle_route_cannot_skip_its_cut_over_and_is_admitted_after_it() {
+async fn an_idle_route_is_refused_until_its_cut_over() {
     let servers = Arc::<Servers>::default();
     let busy = servers.client([moving("idle/**", "a", Phase::New, "b"), route("**", "a")]);
     token(&busy, "other").await.unwrap();
@@ -135,7 +136,7 @@ async fn an_idle_route_cannot_skip_its_cut_over_and_is_admitted_after_it() {
 }
 
 #[tokio::test]
-async fn a_file_from_an_earlier_move_is_refused() {
+async fn a_configuration_from_an_earlier_move_is_refused() {
     let servers = Arc::<Servers>::default();
     for (from, to) in [("a", "b"), ("b", "c")] {
         servers.token([moving("x/**", from, Phase::New, to)], "x/1").await.unwrap();
@@ -146,7 +147,7 @@ async fn a_file_from_an_earlier_move_is_refused() {
     }
 }
 
-/// A client whose file calls the servers by other names: `engines` has `NAME=URL` pairs.
+/// Creates a client whose configuration has other names for the servers. `engines` is a list of `NAME=URL` pairs.
 fn renamed(servers: &Arc<Servers>, engines: &str, routes: impl IntoIterator<Item = RouteConfig>) -> Client {
     let pairs = engines.split(',').filter_map(|pair| pair.split_once('='));
     let engines = pairs.map(|(name, url)| (name.to_owned(), EngineUrl(url.into()))).collect();
@@ -200,7 +201,7 @@ async fn tokens_rise_whatever_the_engines_are_called() {
 }
 
 #[tokio::test]
-async fn a_new_name_or_pattern_does_not_hide_a_skipped_cut_over_or_a_retired_engine() {
+async fn stale_routes_are_refused_despite_new_names_or_patterns() {
     let servers = Arc::<Servers>::default();
     servers.token([moving("x/**", "a", Phase::Both, "b")], "x/1").await.unwrap();
     assert_refused(renamed_token(&servers, "a=b", route("**", "a")).await, "never cut over");
@@ -214,7 +215,7 @@ async fn a_new_name_or_pattern_does_not_hide_a_skipped_cut_over_or_a_retired_eng
 }
 
 #[tokio::test]
-async fn a_retried_move_covers_the_names_that_its_route_has_by_then() {
+async fn a_retried_move_covers_the_routes_current_names() {
     let servers = Arc::<Servers>::default();
     let with_vip = |phase| [route("x/vip/**", "a"), moving("x/**", "a", phase, "b")];
     let before = servers.token(with_vip(Phase::Both), "x/1").await.unwrap();
@@ -253,7 +254,7 @@ async fn a_lost_record_is_refused_or_repaired() {
 }
 
 #[tokio::test]
-async fn a_holder_from_before_the_cut_over_is_listed_with_its_own_token() {
+async fn listing_shows_the_old_token_of_a_pre_cut_over_holder() {
     for (from, to) in [("a", "b"), ("a", "a,b")] {
         let servers = Arc::<Servers>::default();
         let both = servers.client([moving("**", from, Phase::Both, to)]);
@@ -287,7 +288,7 @@ async fn a_minimum_hold_survives_the_cut_over() {
 }
 
 #[tokio::test]
-async fn a_reservation_survives_the_cut_over_and_can_be_ended_unless_it_was_copied() {
+async fn a_reservation_survives_the_cut_over_but_copies_cannot_be_ended() {
     for (phase, can_end) in [(Phase::Old, false), (Phase::Both, true)] {
         let servers = Arc::<Servers>::default();
         let [before, after] = [phase, Phase::New].map(|phase| [moving("x/**", "a", phase, "b")]);
@@ -302,7 +303,7 @@ async fn a_reservation_survives_the_cut_over_and_can_be_ended_unless_it_was_copi
 }
 
 #[tokio::test]
-async fn a_requirement_that_an_offset_would_break_stops_the_cut_over() {
+async fn cut_over_fails_if_the_offset_breaks_a_requirement() {
     let servers = Arc::<Servers>::default();
     let require = vec![Guarantee::TokensRise(TokensRise::ClockAhead)];
     let step = |phase| [RouteConfig { require: require.clone(), ..moving("**", "a", phase, "b") }];
@@ -312,7 +313,7 @@ async fn a_requirement_that_an_offset_would_break_stops_the_cut_over() {
 }
 
 #[tokio::test]
-async fn a_client_that_connected_before_the_cut_over_is_refused_after_it() {
+async fn cut_over_refuses_an_already_connected_old_client() {
     let servers = Arc::<Servers>::default();
     let idle = servers.client([moving("**", "a", Phase::Old, "b")]);
     idle.engine().router().unwrap().connect_all().await.unwrap();

@@ -1,4 +1,4 @@
-//! Decides from the records of a move's engines how far it has got.
+//! Derives the stage of a move from the move records of its engines.
 
 use leasehold_core::Result;
 
@@ -6,7 +6,7 @@ use crate::connection::tier::Tier;
 use crate::moving::history;
 use crate::moving::offsets::Sample;
 use crate::moving::plan::Plan;
-use crate::moving::snapshot::Seen;
+use crate::moving::snapshot::Snapshot;
 use crate::schema::entry::State;
 
 /// The progress of a move.
@@ -27,30 +27,33 @@ pub enum MoveStage {
 /// The records of some or all engines of a move.
 pub(crate) struct View<'a> {
     plan: &'a Plan,
-    pub(super) from: Vec<Seen<'a>>,
-    pub(super) to: Vec<Seen<'a>>,
+    pub(super) from: Vec<Snapshot<'a>>,
+    pub(super) to: Vec<Snapshot<'a>>,
 }
 
 impl<'a> View<'a> {
-    /// A move is marked in the new engines, retired in the old ones and then done in the new ones. This order of reads never shows
-    /// one of those steps without the one before it.
+    /// Reads the records of these engines. A move writes `pending` to the new engines, then `retired` to the old ones, and then
+    /// `done` to the new ones. The reads are ordered, and repeated after a `done`, so that the view never shows one of those
+    /// writes without the one before it.
     pub(crate) async fn read(plan: &'a Plan, from: &'a [Tier], to: &'a [Tier]) -> Result<Self> {
-        let mut view = Self { plan, from: Seen::read_all(from).await?, to: Seen::read_all(to).await? };
-        if view.to.iter().any(|new| new.record.arrival(plan) == Some(State::Done)) {
-            view.from = Seen::read_all(from).await?;
-            view.to = Seen::read_all(to).await?;
+        let mut view =
+            Self { plan, from: Snapshot::read_all(from).await?, to: Snapshot::read_all(to).await? };
+        if view.to.iter().any(|new| new.record.target_state(plan) == Some(State::Done)) {
+            view.from = Snapshot::read_all(from).await?;
+            view.to = Snapshot::read_all(to).await?;
         }
         Ok(view)
     }
 
-    /// The stage of each new engine, which is the earliest that it has with any old one.
-    pub(crate) async fn stages(&self, sample: Sample) -> Result<Vec<(&Seen<'a>, MoveStage)>> {
+    /// The stage of each new engine. With several old engines, this is the earliest of its stages with any of them.
+    pub(crate) async fn stages(&self, sample: Sample) -> Result<Vec<(&Snapshot<'a>, MoveStage)>> {
         let mut stages = Vec::new();
         for new in &self.to {
             let mut earliest = MoveStage::Done;
             for old in &self.from {
                 let mut stage = self.plan.stage(old, new)?;
-                // An offset that is too low for this old engine is from another move, and came with a clone or a backup.
+                // If the stored offset is too low for this old engine, the `done` entry belongs to another move, and was copied
+                // here with a clone or a backup. This move has then not started.
                 if stage == MoveStage::Interrupted
                     && new.record.is_done(self.plan)
                     && self.plan.is_above_floor(old, new, sample).await?
@@ -66,15 +69,15 @@ impl<'a> View<'a> {
 }
 
 impl Plan {
-    /// The stage between one old and one new engine. Fails if the route does not live on the old engine, and has not left it for the
-    /// new one.
-    pub(super) fn stage(&self, old: &Seen<'_>, new: &Seen<'_>) -> Result<MoveStage> {
+    /// The stage of the move between one old and one new engine. Fails if the old engine's record contradicts the plan: the
+    /// route neither lives on the old engine, nor has moved from there to the new one.
+    pub(super) fn stage(&self, old: &Snapshot<'_>, new: &Snapshot<'_>) -> Result<MoveStage> {
         if self.is_rename() {
             return Ok(MoveStage::Done);
         }
-        let left = old.record.objector(&self.scope, &self.from, old.tier);
+        let left = old.record.conflicting_entry(&self.scope, &self.from, old.tier);
         let is_own = new.record.entry(&self.scope).is_some_and(|entry| entry.scope.is_route_of(&self.scope));
-        Ok(match (new.record.arrival(self), left) {
+        Ok(match (new.record.target_state(self), left) {
             (Some(State::Done), Some(_)) => MoveStage::Done,
             (Some(State::Pending), Some(entry))
                 if entry.status() != Some(State::Pending) && entry.leads_to(self, new.tier) =>
@@ -84,16 +87,16 @@ impl Plan {
             (_, Some(entry)) => return Err(history::refusal(&self.scope, entry, old.tier)),
             (Some(State::Pending), None) if is_own => MoveStage::Pending,
             (Some(State::Done), None) if is_own => {
-                // A shard that stays is never retired.
-                let stays = old.record.arrival(self) == Some(State::Pending);
+                // An old engine is not expected to be retired if it is also a new shard, or if it cannot store a record.
+                let stays = old.record.target_state(self) == Some(State::Pending);
                 if stays || !old.tier.can_store() { MoveStage::Done } else { MoveStage::Interrupted }
             }
             _ => MoveStage::NotStarted,
         })
     }
 
-    /// Like [`stage`](Self::stage), from the records as they were last read; `None` if one has not been read.
+    /// Like [`stage`](Self::stage), but from the cached records. `None` if either record has not been read yet.
     pub(crate) fn known_stage(&self, old: &Tier, new: &Tier) -> Result<Option<MoveStage>> {
-        Seen::known(old).zip(Seen::known(new)).map(|(old, new)| self.stage(&old, &new)).transpose()
+        Snapshot::known(old).zip(Snapshot::known(new)).map(|(old, new)| self.stage(&old, &new)).transpose()
     }
 }

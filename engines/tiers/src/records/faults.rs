@@ -1,4 +1,4 @@
-//! Memory engines as one process reaches them, with a chosen request that stalls or fails.
+//! A test connector for memory engines that makes one chosen request stall or fail.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicIsize;
@@ -20,7 +20,7 @@ pub(super) enum Fault {
     Fail,
 }
 
-/// Counts the requests about job records and the changes of settings.
+/// Counts the requests for job records and the writes of settings, and injects the fault when `countdown` reaches zero.
 struct Gate {
     fault: Fault,
     /// How many requests precede the fault.
@@ -57,9 +57,9 @@ impl Process {
         Self { servers: Arc::clone(servers), gate: Arc::new(gate), without_jobs: "" }
     }
 
-    /// Runs `work` with the fault at its `nth` request, and `meanwhile` while that stalls, or else afterwards. Returns whether
-    /// `work` has got as far as the fault.
-    pub(super) async fn disturb(
+    /// Runs `work`, and injects the fault into its `nth` request. `meanwhile` runs while that request is stalled, or after
+    /// `work` if no request stalls. Returns whether `work` sent enough requests to reach the fault.
+    pub(super) async fn inject_fault(
         &self,
         nth: isize,
         work: impl Future<Output = ()>,

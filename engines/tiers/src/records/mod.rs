@@ -1,19 +1,21 @@
-//! Job records: each is on the engine of its name. [`Transfer`](crate::moving::jobs::Transfer) takes them to the new engine during a move.
+//! Job records. Each is stored on the engine that holds the job's lock. During a move,
+//! [`Transfer`](crate::moving::jobs::Transfer) copies them to the new engine.
 //!
-//! A move leaves copies behind. Removing the record of a name that has moved therefore stores a *tombstone*, which later moves copy
-//! like a record, so that no old copy comes back. This module hides tombstones from its callers.
+//! A move leaves copies of the records on the old engine. So if a name has moved, removing its record stores a *tombstone*
+//! instead. Later moves copy the tombstone like any record, so an old copy cannot come back. This module hides tombstones from
+//! its callers.
 
 use futures_util::future::try_join_all;
 use leasehold_core::job::{Call, JobStore, Records};
 use leasehold_core::{Name, Query, Result};
 
 use crate::connection::tier::Tier;
-use crate::queue::Inner;
+use crate::queue::Dispatcher;
 use crate::routing::home::Home;
 use crate::schema::scope::may_start_with;
 use crate::schema::tombstone::{is_tombstone, tombstone};
 
-impl JobStore for Inner {
+impl JobStore for Dispatcher {
     fn read<'a>(&'a self, name: &'a Name) -> Call<'a, Option<String>> {
         Box::pin(async move {
             let stored = read(self.checked_home(name).await?, name).await?;
@@ -51,7 +53,7 @@ impl JobStore for Inner {
     fn warning<'a>(&'a self, name: &'a Name) -> Call<'a, Option<String>> {
         Box::pin(async move {
             let tier = engine_of(self.checked_home(name).await?).await?;
-            let warning = tier.job_store().await?.warning(name).await.map_err(|error| tier.blame(error))?;
+            let warning = tier.job_store().await?.warning(name).await.map_err(|error| tier.label(error))?;
             Ok(warning.map(|warning| format!("{}: {warning}", tier.name())))
         })
     }
@@ -64,7 +66,7 @@ async fn read(home: &Home, name: &Name) -> Result<Option<String>> {
     }
 }
 
-/// The engine that has this home's records now.
+/// The engine that currently stores this home's job records.
 async fn engine_of(home: &Home) -> Result<&Tier> {
     match home.transfer() {
         Some(transfer) => transfer.engine().await,
@@ -72,7 +74,8 @@ async fn engine_of(home: &Home) -> Result<&Tier> {
     }
 }
 
-/// The same for a listing: `None` if the engine has no records, and an error if the route is refused.
+/// Returns the engine from which to list this home's job records. The result is `None` if that engine does not support job
+/// records, and an error if the route fails its checks.
 async fn source_of(home: &Home) -> Result<Option<(&Home, &Tier)>> {
     if home.transfer().is_none() && !home.tiers[0].has_jobs().await? {
         return Ok(None);
@@ -82,8 +85,9 @@ async fn source_of(home: &Home) -> Result<Option<(&Home, &Tier)>> {
     Ok(Some((home, engine_of(home).await?)))
 }
 
-impl Inner {
-    /// Fails if an engine that may have matching names fails, because a page cannot say that it is incomplete.
+impl Dispatcher {
+    /// Returns one page of job records, merged from all engines that may have matching names. Fails if any of those engines
+    /// fails, because a page cannot say that it is incomplete.
     async fn list_jobs(&self, query: &Query) -> Result<Records> {
         let mut sources = Vec::new();
         for home in self.table.homes().filter(|home| may_start_with(home.scope(), &query.prefix)) {
@@ -98,7 +102,8 @@ impl Inner {
             }
         }
         let pages = try_join_all(pages).await?;
-        // Beyond the end of the shortest page, one engine's names are unknown.
+        // The merged page ends at the lowest name at which an engine's page ends, because that engine's later names have not
+        // been read.
         let end = pages.iter().filter_map(|page| page.next.clone()).min();
         let is_source = |name: &Name, tier: &Tier| {
             self.table.home(name).is_ok_and(|home| {

@@ -1,4 +1,4 @@
-//! Job records behind routes, and across moves with a fault at every request.
+//! Tests of job records through the router, and of moves with a fault injected into each request in turn.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use super::faults::{Fault, Process};
 use crate::tests::{Servers, client, config, moving, route, token};
 use crate::{Connector, Phase, RouteConfig, RouteMove};
 
-/// Whether this call has run the job.
+/// Tries to run the job once for `key`, and returns whether this call ran it.
 async fn runs(client: &Client, name: &str, key: &str) -> bool {
     match client.job(name).unwrap().once_for(key).run(|_| ready(Ok::<_, ()>(()))).await.unwrap() {
         Ran::Here { unrecorded: Some(error), .. } => panic!("{error}"),
@@ -55,7 +55,7 @@ fn plain(servers: &Servers, url: &str) -> Client {
 }
 
 #[tokio::test]
-async fn a_record_is_on_the_shard_of_its_lock_and_is_listed_once() {
+async fn a_record_uses_its_locks_shard_and_is_listed_once() {
     let servers = Arc::<Servers>::default();
     let (client, names) = (servers.client([route("**", "a,b,c")]), ["0", "1", "2", "3", "4", "5", "6"]);
     for name in names {
@@ -73,7 +73,7 @@ async fn a_record_is_on_the_shard_of_its_lock_and_is_listed_once() {
 }
 
 #[tokio::test]
-async fn a_refused_route_has_no_records() {
+async fn job_requests_fail_on_an_outdated_route() {
     let servers = Arc::<Servers>::default();
     assert!(runs(&plain(&servers, "a"), "x/job", "1").await);
     cut_over(servers.clone(), moving("x/**", "a", Phase::Both, "b")).await.unwrap();
@@ -88,7 +88,7 @@ async fn a_refused_route_has_no_records() {
 }
 
 #[tokio::test]
-async fn an_engine_without_records_is_refused_by_name_and_as_the_target_of_a_move() {
+async fn jobs_cannot_use_or_move_to_an_engine_without_records() {
     let servers = Arc::<Servers>::default();
     let mut process = Process::new(&servers, Fault::Fail);
     process.without_jobs = "b";
@@ -107,7 +107,7 @@ async fn an_engine_without_records_is_refused_by_name_and_as_the_target_of_a_mov
 }
 
 #[tokio::test]
-async fn histories_continue_through_every_step_of_every_move_and_forgotten_jobs_stay_forgotten() {
+async fn moves_preserve_job_histories_and_removals_in_every_phase() {
     let (servers, names) = (Arc::<Servers>::default(), ["0", "1", "2", "3", "4", "5"]);
     let (mut previous, mut keys) = (servers.client([route("**", "a")]), Vec::new());
     for name in names {
@@ -147,7 +147,7 @@ async fn histories_continue_through_every_step_of_every_move_and_forgotten_jobs_
 }
 
 #[tokio::test]
-async fn a_move_leaves_other_records_alone_and_a_forgotten_job_does_not_return_with_the_route() {
+async fn moving_back_keeps_unrelated_records_and_restores_no_forgotten_job() {
     let servers = Arc::<Servers>::default();
     for (url, name) in [("a", "x/job"), ("a", "y/stays"), ("b", "x/foreign")] {
         assert!(runs(&plain(&servers, url), name, "1").await);
@@ -164,7 +164,7 @@ async fn a_move_leaves_other_records_alone_and_a_forgotten_job_does_not_return_w
     assert_eq!(listed(&servers.client([route("**", "a")])).await.unwrap(), ["x/foreign", "y/stays"]);
 }
 
-/// A move of the jobs `0` to `3`, which have run once, and a client in the phase `both`.
+/// Runs the jobs `0` to `3` once on the engine `a`, and starts a client in the phase `both` of a move from `a` to `to`.
 async fn prepare(to: &str, fault: Fault) -> (Arc<Servers>, Process, Client, RouteConfig) {
     let (servers, step) = (Arc::<Servers>::default(), moving("**", "a", Phase::Both, to));
     for name in ["0", "1", "2", "3"] {
@@ -176,7 +176,7 @@ async fn prepare(to: &str, fault: Fault) -> (Arc<Servers>, Process, Client, Rout
     (servers, process, both, step)
 }
 
-/// Continues a job, begins one, and forgets one.
+/// Runs an existing job again, runs a new job, and removes the record of a third.
 async fn work(client: &Client) {
     assert!(runs(client, "0", "during").await && runs(client, "new", "during").await);
     forget(client, "1").await;
@@ -190,7 +190,7 @@ async fn assert_moved(servers: &Arc<Servers>, to: &str, context: &str) {
 }
 
 #[tokio::test]
-async fn a_cut_over_that_stalls_or_fails_at_any_request_loses_and_restores_nothing() {
+async fn an_interrupted_cut_over_neither_loses_nor_restores_records() {
     for (to, fault, is_overtaken) in [
         ("b", Fault::Stall, false),
         ("b", Fault::Stall, true),
@@ -208,12 +208,12 @@ async fn a_cut_over_that_stalls_or_fails_at_any_request_loses_and_restores_nothi
                 }
                 work(&both).await;
             };
-            let was_disturbed = operator.disturb(nth, first, meanwhile).await;
+            let reached_fault = operator.inject_fault(nth, first, meanwhile).await;
             if fault == Fault::Fail {
                 cut_over(servers.clone(), step).await.unwrap();
             }
             assert_moved(&servers, to, &format!("{to}, {fault:?} at {nth}, {is_overtaken}")).await;
-            if !was_disturbed {
+            if !reached_fault {
                 assert!(nth > 4);
                 break;
             }
@@ -222,13 +222,13 @@ async fn a_cut_over_that_stalls_or_fails_at_any_request_loses_and_restores_nothi
 }
 
 #[tokio::test]
-async fn a_client_that_stalls_through_the_cut_over_repeats_its_change_on_the_new_engine() {
+async fn a_stalled_write_is_repeated_after_the_cut_over() {
     for nth in 0.. {
         let (servers, process, both, step) = prepare("b", Fault::Stall).await;
         let meanwhile = async { cut_over(servers.clone(), step).await.unwrap() };
-        let was_disturbed = process.disturb(nth, work(&both), meanwhile).await;
+        let reached_fault = process.inject_fault(nth, work(&both), meanwhile).await;
         assert_moved(&servers, "b", &format!("at {nth}")).await;
-        if !was_disturbed {
+        if !reached_fault {
             assert!(nth > 4);
             break;
         }
@@ -236,20 +236,21 @@ async fn a_client_that_stalls_through_the_cut_over_repeats_its_change_on_the_new
 }
 
 #[tokio::test]
-async fn a_change_that_fails_halfway_after_the_copy_reaches_the_new_engine() {
-    // The old engine's mark, its listing, and three requests for each of the four records.
+async fn a_half_failed_write_after_copying_reaches_the_new_engine() {
+    // The number of requests before the new engine is marked as done: one retires the old engine, one lists its records, and
+    // three copy each of the four records.
     const BEFORE_DONE: isize = 2 + 3 * 4;
     for nth in 0.. {
         let (servers, process, both, step) = prepare("b", Fault::Fail).await;
-        let (operator, mut was_disturbed) = (Process::new(&servers, Fault::Stall), false);
+        let (operator, mut reached_fault) = (Process::new(&servers, Fault::Stall), false);
         let cutting = async { cut_over(Arc::new(operator.clone()), step).await.unwrap() };
         let meanwhile = async {
             assert_eq!(listed(&plain(&servers, "b")).await.unwrap().len(), 4);
-            was_disturbed = process.disturb(nth, work(&both), ready(())).await;
+            reached_fault = process.inject_fault(nth, work(&both), ready(())).await;
         };
-        assert!(operator.disturb(BEFORE_DONE, cutting, meanwhile).await);
+        assert!(operator.inject_fault(BEFORE_DONE, cutting, meanwhile).await);
         assert_moved(&servers, "b", &format!("at {nth}")).await;
-        if !was_disturbed {
+        if !reached_fault {
             break;
         }
     }
@@ -259,7 +260,7 @@ async fn a_change_that_fails_halfway_after_the_copy_reaches_the_new_engine() {
 async fn records_follow_a_cut_over_by_the_first_release() {
     let (servers, step) = (Arc::<Servers>::default(), || moving("**", "a", Phase::New, "b"));
     cut_over(servers.clone(), step()).await.unwrap();
-    // That release stores no identities in an entry, and copies no records.
+    // Imitates release 0.1.0-2, which stores no identities in an entry and copies no job records.
     let (new, expected) = (servers.get("b"), servers.get("b").setting(None).await.unwrap());
     let without = expected.as_ref().unwrap().replace("\"identities\"", "\"unknown\"");
     new.setting(Some(Swap { expected, new: without })).await.unwrap();

@@ -1,4 +1,5 @@
-//! A home: the names of one route that share their engines, and what must happen before the first of them is locked.
+//! A *home* is the set of lock names of one route that are held on the same engines. This module has the checks, and the step of
+//! a move, that must succeed before a home accepts claims.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Release};
@@ -15,39 +16,40 @@ use crate::moving::jobs::Transfer;
 use crate::moving::plan::Plan;
 use crate::moving::{history, offsets};
 use crate::schema::scope::Scope;
-use crate::support::host::Flight;
+use crate::support::host::SingleFlight;
 use crate::support::info::weakest;
 
-/// A route in one region.
-pub(crate) struct Placed {
+/// A route in one region, with its engine names resolved to tiers.
+pub(crate) struct ResolvedRoute {
     pub(crate) scope: Scope,
     /// The engines, sorted by name; during a move, the old ones.
     pub(crate) engines: Vec<Tier>,
-    /// The move, unless it changes nothing in this region.
+    /// The route's move; `None` if it has none, or if the move changes nothing in this region.
     pub(crate) moving: Option<(Phase, Arc<Plan>)>,
     pub(crate) require: Vec<Guarantee>,
     pub(crate) per_region: bool,
 }
 
 pub(crate) struct Home {
-    placed: Arc<Placed>,
-    /// The engines before and after the move; the same if there is none.
+    resolved: Arc<ResolvedRoute>,
+    /// The engine before the move. `new` is the engine after it, and both are the same if the route is not moving.
     old: Tier,
     new: Tier,
     /// The engines that hold the locks: one, or the old and the new one.
     pub(crate) tiers: Vec<Tier>,
-    /// What takes the requests.
+    /// The engine to which this home's requests are sent: a tier, or a [`Both`] in the phase `both`.
     pub(crate) engine: Arc<dyn Engine>,
-    /// The route before the first connection.
+    /// The route with the engines' default features, which is reported until `checked` is set.
     defaults: Arc<Route>,
+    /// The route with the features that the connected engines report. Set once [`Home::check`] has succeeded.
     checked: OnceLock<Arc<Route>>,
-    moving: Flight,
+    moving: SingleFlight,
     open: AtomicBool,
 }
 
-impl Placed {
-    /// The engines that hold a name whose old engine is `old` and whose new engine is `new`.
-    pub(crate) fn holders(&self, old: &Tier, new: &Tier) -> Vec<Tier> {
+impl ResolvedRoute {
+    /// The engines on which this client, in its phase, holds a name that moves from `old` to `new`.
+    pub(crate) fn holding_tiers(&self, old: &Tier, new: &Tier) -> Vec<Tier> {
         match self.moving {
             None | Some((Phase::Old, _)) => vec![old.clone()],
             Some((Phase::Both, _)) if !old.is(new) => vec![old.clone(), new.clone()],
@@ -59,7 +61,7 @@ impl Placed {
     pub(crate) fn info(&self, tiers: &[Tier]) -> EngineInfo {
         let mut info = weakest(tiers.iter().map(Engine::info));
         info.engine = tiers[0].info().engine;
-        // The state of a claim on two engines is in this process.
+        // In the phase `both`, part of a claim's state is in this process, so another process cannot continue the claim.
         info.portable_claims &= !matches!(self.moving, Some((Phase::Both, _)));
         for tier in tiers {
             info.warnings
@@ -73,29 +75,30 @@ impl Placed {
 }
 
 impl Home {
-    /// `shared` is the engine of homes that hold only their first tier, so that their requests can be batched together.
+    /// Creates a home. Except in the phase `both`, it sends its requests to `shared`. All homes on one tier get the same
+    /// `shared`, so that their requests can be batched together.
     pub(crate) fn new(
-        placed: &Arc<Placed>,
+        resolved: &Arc<ResolvedRoute>,
         old: &Tier,
         new: &Tier,
         shared: &Arc<dyn Engine>,
         route: Route,
     ) -> Self {
-        let engine = match &placed.moving {
+        let engine = match &resolved.moving {
             Some((Phase::Both, plan)) => {
                 Arc::new(Both::new(old.clone(), new.clone(), Arc::clone(plan), route.info.clone()))
             }
             _ => Arc::clone(shared),
         };
         Self {
-            placed: Arc::clone(placed),
+            resolved: Arc::clone(resolved),
             old: old.clone(),
             new: new.clone(),
-            tiers: placed.holders(old, new),
+            tiers: resolved.holding_tiers(old, new),
             engine,
             defaults: Arc::new(route),
             checked: OnceLock::new(),
-            moving: Flight::default(),
+            moving: SingleFlight::default(),
             open: AtomicBool::new(false),
         }
     }
@@ -105,16 +108,17 @@ impl Home {
     }
 
     pub(crate) fn scope(&self) -> &Scope {
-        &self.placed.scope
+        &self.resolved.scope
     }
 
     pub(crate) fn is_moving(&self) -> bool {
-        self.placed.moving.is_some()
+        self.resolved.moving.is_some()
     }
 
-    /// The move of this home's job records, if they change their engine and this client takes part.
+    /// Returns a [`Transfer`] if this home's job records move to another engine, and this client is in the phase `both` or
+    /// `new`.
     pub(crate) fn transfer(&self) -> Option<Transfer<'_>> {
-        let (Self { old, new, .. }, (phase, plan)) = (self, self.placed.moving.as_ref()?);
+        let (Self { old, new, .. }, (phase, plan)) = (self, self.resolved.moving.as_ref()?);
         (*phase != Phase::Old && !old.is_known_same(new)).then_some(Transfer { plan, old, new })
     }
 
@@ -123,26 +127,26 @@ impl Home {
         self.open.load(Acquire)
     }
 
-    /// Connects, and checks that the route may use its engines. It changes nothing there.
+    /// Connects, and checks that the route may use its engines. This writes nothing to them.
     pub(crate) async fn check(&self) -> Result<()> {
         if self.checked.get().is_some() {
             return Ok(());
         }
         let warning = self.check_history().await?;
-        self.require(&self.placed.require)?;
+        self.require(&self.resolved.require)?;
         self.checked.get_or_init(|| {
             let mut route = Route::clone(&self.defaults);
-            (route.info, route.connected) = (self.placed.info(&self.tiers), true);
+            (route.info, route.connected) = (self.resolved.info(&self.tiers), true);
             route.info.warnings.extend(warning);
             Arc::new(route)
         });
         Ok(())
     }
 
-    /// Checks the engines that are connected.
+    /// Fails if a connected engine of this home lacks one of the guarantees, or would lack it after the cut-over.
     pub(crate) fn require(&self, guarantees: &[Guarantee]) -> Result<()> {
         for tier in self.tiers.iter().filter(|tier| tier.raw().is_some()) {
-            let info = self.placed.info(std::slice::from_ref(tier));
+            let info = self.resolved.info(std::slice::from_ref(tier));
             if let Some(why) = guarantees.iter().find_map(|&guarantee| info.lacks(guarantee)) {
                 let message = format!(
                     "the route `{}` cannot use the engine `{}`, because {why}; route it to another engine, or run \
@@ -153,31 +157,33 @@ impl Home {
                 return Err(Error::new(ErrorKind::Unsupported, "connect", message));
             }
         }
-        match &self.placed.moving {
-            Some((Phase::New, plan)) if !self.is_open() => plan.foresee(&self.old, &self.new, guarantees),
+        match &self.resolved.moving {
+            Some((Phase::New, plan)) if !self.is_open() => plan.precheck(&self.old, &self.new, guarantees),
             _ => Ok(()),
         }
     }
 
-    /// Reads the records, and refuses a route that contradicts them or cannot move. It may return a warning.
+    /// Reads the engines' move records, and fails if the route contradicts them or its move is impossible. Returns a warning for
+    /// a problem that affects only some names, or only the cut-over.
     async fn check_history(&self) -> Result<Option<String>> {
         let (old, new) = (&self.old, &self.new);
-        let Some((phase @ (Phase::Both | Phase::New), plan)) = &self.placed.moving else {
+        let Some((phase @ (Phase::Both | Phase::New), plan)) = &self.resolved.moving else {
             old.read_record().await?;
-            return history::check_route(self.scope(), &self.placed.engines, old);
+            return history::check_route(self.scope(), &self.resolved.engines, old);
         };
         let is_done = new.read_record().await?.is_done(plan);
         plan.check_storage(new)?;
         if *phase == Phase::Both || !is_done {
             plan.read_stage(old, new).await?;
         }
-        Ok(plan.foresee(old, new, &plan.require).err().map(|error| error.report()))
+        Ok(plan.precheck(old, new, &plan.require).err().map(|error| error.report()))
     }
 
-    /// Refuses a name that a move has put elsewhere, by the records as they were last read. `all` are the configuration's tiers.
+    /// Refuses a lock name if the cached move records show that it belongs on another engine. `all` are all tiers of the
+    /// configuration.
     pub(crate) fn admit<'a>(&self, name: &Name, all: impl Iterator<Item = &'a Tier>) -> Result<()> {
-        let (Placed { scope, engines, moving, per_region, .. }, old, new) =
-            (&*self.placed, &self.old, &self.new);
+        let (ResolvedRoute { scope, engines, moving, per_region, .. }, old, new) =
+            (&*self.resolved, &self.old, &self.new);
         let in_move = |tier: &Tier| {
             moving.iter().flat_map(|(_, plan)| plan.from.iter().chain(&plan.to)).any(|other| other.is(tier))
         };
@@ -195,7 +201,8 @@ impl Home {
                 if !old.is_unmoved() {
                     history::check_name(name, scope, engines, old)?;
                 }
-                // The other regions' engines have the same names, but other locks.
+                // For a per-region route, the engines of other regions are skipped, because they use the same names for
+                // different locks.
                 history::check_elsewhere(name, scope, old, all.filter(|tier| !per_region || in_move(tier)))
             }
         }
@@ -203,14 +210,14 @@ impl Home {
 
     /// Refuses to renew a claim whose only engine has been retired.
     pub(crate) fn admit_renewal(&self, name: &Name) -> Result<()> {
-        match self.placed.moving {
+        match self.resolved.moving {
             Some((Phase::Both, _)) => Ok(()),
             _ if !self.is_open() => Ok(()),
             _ => history::check_renewal(name, self.scope(), &self.tiers[0]),
         }
     }
 
-    /// Whether the records are recent enough for a new claim.
+    /// Whether the cached move records are recent enough for a new claim.
     pub(crate) fn is_current(&self) -> bool {
         self.tiers.iter().all(Tier::is_current)
     }
@@ -219,9 +226,10 @@ impl Home {
         try_join_all(self.tiers.iter().map(Tier::make_current)).await.map(drop)
     }
 
-    /// Whether the offsets that were last read may be out of date, because another client can perform the cut-over.
+    /// Whether the cached offsets may be out of date. That is so in the phase `new` until this client has seen the cut-over,
+    /// because another client can perform it at any time.
     pub(crate) fn awaits_cut_over(&self) -> bool {
-        let Some((Phase::New, plan)) = &self.placed.moving else { return false };
+        let Some((Phase::New, plan)) = &self.resolved.moving else { return false };
         !self.is_open() && self.new.known_record().is_none_or(|record| !record.is_done(plan))
     }
 
@@ -233,9 +241,10 @@ impl Home {
         Ok(())
     }
 
-    /// Marks this home's move as pending, so that the route is not taken for moved although it was idle in every phase.
+    /// Records in the new engines that this home's move has begun. This also runs for idle routes. Otherwise a route that no
+    /// client used during the move would leave no record, and a configuration that skips its cut-over would be accepted.
     pub(crate) async fn mark_pending(&self) -> Result<()> {
-        match &self.placed.moving {
+        match &self.resolved.moving {
             Some((phase @ (Phase::Both | Phase::New), plan)) => {
                 self.check().await?;
                 if *phase == Phase::New && !self.awaits_cut_over() {
@@ -247,9 +256,10 @@ impl Home {
         }
     }
 
-    /// Takes the step of the move that this phase needs, and lets claims through from then on.
+    /// Opens the home for claims. In the phase `both`, this first marks the move as pending. In the phase `new`, it first makes
+    /// sure that the cut-over has happened.
     pub(crate) async fn open(&self) -> Result<()> {
-        if let Some((phase @ (Phase::Both | Phase::New), plan)) = self.placed.moving.clone()
+        if let Some((phase @ (Phase::Both | Phase::New), plan)) = self.resolved.moving.clone()
             && !self.is_open()
         {
             let (old, new) = (self.old.clone(), self.new.clone());

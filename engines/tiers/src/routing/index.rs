@@ -4,11 +4,11 @@ use std::collections::HashMap;
 
 use leasehold_core::Pattern;
 
-/// The patterns by their leading literal segments.
+/// The routes' patterns, indexed by their segments before the first wildcard.
 pub(crate) struct Index {
     /// Each list is in the order of the routes.
     by_literals: HashMap<String, Vec<(usize, Pattern)>>,
-    /// The numbers of segments that the keys have, ascending.
+    /// The distinct lengths of the keys of `by_literals`, counted in segments, in ascending order.
     depths: Vec<usize>,
 }
 

@@ -1,4 +1,4 @@
-//! The homes and lanes of a configuration, built once.
+//! The routing table: the tiers, homes and [`Lane`]s of a configuration. It is built once, when the router is opened.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use leasehold_core::{Engine, Error, ErrorKind, Name, Result};
 use crate::config::{Config, Placement, RouteConfig};
 use crate::connection::tier::Tier;
 use crate::moving::plan::Plan;
-use crate::routing::home::{Home, Placed};
+use crate::routing::home::{Home, ResolvedRoute};
 use crate::routing::index::Index;
 use crate::schema::pattern::StoredPattern;
 use crate::schema::scope::Scope;
@@ -18,7 +18,7 @@ use crate::support::info::weakest;
 
 pub(crate) struct Table {
     pub(crate) config: Config,
-    /// Each tier, and the same as the engine that its homes share.
+    /// Each tier by name, together with the same tier as an `Arc<dyn Engine>`. All homes on the tier share that `Arc`.
     pub(crate) tiers: BTreeMap<String, (Tier, Arc<dyn Engine>)>,
     pub(crate) lanes: Vec<Lane>,
     index: Index,
@@ -51,7 +51,7 @@ impl Table {
             return Err(Error::new(ErrorKind::InvalidInput, "configuration", message));
         }
         for (index, route) in config.routes.iter().enumerate() {
-            if let Some((one, other)) = route.entangled_regions() {
+            if let Some((one, other)) = route.conflicting_regions() {
                 return Err(invalid(
                     route,
                     &format!(
@@ -63,8 +63,8 @@ impl Table {
             for (region, _) in route.placement.regions() {
                 // A client never uses the other regions of a per-region route.
                 if region.is_none() || route.pattern.has_region() || region == config.region.as_deref() {
-                    let placed = table.place(route, &config.routes[..index], region)?;
-                    slots.extend(table.slots(route, &Arc::new(placed), region));
+                    let resolved = table.resolve_route(route, &config.routes[..index], region)?;
+                    slots.extend(table.slots(route, &Arc::new(resolved), region));
                 }
             }
             table.routes.push(slots);
@@ -96,7 +96,8 @@ impl Table {
         self.routes.iter().flatten().map(|slot| &slot.home)
     }
 
-    /// One route for each pattern that this client can use, with what all of its homes offer.
+    /// One route for each pattern that this client can use, with the features and guarantees that all of the pattern's homes
+    /// have.
     pub(crate) fn merged_routes(&self) -> impl Iterator<Item = Route> {
         self.routes.iter().filter_map(|slots| {
             let routes = || slots.iter().map(|slot| slot.home.route());
@@ -124,12 +125,12 @@ impl Table {
         })
     }
 
-    pub(crate) fn place(
+    pub(crate) fn resolve_route(
         &self,
         route: &RouteConfig,
         earlier: &[RouteConfig],
         region: Option<&str>,
-    ) -> Result<Placed> {
+    ) -> Result<ResolvedRoute> {
         let pattern = StoredPattern(route.pattern.clone());
         let except = earlier
             .iter()
@@ -155,7 +156,7 @@ impl Table {
                 ));
             }
         }
-        Ok(Placed {
+        Ok(ResolvedRoute {
             scope,
             engines,
             moving,
@@ -180,17 +181,23 @@ impl Table {
             .collect()
     }
 
-    fn slots(&mut self, route: &RouteConfig, placed: &Arc<Placed>, region: Option<&str>) -> Vec<Slot> {
-        let from = &placed.engines;
-        let to = placed.moving.as_ref().map_or(from, |(_, plan)| &plan.to);
+    fn slots(
+        &mut self,
+        route: &RouteConfig,
+        resolved: &Arc<ResolvedRoute>,
+        region: Option<&str>,
+    ) -> Vec<Slot> {
+        let from = &resolved.engines;
+        let to = resolved.moving.as_ref().map_or(from, |(_, plan)| &plan.to);
         let is_in = |tiers: &[Tier], tier: &Tier| tiers.iter().any(|other| other.is(tier));
-        // Rendezvous hashing never moves a name between two engines that are both in the old and the new list.
+        // Each pair of an old and a new engine gets a home. Pairs of two different engines that are both in both lists are left
+        // out, because rendezvous hashing never moves a name between those.
         let pairs = from.iter().flat_map(|old| to.iter().map(move |new| (old, new)));
         let pairs = pairs.filter(|(old, new)| old.is(new) || !is_in(to, old) || !is_in(from, new));
         pairs
             .map(|(old, new)| {
-                let tiers = placed.holders(old, new);
-                let info = placed.info(&tiers);
+                let tiers = resolved.holding_tiers(old, new);
+                let info = resolved.info(&tiers);
                 let name: Arc<str> =
                     tiers.iter().map(|tier| &**tier.name()).collect::<Vec<_>>().join("+").into();
                 let lane = self.lanes.iter().position(|lane| lane.name == name).unwrap_or_else(|| {
@@ -206,7 +213,7 @@ impl Table {
                     region: region.map(str::to_owned),
                     engine: Arc::clone(old.name()),
                     target: Arc::clone(new.name()),
-                    home: Arc::new(Home::new(placed, old, new, shared, rules)),
+                    home: Arc::new(Home::new(resolved, old, new, shared, rules)),
                 }
             })
             .collect()

@@ -13,36 +13,41 @@ use crate::schema::scope::Scope;
 pub(crate) struct Entry {
     #[serde(flatten)]
     pub(crate) scope: Scope,
-    /// The engines' names in the file of the move. They matter to the shard hash, and to the first release.
+    /// The names of the old engines (and in `to`, of the new ones) in the configuration that made the move. Names are stored
+    /// because they decide which shard has a lock, and because release 0.1.0-2 knows engines only by name.
     pub(crate) from: Vec<String>,
     pub(crate) to: Vec<String>,
-    /// The identities of those engines. Empty if the first release wrote the record last.
+    /// The identities of the engines in `from` and `to`, by name. Empty if a client of release 0.1.0-2 wrote the record last.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) identities: BTreeMap<String, Identity>,
     pub(crate) state: State,
-    /// The state of a superseded entry, which still applies to the names that no later entry matches.
+    /// The state that this entry had before it was superseded. That state still applies to the names that no later entry
+    /// matches.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) was: Option<State>,
+    /// The amount that is added to this engine's tokens.
     pub(crate) offset: u64,
+    /// The offset before the latest cut-over.
     pub(crate) previous: u64,
+    /// An upper bound on the tokens from before the move. A token at or below it is an error.
     pub(crate) floor: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum State {
-    /// Clients have held both engines, and the cut-over is still to come.
+    /// The move has begun, so clients may hold locks on both engines. The cut-over has not happened yet.
     Pending,
     /// The route lives on this engine.
     Done,
     /// The route has left this engine.
     Retired,
-    /// A later entry has the same pattern, but other names. This one keeps its names' offset.
+    /// A later entry has the same pattern, but covers other names. This entry is kept, so that its names keep their offset.
     Superseded,
 }
 
 impl Entry {
-    /// An entry that does not say where its names live.
+    /// Creates an entry that allows the scope's names on any engine.
     pub(crate) fn blank(scope: Scope) -> Self {
         Self {
             scope,
@@ -57,7 +62,8 @@ impl Entry {
         }
     }
 
-    /// The state that applies to this entry's names; `None` if it says nothing about them.
+    /// The state that applies to this entry's names, which for a superseded entry is its earlier state. `None` for a blank
+    /// entry.
     pub(crate) fn status(&self) -> Option<State> {
         if self.state == State::Superseded { self.was } else { Some(self.state) }
     }
@@ -66,8 +72,9 @@ impl Entry {
         self.status().as_ref().map(word)
     }
 
-    /// Why a configuration that this entry does not allow is refused, and the remedy. It follows the route's pattern.
-    pub(crate) fn objection(&self, scope: &Scope) -> String {
+    /// The end of the error message for a configuration that contradicts this entry: the cause and the remedy. The caller puts
+    /// the route's pattern before it.
+    pub(crate) fn explain(&self, scope: &Scope) -> String {
         let (from, to) = (self.from.join(", "), self.to.join(", "));
         let subject = if self.scope.pattern == scope.pattern {
             String::new()

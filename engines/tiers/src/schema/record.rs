@@ -1,4 +1,5 @@
-//! What an engine stores about the routes that have moved to or from it. The crate's documentation has the format.
+//! The move record: what an engine stores about the routes that have moved to or from it. The crate's documentation describes
+//! the format.
 
 use leasehold_core::engine::{QueueView, SETTING_BYTES_MAX};
 use leasehold_core::{Error, ErrorKind, Name, Outcome, Pattern, Result, Standing, Token};
@@ -12,8 +13,8 @@ use crate::schema::tag;
 
 const FORMAT: u32 = 1;
 
-/// The pattern of the entry that holds the engine's identity. The first release drops unknown fields when it changes a record, but
-/// keeps and ignores a superseded entry.
+/// The pattern of the dummy entry that holds the engine's identity. The identity has no field of its own, because release
+/// 0.1.0-2 drops unknown fields when it changes a record, whereas it keeps and ignores a superseded entry.
 const IDENTITY: &str = "leasehold#leasehold-identity";
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -25,7 +26,8 @@ pub(crate) struct Record {
     moves: Vec<Entry>,
 }
 
-/// How the tokens of one name differ from its engine's.
+/// How to turn an engine's token for one lock name into the token that clients get: add `offset`, and require a result above
+/// `floor`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Shift {
     pub(crate) offset: u64,
@@ -48,7 +50,8 @@ impl Record {
         Ok(record)
     }
 
-    /// The stored form of the next version. Versions follow the clock, so that they still rise after the record was lost.
+    /// Raises the version, and returns the JSON to store. The version is at least the wall time, so that it still rises after
+    /// the engine has lost the record.
     pub(crate) fn into_next_text(mut self, wall_micros: u64) -> Result<String> {
         self.version = self.version.saturating_add(1).max(wall_micros);
         if let Some(Identity(identity)) = self.identity.take() {
@@ -64,7 +67,8 @@ impl Record {
         })
     }
 
-    /// Whether `other` is an earlier version of this record, or one that was begun after the engine had lost this one.
+    /// Whether this record takes precedence over `other`: either `other` is an earlier version of it, or `other` was started
+    /// from scratch after the engine had lost this record.
     pub(crate) fn is_newer_than(&self, other: &Self) -> bool {
         if self.identity == other.identity {
             return self.version > other.version;
@@ -77,7 +81,8 @@ impl Record {
         self.moves.is_empty()
     }
 
-    /// Gives a clone its own identity, unless another client has done so.
+    /// Gives a cloned engine a new identity in place of the one that it copied. Does nothing if another client has already
+    /// replaced `old`.
     pub(crate) fn replace_identity(&mut self, old: &Identity, new: Identity) {
         if self.identity.as_ref() == Some(old) {
             let mentions = self.moves.iter_mut().flat_map(|entry| entry.identities.values_mut());
@@ -86,14 +91,15 @@ impl Record {
         }
     }
 
-    /// Makes `entry` the latest. It replaces an earlier entry for the same names, which keep their offset.
+    /// Adds `entry` as the latest. If an earlier entry has the same scope, `entry` replaces it, but the offset and the floor
+    /// never decrease.
     pub(crate) fn put(&mut self, mut entry: Entry) {
         if let Some(at) = self.moves.iter().position(|earlier| earlier.scope == entry.scope) {
             let Entry { offset, floor, .. } = self.moves.remove(at);
             (entry.previous, entry.offset, entry.floor) =
                 (offset, entry.offset.max(offset), entry.floor.max(floor));
         }
-        // The first release expects one current entry for each route.
+        // Release 0.1.0-2 expects each route to have only one entry that is not superseded.
         for earlier in self.moves.iter_mut().filter(|earlier| earlier.scope.is_route_of(&entry.scope)) {
             (earlier.was, earlier.state) = (earlier.status(), State::Superseded);
         }
@@ -119,7 +125,7 @@ impl Record {
         self.latest(name).is_some()
     }
 
-    /// The shift of this name's tokens now.
+    /// The offset and the floor that apply to this name now: the highest of each among all matching entries.
     pub(crate) fn shift(&self, name: &Name) -> Shift {
         self.matching(name).fold(Shift::default(), |shift, entry| Shift {
             offset: shift.offset.max(entry.offset),

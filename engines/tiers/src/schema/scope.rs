@@ -5,11 +5,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::schema::pattern::StoredPattern;
 
-/// The names that move together: those of one route, in one region if the name carries it.
+/// The lock names that move together: those of one route, and of one region if the pattern has `{region}`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Scope {
     pub(crate) pattern: StoredPattern,
-    /// The earlier routes that take some of the pattern's names.
+    /// The patterns of earlier routes that match some of the same names. Those names are not in the scope.
     pub(crate) except: Vec<StoredPattern>,
     pub(crate) region: Option<String>,
 }
@@ -22,24 +22,24 @@ impl Scope {
             && !self.except.iter().any(|pattern| pattern.matches(name))
     }
 
-    /// Whether an earlier route takes all of these names, as it may in one region.
+    /// Whether an earlier route matches all of these names, which can happen for a single region of a route.
     pub(crate) fn is_empty(&self) -> bool {
         !self.overlaps(self)
     }
 
-    /// Whether both are the same route, whatever routes come before it.
+    /// Whether both scopes have the same pattern and region. Their `except` lists may differ.
     pub(crate) fn is_route_of(&self, other: &Self) -> bool {
         self.pattern == other.pattern && self.region == other.region
     }
 
-    /// False only if no name is in both.
+    /// Whether a name may be in both scopes. This can return a false positive, but no false negative.
     pub(crate) fn overlaps(&self, other: &Self) -> bool {
         let (own, others) = (self.in_region(), other.in_region());
         let excludes = |scope: &Self, names| scope.except.iter().any(|except| except.covers(names));
         own.overlaps(&others) && !excludes(self, &others) && !excludes(other, &own)
     }
 
-    /// Whether this pattern matches all names of the other's, regardless of earlier routes.
+    /// Whether this scope's pattern matches every name that the other's does. It ignores `except`.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         self.in_region().covers(&other.in_region())
     }
@@ -51,7 +51,7 @@ impl Scope {
     }
 }
 
-/// False only if no name of the scope starts with `prefix`.
+/// Whether a name in the scope may start with `prefix`. This can return a false positive, but no false negative.
 pub(crate) fn may_start_with(scope: &Scope, prefix: &str) -> bool {
     let fixed = scope.pattern.prefix();
     let whole_segments = prefix.rsplit_once('/').map(|(segments, _)| segments);

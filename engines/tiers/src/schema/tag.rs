@@ -1,5 +1,6 @@
-//! A claim that is granted before the cut-over keeps its old token afterwards. A tag at the end of its owner lets every client list
-//! that token, also one that knows only the new engine.
+//! A claim that is granted before the cut-over keeps its old token afterwards, but the new engine does not know that token. So
+//! the router appends a tag to the claim's owner, from which every client can list the right token, even a client that knows
+//! only the new engine.
 
 use leasehold_core::engine::ClaimView;
 use leasehold_core::{Claim, Meta, Token};
@@ -11,7 +12,7 @@ const OFFSET: &str = " #offset=";
 pub(crate) enum Tag {
     /// The token that the old engine has issued.
     Token(Token),
-    /// The offset before the cut-over, on a shard that keeps the name.
+    /// The offset before the cut-over. It is used for a name that stays on its shard.
     Offset(u64),
 }
 
@@ -25,7 +26,8 @@ impl Tag {
     }
 }
 
-/// Removes a listed claim's tag, and gives it the token that its holder has. `offset` applies if it has no tag.
+/// Removes the tag from a listed claim's owner, and sets the claim's token to the one that its holder was given. If the claim
+/// has no tag, this adds `offset` to its token.
 pub(crate) fn resolve(claim: &mut ClaimView, offset: u64) {
     let (owner, raw) = (claim.meta.owner.clone(), claim.token.map_or(0, Token::get));
     let split =

@@ -2,14 +2,15 @@
 
 use leasehold_core::Env;
 
-/// How a tombstone begins. A client with the engine's own URL reads it as an empty history.
+/// The prefix of every tombstone. A client that connects to the engine directly reads a tombstone as an empty job history.
 const TOMBSTONE: &str = r#"{"version":1,"runs":[],"forgotten":"#;
 
 pub(crate) fn is_tombstone(record: &str) -> bool {
     record.starts_with(TOMBSTONE)
 }
 
-/// No two are equal, so that a delayed copy cannot replace a later one.
+/// Creates a tombstone. Each has a random value, so that the compare-and-set of a delayed copy cannot match and replace a later
+/// tombstone.
 pub(crate) fn tombstone(env: &Env) -> String {
     format!(r#"{TOMBSTONE}"{:016x}"}}"#, env.rng.next() as u64)
 }

@@ -5,15 +5,15 @@ use std::ptr;
 use futures_util::future::join_all;
 use leasehold_core::{Batch, Engine, Error, ErrorKind, Outcome, Reply, Result, Standing};
 
-/// `join`, `try_claim` or `refresh`.
-pub(crate) type Verb<I> = fn(&dyn Engine, &[I]) -> Reply<Standing>;
+/// A function that calls `join`, `try_claim` or `refresh` on an engine.
+pub(crate) type Method<I> = fn(&dyn Engine, &[I]) -> Reply<Standing>;
 
 /// The same error for each of `count` items.
 pub(crate) fn fail_all<T>(count: usize, error: &Error) -> Batch<Result<T>> {
     (0..count).map(|_| Err(error.clone())).collect()
 }
 
-/// The answer to a batch of one.
+/// Awaits the reply to a batch of one item, and returns that item's result.
 pub(crate) async fn only<T>(reply: Reply<T>) -> Result<T> {
     reply.await.pop().unwrap_or_else(|| Err(no_answer()))
 }
@@ -23,7 +23,8 @@ fn no_answer() -> Error {
         .with_outcome(Outcome::Unknown)
 }
 
-/// Sends the items that have the same destination as one batch, in their order. An item without a destination fails alone.
+/// Groups the items by destination, sends each group as one batch, and returns the results in the items' original order. If
+/// `destination` fails for an item, only that item gets the error.
 pub(crate) fn split<I: Clone, D: PartialEq, T: Send + 'static>(
     items: &[I],
     destination: impl Fn(&I) -> Result<D>,
@@ -59,9 +60,9 @@ pub(crate) fn split<I: Clone, D: PartialEq, T: Send + 'static>(
 }
 
 /// A reference that compares by address.
-pub(crate) struct Same<'a, T: ?Sized>(pub(crate) &'a T);
+pub(crate) struct ByAddress<'a, T: ?Sized>(pub(crate) &'a T);
 
-impl<T: ?Sized> PartialEq for Same<'_, T> {
+impl<T: ?Sized> PartialEq for ByAddress<'_, T> {
     fn eq(&self, other: &Self) -> bool {
         ptr::addr_eq(self.0, other.0)
     }

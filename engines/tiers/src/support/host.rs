@@ -1,4 +1,4 @@
-//! What the routing engine needs from its caller: engines by URL, a clock, and a place for background work.
+//! What the routing engine needs from its caller: a way to open engines by URL, a clock, and a way to spawn background tasks.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use leasehold_core::kit::Work;
 use leasehold_core::{Engine, EngineInfo, Env, Error, ErrorKind, Result};
 use tokio::sync::oneshot;
 
-/// How long a [`Flight`] may take before the next caller starts a new one.
+/// How long the operation of a [`SingleFlight`] may take. After that it fails, and the next caller starts a new one.
 const FLIGHT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Opens engines by URL, so that this crate needs to know none of them.
@@ -47,13 +47,13 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A step that runs at most once at a time, in the background. It outlives callers with short timeouts, so a slow connection still
-/// completes.
+/// Runs at most one operation at a time, and shares its result between concurrent callers. The operation runs in a background
+/// task, so that a slow connection attempt still completes after callers with short timeouts have given up.
 #[derive(Default)]
-pub(crate) struct Flight(Mutex<Option<Shared<oneshot::Receiver<Result<()>>>>>);
+pub(crate) struct SingleFlight(Mutex<Option<Shared<oneshot::Receiver<Result<()>>>>>);
 
-impl Flight {
-    /// Returns the result of the step in flight, or else of `step`.
+impl SingleFlight {
+    /// If an operation is in flight, waits for its result. Otherwise starts `step`, and waits for that.
     pub(crate) async fn run(
         &self,
         host: &Host,

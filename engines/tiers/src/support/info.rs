@@ -2,7 +2,7 @@
 
 use leasehold_core::EngineInfo;
 
-/// What all of these engines offer. It has no warnings.
+/// The features and guarantees that every one of these engines offers. The result has no warnings.
 pub(crate) fn weakest<'a>(engines: impl IntoIterator<Item = &'a EngineInfo>) -> EngineInfo {
     let mut engines = engines.into_iter();
     let mut all = engines.next().cloned().unwrap_or(EngineInfo::least("config"));
@@ -39,13 +39,14 @@ pub(crate) fn weakest<'a>(engines: impl IntoIterator<Item = &'a EngineInfo>) -> 
         all.is_service |= info.is_service;
     }
     all.engine = "config";
-    // A proposed token would have to be shifted by the offset, and no quorum needs a router as its node.
+    // The router does not support `raise`, because it would have to adjust the proposed token by the offset. Only a quorum uses
+    // `raise`, and a quorum does not need a router as one of its nodes.
     all.raise = false;
     all.warnings.clear();
     all
 }
 
-/// Whether an engine can store a record. Session locks, quorums and the lock service cannot.
+/// Whether an engine can store a move record. Session locks, quorums and the lock service cannot.
 pub(crate) const fn can_store(info: &EngineInfo) -> bool {
     !(info.own_queues || info.majority || info.is_service)
 }
