@@ -1,4 +1,4 @@
-//! The IP addresses of the endpoint, with the one that last served a request first.
+//! Resolves and caches the endpoint's IP addresses. The address that most recently served a request is tried first.
 
 use std::io;
 use std::net::SocketAddr;
@@ -42,7 +42,8 @@ impl Addresses {
             if !cache.addresses.is_empty() && now < cache.expires {
                 return Ok(cache.addresses.clone());
             }
-            // Concurrent requests do not repeat the lookup.
+            // The expiry is extended before the lookup, so that concurrent requests use the cached addresses instead of
+            // repeating it.
             cache.expires = now + CACHED_FOR;
             if cache.addresses.is_empty() { until } else { now + until.since(now) / 3 }
         };
@@ -60,12 +61,12 @@ impl Addresses {
         Ok(cache.addresses.clone())
     }
 
-    /// Later requests try this address first.
+    /// Makes later requests try this address first.
     pub(crate) fn prefer(&self, served: SocketAddr) {
         self.cache().addresses.sort_by_key(|address| *address != served);
     }
 
-    /// The next request looks the name up again.
+    /// Makes the next request repeat the DNS lookup.
     pub(crate) fn expire(&self) {
         self.cache().expires = Moment::BOOT;
     }

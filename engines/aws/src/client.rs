@@ -28,11 +28,12 @@ use crate::{Endpoint, Service, Settings};
 
 /// The most requests in flight. Each needs a connection.
 const REQUESTS_MAX: usize = 64;
-/// The first attempt runs alone for a third of the timeout, but no longer than this.
+/// If the first attempt has no response after a third of the timeout, or after this time if that is shorter, a second attempt
+/// starts in parallel.
 const HEAD_START_MAX: Duration = Duration::from_secs(3);
-/// The longest pause before each retry.
+/// The backoff between retries. Jitter makes each actual pause at most this long.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_millis(500));
-/// How long the first credentials may take, unless the timeout is longer.
+/// How long the client waits for its first credentials. If the request timeout is longer, that applies instead.
 const LOGIN_MAX: Duration = Duration::from_secs(30);
 
 const DIGEST: HeaderName = HeaderName::from_static("x-amz-content-sha256");
@@ -60,7 +61,7 @@ impl fmt::Debug for Client {
 }
 
 impl Client {
-    /// Creates a client. Nothing is sent, and no credentials are looked for, before the first request.
+    /// Creates a client. It neither sends anything nor looks for credentials until the first request.
     ///
     /// # Errors
     /// As [`Endpoint::of`], and if a certificate file cannot be used.
@@ -68,7 +69,8 @@ impl Client {
         Self::with_logins(settings, &Logins::default(), env)
     }
 
-    /// Like [`new`](Self::new). `logins` gives later values of [`Settings::login`].
+    /// Like [`new`](Self::new), for an access key that may be rotated: `logins` supplies the later values of
+    /// [`Settings::login`].
     ///
     /// # Errors
     /// As [`new`](Self::new).
@@ -95,12 +97,12 @@ impl Client {
         })
     }
 
-    /// Where requests go.
+    /// The endpoint to which requests are sent.
     pub fn endpoint(&self) -> &Endpoint {
         &self.endpoint
     }
 
-    /// Warnings about variables that are ignored.
+    /// Warnings about environment variables and profile settings that the client ignores.
     pub fn findings(&self) -> Vec<Finding> {
         self.findings.clone()
     }
@@ -120,8 +122,8 @@ impl Client {
         self.server_clock().map(drop).ok_or_else(|| Error::new(ErrorKind::Unsupported, "connect", message))
     }
 
-    /// Judges the `Date` header of the latest response, to a request that began at `before` on the wall clock. `dependents` names
-    /// the engine's features that rely on wall clocks.
+    /// Compares the `Date` header of the latest response with the local clock. `before` is the wall time, in microseconds, at
+    /// which that request began. `dependents` names the engine's features that rely on wall clocks, for the message.
     pub fn clock_finding(&self, before: u64, dependents: &str) -> Finding {
         const SECOND: u64 = 1_000_000;
         let Some(server) = self.server_clock().map(|clock| clock.seconds().saturating_mul(SECOND)) else {
@@ -141,11 +143,11 @@ impl Client {
         finding
     }
 
-    /// Signs and sends a request to a URL of the [endpoint](Self::endpoint), and retries it until the timeout or until `attempts`
-    /// are used up. A slow attempt keeps running beside its retry, and the first response counts.
+    /// Signs and sends a request to a URL of the [endpoint](Self::endpoint), and retries it until the timeout or until
+    /// `attempts` are used up. A slow attempt keeps running in parallel with its retry, and the first response is used.
     ///
-    /// `decode` says what a response means. Every attempt is the same request, so a conditional write may fail because of an
-    /// earlier attempt.
+    /// `decode` turns a response into a result. Every attempt sends the same request, so a conditional write may fail because an
+    /// earlier attempt was applied.
     ///
     /// # Errors
     /// The error of `decode`, of the network or of the credentials. Its outcome is unknown if an attempt may have been applied.
@@ -169,10 +171,10 @@ impl Client {
     }
 
     /// Awaits a renewal. If it is [overdue](leasehold_core::kit::hedge), all requests in flight are repeated on new connections,
-    /// because it may be waiting for any of them.
+    /// because the renewal may be waiting for any of them.
     ///
     /// # Cancel safety
-    /// That of `renewal`.
+    /// This is cancel safe if `renewal` is.
     pub async fn hedged<T: Answer>(&self, ttl: Duration, renewal: impl Future<Output = T>) -> T {
         let reconnect = async {
             self.transport.discard_connections();
@@ -182,8 +184,8 @@ impl Client {
         self.hedge.run(&self.env, ttl, renewal, reconnect, pending()).await
     }
 
-    /// Waits for the first credentials. That is not part of a request's timeout, because a caller that opens the engine again would
-    /// also start a slow provider again.
+    /// Waits for the first credentials. This wait does not count against the request's timeout, because a slow provider could
+    /// then never finish: a caller that times out and opens the engine again also restarts the provider.
     async fn log_in(&self, operation: &'static str) -> Result<()> {
         let (clock, mut backoff, mut first_failure) = (&self.env.clock, BACKOFF, None);
         let until = self.env.now() + LOGIN_MAX.max(self.timeout);
@@ -204,7 +206,7 @@ impl Client {
     async fn retry<T>(&self, call: &Call<'_, T>, request: &Request<Bytes>) -> Result<T> {
         let timed_out = || error::timed_out(self.service, call.operation);
         self.logged_in.get_or_try_init(|| Box::pin(self.log_in(call.operation))).await?;
-        // The permit is kept during the pauses, so that throttling does not make room for more requests.
+        // The permit is kept during backoff, so that a server that is throttling does not get additional requests.
         let _permit = self.permits.acquire().await.map_err(|_| timed_out())?;
         let until = self.env.now() + self.timeout;
         let mut head_start = Backoff::new((self.timeout / 3).min(HEAD_START_MAX), self.timeout);
@@ -223,7 +225,7 @@ impl Client {
                 };
                 match ended {
                     Some(Err(Fault::Again(error))) if !call.attempts.are_used_up() => {
-                        // The reason for an earlier failure says more than the timeout that cuts off the last attempt.
+                        // If the timeout cut off the last attempt, keep the earlier error, because it is more informative.
                         if cause.is_none() || self.env.now() < until {
                             cause = Some(error);
                         }
@@ -246,8 +248,8 @@ impl Client {
         }
     }
 
-    /// Each attempt is signed anew, because a signature expires and credentials change. If the service refuses them and there
-    /// are new ones, the attempt is repeated once.
+    /// Signs and sends one attempt. Each attempt is signed again, because signatures expire and credentials change. If the
+    /// service refuses the credentials and different ones are available, the attempt is repeated once with those.
     async fn attempt<T>(
         &self,
         call: &Call<'_, T>,

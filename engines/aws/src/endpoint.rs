@@ -11,9 +11,10 @@ use crate::error::refuse;
 use crate::profile::{Profile, REGION_VARIABLES, endpoint_variable, endpoint_variables};
 use crate::{Service, Settings};
 
-/// Every request is signed for a region, though a compatible server may not check which.
-const REGION_OF_OWN_SERVER: &str = "us-east-1";
-/// AWS's domains, each without and with IPv6: the usual ones, and those of the regions with a prefix.
+/// The default region for a custom endpoint. Every signature needs a region, although a compatible server may not check it.
+const FALLBACK_REGION: &str = "us-east-1";
+/// AWS's usual domain, and its dual-stack (IPv6) counterpart. `PARTITIONS` has the same pair for the regions whose names start
+/// with a given prefix.
 const DOMAINS: [&str; 2] = [".amazonaws.com", ".api.aws"];
 const PARTITIONS: [(&str, [&str; 2]); 6] = [
     ("cn-", [".amazonaws.com.cn", ".api.amazonwebservices.com.cn"]),
@@ -46,15 +47,14 @@ impl Endpoint {
             Some(set) => Some(set.to_owned()),
             None => configured(settings, &profile)?,
         };
-        // A server and a key that the URL names have nothing to do with the profile, and the server may reject its region.
+        // If the URL has both a key and a server outside AWS, the profile's region is not used, because the profile is unrelated
+        // to that server, which may reject the region.
         let is_self_contained = settings.login.is_some() && settings.endpoint.is_some_and(|url| !is_aws(url));
         let region = settings.region.map(str::to_owned).or_else(|| {
             if is_self_contained { REGION_VARIABLES.into_iter().find_map(variable) } else { profile.region() }
         });
         let endpoint = match (url, region) {
-            (Some(url), region) => {
-                Self { url, region: region.unwrap_or_else(|| REGION_OF_OWN_SERVER.to_owned()) }
-            }
+            (Some(url), region) => Self { url, region: region.unwrap_or_else(|| FALLBACK_REGION.to_owned()) },
             (None, Some(region)) => {
                 if region.is_empty() || !region.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') {
                     return Err(refuse(format!(
@@ -78,7 +78,7 @@ impl Endpoint {
         Ok(endpoint)
     }
 
-    /// The endpoint's scheme decides whether TLS is used.
+    /// Refuses TLS options that contradict the endpoint's scheme, because the scheme alone decides whether TLS is used.
     fn check_tls(&self, settings: &Settings<'_>) -> Result<()> {
         let wants_tls =
             settings.tls_mode.is_some_and(Mode::always_encrypts) || *settings.tls != Tls::default();
@@ -93,12 +93,12 @@ impl Endpoint {
         }
     }
 
-    /// Whether it is AWS itself, and not a compatible server.
+    /// Whether the endpoint is AWS itself, and not a compatible server.
     pub fn is_aws(&self) -> bool {
         is_aws(&self.url)
     }
 
-    /// Warns about variables by which AWS's own tools would use another endpoint or region than `settings`.
+    /// Warns if environment variables would lead AWS's own tools to another endpoint or region than the one in `settings`.
     pub fn warn_of_differences(url: &mut EngineUrl, settings: &Settings<'_>) {
         let first = |url: &EngineUrl, names: [String; 2]| {
             names.into_iter().find_map(|name| url.variable(&name).map(|value| (name, value)))
@@ -121,7 +121,8 @@ impl Endpoint {
         }
     }
 
-    /// Normalizes an endpoint to `SCHEME://HOST[:PORT]/`. A login is dropped: it is never sent, and messages show the endpoint.
+    /// Normalizes an endpoint to `SCHEME://HOST[:PORT]/`. A user name and password are removed, because they are never sent, and
+    /// because messages show the endpoint.
     ///
     /// # Errors
     /// [`InvalidInput`](leasehold_core::ErrorKind::InvalidInput) for any other form.
@@ -145,8 +146,8 @@ fn is_aws(url: &str) -> bool {
     host.is_some_and(|host| domains.any(|domain| host.ends_with(domain)))
 }
 
-/// The endpoint of the environment or the profile. Earlier releases read only the variables for the endpoint and the region, so a
-/// set-up is refused if they would find their locks on another server.
+/// The endpoint that the environment or the profile configures. Earlier releases take the endpoint and the region only from
+/// variables. So this refuses a set-up in which their clients would use another server, and would not exclude this one.
 fn configured(settings: &Settings<'_>, profile: &Profile) -> Result<Option<String>> {
     let ambiguous = |cause: &str| {
         Err(refuse(format!(
@@ -182,7 +183,7 @@ fn host(service: &str, region: &str, is_fips: bool, is_dual_stack: bool) -> Stri
     }
 }
 
-/// The text is not shown, because it may hold a password.
+/// The error for an invalid endpoint. It does not quote the endpoint, which may contain a password.
 pub(crate) fn invalid() -> Error {
     refuse(
         "the endpoint is not `http://HOST[:PORT]` or `https://HOST[:PORT]`; check `endpoint=`, AWS_ENDPOINT_URL, or the AWS \

@@ -37,7 +37,7 @@ pub(crate) fn causes(error: &(dyn StdError + 'static)) -> String {
     line
 }
 
-/// A mistake in the engine URL or in the variables that complete it.
+/// The error for a mistake in the engine URL, or in the environment variables that complete it.
 pub fn refuse(message: impl Into<String>) -> Error {
     Error::new(ErrorKind::InvalidInput, "engine URL", message)
 }
@@ -78,7 +78,7 @@ pub(crate) fn no_response(service: Service, operation: &'static str, failure: Fa
     error.with_source(failure)
 }
 
-/// The credentials have not arrived, so nothing was sent.
+/// The error for a request that was not sent, because the credentials did not arrive in time.
 pub(crate) fn no_credentials_yet(operation: &'static str, refresh_failure: Option<String>) -> Error {
     let message = match refresh_failure {
         Some(reason) => format!("the AWS credentials cannot be refreshed: {reason}"),
@@ -89,12 +89,12 @@ pub(crate) fn no_credentials_yet(operation: &'static str, refresh_failure: Optio
     Error::new(ErrorKind::Unavailable, operation, message)
 }
 
-/// A request that cannot be built.
+/// The error for a request that cannot be built or signed for an unexpected reason.
 pub(crate) fn unsigned(operation: &'static str, why: &str) -> Error {
     Error::new(ErrorKind::Unexpected, operation, format!("the request cannot be signed: {why}"))
 }
 
-/// A request that could not be signed.
+/// Converts an error of the signer or of a credential provider, and decides whether a retry may succeed.
 pub(crate) fn signing(operation: &'static str, why: reqsign_core::Error) -> Fault {
     match why.kind() {
         _ if why.is_retryable() => Fault::Again(Error::new(ErrorKind::Unavailable, operation, causes(&why))),

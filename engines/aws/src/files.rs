@@ -6,13 +6,15 @@ use std::{env, fs};
 
 use crate::environment::variable;
 
-/// The settings of one section. A nested one has a key such as `s3.endpoint_url`.
+/// The settings of one section. A nested setting has a key such as `s3.endpoint_url`.
 pub(crate) type Section = HashMap<String, String>;
 
-/// Both files. Where both have a setting, the credentials file takes precedence.
+/// The merged contents of the config file and the credentials file. Where both have a setting, the credentials file takes
+/// precedence.
 #[derive(Default)]
 pub(crate) struct Files {
-    /// By their headers in the config file: `profile NAME`, `services NAME` or `sso-session NAME`.
+    /// The sections, keyed by their headers as the config file spells them: `profile NAME`, `services NAME` or
+    /// `sso-session NAME`.
     sections: HashMap<String, Section>,
     /// Each file's path, with the reason if it cannot be read.
     pub(crate) paths: Vec<String>,
@@ -46,7 +48,8 @@ impl Files {
 
     fn add(&mut self, content: &str, prefix: &str) {
         let mut section = None;
-        // A setting without a value, and its indentation. The lines that are indented further are nested in it.
+        // The latest setting without a value, and its indentation. Following lines that are indented further are nested in that
+        // setting.
         let mut parent = None::<(String, usize)>;
         for raw in content.trim_start_matches('\u{feff}').lines() {
             let (line, indentation) = (raw.trim(), raw.len() - raw.trim_start().len());

@@ -40,7 +40,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Takes the options out of a URL. `has_key` says whether the URL has an access key.
+    /// Removes the options from a URL, and parses them. `has_key` says whether the URL has an access key.
     ///
     /// # Errors
     /// [`InvalidInput`](leasehold_core::ErrorKind::InvalidInput) for an invalid value.
@@ -82,7 +82,7 @@ fn at_least(url: &mut EngineUrl, option: &'static str, min: Duration, why: &str)
     }
 }
 
-/// Decodes the `KEY:SECRET` before the `@` of a URL. `form` is the engine's URL with a key, for the error.
+/// Decodes the `KEY:SECRET` before the `@` of a URL. `form` is an example of the engine's URL with a key, which the error shows.
 ///
 /// # Errors
 /// [`InvalidInput`](leasehold_core::ErrorKind::InvalidInput) if one of the two is missing.

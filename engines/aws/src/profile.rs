@@ -16,7 +16,8 @@ pub(crate) struct Profile {
 }
 
 impl Profile {
-    /// `name` is the profile in the engine URL. A pipe can be read only once, so it is left to the search for credentials.
+    /// Reads the selected profile. `name` is the profile in the engine URL. Only regular files are read here, because a pipe can
+    /// be read only once, and the search for credentials needs it.
     pub(crate) fn read(name: Option<&str>) -> Self {
         Self::select(Files::read(Path::is_file), name)
     }
@@ -30,12 +31,12 @@ impl Profile {
         }
     }
 
-    /// A setting of the profile itself.
+    /// A setting from the profile's own section, regardless of environment variables.
     pub(crate) fn get(&self, key: &str) -> Option<String> {
         self.files.section("profile", &self.name)?.get(key).cloned()
     }
 
-    /// The variable `AWS_KEY`, or else the profile's `key`.
+    /// The value of the variable that is named `AWS_` plus `key` in upper case, or else of the profile's setting `key`.
     pub(crate) fn setting(&self, key: &str) -> Option<String> {
         variable(&format!("AWS_{}", key.to_ascii_uppercase())).or_else(|| self.get(key))
     }

@@ -7,7 +7,7 @@ use leasehold_core::tls::{Mode, Tls};
 
 use crate::profile::Profile;
 
-/// The variable that names a file with further CAs.
+/// The environment variable that names a file with additional CA certificates.
 pub const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 
 /// An AWS service.
@@ -17,7 +17,7 @@ pub struct Service {
     pub id: &'static str,
     /// Its name in messages: `DynamoDB`.
     pub title: &'static str,
-    /// What an engine URL names: `table`.
+    /// The kind of resource that an engine URL names: `table`.
     pub resource: &'static str,
 }
 

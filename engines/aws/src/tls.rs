@@ -10,14 +10,16 @@ use crate::settings::CA_BUNDLE;
 
 pub(crate) struct TlsConfigs {
     pub(crate) endpoint: ClientConfig,
-    /// The URL's options do not apply, so that `no-verify` for one server does not expose the credentials.
+    /// For connections to credential providers. The URL's TLS options do not apply to these, so that `no-verify` for the
+    /// endpoint does not expose the credentials.
     pub(crate) providers: ClientConfig,
     pub(crate) warning: Option<String>,
 }
 
 impl TlsConfigs {
     pub(crate) fn new(settings: &Settings<'_>) -> Result<Self> {
-        // An `https` endpoint is never reached in plain text, so the modes that would allow that verify too.
+        // An `https` endpoint is never contacted in plain text, so a mode that would allow plain text is treated as
+        // `verify-full`.
         let mode = settings.tls_mode.filter(|mode| mode.always_encrypts()).unwrap_or(Mode::VerifyFull);
         let mut providers = Setup::load(Mode::VerifyFull, &Tls::default())?;
         let mut endpoint = Setup::load(mode, settings.tls)?;

@@ -74,12 +74,13 @@ impl Transport {
         self.pool.discard_connections();
     }
 
-    /// The endpoint may have moved: the next request resolves its name again.
+    /// Makes the next request repeat the DNS lookup, because the endpoint's addresses may have changed.
     pub(crate) fn expire_addresses(&self) {
         self.addresses.expire();
     }
 
-    /// An address that is silent, or responds with a server error, costs its share of the time before the next is tried.
+    /// Tries the endpoint's addresses in turn. The next address is tried if one responds with a server error, or does not
+    /// respond within its share of the time.
     pub(crate) async fn send<T>(
         &self,
         call: &Call<'_, T>,
@@ -102,7 +103,7 @@ impl Transport {
         })
     }
 
-    /// The outer error means that this address cannot serve.
+    /// Sends the request to one address. The outer error means that this address failed, so the next one should be tried.
     async fn send_to<T>(
         &self,
         address: SocketAddr,
@@ -118,7 +119,8 @@ impl Transport {
         *request.uri_mut() = uri.map_err(|why| no_response(Failure::NotSent(why.into())))?;
         let sent = self.env.now();
         let response = self.pool.send(request, attempts).await.map_err(|failure| {
-            // A retry would get the same certificate. Another address may have the right one.
+            // Stop retrying, because a retry would get the same invalid certificate. The remaining addresses are still tried,
+            // because one may have a valid certificate.
             if let (Failure::NotSent(_), Some(rustls::Error::InvalidCertificate(_))) =
                 (&failure, failure.find())
             {
@@ -157,7 +159,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn silent_and_failing_addresses_are_skipped_and_the_serving_one_is_remembered() {
+    async fn send_skips_bad_addresses_and_remembers_the_working_one() {
         let (env, timeout) = (Env::system(), Duration::from_secs(60));
         let endpoint = Endpoint { url: "http://localhost:1/".into(), region: "local".into() };
         let service = Service { id: "test", title: "Test", resource: "thing" };

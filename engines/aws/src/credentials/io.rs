@@ -16,13 +16,16 @@ use crate::environment::variable;
 use crate::error::{causes, excerpt};
 use crate::profile::Profile;
 
-/// The least time that a provider gets to answer. The instance metadata service gets less, because it may be unreachable by design.
-const ANSWER_MIN: Duration = Duration::from_secs(10);
-const METADATA_ANSWER_MIN: Duration = Duration::from_secs(2);
-/// How the codes of STS's transient errors begin. Their status is 400.
+/// The minimum timeout of a request to a provider. The instance metadata service has a lower one, because it may be unreachable
+/// by design.
+const TIMEOUT_MIN: Duration = Duration::from_secs(10);
+const IMDS_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+/// The prefixes of STS's error codes for transient failures. STS sends those with status 400, so the status does not identify
+/// them.
 const TRANSIENT_CODES: [&str; 4] = ["IDPCommunicationError", "Throttl", "RequestThrottled", "RequestTimeout"];
 
-/// The variables for the providers, which read no profile and would take an empty variable for a value.
+/// Builds the environment that the library's providers see. It adds the profile's settings, because they read no profile, and it
+/// leaves out empty variables, because they would treat those as set.
 pub(super) fn variables(profile: &Profile) -> StaticEnv {
     let names = env::vars_os()
         .filter_map(|(name, _)| name.into_string().ok())
@@ -63,7 +66,8 @@ impl FileRead for Files {
     }
 }
 
-/// Runs a profile's `credential_process`, given as program and arguments. The provider's own split ignores quotes.
+/// Runs a profile's `credential_process`, given as a program and its arguments. The arguments that the library passes are
+/// ignored, because it splits the command without regard to quotes.
 #[derive(Debug)]
 pub(super) struct Process(pub(super) Vec<String>);
 
@@ -71,7 +75,7 @@ impl CommandExecute for Process {
     async fn command_execute(&self, _: &str, _: &[&str]) -> Result<CommandOutput> {
         let (program, arguments) =
             self.0.split_first().ok_or_else(|| Error::config_invalid("`credential_process` is empty"))?;
-        // An abandoned command is killed, or the next would run beside it.
+        // A command whose caller has given up is killed, so that it does not run in parallel with the next attempt.
         let output = tokio::process::Command::new(program).args(arguments).kill_on_drop(true).output().await;
         let output =
             output.map_err(|e| Error::unexpected(format!("cannot run `{program}`")).with_source(e))?;
@@ -82,19 +86,20 @@ impl CommandExecute for Process {
 
 /// Sends the requests of the providers of credentials.
 #[derive(Debug)]
-pub(super) struct Plain {
+pub(super) struct HttpSender {
     pool: Pool,
     clock: Arc<dyn Clock>,
     timeout: Duration,
     metadata_timeout: Duration,
-    /// The configured endpoint of STS. The providers know only AWS's own.
+    /// The configured endpoint of STS. Requests are redirected to it, because the library's providers know only AWS's own
+    /// endpoints.
     sts: Option<String>,
-    /// Whether that is the endpoint for all services, whose server may have no STS.
+    /// Whether `sts` comes from the endpoint setting for all services. Such a server may not offer STS.
     is_sts_general: bool,
 }
 
-impl Plain {
-    /// `timeout` is the engine's.
+impl HttpSender {
+    /// `timeout` is the engine's request timeout, from which the providers' timeouts are derived.
     pub(super) fn new(pool: Pool, clock: Arc<dyn Clock>, timeout: Duration, profile: &Profile) -> Self {
         let seconds =
             profile.setting("metadata_service_timeout").and_then(|seconds| seconds.parse::<u16>().ok());
@@ -103,8 +108,8 @@ impl Plain {
         Self {
             pool,
             clock,
-            timeout: timeout.max(ANSWER_MIN),
-            metadata_timeout: timeout.max(METADATA_ANSWER_MIN).max(configured),
+            timeout: timeout.max(TIMEOUT_MIN),
+            metadata_timeout: timeout.max(IMDS_TIMEOUT_MIN).max(configured),
             is_sts_general: sts != profile.service_endpoint("sts"),
             sts,
         }
@@ -126,7 +131,7 @@ impl Plain {
     }
 }
 
-impl HttpSend for Plain {
+impl HttpSend for HttpSender {
     async fn http_send(&self, request: Request<Bytes>) -> Result<Response<Bytes>> {
         let uri = request.uri();
         let path = uri.path_and_query().filter(|_| uri.host().is_some_and(|host| host.starts_with("sts.")));
@@ -136,7 +141,8 @@ impl HttpSend for Plain {
                 .parse()
                 .map_err(|_| Error::config_invalid("the STS endpoint is not a URL"))?;
             let response = mark_transient(self.send(redirected).await?);
-            // A web identity goes to AWS if the endpoint for all services turns out to have no STS.
+            // A request with a web identity falls back to AWS's own STS, if the endpoint for all services turns out not to offer
+            // STS.
             let may_fall_back =
                 self.is_sts_general && request.body().starts_with(b"Action=AssumeRoleWithWebIdentity");
             let lacks_sts = response.status().is_client_error()
@@ -149,7 +155,8 @@ impl HttpSend for Plain {
     }
 }
 
-/// Turns a transient failure into a 503 with a plain text, which is the only one that all providers report as transient.
+/// Rewrites a transient failure as a 503 with a plain-text body, because that is the only response that all of the library's
+/// providers treat as transient.
 fn mark_transient(mut response: Response<Bytes>) -> Response<Bytes> {
     let (status, text) = (response.status(), String::from_utf8_lossy(response.body()));
     let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split('<').next()).unwrap_or_default();

@@ -15,7 +15,7 @@ use reqsign_core::{
 use rustls::ClientConfig;
 
 use super::CachedCredentials;
-use super::io::{Files, Plain};
+use super::io::{Files, HttpSender};
 use super::source::{Source, UrlKey};
 use crate::Settings;
 use crate::profile::Profile;
@@ -24,7 +24,8 @@ use crate::transport::IDLE_MAX;
 /// How long a provider may take to accept a connection. Outside EC2, the instance metadata service never does.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 
-/// Unlike the library's signer, it can replace credentials that have no expiry.
+/// Signs requests. Unlike the signer of `reqsign`, it can replace credentials that have no expiry time, such as a rotated access
+/// key.
 pub(crate) struct Signer {
     context: Context,
     request: RequestSigner,
@@ -42,7 +43,7 @@ impl Signer {
     ) -> Self {
         let (clock, profile) = (env.clock.clone(), Profile::read(settings.profile));
         let pool = Connector::new(tls, None, CONNECT_MAX).pool(IDLE_MAX);
-        let context = Context::new().with_file_read(Files).with_http_send(Plain::new(
+        let context = Context::new().with_file_read(Files).with_http_send(HttpSender::new(
             pool,
             clock.clone(),
             settings.timeout,
@@ -77,7 +78,7 @@ impl Signer {
         Ok(credential)
     }
 
-    /// Looks for other credentials than those that the service has refused, and returns whether there are any.
+    /// Looks for credentials other than those that the service has refused, and returns whether it found any.
     pub(crate) async fn replace(&self, refused: &Credential) -> bool {
         self.credentials.replace(&self.context, refused).await
     }

@@ -1,5 +1,6 @@
-//! Chooses the source of credentials. A profile that is named, or that configures credentials, is the only source: its
-//! failure is reported, because the next source may belong to another account.
+//! Chooses the source of credentials. If a profile is selected by name, or the default profile configures credentials, that
+//! profile is the only source. Its failure is reported without a fallback, because the next source may belong to another
+//! account.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -37,7 +38,7 @@ const WEB_IDENTITY: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
 const CONTAINERS: [&str; 3] =
     [WEB_IDENTITY, "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "AWS_CONTAINER_CREDENTIALS_FULL_URI"];
 
-/// Warns if the environment names two identities and the URL none.
+/// Returns a warning if the environment configures two identities, and the URL does not choose one.
 pub(crate) fn warning(settings: &Settings<'_>) -> Option<String> {
     if settings.login.is_some() || settings.profile.is_some() {
         return None;
@@ -76,14 +77,16 @@ impl ProvideCredential for UrlKey {
     }
 }
 
-/// Provides credentials. Its errors have complete messages for users.
+/// Provides credentials from the environment, a profile, or the role of the container or instance. Its error messages are
+/// written for users.
 #[derive(Debug)]
 pub(super) struct Source {
     pub(super) service: Service,
     /// The profile in the URL.
     pub(super) profile: Option<String>,
     pub(super) region: String,
-    /// Whether the default profile has been the source. It stays so while its file is being replaced.
+    /// Whether the default profile has ever been the source. It then remains the source, so that no other identity is used while
+    /// its file is being replaced.
     pub(super) had_default: AtomicBool,
 }
 
@@ -99,7 +102,8 @@ impl ProvideCredential for Source {
                 return Ok(keys);
             }
         }
-        // Earlier releases ignore AWS_DEFAULT_PROFILE, so following it could lead to another account's locks than theirs.
+        // Earlier releases ignore AWS_DEFAULT_PROFILE. Following it could make this client use another account, and so other
+        // locks, than their clients do.
         if !selected.is_named && selected.name != "default" {
             return Err(Error::config_invalid(
                 "AWS_DEFAULT_PROFILE is not supported; set AWS_PROFILE, or `profile=` in the engine URL",
@@ -121,7 +125,7 @@ impl ProvideCredential for Source {
 }
 
 impl Source {
-    /// The credentials of a profile. `dependents` are the profiles that have led to it through `source_profile`.
+    /// The credentials of a profile. `dependents` is the chain of profiles that have referred to it through `source_profile`.
     async fn profile(
         &self,
         context: &Context,
@@ -138,7 +142,8 @@ impl Source {
             })?;
             let keys = keys(settings);
             let has_source = ROLE_SOURCES.iter().any(|setting| settings.contains_key(*setting));
-            // A source profile supplies its keys even if it has a role, so a profile can be its own source.
+            // When a profile is used as a `source_profile`, its keys take precedence over its role. That lets a profile name
+            // itself as its source.
             if let Some(role) = settings.get("role_arn")
                 && has_source
                 && (keys.is_none() || dependents.is_empty())
@@ -247,19 +252,20 @@ async fn sso(context: &Context, selected: &Profile, name: &str, settings: &Secti
         let value = session.and_then(|session| session.get(key)).or_else(|| settings.get(key));
         value.ok_or_else(|| Error::config_invalid(format!("`{key}` is missing; run `aws configure sso`")))
     };
-    // The provider uses the start URL only to find the cached token, which a session stores under its own name.
+    // The provider uses the start URL only as the key of the cached token. With an `sso_session`, that key is the session's name
+    // instead.
     let cache_key = setting("sso_session").or_else(|_| setting("sso_start_url"))?;
     let mut provider = SSOCredentialProvider::new()
         .with_account_id(setting("sso_account_id")?)
         .with_role_name(setting("sso_role_name")?)
         .with_region(setting("sso_region")?)
         .with_start_url(cache_key);
-    // The endpoint for all services is usually a store without SSO.
+    // Only an endpoint for SSO itself applies, because the endpoint for all services is usually a storage server without SSO.
     if let Some(endpoint) = selected.service_endpoint("sso") {
         provider = provider.with_endpoint(format!("{endpoint}/federation/credentials"));
     }
     required(provider, context).await.map_err(|error| {
-        // The provider marks none of its errors as retryable.
+        // The provider marks none of its errors as retryable, so transient ones are recognized by their text.
         let cause = causes(&error);
         match ["failed to fetch", "status: 5", "status: 429"].iter().any(|text| cause.contains(text)) {
             true => error.set_retryable(true),
@@ -268,7 +274,7 @@ async fn sso(context: &Context, selected: &Profile, name: &str, settings: &Secti
     })
 }
 
-/// The role of the web identity, the container or the instance.
+/// The credentials of the role that the process gets from its web identity, its container or its instance.
 async fn ambient(context: &Context, service: Service, region: String) -> Result<Credential> {
     let none_found = format!(
         "there are no AWS credentials: neither AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, nor a profile in ~/.aws, nor a role \
@@ -276,7 +282,8 @@ async fn ambient(context: &Context, service: Service, region: String) -> Result<
         service.id,
         service.resource.to_ascii_uppercase()
     );
-    // If the container's role cannot be had, that of the instance would be kept for hours in its place.
+    // A container with its own role never falls back to the instance's role, because those credentials would then be cached for
+    // hours in place of the right ones.
     let found = if CONTAINERS.iter().any(|name| variable(name).is_some()) {
         let mut web = AssumeRoleWithWebIdentityCredentialProvider::new().with_region(region);
         if variable("AWS_STS_REGIONAL_ENDPOINTS").is_none() {
@@ -293,7 +300,7 @@ async fn ambient(context: &Context, service: Service, region: String) -> Result<
     } else {
         let instance = IMDSv2CredentialProvider::default().provide_credential(context).await;
         instance.map_err(|error| match causes(&error) {
-            // Outside EC2, connecting fails every time.
+            // A failure to connect is not retried, because outside EC2 it happens every time.
             cause if error.is_retryable() && !cause.starts_with("failed to connect") => error,
             cause => Error::config_invalid(format!(
                 "{cause}; an instance needs IMDSv2, with a hop limit of 2 for containers"
