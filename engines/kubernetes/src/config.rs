@@ -1,4 +1,4 @@
-//! The engine's settings, and how a URL gives them.
+//! The engine's settings, and how they are parsed from a URL.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -10,12 +10,13 @@ use leasehold_core::{Error, ErrorKind, Result};
 const RATE_DEFAULT: u32 = 20;
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 const TIMEOUT_MIN: Duration = Duration::from_millis(1);
-/// A smaller `takeover_margin` would not cover the rounding of the server's clock.
+/// The smallest `takeover_margin`. A smaller one would not cover the rounding of the server's clock to whole seconds.
 const MARGIN_MIN: Duration = Duration::from_secs(1);
 
 /// The settings of a Kubernetes engine.
 ///
-/// The cluster is that of the first of: `kubeconfig` or `service_account`, `KUBECONFIG`, the pod's account, `~/.kube/config`.
+/// The engine finds its cluster in the first of these that is present: the option `kubeconfig` or `service_account`, the
+/// variable `KUBECONFIG`, the pod's service account, and `~/.kube/config`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Config {
@@ -31,16 +32,18 @@ pub struct Config {
     pub rate: u32,
     /// How long a request and its retries may take before its outcome is unknown.
     pub timeout: Duration,
-    /// If set, a claim also expires once any client has observed it unchanged for its TTL plus this margin on the server's
-    /// wall clock. A client that does not wait can then get past a dead holder, and validity is only estimated.
+    /// If set, a claim also expires once any client has observed it unchanged for its TTL plus this margin, measured on the
+    /// server's wall clock. A client that does not wait can then take the lock over from a dead holder, but a lease's validity
+    /// is only estimated instead of proven.
     pub takeover_margin: Option<Duration>,
-    /// If set, no call exceeds its timeout to observe a claim that looks dead, not even a job or the command.
+    /// If set, a call never waits beyond its timeout to find out whether a claim that looks dead has expired. This also applies
+    /// to jobs and to the `leasehold` command.
     pub strict_timeout: bool,
     pub(crate) variables: Variables,
     pub(crate) warnings: Vec<String>,
 }
 
-/// The environment variables that lead to a cluster.
+/// The environment variables that are used to find the cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Variables {
     pub(crate) kubeconfig: Option<String>,

@@ -1,4 +1,5 @@
-//! Sends requests to the API server: within the rate, with current credentials, and again after transient failures.
+//! Sends requests to the API server. It applies the rate limit, adds the current credentials, and retries after transient
+//! failures.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -23,12 +24,14 @@ use crate::error;
 use crate::limiter::Limiter;
 use crate::wire::{self, Call};
 
-/// The longest pause before each retry.
+/// The backoff between retries. Jitter makes each actual pause at most this long.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
-/// How long a request waits for the limiter. Its timeout starts afterwards, so that a backlog does not make every request fail.
+/// How long a request may wait for the rate limiter. The request's timeout starts only afterwards, so that a backlog does not
+/// make every request fail.
 const BACKLOG_MAX: Duration = Duration::from_secs(30);
-/// The same for the read that starts an acquisition. The client gives up on a new claim after 5 s, and must have learned the reason
-/// by then. Its write then finds a backlog that is no longer than this either.
+/// The limit that replaces [`BACKLOG_MAX`] for the read that starts an acquisition. The client gives up on a new claim after 5
+/// s, and must get the error that names the rate limit before then. The write that follows such a read meets a backlog that is
+/// no longer than this either.
 const ACQUISITION_BACKLOG_MAX: Duration = Duration::from_millis(1500);
 
 pub(crate) struct Connection {
@@ -39,8 +42,8 @@ pub(crate) struct Connection {
     hedge: Hedge,
     timeout: Duration,
     clock: Mutex<Option<ServerClock>>,
-    /// Whether a write has succeeded. A denial may then be temporary: a server that has just started denies every request until
-    /// it has loaded the roles, and a token may be in the middle of its rotation.
+    /// Whether a write has ever succeeded. After that, a denial is retried, because it may be temporary: a server that has just
+    /// started denies every request until it has loaded the roles, and a token may be in the middle of its rotation.
     has_written: AtomicBool,
 }
 
@@ -77,8 +80,8 @@ impl Connection {
         *self.clock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends a request until the timeout, and returns what [`Call::decode`] makes of the response. A write may conflict with its
-    /// own earlier attempt.
+    /// Sends a request, retries it until the timeout, and returns the response as [`Call::decode`] interprets it. A retried
+    /// write may get a conflict because its own earlier attempt was applied.
     pub(crate) async fn send(&self, call: &Call<'_>) -> Result<Option<Value>> {
         let unshared = Attempts::default();
         let result = self.retry(call, call.attempts.unwrap_or(&unshared)).await;
@@ -97,27 +100,29 @@ impl Connection {
             call.operation == "lock" && call.method == Method::GET && call.holder_ttl.is_none();
         let backlog_max = if starts_acquisition { ACQUISITION_BACKLOG_MAX } else { BACKLOG_MAX };
         let admitted = clock.in_time(self.env.now() + backlog_max, self.limiter.admit(call.holder_ttl)).await;
-        admitted.ok_or_else(|| error::held_back(call.operation))?;
+        admitted.ok_or_else(|| error::rate_limited(call.operation))?;
         let (until, mut backoff) = (self.env.now() + self.timeout, BACKOFF);
         let mut cause: Option<Error> = None;
         loop {
             let error = match clock.in_time(until, Box::pin(self.hedged(call, attempts))).await {
                 Some(Ok(reply)) => return Ok(reply),
                 Some(Err(error)) => error,
-                // The reason for an earlier failure says more than the timeout that cuts off the last attempt.
+                // The timeout cut off the last attempt. An earlier attempt's error is returned if there is one, because it is
+                // more informative.
                 None => {
                     return Err(cause.unwrap_or_else(|| {
                         dns::explain(error::timed_out(call.operation), &self.access().server)
                     }));
                 }
             };
-            let may_pass =
+            let may_clear =
                 error.kind() == ErrorKind::Denied && call.is_for_lease() && self.has_written.load(Relaxed);
-            if !(error.is_transient() || may_pass) || attempts.are_used_up() {
+            if !(error.is_transient() || may_clear) || attempts.are_used_up() {
                 return Err(error);
             }
-            // A denial is final only if it has lasted for the whole timeout.
-            let error = cause.filter(|earlier| may_pass && earlier.is_transient()).unwrap_or(error);
+            // A denial is reported only if it has lasted for the whole timeout. If an earlier attempt failed transiently, that
+            // error is reported instead.
+            let error = cause.filter(|earlier| may_clear && earlier.is_transient()).unwrap_or(error);
             let retry_at = self.env.now() + jitter(&self.env, backoff.next_delay());
             let pause = async {
                 clock.sleep_until(retry_at).await;
@@ -132,7 +137,7 @@ impl Connection {
         }
     }
 
-    /// One attempt, and if that is overdue a second one beside it, on a new connection.
+    /// Sends one attempt. If its response is overdue, this sends a second attempt in parallel, on a new connection.
     async fn hedged(&self, call: &Call<'_>, attempts: &Attempts) -> Result<Option<Value>> {
         let reconnect = async {
             self.sessions.current().pool.discard_connections();
@@ -146,7 +151,8 @@ impl Connection {
         self.hedge.run(&self.env, ttl, self.authenticated(call, attempts), reconnect, second).await
     }
 
-    /// One attempt. It is repeated once after a denial that new credentials or the end of the server's start may have resolved.
+    /// Sends one attempt, and repeats it once after a denial that may be over: after a 401 if there are new credentials, and
+    /// after a 403 if the server is ready now, because it may have been starting before.
     async fn authenticated(&self, call: &Call<'_>, attempts: &Attempts) -> Result<Option<Value>> {
         let mut session = self.sessions.current();
         match self.exchange(&session, call, attempts).await? {
@@ -165,7 +171,8 @@ impl Connection {
         self.exchange(&session, call, attempts).await?.1
     }
 
-    /// Whether the server may not have loaded its roles. It then denies even discovery, or reports that it is not ready.
+    /// Whether the server may still be starting, and not have loaded its roles. Such a server denies even API discovery, or
+    /// reports that it is not ready.
     async fn is_starting(&self, session: &Session, denied: &Call<'_>) -> Result<bool> {
         for (probe, starting) in [
             (Call::discover(), StatusCode::FORBIDDEN),
@@ -176,7 +183,7 @@ impl Connection {
             if response.map_err(|failure| error::no_response(denied.operation, failure))?.head.status
                 == starting
             {
-                // A load balancer may choose another server for a new connection.
+                // Reconnect, because a load balancer may then choose another server.
                 session.pool.discard_connections();
                 return Ok(true);
             }
@@ -184,7 +191,8 @@ impl Connection {
         Ok(false)
     }
 
-    /// The outer error means that there was no response.
+    /// Sends one HTTP request, and returns the status and the decoded response. The outer error means that there was no
+    /// response.
     async fn exchange(
         &self,
         session: &Session,
@@ -194,7 +202,7 @@ impl Connection {
         let sent = self.env.now();
         let response =
             session.pool.send(self.request(session, call)?, attempts).await.map_err(|failure| {
-                // A retry would get the same certificate.
+                // Stop retrying, because a retry would get the same invalid certificate.
                 if let (Failure::NotSent(_), Some(rustls::Error::InvalidCertificate(_))) =
                     (&failure, failure.find())
                 {
@@ -210,7 +218,7 @@ impl Connection {
                 self.has_written.fetch_or(object.is_some() && call.attempts.is_some(), Relaxed);
             }
             Err(error) if error.outcome() == Outcome::NotApplied => attempts.settle(),
-            // A load balancer may choose another server for a new connection.
+            // Reconnect, because a load balancer may then choose another server.
             Err(_) => response.close_connection(),
         }
         if reply.as_ref().is_err_and(Error::is_transient) {
@@ -229,7 +237,7 @@ impl Connection {
         }
     }
 
-    /// Opens a watch, with one attempt.
+    /// Opens a watch without retrying. Returns `None` on any failure.
     pub(crate) async fn stream(&self, call: &Call<'_>) -> Option<Chunks> {
         self.limiter.admit(None).await;
         let session = self.sessions.current();
@@ -251,6 +259,6 @@ impl Connection {
         if let Some(authorization) = &session.authorization {
             request = request.header(AUTHORIZATION, authorization);
         }
-        request.body(call.body.clone()).map_err(|why| error::odd(call.operation, &why.to_string()))
+        request.body(call.body.clone()).map_err(|why| error::foreign(call.operation, &why.to_string()))
     }
 }

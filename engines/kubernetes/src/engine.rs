@@ -1,4 +1,4 @@
-//! The public engine: a record engine over the Leases of a namespace.
+//! The public engine: a [`RecordEngine`] that stores its records in the Leases of a namespace.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -17,7 +17,8 @@ use crate::wire::Call;
 
 /// How often waiters read a Lease while they have no watch.
 const POLL: Duration = Duration::from_secs(1);
-/// Waiters that write more often delay the renewals of a client-go holder too.
+/// The average time between the writes of all waiters on one lock. More frequent writes would conflict with the holder's renewals
+/// and delay them, even if the holder is client-go.
 const WRITE_SPACING: Duration = Duration::from_millis(500);
 
 static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
@@ -36,8 +37,8 @@ pub fn info() -> &'static EngineInfo {
     &INFO
 }
 
-/// Finds the cluster, checks that it accepts the credentials, and opens the engine. A missing permission or namespace shows at
-/// the first use of a lock, or in [`Engine::examine`].
+/// Finds the cluster, checks that it accepts the credentials, and opens the engine. A missing permission or namespace is
+/// detected only when a lock is first used, or by [`Engine::examine`].
 ///
 /// # Errors
 /// [`InvalidInput`](ErrorKind::InvalidInput) if there is no usable kubeconfig or service account;

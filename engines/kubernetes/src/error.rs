@@ -19,7 +19,7 @@ pub(crate) fn excerpt(text: &[u8]) -> String {
     text.trim().chars().take(EXCERPT_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
-/// A kubeconfig or a service account that cannot be used.
+/// The error for a kubeconfig or a service account that cannot be used.
 pub(crate) fn invalid(message: impl Into<String>) -> Error {
     Error::new(ErrorKind::InvalidInput, "connect", message)
 }
@@ -37,7 +37,8 @@ pub(crate) fn grant(namespace: &str, user: Option<&str>) -> String {
     )
 }
 
-/// A response that is neither a success nor a failed condition. `json` is its body, or null.
+/// The error for a response that is neither a success nor a failed precondition. `json` is the parsed body, or null if the body
+/// is not JSON.
 pub(crate) fn refused(
     operation: &'static str,
     namespace: &str,
@@ -48,6 +49,7 @@ pub(crate) fn refused(
     let words = excerpt(json["message"].as_str().map_or(body, str::as_bytes));
     let new = |kind, message: String| Error::new(kind, operation, message);
     let user = words.split_once("User \"").and_then(|(_, rest)| Some(rest.split_once('"')?.0));
+    let foreign_response = || foreign(operation, &format!("{status}: {words}"));
     match status.as_u16() {
         429 => new(
             ErrorKind::Unavailable,
@@ -63,14 +65,14 @@ pub(crate) fn refused(
                 "the API server rejected the credentials ({words}); they may have expired, or belong to another cluster"
             ),
         ),
-        _ if json["kind"] != "Status" || status.is_success() => odd(operation, &format!("{status}: {words}")),
+        _ if json["kind"] != "Status" || status.is_success() => foreign_response(),
         404 if json["details"]["kind"] == "namespaces" => new(
             ErrorKind::InvalidInput,
             format!(
                 "the namespace `{namespace}` does not exist; create it with `kubectl create namespace {namespace}`"
             ),
         ),
-        404 => odd(operation, &format!("{status}: {words}")),
+        404 => foreign_response(),
         403 if json["details"]["causes"][0]["reason"] == "NamespaceTerminating" => new(
             ErrorKind::InvalidInput,
             format!(
@@ -103,8 +105,8 @@ pub(crate) fn refused(
     }
 }
 
-/// A response that the API server would not send.
-pub(crate) fn odd(operation: &'static str, why: &str) -> Error {
+/// The error for a response that cannot have come from a Kubernetes API server.
+pub(crate) fn foreign(operation: &'static str, why: &str) -> Error {
     let message =
         format!("the response is not from a Kubernetes API server ({why}); check the cluster's `server`");
     foreign_reply(ErrorKind::Unexpected, operation, message)
@@ -133,7 +135,7 @@ pub(crate) fn timed_out(operation: &'static str) -> Error {
     )
 }
 
-/// A denial by a server that may not have loaded its roles yet.
+/// The transient error for a denial by a server that may not have loaded its roles yet.
 pub(crate) fn not_ready(operation: &'static str, denial: &Error) -> Error {
     let message =
         format!("the API server is not ready, or denies this user every request; if that lasts: {denial}");
@@ -145,21 +147,21 @@ pub(crate) fn is_anonymous(error: &Error) -> bool {
     error.to_string().starts_with(ANONYMOUS)
 }
 
-/// A request that the client has held back for too long.
-pub(crate) fn held_back(operation: &'static str) -> Error {
+/// The error for a request that waited too long for the rate limiter, and was never sent.
+pub(crate) fn rate_limited(operation: &'static str) -> Error {
     let message = "the request was not sent in time, because the API server asked for a pause or this client is at its request \
                    rate; use fewer locks or longer TTLs, or raise `rate` in the engine URL";
     Error::new(ErrorKind::Unavailable, operation, message)
 }
 
-/// `what` would not fit into a Lease even if it were alone there.
+/// The error for a value that would not fit into a Lease even on its own. `what` describes the value.
 pub(crate) fn too_large(operation: &'static str, what: &str, bytes_max: usize) -> Error {
     let message =
         format!("{what} does not fit into the {} KiB of a Lease's record; shorten it", bytes_max / 1024);
     Error::new(ErrorKind::InvalidInput, operation, message)
 }
 
-/// A write that the server has stored without its record.
+/// The error for a write whose record annotation the server changed or removed while storing the Lease.
 pub(crate) fn altered(operation: &'static str) -> Error {
     let message = "the API server changed the annotation `leasehold/record` while it stored the Lease; exempt Leases from the \
                    mutating admission webhook or policy that does so";

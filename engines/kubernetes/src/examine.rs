@@ -1,4 +1,5 @@
-//! The checks of the cluster. Those at open decide the warnings in `EngineInfo`; `examine` repeats them and adds more.
+//! The checks of `leasehold doctor`. Those that need no request also run when the engine is opened, and give the warnings in
+//! `EngineInfo`.
 
 use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::kit::record::document::Kind;
@@ -29,7 +30,7 @@ pub(crate) fn at_open(connection: &Connection, config: &Config) -> Vec<Finding> 
     findings
 }
 
-/// All checks.
+/// Runs all checks, including those of [`at_open`].
 pub(crate) async fn all(connection: &Connection, config: &Config) -> Result<Vec<Finding>> {
     let mut findings = at_open(connection, config);
     findings.push(clock(connection).await?);
@@ -105,7 +106,8 @@ fn rights(namespace: &str, denied: &[&str]) -> Finding {
     Finding::new("rights", Severity::Warning, message, error::grant(namespace, None))
 }
 
-/// Only a creation shows a missing namespace, a full quota or an admission policy. This one is a dry run.
+/// Creates a Lease as a dry run, because only creating one reveals a missing namespace, a full quota or an admission policy that
+/// refuses it.
 async fn creation(connection: &Connection) -> Result<Finding> {
     let mut call = Call::put("examine", &connection.namespace, &Lease::new(Kind::Lock, "leasehold-doctor"));
     call.path += "?dryRun=All";

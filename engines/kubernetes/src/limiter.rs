@@ -1,4 +1,5 @@
-//! Keeps a client to its request rate and to the server's `Retry-After`, and lets holders go first.
+//! The rate limiter. It enforces the configured request rate and the server's `Retry-After`, and gives priority to the requests
+//! of lock holders.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -7,18 +8,19 @@ use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::warnings::Reporter;
 use leasehold_core::{Env, Moment};
 
-/// How far a holder's requests may run ahead of the rate. Other requests get half, so they wait while holders use the rest.
+/// The burst allowance: how far a holder's requests may run ahead of the rate. Other requests may run only half as far ahead, so
+/// under load they wait while holders still get through.
 const BURST: Duration = Duration::from_secs(1);
-/// A holder obeys `Retry-After` for at most this part of its TTL.
-const PAUSE_PART: u32 = 6;
-/// A request that waits this long for the rate causes a warning, once.
+/// A holder obeys `Retry-After` for at most its TTL divided by this number, so that it can still renew in time.
+const PAUSE_DIVISOR: u32 = 6;
+/// If the rate limit delays a request by this long, the limiter reports a warning. It does so only once.
 const NOTABLE_WAIT: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(crate) struct Limiter {
     interval: Duration,
     state: Mutex<State>,
-    /// The FIFO queues of other requests and of holders.
+    /// Two FIFO queues: index 0 for requests of non-holders, and index 1 for those of holders.
     queues: [tokio::sync::Mutex<()>; 2],
     reporter: Reporter,
     env: Env,
@@ -26,20 +28,21 @@ pub(crate) struct Limiter {
 
 #[derive(Debug, Default)]
 struct State {
-    /// When the requests so far would have ended at exactly the rate.
+    /// The time at which all requests admitted so far would have been sent, had they been spaced exactly at the rate.
     busy_until: Moment,
-    /// The latest 429, and the end of the pause.
+    /// When the latest 429 response arrived, and when the pause that the server asked for ends.
     throttled: (Moment, Moment),
 }
 
 impl State {
-    /// When the pause ends for a request.
+    /// When a request may be sent after the server's pause. `holder_ttl` is set for a holder's request, which may resume
+    /// earlier.
     fn resumes_at(&self, holder_ttl: Option<Duration>) -> Moment {
         let (since, until) = self.throttled;
-        holder_ttl.map_or(until, |ttl| until.min(since + ttl / PAUSE_PART))
+        holder_ttl.map_or(until, |ttl| until.min(since + ttl / PAUSE_DIVISOR))
     }
 
-    /// Counts a request, or returns when to ask again.
+    /// Admits and counts a request if the rate allows it. Otherwise returns the time at which to try again.
     fn take(&mut self, now: Moment, interval: Duration, is_holder: bool) -> Result<(), Moment> {
         let due = match is_holder {
             true => self.busy_until - BURST,
@@ -74,14 +77,15 @@ impl Limiter {
         state.throttled = (now, state.throttled.1.max(now + pause));
     }
 
-    /// When the server's pause ends for a request.
+    /// When a request may be sent after the pause that the server asked for. A holder's request may resume earlier.
     pub(crate) fn resumes_at(&self, holder_ttl: Option<Duration>) -> Moment {
         self.state().resumes_at(holder_ttl)
     }
 
-    /// Waits until a request may be sent. `holder_ttl` is the TTL of the hold that depends on it, if one does.
+    /// Waits until a request may be sent. If a held lock depends on the request, `holder_ttl` is that lock's TTL.
     pub(crate) async fn admit(&self, holder_ttl: Option<Duration>) {
-        // A holder pauses only here: once, and where it does not delay a holder with a shorter TTL.
+        // A holder obeys the server's pause only here, before it enters the queue. So it pauses only once, and does not delay a
+        // holder with a shorter TTL that would be queued behind it.
         let resumes_at = self.resumes_at(holder_ttl);
         if self.env.now() < resumes_at {
             self.env.clock.sleep_until(resumes_at).await;
@@ -108,7 +112,8 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// How many requests of holders and of others pass in 100 s at a rate of 20, if both kinds try every so many milliseconds.
+    /// Simulates 100 s at a rate of 20, in which holders and others each try a request at the given interval in milliseconds.
+    /// Returns how many of each are admitted.
     fn passed(holders_every: usize, others_every: usize) -> [u32; 2] {
         let (mut state, mut passed) = (State::default(), [0, 0]);
         for millis in 0..100_000 {
@@ -122,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn holders_go_first_and_others_get_the_rest_of_the_rate() {
+    fn holders_have_priority_and_others_get_the_remaining_rate() {
         let [holders, others] = passed(100, 1);
         assert!(holders == 1000 && (1000..=1020).contains(&others), "{holders}, {others}");
         let [holders, others] = passed(1, 1);
@@ -130,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_holder_with_a_short_ttl_ends_the_servers_pause_early() {
+    fn only_holders_with_short_ttls_resume_early_after_throttling() {
         let (since, until) = (Moment::BOOT + 10 * SECOND, Moment::BOOT + 12 * SECOND);
         let mut state = State { throttled: (since, until), ..State::default() };
         assert_eq!(state.take(since, SECOND, false), Err(until));

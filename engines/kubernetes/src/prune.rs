@@ -14,8 +14,9 @@ use crate::record::{LABEL, Lease};
 use crate::store;
 use crate::wire::Call;
 
-/// A delayed request to create a Lease has an old token, and would succeed after a deletion. Its client stops trusting the reply
-/// after 5 s. The rest covers the error of the clock readings from which tokens start.
+/// The minimum time for which a Lease must be unused before it is deleted. A delayed request to create the Lease carries an old
+/// token, and would succeed after a deletion, but its client stops trusting the reply after 5 s. The remaining time covers the
+/// error of the clock readings from which tokens start.
 const AGE_MIN: Duration = Duration::from_secs(10);
 
 /// Finds and deletes the Leases of unused locks. It needs the verbs `list` and `delete`, and is safe while clients lock.
@@ -44,8 +45,8 @@ impl Pruner {
         Connection::new(config, env).await.map(Self)
     }
 
-    /// Lists, by name, the free locks whose last use and last token are at least `age` behind the server's clock. After
-    /// a deletion, the next token starts from that clock, so it is still higher.
+    /// Lists the free locks whose last use and last token are both at least `age` behind the server's clock, sorted by name.
+    /// After a deletion, the lock's next token starts from that clock, so it is still higher than the last one.
     ///
     /// # Errors
     /// [`InvalidInput`](ErrorKind::InvalidInput) for an age below 10 s; [`Unsupported`](ErrorKind::Unsupported) if the server's
@@ -92,10 +93,11 @@ impl Pruner {
     }
 }
 
-/// The Lease, if it is a free lock that was last used before `cutoff`, which is a time since 1970. A record that cannot be read stays.
+/// Returns the Lease if its lock is free and was last used before `cutoff`, which is a time since 1970. A Lease whose record
+/// cannot be read is never returned.
 fn unused(object: Value, cutoff: Duration) -> Option<Unused> {
     let metadata = &object["metadata"];
-    let is_adopted = ["ownerReferences", "finalizers"].iter().any(|list| !metadata[list][0].is_null());
+    let is_managed = ["ownerReferences", "finalizers"].iter().any(|list| !metadata[list][0].is_null());
     let preconditions = json!({"uid": metadata["uid"], "resourceVersion": metadata["resourceVersion"]});
     let renewed = match object["spec"]["renewTime"].as_str() {
         Some(time) => humantime::parse_rfc3339(time).ok()?.duration_since(UNIX_EPOCH).ok()?,
@@ -104,12 +106,13 @@ fn unused(object: Value, cutoff: Duration) -> Option<Unused> {
     let lease = Lease::parse(object)?;
     let key = lease.key().to_owned();
     let (name, stored) = lease.decode("prune").ok()?;
-    // Only a released minimum hold may end by the server's clock. Another program's hold is among the claims.
+    // The only claim that may be judged as ended by the server's clock is a minimum hold that has been released. A hold by
+    // another program also appears as a claim, so it keeps the Lease too.
     let has_ended = |claim: &StoredClaim| {
         claim.is_released()
             && claim.seen.is_some_and(|seen| Duration::from_secs(seen).saturating_add(claim.life) < cutoff)
     };
-    let is_free = stored.record.claims.iter().all(has_ended) && !is_adopted;
+    let is_free = stored.record.claims.iter().all(has_ended) && !is_managed;
     let is_old = renewed.max(Duration::from_micros(stored.record.token)) < cutoff;
     (is_free && is_old).then_some(Unused { name: name?, key, preconditions })
 }
@@ -119,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_minimum_hold_is_pruned_only_after_its_release_and_its_end() {
+    fn a_minimum_hold_is_pruned_only_once_released_and_expired() {
         for (released, cutoff, is_unused) in [(true, 161, true), (true, 159, false), (false, 9999, false)] {
             let id = format!("{:032x}", 1);
             let claim = json!({

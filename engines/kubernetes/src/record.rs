@@ -1,4 +1,5 @@
-//! A lock's record in a Lease, and the `spec` that shows its holder to client-go. There is no I/O here.
+//! Converts between a lock's record and its Lease, including the `spec` that shows the holder to client-go. There is no I/O
+//! here.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -7,40 +8,43 @@ use leasehold_core::kit::record::{Record, StoredClaim, Versioned};
 use leasehold_core::{Name, Result};
 use serde_json::{Value, json};
 
-/// Holders renew after a third of their TTL, and each renewal advances `renewTime` by a second.
+/// The shortest TTL. Holders renew after a third of their TTL, and each renewal advances `renewTime` by at least a second. With
+/// a shorter TTL, `renewTime` would run ahead of the clock.
 pub(crate) const TTL_MIN: Duration = Duration::from_secs(3);
 const ANNOTATION: &str = "leasehold/record";
-/// The observation of a foreign holder: its beat, a space, and when that was [seen](StoredClaim::seen).
+/// The annotation that records an observation of a foreign holder, which is another program such as client-go. It has the
+/// holder's [beat](StoredClaim::beat), a space, and the time at which that beat was [seen](StoredClaim::seen).
 const OBSERVED: &str = "leasehold/observed";
 pub(crate) const LABEL: &str = "leasehold/kind";
 /// How many characters of an owner or of a foreign identity are kept.
 const IDENTITY_CHARS_MAX: usize = 128;
 /// client-go's usual duration, for a foreign holder that states none.
 const FOREIGN_SECONDS_DEFAULT: u64 = 15;
-/// The last second of the year 9999, after which a time cannot be written.
+/// The last second of the year 9999. Later times cannot be formatted as RFC 3339.
 const TIME_MAX: Duration = Duration::from_secs(253_402_300_799);
 
 /// A Lease as the server returned it.
 #[derive(Clone, Debug)]
 pub(crate) struct Lease(Value);
 
-/// A lock's record, and the Lease that has it. The default is a Lease that does not exist.
+/// A lock's record, and the Lease that stores it. The default value stands for a Lease that does not exist.
 pub(crate) type Stored = Versioned<Option<Lease>>;
 
 impl Lease {
-    /// Returns `None` unless the object has what makes a write of it conditional, and the structure that a write relies on.
+    /// Returns `None` unless the object has a name, a `uid` and a `resourceVersion`, without which a write would not be
+    /// conditional. Its `spec` and annotations must also be maps or absent, because a write inserts into them.
     pub(crate) fn parse(mut object: Value) -> Option<Self> {
         let is_map = |value: &Value| value.is_object() || value.is_null();
         let has = |field| object["metadata"][field].as_str().is_some_and(|text| !text.is_empty());
         let is_valid = ["name", "uid", "resourceVersion"].into_iter().all(has)
             && is_map(&object["spec"])
             && is_map(&object["metadata"]["annotations"]);
-        // The server keeps these if a write omits them.
+        // `managedFields` need not be sent back, because the server keeps them if a write omits them.
         is_valid.then(|| object["metadata"].as_object_mut())??.remove("managedFields");
         Some(Self(object))
     }
 
-    /// A Lease to create.
+    /// A Lease that does not exist on the server yet.
     pub(crate) fn new(kind: Kind, key: &str) -> Self {
         let kind = match kind {
             Kind::Lock => "lock",
@@ -71,7 +75,7 @@ impl Lease {
         self.0["spec"]["holderIdentity"].as_str().unwrap_or_default()
     }
 
-    /// The lock's record, and its name unless only other programs have used the Lease.
+    /// Decodes the lock's name and record. The name is `None` if only other programs have used the Lease.
     pub(crate) fn decode(self, operation: &'static str) -> Result<(Option<Name>, Stored)> {
         let decoded = self.document().map(|text| document::decode(operation, self.key(), text.as_bytes()));
         let (name, record) = decoded.transpose().map_err(|error| error.with("lease", self.key()))?.unzip();
@@ -80,7 +84,8 @@ impl Lease {
             record.capacity = 0;
         }
         if self.holder() != identity(&record) {
-            // Another program has taken or released the Lease. The holders may not know yet, so they keep blocking the queue.
+            // Another program has taken or released the Lease. Our holders are revoked but not removed, because they may not
+            // have noticed yet, and must keep blocking the queue.
             record.claims.iter_mut().for_each(|claim| claim.revoked |= claim.token.is_some());
             record.claims.splice(..0, self.foreign_holder());
         }
@@ -95,7 +100,7 @@ impl Lease {
         let holder = (!owner.is_empty()).then(|| StoredClaim::foreign(&owner, &spec.to_string(), life))?;
         let observed = self.0["metadata"]["annotations"][OBSERVED].as_str().unwrap_or_default();
         let seen = observed.strip_prefix(&format!("{} ", holder.beat)).and_then(|seen| seen.parse().ok());
-        // A holder without `renewTime` looks dead at once.
+        // For a holder without `renewTime`, `since` is 0, so listings and waiters treat it as probably dead from the start.
         let since = seconds_of(&spec["renewTime"]).map_or(0, |seconds| (seconds + 1) * 1000);
         Some(StoredClaim { since, seen, ..holder })
     }
@@ -108,7 +113,7 @@ impl Lease {
         };
     }
 
-    /// The Lease that replaces `from`. `now` is the time since 1970.
+    /// Builds the Lease that replaces `from` and stores the record `to`. `now` is the time since 1970.
     pub(crate) fn encode(name: &Name, from: &Stored, to: &Record, now: Duration) -> Self {
         let new = || Self::new(Kind::Lock, &document::key(Kind::Lock, name));
         let mut lease = from.version.clone().unwrap_or_else(new);
@@ -146,7 +151,7 @@ impl Lease {
     }
 }
 
-/// The holders that are leasehold's.
+/// The claims that hold the lock, without the holds of other programs.
 pub(crate) fn holders(record: &Record) -> impl Iterator<Item = &StoredClaim> {
     record.claims.iter().filter(|claim| claim.token.is_some() && !claim.is_foreign())
 }

@@ -19,9 +19,10 @@ use crate::record::{self, LABEL, Lease, Stored, TTL_MIN};
 use crate::wire::Call;
 use crate::{error, examine, watch};
 
-/// The size of a lock's record. etcd keeps every version until its next compaction, and each renewal writes one.
+/// The maximum size of a lock's record. It is small because etcd keeps every version until its next compaction, and each renewal
+/// writes a new one.
 const RECORD_BYTES_MAX: usize = 64 * 1024;
-/// The size of a job record. Kubernetes allows 256 KiB for all annotations of an object.
+/// The maximum size of a job record or of the setting. Kubernetes allows 256 KiB for all annotations of an object.
 const TEXT_BYTES_MAX: usize = 250 * 1024;
 
 #[derive(Debug)]
@@ -29,7 +30,8 @@ pub(crate) struct LeaseStore {
     connection: Arc<Connection>,
     cells: Arc<Cells<Connection>>,
     config: Config,
-    /// The TTL in a holder's latest write. It also counts for a holder's read, which usually follows that write.
+    /// The TTL in the latest write by a holder. The rate limiter also gets it for a holder's read, which has no TTL of its own
+    /// and usually follows that write.
     holder_ttl: Mutex<Duration>,
 }
 
@@ -39,7 +41,7 @@ impl LeaseStore {
         Self { connection, cells, config, holder_ttl: Mutex::new(TTL_MIN) }
     }
 
-    /// The TTL of the holds in `record`, or else the latest one.
+    /// Returns and remembers the shortest TTL of the holders in `record`. If there are none, returns the remembered TTL.
     fn holder_ttl(&self, record: Option<&Record>) -> Duration {
         let mut latest = self.holder_ttl.lock().unwrap_or_else(PoisonError::into_inner);
         let lives = record.into_iter().flat_map(record::holders).map(|claim| claim.life);
@@ -56,7 +58,7 @@ impl LeaseStore {
 }
 
 fn parse(operation: &'static str, object: Value) -> Result<Lease> {
-    Lease::parse(object).ok_or_else(|| error::odd(operation, "a Lease is incomplete"))
+    Lease::parse(object).ok_or_else(|| error::foreign(operation, "a Lease is incomplete"))
 }
 
 /// Sends a request for one Lease, and returns the record in the response.
@@ -75,7 +77,8 @@ pub(crate) async fn list(
     loop {
         let mut page =
             connection.send(&Call::list(&connection.namespace, labels, &after)).await?.unwrap_or_default();
-        let items = page["items"].as_array_mut().ok_or_else(|| error::odd("look", "a list has no items"))?;
+        let items =
+            page["items"].as_array_mut().ok_or_else(|| error::foreign("look", "a list has no items"))?;
         items.drain(..).try_for_each(&mut visit)?;
         match page["metadata"]["continue"].as_str() {
             None | Some("") => return Ok(()),
@@ -109,7 +112,7 @@ impl Store for LeaseStore {
         Some(watch::watch(self.connection.clone(), document::key(Kind::Lock, name)))
     }
 
-    /// It includes the Leases that only other programs use.
+    /// Lists the locks that have claims, including Leases that only other programs use.
     async fn list(&self, query: &Query) -> Result<Vec<(Name, Record)>> {
         let mut records = Vec::new();
         let visit = |object| {
@@ -160,7 +163,7 @@ fn operation(kind: Kind) -> &'static str {
     if kind == Kind::Job { "job" } else { "setting" }
 }
 
-/// A Lease without the annotation has an empty text, which is reported as damaged.
+/// The text that a Lease stores. It is empty if the annotation is missing, and the caller then reports it as damaged.
 fn text(lease: &Lease) -> Vec<u8> {
     lease.document().unwrap_or_default().into()
 }

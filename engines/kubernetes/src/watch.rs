@@ -15,7 +15,7 @@ use crate::wire::Call;
 
 /// Waiters write to the Lease every few seconds, so a watch that is silent for this long has lost its connection.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
-/// The API server stores no larger object.
+/// The maximum size of an event. The API server stores no object that is larger.
 const EVENT_BYTES_MAX: usize = 4 << 20;
 
 /// The Lease's current state and each later one. The stream ends on any failure, such as the `ERROR` event of a 410.

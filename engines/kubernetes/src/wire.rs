@@ -16,7 +16,7 @@ use crate::record::Lease;
 const GROUP: &str = "coordination.k8s.io";
 /// The most Leases in one page of a list.
 const PAGE: usize = 500;
-/// The pause after a 429 that names none, and the longest that is obeyed.
+/// The pause after a 429 response without `Retry-After`. `PAUSE_MAX` is the longest pause that the client obeys.
 const PAUSE_DEFAULT: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
@@ -25,14 +25,14 @@ pub(crate) struct Call<'a> {
     /// The caller's operation, for errors.
     pub(crate) operation: &'static str,
     pub(crate) method: Method,
-    /// With the query.
+    /// The URL's path and query.
     pub(crate) path: String,
     pub(crate) body: Bytes,
     /// The `kind` of a successful response.
     pub(crate) kind: &'static str,
-    /// Set if the request changes something.
+    /// Tracks the attempts of a request that changes something. `None` for a read.
     pub(crate) attempts: Option<&'a Attempts>,
-    /// The TTL of the hold that depends on the request, if one does.
+    /// If a held lock depends on this request, that lock's TTL. The rate limiter gives such requests priority.
     pub(crate) holder_ttl: Option<Duration>,
 }
 
@@ -62,12 +62,12 @@ impl Call<'_> {
         }
     }
 
-    /// Every authenticated user may send this.
+    /// Reads the discovery document of the Leases' API group, which every authenticated user may do.
     pub(crate) fn discover() -> Self {
         Self::new("connect", "APIResourceList", format!("/apis/{GROUP}/v1"))
     }
 
-    /// Only the status of its response matters.
+    /// Asks whether the server is ready. Only the status of the response matters.
     pub(crate) fn readiness() -> Self {
         Self::new("connect", "", "/readyz".to_owned())
     }
@@ -94,13 +94,14 @@ impl Call<'_> {
         }
     }
 
-    /// `after` is the `continue` of the previous page, or empty.
+    /// Lists one page of Leases. `after` is the `continue` token of the previous page, or empty for the first page.
     pub(crate) fn list(namespace: &str, labels: &str, after: &str) -> Self {
         let query = format!("limit={PAGE}&labelSelector={}&continue={}", escape(labels), escape(after));
         Self::new("look", "LeaseList", format!("{}?{query}", leases(namespace)))
     }
 
-    /// It names no version, because the version of an idle Lease is too old to watch from.
+    /// Watches one Lease. The request has no `resourceVersion`, because that of an idle Lease is too old for the server to start
+    /// a watch from.
     pub(crate) fn watch(namespace: &str, key: &str) -> Self {
         Self::new(
             "watch",
@@ -109,7 +110,7 @@ impl Call<'_> {
         )
     }
 
-    /// Asks whether this user has a verb on all Leases of the namespace.
+    /// Asks whether this user is allowed to use `verb` on all Leases of the namespace.
     pub(crate) fn review(namespace: &str, verb: &str) -> Self {
         let what = json!({"namespace": namespace, "verb": verb, "group": GROUP, "resource": "leases"});
         let body = json!({"spec": {"resourceAttributes": what}}).to_string().into();
@@ -117,7 +118,7 @@ impl Call<'_> {
         Self { method: Method::POST, body, ..Self::new("examine", "SelfSubjectAccessReview", path) }
     }
 
-    /// Whether it reads or writes one Lease.
+    /// Whether this request reads or writes a single Lease.
     pub(crate) fn is_for_lease(&self) -> bool {
         self.kind == "Lease"
     }
@@ -129,12 +130,12 @@ impl Call<'_> {
         if status.is_success() && (json["kind"] == self.kind || is_deleted) {
             return Ok(Some(json));
         }
-        // A proxy's 404 must not read as a free lock.
+        // Only a `Status` object from the API server counts, because a proxy's 404 must not be mistaken for a free lock.
         let is_about_lease = self.is_for_lease() && json["kind"] == "Status";
         let is_absent = match status {
             StatusCode::NOT_FOUND => json["details"]["kind"] == "leases",
             StatusCode::CONFLICT => self.method != Method::GET,
-            // The Lease to create exists.
+            // The request tried to create a Lease that already exists.
             StatusCode::UNPROCESSABLE_ENTITY => {
                 json["details"]["causes"][0]["field"] == "metadata.resourceVersion"
             }

@@ -69,7 +69,7 @@ impl Access {
     }
 }
 
-/// The URL of a server, and whether credentials may be sent to it.
+/// Normalizes a server's URL. Also returns whether credentials may be sent to it, which requires `https` or a loopback address.
 pub(super) fn server(text: &str) -> Result<(String, bool)> {
     let scheme = if text.contains("://") { "" } else { "https://" };
     let url = format!("{scheme}{}", text.trim_end_matches('/'));

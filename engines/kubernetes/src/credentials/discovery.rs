@@ -14,7 +14,7 @@ use crate::error::invalid;
 /// Where a pod finds its service account.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// The files are read again later, when the working directory may be another.
+/// Makes a path absolute, because the file is read again later, when the working directory may have changed.
 fn absolute(path: &Path) -> PathBuf {
     path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
@@ -68,7 +68,8 @@ impl Access {
         })
     }
 
-    /// The same context with the credentials that its files have now. A running engine never moves to another cluster.
+    /// Reads the same kubeconfig context again, to get its current credentials. If that fails or the context now names another
+    /// server, this returns the old value, because a running engine must never switch to another cluster.
     pub(super) fn reread(&self) -> Self {
         let reread = match &self.source {
             // A pipe can be read only once.

@@ -1,4 +1,4 @@
-//! Runs a credential plug-in, as the kubeconfigs of EKS, GKE and AKS name one.
+//! Runs a credential plug-in: the `exec` command that the kubeconfigs of EKS, GKE and AKS use to get credentials.
 
 use std::io;
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ use crate::error::{excerpt, invalid};
 /// How long a plug-in may run.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
-/// How long the stderr of a plug-in that has failed may take to end.
+/// How long to wait for the rest of a failed plug-in's stderr.
 const STDERR_GRACE: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
@@ -33,12 +33,12 @@ pub(super) struct Plugin {
 pub(super) struct Issued {
     pub(super) token: Option<String>,
     pub(super) identity: Option<(Pem, Pem)>,
-    /// `None` if they are valid until the server rejects them.
+    /// How long the credentials are valid; `None` if they are valid until the server rejects them.
     pub(super) lifetime: Option<Duration>,
 }
 
 impl Plugin {
-    /// Errors never quote the plug-in's standard output, which has the secrets.
+    /// Runs the plug-in, and parses its credentials. Errors never quote its standard output, which contains the secrets.
     pub(super) async fn run(&self, env: &Env, timeout: Duration) -> Result<Issued> {
         let name = format!("the credential plug-in `{}`", self.command.display());
         let (sender, mut stderr) = watch::channel(Vec::new());
@@ -69,7 +69,8 @@ impl Plugin {
         })
     }
 
-    /// Does not wait for the end of stderr, which a browser or a daemon that the plug-in has started may keep open.
+    /// Runs the plug-in, and returns its status and standard output. This does not wait for stderr to close, because a browser
+    /// or a daemon that the plug-in has started may keep it open.
     async fn output(&self, stderr: watch::Sender<Vec<u8>>) -> io::Result<(ExitStatus, Vec<u8>)> {
         let mut command = Command::new(&self.command);
         command.args(&self.arguments).envs(self.variables.iter().cloned()).kill_on_drop(true);
@@ -85,7 +86,8 @@ impl Plugin {
     }
 }
 
-/// Keeps the start of the text, and reads the rest so that its writers neither block nor get SIGPIPE.
+/// Publishes the first 4 KiB of stderr in `start`. It reads and discards the rest, so that the writers neither block nor get
+/// SIGPIPE.
 async fn drain(mut pipe: ChildStderr, start: watch::Sender<Vec<u8>>) {
     let mut buffer = [0; 4096];
     while let Ok(read @ 1..) = pipe.read(&mut buffer).await {
@@ -93,7 +95,7 @@ async fn drain(mut pipe: ChildStderr, start: watch::Sender<Vec<u8>>) {
     }
 }
 
-/// `now` is the time since 1970.
+/// Parses an `ExecCredential`. `now` is the time since 1970.
 fn parse(output: &[u8], now: Duration) -> Option<Issued> {
     let json: Value = serde_json::from_slice(output).ok()?;
     let text = |key| json["status"][key].as_str().filter(|text| !text.is_empty());
@@ -107,7 +109,7 @@ fn parse(output: &[u8], now: Duration) -> Option<Issued> {
     (token.is_some() || identity.is_some()).then_some(Issued { token, identity, lifetime })
 }
 
-/// Parses RFC 3339. humantime itself accepts only UTC.
+/// Parses an RFC 3339 time with any UTC offset. `humantime` itself accepts only UTC.
 fn since_1970(time: &str) -> Option<Duration> {
     let parse = |utc: &str| humantime::parse_rfc3339(utc).ok()?.duration_since(UNIX_EPOCH).ok();
     if time.ends_with('Z') {

@@ -15,7 +15,8 @@ use super::file::read_text;
 use super::tls::{Pem, Tls};
 use crate::error::invalid;
 
-/// The keys of a cluster or user that would change who connects or how, each with its remedy.
+/// The unsupported keys of a cluster or a user, with the remedy for each. They are refused instead of ignored, because they
+/// change the identity of the client or how it connects.
 const UNSUPPORTED: [(&[&str], &str); 5] = [
     (&["auth-provider"], "use an `exec` plug-in, such as kubelogin or gke-gcloud-auth-plugin"),
     (&["proxy-url"], "connect directly, or through `kubectl proxy`"),
@@ -37,7 +38,7 @@ impl<'a> Section<'a> {
         self.fields[key].as_str().filter(|text| !text.is_empty())
     }
 
-    /// kubectl reads YAML 1.1, which has more words for true.
+    /// Whether a flag is set. kubectl reads YAML 1.1, in which `yes`, `y` and `on` also mean true.
     fn is_on(self, key: &str) -> bool {
         let is_true = |text: &str| ["true", "yes", "y", "on"].contains(&&*text.to_ascii_lowercase());
         self.fields[key] == true || self.text(key).is_some_and(is_true)
@@ -75,7 +76,8 @@ impl<'a> Section<'a> {
     }
 }
 
-/// A context of these files, or their current one. The first file that has a name or a current context decides.
+/// Loads the named context from these files, or else their current context. If several files define the same name or a
+/// `current-context`, the first file wins.
 pub(super) fn load(files: Vec<PathBuf>, context: Option<&str>) -> Result<Access> {
     let parsed = files.iter().map(|file| parse(file)).collect::<Result<Vec<_>>>()?;
     let roots = parsed
@@ -98,7 +100,7 @@ fn parse(file: &Path) -> Result<Value> {
     Ok(documents.first().map(to_json).unwrap_or_default())
 }
 
-/// Numbers become texts, as in a context named `1`.
+/// Converts YAML to JSON. Numbers become strings, because a name may look like a number, as in a context named `1`.
 fn to_json(yaml: &Yaml) -> Value {
     match yaml {
         Yaml::String(text) | Yaml::Real(text) => text.as_str().into(),

@@ -29,11 +29,11 @@ use tokio::runtime::Handle;
 
 use crate::error;
 
-/// How often files are read again, as in client-go.
+/// How often token files and kubeconfigs are read again. client-go uses the same interval.
 const REREAD: Duration = Duration::from_secs(60);
 /// A plug-in runs again this long before its credentials expire, or after half of their lifetime if that is later.
 const EXPIRY_LEAD: Duration = Duration::from_secs(120);
-/// The shortest time between two loads, and that after a failed one.
+/// The minimum time between two loads of the credentials. After a failed load, `SPACING_AFTER_FAILURE` applies instead.
 const SPACING: Duration = Duration::from_secs(1);
 const SPACING_AFTER_FAILURE: Duration = Duration::from_secs(3);
 
@@ -45,7 +45,7 @@ pub(crate) struct Session {
     reload_at: Moment,
 }
 
-/// The current session. It is replaced in the background, so that a slow plug-in does not delay a renewal.
+/// Holds the current [`Session`], and replaces it in the background, so that a slow plug-in does not delay a renewal.
 pub(crate) struct Sessions {
     pub(crate) access: Access,
     current: Mutex<Arc<Session>>,
@@ -58,7 +58,7 @@ pub(crate) struct Sessions {
 }
 
 impl Session {
-    /// Keeps the connections of `previous` if the certificates are the same.
+    /// Loads the credentials. The new session reuses the connections of `previous` if the certificates are the same.
     async fn load(access: &Access, previous: Option<&Self>, timeout: Duration, env: &Env) -> Result<Self> {
         let (mut tls, mut lifetime) = (access.tls.clone(), Some(REREAD));
         let token = match &access.login {
@@ -101,7 +101,8 @@ impl Sessions {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The session for the next request. Its credentials may have expired while the client was idle; the server then says so.
+    /// The session for the next request. If a reload is due, this starts one without waiting for it. So the credentials may have
+    /// expired while the client was idle, in which case the server rejects the request.
     pub(crate) fn current(self: &Arc<Self>) -> Arc<Session> {
         let session = self.slot().clone();
         if self.env.now() >= session.reload_at {
@@ -110,10 +111,11 @@ impl Sessions {
         session
     }
 
-    /// A newer session than the one that the server has rejected, if there is one.
+    /// Reloads the credentials after the server has rejected a session, and returns the newer session if there is one.
     pub(crate) async fn replace(self: &Arc<Self>, rejected: &Arc<Session>) -> Result<Option<Arc<Session>>> {
         if Arc::ptr_eq(&self.slot(), rejected) {
-            // A connection keeps the certificate of its handshake, even if the file has changed.
+            // New connections are needed, because a connection keeps the certificate of its handshake even if the file has
+            // changed.
             rejected.pool.discard_connections();
             self.start_load();
         }
@@ -124,7 +126,7 @@ impl Sessions {
         }
     }
 
-    /// Does nothing during a load, or just after one.
+    /// Starts to load the credentials in the background, unless a load is running or has only just ended.
     fn start_load(self: &Arc<Self>) {
         let loading = self.loading.clone().try_lock_owned().ok();
         let Some(mut loading) = loading.filter(|loading| self.env.now() >= loading.0) else { return };

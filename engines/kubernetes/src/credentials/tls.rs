@@ -35,7 +35,7 @@ impl Pem {
 
 #[derive(Clone, PartialEq, Eq, Default)]
 pub(crate) struct Tls {
-    /// By default the system's CAs are trusted.
+    /// The cluster's CA certificate. If it is `None`, the system's CAs are trusted.
     pub(super) ca: Option<Pem>,
     /// The client's certificate and its key.
     pub(super) identity: Option<(Pem, Pem)>,

@@ -2,7 +2,7 @@
 
 use crate::{kubeconfig, refused, url_of};
 
-/// No request is sent to it.
+/// A placeholder address. Every case fails before a request is sent to it.
 const SERVER: &str = "server: 'https://127.0.0.1:1'";
 
 #[tokio::test]

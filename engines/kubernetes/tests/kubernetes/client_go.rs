@@ -14,7 +14,7 @@ use crate::{claim, client, open};
 const NAME: &str = "my-operator";
 const TTL: Duration = Duration::from_secs(6);
 
-/// Starts a candidate that polls often, and waits until it stands.
+/// Starts a kube-scheduler that polls the Lease often, and waits until it has begun to campaign.
 async fn scheduler(cluster: &Kubernetes) -> Server {
     let flags = [
         "--leader-elect-lease-duration=8s",
@@ -44,12 +44,12 @@ async fn renewals(cluster: &Kubernetes, count: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs kube-scheduler"]
-async fn each_stays_out_while_the_other_holds() {
+async fn leasehold_and_client_go_exclude_each_other() {
     let cluster = Kubernetes::start().unwrap();
     let mutex = client(&cluster.url(), TTL).await.mutex(NAME).unwrap();
     let guard = mutex.lock().await.unwrap();
     let (first, scheduler) = (guard.token(), scheduler(&cluster).await);
-    // They take more than two TTLs.
+    // Eight renewals take more than two TTLs.
     renewals(&cluster, 8).await;
     assert!(!has_led(&scheduler) && guard.is_valid());
 
@@ -59,7 +59,7 @@ async fn each_stays_out_while_the_other_holds() {
     assert_eq!(open(&cluster.url()).await.names("", 10).await, [NAME]);
     let identity = spec(&cluster)["holderIdentity"].take();
     let waiting = tokio::spawn(async move { mutex.lock().await });
-    // They take more than its lease duration.
+    // Forty renewals take longer than the scheduler's lease duration.
     renewals(&cluster, 40).await;
     assert!(!waiting.is_finished());
     assert_eq!(spec(&cluster)["holderIdentity"], identity);
@@ -70,7 +70,7 @@ async fn each_stays_out_while_the_other_holds() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs kube-scheduler"]
-async fn each_replaces_the_other_after_a_crash() {
+async fn leasehold_and_client_go_take_over_after_a_crash() {
     let cluster = Kubernetes::start().unwrap();
     let (engine, abandoned) = (open(&cluster.url()).await, Claim { ttl: 3 * SECOND, ..claim(NAME, 1) });
     let first = token(&engine.join_one(&abandoned).await);

@@ -30,7 +30,7 @@ async fn invalidate(cluster: &Kubernetes, old: &str) -> String {
 
 #[tokio::test]
 #[ignore = "long: needs kube-apiserver"]
-async fn a_hold_survives_the_rotation_of_a_pods_token_and_of_a_plugins() {
+async fn a_hold_survives_rotation_of_pod_and_plugin_tokens() {
     let cluster = Kubernetes::start().unwrap();
     let account = cluster.service_account(NAMESPACE, "locker").unwrap();
     let port = cluster.port().to_string();
@@ -73,7 +73,7 @@ async fn a_plugin_runs_again_before_its_credentials_expire() {
 
 #[tokio::test]
 #[ignore = "long: needs kube-apiserver"]
-async fn a_client_certificate_works_from_files_and_inline_and_a_wrong_login_is_named() {
+async fn client_certificates_work_and_login_errors_name_the_cause() {
     let cluster = Kubernetes::start().unwrap();
     let files = cluster.kubeconfig(User::Certificate);
     let inline =
@@ -103,7 +103,7 @@ async fn a_client_certificate_works_from_files_and_inline_and_a_wrong_login_is_n
 
 #[tokio::test]
 #[ignore = "long: needs kube-apiserver"]
-async fn a_missing_right_is_named_with_the_commands_that_grant_it() {
+async fn permission_errors_show_the_commands_that_grant_access() {
     let cluster = Kubernetes::start().unwrap();
     let engine = open(&cluster.url()).await;
     Findings::of_new(&engine).await.passes(&["lock-space", "clock", "rights", "namespace", "limits"]);

@@ -1,4 +1,5 @@
-//! Set-ups that work for kubectl. Each one works for the engine too, or is refused by name.
+//! Set-ups that work for kubectl. Each must either work for the engine too, or be refused with an error that names the
+//! unsupported key.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -30,7 +31,7 @@ fn plugin(version: &str, script: &str, status: &Value) -> String {
 
 #[tokio::test]
 #[ignore = "long: needs kube-apiserver and kubectl"]
-async fn what_works_for_kubectl_works_or_is_refused_by_name() {
+async fn kubectl_setups_work_or_fail_naming_the_unsupported_key() {
     let directory = tempfile::tempdir().unwrap();
     let own = directory.path().display();
     assert!(

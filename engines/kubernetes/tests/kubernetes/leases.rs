@@ -27,7 +27,7 @@ async fn tokens_keep_rising_after_a_lease_or_its_namespace_is_deleted() {
     let error = admin.try_join(claim("a", 3)).await.unwrap_err();
     assert!(error.to_string().contains("`kubectl create namespace locks`"), "{error:?}");
     cluster.namespace(NAMESPACE).unwrap();
-    // The server's admission caches that a namespace was missing or terminating.
+    // Retry, because the server's admission control caches the fact that the namespace was missing or terminating.
     until("Leases can be created", async || admin.try_join(claim("b", 4)).await.is_ok()).await;
     let third = token(&open(&cluster.url()).await.join_one(claim("a", 5)).await);
     assert!(first < second && second < third, "{first}, {second}, {third}");
@@ -67,7 +67,7 @@ async fn a_listing_continues_after_its_first_page() {
 
 #[tokio::test]
 #[ignore = "long: needs kube-apiserver"]
-async fn other_metadata_is_kept_and_a_damaged_record_is_named() {
+async fn writes_keep_other_metadata_and_report_a_damaged_record() {
     let cluster = Kubernetes::start().unwrap();
     let (engine, held) = (open(&cluster.url()).await, claim("a", 1));
     let first = token(&engine.join_one(&held).await);
@@ -97,7 +97,7 @@ fn watches(cluster: &Kubernetes) -> u32 {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs kube-apiserver"]
-async fn a_waiter_watches_again_after_a_restart_and_polls_without_the_right() {
+async fn a_waiter_rewatches_after_restart_and_polls_without_watch_permission() {
     let cluster = Kubernetes::start().unwrap();
     let (engine, waiter) = (open(&cluster.url()).await, client(&cluster.url(), 600 * SECOND).await);
     let (holder, mutex) = (client(&cluster.url(), 600 * SECOND).await, waiter.mutex("a").unwrap());

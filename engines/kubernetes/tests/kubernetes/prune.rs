@@ -1,4 +1,4 @@
-//! Which Leases are pruned, and what follows for their locks.
+//! Which Leases are pruned, and how their locks behave afterwards.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const AGE: Duration = Duration::from_secs(10);
 
 #[tokio::test]
 #[ignore = "long: needs kube-apiserver"]
-async fn only_old_free_locks_are_deleted_and_their_tokens_keep_rising() {
+async fn prune_deletes_only_old_free_locks_and_tokens_keep_rising() {
     let cluster = Kubernetes::start().unwrap();
     let engine = open(&cluster.url()).await;
     let used = async |name: &str| {

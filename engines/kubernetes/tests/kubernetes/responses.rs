@@ -1,4 +1,4 @@
-//! Throttling, and the responses of something that is not an API server.
+//! Throttling, and responses that come from a proxy or another program instead of the API server.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -68,7 +68,7 @@ async fn a_throttled_request_is_repeated() {
 }
 
 #[tokio::test]
-async fn a_request_is_not_repeated_within_the_pause_that_the_server_asks_for() {
+async fn a_request_is_not_retried_before_retry_after() {
     let mock = Mock::start([missing(), throttled("60")]);
     let error = open(&mock.url).await.try_join(claim("a", 1)).await.unwrap_err();
     assert!(error.is_transient() && error.to_string().contains("throttling"), "{error:?}");
@@ -94,7 +94,7 @@ async fn a_lease_without_a_version_is_not_written() {
 }
 
 #[tokio::test]
-async fn a_write_that_a_webhook_has_stripped_grants_nothing() {
+async fn a_write_stripped_by_a_webhook_grants_no_lock() {
     let stripped = json!({"kind": "Lease", "metadata": {"name": "a", "uid": "1", "resourceVersion": "1"}});
     let mock = Mock::start([missing(), response(201, stripped)]);
     let error = open(&mock.url).await.try_join(claim("a", 1)).await.unwrap_err();
@@ -120,7 +120,7 @@ async fn a_denial_is_final_only_if_a_ready_server_repeats_it() {
 }
 
 #[tokio::test]
-async fn an_acquisition_that_the_rate_delays_names_the_option() {
+async fn a_rate_limited_acquisition_names_the_rate_option() {
     let mock = Mock::start([]);
     let client = client(&format!("{}&rate=4", mock.url), Duration::from_secs(60)).await;
     let locks: Vec<_> = (0..40).map(|n| client.mutex(&format!("lock-{n}")).unwrap()).collect();
@@ -136,7 +136,7 @@ async fn holds_survive_real_throttling() {
     let engine = &open(&cluster.url()).await;
     let claims: Vec<_> = (1..=8).map(|id| claim(&format!("lock-{id}"), id)).collect();
     let tokens = join_all(claims.iter().map(async |claim| token(&engine.join_one(claim).await))).await;
-    // A priority level without seats rejects a request while another one runs.
+    // A priority level with no concurrency shares makes the server reject a request while another one is running.
     cluster
         .apply(
             "---\n{apiVersion: v1, kind: List, items: [
