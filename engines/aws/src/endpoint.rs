@@ -161,7 +161,7 @@ fn configured(settings: &Settings<'_>, profile: &Profile) -> Result<Option<Strin
         (Some(url), None) if !is_aws(&url) => {
             ambiguous("AWS_ENDPOINT_URL is overridden by `ignore_configured_endpoint_urls`")
         }
-        // A key in the URL is not meant for the profile's server.
+        // The profile's endpoint is ignored if the URL has its own key, because that key is not meant for the profile's server.
         (None, Some(_)) if has_region && settings.login.is_some() => Ok(None),
         (None, Some(url)) if has_region && !is_aws(&url) => {
             ambiguous(&format!("the AWS profile `{}` has an `endpoint_url`", profile.name))

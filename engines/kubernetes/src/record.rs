@@ -18,7 +18,7 @@ const OBSERVED: &str = "leasehold/observed";
 pub(crate) const LABEL: &str = "leasehold/kind";
 /// How many characters of an owner or of a foreign identity are kept.
 const IDENTITY_CHARS_MAX: usize = 128;
-/// client-go's usual duration, for a foreign holder that states none.
+/// The lease duration of a foreign holder whose Lease has no `leaseDurationSeconds`. It is client-go's usual value.
 const FOREIGN_SECONDS_DEFAULT: u64 = 15;
 /// The last second of the year 9999. Later times cannot be formatted as RFC 3339.
 const TIME_MAX: Duration = Duration::from_secs(253_402_300_799);

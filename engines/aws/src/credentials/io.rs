@@ -56,7 +56,8 @@ pub(super) fn variables(profile: &Profile) -> StaticEnv {
     StaticEnv { home_dir: env::home_dir(), envs }
 }
 
-/// Reads small local files, such as a token, in the caller's task. `tokio::fs` would panic if no thread can start.
+/// Reads small local files, such as a token, with blocking I/O in the caller's task. It avoids `tokio::fs`, which would panic if
+/// no thread can be started.
 #[derive(Debug)]
 pub(super) struct Files;
 

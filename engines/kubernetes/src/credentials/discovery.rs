@@ -72,7 +72,7 @@ impl Access {
     /// server, this returns the old value, because a running engine must never switch to another cluster.
     pub(super) fn reread(&self) -> Self {
         let reread = match &self.source {
-            // A pipe can be read only once.
+            // Only regular files are read again, because a pipe can be read only once.
             Source::Kubeconfig { files, context } if files.iter().all(|file| file.is_file()) => {
                 kubeconfig::load(files.clone(), Some(context)).ok()
             }

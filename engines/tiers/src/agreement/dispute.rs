@@ -12,7 +12,7 @@ pub(super) struct Routing<'a> {
     role: Role,
     /// Whether the name is in the phase `both` of a move.
     both: bool,
-    /// The shards that the name is hashed over, sorted; none if it has a single engine.
+    /// The sorted shards among which the hash of the lock name chooses. Empty if the route has a single engine.
     shards: Vec<&'a str>,
     /// The first and the second engine that hold the lock. They are the same except in the phase `both`.
     pub(super) engines: [&'a str; 2],

@@ -11,7 +11,8 @@ use xxhash_rust::xxh64::xxh64;
 use crate::connection::tier::Tier;
 
 const TAG: &str = "notice ";
-/// Engines beyond this many bytes are left out, so that a notice fits into a payload.
+/// The most bytes of engine names and identities in a notice. Further engines are left out, so that the notice fits into a
+/// payload.
 const ENGINES_BYTES_MAX: usize = 900;
 /// The prefix of the identity of a host-local engine, of which each host has its own instance.
 const LOCAL: &str = "local:";

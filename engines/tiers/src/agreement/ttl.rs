@@ -12,7 +12,8 @@ use crate::support::host::lock;
 
 #[derive(Default)]
 pub(super) struct LockTtls {
-    /// The longest TTL in milliseconds that was requested since `recent` was updated.
+    /// The longest TTL, in milliseconds, that any claim has requested since [`ttl`](Self::ttl) last moved this value into
+    /// `recent`.
     latest: AtomicU64,
     /// For each recently requested TTL, the time until which a claim with that TTL may be valid.
     recent: Mutex<BTreeMap<Duration, Moment>>,

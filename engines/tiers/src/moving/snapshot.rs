@@ -10,7 +10,7 @@ use crate::moving::plan::Plan;
 use crate::schema::entry::{Entry, State};
 use crate::schema::record::Record;
 
-/// An engine, and its record at one time.
+/// An engine, and its move record as it was read at one time.
 #[derive(Clone)]
 pub(crate) struct Snapshot<'a> {
     pub(super) tier: &'a Tier,

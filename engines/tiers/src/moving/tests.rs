@@ -184,7 +184,7 @@ fn assert_refused(result: Result<u64>, words: &str) {
 #[tokio::test]
 async fn tokens_rise_whatever_the_engines_are_called() {
     let (servers, mut last) = (Arc::<Servers>::default(), 0);
-    // The third move is between two names of one server.
+    // In the third move, the old and the new engine name mean the same server.
     for (from, to) in [("a", "b"), ("b", "c"), ("c", "c"), ("c", "a")] {
         for (old, new, phase) in [
             ("old", "new", Phase::Both),
@@ -210,7 +210,7 @@ async fn stale_routes_are_refused_despite_new_names_or_patterns() {
         assert_refused(renamed_token(&servers, "b=a,c=c", stale).await, "out of date");
     }
     servers.token([route("**", "a")], "y/1").await.unwrap();
-    // A narrower route on an engine that the move did not involve may be for new names.
+    // A narrower route is accepted on an engine that the move did not involve, because it may be meant for new names.
     servers.token([route("x/new/**", "c"), route("x/**", "b")], "x/new/1").await.unwrap();
 }
 

@@ -115,7 +115,7 @@ async fn moves_preserve_job_histories_and_removals_in_every_phase() {
     }
     for (from, to) in [("a", "b"), ("b", "a"), ("a", "a,b,c"), ("a,b,c", "b,c"), ("b,c", "a")] {
         let step = |phase| moving("**", from, phase, to);
-        // The move is abandoned once.
+        // The second step abandons the move, and the third begins it again.
         for step in
             [step(Phase::Both), route("**", from), step(Phase::Both), step(Phase::New), route("**", to)]
         {
