@@ -20,15 +20,16 @@ use leasehold_core::{Claim, Env, Result};
 use redis::{Cmd, Value};
 use tokio::sync::Semaphore;
 
-use crate::acl::{self, Denial, Missing};
-use crate::bits::Bits;
 use crate::config::{Config, Target};
-use crate::connection::{self, SharedConnection};
-use crate::fast_path::FastPathClaims;
-use crate::script::{self, Script, Scripts};
-use crate::session::Session;
+use crate::connection::reconnect::{self, SharedConnection};
+use crate::connection::session::Session;
+use crate::error;
+use crate::error::acl::{self, Denial, Missing};
+use crate::listing;
+use crate::queue::fast_path::FastPathClaims;
+use crate::schema::script::{self, Script, Scripts};
+use crate::schema::slot_set::Bits;
 use crate::wire::{self, LockKey, StandingReply};
-use crate::{error, inspect};
 
 /// The most claims that one script renews: about a millisecond of the server's time.
 const REFRESH_MAX: usize = 200;
@@ -143,7 +144,7 @@ impl Redis {
                 as_node,
                 keyspace_events,
                 busy: Bits::default(),
-                inspections: Semaphore::new(inspect::AT_ONCE.into()),
+                inspections: Semaphore::new(listing::AT_ONCE.into()),
                 alone: cluster.then(FastPathClaims::default),
             }),
         })
@@ -209,7 +210,7 @@ impl Inner {
             let rights = acl::missing_commands(session, lock_key).await;
             return denial.error_naming(operation, &rights).with("server", &config.target).with_source(error);
         }
-        connection::failed(config, operation, error)
+        reconnect::failed(config, operation, error)
     }
 
     fn join(self: &Arc<Self>, claims: &[Claim], is_try: bool) -> Reply<Standing> {
@@ -477,7 +478,7 @@ impl Engine for Redis {
 
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
         let inner = Arc::clone(&self.inner);
-        Box::pin(async move { inspect::inspect(&inner, &query).await })
+        Box::pin(async move { listing::inspect(&inner, &query).await })
     }
 
     fn alarms(&self) -> Alarms {

@@ -1,33 +1,14 @@
 #![doc = include_str!("docs.md")]
 
-mod acl;
-mod batch;
-mod bits;
-mod checks;
-mod cluster;
 mod config;
-mod confirm;
-mod connect;
 mod connection;
-mod dial;
+mod doctor;
 mod engine;
 mod error;
-mod examine;
-mod facts;
-mod fast_path;
-mod foreign;
-mod inspect;
-mod jobs;
-mod lock_space;
-mod login;
-mod notify;
-mod renew;
-mod script;
-mod sentinel;
-mod session;
-mod setting;
-mod setup;
-mod slots;
+mod listing;
+mod queue;
+mod records;
+mod schema;
 mod system;
 mod wire;
 

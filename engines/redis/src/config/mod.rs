@@ -15,7 +15,7 @@ use leasehold_core::tls::{Mode, Setup, Tls};
 use leasehold_core::url::format_address;
 use leasehold_core::{Error, ErrorKind, Result};
 
-use crate::login::EnvPassword;
+use crate::connection::login::EnvPassword;
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
 /// The prefix that redis-py users commonly choose.

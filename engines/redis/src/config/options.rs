@@ -5,7 +5,7 @@ use leasehold_core::tls::{self, Mode};
 use leasehold_core::url::{EngineUrl, parse_duration};
 
 use super::{Access, Config, refuse};
-use crate::login::EnvPassword;
+use crate::connection::login::EnvPassword;
 
 /// The fragment with which redis-rs turns verification off.
 pub(super) const INSECURE: &str = "#insecure";

@@ -8,13 +8,14 @@ use leasehold_core::Result;
 use redis::aio::AsyncPushSender;
 use redis::{Cmd, RedisResult, cmd};
 
-use crate::cluster::{self, Registration};
 use crate::config::{Address, Target};
-use crate::connection::Shared;
-use crate::dial::{self, Connection, Endpoint, Location};
-use crate::sentinel::{self, Master};
-use crate::session::{self, BlockingBatcher, Wire};
-use crate::{error, setup};
+use crate::connection::cluster::{self, Registration};
+use crate::connection::dial::{self, Connection, Endpoint, Location};
+use crate::connection::reconnect::Shared;
+use crate::connection::sentinel::{self, Master};
+use crate::connection::session::{self, BlockingBatcher, Wire};
+use crate::connection::setup;
+use crate::error;
 
 /// A new connection.
 pub(crate) struct Made {

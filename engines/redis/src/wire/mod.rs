@@ -1,5 +1,7 @@
 //! Requests and answers on the wire: what the scripts are given and what they say.
 
+pub(crate) mod info;
+
 use std::time::Duration;
 
 use leasehold_core::claim::{ClaimId, Manner, Meta, Refresh, WAITING_TTL_MAX};
@@ -8,9 +10,9 @@ use leasehold_core::kit::handoff::QueuePosition;
 use leasehold_core::{Claim, Error, ErrorKind, Outcome, Result, Standing, Token};
 use redis::{Cmd, Value};
 
-use crate::batch::Batchable;
-use crate::script::{Script, Scripts};
-use crate::slots::{self, Tag};
+use crate::queue::batch::Batchable;
+use crate::schema::script::{Script, Scripts};
+use crate::schema::slots::{self, Tag};
 
 /// The name of a client's inbox.
 pub(crate) type InboxName = [u8; 8];

@@ -12,13 +12,13 @@ use redis::{Cmd, RedisError, ServerErrorKind, Value};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
-use crate::batch::{self, Batchable, ScriptBatcher};
-use crate::bits::Bits;
-use crate::cluster::{ClusterConnection, Registration};
-use crate::connect::Made;
-use crate::dial::Connection;
-use crate::script::{Script, Scripts};
-use crate::sentinel::Master;
+use crate::connection::cluster::{ClusterConnection, Registration};
+use crate::connection::dial::Connection;
+use crate::connection::open::Made;
+use crate::connection::sentinel::Master;
+use crate::queue::batch::{self, Batchable, ScriptBatcher};
+use crate::schema::script::{Script, Scripts};
+use crate::schema::slot_set::Bits;
 use crate::{error, wire};
 
 /// How many requests wait for replicas together.
@@ -35,7 +35,7 @@ pub(crate) struct Session {
     pub(crate) replicated: Option<BlockingBatcher>,
     /// The master that it is connected to, if Sentinels named one.
     pub(crate) master: Option<Master>,
-    /// Until when that master counts as [confirmed](crate::confirm).
+    /// Until when that master counts as [confirmed](crate::connection::confirm).
     pub(crate) confirmed_until: watch::Sender<Moment>,
     /// Whether the server was too full to subscribe the inbox.
     pub(crate) unsubscribed: bool,

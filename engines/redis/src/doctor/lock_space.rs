@@ -5,9 +5,9 @@ use leasehold_core::examine::{Finding, Severity};
 use redis::{RedisResult, cmd};
 
 use crate::config::Config;
-use crate::session::Session;
-use crate::setup::Server;
-use crate::{checks, inspect};
+use crate::connection::session::Session;
+use crate::connection::setup::{Server, checks};
+use crate::listing;
 
 const CHECK: &str = "lock-space";
 /// How many keys one `SCAN` visits.
@@ -78,8 +78,8 @@ async fn prefixes(config: &Config, session: &Session, server: &Server) -> RedisR
 
 /// The first of these strings that is an uncontended lock.
 async fn first_lock<'a>(session: &Session, keys: Vec<&'a [u8]>) -> RedisResult<Option<&'a [u8]>> {
-    for some in keys.chunks(inspect::AT_ONCE.into()) {
-        let locks = try_join_all(some.iter().map(|key| inspect::is_alone(session, key))).await?;
+    for some in keys.chunks(listing::AT_ONCE.into()) {
+        let locks = try_join_all(some.iter().map(|key| listing::is_alone(session, key))).await?;
         if let Some(at) = locks.iter().position(|is_lock| *is_lock) {
             return Ok(Some(some[at]));
         }

@@ -11,8 +11,8 @@ use leasehold_core::ClaimId;
 use leasehold_core::claim::{self, Refresh};
 use redis::{RedisResult, Value};
 
+use crate::connection::session::Session;
 use crate::engine::Inner;
-use crate::session::Session;
 use crate::wire::{self, Leave, LockKey};
 
 /// The claims that may still consist of their plain key only.

@@ -18,8 +18,8 @@ use futures_util::future::{join, poll_immediate};
 use redis::{Cmd, ErrorKind, RedisError, RedisResult, Value};
 use tokio::sync::oneshot;
 
-use crate::script::{Script, Scripts};
-use crate::session::{Session, Wire};
+use crate::connection::session::{Session, Wire};
+use crate::schema::script::{Script, Scripts};
 use crate::wire::{Join, Leave};
 
 /// Batching starts when this many requests are in flight.

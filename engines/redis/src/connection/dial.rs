@@ -21,8 +21,9 @@ use tokio::task::AbortHandle;
 use tokio_rustls::TlsConnector;
 
 use crate::config::{Address, Config};
-use crate::connect::Hook;
-use crate::{error, login};
+use crate::connection::login;
+use crate::connection::open::Hook;
+use crate::error;
 
 /// A connection to one server. Dropping the last clone closes it, even if a write is blocked.
 #[derive(Clone)]

@@ -3,7 +3,7 @@
 use leasehold_core::{Error, ErrorKind, Outcome};
 use redis::{RedisResult, cmd};
 
-use crate::session::{Session, Wire};
+use crate::connection::session::{Session, Wire};
 use crate::wire::LockKey;
 
 /// The commands that the scripts need, each with a valid number of arguments.
@@ -86,7 +86,7 @@ fn commands(session: &Session) -> Vec<(&'static str, u8)> {
 pub(crate) async fn probe(session: &Session, lock_key: &LockKey) -> RedisResult<Vec<String>> {
     let mut probe = cmd("EVAL");
     probe
-        .arg(include_str!("lua/missing_commands.lua"))
+        .arg(include_str!("../schema/lua/missing_commands.lua"))
         .arg(1)
         .arg(&lock_key.counter()[..])
         .arg(commands(session));

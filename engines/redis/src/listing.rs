@@ -11,11 +11,11 @@ use leasehold_core::{Error, ErrorKind, Name, Result, Token};
 use redis::cluster_routing::{RoutingInfo, SingleNodeRoutingInfo};
 use redis::{Value, cmd};
 
+use crate::connection::session::{Session, Wire};
+use crate::connection::{reconnect, setup};
 use crate::engine::Inner;
-use crate::session::{Session, Wire};
-use crate::slots::SLOTS;
+use crate::schema::slots::SLOTS;
 use crate::wire::{self, LockKey, odd};
-use crate::{connection, setup};
 
 /// How many keys the server looks at for one answer to `SCAN`.
 const SCAN_COUNT: u32 = 1000;
@@ -102,7 +102,7 @@ async fn names(inner: &Inner, session: &Session, query: &Query) -> Result<BTreeS
 /// A replica answers `SCAN` too, but may lack any lock.
 async fn check_master(inner: &Inner, session: &Session, node: Option<&(String, u16)>) -> Result<()> {
     let hello = send(session, &setup::hello(), node).await;
-    if setup::is_replica(&hello.map_err(|error| connection::failed(inner.config(), "inspect", error))?) {
+    if setup::is_replica(&hello.map_err(|error| reconnect::failed(inner.config(), "inspect", error))?) {
         session.broken.notify_one();
         return Err(incomplete(inner, "the server has become a replica and may not have all locks; retry"));
     }
@@ -124,7 +124,7 @@ async fn scan(
 ) -> Result<(Vec<u8>, Vec<Vec<u8>>)> {
     let mut scan = cmd("SCAN");
     scan.arg(cursor).arg("MATCH").arg(pattern).arg("COUNT").arg(SCAN_COUNT).arg("TYPE").arg(kind);
-    let failed = |error| connection::failed(inner.config(), "inspect", error);
+    let failed = |error| reconnect::failed(inner.config(), "inspect", error);
     let answer = send(session, &scan, node).await.map_err(failed)?;
     redis::from_redis_value(answer).map_err(|error| failed(error.into()))
 }
@@ -132,7 +132,7 @@ async fn scan(
 /// Those of the keys whose strings are claims that are alone.
 async fn those_alone(inner: &Inner, session: &Session, keys: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>> {
     let alone = try_join_all(keys.iter().map(|key| is_alone(session, key))).await;
-    let alone = alone.map_err(|error| connection::failed(inner.config(), "inspect", error))?;
+    let alone = alone.map_err(|error| reconnect::failed(inner.config(), "inspect", error))?;
     Ok(keys.into_iter().zip(alone).filter_map(|(key, alone)| alone.then_some(key)).collect())
 }
 
@@ -156,7 +156,7 @@ async fn nodes(inner: &Inner, session: &Session) -> Result<Vec<Option<(String, u
     let answer = session
         .send(cmd("CLUSTER").arg("SLOTS"))
         .await
-        .map_err(|e| connection::failed(inner.config(), "inspect", e))?;
+        .map_err(|e| reconnect::failed(inner.config(), "inspect", e))?;
     let Value::Array(ranges) = &answer else { return Err(odd("inspect", &answer)) };
     let (mut nodes, mut covered) = (BTreeSet::new(), 0_usize);
     for range in ranges {

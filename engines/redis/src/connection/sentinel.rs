@@ -13,14 +13,15 @@ use redis::{PushInfo, Value};
 use tokio::sync::Notify;
 
 use crate::config::{Access, Address, Config, Target};
-use crate::connection::Shared;
-use crate::dial::{self, Connection};
-use crate::{connect, error};
+use crate::connection::dial::{self, Connection};
+use crate::connection::open;
+use crate::connection::reconnect::Shared;
+use crate::error;
 
 /// The pauses between two tries to reach a Sentinel.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
-/// How often a Sentinel is asked that says nothing, to [confirm](crate::confirm) the master.
+/// How often a Sentinel is asked that says nothing, to [confirm](crate::connection::confirm) the master.
 pub(crate) const ASK_EVERY: Duration = Duration::from_secs(2);
 
 /// How long the other Sentinels are waited for at most after the first has answered.
@@ -91,7 +92,7 @@ async fn connection(
     shared: &Shared,
     sentinel: &Address,
     name: &str,
-    hook: Option<connect::Hook>,
+    hook: Option<open::Hook>,
 ) -> Result<(Connection, Master)> {
     let (config, server) = (&shared.config, &format!("Sentinel {sentinel}"));
     let logins = config.access.sentinel_logins.clone();
@@ -195,7 +196,7 @@ pub(crate) async fn listen(shared: Arc<Shared>, sentinel: Address) {
         let began = clock.now();
         let news = Arc::new(Notify::new());
         let tell = Arc::clone(&news);
-        let hook: connect::Hook = Arc::new(move |_: PushInfo| {
+        let hook: open::Hook = Arc::new(move |_: PushInfo| {
             tell.notify_one();
             Ok::<(), redis::aio::SendError>(())
         });

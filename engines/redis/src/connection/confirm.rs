@@ -13,10 +13,10 @@ use leasehold_core::{Error, ErrorKind, Moment, Result};
 use redis::cmd;
 
 use crate::config::{Address, Target};
-use crate::connection::Shared;
-use crate::facts::Facts;
-use crate::sentinel::{ASK_EVERY, Report};
-use crate::session::Session;
+use crate::connection::reconnect::Shared;
+use crate::connection::sentinel::{ASK_EVERY, Report};
+use crate::connection::session::Session;
+use crate::wire::info::Facts;
 
 /// How long a confirmation lasts.
 const VALIDITY: Duration = Duration::from_secs(5);
@@ -103,7 +103,7 @@ pub(crate) async fn next(shared: &Shared, session: &Session) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sentinel::Master;
+    use crate::connection::sentinel::Master;
 
     /// Each report is of three Sentinels, and has the port of its master, its time and the usable Sentinels.
     fn confirmed(listed: usize, reports: &[(u16, u64, Option<usize>)]) -> Option<u64> {

@@ -16,8 +16,8 @@ use redis::{
 };
 
 use crate::config::{Address, Config};
-use crate::connect::Hook;
-use crate::dial::{self, Connection, Endpoint, Location};
+use crate::connection::dial::{self, Connection, Endpoint, Location};
+use crate::connection::open::Hook;
 use crate::error;
 
 /// The shortest and the longest backoff before the library retries a request. Its default first one exceeds most timeouts.

@@ -19,16 +19,17 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
-use crate::acl::{Denial, Missing};
 use crate::config::{Address, Config, Target};
-use crate::confirm::{self, Reports};
-use crate::connect::{self, Hook};
-use crate::foreign::Foreign;
-use crate::sentinel::Master;
-use crate::session::{Session, Wire};
-use crate::setup::{self, Found};
+use crate::connection::confirm::{self, Reports};
+use crate::connection::foreign::Foreign;
+use crate::connection::open::{self, Hook};
+use crate::connection::sentinel::{self, Master};
+use crate::connection::session::{Session, Wire};
+use crate::connection::setup::{self, Found};
+use crate::error;
+use crate::error::acl::{Denial, Missing};
+use crate::schema::slots;
 use crate::wire::{self, InboxName, LockKey};
-use crate::{error, sentinel, slots};
 
 /// The pauses between two tries to connect.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
@@ -275,7 +276,7 @@ impl Shared {
             }
             Ok::<(), redis::aio::SendError>(())
         });
-        let made = connect::connect(self, master, hook).await?;
+        let made = open::connect(self, master, hook).await?;
         let session = Session::new(made, self.runtime.clone(), broken, replaced);
         for key in self.foreign.keys() {
             self.watch_key(&session, &key).await;

@@ -1,5 +1,7 @@
 //! Converts Redis failures into leasehold errors, with messages for users.
 
+pub(crate) mod acl;
+
 use std::error::Error as StdError;
 use std::io;
 use std::sync::Arc;
@@ -8,7 +10,6 @@ use leasehold_core::kit::dns;
 use leasehold_core::{Error, ErrorKind, Outcome, credentials, tls};
 use redis::{RedisError, ServerErrorKind};
 
-use crate::acl;
 use crate::config::Config;
 
 const NEEDS_PASSWORD: &str = "the server requires a password; set `REDISCLI_AUTH`, or put `:PASSWORD@` or `USER:PASSWORD@` \

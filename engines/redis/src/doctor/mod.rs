@@ -1,15 +1,18 @@
 //! `examine`: the checks that connecting runs, and those that would slow it down.
 
+pub(crate) mod lock_space;
+
 use futures_util::future::join_all;
 use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::{Error, ErrorKind, Result};
 use redis::cmd;
 
 use crate::config::{Address, Target};
+use crate::connection::session::Session;
+use crate::connection::setup::{self, Server, checks};
+use crate::connection::{cluster, reconnect, sentinel};
 use crate::engine::Inner;
-use crate::session::Session;
-use crate::setup::{self, Server};
-use crate::{acl, checks, cluster, connection, lock_space, sentinel};
+use crate::error::acl;
 
 /// The fewest Sentinels of which a majority survives the loss of one.
 const SENTINELS_MIN: usize = 3;
@@ -20,7 +23,7 @@ impl Inner {
         let hello = session
             .send(&setup::hello())
             .await
-            .map_err(|error| connection::failed(config, "examine", error))?;
+            .map_err(|error| reconnect::failed(config, "examine", error))?;
         // In a cluster, any node may answer.
         if setup::is_replica(&hello) && !matches!(config.target, Target::Cluster(_)) {
             session.broken.notify_one();

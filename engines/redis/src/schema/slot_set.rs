@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::slots::SLOTS;
+use crate::schema::slots::SLOTS;
 
 /// A set of slots, which many may read and write at a time. It remembers, it orders nothing.
 #[derive(Debug)]

@@ -1,5 +1,7 @@
 //! Checks how a server is set up: its role, and how it flushes, replicates and evicts.
 
+pub(crate) mod checks;
+
 use std::collections::BTreeMap;
 
 use futures_util::future::join4;
@@ -10,13 +12,13 @@ use redis::aio::ConnectionLike;
 use redis::cluster_routing::{MultipleNodeRoutingInfo, RoutingInfo};
 use redis::{Cmd, FromRedisValue, RedisResult, Value, cmd};
 
-use crate::checks::{self, Flush};
-use crate::cluster::ClusterConnection;
 use crate::config::{Config, Target};
-use crate::dial::Connection;
-use crate::facts::{Facts, why};
-use crate::session::{Session, Wire};
-use crate::{error, inspect};
+use crate::connection::cluster::ClusterConnection;
+use crate::connection::dial::Connection;
+use crate::connection::session::{Session, Wire};
+use crate::connection::setup::checks::Flush;
+use crate::wire::info::{Facts, why};
+use crate::{error, listing};
 
 /// The results of the checks that connecting runs.
 #[derive(Debug)]
@@ -43,7 +45,7 @@ pub(crate) struct Server {
 
 impl Server {
     pub(crate) async fn query<T: FromRedisValue>(&self, session: &Session, cmd: &Cmd) -> RedisResult<T> {
-        Ok(redis::from_redis_value(inspect::send(session, cmd, self.node.as_ref()).await?)?)
+        Ok(redis::from_redis_value(listing::send(session, cmd, self.node.as_ref()).await?)?)
     }
 }
 

@@ -4,8 +4,9 @@ use leasehold_core::engine::Swap;
 use leasehold_core::{Error, ErrorKind, Result};
 use redis::{RedisError, Value, cmd};
 
+use crate::connection::reconnect;
 use crate::engine::Inner;
-use crate::{connection, error};
+use crate::error;
 
 /// One of the hashes that never expire.
 #[derive(Clone, Copy, PartialEq)]
@@ -63,7 +64,7 @@ impl Inner {
         if error::says(&cause, "WRONGTYPE") {
             return self.corrupt(operation, hash);
         }
-        connection::failed(self.config(), operation, cause)
+        reconnect::failed(self.config(), operation, cause)
     }
 
     fn corrupt(&self, operation: &'static str, hash: Hash) -> Error {

@@ -6,10 +6,11 @@ use leasehold_core::kit::hedge::shortest_ttl;
 use leasehold_core::{Batch, Refresh, Result, Standing};
 
 use crate::config::Target;
-use crate::connection::Shared;
+use crate::connection::dial;
+use crate::connection::reconnect::Shared;
+use crate::connection::session::Session;
 use crate::engine::Inner;
-use crate::session::Session;
-use crate::{dial, error};
+use crate::error;
 
 impl Inner {
     /// Renews as many claims as one script takes.

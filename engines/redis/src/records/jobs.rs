@@ -6,9 +6,9 @@ use redis::{Cmd, FromRedisValue, cmd};
 
 use crate::config::{Config, Target};
 use crate::engine::Inner;
-use crate::facts::Facts;
-use crate::inspect;
-use crate::setting::JOBS;
+use crate::listing;
+use crate::records::hash::JOBS;
+use crate::wire::info::Facts;
 
 const OPERATION: &str = "job";
 /// The most records in a page, which bounds its memory.
@@ -69,7 +69,7 @@ impl Inner {
     }
 
     async fn list_jobs(&self, query: Query) -> Result<Records> {
-        let _permits = self.inspections.acquire_many(inspect::AT_ONCE.into()).await;
+        let _permits = self.inspections.acquire_many(listing::AT_ONCE.into()).await;
         let fields: Vec<Vec<u8>> = self.on_master(cmd("HKEYS").arg(JOBS.key)).await?;
         let start = self.job_field("");
         let name = |field: &Vec<u8>| Name::new(str::from_utf8(field).ok()?.strip_prefix(&start)?).ok();

@@ -8,14 +8,14 @@ use redis::{Cmd, RedisError, RedisResult, Value, cmd};
 
 use crate::config::{Config, Target};
 use crate::error;
-use crate::facts::{Facts, why};
+use crate::wire::info::{Facts, why};
 
 /// The share of a limit, in percent, from which it counts as nearly reached.
 const NEARLY_FULL: u64 = 90;
 
 /// A check whose request has failed. `rule` is the ACL rule that it needs.
 pub(crate) fn unknown(check: &'static str, what: &str, error: &RedisError, rule: &str) -> Finding {
-    let denied = error::reason(error).is_some_and(|reason| crate::acl::Denial::of(&reason).is_some());
+    let denied = error::reason(error).is_some_and(|reason| crate::error::acl::Denial::of(&reason).is_some());
     let remedy = if denied { format!("grant `{rule}`") } else { "check it on the server".to_owned() };
     Finding::new(check, Severity::Unknown, format!("cannot check {what} ({})", why(error)), remedy)
 }

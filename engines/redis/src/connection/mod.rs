@@ -1,0 +1,10 @@
+pub(crate) mod cluster;
+pub(crate) mod confirm;
+pub(crate) mod dial;
+pub(crate) mod foreign;
+pub(crate) mod login;
+pub(crate) mod open;
+pub(crate) mod reconnect;
+pub(crate) mod sentinel;
+pub(crate) mod session;
+pub(crate) mod setup;

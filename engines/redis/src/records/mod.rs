@@ -1,0 +1,2 @@
+pub(crate) mod hash;
+pub(crate) mod jobs;
