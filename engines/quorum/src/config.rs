@@ -8,7 +8,7 @@ use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::{Engine, Error, ErrorKind, Result};
 
 use crate::rules::Rules;
-use crate::waker::REPLIES_MAX;
+use crate::voting::waker::REPLIES_MAX;
 
 /// The maximum number of nodes in a quorum.
 pub const NODES_MAX: usize = REPLIES_MAX;

@@ -1,31 +1,18 @@
 #![doc = include_str!("docs.md")]
 
-mod acquire;
-mod attempt;
-mod claims;
-mod cleanup;
 mod config;
+mod doctor;
 mod engine;
-mod examine;
-mod info;
-mod inspect;
-mod join;
-mod leave;
-mod node;
-mod notify;
-mod renew;
-mod round;
+mod listing;
+mod queue;
 pub mod rules;
-mod sequential;
-mod shared;
-mod tally;
-mod try_claim;
-mod waker;
+mod state;
+mod voting;
 
-pub use cleanup::Tail;
 pub use config::{Config, NODES_MAX, Order};
 pub use engine::Quorum;
-pub use info::info;
+pub use engine::info::info;
+pub use queue::cleanup::Tail;
 
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,7 @@
 //! Renewals, revocations and late grants of a held claim.
 
 use super::*;
+use crate::state::claims::SWEEP_MIN;
 
 #[tokio::test]
 async fn a_hold_is_renewed_only_while_a_majority_has_it() {
@@ -162,7 +163,7 @@ async fn a_sweep_keeps_a_hold_that_a_join_has_renewed() {
     clock.advance(TTL * 2 / 3);
     assert_eq!(token(&nodes.join(&named(1)).await), held);
     clock.advance(TTL * 2 / 3);
-    for id in (3..).take(claims::SWEEP_MIN) {
+    for id in (3..).take(SWEEP_MIN) {
         token(&nodes.join(&named(id)).await);
     }
     assert_eq!(token(&nodes.refresh(&named(1)).await), held);

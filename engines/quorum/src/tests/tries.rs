@@ -1,7 +1,7 @@
 //! Tries and timeouts: requests that overlap, lose a race, or end a wait.
 
 use super::*;
-use crate::tally::BUSY;
+use crate::voting::tally::BUSY;
 
 impl Nodes {
     async fn attempt(&self, claim: &Claim) -> Result<Standing> {

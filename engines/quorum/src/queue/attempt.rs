@@ -10,11 +10,11 @@ use leasehold_core::claim::WAITING_TTL_MAX;
 use leasehold_core::engine::Standing;
 use leasehold_core::{Claim, ClaimRef, Manner, Moment, Refresh, Result, Token};
 
-use crate::claims::id_of;
-use crate::cleanup::at_node;
-use crate::round::{PerNode, Round};
-use crate::shared::Shared;
-use crate::tally::{self, Decision};
+use crate::queue::cleanup::at_node;
+use crate::state::claims::id_of;
+use crate::state::shared::Shared;
+use crate::voting::round::{PerNode, Round};
+use crate::voting::tally::{self, Decision};
 
 /// Which request the nodes get.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

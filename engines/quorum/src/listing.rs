@@ -13,9 +13,9 @@ use futures_util::{FutureExt, StreamExt};
 use leasehold_core::engine::{ClaimView, Query, QueueView};
 use leasehold_core::{Error, ErrorKind, Name, Page, Result, Token};
 
-use crate::claims::is_same;
-use crate::round::PerNode;
-use crate::shared::Shared;
+use crate::state::claims::is_same;
+use crate::state::shared::Shared;
+use crate::voting::round::PerNode;
 
 /// How long to wait for a majority. It is generous, because a node may have many keys to scan.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -19,9 +19,9 @@ use leasehold_core::{
 };
 use tokio::sync::Notify;
 
-use crate::claims::id_of;
-use crate::node::Node;
-use crate::shared::Shared;
+use crate::state::claims::id_of;
+use crate::state::node::Node;
+use crate::state::shared::Shared;
 
 /// How long leftover requests wait before the cleanup task checks them.
 const CHECK_DELAY: Duration = Duration::from_millis(5);

@@ -7,11 +7,11 @@ use leasehold_core::claim::Manner;
 use leasehold_core::engine::{Left, Query, Standing};
 use leasehold_core::{Batch, ClaimRef, Leave, Moment, Result};
 
-use crate::attempt::Attempt;
-use crate::claims::{Entry, is_same};
-use crate::cleanup::{Leftover, Work, at_node};
-use crate::round::{Call, PerNode, Round};
-use crate::shared::Shared;
+use crate::queue::attempt::Attempt;
+use crate::queue::cleanup::{Leftover, Work, at_node};
+use crate::state::claims::{Entry, is_same};
+use crate::state::shared::Shared;
+use crate::voting::round::{Call, PerNode, Round};
 
 /// A snapshot of a local claim that is being ended.
 struct Departure {

@@ -13,7 +13,7 @@ use leasehold_core::claim::WAITING_TTL_MAX;
 use leasehold_core::{Claim, ClaimId, ClaimRef, Moment, Token};
 use smallvec::smallvec;
 
-use crate::round::PerNode;
+use crate::voting::round::PerNode;
 
 /// How many low bits of an id vary with the generation.
 const GENERATION_BITS: u32 = u16::BITS;

@@ -6,8 +6,8 @@ use futures_util::future::join_all;
 use leasehold_core::examine::{Finding, Severity};
 
 use crate::config;
-use crate::node::{Node, merge_alike};
-use crate::shared::Shared;
+use crate::state::node::{Node, merge_alike};
+use crate::state::shared::Shared;
 
 /// How long a node's checks may take.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,9 +1,9 @@
 use std::slice;
-use std::sync::Arc;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use faulty::{Fault, FaultyNode};
 use futures_util::{FutureExt, StreamExt};
 use leasehold_core::claim::{CAPACITY_MAX, Manner, Meta};
 use leasehold_core::engine::{Hint, Left, Query, Refusal, Standing};
@@ -12,14 +12,12 @@ use leasehold_testkit::time::{self, ManualClock};
 use tokio::task::coop;
 
 use super::*;
-use crate::claims::id_of;
+use crate::state::claims::id_of;
 
 mod faulty;
 mod queue;
 mod renewals;
 mod tries;
-
-use faulty::{Fault, FaultyNode};
 
 const TTL: Duration = Duration::from_secs(30);
 

@@ -10,13 +10,13 @@ use leasehold_core::claim::WAITING_TTL_MAX;
 use leasehold_core::engine::{Refusal, Standing};
 use leasehold_core::{Claim, ClaimRef, Error, ErrorKind, Manner, Outcome, Result};
 
-use crate::acquire::RAISES_MAX;
-use crate::attempt::{Attempt, Verb};
-use crate::cleanup::at_node;
-use crate::join::{Phase, check};
-use crate::round::Round;
-use crate::shared::Shared;
-use crate::tally::Decision;
+use crate::queue::acquire::RAISES_MAX;
+use crate::queue::attempt::{Attempt, Verb};
+use crate::queue::cleanup::at_node;
+use crate::queue::join::{Phase, check};
+use crate::state::shared::Shared;
+use crate::voting::round::Round;
+use crate::voting::tally::Decision;
 
 impl Shared {
     /// Grants, renews or refuses a claim. It never leaves one waiting.

@@ -1,5 +1,8 @@
 //! The public engine, which forwards each request to the module that implements it.
 
+pub(crate) mod info;
+pub(crate) mod sequential;
+
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,12 +16,11 @@ use leasehold_core::{
     Batch, Claim, ClaimRef, Engine, EngineInfo, Env, Error, ErrorKind, Leave, Refresh, Reply, Result,
 };
 
-use crate::cleanup::Tail;
 use crate::config::{self, Config, Order};
-use crate::info;
-use crate::node::Node;
-use crate::sequential::Sequential;
-use crate::shared::Shared;
+use crate::engine::sequential::Sequential;
+use crate::queue::cleanup::Tail;
+use crate::state::node::Node;
+use crate::state::shared::Shared;
 
 /// An engine that holds each lock on a majority of independent engines. Clones are cheap and share their state.
 #[derive(Clone)]

@@ -11,9 +11,9 @@ use leasehold_core::{Batch, Error, Reply, Result};
 use smallvec::SmallVec;
 
 use crate::config::Order;
-use crate::node::Node;
-use crate::shared::Shared;
-use crate::waker::ThresholdWaker;
+use crate::state::node::Node;
+use crate::state::shared::Shared;
+use crate::voting::waker::ThresholdWaker;
 
 /// One value for each node.
 pub(crate) type PerNode<T> = SmallVec<[T; 5]>;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use leasehold_core::engine::{Refusal, Standing};
 use leasehold_core::{Result, Token};
 
-use crate::node::Node;
-use crate::round::{PerNode, Round};
+use crate::state::node::Node;
+use crate::voting::round::{PerNode, Round};
 
 /// A node's answer to a try when other claims hold the lock or wait for it.
 pub(crate) const BUSY: Standing = Standing::Refused(Refusal::Busy);

@@ -6,12 +6,12 @@ use std::time::Duration;
 use leasehold_core::kit::contended::Contended;
 use leasehold_core::{EngineInfo, Env, Error, ErrorKind, Outcome, Result, Token};
 
-use crate::claims::LocalClaims;
-use crate::cleanup::Leftovers;
 use crate::config::Config;
-use crate::node::Node;
-use crate::round::Round;
-use crate::tally;
+use crate::queue::cleanup::Leftovers;
+use crate::state::claims::LocalClaims;
+use crate::state::node::Node;
+use crate::voting::round::Round;
+use crate::voting::tally;
 
 /// State shared by all requests and the cleanup task.
 #[derive(Debug)]

@@ -8,11 +8,11 @@ use futures_util::future::join_all;
 use leasehold_core::engine::Standing;
 use leasehold_core::{Batch, ClaimId, ClaimRef, Refresh, Result, Token};
 
-use crate::cleanup::{Leftover, Work};
-use crate::join::Phase;
-use crate::round::{PerNode, Round};
-use crate::shared::Shared;
-use crate::tally::{self, Renewal};
+use crate::queue::cleanup::{Leftover, Work};
+use crate::queue::join::Phase;
+use crate::state::shared::Shared;
+use crate::voting::round::{PerNode, Round};
+use crate::voting::tally::{self, Renewal};
 
 /// A held claim to renew. `at` is its index in the caller's batch.
 struct Item<'a> {

@@ -8,10 +8,10 @@ use leasehold_core::claim::CAPACITY_MAX;
 use leasehold_core::engine::Standing;
 use leasehold_core::{Claim, ClaimRef, Error, ErrorKind, Refresh, Result, Token};
 
-use crate::attempt::Verb;
-use crate::claims::Entry;
-use crate::round::Round;
-use crate::shared::Shared;
+use crate::queue::attempt::Verb;
+use crate::state::claims::Entry;
+use crate::state::shared::Shared;
+use crate::voting::round::Round;
 
 /// After this many consecutive unanswered polls, a waiter asks all nodes, and queues at the first that answers.
 const MISSES_MAX: u32 = 2;

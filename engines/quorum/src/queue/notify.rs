@@ -8,7 +8,7 @@ use futures_util::{Stream, StreamExt};
 use leasehold_core::engine::{Hint, Hints};
 use leasehold_core::{ClaimId, ClaimRef};
 
-use crate::shared::Shared;
+use crate::state::shared::Shared;
 
 /// A hint stream that follows a waiting claim when it moves to another node.
 struct Watcher {

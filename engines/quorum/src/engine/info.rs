@@ -3,7 +3,7 @@
 use leasehold_core::EngineInfo;
 use leasehold_core::engine::{ClockKind, Durability, Reach, Validity, Wakeups};
 
-use crate::node::{Node, merge_alike};
+use crate::state::node::{Node, merge_alike};
 
 /// The most claims in one request. It is low enough for a node to answer within the node timeout.
 const BATCH_MAX: usize = 256;

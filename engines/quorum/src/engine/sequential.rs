@@ -7,7 +7,7 @@ use leasehold_core::engine::{Left, Standing};
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{Batch, Claim, Engine, Leave, Refresh, Reply};
 
-use crate::cleanup::poll_once;
+use crate::queue::cleanup::poll_once;
 
 /// An engine that sends a request only when its reply is first polled.
 #[derive(Debug)]

@@ -12,11 +12,11 @@ use leasehold_core::engine::Standing;
 use leasehold_core::kit::backoff::Backoff;
 use leasehold_core::{ClaimRef, Error, Moment, Result};
 
-use crate::attempt::{Attempt, Verb};
-use crate::cleanup::{Leftover, Work};
-use crate::join::Phase;
-use crate::shared::Shared;
-use crate::tally::{self, Decision};
+use crate::queue::attempt::{Attempt, Verb};
+use crate::queue::cleanup::{Leftover, Work};
+use crate::queue::join::Phase;
+use crate::state::shared::Shared;
+use crate::voting::tally::{self, Decision};
 
 /// How often a higher token is proposed before the claim backs off.
 pub(crate) const RAISES_MAX: u32 = 6;

@@ -1,0 +1,3 @@
+pub(crate) mod claims;
+pub(crate) mod node;
+pub(crate) mod shared;

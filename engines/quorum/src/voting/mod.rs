@@ -1,0 +1,3 @@
+pub(crate) mod round;
+pub(crate) mod tally;
+pub(crate) mod waker;
