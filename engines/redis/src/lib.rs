@@ -9,6 +9,7 @@ mod listing;
 mod queue;
 mod records;
 mod schema;
+mod state;
 mod system;
 mod wire;
 

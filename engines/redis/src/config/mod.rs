@@ -15,8 +15,6 @@ use leasehold_core::tls::{Mode, Setup, Tls};
 use leasehold_core::url::format_address;
 use leasehold_core::{Error, ErrorKind, Result};
 
-use crate::connection::login::EnvPassword;
-
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
 /// The prefix that redis-py users commonly choose.
 const PREFIX_DEFAULT: &str = "lock:";
@@ -94,6 +92,13 @@ pub struct Access {
     pub(crate) env_password: Option<EnvPassword>,
     /// Whether the URL has `USER@` without a colon, which redis-cli reads as a password.
     pub(crate) user_may_be_password: bool,
+}
+
+/// A password from an environment variable.
+#[derive(Clone)]
+pub(crate) struct EnvPassword {
+    pub(crate) variable: &'static str,
+    pub(crate) password: String,
 }
 
 impl Access {

@@ -4,8 +4,7 @@ use leasehold_core::Result;
 use leasehold_core::tls::{self, Mode};
 use leasehold_core::url::{EngineUrl, parse_duration};
 
-use super::{Access, Config, refuse};
-use crate::connection::login::EnvPassword;
+use super::{Access, Config, EnvPassword, refuse};
 
 /// The fragment with which redis-rs turns verification off.
 pub(super) const INSECURE: &str = "#insecure";

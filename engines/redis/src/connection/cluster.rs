@@ -16,8 +16,7 @@ use redis::{
 };
 
 use crate::config::{Address, Config};
-use crate::connection::dial::{self, Connection, Endpoint, Location};
-use crate::connection::open::Hook;
+use crate::connection::dial::{self, Connection, Endpoint, Hook, Location};
 use crate::error;
 
 /// The shortest and the longest backoff before the library retries a request. Its default first one exceeds most timeouts.

@@ -5,7 +5,6 @@
 //! all its replicas, of which a promoted one would have disconnected.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -13,18 +12,16 @@ use leasehold_core::{Error, ErrorKind, Moment, Result};
 use redis::cmd;
 
 use crate::config::{Address, Target};
-use crate::connection::reconnect::Shared;
-use crate::connection::sentinel::{ASK_EVERY, Report};
+use crate::connection::sentinel::ASK_EVERY;
 use crate::connection::session::Session;
+use crate::connection::shared::Shared;
 use crate::wire::info::Facts;
+use crate::wire::sentinel::{Report, Reports};
 
 /// How long a confirmation lasts.
 const VALIDITY: Duration = Duration::from_secs(5);
 /// How often the master is asked for its replicas while the Sentinels do not confirm it.
 const RECHECK: Duration = Duration::from_secs(1);
-
-/// The latest report of each Sentinel of the URL.
-pub(crate) type Reports = BTreeMap<Address, Report>;
 
 /// Extends the session's confirmation whenever there is evidence.
 pub(crate) async fn monitor(shared: &Shared, session: &Session) -> Infallible {
@@ -103,7 +100,7 @@ pub(crate) async fn next(shared: &Shared, session: &Session) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::connection::sentinel::Master;
+    use crate::wire::sentinel::Master;
 
     /// Each report is of three Sentinels, and has the port of its master, its time and the usable Sentinels.
     fn confirmed(listed: usize, reports: &[(u16, u64, Option<usize>)]) -> Option<u64> {

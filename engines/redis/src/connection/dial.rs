@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures_util::future::select_ok;
 use leasehold_core::kit::failover;
 use leasehold_core::{Env, Result};
-use redis::aio::{ConnectionLike, MultiplexedConnection};
+use redis::aio::{AsyncPushSender, ConnectionLike, MultiplexedConnection};
 use redis::{AsyncConnectionConfig, Cmd, Pipeline, RedisError, RedisFuture, RedisResult, Value};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -22,8 +22,10 @@ use tokio_rustls::TlsConnector;
 
 use crate::config::{Address, Config};
 use crate::connection::login;
-use crate::connection::open::Hook;
 use crate::error;
+
+/// Receives the server's push messages.
+pub(crate) type Hook = Arc<dyn AsyncPushSender>;
 
 /// A connection to one server. Dropping the last clone closes it, even if a write is blocked.
 #[derive(Clone)]

@@ -8,15 +8,8 @@ use leasehold_core::credentials::Login;
 use leasehold_core::credentials::logins::Verdict;
 use redis::{ErrorKind, ProtocolVersion, RedisConnectionInfo, RedisError, RedisResult};
 
-use crate::config::Access;
+use crate::config::{Access, EnvPassword};
 use crate::error;
-
-/// A password from an environment variable.
-#[derive(Clone)]
-pub(crate) struct EnvPassword {
-    pub(crate) variable: &'static str,
-    pub(crate) password: String,
-}
 
 /// Credentials to try after the server has refused the URL's.
 struct Fallback<'a> {

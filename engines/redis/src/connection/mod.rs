@@ -1,10 +1,13 @@
+pub(crate) mod batch_queue;
 pub(crate) mod cluster;
-pub(crate) mod confirm;
+mod confirm;
 pub(crate) mod dial;
-pub(crate) mod foreign;
-pub(crate) mod login;
-pub(crate) mod open;
+mod foreign;
+mod login;
+mod open;
 pub(crate) mod reconnect;
 pub(crate) mod sentinel;
 pub(crate) mod session;
 pub(crate) mod setup;
+pub(crate) mod shared;
+mod subscriptions;

@@ -5,35 +5,41 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::join3;
 use leasehold_core::Result;
-use redis::aio::AsyncPushSender;
 use redis::{Cmd, RedisResult, cmd};
+use tokio::sync::{Notify, watch};
 
 use crate::config::{Address, Target};
-use crate::connection::cluster::{self, Registration};
-use crate::connection::dial::{self, Connection, Endpoint, Location};
-use crate::connection::reconnect::Shared;
-use crate::connection::sentinel::{self, Master};
-use crate::connection::session::{self, BlockingBatcher, Wire};
-use crate::connection::setup;
+use crate::connection::dial::{self, Connection, Endpoint, Hook, Location};
+use crate::connection::session::{self, Made, Session, Wire};
+use crate::connection::shared::Shared;
+use crate::connection::{cluster, sentinel, setup};
 use crate::error;
+use crate::wire::sentinel::Master;
 
-/// A new connection.
-pub(crate) struct Made {
-    pub(crate) wire: Wire,
-    /// A second connection to the same server, for `WAIT`, which blocks its connection.
-    pub(crate) replicated: Option<BlockingBatcher>,
-    pub(crate) master: Option<Master>,
-    /// Whether the server was too full to subscribe the inbox.
-    pub(crate) unsubscribed: bool,
-    /// In a cluster: must live as long as the connection.
-    pub(crate) registration: Option<Registration>,
+impl Shared {
+    /// One try to connect; to this master, or the Sentinels are asked for it.
+    pub(super) async fn connect(self: &Arc<Self>, master: Option<Master>) -> Result<Session> {
+        let (broken, replaced) = (Arc::new(Notify::new()), watch::Sender::new(false));
+        let (shared, tell, over) = (Arc::downgrade(self), Arc::clone(&broken), replaced.clone());
+        let hook: Hook = Arc::new(move |news| {
+            if let Some(shared) = shared.upgrade()
+                && !*over.borrow()
+            {
+                shared.receive(&tell, &news);
+            }
+            Ok::<(), redis::aio::SendError>(())
+        });
+        let made = to_target(self, master, hook).await?;
+        let session = Session::new(made, self.runtime.clone(), broken, replaced);
+        for key in self.foreign.keys() {
+            self.watch_key(&session, &key).await;
+        }
+        Ok(session)
+    }
 }
 
-/// Receives the server's push messages.
-pub(crate) type Hook = Arc<dyn AsyncPushSender>;
-
 /// Connects and subscribes the inbox. With Sentinels, `led_to` is the master, if they need not be asked.
-pub(crate) async fn connect(shared: &Shared, led_to: Option<Master>, hook: Hook) -> Result<Made> {
+async fn to_target(shared: &Shared, led_to: Option<Master>, hook: Hook) -> Result<Made> {
     let Shared { config, env, .. } = shared;
     match &config.target {
         Target::Cluster(seeds) => {
@@ -71,11 +77,8 @@ pub(crate) async fn connect(shared: &Shared, led_to: Option<Master>, hook: Hook)
 async fn to_host(shared: &Shared, address: &Address, hook: &Hook) -> Result<Made> {
     let Shared { config, env, .. } = shared;
     let server = config.target.to_string();
-    prepare(
-        shared,
-        dial::first_ready((config, env), address, &server, |at| candidate(shared, at, hook)).await?,
-    )
-    .await
+    let first = dial::first_ready((config, env), address, &server, |at| candidate(shared, at, hook)).await?;
+    prepare(shared, first).await
 }
 
 /// A connection to a master that can serve.

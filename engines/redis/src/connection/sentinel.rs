@@ -8,15 +8,15 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::kit::backoff::Backoff;
-use leasehold_core::{Error, ErrorKind, Moment, Result};
+use leasehold_core::{Error, ErrorKind, Result};
 use redis::{PushInfo, Value};
 use tokio::sync::Notify;
 
 use crate::config::{Access, Address, Config, Target};
-use crate::connection::dial::{self, Connection};
-use crate::connection::open;
-use crate::connection::reconnect::Shared;
+use crate::connection::dial::{self, Connection, Hook};
+use crate::connection::shared::Shared;
 use crate::error;
+use crate::wire::sentinel::{Master, Report};
 
 /// The pauses between two tries to reach a Sentinel.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
@@ -26,30 +26,6 @@ pub(crate) const ASK_EVERY: Duration = Duration::from_secs(2);
 
 /// How long the other Sentinels are waited for at most after the first has answered.
 const OTHERS_MAX: Duration = Duration::from_secs(1);
-
-/// A master as one Sentinel knows it. Of two that disagree, the one with the later epoch is right.
-#[derive(Clone, PartialEq, Eq, Debug, PartialOrd, Ord)]
-pub(crate) struct Master {
-    /// How often the name has been given to another master since this client connected. That restarts the
-    /// epochs.
-    pub(crate) reign: u64,
-    pub(crate) epoch: u64,
-    pub(crate) address: Address,
-}
-
-/// One answer of a Sentinel.
-#[derive(Debug)]
-pub(crate) struct Report {
-    pub(crate) master: Master,
-    /// When the request was sent.
-    pub(crate) asked: Moment,
-    /// How many Sentinels it knows, itself included.
-    pub(crate) sentinels: usize,
-    /// How many of them it reaches; `None` if this user may not ask.
-    pub(crate) usable: Option<usize>,
-    /// How many replicas it knows.
-    pub(crate) replicas: usize,
-}
 
 /// The master of this name: of what a majority of the Sentinels say, or all that answer soon, the latest.
 ///
@@ -92,7 +68,7 @@ async fn connection(
     shared: &Shared,
     sentinel: &Address,
     name: &str,
-    hook: Option<open::Hook>,
+    hook: Option<Hook>,
 ) -> Result<(Connection, Master)> {
     let (config, server) = (&shared.config, &format!("Sentinel {sentinel}"));
     let logins = config.access.sentinel_logins.clone();
@@ -196,7 +172,7 @@ pub(crate) async fn listen(shared: Arc<Shared>, sentinel: Address) {
         let began = clock.now();
         let news = Arc::new(Notify::new());
         let tell = Arc::clone(&news);
-        let hook: open::Hook = Arc::new(move |_: PushInfo| {
+        let hook: Hook = Arc::new(move |_: PushInfo| {
             tell.notify_one();
             Ok::<(), redis::aio::SendError>(())
         });

@@ -8,24 +8,25 @@ use leasehold_core::Moment;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::Batcher;
 use redis::aio::ConnectionLike;
-use redis::{Cmd, RedisError, ServerErrorKind, Value};
+use redis::cluster_routing::{RoutingInfo, SingleNodeRoutingInfo};
+use redis::{Cmd, RedisError, RedisResult, ServerErrorKind, Value, cmd};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
+use crate::connection::batch_queue::{self, Batchable, ScriptBatcher};
 use crate::connection::cluster::{ClusterConnection, Registration};
 use crate::connection::dial::Connection;
-use crate::connection::open::Made;
-use crate::connection::sentinel::Master;
-use crate::queue::batch::{self, Batchable, ScriptBatcher};
+use crate::schema::encoding::{MARK, MARK_AT};
 use crate::schema::script::{Script, Scripts};
 use crate::schema::slot_set::Bits;
+use crate::wire::sentinel::Master;
 use crate::{error, wire};
 
 /// How many requests wait for replicas together.
 const REPLICATED_MAX: usize = 100;
 
 /// Requests that wait for replicas, over a connection of their own.
-pub(crate) type BlockingBatcher = Batcher<Cmd, redis::RedisResult<(Value, u32)>>;
+pub(crate) type BlockingBatcher = Batcher<Cmd, RedisResult<(Value, u32)>>;
 
 /// One connection. A reconnect creates a new session.
 pub(crate) struct Session {
@@ -51,6 +52,18 @@ pub(crate) struct Session {
     registration: Option<Registration>,
 }
 
+/// A new connection.
+pub(crate) struct Made {
+    pub(crate) wire: Wire,
+    /// A second connection to the same server, for `WAIT`, which blocks its connection.
+    pub(crate) replicated: Option<BlockingBatcher>,
+    pub(crate) master: Option<Master>,
+    /// Whether the server was too full to subscribe the inbox.
+    pub(crate) unsubscribed: bool,
+    /// In a cluster: must live as long as the connection.
+    pub(crate) registration: Option<Registration>,
+}
+
 /// The connection to one server or to a cluster.
 #[derive(Clone)]
 pub(crate) enum Wire {
@@ -65,7 +78,7 @@ impl std::fmt::Debug for Session {
 }
 
 impl Wire {
-    async fn send(&mut self, cmd: &Cmd) -> redis::RedisResult<Value> {
+    async fn send(&mut self, cmd: &Cmd) -> RedisResult<Value> {
         match self {
             Self::One(connection) => connection.send_packed_command(cmd).await,
             Self::Cluster(connection) => connection.req_packed_command(cmd).await,
@@ -125,7 +138,7 @@ impl Session {
     }
 
     /// Sends a command.
-    pub(crate) async fn send(&self, cmd: &Cmd) -> redis::RedisResult<Value> {
+    pub(crate) async fn send(&self, cmd: &Cmd) -> RedisResult<Value> {
         let mut wire = self.wire.clone();
         // Rare paths are boxed, here and elsewhere, to keep the future of each request small.
         let answer = match self.master {
@@ -138,12 +151,37 @@ impl Session {
             .inspect_err(|error| self.note_error(error))
     }
 
+    /// Sends a command to this node of a cluster, or else to the server.
+    pub(crate) async fn send_to(&self, cmd: &Cmd, node: Option<&(String, u16)>) -> RedisResult<Value> {
+        match (&self.wire, node) {
+            (Wire::Cluster(connection), Some((host, port))) => {
+                let route = SingleNodeRoutingInfo::ByAddress { host: host.clone(), port: *port };
+                let answer =
+                    connection.clone().route_command(cmd.clone(), RoutingInfo::SingleNode(route)).await;
+                answer.and_then(Value::extract_error).inspect_err(|error| self.note_error(error))
+            }
+            _ => self.send(cmd).await,
+        }
+    }
+
+    /// Whether what stands at a key is a claim that is alone. Reads no more of it than it must: it may be anybody's.
+    pub(crate) async fn is_alone(&self, key: &[u8]) -> RedisResult<bool> {
+        let mut part = cmd("GETRANGE");
+        part.arg(key).arg(MARK_AT).arg(MARK_AT + MARK.len() - 1);
+        match self.send(&part).await {
+            Ok(part) => Ok(redis::from_redis_value::<Vec<u8>>(part)? == MARK),
+            // It has become something else meanwhile.
+            Err(error) if error::says(&error, "WRONGTYPE") => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Awaits a reply, but fails if the Sentinels name another master first. A demoted master that was paused
     /// can still answer as a master for a moment.
     pub(crate) async fn unless_replaced<T>(
         &self,
-        answer: impl Future<Output = redis::RedisResult<T>>,
-    ) -> redis::RedisResult<T> {
+        answer: impl Future<Output = RedisResult<T>>,
+    ) -> RedisResult<T> {
         if self.master.is_none() {
             return answer.await;
         }
@@ -188,7 +226,7 @@ impl Session {
     }
 
     /// Runs a script, and gives it to the server first if it does not know it.
-    pub(crate) async fn run(&self, script: &Script, cmd: &Cmd) -> redis::RedisResult<Value> {
+    pub(crate) async fn run(&self, script: &Script, cmd: &Cmd) -> RedisResult<Value> {
         match self.send(cmd).await {
             Err(error) if is_unknown_script(&error) => {
                 Box::pin(self.send(&wire::with_source(cmd, script))).await
@@ -202,17 +240,13 @@ impl Session {
         &self,
         scripts: &'static Scripts,
         one: &T,
-    ) -> redis::RedisResult<Value> {
+    ) -> RedisResult<Value> {
         let (script, cmd) = T::request(scripts, std::slice::from_ref(one));
         self.run(script, &cmd).await
     }
 
     /// Runs a script, and then waits for replicas; says how many have it.
-    pub(crate) async fn run_replicated(
-        &self,
-        script: &Script,
-        cmd: &Cmd,
-    ) -> redis::RedisResult<(Value, u32)> {
+    pub(crate) async fn run_replicated(&self, script: &Script, cmd: &Cmd) -> RedisResult<(Value, u32)> {
         let Some(replicated) = &self.replicated else { return Ok((self.run(script, cmd).await?, 0)) };
         let answer = match self.unless_replaced(replicated.submit(cmd.clone(), 1)).await {
             Err(error) if is_unknown_script(&error) => {
@@ -237,7 +271,7 @@ pub(crate) fn replica_batcher(
     let mut wait = redis::cmd("WAIT");
     wait.arg(replicas).arg(u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
     let home = runtime.clone();
-    let run = move |cmds: Vec<Cmd>| -> Work<Vec<redis::RedisResult<(Value, u32)>>> {
+    let run = move |cmds: Vec<Cmd>| -> Work<Vec<RedisResult<(Value, u32)>>> {
         let (mut connection, wait, count) = (connection.clone(), wait.clone(), cmds.len());
         // Not in the task of a caller: the library's timer ends with the runtime in which it began.
         let batch = home.spawn(async move {
@@ -258,13 +292,13 @@ pub(crate) fn replica_batcher(
                 Err(error) => vec![Err(error); count],
             }
         });
-        Box::pin(async move { batch.await.unwrap_or_else(|_| vec![Err(batch::gone()); count]) })
+        Box::pin(async move { batch.await.unwrap_or_else(|_| vec![Err(batch_queue::gone()); count]) })
     };
     Batcher::new(REPLICATED_MAX, run, move |rest| drop(runtime.spawn(rest)))
 }
 
 /// Turns an error reply into `Err`. An error inside an array stays there, because it concerns only one claim.
-fn whole(answer: Value) -> redis::RedisResult<Value> {
+fn whole(answer: Value) -> RedisResult<Value> {
     match answer {
         Value::ServerError(error) => Err(error.into()),
         answer => Ok(answer),

@@ -7,7 +7,7 @@ use redis::{RedisResult, cmd};
 use crate::config::Config;
 use crate::connection::session::Session;
 use crate::connection::setup::{Server, checks};
-use crate::listing;
+use crate::state::AT_ONCE;
 
 const CHECK: &str = "lock-space";
 /// How many keys one `SCAN` visits.
@@ -68,18 +68,14 @@ async fn prefixes(config: &Config, session: &Session, server: &Server) -> RedisR
         "{who} has the lock `{}` outside the prefix `{prefix}`, and clients with different prefixes do not exclude each other",
         key.escape_ascii()
     );
-    Ok(Finding::new(
-        CHECK,
-        Severity::Warning,
-        message,
-        "if they protect the same resources, give all clients the same `prefix`",
-    ))
+    let remedy = "if they protect the same resources, give all clients the same `prefix`";
+    Ok(Finding::new(CHECK, Severity::Warning, message, remedy))
 }
 
 /// The first of these strings that is an uncontended lock.
 async fn first_lock<'a>(session: &Session, keys: Vec<&'a [u8]>) -> RedisResult<Option<&'a [u8]>> {
-    for some in keys.chunks(listing::AT_ONCE.into()) {
-        let locks = try_join_all(some.iter().map(|key| listing::is_alone(session, key))).await?;
+    for some in keys.chunks(AT_ONCE.into()) {
+        let locks = try_join_all(some.iter().map(|key| session.is_alone(key))).await?;
         if let Some(at) = locks.iter().position(|is_lock| *is_lock) {
             return Ok(Some(some[at]));
         }
@@ -99,10 +95,6 @@ async fn database(session: &Session, server: &Server, db: i64) -> RedisResult<Fi
     let message = format!(
         "the database {db} is or was used for locks too, and clients of different databases do not exclude each other"
     );
-    Ok(Finding::new(
-        CHECK,
-        Severity::Warning,
-        message,
-        "if they protect the same resources, give all clients the same database",
-    ))
+    let remedy = "if they protect the same resources, give all clients the same database";
+    Ok(Finding::new(CHECK, Severity::Warning, message, remedy))
 }

@@ -1,6 +1,6 @@
 //! `examine`: the checks that connecting runs, and those that would slow it down.
 
-pub(crate) mod lock_space;
+mod lock_space;
 
 use futures_util::future::join_all;
 use leasehold_core::examine::{Finding, Severity};
@@ -9,10 +9,10 @@ use redis::cmd;
 
 use crate::config::{Address, Target};
 use crate::connection::session::Session;
-use crate::connection::setup::{self, Server, checks};
-use crate::connection::{cluster, reconnect, sentinel};
-use crate::engine::Inner;
-use crate::error::acl;
+use crate::connection::setup::{self, Server, acl, checks};
+use crate::connection::{cluster, sentinel};
+use crate::error;
+use crate::state::Inner;
 
 /// The fewest Sentinels of which a majority survives the loss of one.
 const SENTINELS_MIN: usize = 3;
@@ -20,10 +20,8 @@ const SENTINELS_MIN: usize = 3;
 impl Inner {
     pub(crate) async fn examine(&self) -> Result<Vec<Finding>> {
         let (config, session) = (self.config(), self.connection.current_session()?);
-        let hello = session
-            .send(&setup::hello())
-            .await
-            .map_err(|error| reconnect::failed(config, "examine", error))?;
+        let hello =
+            session.send(&setup::hello()).await.map_err(|error| error::failed(config, "examine", error))?;
         // In a cluster, any node may answer.
         if setup::is_replica(&hello) && !matches!(config.target, Target::Cluster(_)) {
             session.broken.notify_one();
@@ -158,12 +156,8 @@ fn sentinel_count(known: usize, usable: Option<usize>) -> Finding {
         Some(usable) if usable < known => {
             let message =
                 format!("only {usable} of {known} Sentinels are in contact, and a failover needs a majority");
-            Finding::new(
-                CHECK,
-                Severity::Warning,
-                message,
-                "restore the others, or remove them with `SENTINEL RESET`",
-            )
+            let remedy = "restore the others, or remove them with `SENTINEL RESET`";
+            Finding::new(CHECK, Severity::Warning, message, remedy)
         }
         Some(_) => Finding::fine(CHECK, format!("all {known} Sentinels are in contact")),
         None => {

@@ -10,7 +10,8 @@ use leasehold_core::kit::dns;
 use leasehold_core::{Error, ErrorKind, Outcome, credentials, tls};
 use redis::{RedisError, ServerErrorKind};
 
-use crate::config::Config;
+use crate::config::{Config, Target};
+use crate::error::acl::{Denial, Missing};
 
 const NEEDS_PASSWORD: &str = "the server requires a password; set `REDISCLI_AUTH`, or put `:PASSWORD@` or `USER:PASSWORD@` \
                               before the host";
@@ -134,7 +135,7 @@ fn tls_error(cause: &RedisError) -> Option<&rustls::Error> {
 /// Errors by the server's code. The library has no kind for most, and none for any inside a script on Redis 6.
 fn by_code(operation: &'static str, cause: &RedisError) -> Error {
     let reason = reason(cause).unwrap_or_else(|| said(cause));
-    if let Some(denial) = acl::Denial::of(&reason) {
+    if let Some(denial) = Denial::of(&reason) {
         return denial.error(operation);
     }
     let (code, detail) = reason.split_once(' ').unwrap_or((&reason, ""));
@@ -179,12 +180,8 @@ fn by_code(operation: &'static str, cause: &RedisError) -> Error {
             (ErrorKind::InvalidInput, format!("the server has no database with this number ({reason})"))
         }
         _ => {
-            return Error::new(
-                ErrorKind::Unexpected,
-                operation,
-                format!("unexpected error from the server: {reason}"),
-            )
-            .with_outcome(Outcome::Unknown);
+            let message = format!("unexpected error from the server: {reason}");
+            return Error::new(ErrorKind::Unexpected, operation, message).with_outcome(Outcome::Unknown);
         }
     };
     Error::new(kind, operation, message)
@@ -204,30 +201,23 @@ pub(crate) fn wrong_type(operation: &'static str, server: &str, key: &str, kind:
         "hash" => " (possibly a Redisson lock)",
         _ => "",
     };
-    Error::new(
-        ErrorKind::Refused,
-        operation,
-        format!(
-            "the key `{key}` is a {kind}{whose}, not a lock, and was not changed; use another name, or another \
+    let message = format!(
+        "the key `{key}` is a {kind}{whose}, not a lock, and was not changed; use another name, or another \
              `prefix` in the engine URL"
-        ),
-    )
-    .with("server", server)
+    );
+    Error::new(ErrorKind::Refused, operation, message).with("server", server)
 }
 
 /// The master has stored the lock or the setting (`what`), but a failover could lose it. A retry is safe, and the replicas may have caught up by then.
 pub(crate) fn too_few_replicas(operation: &'static str, what: &str, config: &Config, short: u32) -> Error {
     let wanted = config.wait_replicas;
-    Error::new(
-        ErrorKind::Unavailable,
-        operation,
-        format!(
-            "only {} of the {wanted} replicas that `wait_replicas` requires have acknowledged the {what}",
-            wanted - short
-        ),
-    )
-    .with_outcome(Outcome::Unknown)
-    .with("server", &config.target)
+    let message = format!(
+        "only {} of the {wanted} replicas that `wait_replicas` requires have acknowledged the {what}",
+        wanted - short
+    );
+    Error::new(ErrorKind::Unavailable, operation, message)
+        .with_outcome(Outcome::Unknown)
+        .with("server", &config.target)
 }
 
 /// No connection, and so nothing was sent.
@@ -237,6 +227,21 @@ pub(crate) fn not_connected(server: &str, why: Option<&Error>) -> Error {
         None => "not connected to the server yet".to_owned(),
     };
     Error::new(ErrorKind::Unavailable, "connect", message).with("server", server)
+}
+
+/// Converts the error of a failed request.
+pub(crate) fn failed(config: &Config, operation: &'static str, error: RedisError) -> Error {
+    let reason = reason(&error).unwrap_or_default();
+    if let Some(denial) = Denial::of(&reason).filter(|denial| denial.missing == Missing::Key) {
+        let rights = format!("the keys `~{}*` and `~leasehold:*`", config.prefix);
+        return denial.error_naming(operation, &rights).with("server", &config.target).with_source(error);
+    }
+    let error = request(operation, &config.target.to_string(), error);
+    match config.target {
+        // The library may have sent it again before it gave up.
+        Target::Cluster(_) if error.is_transient() => error.with_outcome(Outcome::Unknown),
+        _ => error,
+    }
 }
 
 #[cfg(test)]

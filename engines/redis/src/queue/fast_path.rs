@@ -4,36 +4,13 @@
 //! renew and release it name no other key. This matters while a slot migrates, because its nodes then reject
 //! requests that name several keys of which some are missing.
 
-use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-use leasehold_core::ClaimId;
-use leasehold_core::claim::{self, Refresh};
+use leasehold_core::claim::Refresh;
 use redis::{RedisResult, Value};
 
 use crate::connection::session::Session;
-use crate::engine::Inner;
-use crate::wire::{self, Leave, LockKey};
-
-/// The claims that may still consist of their plain key only.
-#[derive(Debug, Default)]
-pub(crate) struct FastPathClaims(Mutex<BTreeSet<ClaimId>>);
-
-impl FastPathClaims {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeSet<ClaimId>> {
-        // Nothing in here panics half-way.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Removes each claim that a later item of this batch follows on the same lock. Its fast path would fail, and that item would
-    /// overtake the second attempt.
-    pub(crate) fn remove_followed(&self, batch: &[claim::Leave]) {
-        let (mut claims, mut later) = (self.lock(), BTreeSet::new());
-        for leave in batch.iter().rev().filter(|leave| !later.insert(&leave.claim.name)) {
-            claims.remove(&leave.claim.id);
-        }
-    }
-}
+use crate::schema::keys::LockKey;
+use crate::state::Inner;
+use crate::wire::{self, Leave};
 
 impl Inner {
     /// Renews a claim if it is alone; nothing is done if it is not.

@@ -1,4 +1,7 @@
-pub(crate) mod batch;
-pub(crate) mod fast_path;
-pub(crate) mod notify;
-pub(crate) mod renew;
+mod batch;
+mod fast_path;
+mod join;
+mod leave;
+mod notify;
+mod renew;
+mod reply;

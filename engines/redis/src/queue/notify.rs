@@ -7,7 +7,7 @@ use leasehold_core::{ClaimRef, Hint, Hints};
 use redis::Value;
 
 use crate::config::Target;
-use crate::engine::Inner;
+use crate::state::Inner;
 use crate::wire;
 
 impl Inner {

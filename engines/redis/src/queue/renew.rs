@@ -4,13 +4,15 @@ use std::sync::Arc;
 
 use leasehold_core::kit::hedge::shortest_ttl;
 use leasehold_core::{Batch, Refresh, Result, Standing};
+use redis::Value;
 
 use crate::config::Target;
 use crate::connection::dial;
-use crate::connection::reconnect::Shared;
 use crate::connection::session::Session;
-use crate::engine::Inner;
-use crate::error;
+use crate::connection::shared::Shared;
+use crate::schema::keys::LockKey;
+use crate::state::Inner;
+use crate::{error, wire};
 
 impl Inner {
     /// Renews as many claims as one script takes.
@@ -29,6 +31,66 @@ impl Inner {
         };
         let (shared, first) = (&self.connection.shared, self.refresh_on(Arc::clone(&session), asks));
         shared.hedge.run(&shared.env, shortest_ttl(asks), first, reconnect, second).await
+    }
+
+    /// One attempt of [`renew`](Self::renew).
+    async fn refresh_on(&self, session: Arc<Session>, asks: &[Refresh]) -> Batch<Result<Standing>> {
+        let same = |error: leasehold_core::Error| asks.iter().map(|_| Err(error.clone())).collect();
+        asks.iter().for_each(|ask| self.connection.shared.note_proposal(ask.raise));
+        let lock_keys: Vec<LockKey> = asks.iter().map(|ask| self.lock_key(ask.claim.name.as_str())).collect();
+        let items = lock_keys
+            .iter()
+            .zip(asks)
+            .map(|(lock_key, ask)| (lock_key, ask, session.has_raised(lock_key.slot)));
+        let alone = match (&lock_keys[..], asks) {
+            ([lock_key], [ask]) if self.alone.is_some() => {
+                Box::pin(self.refresh_fast(&session, lock_key, ask)).await
+            }
+            _ => None,
+        };
+        let answer = match alone {
+            Some(answer) => answer.map(|answer| (Value::Array(vec![answer]), 0)),
+            None => {
+                let script = &self.scripts.refresh;
+                self.run_held(&session, script, &wire::refresh(script, items)).await
+            }
+        };
+        let (answers, short) = match answer {
+            Ok((Value::Array(answers), short)) if answers.len() == asks.len() => (answers, short),
+            Ok((odd, _)) => return same(wire::odd("refresh", &odd)),
+            Err(error) => {
+                let mut out = Batch::new();
+                for lock_key in &lock_keys {
+                    out.push(Err(self.explain("refresh", &session, lock_key, error.clone()).await));
+                }
+                return out;
+            }
+        };
+        let mut out = Batch::new();
+        for ((lock_key, ask), value) in lock_keys.iter().zip(asks).zip(answers) {
+            out.push(match value.extract_error() {
+                Ok(value) => {
+                    let stands = self.apply_reply(
+                        "refresh",
+                        &session,
+                        (lock_key, ask.claim.id),
+                        &value,
+                        (ask.ttl, short),
+                    );
+                    // The server has rejected the proposed token and raised the counter to its clock. Compare
+                    // later proposals only with the counter, because they might never catch up with the
+                    // running clock.
+                    if let (Ok(Standing::Held { token, .. }), Some(proposed)) = (&stands, ask.raise)
+                        && *token != proposed
+                    {
+                        session.set_raised(lock_key.slot);
+                    }
+                    stands
+                }
+                Err(error) => Err(self.explain("refresh", &session, lock_key, error).await),
+            });
+        }
+        out
     }
 
     async fn reconnect(&self, stale: &Arc<Session>) -> bool {

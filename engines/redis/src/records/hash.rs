@@ -1,12 +1,10 @@
 //! The setting of a lock space, and the compare-and-set that it shares with job records. Each is a field of a hash.
 
-use leasehold_core::engine::Swap;
 use leasehold_core::{Error, ErrorKind, Result};
 use redis::{RedisError, Value, cmd};
 
-use crate::connection::reconnect;
-use crate::engine::Inner;
-use crate::error;
+use crate::state::Inner;
+use crate::{error, wire};
 
 /// One of the hashes that never expire.
 #[derive(Clone, Copy, PartialEq)]
@@ -18,20 +16,10 @@ pub(crate) struct Hash {
 }
 
 /// A field is named after the prefix.
-const SETTINGS: Hash = Hash { key: "leasehold:{set}", what: "setting" };
+pub(crate) const SETTINGS: Hash = Hash { key: "leasehold:{set}", what: "setting" };
 pub(crate) const JOBS: Hash = Hash { key: "leasehold:{job}", what: "job record" };
 
 impl Inner {
-    pub(crate) async fn setting(&self, change: Option<Swap>) -> Result<Option<String>> {
-        let prefix = &self.config().prefix;
-        let Some(Swap { expected, new }) = change else {
-            return self.field("read a setting", SETTINGS, prefix, None).await;
-        };
-        let change = [expected.as_deref(), Some(&new)];
-        let previous = self.field("store a setting", SETTINGS, prefix, Some(change)).await?;
-        Ok(if previous == expected { Some(new) } else { previous })
-    }
-
     /// Returns a field's value. `change` has the expected value, and the one that then replaces it.
     pub(crate) async fn field(
         &self,
@@ -55,7 +43,7 @@ impl Inner {
             Ok((Value::BulkString(value), _)) => {
                 String::from_utf8(value).map(Some).map_err(|_| self.corrupt(operation, hash))
             }
-            Ok((other, _)) => Err(crate::wire::odd(operation, &other)),
+            Ok((other, _)) => Err(wire::odd(operation, &other)),
             Err(cause) => Err(self.hash_failed(operation, hash, cause)),
         }
     }
@@ -64,7 +52,7 @@ impl Inner {
         if error::says(&cause, "WRONGTYPE") {
             return self.corrupt(operation, hash);
         }
-        reconnect::failed(self.config(), operation, cause)
+        error::failed(self.config(), operation, cause)
     }
 
     fn corrupt(&self, operation: &'static str, hash: Hash) -> Error {
@@ -76,7 +64,7 @@ impl Inner {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::LockKey;
+    use crate::schema::keys::LockKey;
 
     #[test]
     fn the_keys_are_neither_locks_nor_counters() {

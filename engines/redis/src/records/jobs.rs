@@ -5,9 +5,8 @@ use leasehold_core::{Name, Query, Result};
 use redis::{Cmd, FromRedisValue, cmd};
 
 use crate::config::{Config, Target};
-use crate::engine::Inner;
-use crate::listing;
 use crate::records::hash::JOBS;
+use crate::state::{AT_ONCE, Inner};
 use crate::wire::info::Facts;
 
 const OPERATION: &str = "job";
@@ -69,7 +68,7 @@ impl Inner {
     }
 
     async fn list_jobs(&self, query: Query) -> Result<Records> {
-        let _permits = self.inspections.acquire_many(listing::AT_ONCE.into()).await;
+        let _permits = self.inspections.acquire_many(AT_ONCE.into()).await;
         let fields: Vec<Vec<u8>> = self.on_master(cmd("HKEYS").arg(JOBS.key)).await?;
         let start = self.job_field("");
         let name = |field: &Vec<u8>| Name::new(str::from_utf8(field).ok()?.strip_prefix(&start)?).ok();

@@ -1,2 +1,3 @@
-pub(crate) mod hash;
-pub(crate) mod jobs;
+mod hash;
+mod jobs;
+mod setting;

@@ -1,53 +1,19 @@
 //! Requests and answers on the wire: what the scripts are given and what they say.
 
 pub(crate) mod info;
+pub(crate) mod sentinel;
 
 use std::time::Duration;
 
-use leasehold_core::claim::{ClaimId, Manner, Meta, Refresh, WAITING_TTL_MAX};
+use leasehold_core::claim::{ClaimId, Manner, Refresh, WAITING_TTL_MAX};
 use leasehold_core::engine::Refusal;
 use leasehold_core::kit::handoff::QueuePosition;
 use leasehold_core::{Claim, Error, ErrorKind, Outcome, Result, Standing, Token};
 use redis::{Cmd, Value};
 
-use crate::queue::batch::Batchable;
-use crate::schema::script::{Script, Scripts};
-use crate::schema::slots::{self, Tag};
-
-/// The name of a client's inbox.
-pub(crate) type InboxName = [u8; 8];
-
-/// A lock's key and its hash slot.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LockKey {
-    /// The plain key.
-    pub(crate) key: String,
-    pub(crate) slot: usize,
-    pub(crate) tag: Tag,
-}
-
-impl LockKey {
-    pub(crate) fn new(prefix: &str, name: &str) -> Self {
-        let key = [prefix, name].concat();
-        let slot = slots::of(key.as_bytes());
-        Self { key, slot, tag: slots::tag(slot) }
-    }
-
-    /// Whether its plain key could be a counter or a queue, as it can without a prefix.
-    pub(crate) fn is_our_own(&self) -> bool {
-        let rest = self.key.strip_prefix("leasehold:{").and_then(|rest| rest.split_once('}'));
-        rest.is_some_and(|(tag, rest)| {
-            tag.len() == self.tag.len() && (rest.is_empty() || rest.starts_with(':'))
-        })
-    }
-
-    /// The key of the slot's counter.
-    pub(crate) fn counter(&self) -> [u8; 15] {
-        let mut key = *b"leasehold:{xyz}";
-        key[11..14].copy_from_slice(&self.tag);
-        key
-    }
-}
+use crate::schema::encoding::{digits_to, id_from, meta_to};
+use crate::schema::keys::{InboxName, LockKey};
+use crate::schema::script::Script;
 
 /// A TTL in milliseconds, with one more: the server counts whole ones from a clock that it reads now and then.
 pub(crate) fn millis(ttl: Duration) -> u64 {
@@ -130,13 +96,6 @@ impl Join {
     }
 }
 
-impl Batchable for Join {
-    fn request<'a>(scripts: &'a Scripts, some: &[Self]) -> (&'a Script, Cmd) {
-        let script = if some.len() == 1 { &scripts.join_all } else { &scripts.join_each };
-        (script, Self::cmd(script, some))
-    }
-}
-
 /// A `refresh` of several claims, each with whether this connection has raised its counter.
 pub(crate) fn refresh<'a>(
     script: &Script,
@@ -205,60 +164,11 @@ impl Leave {
     }
 }
 
-impl Batchable for Leave {
-    fn request<'a>(scripts: &'a Scripts, some: &[Self]) -> (&'a Script, Cmd) {
-        let script = if some.len() == 1 { &scripts.leave } else { &scripts.leave_each };
-        (script, Self::cmd(script, some))
-    }
-}
-
 /// Reads a queue. The reply is nil if the queue has more than `bytes_max`.
 pub(crate) fn view(script: &Script, lock_key: &LockKey, bytes_max: Option<usize>) -> Cmd {
     let mut cmd = call(script, std::iter::once(lock_key));
     cmd.arg(&lock_key.tag[..]).arg(bytes_max);
     cmd
-}
-
-/// A number with leading zeros, or the highest that has no more digits.
-fn digits_to<const N: usize>(out: &mut Vec<u8>, mut number: u64) {
-    let mut digits = [b'9'; N];
-    if number < 10_u64.pow(N as u32) {
-        for digit in digits.iter_mut().rev() {
-            *digit = b'0' + (number % 10) as u8;
-            number /= 10;
-        }
-    }
-    out.extend_from_slice(&digits);
-}
-
-/// The same back.
-pub(crate) fn number_from(digits: &[u8]) -> Option<u64> {
-    std::str::from_utf8(digits).ok()?.parse().ok()
-}
-
-/// What a claim says about itself: whether there is a payload, the length of the owner, both.
-fn meta_to(out: &mut Vec<u8>, meta: &Meta) {
-    let owner = meta.owner.as_bytes();
-    // A name that long is cut where the engine is opened by hand; the client's own are short.
-    let owner = &owner[..owner.len().min(usize::from(u16::MAX))];
-    out.push(if meta.payload.is_some() { b'1' } else { b'0' });
-    digits_to::<5>(out, owner.len() as u64);
-    out.extend_from_slice(owner);
-    out.extend_from_slice(meta.payload.as_deref().unwrap_or_default().as_bytes());
-}
-
-/// The same back.
-pub(crate) fn meta_from(bytes: &[u8]) -> Option<Meta> {
-    let (payload, rest) = bytes.split_first()?;
-    let (length, rest) = rest.split_at_checked(5)?;
-    let (owner, rest) = rest.split_at_checked(number_from(length)?.try_into().ok()?)?;
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    Some(Meta { owner: text(owner).into(), payload: (*payload == b'1').then(|| text(rest).into()) })
-}
-
-/// An id from its hexadecimal digits.
-pub(crate) fn id_from(text: &[u8]) -> Option<ClaimId> {
-    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 /// What a message in the inbox says: which claim is held now, and its token.
@@ -332,24 +242,6 @@ pub(crate) fn odd(operation: &'static str, value: &Value) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn ids_and_metas_come_back() {
-        let id = ClaimId(0x0123_4567_89ab_cdef_0011_2233_4455_6677);
-        assert_eq!(id.hex(), *b"0123456789abcdef0011223344556677");
-        assert_eq!(id_from(&id.hex()), Some(id));
-        for meta in [
-            Meta::default(),
-            Meta { owner: "host:1".into(), payload: None },
-            Meta { owner: "ü".into(), payload: Some("".into()) },
-            Meta { owner: "".into(), payload: Some("p\u{1F600}".into()) },
-        ] {
-            let mut bytes = Vec::new();
-            meta_to(&mut bytes, &meta);
-            assert_eq!(meta_from(&bytes), Some(meta));
-        }
-        assert_eq!(meta_from(b"00"), None);
-    }
 
     #[test]
     fn a_ttl_is_never_cut_short() {

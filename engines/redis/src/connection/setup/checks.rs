@@ -8,6 +8,7 @@ use redis::{Cmd, RedisError, RedisResult, Value, cmd};
 
 use crate::config::{Config, Target};
 use crate::error;
+use crate::error::acl::Denial;
 use crate::wire::info::{Facts, why};
 
 /// The share of a limit, in percent, from which it counts as nearly reached.
@@ -15,7 +16,7 @@ const NEARLY_FULL: u64 = 90;
 
 /// A check whose request has failed. `rule` is the ACL rule that it needs.
 pub(crate) fn unknown(check: &'static str, what: &str, error: &RedisError, rule: &str) -> Finding {
-    let denied = error::reason(error).is_some_and(|reason| crate::error::acl::Denial::of(&reason).is_some());
+    let denied = error::reason(error).is_some_and(|reason| Denial::of(&reason).is_some());
     let remedy = if denied { format!("grant `{rule}`") } else { "check it on the server".to_owned() };
     Finding::new(check, Severity::Unknown, format!("cannot check {what} ({})", why(error)), remedy)
 }
@@ -88,12 +89,8 @@ impl Flush {
         let deferred = |setting| {
             let message =
                 format!("{who} replies before it flushes (`{setting}`), so a power failure can lose locks");
-            Finding::new(
-                CHECK,
-                Severity::Warning,
-                message,
-                "set `appendfsync always` and `no-appendfsync-on-rewrite no`",
-            )
+            let remedy = "set `appendfsync always` and `no-appendfsync-on-rewrite no`";
+            Finding::new(CHECK, Severity::Warning, message, remedy)
         };
         match self {
             Self::BeforeReply => Finding::fine(CHECK, format!("{who} flushes every write before it replies")),
@@ -101,24 +98,16 @@ impl Flush {
                 let message = format!(
                     "{who} loses its locks and token counters when it restarts, which can allow two holders"
                 );
-                Finding::new(
-                    CHECK,
-                    Severity::Warning,
-                    message,
-                    "set `appendonly yes` and `appendfsync always`",
-                )
+                let remedy = "set `appendonly yes` and `appendfsync always`";
+                Finding::new(CHECK, Severity::Warning, message, remedy)
             }
             Self::EverySecond => deferred("appendfsync everysec"),
             Self::Deferred(setting) => deferred(setting),
             Self::Unknown(why) => {
                 let message =
                     format!("cannot read `appendfsync` of {who} ({why}), so it is assumed not to flush");
-                Finding::new(
-                    CHECK,
-                    Severity::Unknown,
-                    message,
-                    "grant `+config|get`, or check it with the provider",
-                )
+                let remedy = "grant `+config|get`, or check it with the provider";
+                Finding::new(CHECK, Severity::Unknown, message, remedy)
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Checks how a server is set up: its role, and how it flushes, replicates and evicts.
 
+pub(crate) mod acl;
 pub(crate) mod checks;
 
 use std::collections::BTreeMap;
@@ -17,8 +18,8 @@ use crate::connection::cluster::ClusterConnection;
 use crate::connection::dial::Connection;
 use crate::connection::session::{Session, Wire};
 use crate::connection::setup::checks::Flush;
+use crate::error;
 use crate::wire::info::{Facts, why};
-use crate::{error, listing};
 
 /// The results of the checks that connecting runs.
 #[derive(Debug)]
@@ -45,7 +46,7 @@ pub(crate) struct Server {
 
 impl Server {
     pub(crate) async fn query<T: FromRedisValue>(&self, session: &Session, cmd: &Cmd) -> RedisResult<T> {
-        Ok(redis::from_redis_value(listing::send(session, cmd, self.node.as_ref()).await?)?)
+        Ok(redis::from_redis_value(session.send_to(cmd, self.node.as_ref()).await?)?)
     }
 }
 
@@ -200,12 +201,10 @@ async fn check_cluster(session: &Session, mut connection: ClusterConnection) -> 
                 format!("cannot read `INFO` of every master ({}): their set-up is not checked", why(&error));
             return Found::unchecked(match error.code() {
                 Some("NOPERM" | "ERR") => Finding::new("rights", Severity::Unknown, message, "grant `+info`"),
-                _ => Finding::new(
-                    "replication",
-                    Severity::Warning,
-                    message,
-                    "restore the masters that are down",
-                ),
+                _ => {
+                    let remedy = "restore the masters that are down";
+                    Finding::new("replication", Severity::Warning, message, remedy)
+                }
             });
         }
     };

@@ -1,0 +1,70 @@
+//! x
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_core::Result;
+use leasehold_core::claim::ClaimId;
+use leasehold_core::engine::{Hint, Refusal, Standing};
+use redis::Value;
+
+use crate::connection::session::Session;
+use crate::error;
+use crate::schema::keys::LockKey;
+use crate::state::Inner;
+use crate::wire::{self, StandingReply};
+
+impl Inner {
+    /// Parses a claim's standing, and updates the watches and the local handoff. `short` is the number of
+    /// replicas that have not confirmed it.
+    pub(super) fn apply_reply(
+        &self,
+        operation: &'static str,
+        session: &Arc<Session>,
+        (lock_key, id): (&LockKey, ClaimId),
+        value: &Value,
+        (ttl, short): (Duration, u32),
+    ) -> Result<Standing> {
+        let StandingReply { mut standing, foreign, behind } = wire::standing(operation, value, ttl)?;
+        if short > 0 && matches!(standing, Standing::Held { .. }) {
+            return Err(error::too_few_replicas(operation, "lock", self.config(), short));
+        }
+        if self.keyspace_events {
+            self.watch_foreign(session, lock_key, id, foreign);
+        }
+        match standing {
+            Standing::Queued { .. } if foreign => self.connection.shared.handoff.cut_off(id),
+            Standing::Queued { ttl, .. } => {
+                if let Some(token) = self.connection.shared.waits(id, behind) {
+                    standing = Standing::Held { token, ttl };
+                }
+            }
+            Standing::Gone | Standing::Refused(Refusal::Busy) => self.connection.shared.handoff.gone(id),
+            _ => {}
+        }
+        Ok(standing)
+    }
+
+    /// Subscribes to the key's events while the claim waits behind another library's lock, and unsubscribes
+    /// afterwards.
+    pub(super) fn watch_foreign(
+        &self,
+        session: &Arc<Session>,
+        lock_key: &LockKey,
+        id: ClaimId,
+        behind: bool,
+    ) {
+        let shared = Arc::clone(&self.connection.shared);
+        let (session, key, runtime) =
+            (Arc::clone(session), lock_key.key.clone(), &self.connection.shared.runtime);
+        if behind && shared.foreign.add(&key, id) {
+            runtime.spawn(async move {
+                shared.watch_key(&session, &key).await;
+                // The key may have been removed before the subscription began.
+                shared.inbox.deliver(id, Hint::Look);
+            });
+        } else if !behind && shared.foreign.remove(&key, id) {
+            runtime.spawn(async move { shared.unwatch_key(&session, &key).await });
+        }
+    }
+}

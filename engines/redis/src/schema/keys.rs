@@ -1,0 +1,38 @@
+//! x
+
+use crate::schema::slots::{self, Tag};
+
+/// The name of a client's inbox.
+pub(crate) type InboxName = [u8; 8];
+
+/// A lock's key and its hash slot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LockKey {
+    /// The plain key.
+    pub(crate) key: String,
+    pub(crate) slot: usize,
+    pub(crate) tag: Tag,
+}
+
+impl LockKey {
+    pub(crate) fn new(prefix: &str, name: &str) -> Self {
+        let key = [prefix, name].concat();
+        let slot = slots::of(key.as_bytes());
+        Self { key, slot, tag: slots::tag(slot) }
+    }
+
+    /// Whether its plain key could be a counter or a queue, as it can without a prefix.
+    pub(crate) fn is_our_own(&self) -> bool {
+        let rest = self.key.strip_prefix("leasehold:{").and_then(|rest| rest.split_once('}'));
+        rest.is_some_and(|(tag, rest)| {
+            tag.len() == self.tag.len() && (rest.is_empty() || rest.starts_with(':'))
+        })
+    }
+
+    /// The key of the slot's counter.
+    pub(crate) fn counter(&self) -> [u8; 15] {
+        let mut key = *b"leasehold:{xyz}";
+        key[11..14].copy_from_slice(&self.tag);
+        key
+    }
+}
