@@ -8,10 +8,10 @@ use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::{Engine, Error, ErrorKind, Result};
 
 use crate::rules::Rules;
-use crate::voting::waker::REPLIES_MAX;
 
 /// The maximum number of nodes in a quorum.
-pub const NODES_MAX: usize = REPLIES_MAX;
+// Sets of nodes, such as those whose replies are ready, are stored as the bits of a `u64`.
+pub const NODES_MAX: usize = u64::BITS as usize;
 /// The smallest quorum that tolerates a node failure.
 const NODES_MIN: usize = 3;
 /// The upper limit of the default node timeout.

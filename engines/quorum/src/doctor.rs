@@ -19,12 +19,8 @@ impl Shared {
         let of_nodes = self.nodes.iter().zip(reports).flat_map(|(node, report)| {
             let findings = report.unwrap_or_else(|why| {
                 let message = format!("the node has no vote ({why})");
-                vec![Finding::new(
-                    "replication",
-                    Severity::Warning,
-                    message,
-                    "restore it at the same address",
-                )]
+                let remedy = "restore it at the same address";
+                vec![Finding::new("replication", Severity::Warning, message, remedy)]
             });
             findings.into_iter().map(move |finding| (&*node.label, finding))
         });
@@ -53,11 +49,7 @@ impl Shared {
             Some(0) => "one more failure makes locks unavailable",
             None => "locks are unavailable",
         };
-        Finding::new(
-            "replication",
-            Severity::Warning,
-            format!("{found}, so {effect}"),
-            "restore the other nodes",
-        )
+        let remedy = "restore the other nodes";
+        Finding::new("replication", Severity::Warning, format!("{found}, so {effect}"), remedy)
     }
 }

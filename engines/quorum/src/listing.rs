@@ -14,8 +14,8 @@ use leasehold_core::engine::{ClaimView, Query, QueueView};
 use leasehold_core::{Error, ErrorKind, Name, Page, Result, Token};
 
 use crate::state::claims::is_same;
+use crate::state::node::PerNode;
 use crate::state::shared::Shared;
-use crate::voting::round::PerNode;
 
 /// How long to wait for a majority. It is generous, because a node may have many keys to scan.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,7 +1,7 @@
 //! The public engine, which forwards each request to the module that implements it.
 
 pub(crate) mod info;
-pub(crate) mod sequential;
+mod sequential;
 
 use std::fmt;
 use std::pin::Pin;

@@ -13,8 +13,8 @@ use leasehold_core::kit::backoff::Backoff;
 use leasehold_core::{ClaimRef, Error, Moment, Result};
 
 use crate::queue::attempt::{Attempt, Verb};
-use crate::queue::cleanup::{Leftover, Work};
-use crate::queue::join::Phase;
+use crate::state::claims::Phase;
+use crate::state::leftovers::{Leftover, Work};
 use crate::state::shared::Shared;
 use crate::voting::tally::{self, Decision};
 

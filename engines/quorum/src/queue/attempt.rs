@@ -12,8 +12,9 @@ use leasehold_core::{Claim, ClaimRef, Manner, Moment, Refresh, Result, Token};
 
 use crate::queue::cleanup::at_node;
 use crate::state::claims::id_of;
+use crate::state::node::PerNode;
 use crate::state::shared::Shared;
-use crate::voting::round::{PerNode, Round};
+use crate::voting::round::Round;
 use crate::voting::tally::{self, Decision};
 
 /// Which request the nodes get.

@@ -5,23 +5,24 @@
 //! cleanup task is therefore not woken for each one; it checks all leftover requests together, after a delay.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::clock::Sleep;
-use leasehold_core::engine::{Left, Refusal, Standing};
+use leasehold_core::engine::{Left, Standing};
 use leasehold_core::kit::backoff::Backoff;
 use leasehold_core::{
     Batch, Claim, ClaimId, ClaimRef, Engine, Leave, Manner, Moment, Refresh, Reply, Result,
 };
-use tokio::sync::Notify;
 
 use crate::state::claims::id_of;
+use crate::state::leftovers::{Leftover, Work};
 use crate::state::node::Node;
 use crate::state::shared::Shared;
+use crate::voting::round::Round;
 
 /// How long leftover requests wait before the cleanup task checks them.
 const CHECK_DELAY: Duration = Duration::from_millis(5);
@@ -32,91 +33,6 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// How often to poll a node that still queues a claim that a majority has granted. The interval is well below the
 /// maximum TTL of a waiter, so that the claim does not expire on that node.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Work on one node that no caller waits for.
-#[derive(Debug)]
-pub(crate) struct Leftover {
-    pub(crate) node: usize,
-    /// When to abandon the work, usually because the claim has expired.
-    pub(crate) until: Moment,
-    pub(crate) work: Work,
-}
-
-#[derive(Debug)]
-pub(crate) enum Work {
-    /// A `join` in flight. If the claim is released or withdrawn meanwhile, the `leave` may reach the node first, so it
-    /// is sent again after this `join` is answered.
-    Join { key: ClaimRef, generation: u16, reply: Reply<Standing> },
-    /// A claim that this node has queued, and that a majority may have granted. The node keeps it only for a waiter's
-    /// TTL, which may end before the holder's next renewal, so it is polled until the node grants it.
-    Queued { key: ClaimRef, generation: u16 },
-    /// A try that this node has refused, and that a majority may have granted. If the claim is held, it joins this node
-    /// too, so that it tolerates as many node failures as a claim acquired by `join`.
-    Refused { key: ClaimRef, generation: u16 },
-    /// A renewal in flight, and the claims that a majority has confirmed. The reply must still be polled, because the
-    /// node's engine may have to resend the request, as Redis does after `NOSCRIPT`.
-    Refresh { confirmed: Batch<Option<ClaimId>>, reply: Reply<Standing> },
-    /// An unconfirmed `leave`. `reply` is `None` if the request has failed.
-    Leave { leaves: Batch<Leave>, reply: Option<Reply<Left>> },
-}
-
-impl Work {
-    /// What remains to be done at a node after this answer, if the claim is held by a majority.
-    pub(crate) fn after(answer: &Result<Standing>, key: &ClaimRef, generation: u16) -> Option<Self> {
-        match answer {
-            Ok(Standing::Queued { .. }) => Some(Self::Queued { key: key.clone(), generation }),
-            Ok(Standing::Refused(Refusal::Busy)) => Some(Self::Refused { key: key.clone(), generation }),
-            _ => None,
-        }
-    }
-}
-
-/// The requests that the cleanup task has not checked yet.
-#[derive(Debug, Default)]
-pub(crate) struct Leftovers {
-    inner: Mutex<Inner>,
-    wake: Notify,
-}
-
-#[derive(Debug, Default)]
-struct Inner {
-    pending: Vec<Leftover>,
-    closed: bool,
-}
-
-impl Leftovers {
-    pub(crate) fn extend(&self, left: impl IntoIterator<Item = Leftover>) {
-        let mut left = left.into_iter().peekable();
-        if left.peek().is_none() {
-            return;
-        }
-        let mut inner = self.lock();
-        let first = inner.pending.is_empty();
-        inner.pending.extend(left);
-        drop(inner);
-        if first {
-            self.wake.notify_one();
-        }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Tells the cleanup task that the quorum has been dropped.
-    pub(crate) fn close(&self) {
-        self.lock().closed = true;
-        self.wake.notify_one();
-    }
-
-    fn is_closed(&self) -> bool {
-        self.lock().closed
-    }
-
-    fn take(&self) -> Vec<Leftover> {
-        std::mem::take(&mut self.lock().pending)
-    }
-}
 
 /// The background cleanup task of a quorum. The caller that creates the quorum must run it.
 #[derive(Debug)]
@@ -169,6 +85,22 @@ impl Shared {
         let left = self.leave_one(claim, node, leave).map(|work| Leftover { node, until, work });
         // Poll once now, because some engines send a request only when its reply is polled.
         self.leftovers.extend(left.and_then(|left| self.poll_leftover(left)));
+    }
+
+    /// Passes a round's unanswered requests to the cleanup task.
+    pub(crate) fn detach_joins(
+        &self,
+        key: &ClaimRef,
+        generations: &[u16],
+        round: Round<Standing>,
+        until: Moment,
+    ) {
+        let rest = round.calls.into_iter().filter_map(|call| {
+            let work =
+                Work::Join { key: key.clone(), generation: generations[call.node], reply: call.reply? };
+            Some(Leftover { node: call.node, until, work })
+        });
+        self.leftovers.extend(rest);
     }
 
     fn leave_one(&self, claim: ClaimId, node: usize, leave: Leave) -> Option<Work> {
@@ -342,6 +274,5 @@ pub(crate) fn poll_once<T>(reply: &mut Reply<T>) -> Option<Batch<Result<T>>> {
 
 /// The `leave` for one generation of a claim.
 pub(crate) fn at_node(key: &ClaimRef, generation: u16, manner: Manner) -> Leave {
-    let id: ClaimId = id_of(key.id, generation);
-    Leave { claim: ClaimRef { name: key.name.clone(), id }, manner }
+    Leave { claim: ClaimRef { name: key.name.clone(), id: id_of(key.id, generation) }, manner }
 }

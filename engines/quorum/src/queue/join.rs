@@ -6,38 +6,15 @@ use std::time::Duration;
 
 use leasehold_core::claim::CAPACITY_MAX;
 use leasehold_core::engine::Standing;
-use leasehold_core::{Claim, ClaimRef, Error, ErrorKind, Refresh, Result, Token};
+use leasehold_core::{Claim, ClaimRef, Error, ErrorKind, Refresh, Result};
 
 use crate::queue::attempt::Verb;
-use crate::state::claims::Entry;
+use crate::state::claims::{Entry, Phase};
 use crate::state::shared::Shared;
 use crate::voting::round::Round;
 
 /// After this many consecutive unanswered polls, a waiter asks all nodes, and queues at the first that answers.
 const MISSES_MAX: u32 = 2;
-
-/// The phase of a claim, according to the local registry.
-pub(crate) enum Phase {
-    /// The claim is neither queued nor held.
-    Fresh,
-    /// A majority has accepted this token.
-    Held(Token),
-    /// The claim waits at this node. The flag is whether that node is known to have granted it.
-    Waits(usize, bool),
-    /// The claim has ended or is being released.
-    Leaving,
-}
-
-impl Phase {
-    pub(crate) fn of(entry: &Entry) -> Self {
-        match (entry.accepted, entry.queue) {
-            _ if entry.leaving || entry.lost => Self::Leaving,
-            (Some(token), _) => Self::Held(token),
-            (None, Some(node)) => Self::Waits(node, entry.is_head),
-            (None, None) => Self::Fresh,
-        }
-    }
-}
 
 /// Refuses claims that a majority vote cannot enforce.
 pub(crate) fn check(claim: &Claim) -> Result<()> {

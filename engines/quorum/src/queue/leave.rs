@@ -8,10 +8,12 @@ use leasehold_core::engine::{Left, Query, Standing};
 use leasehold_core::{Batch, ClaimRef, Leave, Moment, Result};
 
 use crate::queue::attempt::Attempt;
-use crate::queue::cleanup::{Leftover, Work, at_node};
+use crate::queue::cleanup::at_node;
 use crate::state::claims::{Entry, is_same};
+use crate::state::leftovers::{Leftover, Work};
+use crate::state::node::PerNode;
 use crate::state::shared::Shared;
-use crate::voting::round::{Call, PerNode, Round};
+use crate::voting::round::{Call, Round};
 
 /// A snapshot of a local claim that is being ended.
 struct Departure {
@@ -193,9 +195,7 @@ impl Shared {
                 let others = entry.generations.iter_mut().enumerate().filter(|(node, _)| Some(*node) != keep);
                 others.for_each(|(_, generation)| *generation = generation.wrapping_add(1));
             }
-            if entry.queue != keep {
-                entry.queue = keep;
-            }
+            entry.queue = keep;
         });
         let round = attempt.take();
         let mut settled: PerNode<bool> = self.nodes.iter().map(|_| false).collect();
@@ -220,22 +220,6 @@ impl Shared {
         let id = attempt.key.id;
         self.withdraw(None, attempt);
         self.claims.with(id, |entry| entry.leaving = true);
-    }
-
-    /// Passes a round's unanswered requests to the cleanup task.
-    pub(crate) fn detach_joins(
-        &self,
-        key: &ClaimRef,
-        generations: &[u16],
-        round: Round<Standing>,
-        until: Moment,
-    ) {
-        let rest = round.calls.into_iter().filter_map(|call| {
-            let work =
-                Work::Join { key: key.clone(), generation: generations[call.node], reply: call.reply? };
-            Some(Leftover { node: call.node, until, work })
-        });
-        self.leftovers.extend(rest);
     }
 }
 

@@ -1,8 +1,9 @@
-pub(crate) mod acquire;
-pub(crate) mod attempt;
+mod acquire;
+mod attempt;
 pub(crate) mod cleanup;
-pub(crate) mod join;
-pub(crate) mod leave;
-pub(crate) mod notify;
-pub(crate) mod renew;
-pub(crate) mod try_claim;
+mod join;
+mod leave;
+mod notify;
+mod refresh;
+mod renew;
+mod try_claim;

@@ -4,66 +4,27 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use leasehold_core::engine::Standing;
 use leasehold_core::{Batch, ClaimId, ClaimRef, Refresh, Result, Token};
 
-use crate::queue::cleanup::{Leftover, Work};
-use crate::queue::join::Phase;
+use crate::state::leftovers::{Leftover, Work};
+use crate::state::node::PerNode;
 use crate::state::shared::Shared;
-use crate::voting::round::{PerNode, Round};
+use crate::voting::round::Round;
 use crate::voting::tally::{self, Renewal};
 
 /// A held claim to renew. `at` is its index in the caller's batch.
-struct Item<'a> {
-    at: usize,
-    ask: &'a Refresh,
-    token: Token,
+pub(super) struct Item<'a> {
+    pub(super) at: usize,
+    pub(super) ask: &'a Refresh,
+    pub(super) token: Token,
     /// The claim's id on each node.
-    keys: PerNode<ClaimRef>,
+    pub(super) keys: PerNode<ClaimRef>,
     /// The token that each node must report for its vote to count.
-    node_tokens: PerNode<Token>,
+    pub(super) node_tokens: PerNode<Token>,
 }
 
 impl Shared {
-    /// Renews held claims in one round, and polls waiting claims concurrently.
-    pub(crate) async fn refresh(self: &Arc<Self>, asks: &[Refresh]) -> Batch<Result<Standing>> {
-        let mut answers: Batch<Option<Result<Standing>>> = asks.iter().map(|_| None).collect();
-        let mut held: Batch<Item<'_>> = Batch::new();
-        let mut waiting: Batch<usize> = Batch::new();
-        for (at, ask) in asks.iter().enumerate() {
-            let known = self.claims.with(ask.claim.id, |entry| {
-                entry.until = entry.until.max(self.env.now() + ask.ttl);
-                let keys = (0..self.nodes.len()).map(|node| entry.key(node)).collect();
-                (Phase::of(entry), keys, entry.node_tokens.clone())
-            });
-            match known {
-                Some((Phase::Held(token), keys, node_tokens)) => {
-                    held.push(Item { at, ask, token, keys, node_tokens })
-                }
-                Some((Phase::Waits(..) | Phase::Fresh, ..)) => waiting.push(at),
-                // An unknown claim is `Gone` too: only the `Quorum` that joined it has the per-node ids and tokens that
-                // a renewal needs.
-                Some((Phase::Leaving, ..)) | None => answers[at] = Some(Ok(Standing::Gone)),
-            }
-        }
-        let polls = join_all(waiting.iter().map(|&at| self.poll_waiter(&asks[at].claim, asks[at].ttl)));
-        if held.is_empty() {
-            for (at, answer) in waiting.iter().zip(polls.await) {
-                answers[*at] = Some(answer);
-            }
-        } else {
-            let (renewed, polled) = futures_util::future::join(self.renew(&held), polls).await;
-            for (item, answer) in held.iter().zip(renewed) {
-                answers[item.at] = Some(answer);
-            }
-            for (at, answer) in waiting.iter().zip(polled) {
-                answers[*at] = Some(answer);
-            }
-        }
-        answers.into_iter().map(|answer| answer.expect("each was one of those")).collect()
-    }
-
     pub(crate) async fn renew_one(self: &Arc<Self>, key: &ClaimRef, ttl: Duration) -> Result<Standing> {
         let ask = Refresh { claim: key.clone(), ttl, raise: None };
         let known = self.claims.with(key.id, |entry| {
@@ -77,7 +38,7 @@ impl Shared {
     }
 
     /// Renews held claims with one batch for each node.
-    async fn renew(self: &Arc<Self>, items: &[Item<'_>]) -> Batch<Result<Standing>> {
+    pub(super) async fn renew(self: &Arc<Self>, items: &[Item<'_>]) -> Batch<Result<Standing>> {
         let sent = self.env.now();
         let longest = items.iter().map(|item| item.ask.ttl).max().unwrap_or_default();
         let mut round = Round::new();
@@ -129,23 +90,5 @@ impl Shared {
         });
         self.leftovers.extend(rest);
         answers
-    }
-
-    /// Records a node's tokens for the claims whose renewal a majority has confirmed. The renewal proves that no
-    /// conflicting claim has been held since the grant, so a node that granted the claim late can vote in later
-    /// renewals.
-    pub(crate) fn record_node_tokens(
-        &self,
-        node: usize,
-        confirmed: &[Option<ClaimId>],
-        answers: &[Result<Standing>],
-    ) {
-        for (claim, answer) in confirmed.iter().zip(answers) {
-            if let (Some(claim), Ok(Standing::Held { token, .. })) = (claim, answer) {
-                // The claim may have been released in the meantime.
-                self.claims
-                    .with(*claim, |entry| entry.node_tokens.get_mut(node).map(|expected| *expected = *token));
-            }
-        }
     }
 }

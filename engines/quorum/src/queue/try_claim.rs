@@ -13,7 +13,8 @@ use leasehold_core::{Claim, ClaimRef, Error, ErrorKind, Manner, Outcome, Result}
 use crate::queue::acquire::RAISES_MAX;
 use crate::queue::attempt::{Attempt, Verb};
 use crate::queue::cleanup::at_node;
-use crate::queue::join::{Phase, check};
+use crate::queue::join::check;
+use crate::state::claims::Phase;
 use crate::state::shared::Shared;
 use crate::voting::round::Round;
 use crate::voting::tally::Decision;

@@ -13,7 +13,7 @@ use leasehold_core::claim::WAITING_TTL_MAX;
 use leasehold_core::{Claim, ClaimId, ClaimRef, Moment, Token};
 use smallvec::smallvec;
 
-use crate::voting::round::PerNode;
+use crate::state::node::PerNode;
 
 /// How many low bits of an id vary with the generation.
 const GENERATION_BITS: u32 = u16::BITS;
@@ -109,6 +109,29 @@ impl Entry {
             if let Some(watcher) = self.watcher.take() {
                 watcher.wake();
             }
+        }
+    }
+}
+
+/// The phase of a claim, according to the local registry.
+pub(crate) enum Phase {
+    /// The claim is neither queued nor held.
+    Fresh,
+    /// A majority has accepted this token.
+    Held(Token),
+    /// The claim waits at this node. The flag is whether that node is known to have granted it.
+    Waits(usize, bool),
+    /// The claim has ended or is being released.
+    Leaving,
+}
+
+impl Phase {
+    pub(crate) fn of(entry: &Entry) -> Self {
+        match (entry.accepted, entry.queue) {
+            _ if entry.leaving || entry.lost => Self::Leaving,
+            (Some(token), _) => Self::Held(token),
+            (None, Some(node)) => Self::Waits(node, entry.is_head),
+            (None, None) => Self::Fresh,
         }
     }
 }

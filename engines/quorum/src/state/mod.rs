@@ -1,3 +1,4 @@
 pub(crate) mod claims;
+pub(crate) mod leftovers;
 pub(crate) mod node;
 pub(crate) mod shared;

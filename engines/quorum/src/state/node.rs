@@ -4,6 +4,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use leasehold_core::{Engine, Leave, Moment};
+use smallvec::SmallVec;
+
+/// One value for each node.
+pub(crate) type PerNode<T> = SmallVec<[T; 5]>;
 
 /// An engine with one vote.
 #[derive(Debug)]

@@ -4,14 +4,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use leasehold_core::kit::contended::Contended;
-use leasehold_core::{EngineInfo, Env, Error, ErrorKind, Outcome, Result, Token};
+use leasehold_core::{ClaimId, EngineInfo, Env, Error, ErrorKind, Result, Standing, Token};
 
 use crate::config::Config;
-use crate::queue::cleanup::Leftovers;
 use crate::state::claims::LocalClaims;
+use crate::state::leftovers::Leftovers;
 use crate::state::node::Node;
-use crate::voting::round::Round;
-use crate::voting::tally;
 
 /// State shared by all requests and the cleanup task.
 #[derive(Debug)]
@@ -75,37 +73,26 @@ impl Shared {
         self.highest.fetch_max(token.get(), Ordering::Relaxed);
     }
 
+    /// Records a node's tokens for the claims whose renewal a majority has confirmed. The renewal proves that no
+    /// conflicting claim has been held since the grant, so a node that granted the claim late can vote in later
+    /// renewals.
+    pub(crate) fn record_node_tokens(
+        &self,
+        node: usize,
+        confirmed: &[Option<ClaimId>],
+        answers: &[Result<Standing>],
+    ) {
+        for (claim, answer) in confirmed.iter().zip(answers) {
+            if let (Some(claim), Ok(Standing::Held { token, .. })) = (claim, answer) {
+                // The claim may have been released in the meantime.
+                self.claims
+                    .with(*claim, |entry| entry.node_tokens.get_mut(node).map(|expected| *expected = *token));
+            }
+        }
+    }
+
     /// A random duration of 0.5 to 1.5 times `span`, so that competing clients do not retry in lockstep.
     pub(crate) fn jitter(&self, span: Duration) -> Duration {
         span / 2 + span.mul_f64(f64::from(self.env.rng.next() as u32) / f64::from(u32::MAX))
-    }
-
-    /// The error for item `at` of a round without a majority. A node's permanent error takes precedence. The outcome is
-    /// unknown, because nodes may have applied the request without answering.
-    pub(crate) fn failure<T>(
-        &self,
-        operation: &'static str,
-        action: &str,
-        round: &Round<T>,
-        at: usize,
-    ) -> Error {
-        if let Some((node, error)) = tally::permanent_error(round.answers(at)) {
-            return error.with_outcome(Outcome::Unknown).with("node", &self.nodes[node].label);
-        }
-        let mut error = Error::new(
-            ErrorKind::Unavailable,
-            operation,
-            format!("fewer than {} of {} nodes {action}", self.majority(), self.nodes.len()),
-        )
-        .with_outcome(Outcome::Unknown);
-        for call in &round.calls {
-            let label = &self.nodes[call.node].label;
-            match call.answers.get(at) {
-                Some(Err(why)) => error = error.with("node", format_args!("{label}: {why}")),
-                None => error = error.with("node", format_args!("{label}: no answer in time")),
-                Some(Ok(_)) => {}
-            }
-        }
-        error
     }
 }

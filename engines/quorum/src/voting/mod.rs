@@ -1,3 +1,3 @@
 pub(crate) mod round;
 pub(crate) mod tally;
-pub(crate) mod waker;
+mod waker;

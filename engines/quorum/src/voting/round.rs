@@ -7,16 +7,13 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use leasehold_core::clock::Sleep;
-use leasehold_core::{Batch, Error, Reply, Result};
+use leasehold_core::{Batch, Error, ErrorKind, Outcome, Reply, Result};
 use smallvec::SmallVec;
 
 use crate::config::Order;
-use crate::state::node::Node;
+use crate::state::node::{Node, PerNode};
 use crate::state::shared::Shared;
 use crate::voting::waker::ThresholdWaker;
-
-/// One value for each node.
-pub(crate) type PerNode<T> = SmallVec<[T; 5]>;
 
 /// A request to one node.
 #[derive(Debug)]
@@ -154,4 +151,45 @@ impl<T> Round<T> {
         }
         completed
     }
+}
+
+impl Shared {
+    /// The error for item `at` of a round without a majority. A node's permanent error takes precedence. The outcome is
+    /// unknown, because nodes may have applied the request without answering.
+    pub(crate) fn failure<T>(
+        &self,
+        operation: &'static str,
+        action: &str,
+        round: &Round<T>,
+        at: usize,
+    ) -> Error {
+        if let Some((node, error)) = permanent_error(round.answers(at)) {
+            return error.with_outcome(Outcome::Unknown).with("node", &self.nodes[node].label);
+        }
+        let mut error = Error::new(
+            ErrorKind::Unavailable,
+            operation,
+            format!("fewer than {} of {} nodes {action}", self.majority(), self.nodes.len()),
+        )
+        .with_outcome(Outcome::Unknown);
+        for call in &round.calls {
+            let label = &self.nodes[call.node].label;
+            match call.answers.get(at) {
+                Some(Err(why)) => error = error.with("node", format_args!("{label}: {why}")),
+                None => error = error.with("node", format_args!("{label}: no answer in time")),
+                Some(Ok(_)) => {}
+            }
+        }
+        error
+    }
+}
+
+/// The first error that is not transient, with its node.
+fn permanent_error<'a, T: 'a>(
+    mut answers: impl Iterator<Item = (usize, &'a Result<T>)>,
+) -> Option<(usize, Error)> {
+    answers.find_map(|(node, answer)| match answer {
+        Err(error) if !error.is_transient() => Some((node, error.clone())),
+        _ => None,
+    })
 }

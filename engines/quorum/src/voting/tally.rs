@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
+use leasehold_core::Token;
 use leasehold_core::engine::{Refusal, Standing};
-use leasehold_core::{Result, Token};
 
-use crate::state::node::Node;
-use crate::voting::round::{PerNode, Round};
+use crate::state::node::{Node, PerNode};
+use crate::voting::round::Round;
 
 /// A node's answer to a try when other claims hold the lock or wait for it.
 pub(crate) const BUSY: Standing = Standing::Refused(Refusal::Busy);
@@ -205,16 +205,6 @@ pub(crate) fn renewal(votes: &[Vote], node_tokens: &[Token], settled: bool) -> O
         return Some(Renewal::Gone);
     }
     settled.then_some(Renewal::Unknown)
-}
-
-/// The first error that is not transient, with its node.
-pub(crate) fn permanent_error<'a, T: 'a>(
-    mut answers: impl Iterator<Item = (usize, &'a Result<T>)>,
-) -> Option<(usize, leasehold_core::Error)> {
-    answers.find_map(|(node, answer)| match answer {
-        Err(error) if !error.is_transient() => Some((node, error.clone())),
-        _ => None,
-    })
 }
 
 #[cfg(test)]

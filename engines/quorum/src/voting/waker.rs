@@ -6,9 +6,6 @@ use std::task::{Wake, Waker};
 
 use futures_util::task::AtomicWaker;
 
-/// How many replies one [`ThresholdWaker`] can tell apart.
-pub(crate) const REPLIES_MAX: usize = u64::BITS as usize;
-
 /// Gives each pending reply its own waker, and wakes the task only when enough of those have fired for a decision to be
 /// possible. Waking the task and polling all replies on each arrival would be a large part of a round's cost.
 #[derive(Debug, Default)]
