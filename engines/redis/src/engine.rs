@@ -1,4 +1,4 @@
-//! The engine. Each operation runs one Lua script, or several.
+//! The public engine. It forwards each request to the module that implements it, which runs one or more Lua scripts.
 
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
@@ -21,10 +21,10 @@ use crate::config::{Config, Target};
 use crate::connection::reconnect::SharedConnection;
 use crate::listing;
 use crate::schema::script;
-use crate::schema::slot_set::Bits;
-use crate::state::{AT_ONCE, FastPathClaims, Inner};
+use crate::schema::slot_set::SlotSet;
+use crate::state::{FastPathClaims, INSPECT_PERMITS, Inner};
 
-/// The most claims that one script renews: about a millisecond of the server's time.
+/// The maximum number of claims that one script renews. That takes the server about a millisecond.
 const REFRESH_MAX: usize = 200;
 
 /// An engine that stores locks in Redis or Valkey.
@@ -44,7 +44,8 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     info.validity = Validity::Estimated;
     info.ttl_min = Duration::from_millis(100);
     info.batch_max = 10_000;
-    // A local handoff needs successors that have already joined, and many of them to cover a round trip.
+    // Lets many local waiters join at once, because a local handoff can only go to a successor that has already joined,
+    // and many handoffs fit into one round trip.
     info.window = 128;
     info.shared = true;
     info.at_least = true;
@@ -54,7 +55,8 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     info
 });
 
-/// What this engine can do and guarantees. A connected engine reports a lower durability if its server does not provide this one.
+/// The capabilities and guarantees of this engine. A connected engine reports a lower durability if its server is not
+/// set up for this one.
 pub fn info() -> &'static EngineInfo {
     &INFO
 }
@@ -103,21 +105,21 @@ impl Redis {
         let mut info = INFO.clone();
         info.engine = config.engine();
         info.warnings.clone_from(&config.warnings);
-        let (connection, found) = SharedConnection::open(config, env, as_node).await?;
-        let run_id = found.run_id();
-        info.warnings.extend(found.warnings);
-        info.durability = found.durability;
-        let scripts = if cluster { &*script::CLUSTER } else { &*script::ONE };
+        let (connection, report) = SharedConnection::open(config, env, as_node).await?;
+        let run_id = report.run_id();
+        info.warnings.extend(report.warnings);
+        info.durability = report.durability;
+        let scripts = if cluster { &*script::CLUSTER } else { &*script::STANDALONE };
         let inner = Inner {
             connection,
             scripts,
             info,
             run_id,
             as_node,
-            keyspace_events: found.keyspace_events,
-            busy: Bits::default(),
-            inspections: Semaphore::new(AT_ONCE.into()),
-            alone: cluster.then(FastPathClaims::default),
+            keyspace_events: report.keyspace_events,
+            contended_slots: SlotSet::default(),
+            inspections: Semaphore::new(INSPECT_PERMITS.into()),
+            fast_path: cluster.then(FastPathClaims::default),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -137,14 +139,16 @@ impl Engine for Redis {
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        let (inner, asks) = (Arc::clone(&self.inner), Batch::from(claims));
-        let at_once = if matches!(inner.config().target, Target::Cluster(_)) { 1 } else { REFRESH_MAX };
-        // A quorum stops waiting for a node before a renewal is overdue, and the dead connection must still be replaced.
+        let (inner, claims) = (Arc::clone(&self.inner), Batch::from(claims));
+        let per_script = if matches!(inner.config().target, Target::Cluster(_)) { 1 } else { REFRESH_MAX };
+        // The renewal continues if the caller drops it. A quorum stops waiting for a node before the renewal counts as
+        // overdue, but only an overdue renewal makes this engine replace a dead connection.
         Reply::later(detach_on_drop(&self.inner.connection.shared.runtime, async move {
-            if asks.len() <= at_once {
-                return inner.renew(&asks).await;
+            if claims.len() <= per_script {
+                return inner.renew(&claims).await;
             }
-            join_all(asks.chunks(at_once).map(|some| inner.renew(some))).await.into_iter().flatten().collect()
+            let renewals = claims.chunks(per_script).map(|chunk| inner.renew(chunk));
+            join_all(renewals).await.into_iter().flatten().collect()
         }))
     }
 
@@ -153,15 +157,15 @@ impl Engine for Redis {
     }
 
     fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
-        let (inner, asks) = (Arc::clone(&self.inner), Batch::from(claims));
+        let (inner, claims) = (Arc::clone(&self.inner), Batch::from(claims));
         Reply::later(async move {
-            match &asks[..] {
-                [ask] => Batch::from_buf([inner.leave_one(ask, true).await]),
-                asks => {
-                    if let Some(alone) = &inner.alone {
-                        alone.remove_followed(asks);
+            match &claims[..] {
+                [claim] => Batch::from_buf([inner.leave_one(claim, true).await]),
+                claims => {
+                    if let Some(fast_path) = &inner.fast_path {
+                        fast_path.remove_followed(claims);
                     }
-                    join_all(asks.iter().map(|ask| inner.leave_one(ask, false))).await.into()
+                    join_all(claims.iter().map(|claim| inner.leave_one(claim, false))).await.into()
                 }
             }
         })

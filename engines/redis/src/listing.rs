@@ -8,33 +8,33 @@ use leasehold_core::engine::{Page, Query, QueueView};
 use leasehold_core::{Error, ErrorKind, Name, Result};
 use redis::{Value, cmd};
 
-use crate::connection::session::{Session, Wire};
+use crate::connection::session::{Session, Transport};
 use crate::connection::setup;
 use crate::error;
-use crate::schema::encoding::Seen;
+use crate::schema::encoding::StoredLock;
 use crate::schema::slots::SLOTS;
-use crate::state::{AT_ONCE, Inner};
-use crate::wire::{self, odd};
+use crate::state::{INSPECT_PERMITS, Inner};
+use crate::wire::{self, unexpected};
 
-/// How many keys the server looks at for one answer to `SCAN`.
+/// How many keys the server examines for one `SCAN` request.
 const SCAN_COUNT: u32 = 1000;
-/// A page ends with the queue that brings it to this many claims, which bounds its memory.
+/// A page ends as soon as its queues have this many claims in total, which bounds its memory.
 const PAGE_CLAIMS: usize = 4096;
-/// A queue with more bytes is read alone. The server closes a subscribed connection, and with it all requests in flight, when
-/// its unsent replies exceed 32 MB.
+/// A queue with more bytes than this is read while no other is. The server closes a subscribed connection, which fails
+/// all requests in flight, when its unsent replies exceed 32 MB.
 const SMALL_QUEUE: usize = 64 * 1024;
 
-/// A page of queues.
+/// Returns one page of the queues that match the query.
 pub(crate) async fn inspect(inner: &Inner, query: &Query) -> Result<Page> {
     let session = inner.connection.confirmed_session().await?;
     if let Some(name) = query.first() {
-        // No need to look through the whole database.
-        let queue = look(inner, &session, &name, true).await?;
+        // The query is for one exact name, so the database need not be scanned.
+        let queue = read_queue(inner, &session, &name, true).await?;
         return Ok(Page { queues: queue.into_iter().collect(), next: Some(name) });
     }
     let (names, session) = (names(inner, &session, query).await?, &session);
-    let looks = stream::iter(names).map(|name| async move { look(inner, session, &name, false).await });
-    let mut queues = looks.buffered(AT_ONCE.into());
+    let reads = stream::iter(names).map(|name| async move { read_queue(inner, session, &name, false).await });
+    let mut queues = reads.buffered(INSPECT_PERMITS.into());
     let (mut page, mut claims) = (Page::default(), 0);
     while let Some(queue) = queues.next().await {
         let Some(queue) = queue? else { continue };
@@ -51,23 +51,26 @@ pub(crate) async fn inspect(inner: &Inner, query: &Query) -> Result<Page> {
     Ok(page)
 }
 
-/// The names of all queues that are asked for.
+/// Scans all masters for the names of the locks that match the query.
 async fn names(inner: &Inner, session: &Session, query: &Query) -> Result<BTreeSet<Name>> {
     let prefix = &inner.config().prefix;
-    let alone = [&escaped(&[prefix, query.prefix.as_str()].concat())[..], b"*"].concat();
-    let queues = [b"leasehold:{???}:", &alone[..]].concat();
+    let lock_keys = [&escaped(&[prefix, query.prefix.as_str()].concat())[..], b"*"].concat();
+    let queues = [b"leasehold:{???}:", &lock_keys[..]].concat();
     let mut names = BTreeSet::new();
     for node in nodes(inner, session).await? {
-        // Strings first: a hold moves from its string to a hash when a waiter arrives, and never back.
-        for (pattern, kind, before) in
-            [(&alone, "string", prefix.len()), (&queues, "hash", b"leasehold:{xyz}:".len() + prefix.len())]
-        {
+        // Scans strings before hashes, so that no lock is missed. A held lock moves from a string to a hash when a
+        // waiter arrives, and never back.
+        for (pattern, kind, name_at) in [
+            (&lock_keys, "string", prefix.len()),
+            (&queues, "hash", b"leasehold:{xyz}:".len() + prefix.len()),
+        ] {
             let mut cursor = b"0".to_vec();
             loop {
                 let (next, keys) = scan(inner, session, node.as_ref(), &cursor, pattern, kind).await?;
-                let keys = if kind == "string" { those_alone(inner, session, keys).await? } else { keys };
+                let keys =
+                    if kind == "string" { only_uncontended(inner, session, keys).await? } else { keys };
                 for key in keys {
-                    if let Some(name) = key.get(before..)
+                    if let Some(name) = key.get(name_at..)
                         && let Ok(name) = std::str::from_utf8(name)
                         && let Ok(name) = Name::new(name)
                         && query.after.as_ref().is_none_or(|after| name > *after)
@@ -86,7 +89,7 @@ async fn names(inner: &Inner, session: &Session, query: &Query) -> Result<BTreeS
     Ok(names)
 }
 
-/// A replica answers `SCAN` too, but may lack any lock.
+/// Fails if the server has become a replica, because a replica also answers `SCAN`, but may lack some locks.
 async fn check_master(inner: &Inner, session: &Session, node: Option<&(String, u16)>) -> Result<()> {
     let hello = session.send_to(&setup::hello(), node).await;
     if setup::is_replica(&hello.map_err(|error| error::failed(inner.config(), "inspect", error))?) {
@@ -100,7 +103,7 @@ fn incomplete(inner: &Inner, why: impl Into<String>) -> Error {
     Error::new(ErrorKind::Unavailable, "inspect", why).with("server", &inner.config().target)
 }
 
-/// Some of a node's keys, and where to go on.
+/// Runs one `SCAN` on a node. Returns the next cursor and the keys found.
 async fn scan(
     inner: &Inner,
     session: &Session,
@@ -116,23 +119,23 @@ async fn scan(
     redis::from_redis_value(answer).map_err(|error| failed(error.into()))
 }
 
-/// Those of the keys whose strings are claims that are alone.
-async fn those_alone(inner: &Inner, session: &Session, keys: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>> {
-    let alone = try_join_all(keys.iter().map(|key| session.is_alone(key))).await;
-    let alone = alone.map_err(|error| error::failed(inner.config(), "inspect", error))?;
-    Ok(keys.into_iter().zip(alone).filter_map(|(key, alone)| alone.then_some(key)).collect())
+/// Keeps only the keys that hold an uncontended claim.
+async fn only_uncontended(inner: &Inner, session: &Session, keys: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>> {
+    let flags = try_join_all(keys.iter().map(|key| session.is_uncontended(key))).await;
+    let flags = flags.map_err(|error| error::failed(inner.config(), "inspect", error))?;
+    Ok(keys.into_iter().zip(flags).filter_map(|(key, is_claim)| is_claim.then_some(key)).collect())
 }
 
-/// In a cluster, its masters; otherwise only the one server.
+/// The nodes to scan: the address of each master in a cluster, and otherwise a single `None` for the one server.
 async fn nodes(inner: &Inner, session: &Session) -> Result<Vec<Option<(String, u16)>>> {
-    if matches!(session.wire, Wire::One(_)) {
+    if matches!(session.transport, Transport::Single(_)) {
         return Ok(vec![None]);
     }
     let answer = session
         .send(cmd("CLUSTER").arg("SLOTS"))
         .await
         .map_err(|e| error::failed(inner.config(), "inspect", e))?;
-    let Value::Array(ranges) = &answer else { return Err(odd("inspect", &answer)) };
+    let Value::Array(ranges) = &answer else { return Err(unexpected("inspect", &answer)) };
     let (mut nodes, mut covered) = (BTreeSet::new(), 0_usize);
     for range in ranges {
         if let Value::Array(range) = range
@@ -152,7 +155,7 @@ async fn nodes(inner: &Inner, session: &Session) -> Result<Vec<Option<(String, u
     Ok(nodes.into_iter().map(Some).collect())
 }
 
-/// A text as a glob that matches only it.
+/// Escapes the glob characters in `text`, so that the resulting pattern matches only that text.
 fn escaped(text: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len());
     for byte in text.bytes() {
@@ -164,9 +167,9 @@ fn escaped(text: &str) -> Vec<u8> {
     out
 }
 
-/// Reads one queue. Another library's lock appears at its head; without waiters, only if the query names it
-/// exactly.
-async fn look(inner: &Inner, session: &Session, name: &Name, exact: bool) -> Result<Option<QueueView>> {
+/// Reads one lock's queue. If another library holds the lock, that holder is shown at the head. If it has no waiters,
+/// it is shown only if the query names the lock exactly (`exact`), because the key may not be a lock at all.
+async fn read_queue(inner: &Inner, session: &Session, name: &Name, exact: bool) -> Result<Option<QueueView>> {
     let lock_key = inner.lock_key(name.as_str());
     let script = &inner.scripts.view;
     let read = async |permits: u16, bytes_max| {
@@ -177,14 +180,14 @@ async fn look(inner: &Inner, session: &Session, name: &Name, exact: bool) -> Res
         }
     };
     let answer = match read(1, Some(SMALL_QUEUE)).await? {
-        Value::Nil => read(AT_ONCE, None).await?,
+        Value::Nil => read(INSPECT_PERMITS, None).await?,
         answer => answer,
     };
-    let seen = Seen::from(&answer).ok_or_else(|| odd("inspect", &answer))?;
-    let queue = if seen.is_alone() { seen.one() } else { seen.all() };
-    let (capacity, mut claims) = queue.ok_or_else(|| odd("inspect", &answer))?;
-    if let Some(other) = seen.foreign(&lock_key, capacity) {
-        // Any leasehold holder has lost the lock.
+    let stored = StoredLock::from(&answer).ok_or_else(|| unexpected("inspect", &answer))?;
+    let queue = if stored.is_uncontended() { stored.uncontended_claim() } else { stored.queued_claims() };
+    let (capacity, mut claims) = queue.ok_or_else(|| unexpected("inspect", &answer))?;
+    if let Some(other) = stored.foreign(&lock_key, capacity) {
+        // Another client has overwritten the key, so any leasehold holder has lost the lock.
         claims.retain(|claim| claim.token.is_none());
         if exact || !claims.is_empty() {
             claims.insert(0, other);

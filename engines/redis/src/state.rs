@@ -1,4 +1,4 @@
-//! x
+//! The state of an open engine, and the helpers with which all operations run scripts and convert their errors.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -17,11 +17,12 @@ use crate::error;
 use crate::error::acl::{Denial, Missing};
 use crate::schema::keys::LockKey;
 use crate::schema::script::{Script, Scripts};
-use crate::schema::slot_set::Bits;
+use crate::schema::slot_set::SlotSet;
 
-/// How many queues are asked for at a time.
-pub(crate) const AT_ONCE: u16 = 100;
+/// The number of permits in [`Inner::inspections`], and so the number of small queues that are read concurrently.
+pub(crate) const INSPECT_PERMITS: u16 = 100;
 
+/// The state that all clones of a `Redis` engine share.
 #[derive(Debug)]
 pub(crate) struct Inner {
     pub(crate) connection: SharedConnection,
@@ -29,16 +30,18 @@ pub(crate) struct Inner {
     pub(crate) info: EngineInfo,
     /// The server's `run_id`.
     pub(crate) run_id: Option<String>,
-    /// Whether it is a node of a quorum.
+    /// Whether this engine is one node of a quorum.
     pub(crate) as_node: bool,
-    /// Whether the server sends an event when another library's key is removed.
+    /// Whether the server sends keyspace events, which tell a waiter that another library's lock has been removed.
     pub(crate) keyspace_events: bool,
-    /// Slots in which the last join had to wait. The next join there skips the fast path.
-    pub(crate) busy: Bits,
-    /// Bounds the size of the replies to `inspect` that are in flight.
+    /// The hash slots in which the last join had to wait. The next join in such a slot skips the script's fast path,
+    /// which would probably fail.
+    pub(crate) contended_slots: SlotSet,
+    /// Limits the total size of the replies in flight for listings of locks and job records. A small read takes one
+    /// permit, and a large read takes all of them.
     pub(crate) inspections: Semaphore,
     /// The claims on the cluster's fast path; `None` outside a cluster.
-    pub(crate) alone: Option<FastPathClaims>,
+    pub(crate) fast_path: Option<FastPathClaims>,
 }
 
 impl Inner {
@@ -50,8 +53,9 @@ impl Inner {
         LockKey::new(&self.config().prefix, name)
     }
 
-    /// Runs a script whose writes must reach `wait_replicas` replicas, and returns how many are missing.
-    pub(crate) async fn run_held(
+    /// Runs a script whose writes must reach `wait_replicas` replicas. Returns the script's reply, and how many of the
+    /// required replicas have not acknowledged the writes.
+    pub(crate) async fn run_with_replicas(
         &self,
         session: &Session,
         script: &Script,
@@ -65,8 +69,8 @@ impl Inner {
         Ok((value, replicas.saturating_sub(have)))
     }
 
-    /// Converts an error. It asks the server for details if a key has the wrong type or an ACL denies a
-    /// command.
+    /// Converts the error of a request. If the lock's key has the wrong type, or an ACL denies a command without naming
+    /// it, this first asks the server for the details that the message needs.
     pub(crate) async fn explain(
         &self,
         operation: &'static str,
@@ -75,7 +79,7 @@ impl Inner {
         error: RedisError,
     ) -> Error {
         let config = self.config();
-        if error::says(&error, "WRONGTYPE")
+        if error::has_code(&error, "WRONGTYPE")
             && let Ok(Value::SimpleString(kind)) = session.send(redis::cmd("TYPE").arg(&lock_key.key)).await
         {
             return error::wrong_type(operation, &config.target.to_string(), &lock_key.key, &kind);
@@ -88,24 +92,26 @@ impl Inner {
         error::failed(config, operation, error)
     }
 
-    /// A successful join or leave ends by reading a channel. With `wait_replicas`, it may also start the next batch.
+    /// Whether the replies to joins and leaves are passive (see `Reply::passive`), which means that the poll in which
+    /// they succeed wakes no task that other requests need. Normally that poll only reads a channel. With
+    /// `wait_replicas`, it may also start the next batch.
     pub(crate) fn is_passive(&self) -> bool {
         self.config().wait_replicas == 0
     }
 }
 
-/// The claims that may still consist of their plain key only.
+/// The claims that may still be uncontended, which means that they are stored entirely in their lock's key.
 #[derive(Debug, Default)]
 pub(crate) struct FastPathClaims(Mutex<BTreeSet<ClaimId>>);
 
 impl FastPathClaims {
     pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeSet<ClaimId>> {
-        // Nothing in here panics half-way.
+        // Poisoning is harmless, because no update can panic halfway.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Removes each claim that a later item of this batch follows on the same lock. Its fast path would fail, and that item would
-    /// overtake the second attempt.
+    /// Takes a claim off the fast path if a later leave in this batch is for the same lock. The lock is then contended,
+    /// so the fast script would do nothing, and the later leave would overtake this claim's retry with the full script.
     pub(crate) fn remove_followed(&self, batch: &[claim::Leave]) {
         let (mut claims, mut later) = (self.lock(), BTreeSet::new());
         for leave in batch.iter().rev().filter(|leave| !later.insert(&leave.claim.name)) {

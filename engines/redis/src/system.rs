@@ -8,7 +8,7 @@ pub(crate) async fn connect_socket(path: &Path) -> io::Result<tokio::net::UnixSt
     tokio::net::UnixStream::connect(path).await
 }
 
-/// A configuration with a socket is refused before it gets here.
+/// Never called, because a configuration with a Unix socket is refused earlier on Windows.
 #[cfg(windows)]
 pub(crate) async fn connect_socket(_: &Path) -> io::Result<tokio::net::TcpStream> {
     Err(io::ErrorKind::Unsupported.into())

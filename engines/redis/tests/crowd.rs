@@ -1,4 +1,5 @@
-//! Processes of ours among those of other clients, all of which increment one number: nobody's update is lost.
+//! leasehold processes and processes of other lock libraries increment one number under the same lock. No update may be
+//! lost.
 
 use std::process::{Command, ExitCode};
 use std::time::Duration;
@@ -14,81 +15,83 @@ use rslock::LockManager;
 
 /// How often each process increments the number.
 const TURNS: usize = 15;
-/// How many there are of each kind.
-const EACH: usize = 4;
+/// The number of processes for each library.
+const WORKERS_PER_LIBRARY: usize = 4;
 
-/// What they are told: to increment it under the lock, or as if there were none.
+/// The commands for the worker processes: increment the number under the lock, or without it.
 const INCREMENT: &str = "increment lock:r";
-const TRESPASS: &str = "trespass lock:r";
+const INCREMENT_UNLOCKED: &str = "trespass lock:r";
 
 const LONG: Duration = Duration::from_secs(3600);
 
 fn main() -> ExitCode {
     let trials = trials![
-        processes_of_redis_py_and_of_ours_lose_no_update,
-        processes_of_rslock_and_of_ours_lose_no_update
+        redis_py_and_leasehold_processes_lose_no_update,
+        rslock_and_leasehold_processes_lose_no_update
     ];
-    // Foreign clients are left to `.ci/long`.
+    // The tests are ignored by default, because they need other libraries. `.ci/long` runs them.
     leasehold_testkit::trial::main(
-        another,
+        worker_main,
         trials.into_iter().map(|trial| trial.with_ignored_flag(true)).collect(),
     )
 }
 
-async fn processes_of_redis_py_and_of_ours_lose_no_update() {
+async fn redis_py_and_leasehold_processes_lose_no_update() {
     let server = Server::start().unwrap();
-    crowd(&server, || {
+    increment_concurrently(&server, || {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/server/foreign.py");
         Worker::spawn(Command::new(python().unwrap()).arg(script).arg(server.url())).unwrap()
     })
     .await;
 }
 
-async fn processes_of_rslock_and_of_ours_lose_no_update() {
+async fn rslock_and_leasehold_processes_lose_no_update() {
     let server = Server::start().unwrap();
-    crowd(&server, || start("rslock", &server)).await;
+    increment_concurrently(&server, || start("rslock", &server)).await;
 }
 
-/// All increment a number, each under its own kind of lock.
-async fn crowd(server: &Server, theirs: impl Fn() -> Worker) {
-    let mut all: Vec<Worker> = (0..EACH).flat_map(|_| [start("ours", server), theirs()]).collect();
+/// Runs workers of both libraries, each of which increments the number under its own library's lock.
+async fn increment_concurrently(server: &Server, theirs: impl Fn() -> Worker) {
+    let mut all: Vec<Worker> =
+        (0..WORKERS_PER_LIBRARY).flat_map(|_| [start("ours", server), theirs()]).collect();
     let number = || server.command(["GET", "number"]).unwrap().int();
     server.command(["SET", "number", "0"]).unwrap();
     for _ in 0..TURNS {
         turn(&mut all, INCREMENT).await;
     }
-    assert_eq!(number(), (2 * EACH * TURNS) as i64);
+    assert_eq!(number(), (2 * WORKERS_PER_LIBRARY * TURNS) as i64);
     assert_eq!(server.command(["KEYS", "lock:*"]).unwrap().list(), [], "nothing is left");
-    // It was the locks: without them one of each kind soon lose an update.
+    // A control, to show that the locks prevented lost updates: without them, two workers soon lose one.
     within("one is lost", async {
-        let mut both = number();
-        while number() == both {
-            turn(&mut all[..2], TRESPASS).await;
-            both += 2;
+        let mut expected = number();
+        while number() == expected {
+            turn(&mut all[..2], INCREMENT_UNLOCKED).await;
+            expected += 2;
         }
     })
     .await;
 }
 
-/// All do this once, at the same time: but for the first turn, before which some are not up yet.
-async fn turn(all: &mut [Worker], what: &str) {
+/// Makes all workers run this command once, concurrently. Only the first turn may not be concurrent, because some
+/// workers are still starting.
+async fn turn(all: &mut [Worker], command: &str) {
     for worker in &mut *all {
-        worker.say(what).unwrap();
+        worker.say(command).unwrap();
     }
     for worker in all {
         assert_eq!(worker.line().await.unwrap(), "turn");
     }
 }
 
-/// This program as another process that increments the number whenever it is told to.
+/// Starts this program again as a worker process, which increments the number on each command.
 fn start(kind: &str, server: &Server) -> Worker {
     Worker::another([kind, &server.url()]).unwrap()
 }
 
-/// What [`start`] starts.
-fn another(arguments: &[String]) {
+/// The main function of a worker process that [`start`] has started.
+fn worker_main(arguments: &[String]) {
     let [kind, url] = arguments else { panic!("what is {arguments:?}?") };
-    let mut said = die_with_parent();
+    let mut commands = die_with_parent();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let server = redis::Client::open(url.as_str()).unwrap();
@@ -98,8 +101,8 @@ fn another(arguments: &[String]) {
         let ours = Client::builder(engine).ttl(LONG).spawn().unwrap().mutex("r").unwrap();
         let mut rslock = LockManager::new(vec![url.clone()]);
         rslock.set_retry(3, Duration::from_millis(20));
-        while let Some(what) = said.recv().await {
-            if what == TRESPASS {
+        while let Some(command) = commands.recv().await {
+            if command == INCREMENT_UNLOCKED {
                 increment(&mut server).await;
             } else if kind == "ours" {
                 let guard = ours.lock().await.unwrap();
@@ -120,7 +123,7 @@ fn say(line: &str) {
     println!("{line}");
 }
 
-/// Reads and writes: whoever is not alone loses an update.
+/// Increments with a separate read and write, so that concurrent callers lose updates.
 async fn increment(server: &mut MultiplexedConnection) {
     let number: u64 = redis::cmd("GET").arg("number").query_async(server).await.unwrap();
     let () = redis::cmd("SET").arg("number").arg(number + 1).query_async(server).await.unwrap();

@@ -1,4 +1,7 @@
 //! The engine's configuration.
+//!
+//! This file has the public types. `url` parses each form of URL, and `options` parses the options that all forms
+//! share.
 
 mod options;
 #[cfg(test)]
@@ -84,10 +87,11 @@ pub struct Access {
     pub tls_mode: Option<Mode>,
     /// The user and the password for the Sentinels, which do not get the server's.
     pub sentinel: Option<(Option<String>, String)>,
-    /// What an open engine has made of `tls`.
+    /// The TLS configuration that is loaded from the files in `tls` when the engine opens.
     pub(crate) tls_setup: Option<Setup>,
-    /// The current values of `user` and `password`, and of `sentinel`.
+    /// The source of the server's current user and password, which can change while the engine runs.
     pub(crate) logins: Logins,
+    /// The source of the Sentinels' current user and password.
     pub(crate) sentinel_logins: Logins,
     pub(crate) env_password: Option<EnvPassword>,
     /// Whether the URL has `USER@` without a colon, which redis-cli reads as a password.
@@ -113,7 +117,8 @@ impl Access {
             .unwrap_or_default()
     }
 
-    /// Gives an engine that opens now logins of its own.
+    /// Gives the engine that is being opened its own login state, starting from the current values of the public
+    /// fields.
     pub(crate) fn open_logins(&mut self) {
         self.logins = self.logins.opened(self.login());
         self.sentinel_logins = self.sentinel_logins.opened(self.sentinel_login());
@@ -169,8 +174,8 @@ impl Config {
         }
     }
 
-    /// Reads the certificate files. Clusters and Sentinels often announce a server by its IP address, while its certificate has
-    /// the host name of the URL.
+    /// Reads the certificate files. In a cluster or with Sentinels, a certificate for any host name of the URL is
+    /// accepted, because servers are often announced by IP address while their certificates have that name.
     pub(crate) fn load_tls(&mut self) -> Result<()> {
         let announcers = match &self.target {
             Target::Socket(_) => return Ok(()),

@@ -40,7 +40,8 @@ const IGNORED: &[&str] = &[
 /// Takes the options out of `url`. `db` is the database in the path, or empty; `insecure` is whether [`INSECURE`] follows the path.
 pub(super) fn take(url: &mut EngineUrl, config: &mut Config, db: &str, insecure: bool) -> Result<()> {
     url.ignore(IGNORED);
-    // Ignoring ioredis's prefix would select other keys than the application's.
+    // ioredis's `keyPrefix` is refused, because ignoring it would make this engine lock different keys than the
+    // application does.
     if !url.take_all(&["keyPrefix"]).is_empty() {
         return Err(refuse(
             "`keyPrefix` is not supported; write `prefix=` with all that precedes a lock's name in its key",
@@ -63,7 +64,8 @@ pub(super) fn take(url: &mut EngineUrl, config: &mut Config, db: &str, insecure:
     take_tls(url, &mut config.access, insecure)
 }
 
-/// The one value that all parts of a URL give. The error shows none of them, because they may be passwords.
+/// Returns the value on which all parts of a URL agree, or an error if they differ. The error shows none of the values,
+/// because they may be passwords.
 pub(super) fn agreed<T: PartialEq>(what: &str, values: impl IntoIterator<Item = T>) -> Result<Option<T>> {
     let mut values = values.into_iter();
     let first = values.next();
@@ -87,7 +89,7 @@ fn take_login(url: &mut EngineUrl, access: &mut Access) -> Result<()> {
     let (users, passwords) = (values(url, "user", &["username"]), values(url, "password", &["pass"]));
     access.user_may_be_password &= users.is_empty();
     access.user = agreed("users", access.user.take().into_iter().chain(users))?;
-    // The empty password of `USER:@` gives way to an option.
+    // A password in an option overrides the empty password of `USER:@`.
     let in_login = access.password.take().filter(|password| !password.is_empty() || passwords.is_empty());
     access.password = agreed("passwords", in_login.into_iter().chain(passwords))?;
     access.env_password = PASSWORD_VARIABLES
@@ -137,9 +139,10 @@ fn take_tls(url: &mut EngineUrl, access: &mut Access, insecure: bool) -> Result<
     Ok(())
 }
 
-/// The mode that options of Redis clients ask for, if it verifies less than the default.
+/// The TLS mode that other Redis clients' options ask for, if that mode verifies less than the default.
 fn relaxed_mode(url: &mut EngineUrl, mut insecure: bool) -> Result<Option<Mode>> {
-    // `protocol` is the only option of redis-rs, so the fragment can follow it. The engine always speaks RESP3.
+    // `protocol` is the only option of redis-rs, so `#insecure` can end up in its value. The value is otherwise
+    // ignored, because the engine always speaks RESP3.
     insecure |= url.take_all(&["protocol"]).iter().any(|(_, value)| value.ends_with(INSECURE));
     let mut skips_name = false;
     for (option, value) in url.take_all(&["skip_verify", "verifyPeer", "ssl_check_hostname"]) {

@@ -1,4 +1,4 @@
-//! The connection strings that people paste, and what each must mean.
+//! Connection strings as users paste them from other clients, and the configuration that each must produce.
 
 use std::fmt::Write;
 
@@ -16,7 +16,7 @@ fn parse(text: &str) -> Result<Config> {
     Ok(Config { warnings: url.finish()?, ..last })
 }
 
-/// The target, and all that differs from the defaults.
+/// Describes a configuration by its target and the settings that differ from the defaults.
 fn summary(config: &Config) -> String {
     let Access { user, password, db, tls, tls_mode, sentinel, .. } = &config.access;
     let files = tls.clone().unwrap_or_default();
@@ -46,7 +46,8 @@ fn summary(config: &Config) -> String {
     text
 }
 
-/// A URL and its summary, or words of its error. `hunter2` is a secret wherever it stands.
+/// Each URL with its expected summary, or with a part of its expected error. `hunter2` stands for a secret, and must
+/// not appear in debug output.
 #[rustfmt::skip]
 const FORMS: &[(&str, std::result::Result<&str, &str>)] = &[
     ("redis://me:p%40ss@h:7/3?prefix=&timeout=500ms", Ok("h:7 user=me password=p@ss db=3 prefix= timeout=500ms")),
@@ -137,7 +138,7 @@ const FORMS: &[(&str, std::result::Result<&str, &str>)] = &[
 ];
 
 #[test]
-fn connection_strings_mean_what_their_clients_mean_and_show_no_secret() {
+fn urls_of_other_clients_are_parsed_without_revealing_secrets() {
     for (url, expected) in FORMS {
         let parsed = parse(url);
         assert!(!format!("{parsed:?}").contains("hunter2"), "{url}: {parsed:?}");

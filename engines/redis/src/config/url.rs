@@ -119,7 +119,8 @@ fn sentinel(url: &mut EngineUrl) -> Result<Config> {
 
 /// `redis+unix:PATH`, or `redis+unix://LOGIN@PATH` as in redis-py, go-redis and Lettuce.
 fn socket(url: &mut EngineUrl) -> Result<Config> {
-    // Anything else after two slashes is a host, which a socket does not have.
+    // Two slashes must be followed by a third or by `LOGIN@`. Anything else would be a host, which a socket URL cannot
+    // have.
     let (login, path) = match url.raw().strip_prefix("//").filter(|rest| !rest.starts_with('/')) {
         Some(rest) => rest.split_once('@').unwrap_or_default(),
         None => ("", url.raw()),
@@ -138,11 +139,11 @@ fn socket(url: &mut EngineUrl) -> Result<Config> {
     Ok(config)
 }
 
-/// `//[LOGIN@]HOST[:PORT],…[/PATH][#insecure]`.
+/// The parts of `//[LOGIN@]HOST[:PORT],…[/PATH][#insecure]`.
 struct Parts {
     access: Access,
     addresses: Vec<Address>,
-    /// Not decoded, and without slashes at its end.
+    /// The path, still percent-encoded, without trailing slashes.
     path: String,
     /// Whether redis-rs's `#insecure` follows.
     insecure: bool,
@@ -182,13 +183,14 @@ fn access(login: &str) -> Result<Access> {
 }
 
 fn address(text: &str, example: &str, port: u16) -> Result<Address> {
-    // StackExchange.Redis lists options, the password among them, after the hosts. Errors quote hosts.
+    // StackExchange.Redis lists options, including the password, after the hosts. They are refused here, because later
+    // errors quote the host and would reveal the password.
     if text.contains('=') {
         return Err(refuse(format!(
             "options do not belong in the list of hosts; write `{example}?OPTION=VALUE&…`"
         )));
     }
-    // `:6379` has no host either.
+    // Treats `:6379` as an empty address, so that the error reports the missing host.
     let text = if text.starts_with(':') && !text.starts_with("::") { "" } else { text };
     host_and_port(text, port, example).map(|(host, port)| Address { host, port })
 }

@@ -1,4 +1,5 @@
-//! x
+//! The joins and leaves that wait to be sent in a batch. `queue::batch` explains when requests are batched, and sends
+//! them.
 
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicUsize;
@@ -10,46 +11,47 @@ use tokio::sync::oneshot;
 use crate::schema::script::{Script, Scripts};
 use crate::wire::{Join, Leave};
 
-/// The most joins, and the most leaves, in a batch: a fraction of a millisecond of the server's time.
+/// The maximum number of joins in a batch, and also of leaves. That takes the server a fraction of a millisecond.
 const BATCH_MAX: usize = 32;
 
 /// A request that can share a script call with others of its type.
-pub(crate) trait Batchable: Clone + Into<Step> {
-    /// The script call for these requests. Its reply is an array if there are several.
-    fn request<'a>(scripts: &'a Scripts, some: &[Self]) -> (&'a Script, Cmd);
+pub(crate) trait Batchable: Clone + Into<Request> {
+    /// Builds the script call for these requests. If there are several, its reply is an array with one element for
+    /// each.
+    fn request<'a>(scripts: &'a Scripts, requests: &[Self]) -> (&'a Script, Cmd);
 }
 
 impl Batchable for Join {
-    fn request<'a>(scripts: &'a Scripts, some: &[Self]) -> (&'a Script, Cmd) {
-        let script = if some.len() == 1 { &scripts.join_all } else { &scripts.join_each };
-        (script, Self::cmd(script, some))
+    fn request<'a>(scripts: &'a Scripts, requests: &[Self]) -> (&'a Script, Cmd) {
+        let script = if requests.len() == 1 { &scripts.join_exclusive } else { &scripts.join_each };
+        (script, Self::cmd(script, requests))
     }
 }
 
 impl Batchable for Leave {
-    fn request<'a>(scripts: &'a Scripts, some: &[Self]) -> (&'a Script, Cmd) {
-        let script = if some.len() == 1 { &scripts.leave } else { &scripts.leave_each };
-        (script, Self::cmd(script, some))
+    fn request<'a>(scripts: &'a Scripts, requests: &[Self]) -> (&'a Script, Cmd) {
+        let script = if requests.len() == 1 { &scripts.leave } else { &scripts.leave_each };
+        (script, Self::cmd(script, requests))
     }
 }
 
 pub(crate) type ReplySender = oneshot::Sender<RedisResult<Value>>;
 
-type Answer = oneshot::Receiver<RedisResult<Value>>;
+type ReplyReceiver = oneshot::Receiver<RedisResult<Value>>;
 
 /// A request in a batch.
-pub(crate) enum Step {
+pub(crate) enum Request {
     Leave(Leave),
     Join(Join),
 }
 
-impl From<Leave> for Step {
+impl From<Leave> for Request {
     fn from(leave: Leave) -> Self {
         Self::Leave(leave)
     }
 }
 
-impl From<Join> for Step {
+impl From<Join> for Request {
     fn from(join: Join) -> Self {
         Self::Join(join)
     }
@@ -57,22 +59,22 @@ impl From<Join> for Step {
 
 /// One batch. Its leaves are sent before its joins.
 #[derive(Default)]
-pub(crate) struct Steps {
+pub(crate) struct PendingBatch {
     pub(crate) leaves: Vec<Leave>,
     pub(crate) joins: Vec<Join>,
-    /// The callers of the leaves, and those of the joins.
+    /// The reply channels of the leaves (index 0) and of the joins (index 1), in the order of the requests.
     pub(crate) senders: [Vec<ReplySender>; 2],
 }
 
-impl Steps {
-    fn add(&mut self, step: Step) -> Answer {
+impl PendingBatch {
+    fn add(&mut self, request: Request) -> ReplyReceiver {
         let (sender, answer) = oneshot::channel();
-        match step {
-            Step::Leave(leave) => {
+        match request {
+            Request::Leave(leave) => {
                 self.leaves.push(leave);
                 self.senders[0].push(sender);
             }
-            Step::Join(join) => {
+            Request::Join(join) => {
                 self.joins.push(join);
                 self.senders[1].push(sender);
             }
@@ -80,48 +82,51 @@ impl Steps {
         answer
     }
 
-    /// Whether the request fits into this batch. A leave must not overtake the join of its own claim.
-    fn takes(&self, step: &Step) -> bool {
-        match step {
-            Step::Leave(leave) => {
+    /// Whether the request may be added to this batch. A leave may not if the batch has the join of the same claim,
+    /// because leaves are sent first and it would overtake that join.
+    fn accepts(&self, request: &Request) -> bool {
+        match request {
+            Request::Leave(leave) => {
                 self.leaves.len() < BATCH_MAX && self.joins.iter().all(|join| join.id != leave.id)
             }
-            Step::Join(_) => self.joins.len() < BATCH_MAX,
+            Request::Join(_) => self.joins.len() < BATCH_MAX,
         }
     }
 }
 
-/// The joins and leaves on one connection.
+/// The batching state of one session.
 #[derive(Default)]
 pub(crate) struct ScriptBatcher {
+    /// The number of joins and leaves that could be batched and have no reply yet.
     pub(crate) in_flight: AtomicUsize,
-    /// The unsent batches. It is `Some` while a task is sending them.
-    queue: Mutex<Option<VecDeque<Steps>>>,
+    /// The unsent batches, oldest first. This is `Some` exactly while a task is responsible for sending them.
+    queue: Mutex<Option<VecDeque<PendingBatch>>>,
 }
 
 impl ScriptBatcher {
-    pub(crate) fn queue(&self) -> MutexGuard<'_, Option<VecDeque<Steps>>> {
-        // Nothing in here panics half-way.
+    pub(crate) fn queue(&self) -> MutexGuard<'_, Option<VecDeque<PendingBatch>>> {
+        // Poisoning is harmless, because no update can panic halfway.
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds the request to the next batch, if one exists or the connection is `busy`. With `true`, the caller
-    /// must start the task that sends it.
-    pub(crate) fn enqueue(&self, one: &impl Batchable, busy: bool) -> Option<(Answer, bool)> {
+    /// Adds the request to an unsent batch, if batching is already under way or the connection is `busy`. Otherwise
+    /// returns `None`, and the caller must send the request itself. If the returned flag is true, the caller must start
+    /// the task that sends the batches.
+    pub(crate) fn enqueue(&self, item: &impl Batchable, busy: bool) -> Option<(ReplyReceiver, bool)> {
         let mut queue = self.queue();
         let first = queue.is_none();
         if first && !busy {
             return None;
         }
-        let (queue, step) = (queue.get_or_insert_default(), one.clone().into());
-        let mut steps = queue.pop_back_if(|steps| steps.takes(&step)).unwrap_or_default();
-        let answer = steps.add(step);
-        queue.push_back(steps);
+        let (queue, request) = (queue.get_or_insert_default(), item.clone().into());
+        let mut batch = queue.pop_back_if(|batch| batch.accepts(&request)).unwrap_or_default();
+        let answer = batch.add(request);
+        queue.push_back(batch);
         Some((answer, first))
     }
 }
 
-/// The error of a request whose task was dropped.
-pub(crate) fn gone() -> RedisError {
+/// The error for a request whose task was dropped because the connection's runtime has shut down.
+pub(crate) fn runtime_gone() -> RedisError {
     std::io::Error::other("the connection's tokio runtime has shut down").into()
 }

@@ -1,7 +1,8 @@
 //! Connects to a cluster, with node connections that [`dial`] opens.
 //!
-//! redis-rs opens them through [`Connect`], a function without a receiver, whose only free-form input is the login. So each cluster
-//! client is registered under a number, and the library gets that number as its user name. It is never sent to a server.
+//! redis-rs opens node connections through [`Connect`], a static function whose only input that we can choose freely is
+//! the login. To get the configuration there, each cluster client is registered in a global map under a number, and
+//! redis-rs is given that number as the user name. The number is never sent to a server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,10 +17,10 @@ use redis::{
 };
 
 use crate::config::{Address, Config};
-use crate::connection::dial::{self, Connection, Endpoint, Hook, Location};
+use crate::connection::dial::{self, Connection, Endpoint, Location, PushHandler};
 use crate::error;
 
-/// The shortest and the longest backoff before the library retries a request. Its default first one exceeds most timeouts.
+/// The minimum and maximum backoff before redis-rs retries a request. Its default minimum is longer than most timeouts.
 const RETRY_MILLIS: (u64, u64) = (5, 250);
 
 /// Connections to the nodes of a cluster.
@@ -39,10 +40,11 @@ fn connectors() -> MutexGuard<'static, BTreeMap<u64, Arc<Connector>>> {
     CONNECTORS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A cluster client can connect to nodes until this is dropped.
+/// A cluster client's entry in the global map of connectors. After this is dropped, the client can no longer connect to
+/// nodes.
 pub(crate) struct Registration {
     number: u64,
-    /// How many requests to its nodes have got no reply.
+    /// The number of requests to the cluster's nodes that have failed without a reply.
     pub(crate) failures: Arc<AtomicU64>,
 }
 
@@ -89,10 +91,11 @@ impl Connect for Connection {
 pub(crate) async fn connect(
     (config, env): (&Config, &Env),
     seeds: &[Address],
-    hook: Hook,
+    hook: PushHandler,
 ) -> Result<(ClusterConnection, Registration)> {
     let failed = |error| error::request("connect", &config.target.to_string(), error);
-    // The library would wait for every seed, so it gets only one that can serve.
+    // redis-rs would wait for every seed, including unreachable ones, so it is given only one seed that is known to
+    // work.
     let (seed, location) = first_seed((config, env), seeds).await?;
     let registration = Registration::new(Connector {
         config: config.clone(),
@@ -113,7 +116,7 @@ pub(crate) async fn connect(
     Ok((client.get_async_generic_connection().await.map_err(failed)?, registration))
 }
 
-/// The first seed that knows the slots of a cluster, and where it has answered.
+/// Finds the first seed that knows the cluster's slots. Also returns the location at which that seed answered.
 async fn first_seed((config, env): (&Config, &Env), seeds: &[Address]) -> Result<(Address, Location)> {
     let attempt = |seed: Address| async move {
         let server = &seed.to_string();
@@ -133,7 +136,7 @@ pub(crate) async fn node_ids(context: (&Config, &Env), seed: &Address) -> Result
     Ok(nodes.filter_map(|node| redis::from_redis_value_ref(node.get(2)?).ok()).collect())
 }
 
-/// Also returns the reply to `CLUSTER SLOTS`.
+/// Checks that a seed knows the cluster's slots. Returns its location and its reply to `CLUSTER SLOTS`.
 async fn check_seed(endpoint: Endpoint<'_>, server: &str) -> Result<(Location, Vec<Value>)> {
     let failed = |error| error::request("connect", server, error);
     let mut connection = endpoint.open(None).await.map_err(failed)?;

@@ -1,8 +1,10 @@
 //! Confirms that the server that Sentinels have named is still their master.
 //!
-//! A master that is cut off from the others keeps accepting writes and never learns that it has been replaced. So it is used
-//! only while recent evidence rules out a failover: from half of the Sentinels, without which the rest is no majority, or from
-//! all its replicas, of which a promoted one would have disconnected.
+//! A master that is cut off by a network partition keeps accepting writes, and never learns that it has been replaced.
+//! The engine therefore uses a master only while recent evidence rules out a failover. Either of these is such
+//! evidence:
+//! - At least half of the Sentinels name it as the master, because the others are then too few to authorize a failover.
+//! - All its replicas are connected to it, because a replica that had been promoted would have disconnected.
 
 use std::cmp::Reverse;
 use std::convert::Infallible;
@@ -23,7 +25,7 @@ const VALIDITY: Duration = Duration::from_secs(5);
 /// How often the master is asked for its replicas while the Sentinels do not confirm it.
 const RECHECK: Duration = Duration::from_secs(1);
 
-/// Extends the session's confirmation whenever there is evidence.
+/// Runs for the life of a session, and extends its `confirmed_until` whenever there is new evidence.
 pub(crate) async fn monitor(shared: &Shared, session: &Session) -> Infallible {
     let (Target::Sentinel { sentinels, .. }, Some(master)) = (&shared.config.target, &session.master) else {
         return std::future::pending().await;
@@ -45,7 +47,8 @@ pub(crate) async fn monitor(shared: &Shared, session: &Session) -> Infallible {
     }
 }
 
-/// The last time at which half of the Sentinels named this master, or were in contact with one that did.
+/// The latest time at which at least half of the Sentinels named this master, or were in contact with a Sentinel that
+/// did. `listed` is the number of Sentinels in the URL.
 fn by_sentinels(reports: &Reports, master: &Address, listed: usize) -> Option<Moment> {
     let total = reports.values().map(|report| report.sentinels).max()?;
     let mut naming: Vec<&Report> =
@@ -53,13 +56,15 @@ fn by_sentinels(reports: &Reports, master: &Address, listed: usize) -> Option<Mo
     naming.sort_unstable_by_key(|report| Reverse(report.asked));
     let enough = |(report, count): &(&Report, usize)| match report.usable {
         Some(usable) => 2 * usable.max(*count) >= total,
-        // Nothing can be learned about the Sentinels that are not in the URL.
+        // Without the right to `CKQUORUM`, nothing is known about Sentinels that are not in the URL, so only the listed
+        // ones count.
         None => 2 * count >= total.min(listed),
     };
     naming.into_iter().zip(1..).find(enough).map(|(report, _)| report.asked)
 }
 
-/// The last time at which all `known` replicas followed this master.
+/// The latest time at which all `known` replicas were following this master. `None` if there are none, or one is
+/// missing.
 async fn by_replicas(now: Moment, session: &Session, known: usize) -> Option<Moment> {
     let last = known.checked_sub(1)?;
     let facts = Facts::from(session.send(cmd("INFO").arg("replication")).await).ok()?;
@@ -70,7 +75,7 @@ async fn by_replicas(now: Moment, session: &Session, known: usize) -> Option<Mom
     };
     let mut lags: Vec<u64> = (0..facts.replicas()).filter_map(lag).collect();
     lags.sort_unstable();
-    // The lag is in whole seconds.
+    // The server rounds the lag down to whole seconds, so one second is added.
     let age = lags.get(last)?.saturating_add(1).saturating_mul(1_000_000_000);
     now.as_nanos().checked_sub(age).map(Moment::from_nanos)
 }
@@ -81,7 +86,7 @@ pub(crate) fn is_confirmed(shared: &Shared, session: &Session) -> bool {
 }
 
 /// Waits for the next confirmation, up to the timeout.
-pub(crate) async fn next(shared: &Shared, session: &Session) -> Result<()> {
+pub(crate) async fn wait_for_confirmation(shared: &Shared, session: &Session) -> Result<()> {
     let Shared { env, config, .. } = shared;
     let mut until = session.confirmed_until.subscribe();
     let confirmed = async { Ok(until.wait_for(|until| *until > env.now()).await.is_ok()) };
@@ -102,11 +107,12 @@ mod tests {
     use super::*;
     use crate::wire::sentinel::Master;
 
-    /// Each report is of three Sentinels, and has the port of its master, its time and the usable Sentinels.
+    /// Calls `by_sentinels` for the master at port 1, in a deployment of three Sentinels. Each report consists of the
+    /// port of the master that it names, the time of the request, and the number of usable Sentinels.
     fn confirmed(listed: usize, reports: &[(u16, u64, Option<usize>)]) -> Option<u64> {
         let address = |port| Address { host: "h".to_owned(), port };
         let report = |(&(port, asked, usable), nth)| {
-            let master = Master { reign: 0, epoch: 0, address: address(port) };
+            let master = Master { generation: 0, epoch: 0, address: address(port) };
             (
                 address(nth),
                 Report { master, asked: Moment::from_nanos(asked), sentinels: 3, usable, replicas: 0 },

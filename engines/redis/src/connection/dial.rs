@@ -1,6 +1,6 @@
 //! Opens one connection to one server: the socket, TLS and the login.
 //!
-//! redis-rs takes no rustls configuration, so the stream is opened here and the library runs on it.
+//! redis-rs does not accept a rustls configuration, so this module opens the stream and hands it to redis-rs.
 
 use std::io;
 use std::net::SocketAddr;
@@ -25,7 +25,7 @@ use crate::connection::login;
 use crate::error;
 
 /// Receives the server's push messages.
-pub(crate) type Hook = Arc<dyn AsyncPushSender>;
+pub(crate) type PushHandler = Arc<dyn AsyncPushSender>;
 
 /// A connection to one server. Dropping the last clone closes it, even if a write is blocked.
 #[derive(Clone)]
@@ -104,7 +104,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 impl Endpoint<'_> {
     /// Connects and logs in, within the timeout. `hook` receives the server's push messages.
-    pub(crate) async fn open(&self, hook: Option<Hook>) -> RedisResult<Connection> {
+    pub(crate) async fn open(&self, hook: Option<PushHandler>) -> RedisResult<Connection> {
         let mut settings = AsyncConnectionConfig::new().set_response_timeout(Some(self.config.timeout));
         if let Some(hook) = hook {
             settings = settings.set_push_sender(hook);
@@ -112,7 +112,7 @@ impl Endpoint<'_> {
         self.open_with(&settings).await
     }
 
-    /// The same with settings that the cluster client has prepared.
+    /// Like [`open`](Self::open), but with the settings that redis-rs's cluster client has prepared.
     pub(crate) async fn open_with(&self, settings: &AsyncConnectionConfig) -> RedisResult<Connection> {
         let tls = &self.tls();
         let attempt = |login| async move {

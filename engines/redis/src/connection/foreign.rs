@@ -1,7 +1,7 @@
 //! The claims that wait behind other libraries' locks.
 //!
-//! Those libraries send no notification. With `notify-keyspace-events`, the engine watches the key. Otherwise
-//! the first waiter polls.
+//! Those libraries send no notification when they release a lock. If the server has `notify-keyspace-events` turned on,
+//! the engine subscribes to the events of the lock's key. Otherwise the first waiter polls.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,15 +10,15 @@ use leasehold_core::claim::ClaimId;
 
 /// The waiting claims, by key.
 #[derive(Debug, Default)]
-pub(crate) struct Foreign(Mutex<BTreeMap<String, BTreeSet<ClaimId>>>);
+pub(crate) struct ForeignWaiters(Mutex<BTreeMap<String, BTreeSet<ClaimId>>>);
 
-impl Foreign {
+impl ForeignWaiters {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, BTreeSet<ClaimId>>> {
-        // Nothing in here panics half-way.
+        // Poisoning is harmless, because no update can panic halfway.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A claim waits behind a key; `true` if it is the first.
+    /// Records that a claim waits behind the lock at `key`. Returns `true` if no other claim was waiting there.
     pub(crate) fn add(&self, key: &str, id: ClaimId) -> bool {
         let mut keys = self.lock();
         if let Some(ids) = keys.get_mut(key) {

@@ -1,7 +1,8 @@
 //! Which credentials a connection sends.
 //!
-//! The URL's are tried first, exactly as written. Others follow only if the URL has no password and the server demands one. So a
-//! `REDISCLI_AUTH` that is meant for another server is never sent to a server that needs no password.
+//! The URL's credentials are tried first, exactly as written. Others are tried only if the URL has no password and the
+//! server demands one. So a `REDISCLI_AUTH` that is meant for another server is never sent to a server that needs no
+//! password.
 
 use leasehold_core::Env;
 use leasehold_core::credentials::Login;
@@ -77,7 +78,8 @@ async fn with_fallbacks<T, F: Future<Output = RedisResult<T>>>(
         Err(error) if is_rejection(&error) && !tried.is_empty() => {
             Err((ErrorKind::AuthenticationFailed, "WRONGPASS", tried.join("; ")).into())
         }
-        // The server quotes the arguments of an unknown command, and those of `HELLO` include the password.
+        // Replaces the server's message, because it quotes the arguments of an unknown command, and those of `HELLO`
+        // include the password.
         Err(error) if error.detail().is_some_and(is_unknown_hello) => {
             Err((ErrorKind::RESP3NotSupported, "the server does not know `HELLO`").into())
         }
@@ -87,7 +89,7 @@ async fn with_fallbacks<T, F: Future<Output = RedisResult<T>>>(
 
 fn is_rejection(error: &RedisError) -> bool {
     error.kind() == ErrorKind::AuthenticationFailed
-        || ["NOAUTH", "WRONGPASS"].iter().any(|code| error::says(error, code))
+        || ["NOAUTH", "WRONGPASS"].iter().any(|code| error::has_code(error, code))
 }
 
 fn is_unknown_hello(detail: &str) -> bool {

@@ -1,4 +1,5 @@
-//! The connection that all requests share. It reconnects when lost and carries the subscription of the inbox.
+//! The connection that all requests share, and the background task that replaces it when it fails. The same connection
+//! is subscribed to the client's inbox, the pub/sub channel on which waiters are notified.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
@@ -15,19 +16,19 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::config::{Address, Config, Target};
-use crate::connection::foreign::Foreign;
+use crate::connection::foreign::ForeignWaiters;
 use crate::connection::session::Session;
-use crate::connection::setup::{self, Found};
+use crate::connection::setup::{self, SetupReport};
 use crate::connection::shared::Shared;
 use crate::connection::subscriptions::RETRY_EVERY;
 use crate::connection::{confirm, sentinel};
 use crate::error;
 
-/// The pauses between two tries to connect.
+/// The backoff between attempts to connect.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
-/// The delay after which the inbox is subscribed a second time. redis-rs can open two connections to replace
-/// a lost one, and silently drop the one with the subscription.
-const SETTLED: Duration = Duration::from_secs(1);
+/// In a cluster, the delay after a reconnect at which the inbox is subscribed a second time. That is needed because
+/// redis-rs can open two connections to replace a lost one, and silently drop the one that has the subscription.
+const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(1);
 
 /// A connection that reconnects in the background.
 #[derive(Debug)]
@@ -39,15 +40,15 @@ pub(crate) struct SharedConnection {
 }
 
 impl SharedConnection {
-    /// Connects, and reconnects until it is dropped. A server that does not answer is an error, except for a
-    /// node of a quorum, which is retried in the background.
-    pub(crate) async fn open(config: Config, env: Env, as_node: bool) -> Result<(Self, Found)> {
+    /// Connects, and keeps reconnecting until the returned value is dropped. It is an error if the server does not
+    /// answer, unless the server is a node of a quorum (`as_node`). In that case the background task keeps trying.
+    pub(crate) async fn open(config: Config, env: Env, as_node: bool) -> Result<(Self, SetupReport)> {
         let mut inbox_name = [0; 8];
         let random = env.rng.next().to_be_bytes();
         for (letter, byte) in inbox_name.iter_mut().zip(random) {
             *letter = b'a' + byte % 26;
         }
-        let passes_on =
+        let handoff_enabled =
             config.local_handoff && !matches!(config.target, Target::Cluster(_)) && config.wait_replicas == 0;
         let shared = Arc::new(Shared {
             config,
@@ -56,41 +57,41 @@ impl SharedConnection {
             inbox: Inbox::default(),
             inbox_name,
             hedge: Hedge::default(),
-            foreign: Foreign::default(),
+            foreign: ForeignWaiters::default(),
             handoff: Handoff::default(),
-            passes_on: AtomicBool::new(passes_on),
+            handoff_enabled: AtomicBool::new(handoff_enabled),
             master: watch::Sender::new(None),
             reports: watch::Sender::default(),
             subscribed: Mutex::default(),
-            trouble: Mutex::default(),
-            ends: Mutex::default(),
+            last_error: Mutex::default(),
+            pending_kills: Mutex::default(),
         });
-        let (first, found) = match shared.connect(None).await {
+        let (first, report) = match shared.connect(None).await {
             Ok(first) => {
-                let found = setup::check(&shared.config, &first, as_node).await?;
-                (Some(Arc::new(first)), found)
+                let report = setup::check(&shared.config, &first, as_node).await?;
+                (Some(Arc::new(first)), report)
             }
             Err(error) if as_node && error.is_transient() => {
                 let message = format!("unavailable ({error}), so its set-up is not checked");
                 let finding = Finding::new("replication", Severity::Warning, message, "restore the node");
-                shared.set_trouble(Some(error));
-                (None, Found::unchecked(finding))
+                shared.set_last_error(Some(error));
+                (None, SetupReport::unchecked(finding))
             }
             Err(error) => return Err(error),
         };
         let (sender, current) = watch::channel(first.clone());
         let driver = match (&shared.config.target, first) {
             (Target::Cluster(_), Some(first)) => {
-                tokio::spawn(keep_cluster(Arc::clone(&shared), sender, first))
+                tokio::spawn(maintain_cluster(Arc::clone(&shared), sender, first))
             }
-            (_, first) => tokio::spawn(keep(Arc::clone(&shared), sender, first)),
+            (_, first) => tokio::spawn(maintain(Arc::clone(&shared), sender, first)),
         };
         let mut tasks = vec![driver];
         if let Target::Sentinel { sentinels, .. } = &shared.config.target {
             let listen = |sentinel: &Address| sentinel::listen(Arc::clone(&shared), sentinel.clone());
             tasks.extend(sentinels.iter().map(listen).map(tokio::spawn));
         }
-        Ok((Self { shared, current, tasks }, found))
+        Ok((Self { shared, current, tasks }, report))
     }
 
     /// Whether there is a connection now.
@@ -100,8 +101,7 @@ impl SharedConnection {
 
     /// The current connection, or the next one if it opens within the timeout.
     ///
-    /// # Errors
-    /// Unavailable, and nothing was sent.
+    /// `Unavailable` if no connection opens in time. Nothing has been sent then.
     pub(crate) async fn session(&self) -> Result<Arc<Session>> {
         if let Some(session) = &*self.current.borrow() {
             return Ok(Arc::clone(session));
@@ -109,11 +109,12 @@ impl SharedConnection {
         Box::pin(self.next_session()).await
     }
 
-    /// The same for requests whose answer is trusted: with Sentinels, only to a master that is [confirmed](confirm).
+    /// Like [`session`](Self::session), but with Sentinels it also waits until the master is [confirmed](confirm). Use
+    /// this for every request whose reply must come from the real master, such as a grant or a renewal.
     pub(crate) async fn confirmed_session(&self) -> Result<Arc<Session>> {
         let session = self.session().await?;
         if !confirm::is_confirmed(&self.shared, &session) {
-            Box::pin(confirm::next(&self.shared, &session)).await?;
+            Box::pin(confirm::wait_for_confirmation(&self.shared, &session)).await?;
         }
         Ok(session)
     }
@@ -121,17 +122,18 @@ impl SharedConnection {
     async fn next_session(&self) -> Result<Arc<Session>> {
         let mut current = self.current.clone();
         let until = self.shared.env.now() + self.shared.config.timeout;
-        let found = self.shared.env.clock.in_time(until, current.wait_for(Option::is_some)).await;
-        if let Some(Ok(found)) = &found
-            && let Some(session) = &**found
+        let waited = self.shared.env.clock.in_time(until, current.wait_for(Option::is_some)).await;
+        if let Some(Ok(latest)) = &waited
+            && let Some(session) = &**latest
         {
             return Ok(Arc::clone(session));
         }
-        drop(found);
+        drop(waited);
         self.current_session()
     }
 
-    /// Has `stale` replaced, and waits for the new connection. Returns `false` if the connection's task has ended.
+    /// Asks the background task to replace the `stale` session, and waits for the new one. Returns `false` if that task
+    /// has ended.
     pub(crate) async fn replace(&self, stale: &Arc<Session>) -> bool {
         stale.set_broken();
         let is_new =
@@ -139,11 +141,11 @@ impl SharedConnection {
         self.current.clone().wait_for(is_new).await.is_ok()
     }
 
-    /// The connection, without waiting for one.
+    /// The current session, or an error at once if there is none.
     pub(crate) fn current_session(&self) -> Result<Arc<Session>> {
         let session = self.current.borrow().clone();
         session.ok_or_else(|| {
-            error::not_connected(&self.shared.config.target.to_string(), self.shared.trouble().as_ref())
+            error::not_connected(&self.shared.config.target.to_string(), self.shared.last_error().as_ref())
         })
     }
 }
@@ -154,8 +156,9 @@ impl Drop for SharedConnection {
     }
 }
 
-/// Reconnects whenever the connection fails or its server is demoted.
-async fn keep(
+/// The background task for a single server. It reconnects whenever the connection fails or the Sentinels announce a
+/// newer master.
+async fn maintain(
     shared: Arc<Shared>,
     sender: watch::Sender<Option<Arc<Session>>>,
     mut current: Option<Arc<Session>>,
@@ -179,14 +182,14 @@ async fn keep(
         let mut backoff = BACKOFF;
         let session = loop {
             let announced = master.borrow_and_update().clone();
-            // Use a newly announced master directly. Asking the Sentinels again would open three more
-            // connections from every client at once.
-            let led_to = announced.clone().filter(|_| announced > tried);
+            // If a master has been announced since the last attempt, connect to it directly. Asking the Sentinels again
+            // would make every client open three more connections at the same moment.
+            let untried = announced.clone().filter(|_| announced > tried);
             tried.clone_from(&announced);
             tokio::select! {
-                made = shared.connect(led_to) => match made {
+                opened = shared.connect(untried) => match opened {
                     Ok(session) => break Arc::new(session),
-                    Err(error) => shared.set_trouble(Some(error)),
+                    Err(error) => shared.set_last_error(Some(error)),
                 },
                 // Abandon the attempt, because it is for the old master.
                 _ = master.wait_for(|master| *master > announced) => continue,
@@ -196,30 +199,31 @@ async fn keep(
                 _ = master.wait_for(|master| *master > announced) => backoff.reset(),
             }
         };
-        shared.set_trouble(None);
+        shared.set_last_error(None);
         sender.send_replace(Some(Arc::clone(&session)));
         current = Some(session);
-        // Waiters may have missed their notifications.
+        // Makes all waiters poll, because they may have missed a notification while there was no connection.
         shared.inbox.look();
     }
 }
 
-/// The same for a cluster. redis-rs reconnects to lost nodes itself, but keeps using an unresponsive node
-/// after a failover. The old connection serves the other nodes until the new one is open.
-async fn keep_cluster(
+/// The background task for a cluster. It restores the subscriptions after a failure. redis-rs reconnects to lost nodes
+/// itself, but keeps using an unresponsive node after a failover, so in that case this opens a new session. The old
+/// session keeps serving the other nodes until the new one is open.
+async fn maintain_cluster(
     shared: Arc<Shared>,
     sender: watch::Sender<Option<Arc<Session>>>,
     mut session: Arc<Session>,
 ) {
     let (clock, mut backoff) = (&shared.env.clock, BACKOFF);
-    let (mut once_more, mut next_replacement) = (Moment::NEVER, Moment::BOOT);
+    let (mut resubscribe_at, mut next_replacement) = (Moment::NEVER, Moment::BOOT);
     loop {
-        let anew = tokio::select! {
+        let was_broken = tokio::select! {
             () = session.broken.notified() => true,
-            () = clock.sleep_until(once_more), if once_more != Moment::NEVER => false,
+            () = clock.sleep_until(resubscribe_at), if resubscribe_at != Moment::NEVER => false,
         };
         if shared.env.now() >= next_replacement
-            && session.take_hangs()
+            && session.take_unresponsive()
             && let Ok(fresh) = shared.connect(None).await
         {
             next_replacement = shared.env.now() + RETRY_EVERY;
@@ -228,7 +232,7 @@ async fn keep_cluster(
         }
         if shared.subscribe_again(&session).await {
             backoff.reset();
-            once_more = if anew { shared.env.now() + SETTLED } else { Moment::NEVER };
+            resubscribe_at = if was_broken { shared.env.now() + RESUBSCRIBE_DELAY } else { Moment::NEVER };
         } else {
             clock.sleep_until(shared.env.now() + backoff.next_delay()).await;
             session.broken.notify_one();

@@ -1,4 +1,4 @@
-//! Which server is the master, by what the Sentinels say, and when that changes.
+//! Asks the Sentinels which server is the master, and listens for their announcements of a new one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,28 +13,30 @@ use redis::{PushInfo, Value};
 use tokio::sync::Notify;
 
 use crate::config::{Access, Address, Config, Target};
-use crate::connection::dial::{self, Connection, Hook};
+use crate::connection::dial::{self, Connection, PushHandler};
 use crate::connection::shared::Shared;
 use crate::error;
 use crate::wire::sentinel::{Master, Report};
 
-/// The pauses between two tries to reach a Sentinel.
+/// The backoff between attempts to reach a Sentinel.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
-/// How often a Sentinel is asked that says nothing, to [confirm](crate::connection::confirm) the master.
+/// How often a Sentinel is polled while it announces nothing. Its replies [confirm](crate::connection::confirm) the
+/// master.
 pub(crate) const ASK_EVERY: Duration = Duration::from_secs(2);
 
-/// How long the other Sentinels are waited for at most after the first has answered.
+/// The maximum time to wait for the other Sentinels after the first has answered.
 const OTHERS_MAX: Duration = Duration::from_secs(1);
 
-/// The master of this name: of what a majority of the Sentinels say, or all that answer soon, the latest.
+/// Asks all Sentinels for the master with this name. Waits until a majority has answered, but only briefly after the
+/// first answer, and returns the master with the highest epoch.
 ///
 /// # Errors
 /// If no Sentinel answers, or none knows a master of this name.
 pub(crate) async fn master(shared: &Shared, sentinels: &[Address], name: &str) -> Result<Master> {
     let Shared { config, env, .. } = shared;
     let mut asked: FuturesUnordered<_> = sentinels.iter().map(|s| ask(shared, s, name)).collect();
-    let (mut known, mut trouble, mut first) = (Vec::new(), None, None);
+    let (mut known, mut failure, mut first) = (Vec::new(), None, None);
     loop {
         let answer = match first {
             None => asked.next().await,
@@ -49,8 +51,9 @@ pub(crate) async fn master(shared: &Shared, sentinels: &[Address], name: &str) -
                 known.push(master);
                 first.get_or_insert_with(|| env.now());
             }
-            // That the name is wrong says more than that another Sentinel is not there.
-            Err(error) if trouble.as_ref().is_none_or(Error::is_transient) => trouble = Some(error),
+            // Keeps a permanent error, such as a wrong master name, because it is more useful than another Sentinel
+            // being unreachable.
+            Err(error) if failure.as_ref().is_none_or(Error::is_transient) => failure = Some(error),
             Err(_) => {}
         }
         if known.len() > sentinels.len() / 2 {
@@ -59,23 +62,24 @@ pub(crate) async fn master(shared: &Shared, sentinels: &[Address], name: &str) -
     }
     match known.into_iter().max() {
         Some(master) => Ok(master),
-        None => Err(trouble.expect("there is at least one Sentinel")),
+        None => Err(failure.expect("there is at least one Sentinel")),
     }
 }
 
-/// Connects to the first address of a Sentinel that knows the master, and returns its answer too.
+/// Connects to a Sentinel, at the first of its IP addresses that knows the master. Returns the connection and that
+/// master.
 async fn connection(
     shared: &Shared,
     sentinel: &Address,
     name: &str,
-    hook: Option<Hook>,
+    hook: Option<PushHandler>,
 ) -> Result<(Connection, Master)> {
     let (config, server) = (&shared.config, &format!("Sentinel {sentinel}"));
     let logins = config.access.sentinel_logins.clone();
     let access = Access { logins, db: 0, user_may_be_password: false, ..config.access.clone() };
     let plain = Config { access, ..config.clone() };
     let failed = |error| {
-        if error::says(&error, "NOAUTH") {
+        if error::has_code(&error, "NOAUTH") {
             let message =
                 "the Sentinel requires a password; add `sentinel_password=`, or set `REDISCLI_AUTH`";
             return Error::new(ErrorKind::Denied, "connect", message).with("server", server);
@@ -112,7 +116,8 @@ async fn query(
             format!("the Sentinel {sentinel} knows no master `{name}`; `SENTINEL masters` lists the names"),
         )
     };
-    // While a switch is under way, the first says where it leads to and the second where it comes from.
+    // The address comes from the first subcommand, because during a failover that already returns the new master, while
+    // `MASTER` still describes the old one.
     let mut all = redis::Pipeline::with_capacity(3);
     for subcommand in ["GET-MASTER-ADDR-BY-NAME", "MASTER", "CKQUORUM"] {
         all.cmd("SENTINEL").arg(subcommand).arg(name);
@@ -135,7 +140,7 @@ async fn query(
     let facts: BTreeMap<String, String> = facts.map(|(key, value)| (text(key), text(value))).collect();
     let epoch = facts.get("config-epoch").and_then(|epoch| epoch.parse().ok()).unwrap_or(0);
     let count = |key| facts.get(key).and_then(|count| count.parse::<u16>().ok()).map_or(0, usize::from);
-    let master = Master { reign: 0, epoch, address: Address { host: text(host), port } };
+    let master = Master { generation: 0, epoch, address: Address { host: text(host), port } };
     let (sentinels, replicas) = (count("num-other-sentinels") + 1, count("num-slaves"));
     let report = Report { master: master.clone(), asked, sentinels, usable, replicas };
     shared.reports.send_modify(|reports| drop(reports.insert(sentinel.clone(), report)));
@@ -152,28 +157,29 @@ fn usable(answer: &Value) -> Option<usize> {
     text.split_once(" usable")?.0.parse::<u16>().ok().map(usize::from)
 }
 
-/// Whether this is the master for all Sentinels that answer, and they are a majority.
-async fn all_name(shared: &Shared, sentinels: &[Address], name: &str, master: &Master) -> bool {
+/// Whether a majority of the Sentinels answer, and all of those name this master.
+async fn all_agree_on(shared: &Shared, sentinels: &[Address], name: &str, master: &Master) -> bool {
     let said = join_all(sentinels.iter().map(|sentinel| ask(shared, sentinel, name))).await;
     let said: Vec<_> = said.into_iter().flatten().collect();
     said.len() > sentinels.len() / 2 && said.iter().all(|one| one.address == master.address)
 }
 
-/// Listens to one Sentinel for as long as it runs, and notes whenever another master is announced. It is asked as
-/// well: when it can be heard again after a while, and now and then.
+/// Follows one Sentinel until the task is aborted, and records each master that it names. The Sentinel is queried after
+/// each reconnect, after each of its announcements, and every [`ASK_EVERY`].
 pub(crate) async fn listen(shared: Arc<Shared>, sentinel: Address) {
     let Target::Sentinel { sentinels, master: name } = &shared.config.target else { return };
     let clock = &shared.env.clock;
     let mut backoff = BACKOFF;
-    // What it has said before.
-    let mut before: Option<Master> = None;
-    // Pauses count from the start of a request, so that a report that is stale on arrival is replaced at once.
+    // The master that this Sentinel named last.
+    let mut previous: Option<Master> = None;
+    // Each pause counts from the start of the request before it, so that a slow reply, which is stale when it arrives,
+    // is followed by a new request at once.
     loop {
         let began = clock.now();
-        let news = Arc::new(Notify::new());
-        let tell = Arc::clone(&news);
-        let hook: Hook = Arc::new(move |_: PushInfo| {
-            tell.notify_one();
+        let announced = Arc::new(Notify::new());
+        let notifier = Arc::clone(&announced);
+        let hook: PushHandler = Arc::new(move |_: PushInfo| {
+            notifier.notify_one();
             Ok::<(), redis::aio::SendError>(())
         });
         if let Ok((mut connection, _)) = connection(&shared, &sentinel, name, Some(hook)).await {
@@ -181,30 +187,34 @@ pub(crate) async fn listen(shared: Arc<Shared>, sentinel: Address) {
                 // A user without the right to subscribe can still poll.
                 let _ = connection.subscribe(channel).await;
             }
-            while let (asked, reign, Ok(said)) =
-                (clock.now(), shared.reign(), query(&shared, &mut connection, &sentinel, name).await)
+            while let (asked, generation, Ok(said)) =
+                (clock.now(), shared.generation(), query(&shared, &mut connection, &sentinel, name).await)
             {
                 backoff.reset();
-                let mut master = Master { reign, ..said };
-                // One that was not told of a change says what it said before it.
-                if let Some(before) =
-                    before.as_ref().filter(|b| b.epoch == master.epoch && b.address == master.address)
+                let mut master = Master { generation, ..said };
+                // If this Sentinel repeats its previous answer, it may not know that an operator has replaced the
+                // master. Its answer keeps the old generation, so that it cannot override the new master.
+                if let Some(previous) =
+                    previous.as_ref().filter(|b| b.epoch == master.epoch && b.address == master.address)
                 {
-                    master.reign = before.reign;
+                    master.generation = previous.generation;
                 }
-                // A failover never causes this. Either an operator has replaced the master under the same
-                // name, or this Sentinel has lost its state.
-                let anew = before.as_ref().is_some_and(|before| {
-                    before.reign == reign && before.epoch >= master.epoch && before.address != master.address
+                // The address has changed without a higher epoch, which a failover never causes. Either an operator has
+                // replaced the master under the same name, or this Sentinel has lost its state. A new generation begins
+                // only if the other Sentinels agree.
+                let was_reset = previous.as_ref().is_some_and(|previous| {
+                    previous.generation == generation
+                        && previous.epoch >= master.epoch
+                        && previous.address != master.address
                 });
-                let agreed = anew && all_name(&shared, sentinels, name, &master).await;
-                master.reign += u64::from(agreed);
-                if agreed || !anew {
-                    before = Some(master.clone());
+                let agreed = was_reset && all_agree_on(&shared, sentinels, name, &master).await;
+                master.generation += u64::from(agreed);
+                if agreed || !was_reset {
+                    previous = Some(master.clone());
                 }
                 shared.announce(master);
                 tokio::select! {
-                    () = news.notified() => {}
+                    () = announced.notified() => {}
                     () = clock.sleep_until(asked + ASK_EVERY) => {}
                 }
             }

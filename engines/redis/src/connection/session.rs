@@ -1,4 +1,4 @@
-//! The requests and the state of one connection.
+//! A session: one open connection, its state, and the methods that send requests over it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,56 +18,57 @@ use crate::connection::cluster::{ClusterConnection, Registration};
 use crate::connection::dial::Connection;
 use crate::schema::encoding::{MARK, MARK_AT};
 use crate::schema::script::{Script, Scripts};
-use crate::schema::slot_set::Bits;
+use crate::schema::slot_set::SlotSet;
 use crate::wire::sentinel::Master;
 use crate::{error, wire};
 
-/// How many requests wait for replicas together.
+/// The maximum number of requests that share one `WAIT`.
 const REPLICATED_MAX: usize = 100;
 
-/// Requests that wait for replicas, over a connection of their own.
-pub(crate) type BlockingBatcher = Batcher<Cmd, RedisResult<(Value, u32)>>;
+/// Batches the requests that wait for replicas, and sends them over a separate connection.
+pub(crate) type ReplicaBatcher = Batcher<Cmd, RedisResult<(Value, u32)>>;
 
 /// One connection. A reconnect creates a new session.
 pub(crate) struct Session {
-    pub(crate) wire: Wire,
+    pub(crate) transport: Transport,
     pub(crate) runtime: Handle,
     /// For requests that wait for replicas.
-    pub(crate) replicated: Option<BlockingBatcher>,
-    /// The master that it is connected to, if Sentinels named one.
+    pub(crate) replicated: Option<ReplicaBatcher>,
+    /// The master that this session is connected to, if Sentinels named it.
     pub(crate) master: Option<Master>,
     /// Until when that master counts as [confirmed](crate::connection::confirm).
     pub(crate) confirmed_until: watch::Sender<Moment>,
-    /// Whether the server was too full to subscribe the inbox.
+    /// Whether the server refused the subscription to the inbox because it was out of memory.
     pub(crate) unsubscribed: bool,
-    /// Whether a newer session has replaced it. Its replies are then not trusted.
+    /// Whether a newer session has replaced this one. Replies on a replaced session are not trusted.
     replaced: watch::Sender<bool>,
     /// Whether a cluster node has failed to answer. redis-rs would keep using that node.
-    hangs: AtomicBool,
-    /// Slots whose counters have been raised to the clock over this connection.
-    raised: Bits,
+    unresponsive: AtomicBool,
+    /// The hash slots whose token counters this connection has raised to the server's clock. A new connection must do
+    /// that again, because it may lead to a server with older counters.
+    raised: SlotSet,
     pub(crate) batcher: ScriptBatcher,
-    /// Notified when the connection fails; in a cluster, when that to any node does.
+    /// Notified when the connection fails or, in a cluster, when the connection to any node fails.
     pub(crate) broken: Arc<Notify>,
     registration: Option<Registration>,
 }
 
-/// A new connection.
-pub(crate) struct Made {
-    pub(crate) wire: Wire,
+/// The parts of a newly opened connection, from which a [`Session`] is built.
+pub(crate) struct SessionParts {
+    pub(crate) transport: Transport,
     /// A second connection to the same server, for `WAIT`, which blocks its connection.
-    pub(crate) replicated: Option<BlockingBatcher>,
+    pub(crate) replicated: Option<ReplicaBatcher>,
     pub(crate) master: Option<Master>,
-    /// Whether the server was too full to subscribe the inbox.
+    /// Whether the server refused the subscription to the inbox because it was out of memory.
     pub(crate) unsubscribed: bool,
-    /// In a cluster: must live as long as the connection.
+    /// In a cluster, the registration that lets redis-rs connect to nodes. It must live as long as the connection.
     pub(crate) registration: Option<Registration>,
 }
 
 /// The connection to one server or to a cluster.
 #[derive(Clone)]
-pub(crate) enum Wire {
-    One(Connection),
+pub(crate) enum Transport {
+    Single(Connection),
     Cluster(ClusterConnection),
 }
 
@@ -77,10 +78,10 @@ impl std::fmt::Debug for Session {
     }
 }
 
-impl Wire {
+impl Transport {
     async fn send(&mut self, cmd: &Cmd) -> RedisResult<Value> {
         match self {
-            Self::One(connection) => connection.send_packed_command(cmd).await,
+            Self::Single(connection) => connection.send_packed_command(cmd).await,
             Self::Cluster(connection) => connection.req_packed_command(cmd).await,
         }
     }
@@ -88,22 +89,22 @@ impl Wire {
 
 impl Session {
     pub(crate) fn new(
-        made: Made,
+        parts: SessionParts,
         runtime: Handle,
         broken: Arc<Notify>,
         replaced: watch::Sender<bool>,
     ) -> Self {
-        let Made { wire, replicated, master, unsubscribed, registration } = made;
-        let (hangs, raised) = (AtomicBool::new(false), Bits::default());
+        let SessionParts { transport, replicated, master, unsubscribed, registration } = parts;
+        let (unresponsive, raised) = (AtomicBool::new(false), SlotSet::default());
         Self {
-            wire,
+            transport,
             runtime,
             replicated,
             master,
             confirmed_until: watch::Sender::new(Moment::BOOT),
             unsubscribed,
             replaced,
-            hangs,
+            unresponsive,
             raised,
             batcher: ScriptBatcher::default(),
             broken,
@@ -116,45 +117,47 @@ impl Session {
         self.replaced.send_replace(true);
     }
 
-    /// Whether a node of the cluster has not answered since this was asked last.
-    pub(crate) fn take_hangs(&self) -> bool {
-        self.hangs.swap(false, Ordering::Relaxed)
+    /// Whether a cluster node has failed to answer since the last call.
+    pub(crate) fn take_unresponsive(&self) -> bool {
+        self.unresponsive.swap(false, Ordering::Relaxed)
     }
 
     /// Whether this connection has raised the slot's counter to the clock. Always false in a cluster, where
     /// the slot may have moved since.
     pub(crate) fn has_raised(&self, slot: usize) -> bool {
-        matches!(self.wire, Wire::One(_)) && self.raised.has(slot)
+        matches!(self.transport, Transport::Single(_)) && self.raised.contains(slot)
     }
 
-    /// Records that this connection has raised the slot's counter, which issuing a token does.
+    /// Records that this connection has raised the slot's counter to the server's clock. The server does that when it
+    /// issues a token.
     pub(crate) fn set_raised(&self, slot: usize) {
         self.raised.set(slot, true);
     }
 
-    /// A count that rises whenever redis-rs may repeat a request with an unknown outcome, which it does only in a cluster.
+    /// A counter that increases whenever redis-rs may resend a request whose outcome is unknown, which it does only in
+    /// a cluster. If the counter is the same before and after a request, that request ran at most once.
     pub(crate) fn possible_resends(&self) -> u64 {
         self.registration.as_ref().map_or(0, |registration| registration.failures.load(Ordering::SeqCst))
     }
 
     /// Sends a command.
     pub(crate) async fn send(&self, cmd: &Cmd) -> RedisResult<Value> {
-        let mut wire = self.wire.clone();
+        let mut transport = self.transport.clone();
         // Rare paths are boxed, here and elsewhere, to keep the future of each request small.
         let answer = match self.master {
-            None => wire.send(cmd).await,
-            Some(_) => Box::pin(self.unless_replaced(wire.send(cmd))).await,
+            None => transport.send(cmd).await,
+            Some(_) => Box::pin(self.unless_replaced(transport.send(cmd))).await,
         };
         answer
-            .and_then(whole)
+            .and_then(into_result)
             .inspect(|answer| self.note_errors_within(answer))
             .inspect_err(|error| self.note_error(error))
     }
 
     /// Sends a command to this node of a cluster, or else to the server.
     pub(crate) async fn send_to(&self, cmd: &Cmd, node: Option<&(String, u16)>) -> RedisResult<Value> {
-        match (&self.wire, node) {
-            (Wire::Cluster(connection), Some((host, port))) => {
+        match (&self.transport, node) {
+            (Transport::Cluster(connection), Some((host, port))) => {
                 let route = SingleNodeRoutingInfo::ByAddress { host: host.clone(), port: *port };
                 let answer =
                     connection.clone().route_command(cmd.clone(), RoutingInfo::SingleNode(route)).await;
@@ -164,14 +167,15 @@ impl Session {
         }
     }
 
-    /// Whether what stands at a key is a claim that is alone. Reads no more of it than it must: it may be anybody's.
-    pub(crate) async fn is_alone(&self, key: &[u8]) -> RedisResult<bool> {
+    /// Whether the string at `key` is an uncontended claim. Reads only the marker, because the key may belong to
+    /// another program and be large.
+    pub(crate) async fn is_uncontended(&self, key: &[u8]) -> RedisResult<bool> {
         let mut part = cmd("GETRANGE");
         part.arg(key).arg(MARK_AT).arg(MARK_AT + MARK.len() - 1);
         match self.send(&part).await {
             Ok(part) => Ok(redis::from_redis_value::<Vec<u8>>(part)? == MARK),
-            // It has become something else meanwhile.
-            Err(error) if error::says(&error, "WRONGTYPE") => Ok(false),
+            // The key's type has changed since the scan.
+            Err(error) if error::has_code(&error, "WRONGTYPE") => Ok(false),
             Err(error) => Err(error),
         }
     }
@@ -197,25 +201,26 @@ impl Session {
 
     /// Requests a new connection if the error has made this one unusable.
     pub(crate) fn note_error(&self, error: &RedisError) {
-        let over = match self.wire {
-            Wire::One(_) => is_over(error),
-            // The library knows one seed only, so a new connection may reach nodes that it cannot.
-            Wire::Cluster(_) => {
+        let fatal = match self.transport {
+            Transport::Single(_) => is_fatal(error),
+            // redis-rs was given only one seed, so a new session may reach nodes that this one cannot.
+            Transport::Cluster(_) => {
                 matches!(error.kind(), redis::ErrorKind::Io | redis::ErrorKind::ClusterConnectionNotFound)
             }
         };
-        if over {
+        if fatal {
             self.set_broken();
         }
     }
 
     /// Asks the connection's task for a new connection.
     pub(crate) fn set_broken(&self) {
-        self.hangs.store(true, Ordering::Relaxed);
+        self.unresponsive.store(true, Ordering::Relaxed);
         self.broken.notify_one();
     }
 
-    /// As [`note_error`](Self::note_error), for errors within an answer, each about one claim of several.
+    /// Calls [`note_error`](Self::note_error) for each error inside the reply to a batch, where each element is about
+    /// one claim.
     fn note_errors_within(&self, answer: &Value) {
         let Value::Array(parts) = answer else { return };
         for part in parts {
@@ -225,7 +230,7 @@ impl Session {
         }
     }
 
-    /// Runs a script, and gives it to the server first if it does not know it.
+    /// Runs a script by its hash. If the server does not have the script, repeats the request with the script's source.
     pub(crate) async fn run(&self, script: &Script, cmd: &Cmd) -> RedisResult<Value> {
         match self.send(cmd).await {
             Err(error) if is_unknown_script(&error) => {
@@ -239,13 +244,14 @@ impl Session {
     pub(crate) async fn run_one<T: Batchable>(
         &self,
         scripts: &'static Scripts,
-        one: &T,
+        request: &T,
     ) -> RedisResult<Value> {
-        let (script, cmd) = T::request(scripts, std::slice::from_ref(one));
+        let (script, cmd) = T::request(scripts, std::slice::from_ref(request));
         self.run(script, &cmd).await
     }
 
-    /// Runs a script, and then waits for replicas; says how many have it.
+    /// Runs a script and then waits for replicas. Returns the script's reply, and the number of replicas that have
+    /// acknowledged its writes.
     pub(crate) async fn run_replicated(&self, script: &Script, cmd: &Cmd) -> RedisResult<(Value, u32)> {
         let Some(replicated) = &self.replicated else { return Ok((self.run(script, cmd).await?, 0)) };
         let answer = match self.unless_replaced(replicated.submit(cmd.clone(), 1)).await {
@@ -260,20 +266,21 @@ impl Session {
     }
 }
 
-/// Creates the batcher for requests that wait up to `timeout` for replicas. `WAIT` covers all writes of its
-/// connection and blocks it, so requests that arrive meanwhile form the next batch.
+/// Creates the batcher for requests that wait up to `timeout` for replicas. One `WAIT` covers all earlier writes of its
+/// connection, and blocks that connection, so the requests that arrive meanwhile form the next batch.
 pub(crate) fn replica_batcher(
     connection: Connection,
     runtime: Handle,
     replicas: u32,
     timeout: Duration,
-) -> BlockingBatcher {
+) -> ReplicaBatcher {
     let mut wait = redis::cmd("WAIT");
     wait.arg(replicas).arg(u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
     let home = runtime.clone();
     let run = move |cmds: Vec<Cmd>| -> Work<Vec<RedisResult<(Value, u32)>>> {
         let (mut connection, wait, count) = (connection.clone(), wait.clone(), cmds.len());
-        // Not in the task of a caller: the library's timer ends with the runtime in which it began.
+        // Runs on the connection's runtime, because redis-rs's response timer stops with the runtime that started it,
+        // and a caller's runtime may shut down first.
         let batch = home.spawn(async move {
             let mut batch = redis::Pipeline::with_capacity(count + 1);
             cmds.into_iter().chain([wait]).for_each(|cmd| {
@@ -281,24 +288,24 @@ pub(crate) fn replica_batcher(
             });
             match connection.send_packed_commands(&batch, 0, count + 1).await {
                 Ok(mut answers) => {
-                    let have = match answers.pop().map(whole) {
-                        Some(Ok(Value::Int(have))) => Ok(have.try_into().unwrap_or(0)),
-                        Some(Err(error)) if error::says(&error, "NOPERM") => Err(error),
+                    let acks = match answers.pop().map(into_result) {
+                        Some(Ok(Value::Int(acks))) => Ok(acks.try_into().unwrap_or(0)),
+                        Some(Err(error)) if error::has_code(&error, "NOPERM") => Err(error),
                         _ => Ok(0),
                     };
-                    let told = |answer: Value| Ok((whole(answer)?, have.clone()?));
-                    answers.into_iter().map(told).collect()
+                    let with_acks = |answer: Value| Ok((into_result(answer)?, acks.clone()?));
+                    answers.into_iter().map(with_acks).collect()
                 }
                 Err(error) => vec![Err(error); count],
             }
         });
-        Box::pin(async move { batch.await.unwrap_or_else(|_| vec![Err(batch_queue::gone()); count]) })
+        Box::pin(async move { batch.await.unwrap_or_else(|_| vec![Err(batch_queue::runtime_gone()); count]) })
     };
     Batcher::new(REPLICATED_MAX, run, move |rest| drop(runtime.spawn(rest)))
 }
 
 /// Turns an error reply into `Err`. An error inside an array stays there, because it concerns only one claim.
-fn whole(answer: Value) -> RedisResult<Value> {
+fn into_result(answer: Value) -> RedisResult<Value> {
     match answer {
         Value::ServerError(error) => Err(error.into()),
         answer => Ok(answer),
@@ -309,9 +316,9 @@ fn is_unknown_script(error: &RedisError) -> bool {
     error.kind() == redis::ErrorKind::Server(ServerErrorKind::NoScript)
 }
 
-/// Whether a connection is of no more use after this error: it is lost, hangs, or leads to a server that is no
-/// master any more or is loading.
-fn is_over(error: &RedisError) -> bool {
+/// Whether this error makes the connection unusable: it is lost or unresponsive, or its server is no longer the master
+/// or is loading its data.
+fn is_fatal(error: &RedisError) -> bool {
     matches!(error.kind(), redis::ErrorKind::Io | redis::ErrorKind::Parse)
-        || ["READONLY", "MASTERDOWN", "LOADING"].iter().any(|code| error::says(error, code))
+        || ["READONLY", "MASTERDOWN", "LOADING"].iter().any(|code| error::has_code(error, code))
 }

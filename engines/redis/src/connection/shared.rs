@@ -1,4 +1,4 @@
-//! x
+//! The state that outlives each session. The requests and the background tasks share it.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,11 +13,11 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::config::Config;
-use crate::connection::foreign::Foreign;
+use crate::connection::foreign::ForeignWaiters;
 use crate::schema::keys::InboxName;
 use crate::wire::sentinel::{Master, Reports};
 
-/// What the connection task and the requests share.
+/// The state that the requests share with the tasks that reconnect and that listen to Sentinels.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) config: Config,
@@ -25,90 +25,96 @@ pub(crate) struct Shared {
     /// The connection's runtime. Work that must outlive its caller runs here, because the caller's runtime
     /// may end first.
     pub(crate) runtime: Handle,
+    /// Passes notifications to this client's waiters.
     pub(crate) inbox: Inbox,
     pub(crate) inbox_name: InboxName,
+    /// Repeats overdue renewals on a new connection.
     pub(crate) hedge: Hedge,
     /// The claims that wait behind other libraries' locks, if the server sends keyspace events.
-    pub(crate) foreign: Foreign,
+    pub(crate) foreign: ForeignWaiters,
     /// The order of this client's claims in each queue.
     pub(crate) handoff: Handoff,
-    /// Whether local handoff is allowed. It is not in a cluster, with `wait_replicas`, or after a proposed
-    /// token, which shows that this is a node of a quorum.
-    pub(super) passes_on: AtomicBool,
-    /// The master, as the Sentinels said last.
+    /// Whether local handoff is allowed. It is off in a cluster and with `wait_replicas`. It is also turned off by the
+    /// first request that proposes a token, because that shows that this engine is a node of a quorum.
+    pub(super) handoff_enabled: AtomicBool,
+    /// The newest master that a Sentinel has named.
     pub(crate) master: watch::Sender<Option<Master>>,
-    /// What each of them said last.
+    /// The latest report of each Sentinel.
     pub(crate) reports: watch::Sender<Reports>,
-    /// Slots of a cluster in which the inbox is to be subscribed.
+    /// In a cluster, the slots in which the inbox must be subscribed.
     pub(super) subscribed: Mutex<BTreeSet<usize>>,
-    /// Why the last try to connect failed.
-    pub(super) trouble: Mutex<Option<Error>>,
-    /// The `CLIENT KILL` commands for lost connections, from which the server may still read requests.
-    pub(super) ends: Mutex<Vec<Cmd>>,
+    /// The error of the last attempt to connect, if that failed.
+    pub(super) last_error: Mutex<Option<Error>>,
+    /// The `CLIENT KILL` commands for the connections opened so far. The next connection runs them, because the server
+    /// may still read requests from a connection that this client considers lost.
+    pub(super) pending_kills: Mutex<Vec<Cmd>>,
 }
 
 impl Shared {
-    pub(super) fn trouble(&self) -> Option<Error> {
-        self.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(super) fn last_error(&self) -> Option<Error> {
+        self.last_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(super) fn set_trouble(&self, trouble: Option<Error>) {
-        *self.trouble.lock().unwrap_or_else(PoisonError::into_inner) = trouble;
+    pub(super) fn set_last_error(&self, last_error: Option<Error>) {
+        *self.last_error.lock().unwrap_or_else(PoisonError::into_inner) = last_error;
     }
 
     /// The commands that kill the earlier connections.
-    pub(crate) fn ends(&self) -> Vec<Cmd> {
-        self.lock_ends().clone()
+    pub(crate) fn pending_kills(&self) -> Vec<Cmd> {
+        self.lock_kills().clone()
     }
 
-    /// Removes the first `count` commands after their replies. Only one task connects, so they are still the
-    /// first.
-    pub(crate) fn forget_ends(&self, count: usize) {
-        self.lock_ends().drain(..count);
+    /// Removes the first `count` commands, once the server has answered them. They are still at the front, because only
+    /// one task connects at a time.
+    pub(crate) fn forget_kills(&self, count: usize) {
+        self.lock_kills().drain(..count);
     }
 
-    pub(crate) fn add_end(&self, end: Option<Cmd>) {
-        self.lock_ends().extend(end);
+    pub(crate) fn add_kill(&self, kill: Option<Cmd>) {
+        self.lock_kills().extend(kill);
     }
 
-    fn lock_ends(&self) -> MutexGuard<'_, Vec<Cmd>> {
-        self.ends.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_kills(&self) -> MutexGuard<'_, Vec<Cmd>> {
+        self.pending_kills.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The Sentinels say which server is the master.
+    /// Records a master that a Sentinel has named, unless it belongs to an earlier generation than the known one.
     pub(crate) fn announce(&self, master: Master) {
         self.master.send_if_modified(|known| {
-            let news = known.as_ref().is_none_or(|known| *known != master && known.reign <= master.reign);
-            if news {
+            let is_new =
+                known.as_ref().is_none_or(|known| *known != master && known.generation <= master.generation);
+            if is_new {
                 *known = Some(master);
             }
-            news
+            is_new
         });
     }
 
-    /// The [reign](Master::reign) of that master.
-    pub(crate) fn reign(&self) -> u64 {
-        self.master.borrow().as_ref().map_or(0, |master| master.reign)
+    /// The [generation](Master::generation) of the known master.
+    pub(crate) fn generation(&self) -> u64 {
+        self.master.borrow().as_ref().map_or(0, |master| master.generation)
     }
 
-    pub(crate) fn passes_on(&self) -> bool {
-        self.passes_on.load(Ordering::Relaxed)
+    pub(crate) fn handoff_enabled(&self) -> bool {
+        self.handoff_enabled.load(Ordering::Relaxed)
     }
 
     /// Turns local handoff off if a request proposes a token.
     pub(crate) fn note_proposal(&self, raise: Option<Token>) {
-        if raise.is_some() && self.passes_on() {
-            self.passes_on.store(false, Ordering::Relaxed);
+        if raise.is_some() && self.handoff_enabled() {
+            self.handoff_enabled.store(false, Ordering::Relaxed);
         }
     }
 
-    /// Records a waiter's position. Returns its token if a local handoff has granted it the lock meanwhile.
-    pub(crate) fn waits(&self, id: ClaimId, behind: Option<QueuePosition>) -> Option<Token> {
-        self.passes_on().then(|| self.handoff.waits(id, behind, self.env.now()))?
+    /// Records a reply in which the claim is still waiting, at this position. If a local handoff has granted it the
+    /// lock meanwhile, the reply is out of date, and this returns the claim's token.
+    pub(crate) fn record_waiting(&self, id: ClaimId, position: Option<QueuePosition>) -> Option<Token> {
+        self.handoff_enabled().then(|| self.handoff.waits(id, position, self.env.now()))?
     }
 
-    /// Records a release. Returns the successor and its token, if it belongs to this client.
-    pub(crate) fn goes(&self, id: ClaimId) -> Option<(ClaimId, Token)> {
-        self.passes_on().then(|| self.handoff.goes(id, self.env.now()))?
+    /// Records that a claim is being released. If its successor belongs to this client and can get the lock by local
+    /// handoff, returns the successor and its token.
+    pub(crate) fn record_release(&self, id: ClaimId) -> Option<(ClaimId, Token)> {
+        self.handoff_enabled().then(|| self.handoff.goes(id, self.env.now()))?
     }
 }

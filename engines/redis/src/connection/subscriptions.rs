@@ -1,4 +1,6 @@
-//! x
+//! Subscribes to the client's inbox and to keyspace events, and delivers the server's messages to the waiters.
+//!
+//! The inbox is a pub/sub channel on which a script announces that it has granted the lock to a waiter of this client.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -10,13 +12,14 @@ use leasehold_core::engine::Hint;
 use redis::{PushInfo, PushKind, Value};
 use tokio::sync::Notify;
 
-use crate::connection::session::{Session, Wire};
+use crate::connection::session::{Session, Transport};
 use crate::connection::shared::Shared;
 use crate::schema::keys::LockKey;
 use crate::schema::slots;
 use crate::wire;
 
-/// How often a full server is asked again to subscribe the inbox, and the connection to a cluster is replaced at most.
+/// The interval between attempts to subscribe on a server that is out of memory. Also the minimum interval between two
+/// replacements of a cluster session.
 pub(super) const RETRY_EVERY: Duration = Duration::from_secs(1);
 
 impl Shared {
@@ -25,9 +28,10 @@ impl Shared {
         [b"leasehold:inbox:", &self.inbox_name[..]].concat()
     }
 
-    /// Subscribes the inbox as soon as a server that was full has room again.
+    /// If the server refused the inbox's subscription because it was out of memory, retries until that succeeds. Never
+    /// returns.
     pub(super) async fn subscribe_later(&self, session: &Session) -> Infallible {
-        if let (Wire::One(connection), true) = (&session.wire, session.unsubscribed) {
+        if let (Transport::Single(connection), true) = (&session.transport, session.unsubscribed) {
             while connection.clone().subscribe(self.inbox_channel()).await.is_err() {
                 self.env.clock.sleep_until(self.env.now() + RETRY_EVERY).await;
             }
@@ -38,15 +42,15 @@ impl Shared {
 
     /// Subscribes to the keyspace events of another library's lock.
     pub(crate) async fn watch_key(&self, session: &Session, key: &str) {
-        if let Wire::One(connection) = &session.wire {
+        if let Transport::Single(connection) = &session.transport {
             // Without the subscription, the waiter still polls.
             let _ = connection.clone().subscribe(self.channel_of(key)).await;
         }
     }
 
-    /// Ends that subscription.
+    /// Unsubscribes from the keyspace events of another library's lock.
     pub(crate) async fn unwatch_key(&self, session: &Session, key: &str) {
-        if let Wire::One(connection) = &session.wire {
+        if let Transport::Single(connection) = &session.transport {
             let _ = connection.clone().unsubscribe(self.channel_of(key)).await;
         }
     }
@@ -59,8 +63,8 @@ impl Shared {
         self.subscribed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Subscribes the inbox in a lock's cluster slot, and returns whether that is new. The subscription
-    /// stays, because a client tends to wait for the same locks again.
+    /// Subscribes to the inbox in a lock's cluster slot. Returns `false` if that was already done. The subscription is
+    /// never ended, because a client tends to wait for the same locks again.
     pub(crate) async fn watch_slot(&self, session: &Session, lock_key: &LockKey) -> bool {
         if !self.subscribed().insert(lock_key.slot) {
             return false;
@@ -71,8 +75,9 @@ impl Shared {
         true
     }
 
-    /// Restores the inbox's subscriptions. redis-rs asks for all slots of a node at once, which the node
-    /// refuses, and forgets those that ended when a slot moved.
+    /// Restores the inbox's subscription in each slot, and returns whether all succeeded. redis-rs cannot be relied on
+    /// for this: it resubscribes to all slots of a node in one command, which the node refuses, and it forgets the
+    /// subscriptions that ended when a slot moved.
     pub(super) async fn subscribe_again(&self, session: &Session) -> bool {
         let slots = self.subscribed().clone();
         join_all(slots.into_iter().map(|slot| self.subscribe_in(session, slot)))
@@ -82,31 +87,32 @@ impl Shared {
     }
 
     async fn subscribe_in(&self, session: &Session, slot: usize) -> bool {
-        let Wire::Cluster(connection) = &session.wire else { return true };
+        let Transport::Cluster(connection) = &session.transport else { return true };
         let channel = [b"leasehold:{", &slots::tag(slot)[..], b"}:inbox:", &self.inbox_name[..]].concat();
         connection.clone().ssubscribe(channel).await.inspect_err(|error| session.note_error(error)).is_ok()
     }
 
     /// Handles a push message of the server or of redis-rs.
-    pub(super) fn receive(&self, broken: &Notify, news: &PushInfo) {
-        match news.kind {
+    pub(super) fn receive(&self, broken: &Notify, push: &PushInfo) {
+        match push.kind {
             PushKind::Message | PushKind::SMessage => {
-                let [Value::BulkString(channel), Value::BulkString(payload)] = &news.data[..] else { return };
+                let [Value::BulkString(channel), Value::BulkString(payload)] = &push.data[..] else { return };
                 if let Some(key) = channel.strip_prefix(b"__keyspace@") {
                     let key = key.splitn(2, |b| *b == b':').nth(1).unwrap_or_default();
                     for id in self.foreign.behind(&String::from_utf8_lossy(key)) {
                         self.inbox.deliver(id, Hint::Look);
                     }
-                } else if let Some((id, token)) = wire::news_from(payload) {
-                    // With `wait_replicas`, the waiter must poll, so that the replicas confirm its grant.
+                } else if let Some((id, token)) = wire::parse_grant(payload) {
+                    // With `wait_replicas`, the waiter is only told to poll, because its grant counts only after a
+                    // request that waits for the replicas.
                     let hint = if self.config.wait_replicas > 0 { Hint::Look } else { Hint::Held(token) };
-                    if self.passes_on() {
+                    if self.handoff_enabled() {
                         self.handoff.holds(id, token, self.env.now());
                     }
                     self.inbox.deliver(id, hint);
                 }
             }
-            // The second: a node has given away a slot.
+            // A cluster node sends `SUnsubscribe` when a slot has moved to another node.
             PushKind::Disconnection | PushKind::SUnsubscribe => broken.notify_one(),
             _ => {}
         }

@@ -7,26 +7,26 @@ use redis::{RedisResult, cmd};
 use crate::config::Config;
 use crate::connection::session::Session;
 use crate::connection::setup::{Server, checks};
-use crate::state::AT_ONCE;
+use crate::state::INSPECT_PERMITS;
 
 const CHECK: &str = "lock-space";
 /// How many keys one `SCAN` visits.
 const SAMPLE: u32 = 2000;
 /// How many other databases are sampled.
 const DATABASES_MAX: usize = 16;
-/// `SELECT` in a script does not change the database of the connection.
+/// Scans another database. A script is used because `SELECT` in a script does not change the connection's database.
 const SCAN_OTHER: &str = "redis.call('SELECT', ARGV[1]) return redis.call('SCAN', 0, 'MATCH', 'leasehold:{???}*', 'COUNT', ARGV[2])";
 
 /// The reply to `SCAN`: the next cursor, and keys.
 type Sample = (u64, Vec<Vec<u8>>);
 
 pub(crate) async fn check(config: &Config, session: &Session, server: &Server) -> Vec<Finding> {
-    let who = &server.who;
+    let label = &server.label;
     let prefixes = prefixes(config, session, server).await;
     let unknown = |error| {
         checks::unknown(
             CHECK,
-            &format!("{who} for locks under other prefixes"),
+            &format!("{label} for locks under other prefixes"),
             &error,
             "+scan +getrange %R~*",
         )
@@ -45,9 +45,10 @@ fn scope(cursor: u64) -> String {
     if cursor == 0 { String::new() } else { format!(" in a sample of {SAMPLE} keys") }
 }
 
-/// Only locks that are in use have keys with a prefix.
+/// Looks for a lock outside the configured prefix. This finds only locks that are in use, because a free lock has no
+/// key.
 async fn prefixes(config: &Config, session: &Session, server: &Server) -> RedisResult<Finding> {
-    let (who, prefix) = (&server.who, &config.prefix);
+    let (label, prefix) = (&server.label, &config.prefix);
     let scan = |kind: &str| cmd("SCAN").arg(0).arg("COUNT").arg(SAMPLE).arg("TYPE").arg(kind).take();
     let is_other = |key: &&[u8]| !key.starts_with(prefix.as_bytes()) && !key.starts_with(b"leasehold:{");
     let (_, hashes): Sample = server.query(session, &scan("hash")).await?;
@@ -61,23 +62,23 @@ async fn prefixes(config: &Config, session: &Session, server: &Server) -> RedisR
     let Some(key) = other else {
         return Ok(Finding::fine(
             CHECK,
-            format!("{who} has no lock outside the prefix `{prefix}`{}", scope(cursor)),
+            format!("{label} has no lock outside the prefix `{prefix}`{}", scope(cursor)),
         ));
     };
     let message = format!(
-        "{who} has the lock `{}` outside the prefix `{prefix}`, and clients with different prefixes do not exclude each other",
+        "{label} has the lock `{}` outside the prefix `{prefix}`, and clients with different prefixes do not exclude each other",
         key.escape_ascii()
     );
     let remedy = "if they protect the same resources, give all clients the same `prefix`";
     Ok(Finding::new(CHECK, Severity::Warning, message, remedy))
 }
 
-/// The first of these strings that is an uncontended lock.
+/// Returns the first of these string keys that holds an uncontended claim.
 async fn first_lock<'a>(session: &Session, keys: Vec<&'a [u8]>) -> RedisResult<Option<&'a [u8]>> {
-    for some in keys.chunks(AT_ONCE.into()) {
-        let locks = try_join_all(some.iter().map(|key| session.is_alone(key))).await?;
+    for chunk in keys.chunks(INSPECT_PERMITS.into()) {
+        let locks = try_join_all(chunk.iter().map(|key| session.is_uncontended(key))).await?;
         if let Some(at) = locks.iter().position(|is_lock| *is_lock) {
-            return Ok(Some(some[at]));
+            return Ok(Some(chunk[at]));
         }
     }
     Ok(None)

@@ -1,4 +1,7 @@
-//! `examine`: the checks that connecting runs, and those that would slow it down.
+//! `examine`, on which `leasehold doctor` is based. It repeats the checks that connecting runs, and adds those that
+//! would slow connecting down.
+//!
+//! `lock_space` looks for locks under other prefixes and in other databases.
 
 mod lock_space;
 
@@ -14,7 +17,7 @@ use crate::connection::{cluster, sentinel};
 use crate::error;
 use crate::state::Inner;
 
-/// The fewest Sentinels of which a majority survives the loss of one.
+/// The smallest number of Sentinels that still has a majority after one fails.
 const SENTINELS_MIN: usize = 3;
 
 impl Inner {
@@ -22,21 +25,21 @@ impl Inner {
         let (config, session) = (self.config(), self.connection.current_session()?);
         let hello =
             session.send(&setup::hello()).await.map_err(|error| error::failed(config, "examine", error))?;
-        // In a cluster, any node may answer.
+        // In a cluster this proves nothing, because `HELLO` may have been sent to any node, including a replica.
         if setup::is_replica(&hello) && !matches!(config.target, Target::Cluster(_)) {
             session.broken.notify_one();
             let message = "the server has become a replica; connect to the master";
             return Err(Error::new(ErrorKind::Unavailable, "examine", message).with("server", &config.target));
         }
-        let found = setup::check(config, &session, self.as_node).await?;
+        let report = setup::check(config, &session, self.as_node).await?;
         let mut findings: Vec<Finding> =
             config.warnings.iter().map(|warning| Finding::from_warning("url", warning)).collect();
-        findings.extend(found.findings);
+        findings.extend(report.findings);
         findings.push(self.rights(&session).await);
-        for server in &found.servers {
+        for server in &report.servers {
             findings.push(self.clock(&session, server).await);
-            findings.extend(checks::disk(&server.facts, &server.who));
-            findings.extend(checks::limits(&server.facts, &server.who));
+            findings.extend(checks::disk(&server.facts, &server.label));
+            findings.extend(checks::limits(&server.facts, &server.label));
             findings.extend(lock_space::check(config, &session, server).await);
         }
         match &config.target {
@@ -75,11 +78,13 @@ impl Inner {
                 let time = seconds.saturating_mul(1_000_000).saturating_add(micros);
                 let mut finding = Finding::clock(before, time, clock.wall_micros());
                 if server.node.is_some() {
-                    finding.message = format!("{}: {}", server.who, finding.message);
+                    finding.message = format!("{}: {}", server.label, finding.message);
                 }
                 finding
             }
-            Err(error) => checks::unknown("clock", &format!("the clock of {}", server.who), &error, "+time"),
+            Err(error) => {
+                checks::unknown("clock", &format!("the clock of {}", server.label), &error, "+time")
+            }
         }
     }
 
@@ -105,7 +110,8 @@ impl Inner {
                     "the Sentinel {first} names the master {}, but {second} names {}, so two clients can hold a lock on different servers",
                     master.address, other.address
                 );
-                // A failover in progress has a new epoch.
+                // Different epochs suggest a failover in progress, which is temporary. Equal epochs suggest two
+                // separate deployments.
                 let severity = if master.epoch == other.epoch { Severity::Unsafe } else { Severity::Warning };
                 Finding::new("lock-space", severity, message, "list only the Sentinels of one deployment; after a failover, check again")
             }
@@ -138,13 +144,14 @@ impl Inner {
     }
 }
 
-fn unreachable(who: &str, error: &Error) -> Finding {
+fn unreachable(label: &str, error: &Error) -> Finding {
     let message =
-        format!("{who} cannot serve ({error}), so fewer further failures make the locks unavailable");
+        format!("{label} cannot serve ({error}), so fewer further failures make the locks unavailable");
     Finding::new("replication", Severity::Warning, message, "restore it, or remove it from the engine URL")
 }
 
-/// `usable` is how many of the `known` Sentinels are in contact, if the user may ask.
+/// Checks the number of Sentinels. `usable` is how many of the `known` ones are in contact with each other, or `None`
+/// if the user may not ask.
 fn sentinel_count(known: usize, usable: Option<usize>) -> Finding {
     const CHECK: &str = "replication";
     match usable {

@@ -1,4 +1,4 @@
-//! ACL errors: which right is missing.
+//! Recognizes the errors that an ACL causes, and names the missing permission.
 
 use leasehold_core::{Error, ErrorKind, Outcome};
 
@@ -17,12 +17,13 @@ pub(crate) enum Missing {
 pub(crate) struct Denial<'a> {
     pub(crate) missing: Missing,
     reason: &'a str,
-    /// Whether a script had begun.
+    /// Whether the denial occurred inside a script, which may already have written something.
     in_script: bool,
 }
 
 impl<'a> Denial<'a> {
-    /// `None` if the [reason](crate::error::reason) is not an ACL's.
+    /// Parses the server's [reason](crate::error::reason) for an error. Returns `None` if the error was not caused by
+    /// an ACL.
     pub(crate) fn of(reason: &'a str) -> Option<Self> {
         let in_script = ["The user executing the script", "ACL failure in script"];
         let in_script = in_script.iter().any(|start| reason.starts_with(start));
@@ -41,7 +42,7 @@ impl<'a> Denial<'a> {
         Some(Self { missing, reason, in_script })
     }
 
-    /// The error, with what to grant as far as the reason tells.
+    /// The error for this denial. Its remedy names the missing permission as precisely as the server's message allows.
     pub(crate) fn error(&self, operation: &'static str) -> Error {
         let rights = match self.missing {
             Missing::Key => "the keys of the locks and `~leasehold:*`",
@@ -51,10 +52,12 @@ impl<'a> Denial<'a> {
         self.error_naming(operation, rights)
     }
 
-    /// The error, with these rights as the remedy.
+    /// The error for this denial, with the remedy to grant `rights`.
     pub(crate) fn error_naming(&self, operation: &'static str, rights: &str) -> Error {
         let message = format!("the ACL denies this request ({}); grant the user {rights}", self.reason);
-        // A script reads a lock's keys before it writes, but any command or channel may come after a write, and `WAIT` does.
+        // A denied key means that nothing was written, because a script reads a lock's keys before it writes. A command
+        // or a channel can be denied after the script's first write, and `WAIT` always follows the writes, so the
+        // outcome is then unknown.
         let partial = self.in_script && self.missing != Missing::Key || self.reason.contains("'wait'");
         Error::new(ErrorKind::Denied, operation, message).with_outcome(if partial {
             Outcome::Unknown

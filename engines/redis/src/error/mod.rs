@@ -1,4 +1,5 @@
-//! Converts Redis failures into leasehold errors, with messages for users.
+//! Converts Redis failures into leasehold errors, with messages for users. `acl` recognizes the errors that an ACL
+//! causes.
 
 pub(crate) mod acl;
 
@@ -17,18 +18,20 @@ const NEEDS_PASSWORD: &str = "the server requires a password; set `REDISCLI_AUTH
                               before the host";
 const WRONG_PASSWORD: &str = "the server rejected the user name or password";
 
-/// A lock name whose key is one of the engine's own.
-pub(crate) fn our_own_key(key: &str) -> Error {
+/// The error for a lock whose key would be one of the engine's own keys.
+pub(crate) fn reserved_key(key: &str) -> Error {
     let message = format!("the key `{key}` is reserved by leasehold; use another name, or set a `prefix`");
     Error::new(ErrorKind::InvalidInput, "lock", message)
 }
 
-/// The server's error as a command outside a script would get it: `OOM command not allowed…`. `None` if it is not the server's.
+/// The server's error message, such as `OOM command not allowed…`, without the text that is added inside a script.
+/// `None` if the error did not come from the server.
 pub(crate) fn reason(error: &RedisError) -> Option<String> {
     Some(unwrapped(&format!("{} {}", error.code()?, error.detail().unwrap_or_default())).to_owned())
 }
 
-/// Removes what servers put around the error of a command inside a script: Redis 6 before it, later versions after it.
+/// Removes the text that servers add to the error of a command inside a script. Redis 6 adds a prefix, and later
+/// versions add a suffix.
 fn unwrapped(line: &str) -> &str {
     let mut text = line.strip_prefix("ERR ").unwrap_or(line);
     if let Some((_, rest)) = text.strip_prefix("Error running script").and_then(|rest| rest.split_once("): "))
@@ -46,69 +49,70 @@ fn unwrapped(line: &str) -> &str {
     text.trim_start_matches('-').trim_end()
 }
 
-/// Whether an error has this code, also inside a script.
-pub(crate) fn says(error: &RedisError, code: &str) -> bool {
+/// Whether the server's error has this code, even if it occurred inside a script.
+pub(crate) fn has_code(error: &RedisError, code: &str) -> bool {
     reason(error).is_some_and(|reason| reason.split(' ').next() == Some(code))
 }
 
-/// An error of a request.
+/// Converts an error of redis-rs. `server` names the server in the result.
 pub(crate) fn request(operation: &'static str, server: &str, cause: RedisError) -> Error {
     use redis::ErrorKind as K;
-    let applied_not = |kind, message: String| Error::new(kind, operation, message);
-    let unavailable = |message: &str| applied_not(ErrorKind::Unavailable, message.to_owned());
+    let new_error = |kind, message: String| Error::new(kind, operation, message);
+    let unavailable = |message: &str| new_error(ErrorKind::Unavailable, message.to_owned());
     let error = match cause.kind() {
-        // The library has followed the slot for as long as it would. The other nodes also point to a master that is dead.
+        // redis-rs has given up following redirects. Either the slot is moving, or its master is dead and the other
+        // nodes still redirect to it.
         K::Server(ServerErrorKind::Moved | ServerErrorKind::Ask) => unavailable(
             "the lock's slot is being moved to another node, or its master is down and no replica has taken over yet; \
              retry later",
         ),
         K::AuthenticationFailed => {
-            applied_not(ErrorKind::Denied, format!("{WRONG_PASSWORD} ({})", said(&cause)))
+            new_error(ErrorKind::Denied, format!("{WRONG_PASSWORD} ({})", describe(&cause)))
         }
-        K::RESP3NotSupported => applied_not(
+        K::RESP3NotSupported => new_error(
             ErrorKind::Unsupported,
             "the server does not support `HELLO` and RESP3; use Redis 6 or later, or Valkey".to_owned(),
         ),
         K::InvalidClientConfig | K::Client => {
-            applied_not(ErrorKind::InvalidInput, format!("cannot use this configuration: {}", said(&cause)))
+            new_error(ErrorKind::InvalidInput, format!("cannot use this configuration: {}", describe(&cause)))
         }
         K::Io | K::ClusterConnectionNotFound if operation == "connect" => not_reached(&cause),
         K::Io | K::ClusterConnectionNotFound if cause.is_timeout() => {
             unavailable("the server did not answer in time").with_outcome(Outcome::Unknown)
         }
         K::Io | K::ClusterConnectionNotFound => {
-            let message = format!("the connection to the server was lost ({})", said(&cause));
-            applied_not(ErrorKind::Unavailable, message).with_outcome(Outcome::Unknown)
+            let message = format!("the connection to the server was lost ({})", describe(&cause));
+            new_error(ErrorKind::Unavailable, message).with_outcome(Outcome::Unknown)
         }
         _ => by_code(operation, &cause),
     };
     error.with("server", server).with_source(cause)
 }
 
-/// No address of the server has answered, so nothing was sent.
+/// The error when no address of the server has answered in time. Nothing was sent.
 pub(crate) fn no_answer(server: &str) -> Error {
     dns::explain(request("connect", server, io::Error::from(io::ErrorKind::TimedOut).into()), server)
 }
 
-/// Connecting failed, so nothing was sent.
+/// The error when connecting has failed. Nothing was sent.
 fn not_reached(cause: &RedisError) -> Error {
-    let said = if cause.is_timeout() { "no answer in time".to_owned() } else { said(cause) };
-    // A failed credential callback, which says nothing about the server.
-    if said.contains(credentials::CALLBACK_FAILED) {
-        return Error::new(ErrorKind::Unavailable, "connect", said);
+    let detail = if cause.is_timeout() { "no answer in time".to_owned() } else { describe(cause) };
+    // The credential callback has failed, so advice about the server would mislead.
+    if detail.contains(credentials::CALLBACK_FAILED) {
+        return Error::new(ErrorKind::Unavailable, "connect", detail);
     }
     // The cluster client passes on a node's reply only as text.
-    if said.contains("NOAUTH") {
+    if detail.contains("NOAUTH") {
         return Error::new(ErrorKind::Denied, "connect", NEEDS_PASSWORD);
     }
-    if said.contains("WRONGPASS") {
+    if detail.contains("WRONGPASS") {
         return Error::new(ErrorKind::Denied, "connect", WRONG_PASSWORD);
     }
     let (kind, hint) = if let Some(error) = tls_error(cause) {
         // A retry cannot cure a rejected certificate, the server's or the client's.
-        let lasting = said.to_ascii_lowercase().contains("certificate");
-        (if lasting { ErrorKind::InvalidInput } else { ErrorKind::Unavailable }, tls::advice(error))
-    } else if said.contains("certificate") {
+        let permanent = detail.to_ascii_lowercase().contains("certificate");
+        (if permanent { ErrorKind::InvalidInput } else { ErrorKind::Unavailable }, tls::advice(error))
+    } else if detail.contains("certificate") {
         (
             ErrorKind::InvalidInput,
             "every node needs a valid certificate from a trusted CA, for the address that the cluster announces or for a host \
@@ -122,19 +126,20 @@ fn not_reached(cause: &RedisError) -> Error {
             "check that it is running, and that it and the URL agree on TLS (`rediss://`)",
         )
     };
-    Error::new(kind, "connect", format!("cannot connect to the server: {said}; {hint}"))
+    Error::new(kind, "connect", format!("cannot connect to the server: {detail}; {hint}"))
 }
 
-/// The TLS error inside an I/O error. The library keeps that in an `Arc`.
+/// Finds the TLS error inside an I/O error, which redis-rs may have wrapped in an `Arc`.
 fn tls_error(cause: &RedisError) -> Option<&rustls::Error> {
     let source = cause.source()?;
     let shared = || source.downcast_ref::<Arc<dyn StdError + Send + Sync>>()?.downcast_ref::<io::Error>();
     source.downcast_ref::<io::Error>().or_else(shared)?.get_ref()?.downcast_ref()
 }
 
-/// Errors by the server's code. The library has no kind for most, and none for any inside a script on Redis 6.
+/// Converts an error by the server's error code. redis-rs's error kinds are not enough: it has none for most codes, and
+/// on Redis 6 none for any error inside a script.
 fn by_code(operation: &'static str, cause: &RedisError) -> Error {
-    let reason = reason(cause).unwrap_or_else(|| said(cause));
+    let reason = reason(cause).unwrap_or_else(|| describe(cause));
     if let Some(denial) = Denial::of(&reason) {
         return denial.error(operation);
     }
@@ -187,40 +192,41 @@ fn by_code(operation: &'static str, cause: &RedisError) -> Error {
     Error::new(kind, operation, message)
 }
 
-/// The library's own words.
-fn said(cause: &RedisError) -> String {
+/// The message of an error, as redis-rs reports it.
+fn describe(cause: &RedisError) -> String {
     match cause.detail() {
         Some(detail) if !detail.is_empty() => detail.to_owned(),
         _ => cause.to_string(),
     }
 }
 
-/// The key of a lock holds something that is no lock. Nothing has been touched.
+/// The error when a lock's key has a type other than string. The key has not been changed.
 pub(crate) fn wrong_type(operation: &'static str, server: &str, key: &str, kind: &str) -> Error {
-    let whose = match kind {
+    let hint = match kind {
         "hash" => " (possibly a Redisson lock)",
         _ => "",
     };
     let message = format!(
-        "the key `{key}` is a {kind}{whose}, not a lock, and was not changed; use another name, or another \
+        "the key `{key}` is a {kind}{hint}, not a lock, and was not changed; use another name, or another \
              `prefix` in the engine URL"
     );
     Error::new(ErrorKind::Refused, operation, message).with("server", server)
 }
 
-/// The master has stored the lock or the setting (`what`), but a failover could lose it. A retry is safe, and the replicas may have caught up by then.
-pub(crate) fn too_few_replicas(operation: &'static str, what: &str, config: &Config, short: u32) -> Error {
+/// The error when the master has stored a lock, setting or job record (`what`), but `unacked` of the required replicas
+/// have not acknowledged it, so a failover could lose it. A retry is safe, and the replicas may have caught up by then.
+pub(crate) fn too_few_replicas(operation: &'static str, what: &str, config: &Config, unacked: u32) -> Error {
     let wanted = config.wait_replicas;
     let message = format!(
         "only {} of the {wanted} replicas that `wait_replicas` requires have acknowledged the {what}",
-        wanted - short
+        wanted - unacked
     );
     Error::new(ErrorKind::Unavailable, operation, message)
         .with_outcome(Outcome::Unknown)
         .with("server", &config.target)
 }
 
-/// No connection, and so nothing was sent.
+/// The error when there is no connection. Nothing was sent.
 pub(crate) fn not_connected(server: &str, why: Option<&Error>) -> Error {
     let message = match why {
         Some(why) => format!("not connected to the server: {why}"),
@@ -229,7 +235,8 @@ pub(crate) fn not_connected(server: &str, why: Option<&Error>) -> Error {
     Error::new(ErrorKind::Unavailable, "connect", message).with("server", server)
 }
 
-/// Converts the error of a failed request.
+/// Converts the error of a request on an open session. Unlike [`request`], this uses the configuration to name the keys
+/// that an ACL must allow, and to allow for resends in a cluster.
 pub(crate) fn failed(config: &Config, operation: &'static str, error: RedisError) -> Error {
     let reason = reason(&error).unwrap_or_default();
     if let Some(denial) = Denial::of(&reason).filter(|denial| denial.missing == Missing::Key) {
@@ -238,7 +245,8 @@ pub(crate) fn failed(config: &Config, operation: &'static str, error: RedisError
     }
     let error = request(operation, &config.target.to_string(), error);
     match config.target {
-        // The library may have sent it again before it gave up.
+        // redis-rs may have sent the request more than once before it gave up, and an earlier attempt may have been
+        // applied.
         Target::Cluster(_) if error.is_transient() => error.with_outcome(Outcome::Unknown),
         _ => error,
     }

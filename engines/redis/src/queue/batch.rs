@@ -1,13 +1,13 @@
 //! Batches the requests of many tasks into one script call, because the call itself costs the server as much
 //! as the work for one or two claims.
 //!
-//! No request waits for a batch to fill. While few requests are in flight and none is queued, each is sent at
-//! once. Under load, the requests made during one turn of the runtime are sent at the end of that turn,
-//! whatever else is in flight: the connection is pipelined, and core's `Batcher`, which keeps one batch in
-//! flight, would leave it idle.
+//! No request waits for a batch to fill. While few requests are in flight and none is queued, each is sent at once.
+//! Under load, a task yields to the runtime once, and then sends all requests that were made meanwhile, even if earlier
+//! batches are still in flight. Core's `Batcher` is not used, because it keeps only one batch in flight and would leave
+//! the pipelined connection idle.
 //!
-//! A batched join is never sent before an earlier leave, or a task that drops a guard and locks again would
-//! queue behind itself.
+//! A batched join is never sent before an earlier leave. Otherwise a task that drops a guard and locks again would
+//! queue behind its own old claim.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -17,8 +17,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures_util::future::{join, poll_immediate};
 use redis::{ErrorKind, RedisResult, Value};
 
-use crate::connection::batch_queue::{Batchable, ReplySender, Steps, gone};
-use crate::connection::session::{Session, Wire};
+use crate::connection::batch_queue::{Batchable, PendingBatch, ReplySender, runtime_gone};
+use crate::connection::session::{Session, Transport};
 use crate::schema::script::Scripts;
 
 /// Batching starts when this many requests are in flight.
@@ -34,38 +34,39 @@ impl Drop for InFlight<'_> {
 }
 
 impl Session {
-    /// Sends a request; under load, in a batch.
+    /// Sends a request. Under load, it is sent as part of a batch.
     pub(crate) async fn run_batched(
         self: &Arc<Self>,
         scripts: &'static Scripts,
-        one: &impl Batchable,
+        request: &impl Batchable,
     ) -> RedisResult<Value> {
         let others = self.batcher.in_flight.fetch_add(1, Ordering::Relaxed);
         let _in_flight = InFlight(&self.batcher.in_flight);
-        // In a cluster, one script cannot use keys of several slots.
-        let busy = others >= BATCH_FROM && matches!(self.wire, Wire::One(_));
-        let Some((answer, first)) = self.batcher.enqueue(one, busy) else {
-            return self.run_one(scripts, one).await;
+        // Nothing is batched in a cluster, because one script cannot use keys of several slots.
+        let busy = others >= BATCH_FROM && matches!(self.transport, Transport::Single(_));
+        let Some((answer, first)) = self.batcher.enqueue(request, busy) else {
+            return self.run_one(scripts, request).await;
         };
         if first {
             self.send_next_batch(scripts);
         }
-        answer.await.unwrap_or_else(|_| Err(gone()))
+        answer.await.unwrap_or_else(|_| Err(runtime_gone()))
     }
 
-    /// Sends the next batch at the end of this turn of the runtime. A separate task does that, so that
-    /// cancelling one caller does not cancel the others.
+    /// Spawns a task that lets the other ready tasks run, and then sends the next batch. A separate task is used so
+    /// that cancelling one caller does not cancel the other requests of its batch.
     fn send_next_batch(self: &Arc<Self>, scripts: &'static Scripts) {
-        let (session, abandon) = (Arc::clone(self), Abandon(Some(Arc::clone(self))));
+        let (session, clear) = (Arc::clone(self), ClearOnDrop(Some(Arc::clone(self))));
         self.runtime.spawn(async move {
             tokio::task::yield_now().await;
-            let steps = session.batcher.queue().as_mut().and_then(VecDeque::pop_front);
-            let Steps { leaves, joins, senders: [left, joined] } = steps.unwrap_or_default();
+            let batch = session.batcher.queue().as_mut().and_then(VecDeque::pop_front);
+            let PendingBatch { leaves, joins, senders: [left, joined] } = batch.unwrap_or_default();
             let mut both =
                 pin!(join(session.run_for(scripts, leaves, left), session.run_for(scripts, joins, joined)));
-            // The next batch may start only when the connection has this one, to keep their order.
+            // Polls once to hand this batch to the connection before the next one starts, which keeps the batches in
+            // order.
             let done = poll_immediate(&mut both).await;
-            abandon.dismiss();
+            clear.dismiss();
             if session.batcher.queue().take_if(|queue| queue.is_empty()).is_none() {
                 session.send_next_batch(scripts);
             }
@@ -78,27 +79,27 @@ impl Session {
     async fn run_for<T: Batchable>(
         &self,
         scripts: &'static Scripts,
-        some: Vec<T>,
+        requests: Vec<T>,
         senders: Vec<ReplySender>,
     ) {
-        if !some.is_empty() {
-            let (script, cmd) = T::request(scripts, &some);
+        if !requests.is_empty() {
+            let (script, cmd) = T::request(scripts, &requests);
             distribute(senders, self.run(script, &cmd).await);
         }
     }
 }
 
-/// Empties the queue if its task ends with the runtime, so that the queued requests fail and later ones do
-/// not wait behind them.
-struct Abandon(Option<Arc<Session>>);
+/// Empties the queue if the sending task is dropped because its runtime shuts down. The queued requests then fail, and
+/// later ones do not wait behind them.
+struct ClearOnDrop(Option<Arc<Session>>);
 
-impl Abandon {
+impl ClearOnDrop {
     fn dismiss(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Abandon {
+impl Drop for ClearOnDrop {
     fn drop(&mut self) {
         if let Some(session) = self.0.take() {
             let queue = session.batcher.queue().take();

@@ -1,4 +1,4 @@
-//! x
+//! `join` and `try_claim`: adds claims to their locks' queues.
 
 use std::sync::Arc;
 
@@ -11,6 +11,8 @@ use crate::state::Inner;
 use crate::{error, wire};
 
 impl Inner {
+    /// Joins these claims concurrently. With `is_try`, a claim that cannot be granted at once is refused instead of
+    /// queued.
     pub(crate) fn join(self: &Arc<Self>, claims: &[Claim], is_try: bool) -> Reply<Standing> {
         let (inner, claims) = (Arc::clone(self), Batch::from(claims));
         Reply::later(async move {
@@ -24,43 +26,46 @@ impl Inner {
         .passive(self.is_passive())
     }
 
-    /// `single` is whether the claim is the only one of its request. Several claims all use the same script, because one could
-    /// overtake another whose script the server has not loaded yet.
+    /// Joins one claim. `single` is whether the caller passed only this claim. If it passed several, they all use the
+    /// general script. With different scripts, a claim could overtake an earlier one that has to be resent because the
+    /// server lacks its script.
     async fn join_one(self: &Arc<Self>, claim: &Claim, is_try: bool, single: bool) -> Result<Standing> {
         let lock_key = self.lock_key(claim.name.as_str());
-        if lock_key.is_our_own() {
-            return Err(error::our_own_key(&lock_key.key));
+        if lock_key.is_reserved() {
+            return Err(error::reserved_key(&lock_key.key));
         }
         let session = self.connection.confirmed_session().await?;
         let raised = session.has_raised(lock_key.slot);
-        let all = claim.weight == claim.capacity && claim.at_least.is_zero();
-        let fast_path = single && all && (is_try || !self.busy.has(lock_key.slot));
+        let exclusive = claim.weight == claim.capacity && claim.at_least.is_zero();
+        let fast_path = single && exclusive && (is_try || !self.contended_slots.contains(lock_key.slot));
         self.connection.shared.note_proposal(claim.raise);
         let join = wire::Join::new(lock_key, claim, self.connection.shared.inbox_name, is_try, raised);
         let lock_key = &join.lock_key;
-        // A batch raises the counter to the clock only for claims that propose no token.
+        // The batch script raises the counter to the server's clock only for claims that propose no token. So a claim
+        // with a proposal is batched only if this connection has already raised the counter.
         let may_batch = fast_path && (raised || claim.raise.is_none());
         let answer = if may_batch && session.replicated.is_none() {
             session.run_batched(self.scripts, &join).await.map(|value| (value, 0))
         } else {
-            let script = if fast_path { &self.scripts.join_all } else { &self.scripts.join };
+            let script = if fast_path { &self.scripts.join_exclusive } else { &self.scripts.join };
             let cmd = wire::Join::cmd(script, std::slice::from_ref(&join));
-            Box::pin(self.run_held(&session, script, &cmd)).await
+            Box::pin(self.run_with_replicas(&session, script, &cmd)).await
         };
-        let (value, short) = match answer {
+        let (value, unacked) = match answer {
             Ok(answer) => answer,
             Err(error) => return Err(Box::pin(self.explain("lock", &session, lock_key, error)).await),
         };
         if !is_try {
-            // The server's answer decides, because a claim that a local handoff has granted meanwhile had to wait too.
-            self.busy.set(lock_key.slot, matches!(value, Value::Array(_)));
+            // Uses the server's raw reply, in which an array means that the claim was not granted. The final standing
+            // would hide contention, because a local handoff may have granted the claim meanwhile.
+            self.contended_slots.set(lock_key.slot, matches!(value, Value::Array(_)));
         }
         let standing =
-            self.apply_reply("lock", &session, (lock_key, claim.id), &value, (claim.ttl, short))?;
+            self.apply_reply("lock", &session, (lock_key, claim.id), &value, (claim.ttl, unacked))?;
         if matches!(standing, Standing::Held { .. }) {
             session.set_raised(lock_key.slot);
-            if all && let Some(alone) = &self.alone {
-                alone.lock().insert(claim.id);
+            if exclusive && let Some(claims) = &self.fast_path {
+                claims.lock().insert(claim.id);
             }
         }
         Ok(standing)

@@ -1,4 +1,4 @@
-//! x
+//! `leave`: removes claims from their locks' queues, and hands the lock to a local successor.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -14,19 +14,22 @@ use crate::state::Inner;
 use crate::wire;
 
 impl Inner {
-    pub(crate) async fn leave_one(self: &Arc<Self>, ask: &Leave, single: bool) -> Result<Left> {
-        let lock_key = self.lock_key(ask.claim.name.as_str());
+    /// Ends one claim. `single` is whether the caller passed only this claim, in which case the request may be batched
+    /// with those of other callers.
+    pub(crate) async fn leave_one(self: &Arc<Self>, request: &Leave, single: bool) -> Result<Left> {
+        let lock_key = self.lock_key(request.claim.name.as_str());
         let session = self.connection.session().await?;
-        let next =
-            (ask.manner == Manner::Release).then(|| self.connection.shared.goes(ask.claim.id)).flatten();
-        let leave = wire::Leave::new(lock_key, ask.claim.id, ask.manner, next.as_ref().map(|(id, _)| *id));
+        let (id, manner) = (request.claim.id, request.manner);
+        let successor =
+            (manner == Manner::Release).then(|| self.connection.shared.record_release(id)).flatten();
+        let leave = wire::Leave::new(lock_key, id, manner, successor.as_ref().map(|(id, _)| *id));
         let lock_key = &leave.lock_key;
         if self.keyspace_events {
-            self.watch_foreign(&session, lock_key, ask.claim.id, false);
+            self.watch_foreign(&session, lock_key, id, false);
         }
         let resends = session.possible_resends();
         let mut leaving = pin!(async {
-            if self.alone.is_some()
+            if self.fast_path.is_some()
                 && let Some(answer) = Box::pin(self.leave_fast(&session, &leave)).await
             {
                 answer
@@ -36,10 +39,11 @@ impl Inner {
                 session.run_one(self.scripts, &leave).await
             }
         });
-        let answer = match next {
+        let answer = match successor {
             None => leaving.await,
             Some((id, token)) => {
-                // Submit the release first, so that the successor's own release follows it.
+                // Polls once to submit this release before the successor is notified, so that the successor's own
+                // release is sent after it.
                 let answer = poll_fn(|cx| Poll::Ready(leaving.as_mut().poll(cx))).await;
                 self.connection.shared.inbox.deliver(id, Hint::Held(token));
                 if let Poll::Ready(answer) = answer { answer } else { leaving.await }
@@ -47,7 +51,8 @@ impl Inner {
         };
         match answer {
             Ok(Value::Int(0)) => {
-                // If the server has lost its data, the waiters are missing too.
+                // The server did not have the claim. If it has lost its data, the waiters are gone too, so their
+                // recorded positions must not be used for a local handoff.
                 self.connection.shared.handoff.forget();
                 Ok(Left::missing_if(session.possible_resends() == resends))
             }

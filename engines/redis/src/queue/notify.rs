@@ -11,7 +11,9 @@ use crate::state::Inner;
 use crate::wire;
 
 impl Inner {
-    /// In a cluster, the inbox must be subscribed in the lock's slot. In the lock service, the claim may name another replica's inbox.
+    /// Returns the stream of a waiting claim's notifications. Two cases need a request in the background. In a cluster,
+    /// the inbox must be subscribed in the lock's slot. In the lock service, the claim may have joined through another
+    /// instance of the service, so its notification must be redirected to this engine's inbox.
     pub(crate) fn watch(self: &Arc<Self>, claim: &ClaimRef) -> Hints {
         let shared = &self.connection.shared;
         let hints = shared.inbox.watch(claim.id);
@@ -23,7 +25,7 @@ impl Inner {
         let (inner, id, lock_key) = (Arc::clone(self), claim.id, self.lock_key(claim.name.as_str()));
         shared.runtime.spawn(async move {
             let (shared, script) = (&inner.connection.shared, &inner.scripts.redirect);
-            // After a failure, the waiter finds its turn by polling.
+            // Errors are ignored here, because the waiter also learns of its grant by polling.
             let Ok(session) = inner.connection.session().await else { return };
             let mut may_have_missed = subscribes && shared.watch_slot(&session, &lock_key).await;
             if redirects {

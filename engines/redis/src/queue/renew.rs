@@ -1,4 +1,4 @@
-//! Repeats an overdue renewal on a new connection.
+//! `refresh`: renews claims, and repeats an overdue renewal on a new connection.
 
 use std::sync::Arc;
 
@@ -15,9 +15,10 @@ use crate::state::Inner;
 use crate::{error, wire};
 
 impl Inner {
-    /// Renews as many claims as one script takes.
-    pub(crate) async fn renew(&self, asks: &[Refresh]) -> Batch<Result<Standing>> {
-        let failed = |error| Batch::from_elem(Err(error), asks.len());
+    /// Renews claims with one script call, so the caller must pass no more than one script can take. If the reply is
+    /// overdue, the renewal is repeated on a new connection.
+    pub(crate) async fn renew(&self, claims: &[Refresh]) -> Batch<Result<Standing>> {
+        let failed = |error| Batch::from_elem(Err(error), claims.len());
         let session = match self.connection.confirmed_session().await {
             Ok(session) => session,
             Err(error) => return failed(error),
@@ -25,39 +26,40 @@ impl Inner {
         let reconnect = async { Box::pin(self.reconnect(&session)).await };
         let second = async {
             match self.connection.confirmed_session().await {
-                Ok(session) => Box::pin(self.refresh_on(session, asks)).await,
+                Ok(session) => Box::pin(self.refresh_on(session, claims)).await,
                 Err(error) => failed(error),
             }
         };
-        let (shared, first) = (&self.connection.shared, self.refresh_on(Arc::clone(&session), asks));
-        shared.hedge.run(&shared.env, shortest_ttl(asks), first, reconnect, second).await
+        let (shared, first) = (&self.connection.shared, self.refresh_on(Arc::clone(&session), claims));
+        shared.hedge.run(&shared.env, shortest_ttl(claims), first, reconnect, second).await
     }
 
-    /// One attempt of [`renew`](Self::renew).
-    async fn refresh_on(&self, session: Arc<Session>, asks: &[Refresh]) -> Batch<Result<Standing>> {
-        let same = |error: leasehold_core::Error| asks.iter().map(|_| Err(error.clone())).collect();
-        asks.iter().for_each(|ask| self.connection.shared.note_proposal(ask.raise));
-        let lock_keys: Vec<LockKey> = asks.iter().map(|ask| self.lock_key(ask.claim.name.as_str())).collect();
+    /// Makes one attempt to renew these claims over `session`.
+    async fn refresh_on(&self, session: Arc<Session>, claims: &[Refresh]) -> Batch<Result<Standing>> {
+        let fail_all = |error: leasehold_core::Error| claims.iter().map(|_| Err(error.clone())).collect();
+        claims.iter().for_each(|claim| self.connection.shared.note_proposal(claim.raise));
+        let lock_keys: Vec<LockKey> =
+            claims.iter().map(|refresh| self.lock_key(refresh.claim.name.as_str())).collect();
         let items = lock_keys
             .iter()
-            .zip(asks)
-            .map(|(lock_key, ask)| (lock_key, ask, session.has_raised(lock_key.slot)));
-        let alone = match (&lock_keys[..], asks) {
-            ([lock_key], [ask]) if self.alone.is_some() => {
-                Box::pin(self.refresh_fast(&session, lock_key, ask)).await
+            .zip(claims)
+            .map(|(lock_key, claim)| (lock_key, claim, session.has_raised(lock_key.slot)));
+        let fast = match (&lock_keys[..], claims) {
+            ([lock_key], [claim]) if self.fast_path.is_some() => {
+                Box::pin(self.refresh_fast(&session, lock_key, claim)).await
             }
             _ => None,
         };
-        let answer = match alone {
+        let answer = match fast {
             Some(answer) => answer.map(|answer| (Value::Array(vec![answer]), 0)),
             None => {
                 let script = &self.scripts.refresh;
-                self.run_held(&session, script, &wire::refresh(script, items)).await
+                self.run_with_replicas(&session, script, &wire::refresh(script, items)).await
             }
         };
-        let (answers, short) = match answer {
-            Ok((Value::Array(answers), short)) if answers.len() == asks.len() => (answers, short),
-            Ok((odd, _)) => return same(wire::odd("refresh", &odd)),
+        let (answers, unacked) = match answer {
+            Ok((Value::Array(answers), unacked)) if answers.len() == claims.len() => (answers, unacked),
+            Ok((other, _)) => return fail_all(wire::unexpected("refresh", &other)),
             Err(error) => {
                 let mut out = Batch::new();
                 for lock_key in &lock_keys {
@@ -67,25 +69,25 @@ impl Inner {
             }
         };
         let mut out = Batch::new();
-        for ((lock_key, ask), value) in lock_keys.iter().zip(asks).zip(answers) {
+        for ((lock_key, refresh), value) in lock_keys.iter().zip(claims).zip(answers) {
             out.push(match value.extract_error() {
                 Ok(value) => {
-                    let stands = self.apply_reply(
+                    let standing = self.apply_reply(
                         "refresh",
                         &session,
-                        (lock_key, ask.claim.id),
+                        (lock_key, refresh.claim.id),
                         &value,
-                        (ask.ttl, short),
+                        (refresh.ttl, unacked),
                     );
-                    // The server has rejected the proposed token and raised the counter to its clock. Compare
-                    // later proposals only with the counter, because they might never catch up with the
-                    // running clock.
-                    if let (Ok(Standing::Held { token, .. }), Some(proposed)) = (&stands, ask.raise)
+                    // The server has rejected the proposed token, and has raised the counter to its clock. Recording
+                    // that makes the server compare later proposals only with the counter. If it compared them with its
+                    // running clock, they might never catch up.
+                    if let (Ok(Standing::Held { token, .. }), Some(proposed)) = (&standing, refresh.raise)
                         && *token != proposed
                     {
                         session.set_raised(lock_key.slot);
                     }
-                    stands
+                    standing
                 }
                 Err(error) => Err(self.explain("refresh", &session, lock_key, error).await),
             });
@@ -93,8 +95,11 @@ impl Inner {
         out
     }
 
+    /// Replaces the `stale` session after an overdue renewal, if its connection seems dead. Returns whether there is a
+    /// new session.
     async fn reconnect(&self, stale: &Arc<Session>) -> bool {
-        // A renewal that waits for slow replicas blocks its own connection, but the main one still answers.
+        // With `wait_replicas`, a renewal may be overdue only because the replicas are slow. The main connection then
+        // still answers a `PING`, and is kept.
         let ping = redis::cmd("PING");
         let is_dead = tokio::select! {
             biased;
@@ -105,16 +110,16 @@ impl Inner {
     }
 }
 
-/// Whether the session's server answers a new connection. Replacing the session fails its requests in flight, so a server that is
-/// slow or refuses logins must keep it.
+/// Whether the session's server accepts a new connection. If the server is slow or refuses logins, the session must be
+/// kept, because replacing it fails its requests in flight.
 async fn accepts_connections(shared: &Shared, session: &Session) -> bool {
     let Shared { config, env, .. } = shared;
     let address = match (&config.target, &session.master) {
         (Target::Server(address), _) => address,
         (_, Some(master)) => &master.address,
-        // A cluster's session stays in use until there is a new one.
+        // Replacing a cluster's session is harmless, because it stays in use until the new one is open.
         (Target::Cluster(_), _) => return true,
-        // A Unix socket cannot be lost silently.
+        // A Unix socket cannot be lost silently, so a new connection would not help.
         _ => return false,
     };
     let server = &address.to_string();

@@ -1,4 +1,4 @@
-//! x
+//! Applies the server's reply to a join or a renewal to this engine's local state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,19 +15,20 @@ use crate::state::Inner;
 use crate::wire::{self, StandingReply};
 
 impl Inner {
-    /// Parses a claim's standing, and updates the watches and the local handoff. `short` is the number of
-    /// replicas that have not confirmed it.
+    /// Parses a claim's standing, and updates the keyspace subscriptions and the records for local handoff. `unacked`
+    /// is the number of required replicas that have not acknowledged the request. If there are any, a grant is reported
+    /// as an error.
     pub(super) fn apply_reply(
         &self,
         operation: &'static str,
         session: &Arc<Session>,
         (lock_key, id): (&LockKey, ClaimId),
         value: &Value,
-        (ttl, short): (Duration, u32),
+        (ttl, unacked): (Duration, u32),
     ) -> Result<Standing> {
         let StandingReply { mut standing, foreign, behind } = wire::standing(operation, value, ttl)?;
-        if short > 0 && matches!(standing, Standing::Held { .. }) {
-            return Err(error::too_few_replicas(operation, "lock", self.config(), short));
+        if unacked > 0 && matches!(standing, Standing::Held { .. }) {
+            return Err(error::too_few_replicas(operation, "lock", self.config(), unacked));
         }
         if self.keyspace_events {
             self.watch_foreign(session, lock_key, id, foreign);
@@ -35,7 +36,7 @@ impl Inner {
         match standing {
             Standing::Queued { .. } if foreign => self.connection.shared.handoff.cut_off(id),
             Standing::Queued { ttl, .. } => {
-                if let Some(token) = self.connection.shared.waits(id, behind) {
+                if let Some(token) = self.connection.shared.record_waiting(id, behind) {
                     standing = Standing::Held { token, ttl };
                 }
             }
@@ -45,8 +46,8 @@ impl Inner {
         Ok(standing)
     }
 
-    /// Subscribes to the key's events while the claim waits behind another library's lock, and unsubscribes
-    /// afterwards.
+    /// Records whether the claim waits `behind` another library's lock. The key's events are subscribed while at least
+    /// one claim does.
     pub(super) fn watch_foreign(
         &self,
         session: &Arc<Session>,
@@ -60,7 +61,7 @@ impl Inner {
         if behind && shared.foreign.add(&key, id) {
             runtime.spawn(async move {
                 shared.watch_key(&session, &key).await;
-                // The key may have been removed before the subscription began.
+                // Makes the waiter poll, because the key may have been removed before the subscription began.
                 shared.inbox.deliver(id, Hint::Look);
             });
         } else if !behind && shared.foreign.remove(&key, id) {

@@ -1,4 +1,4 @@
-//! The setting of a lock space, and the compare-and-set that it shares with job records. Each is a field of a hash.
+//! Reads and swaps the fields of the hashes that store settings and job records.
 
 use leasehold_core::{Error, ErrorKind, Result};
 use redis::{RedisError, Value, cmd};
@@ -9,18 +9,20 @@ use crate::{error, wire};
 /// One of the hashes that never expire.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) struct Hash {
-    /// Has the form of a counter's key, which no client accepts as a lock's, but not the tag of any slot.
+    /// The hash's key. It has the form of a token counter's key, so no client accepts it as a lock's key. Its tag is
+    /// not the tag of any slot, so it is no real counter's key either.
     pub(crate) key: &'static str,
-    /// What a field is, for errors.
+    /// What error messages call a field of this hash.
     what: &'static str,
 }
 
-/// A field is named after the prefix.
+/// The settings. Each field's name is the prefix of a lock space.
 pub(crate) const SETTINGS: Hash = Hash { key: "leasehold:{set}", what: "setting" };
 pub(crate) const JOBS: Hash = Hash { key: "leasehold:{job}", what: "job record" };
 
 impl Inner {
-    /// Returns a field's value. `change` has the expected value, and the one that then replaces it.
+    /// Returns the value that a field had before this call. If `change` is `Some([expected, new])` and the field had
+    /// the expected value, it is replaced by the new one. In both, `None` stands for a missing field.
     pub(crate) async fn field(
         &self,
         operation: &'static str,
@@ -35,21 +37,22 @@ impl Inner {
             request.arg(value.unwrap_or_default());
         }
         let session = self.connection.confirmed_session().await?;
-        match self.run_held(&session, script, &request).await {
-            // A setting is never deleted, so the replicas have none either.
+        match self.run_with_replicas(&session, script, &request).await {
+            // A missing setting needs no acknowledgement from the replicas: a setting is never deleted, so they cannot
+            // have one either.
             Ok((Value::Nil, _)) if hash == SETTINGS && change.is_none() => Ok(None),
-            Ok((_, short @ 1..)) => Err(error::too_few_replicas(operation, hash.what, config, short)),
+            Ok((_, unacked @ 1..)) => Err(error::too_few_replicas(operation, hash.what, config, unacked)),
             Ok((Value::Nil, _)) => Ok(None),
             Ok((Value::BulkString(value), _)) => {
                 String::from_utf8(value).map(Some).map_err(|_| self.corrupt(operation, hash))
             }
-            Ok((other, _)) => Err(wire::odd(operation, &other)),
+            Ok((other, _)) => Err(wire::unexpected(operation, &other)),
             Err(cause) => Err(self.hash_failed(operation, hash, cause)),
         }
     }
 
     pub(crate) fn hash_failed(&self, operation: &'static str, hash: Hash, cause: RedisError) -> Error {
-        if error::says(&cause, "WRONGTYPE") {
+        if error::has_code(&cause, "WRONGTYPE") {
             return self.corrupt(operation, hash);
         }
         error::failed(self.config(), operation, cause)
@@ -67,10 +70,10 @@ mod tests {
     use crate::schema::keys::LockKey;
 
     #[test]
-    fn the_keys_are_neither_locks_nor_counters() {
+    fn hash_keys_collide_with_no_lock_and_no_counter() {
         for Hash { key, .. } in [SETTINGS, JOBS] {
             let as_lock = LockKey::new("", key);
-            assert!(as_lock.is_our_own());
+            assert!(as_lock.is_reserved());
             assert_ne!(as_lock.counter(), key.as_bytes());
         }
     }

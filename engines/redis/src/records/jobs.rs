@@ -1,4 +1,5 @@
-//! Job records: the fields of one hash per database, so that a listing needs no `SCAN` of other programs' keys.
+//! Job records. All records of a database are fields of one hash, so that listing them does not have to `SCAN` other
+//! programs' keys.
 
 use leasehold_core::job::{Call, JobStore, Records};
 use leasehold_core::{Name, Query, Result};
@@ -6,13 +7,14 @@ use redis::{Cmd, FromRedisValue, cmd};
 
 use crate::config::{Config, Target};
 use crate::records::hash::JOBS;
-use crate::state::{AT_ONCE, Inner};
+use crate::state::{INSPECT_PERMITS, Inner};
 use crate::wire::info::Facts;
 
 const OPERATION: &str = "job";
-/// The most records in a page, which bounds its memory.
+/// The maximum number of records in a page, which bounds its memory.
 const PAGE_MAX: usize = 1000;
-/// How many records one reply has. The server closes a subscribed connection whose unsent replies exceed 32 MB.
+/// How many records one request reads. Replies must stay small, because the server closes a subscribed connection whose
+/// unsent replies exceed 32 MB.
 const READ_TOGETHER: usize = 100;
 
 impl JobStore for Inner {
@@ -47,12 +49,14 @@ impl JobStore for Inner {
 }
 
 impl Inner {
-    /// A name has no control character, so the last line feed ends the prefix.
+    /// The field of a job: the prefix, a line feed and the name. This is unambiguous, because a name cannot contain
+    /// control characters.
     fn job_field(&self, name: &str) -> String {
         format!("{}\n{name}", self.config().prefix)
     }
 
-    /// Runs a command on the master that has the hash. A script checks the server's role, and a cluster routes it by its key.
+    /// Runs a read-only command on the master that stores the job records. The command is wrapped in a script, because
+    /// the script checks that the server is a master, and a cluster routes the script by its key.
     async fn on_master<T: FromRedisValue>(&self, command: &Cmd) -> Result<T> {
         let (script, mut request) = (&self.scripts.on_master, cmd("EVALSHA"));
         request.arg(&script.sha).arg(1).arg(JOBS.key);
@@ -68,7 +72,7 @@ impl Inner {
     }
 
     async fn list_jobs(&self, query: Query) -> Result<Records> {
-        let _permits = self.inspections.acquire_many(AT_ONCE.into()).await;
+        let _permits = self.inspections.acquire_many(INSPECT_PERMITS.into()).await;
         let fields: Vec<Vec<u8>> = self.on_master(cmd("HKEYS").arg(JOBS.key)).await?;
         let start = self.job_field("");
         let name = |field: &Vec<u8>| Name::new(str::from_utf8(field).ok()?.strip_prefix(&start)?).ok();
@@ -85,10 +89,11 @@ impl Inner {
     }
 }
 
-/// The ways in which this server can lose a record, each with its remedy.
+/// A warning that lists the ways in which this server can lose a job record, each with its remedy. `None` if there are
+/// none.
 fn warning(facts: &Facts, config: &Config) -> Option<String> {
     let (policy, replicas) = (facts.get("maxmemory_policy"), facts.replicas());
-    // Sentinels promote the most advanced replica.
+    // With Sentinels, waiting for one replica is enough, because they promote the most up-to-date one.
     let is_replicated = replicas <= config.wait_replicas
         || config.wait_replicas > 0 && matches!(config.target, Target::Sentinel { .. });
     let risks = [

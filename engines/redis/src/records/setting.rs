@@ -1,4 +1,4 @@
-//! x
+//! The setting of a lock space: one value for each prefix.
 
 use leasehold_core::Result;
 use leasehold_core::engine::Swap;
@@ -7,6 +7,7 @@ use crate::records::hash::SETTINGS;
 use crate::state::Inner;
 
 impl Inner {
+    /// Reads the setting, or changes it if it has the expected value. Returns the value that it has afterwards.
     pub(crate) async fn setting(&self, change: Option<Swap>) -> Result<Option<String>> {
         let prefix = &self.config().prefix;
         let Some(Swap { expected, new }) = change else {

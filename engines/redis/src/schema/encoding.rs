@@ -1,4 +1,4 @@
-//! x
+//! The stored form of claims and queues, which `lua/constants.lua` defines.
 
 use std::time::Duration;
 
@@ -9,19 +9,22 @@ use redis::Value;
 
 use crate::schema::keys::LockKey;
 
-/// The size of an entry before what the claim says about itself, and that of a claim that is alone.
-const ENTRY: usize = 51;
-const ALONE: usize = 107;
-/// What follows the id if the plain key holds a claim that is alone: the key of the slot's counter begins so.
+/// The size of the fixed fields of a queue entry. The claim's metadata follows them.
+const ENTRY_SIZE: usize = 51;
+/// The size of the fixed fields of an uncontended claim. Its metadata and its token follow them.
+const UNCONTENDED_SIZE: usize = 107;
+/// The marker of an uncontended claim. In such a value, the claim's id is followed by the key of the slot's counter,
+/// which starts with these bytes.
 pub(crate) const MARK: &[u8] = b"leasehold:{";
 pub(crate) const MARK_AT: usize = 32;
-/// What stands at the plain key while readers or permits hold.
+/// The value of the lock's key while readers or holders of permits share the lock.
 const SHARED: &[u8] = b"leasehold:shared";
-/// A joined time below this is a span: how long before its key expires the claim joined, in microseconds.
+/// A stored join time below this is relative: the number of microseconds from the join to the expiry of the key. Any
+/// other is a timestamp.
 const SPAN_MAX: u64 = 100_000_000_000_000;
 
-/// A number with leading zeros, or the highest that has no more digits.
-pub(crate) fn digits_to<const N: usize>(out: &mut Vec<u8>, mut number: u64) {
+/// Appends a number as `N` decimal digits with leading zeros. A number that is too large is written as all nines.
+pub(crate) fn write_digits<const N: usize>(out: &mut Vec<u8>, mut number: u64) {
     let mut digits = [b'9'; N];
     if number < 10_u64.pow(N as u32) {
         for digit in digits.iter_mut().rev() {
@@ -32,45 +35,51 @@ pub(crate) fn digits_to<const N: usize>(out: &mut Vec<u8>, mut number: u64) {
     out.extend_from_slice(&digits);
 }
 
-/// The same back.
-pub(crate) fn number_from(digits: &[u8]) -> Option<u64> {
+/// Parses a number that [`write_digits`] has written.
+pub(crate) fn parse_number(digits: &[u8]) -> Option<u64> {
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
-/// What a claim says about itself: whether there is a payload, the length of the owner, both.
-pub(crate) fn meta_to(out: &mut Vec<u8>, meta: &Meta) {
+/// Appends a claim's metadata: a flag for whether there is a payload, the length of the owner, the owner, and the
+/// payload.
+pub(crate) fn write_meta(out: &mut Vec<u8>, meta: &Meta) {
     let owner = meta.owner.as_bytes();
-    // A name that long is cut where the engine is opened by hand; the client's own are short.
+    // Only code that calls the engine directly can pass an owner long enough to be truncated. The owners that a
+    // `Client` passes are short.
     let owner = &owner[..owner.len().min(usize::from(u16::MAX))];
     out.push(if meta.payload.is_some() { b'1' } else { b'0' });
-    digits_to::<5>(out, owner.len() as u64);
+    write_digits::<5>(out, owner.len() as u64);
     out.extend_from_slice(owner);
     out.extend_from_slice(meta.payload.as_deref().unwrap_or_default().as_bytes());
 }
 
-/// The same back.
-pub(crate) fn meta_from(bytes: &[u8]) -> Option<Meta> {
+/// Parses the metadata that [`write_meta`] has written.
+pub(crate) fn parse_meta(bytes: &[u8]) -> Option<Meta> {
     let (payload, rest) = bytes.split_first()?;
     let (length, rest) = rest.split_at_checked(5)?;
-    let (owner, rest) = rest.split_at_checked(number_from(length)?.try_into().ok()?)?;
+    let (owner, rest) = rest.split_at_checked(parse_number(length)?.try_into().ok()?)?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     Some(Meta { owner: text(owner).into(), payload: (*payload == b'1').then(|| text(rest).into()) })
 }
 
-/// An id from its hexadecimal digits.
-pub(crate) fn id_from(text: &[u8]) -> Option<ClaimId> {
+/// Parses a claim's id from its hexadecimal digits.
+pub(crate) fn parse_id(text: &[u8]) -> Option<ClaimId> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
-/// What the script tells.
-pub(crate) struct Seen {
+/// A lock's stored state, as `lua/inspect.lua` returns it.
+pub(crate) struct StoredLock {
+    /// The server's time, in microseconds.
     now: u64,
+    /// The value of the lock's key.
     plain: Option<Vec<u8>>,
+    /// The remaining TTL of the lock's key in milliseconds, as `PTTL` reports it.
     left: i64,
+    /// The fields and values of the queue's hash.
     hash: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-impl Seen {
+impl StoredLock {
     pub(crate) fn from(value: &Value) -> Option<Self> {
         let Value::Array(parts) = value else { return None };
         let [seconds, micros, plain, Value::Int(left), hash] = &parts[..] else { return None };
@@ -91,32 +100,33 @@ impl Seen {
         })
     }
 
-    pub(crate) fn is_alone(&self) -> bool {
+    pub(crate) fn is_uncontended(&self) -> bool {
         self.plain.as_ref().and_then(|value| value.get(MARK_AT..)).is_some_and(|rest| rest.starts_with(MARK))
     }
 
-    /// The claim that is alone: id, counter, capacity, weight, at-least, joined, inbox, meta, token.
-    pub(crate) fn one(&self) -> Option<(u32, Vec<ClaimView>)> {
-        let alone = self.plain.as_deref()?;
-        let (meta, token) = alone.get(ALONE..)?.split_last_chunk::<16>()?;
-        let number = |from, to| number_from(alone.get(from..to)?);
+    /// Decodes an uncontended claim, and returns the lock's capacity with it. The stored fields are the id, the
+    /// counter's key, the capacity, the weight, the minimum hold, the join time, the inbox, the metadata and the token.
+    pub(crate) fn uncontended_claim(&self) -> Option<(u32, Vec<ClaimView>)> {
+        let value = self.plain.as_deref()?;
+        let (meta, token) = value.get(UNCONTENDED_SIZE..)?.split_last_chunk::<16>()?;
+        let number = |from, to| parse_number(value.get(from..to)?);
         let left = u64::try_from(self.left).unwrap_or(0) * 1000;
         let joined = number(83, 99)?;
         let joined = if joined < SPAN_MAX { (self.now + left).saturating_sub(joined) } else { joined };
         let view = ClaimView {
-            id: id_from(alone.get(..MARK_AT)?)?,
+            id: parse_id(value.get(..MARK_AT)?)?,
             weight: number(57, 67)?.try_into().ok()?,
-            token: Token::new(number_from(token)?),
+            token: Token::new(parse_number(token)?),
             age: self.since(joined),
             ttl_left: Duration::from_micros(left),
             revoked: false,
-            meta: meta_from(meta)?,
+            meta: parse_meta(meta)?,
         };
         Some((number(47, 57)?.try_into().ok()?, vec![view]))
     }
 
-    /// All entries of the hash that are alive, by number.
-    pub(crate) fn all(&self) -> Option<(u32, Vec<ClaimView>)> {
+    /// Decodes the queue's hash. Returns the lock's capacity, and the unexpired claims in queue order.
+    pub(crate) fn queued_claims(&self) -> Option<(u32, Vec<ClaimView>)> {
         let Some((_, head)) = self.hash.iter().find(|(field, _)| field == b"^") else {
             return Some((1, Vec::new()));
         };
@@ -126,15 +136,15 @@ impl Seen {
             if deadline <= self.now {
                 continue;
             }
-            let number = u64::from_be_bytes([&[0, 0], entry.get(45..ENTRY)?].concat().try_into().ok()?);
+            let number = u64::from_be_bytes([&[0, 0], entry.get(45..ENTRY_SIZE)?].concat().try_into().ok()?);
             let view = ClaimView {
-                id: id_from(field)?,
+                id: parse_id(field)?,
                 weight: u32_at(entry, 0)?,
                 token: Token::new(u64_at(entry, 12)?),
                 age: self.since(u64_at(entry, 28)?),
                 ttl_left: Duration::from_micros(deadline - self.now),
                 revoked: entry.get(44) == Some(&1),
-                meta: meta_from(entry.get(ENTRY..)?)?,
+                meta: parse_meta(entry.get(ENTRY_SIZE..)?)?,
             };
             claims.push((number, view));
         }
@@ -142,10 +152,11 @@ impl Seen {
         Some((u32_at(head, 1)?, claims.into_iter().map(|(_, view)| view).collect()))
     }
 
-    /// A lock that is not ours, as a claim to everything.
+    /// If another library holds the lock, describes that holder as a claim with the whole capacity.
     pub(crate) fn foreign(&self, lock_key: &LockKey, capacity: u32) -> Option<ClaimView> {
-        let value = self.plain.as_deref().filter(|_| !self.is_alone())?;
-        // Of our holders, also one that has died since anybody asked for something.
+        let value = self.plain.as_deref().filter(|_| !self.is_uncontended())?;
+        // The value is ours if it is the id of a claim in the hash or the marker of a shared lock. That includes a
+        // holder that has expired, but that no script has removed yet.
         if self.hash.iter().any(|(field, _)| value == field || value == SHARED) {
             return None;
         }
@@ -182,10 +193,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_and_metas_come_back() {
+    fn ids_and_metadata_round_trip() {
         let id = ClaimId(0x0123_4567_89ab_cdef_0011_2233_4455_6677);
         assert_eq!(id.hex(), *b"0123456789abcdef0011223344556677");
-        assert_eq!(id_from(&id.hex()), Some(id));
+        assert_eq!(parse_id(&id.hex()), Some(id));
         for meta in [
             Meta::default(),
             Meta { owner: "host:1".into(), payload: None },
@@ -193,9 +204,9 @@ mod tests {
             Meta { owner: "".into(), payload: Some("p\u{1F600}".into()) },
         ] {
             let mut bytes = Vec::new();
-            meta_to(&mut bytes, &meta);
-            assert_eq!(meta_from(&bytes), Some(meta));
+            write_meta(&mut bytes, &meta);
+            assert_eq!(parse_meta(&bytes), Some(meta));
         }
-        assert_eq!(meta_from(b"00"), None);
+        assert_eq!(parse_meta(b"00"), None);
     }
 }

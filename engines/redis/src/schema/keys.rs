@@ -1,14 +1,14 @@
-//! x
+//! The names of a lock's keys, and of a client's inbox.
 
 use crate::schema::slots::{self, Tag};
 
-/// The name of a client's inbox.
+/// The random name of a client's inbox, the pub/sub channel on which its waiters are notified.
 pub(crate) type InboxName = [u8; 8];
 
 /// A lock's key and its hash slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LockKey {
-    /// The plain key.
+    /// The lock's own key: the prefix followed by the lock's name.
     pub(crate) key: String,
     pub(crate) slot: usize,
     pub(crate) tag: Tag,
@@ -21,8 +21,9 @@ impl LockKey {
         Self { key, slot, tag: slots::tag(slot) }
     }
 
-    /// Whether its plain key could be a counter or a queue, as it can without a prefix.
-    pub(crate) fn is_our_own(&self) -> bool {
+    /// Whether the key has the form that leasehold uses for token counters and queues. That can happen if the prefix is
+    /// empty.
+    pub(crate) fn is_reserved(&self) -> bool {
         let rest = self.key.strip_prefix("leasehold:{").and_then(|rest| rest.split_once('}'));
         rest.is_some_and(|(tag, rest)| {
             tag.len() == self.tag.len() && (rest.is_empty() || rest.starts_with(':'))

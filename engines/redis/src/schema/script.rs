@@ -1,31 +1,34 @@
-//! The scripts, put together from their parts.
+//! Assembles the Lua scripts from the fragments in `lua/`.
 
 use std::sync::LazyLock;
 
-/// A script and its name at the server.
+/// A script's source, and the SHA-1 hash under which the server caches it.
 #[derive(Debug)]
 pub(crate) struct Script {
     pub(crate) source: String,
     pub(crate) sha: String,
-    /// Whether it declares all keys that it may use, and not only the plain one. While a cluster slot moves,
-    /// the node can then refuse the script before it starts, instead of failing halfway.
-    pub(crate) names_all: bool,
+    /// Whether a call declares all keys that the script may use, and not only the lock's own key. While a cluster slot
+    /// moves, the node can then refuse the script before it starts, instead of failing halfway.
+    pub(crate) declares_all_keys: bool,
 }
 
 /// The scripts of all operations. Those that end in `_each` take a batch.
 #[derive(Debug)]
 pub(crate) struct Scripts {
-    /// For an exclusive claim without a minimum hold. It tries the fast path first.
-    pub(crate) join_all: Script,
+    /// Joins an exclusive claim without a minimum hold. It tries the fast path for a free lock first.
+    pub(crate) join_exclusive: Script,
+    /// Joins any claim.
     pub(crate) join: Script,
-    /// What [`join_all`](Self::join_all) does, for several.
+    /// Like [`join_exclusive`](Self::join_exclusive), for a batch of claims.
     pub(crate) join_each: Script,
     pub(crate) refresh: Script,
     pub(crate) leave: Script,
     pub(crate) leave_each: Script,
-    /// What [`refresh`](Self::refresh) and [`leave`](Self::leave) do for a claim that is alone, and nothing for others: by the plain
-    /// key only.
+    /// Like [`refresh`](Self::refresh), but it uses only the lock's own key. It does nothing unless the claim is
+    /// uncontended.
     pub(crate) refresh_fast: Script,
+    /// Like [`leave`](Self::leave), but it uses only the lock's own key. It does nothing unless the claim is
+    /// uncontended.
     pub(crate) leave_fast: Script,
     pub(crate) redirect: Script,
     pub(crate) view: Script,
@@ -66,36 +69,41 @@ const INSPECT: &str = include_str!("lua/inspect.lua");
 const SETTING: &str = include_str!("lua/setting.lua");
 const ON_MASTER: &str = include_str!("lua/on_master.lua");
 
-/// How a script tells a waiter; in a cluster it must stay in the slot of the lock.
+/// The call with which a script notifies a waiter. In a cluster it is replaced by `SHARD_PUBLISH`, because the channel
+/// must be in the lock's slot.
 const PUBLISH: &str = "redis.call('PUBLISH', 'leasehold:inbox:' .. inbox,";
 const SHARD_PUBLISH: &str = "redis.call('SPUBLISH', base .. ':inbox:' .. inbox,";
 
 /// The scripts for one server, and those for a cluster.
-pub(crate) static ONE: LazyLock<Scripts> = LazyLock::new(|| Scripts::new(false));
+pub(crate) static STANDALONE: LazyLock<Scripts> = LazyLock::new(|| Scripts::new(false));
 pub(crate) static CLUSTER: LazyLock<Scripts> = LazyLock::new(|| Scripts::new(true));
 
 impl Script {
     fn new(parts: &[&str], cluster: bool) -> Self {
         let source = parts.concat();
-        // A replica in a cluster redirects every script to its master.
+        // A cluster's scripts need no check of the server's role, because a replica there redirects every script to its
+        // master.
         let source =
             if cluster { source.replace(PUBLISH, SHARD_PUBLISH) } else { [PRIMARY, &source].concat() };
         let sha = redis::Script::new(&source).get_hash().to_owned();
-        Self { source, sha, names_all: cluster }
+        Self { source, sha, declares_all_keys: cluster }
     }
 }
 
 impl Scripts {
     fn new(cluster: bool) -> Self {
-        // A try is decided after the waiters that fit have been granted.
+        // For a try, `SETTLE` first grants the lock to the waiters that fit, so that the try is decided on the current
+        // state.
         let join = [KEYS, JOIN_CLAIM, LOAD, IF_TRY, SETTLE, END_IF, JOIN, SETTLE, RENEW, STORE];
         let refresh =
             [CONSTANTS, REFRESH_EACH, KEYS, LOAD, REFRESH_FAST, ALLOW_FULL, SETTLE, RENEW, STORE, EACH_END];
         let leave = [LEAVE_GONE, ALLOW_FULL, LOAD, LEAVE, SETTLE, STORE];
         let script = |parts: &[&str]| Script::new(parts, cluster);
-        let names_plain = |parts: &[&str]| Script { names_all: false, ..script(parts) };
+        let single_key = |parts: &[&str]| Script { declares_all_keys: false, ..script(parts) };
         Self {
-            join_all: script(&[&[JOIN_ARGS, JOIN_KEYS, JOIN_FREE, CONSTANTS], &join[..], &[END]].concat()),
+            join_exclusive: script(
+                &[&[JOIN_ARGS, JOIN_KEYS, JOIN_FREE, CONSTANTS], &join[..], &[END]].concat(),
+            ),
             join: script(&[&[JOIN_ARGS, JOIN_KEYS, CONSTANTS], &join[..], &[END]].concat()),
             join_each: script(
                 &[&[CONSTANTS, JOIN_EACH, JOIN_KEYS, JOIN_FREE], &join[..], &[EACH_END]].concat(),
@@ -103,7 +111,7 @@ impl Scripts {
             refresh: script(&refresh),
             leave: script(&[&[LEAVE_ARGS, LEAVE_FAST, CONSTANTS], &leave[..], &[END]].concat()),
             leave_each: script(&[&[CONSTANTS, LEAVE_EACH, LEAVE_FAST], &leave[..], &[EACH_END]].concat()),
-            refresh_fast: names_plain(&[
+            refresh_fast: single_key(&[
                 CONSTANTS,
                 REFRESH_EACH,
                 KEYS,
@@ -112,11 +120,11 @@ impl Scripts {
                 REFRESH_FAST,
                 END_ALONE,
             ]),
-            leave_fast: names_plain(&[LEAVE_ARGS, LEAVE_FAST, END_NOTHING]),
+            leave_fast: single_key(&[LEAVE_ARGS, LEAVE_FAST, END_NOTHING]),
             redirect: script(&[CONSTANTS, REDIRECT]),
-            view: names_plain(&[INSPECT]),
-            setting: names_plain(&[SETTING]),
-            on_master: names_plain(&[ON_MASTER]),
+            view: single_key(&[INSPECT]),
+            setting: single_key(&[SETTING]),
+            on_master: single_key(&[ON_MASTER]),
         }
     }
 }

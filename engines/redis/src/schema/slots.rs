@@ -1,7 +1,7 @@
-//! Hash slots: which part of a cluster a key belongs to, and names that belong there too.
+//! Hash slots: computes the cluster slot of a key, and provides a hash tag for each slot.
 //!
-//! Whatever belongs to one lock must live in the slot of its plain key, whose name is the user's and may have braces in
-//! it. So our own keys wrap a tag, not the name: one short tag a slot, found once.
+//! All keys of a lock must be in the slot of the lock's own key. That key cannot serve as their hash tag, because the
+//! user chooses it and it may contain braces. So they use a short, precomputed tag that hashes to the same slot.
 
 use std::sync::LazyLock;
 
@@ -13,13 +13,14 @@ pub(crate) const SLOTS: usize = 16_384;
 /// The letters of tags.
 const LETTERS: &[u8; 62] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 
-/// A text whose slot is known.
+/// A hash tag of three letters, which selects one slot.
 pub(crate) type Tag = [u8; 3];
 
-/// A tag a slot: the first in alphabetical order. 62^3 texts do for all slots; a test says so.
+/// The tag of each slot: the first in the order of [`LETTERS`] that hashes to it. A test checks that the 62^3 possible
+/// tags cover all slots.
 ///
-/// The first lock of a process waits for this table. A CRC is linear, so each tag's CRC is the XOR of those
-/// of its zero-padded parts, which is faster than computing it.
+/// A process's first lock waits for this table, so it must be quick to build. A CRC is linear, so each tag's CRC is the
+/// XOR of the CRCs of its zero-padded parts, which is faster than computing it from scratch.
 static TAGS: LazyLock<Vec<Tag>> = LazyLock::new(|| {
     let mut tags = vec![[0; 3]; SLOTS];
     let ends = LETTERS.map(|c| of_tagged(&[0, 0, c]));
@@ -68,13 +69,13 @@ mod tests {
             assert_ne!(tag, [0; 3], "no tag of three letters for slot {slot}");
             assert_eq!(of(&[b"leasehold:{", &tag[..], b"}:x{y}"].concat()), slot);
         }
-        // Others find their counters by them: they stay as they are.
+        // The tags must never change, because other clients and versions find the token counters by them.
         assert_eq!([0, 1, SLOTS - 1].map(tag), [*b"06S", *b"2Gx", *b"6ZJ"]);
     }
 
     #[test]
-    fn slots_are_those_of_the_server() {
-        // What `CLUSTER KEYSLOT` says.
+    fn slots_match_those_that_the_server_computes() {
+        // The expected values are those of `CLUSTER KEYSLOT`.
         assert_eq!(of(b"123456789"), 12739);
         assert_eq!(of(b"{user1000}.following"), of(b"user1000"));
         assert_eq!(of(b"foo{}{bar}"), of_tagged(b"foo{}{bar}"));

@@ -8,25 +8,25 @@ use crate::error;
 #[derive(Debug)]
 pub(crate) struct Facts(pub(crate) String);
 
-/// The server's reason for an error, or else the library's.
+/// The server's message for an error, or redis-rs's message if the error did not come from the server.
 pub(crate) fn why(error: &RedisError) -> String {
     error::reason(error).unwrap_or_else(|| error.to_string())
 }
 
 impl Facts {
-    /// From the reply to `INFO`; or why there are none.
+    /// Parses the reply to `INFO`. The error is a message that says why it could not be read.
     pub(crate) fn from(answer: RedisResult<Value>) -> Result<Self, String> {
         let text = answer.and_then(|answer| Ok(redis::from_redis_value(answer.extract_error()?)?));
         text.map(Self).map_err(|error| why(&error))
     }
 
-    /// Empty if it is not reported.
+    /// The value of a field, or an empty string if the server does not report it.
     pub(crate) fn get(&self, key: &str) -> &str {
         let fact = self.0.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':'));
         fact.map(str::trim).unwrap_or_default()
     }
 
-    /// `None` if it is not reported.
+    /// The value of a numeric field, or `None` if the server does not report it.
     pub(crate) fn number(&self, key: &str) -> Option<u64> {
         self.get(key).parse().ok()
     }

@@ -1,4 +1,7 @@
-//! Requests and answers on the wire: what the scripts are given and what they say.
+//! Requests and replies as plain data.
+//!
+//! This file builds the arguments of the scripts and parses their replies. `info` parses the reply to `INFO`, and
+//! `sentinel` has the types for the Sentinels' replies.
 
 pub(crate) mod info;
 pub(crate) mod sentinel;
@@ -11,21 +14,22 @@ use leasehold_core::kit::handoff::QueuePosition;
 use leasehold_core::{Claim, Error, ErrorKind, Outcome, Result, Standing, Token};
 use redis::{Cmd, Value};
 
-use crate::schema::encoding::{digits_to, id_from, meta_to};
+use crate::schema::encoding::{parse_id, write_digits, write_meta};
 use crate::schema::keys::{InboxName, LockKey};
 use crate::schema::script::Script;
 
-/// A TTL in milliseconds, with one more: the server counts whole ones from a clock that it reads now and then.
+/// Converts a TTL to milliseconds, rounding up. It adds one more, because the server counts whole milliseconds from a
+/// cached clock reading, and the key must not expire early.
 pub(crate) fn millis(ttl: Duration) -> u64 {
     u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX / 2) + 1
 }
 
 fn call<'a>(script: &Script, lock_keys: impl ExactSizeIterator<Item = &'a LockKey>) -> Cmd {
     let mut cmd = Cmd::with_capacity(4 + 4 * lock_keys.len(), 128 + 256 * lock_keys.len());
-    cmd.arg("EVALSHA").arg(&script.sha).arg(lock_keys.len() * if script.names_all { 3 } else { 1 });
+    cmd.arg("EVALSHA").arg(&script.sha).arg(lock_keys.len() * if script.declares_all_keys { 3 } else { 1 });
     for lock_key in lock_keys {
         cmd.arg(&lock_key.key);
-        if script.names_all {
+        if script.declares_all_keys {
             let counter = lock_key.counter();
             cmd.arg([&counter[..], b":", lock_key.key.as_bytes()].concat()).arg(&counter[..]);
         }
@@ -33,7 +37,7 @@ fn call<'a>(script: &Script, lock_keys: impl ExactSizeIterator<Item = &'a LockKe
     cmd
 }
 
-/// The same request with the script itself, for a server that does not know it.
+/// Turns an `EVALSHA` request into an `EVAL` with the script's source, for a server that does not have the script.
 pub(crate) fn with_source(cmd: &Cmd, script: &Script) -> Cmd {
     let mut full = Cmd::new();
     full.arg("EVAL").arg(&script.source);
@@ -50,8 +54,8 @@ pub(crate) fn with_source(cmd: &Cmd, script: &Script) -> Cmd {
 pub(crate) struct Join {
     pub(crate) lock_key: LockKey,
     pub(crate) id: ClaimId,
-    /// The value of the plain key if the claim is alone, without its token.
-    alone: Vec<u8>,
+    /// The encoded claim. With the token appended, this is the value of the lock's key while the claim is uncontended.
+    encoded: Vec<u8>,
     ttl: u64,
     raise: Option<Token>,
     is_try: bool,
@@ -68,27 +72,27 @@ impl Join {
         raised: bool,
     ) -> Self {
         let ttl = millis(claim.ttl);
-        let mut alone = Vec::with_capacity(192);
-        alone.extend_from_slice(&claim.id.hex());
-        alone.extend_from_slice(&lock_key.counter());
-        digits_to::<10>(&mut alone, claim.capacity.into());
-        digits_to::<10>(&mut alone, claim.weight.into());
-        digits_to::<16>(&mut alone, u64::try_from(claim.at_least.as_micros()).unwrap_or(u64::MAX));
-        digits_to::<16>(&mut alone, ttl.saturating_mul(1000));
-        alone.extend_from_slice(&inbox);
-        meta_to(&mut alone, &claim.meta);
-        Self { lock_key, id: claim.id, alone, ttl, raise: claim.raise, is_try, raised }
+        let mut encoded = Vec::with_capacity(192);
+        encoded.extend_from_slice(&claim.id.hex());
+        encoded.extend_from_slice(&lock_key.counter());
+        write_digits::<10>(&mut encoded, claim.capacity.into());
+        write_digits::<10>(&mut encoded, claim.weight.into());
+        write_digits::<16>(&mut encoded, u64::try_from(claim.at_least.as_micros()).unwrap_or(u64::MAX));
+        write_digits::<16>(&mut encoded, ttl.saturating_mul(1000));
+        encoded.extend_from_slice(&inbox);
+        write_meta(&mut encoded, &claim.meta);
+        Self { lock_key, id: claim.id, encoded, ttl, raise: claim.raise, is_try, raised }
     }
 
     /// The request for one or several joins. Trailing arguments that none of them needs are left out, because each costs the
     /// server time.
-    pub(crate) fn cmd(script: &Script, some: &[Self]) -> Cmd {
-        let mut cmd = call(script, some.iter().map(|join| &join.lock_key));
-        let sends_try = some.iter().any(|join| join.is_try);
-        let sends_raised = sends_try || some.iter().any(|join| !join.raised);
-        let sends_proposal = sends_raised || some.iter().any(|join| join.raise.is_some());
-        for join in some {
-            cmd.arg(&join.alone[..]).arg(join.ttl);
+    pub(crate) fn cmd(script: &Script, batch: &[Self]) -> Cmd {
+        let mut cmd = call(script, batch.iter().map(|join| &join.lock_key));
+        let sends_try = batch.iter().any(|join| join.is_try);
+        let sends_raised = sends_try || batch.iter().any(|join| !join.raised);
+        let sends_proposal = sends_raised || batch.iter().any(|join| join.raise.is_some());
+        for join in batch {
+            cmd.arg(&join.encoded[..]).arg(join.ttl);
             cmd.arg(sends_proposal.then(|| join.raise.map_or(0, Token::get)));
             cmd.arg(sends_raised.then_some(join.raised)).arg(sends_try.then_some(join.is_try));
         }
@@ -96,19 +100,20 @@ impl Join {
     }
 }
 
-/// A `refresh` of several claims, each with whether this connection has raised its counter.
+/// Builds the request that renews these claims. Each comes with a flag for whether this connection has already raised
+/// its slot's counter to the server's clock.
 pub(crate) fn refresh<'a>(
     script: &Script,
-    asks: impl ExactSizeIterator<Item = (&'a LockKey, &'a Refresh, bool)> + Clone,
+    claims: impl ExactSizeIterator<Item = (&'a LockKey, &'a Refresh, bool)> + Clone,
 ) -> Cmd {
-    let mut cmd = call(script, asks.clone().map(|(lock_key, _, _)| lock_key));
-    for (lock_key, ask, raised) in asks {
+    let mut cmd = call(script, claims.clone().map(|(lock_key, _, _)| lock_key));
+    for (lock_key, refresh, raised) in claims {
         let mut arg = Vec::with_capacity(50);
         arg.extend_from_slice(&lock_key.tag);
-        arg.extend_from_slice(&millis(ask.ttl).to_be_bytes()[2..]);
+        arg.extend_from_slice(&millis(refresh.ttl).to_be_bytes()[2..]);
         arg.push(if raised { b'1' } else { b'0' });
-        arg.extend_from_slice(&ask.raise.map_or(0, Token::get).to_be_bytes());
-        arg.extend_from_slice(&ask.claim.id.hex());
+        arg.extend_from_slice(&refresh.raise.map_or(0, Token::get).to_be_bytes());
+        arg.extend_from_slice(&refresh.claim.id.hex());
         cmd.arg(&arg[..]);
     }
     cmd
@@ -130,8 +135,8 @@ pub(crate) struct Leave {
     arg: [u8; 47],
     /// The successor that a local handoff has already notified.
     next: Option<ClaimId>,
-    /// Which manner it is, if it is no mere release.
-    how: Option<&'static str>,
+    /// The script's code for a revocation or an eviction. `None` for an ordinary release.
+    manner_code: Option<&'static str>,
 }
 
 impl Leave {
@@ -139,43 +144,43 @@ impl Leave {
         let mut arg = [0; 47];
         arg[..32].copy_from_slice(&id.hex());
         arg[32..].copy_from_slice(&lock_key.counter());
-        let how = match manner {
+        let manner_code = match manner {
             Manner::Release => None,
             Manner::Revoke => Some("d"),
             Manner::Evict => Some("e"),
         };
-        Self { lock_key, id, arg, next, how }
+        Self { lock_key, id, arg, next, manner_code }
     }
 
-    /// Several, or one. `script` is the one that fits them.
-    pub(crate) fn cmd(script: &Script, some: &[Self]) -> Cmd {
-        let mut cmd = call(script, some.iter().map(|leave| &leave.lock_key));
-        let differ = some.iter().any(|leave| leave.how.is_some());
-        for leave in some {
+    /// Builds the request for one or several leaves. The caller must pass the script that takes that many.
+    pub(crate) fn cmd(script: &Script, batch: &[Self]) -> Cmd {
+        let mut cmd = call(script, batch.iter().map(|leave| &leave.lock_key));
+        let sends_manner = batch.iter().any(|leave| leave.manner_code.is_some());
+        for leave in batch {
             match leave.next {
                 None => cmd.arg(&leave.arg[..]),
                 Some(next) => cmd.arg([&leave.arg[..], &next.hex()].concat()),
             };
-            if differ {
-                cmd.arg(leave.how.unwrap_or("r"));
+            if sends_manner {
+                cmd.arg(leave.manner_code.unwrap_or("r"));
             }
         }
         cmd
     }
 }
 
-/// Reads a queue. The reply is nil if the queue has more than `bytes_max`.
+/// Builds the request that reads a queue. The reply is nil if the queue is larger than `bytes_max`.
 pub(crate) fn view(script: &Script, lock_key: &LockKey, bytes_max: Option<usize>) -> Cmd {
     let mut cmd = call(script, std::iter::once(lock_key));
     cmd.arg(&lock_key.tag[..]).arg(bytes_max);
     cmd
 }
 
-/// What a message in the inbox says: which claim is held now, and its token.
-pub(crate) fn news_from(payload: &[u8]) -> Option<(ClaimId, Token)> {
+/// Parses a message on the inbox channel, which names a claim that has been granted the lock, and its token.
+pub(crate) fn parse_grant(payload: &[u8]) -> Option<(ClaimId, Token)> {
     let (id, token) = payload.split_at_checked(32)?;
     let token = std::str::from_utf8(token).ok()?.parse().ok().and_then(Token::new)?;
-    Some((id_from(id)?, token))
+    Some((parse_id(id)?, token))
 }
 
 /// A claim's standing, whether another library's lock is ahead of it, and its position for local handoff.
@@ -185,56 +190,58 @@ pub(crate) struct StandingReply {
     pub(crate) behind: Option<QueuePosition>,
 }
 
-/// The answer to a `join` or `refresh`: a token, 0 for gone, -1 for busy, or `[what, …]`.
+/// Parses the reply to a `join` or `refresh`. It is the token if the claim is held, 0 if the claim is gone, and -1 if a
+/// try found the lock busy. Otherwise it is an array whose first element means queued (0), capacity mismatch (1) or
+/// queue full (2).
 pub(crate) fn standing(operation: &'static str, value: &Value, ttl: Duration) -> Result<StandingReply> {
-    let told = |standing| Ok(StandingReply { standing, foreign: false, behind: None });
-    let odd = || odd(operation, value);
+    let reply = |standing| Ok(StandingReply { standing, foreign: false, behind: None });
+    let invalid = || unexpected(operation, value);
     match value {
-        Value::Int(0) => told(Standing::Gone),
-        Value::Int(-1) => told(Standing::Refused(Refusal::Busy)),
+        Value::Int(0) => reply(Standing::Gone),
+        Value::Int(-1) => reply(Standing::Refused(Refusal::Busy)),
         Value::Int(token) => {
-            let token = u64::try_from(*token).ok().and_then(Token::new).ok_or_else(odd)?;
-            told(Standing::Held { token, ttl })
+            let token = u64::try_from(*token).ok().and_then(Token::new).ok_or_else(invalid)?;
+            reply(Standing::Held { token, ttl })
         }
         Value::Array(parts) => {
-            let small = |n: i64| u32::try_from(n).map_err(|_| odd());
+            let small = |n: i64| u32::try_from(n).map_err(|_| invalid());
             match parts[..] {
                 [
                     Value::Int(0),
                     Value::Int(ahead),
-                    Value::Int(look),
+                    Value::Int(micros),
                     Value::Int(foreign),
                     ref position @ ..,
                 ] => Ok(StandingReply {
                     standing: Standing::Queued {
                         ahead: small(ahead)?,
                         ttl: ttl.min(WAITING_TTL_MAX),
-                        look_again: Duration::from_micros(u64::try_from(look).unwrap_or(0)),
+                        look_again: Duration::from_micros(u64::try_from(micros).unwrap_or(0)),
                     },
                     foreign: foreign == 1,
-                    behind: behind(position, ahead == 1),
+                    behind: parse_position(position, ahead == 1),
                 }),
                 [Value::Int(1), Value::Int(capacity)] => {
-                    told(Standing::Refused(Refusal::Capacity { current: small(capacity)? }))
+                    reply(Standing::Refused(Refusal::Capacity { current: small(capacity)? }))
                 }
                 [Value::Int(2), Value::Int(max)] => {
-                    told(Standing::Refused(Refusal::QueueFull { max: small(max)? }))
+                    reply(Standing::Refused(Refusal::QueueFull { max: small(max)? }))
                 }
-                _ => Err(odd()),
+                _ => Err(invalid()),
             }
         }
-        _ => Err(odd()),
+        _ => Err(invalid()),
     }
 }
 
-/// A waiter's predecessor, and the token that the waiter will get.
-fn behind(position: &[Value], first: bool) -> Option<QueuePosition> {
+/// Parses a waiter's position: its predecessor, and the token that the waiter will get.
+fn parse_position(position: &[Value], first: bool) -> Option<QueuePosition> {
     let [Value::BulkString(before), Value::Int(token)] = position else { return None };
-    Some(QueuePosition { before: id_from(before)?, first, token: Token::new(u64::try_from(*token).ok()?)? })
+    Some(QueuePosition { before: parse_id(before)?, first, token: Token::new(u64::try_from(*token).ok()?)? })
 }
 
-/// An answer that no script of ours gives.
-pub(crate) fn odd(operation: &'static str, value: &Value) -> Error {
+/// The error for a reply that none of our scripts should give.
+pub(crate) fn unexpected(operation: &'static str, value: &Value) -> Error {
     Error::new(ErrorKind::Unexpected, operation, format!("unexpected reply from the server: {value:?}"))
         .with_outcome(Outcome::Unknown)
 }
@@ -244,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ttl_is_never_cut_short() {
+    fn ttls_are_rounded_up_to_milliseconds_plus_one() {
         assert_eq!(millis(Duration::from_nanos(1)), 2);
         assert_eq!(millis(Duration::from_millis(5)), 6);
     }

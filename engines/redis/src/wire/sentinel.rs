@@ -1,4 +1,4 @@
-//! x
+//! What the Sentinels report about the master.
 
 use std::collections::BTreeMap;
 
@@ -6,12 +6,14 @@ use leasehold_core::Moment;
 
 use crate::config::Address;
 
-/// A master as one Sentinel knows it. Of two that disagree, the one with the later epoch is right.
+/// A master as one Sentinel knows it. If two Sentinels disagree, the greater value is right: generations are compared
+/// first, and then epochs.
 #[derive(Clone, PartialEq, Eq, Debug, PartialOrd, Ord)]
 pub(crate) struct Master {
-    /// How often the name has been given to another master since this client connected. That restarts the
-    /// epochs.
-    pub(crate) reign: u64,
+    /// How many times an operator has registered another server under the master's name since this client connected.
+    /// Epochs start over when that happens, so they are comparable only within one generation.
+    pub(crate) generation: u64,
+    /// The Sentinels' `config-epoch`, which increases with each failover.
     pub(crate) epoch: u64,
     pub(crate) address: Address,
 }
@@ -22,11 +24,11 @@ pub(crate) struct Report {
     pub(crate) master: Master,
     /// When the request was sent.
     pub(crate) asked: Moment,
-    /// How many Sentinels it knows, itself included.
+    /// How many Sentinels this Sentinel knows, including itself.
     pub(crate) sentinels: usize,
-    /// How many of them it reaches; `None` if this user may not ask.
+    /// How many of those it can reach. `None` if the user may not run `SENTINEL CKQUORUM`.
     pub(crate) usable: Option<usize>,
-    /// How many replicas it knows.
+    /// How many replicas of the master this Sentinel knows.
     pub(crate) replicas: usize,
 }
 

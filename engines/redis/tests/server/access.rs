@@ -1,17 +1,17 @@
-//! Ways to a server: encrypted, by socket, as a user, to a database of many.
+//! The ways to connect: with TLS, over a Unix socket, as an ACL user, and to a numbered database.
 
 use leasehold_testkit::redis::Redis as Server;
 
 use crate::support::*;
 
 #[tokio::test]
-async fn encrypted() {
+async fn locks_work_over_encrypted_connections() {
     let server = Server::builder().tls().unwrap().start().unwrap();
     let certificates = server.certificates().unwrap();
     let (ca, (cert, key)) = (certificates.authority(), certificates.client());
     let url = format!("{}?ca={}", server.url(), ca.display());
     works(&url).await;
-    // The server's name is in its certificate too.
+    // The certificate is also valid for the server's host name.
     works(&url.replace("127.0.0.1", "localhost")).await;
     server.ask("CONFIG SET tls-auth-clients yes");
     works(&format!("{url}&cert={}&key={}", cert.display(), key.display())).await;
@@ -19,7 +19,7 @@ async fn encrypted() {
 
 /// The certificate is what `openssl req -x509` creates: self-signed, and marked as a CA.
 #[tokio::test]
-async fn each_tls_mode_verifies_what_it_says() {
+async fn each_tls_mode_verifies_what_it_documents() {
     let server = Server::builder().self_signed_tls().unwrap().start().unwrap();
     let ca = server.certificates().unwrap().authority().display().to_string();
     // The certificate names `localhost`, and not the IP address.
@@ -45,14 +45,14 @@ async fn each_tls_mode_verifies_what_it_says() {
 }
 
 #[tokio::test]
-async fn by_socket() {
+async fn locks_work_over_a_unix_socket() {
     let server =
         Server::builder().user("default", "off").user("me", "on >secret ~* &* +@all").start().unwrap();
     works(&format!("redis+unix:{}?user=me&password=secret&db=3", server.socket().display())).await;
 }
 
 #[tokio::test]
-async fn with_a_password() {
+async fn locks_work_with_a_password() {
     let server = Server::builder().password("secret").start().unwrap();
     works(&format!("redis://:secret@{}", server.addr())).await;
     works(&format!("redis://default:secret@{}", server.addr())).await;
@@ -60,13 +60,13 @@ async fn with_a_password() {
 }
 
 #[tokio::test]
-async fn as_a_user_with_no_more_rights_than_needed() {
+async fn locks_work_with_the_minimal_acl() {
     let rights = format!("on >s#cret {}", rights("~lock:*"));
     let server = Server::builder().user("locks", &rights).start().unwrap();
     let url = format!("redis://locks:s%23cret@{}", server.addr());
     works(&url).await;
     assert_eq!(leasehold_core::Engine::info(&open(&url).await).warnings, [""; 0]);
-    // Also without what only serves to look the server over.
+    // Locks also work without `INFO`, which only the checks of the server need.
     server.ask("ACL SETUSER locks -info");
     works(&url).await;
     let engine = open(&url).await;
@@ -74,9 +74,9 @@ async fn as_a_user_with_no_more_rights_than_needed() {
     assert!(warnings.iter().any(|warning| warning.contains("`INFO`")), "{warnings:?}");
 }
 
-/// Such a user is warned, and connects again all the same.
+/// A user without `CLIENT KILL` gets a warning, but can still reconnect.
 #[tokio::test]
-async fn as_a_user_who_may_not_end_connections() {
+async fn a_user_without_client_kill_is_warned_and_reconnects() {
     let server = Server::builder().user("locks", "on >secret ~* &* +@all -@dangerous").start().unwrap();
     let engine = open(&format!("redis://locks:secret@{}", server.addr())).await;
     let warnings = &leasehold_core::Engine::info(&engine).warnings;
@@ -88,7 +88,7 @@ async fn as_a_user_who_may_not_end_connections() {
 }
 
 #[tokio::test]
-async fn databases_know_nothing_of_each_other() {
+async fn databases_have_separate_locks() {
     let server = Server::start().unwrap();
     let ours = open(&format!("{}/3", server.url())).await;
     let theirs = open(&server.url()).await;

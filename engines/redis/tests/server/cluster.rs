@@ -1,6 +1,6 @@
-//! The engine over a cluster: slots that move and nodes that go, while locks are held in them and waited for.
+//! The engine on a cluster: slots migrate and nodes fail while locks are held and waited for.
 //!
-//! Every test has six nodes of its own.
+//! Every test starts its own cluster of six nodes.
 
 use std::collections::BTreeSet;
 
@@ -29,8 +29,8 @@ fn slot_of(cluster: &Cluster, resource: &str) -> u16 {
     cluster.slot_of(&format!("lock:{resource}")).unwrap()
 }
 
-/// The token of a hand-over that was told.
-async fn told(hints: &mut leasehold_core::engine::Hints) -> Token {
+/// Waits for the notification of a grant, and returns its token.
+async fn notified_token(hints: &mut leasehold_core::engine::Hints) -> Token {
     loop {
         if let Hint::Held(token) = within("it is told", hints.next()).await.unwrap() {
             return token;
@@ -40,12 +40,12 @@ async fn told(hints: &mut leasehold_core::engine::Hints) -> Token {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn a_hand_over_is_told_and_follows_the_slot() {
+async fn handoff_notifications_follow_a_migrated_slot() {
     let cluster = Cluster::start().unwrap();
     let (holder, waiter) = (open(&cluster.url()).await, open(&cluster.url()).await);
     let all = (0..20).flat_map(|n| (1..5).map(move |k| key(&format!("r{n}"), 10 * n + k))).collect();
     let alive = tokio::spawn(keep_alive(holder.clone(), all));
-    // Several slots of each node: the inbox is in all.
+    // The locks cover several slots of each node, and the inbox must be subscribed in all of them.
     let resources: Vec<_> = (0..20).map(|n| (format!("r{n}"), 10 * n)).collect();
     let mut watched = Vec::new();
     for (resource, id) in &resources {
@@ -55,24 +55,24 @@ async fn a_hand_over_is_told_and_follows_the_slot() {
             assert_eq!(ahead(&next), ahead_of);
         }
         let mut hints = waiter.watch(&key(resource, id + 2));
-        // The first says that the inbox is subscribed.
+        // The first hint shows that the inbox has been subscribed.
         assert_eq!(within("it is subscribed", hints.next()).await, Some(Hint::Look));
         watched.push(hints);
     }
     for ((resource, id), hints) in resources.iter().zip(&mut watched) {
         holder.release(&key(resource, id + 1)).await;
-        // Nothing but the message of the node says that it is held.
-        assert_eq!(told(hints).await, token(&waiter.look(&key(resource, id + 2)).await));
+        // The waiter has not polled, so only the node's notification can report the grant.
+        assert_eq!(notified_token(hints).await, token(&waiter.look(&key(resource, id + 2)).await));
         *hints = waiter.watch(&key(resource, id + 3));
     }
-    // A slot moves: the node ends the subscription, and it is made anew at the other.
+    // When a slot moves, the old node ends the subscription, and the engine must subscribe on the new node.
     let (resource, id) = &resources[0];
     let slot = slot_of(&cluster, resource);
     cluster.move_slot(slot, cluster.other_master(slot).unwrap()).unwrap();
     assert_eq!(within("it is subscribed again", watched[0].next()).await, Some(Hint::Look));
     waiter.release(&key(resource, id + 2)).await;
-    assert_eq!(told(&mut watched[0]).await, token(&waiter.look(&key(resource, id + 3)).await));
-    // The nodes end their connections, with several subscriptions on each.
+    assert_eq!(notified_token(&mut watched[0]).await, token(&waiter.look(&key(resource, id + 3)).await));
+    // The nodes close the engine's connections, each of which has several subscriptions.
     let kill = |node: &Server| node.ask("CLIENT KILL TYPE pubsub").int();
     assert!(cluster.nodes().iter().map(kill).sum::<i64>() >= 3);
     until("the inbox is subscribed in all slots again", async || {
@@ -85,12 +85,12 @@ async fn a_hand_over_is_told_and_follows_the_slot() {
     for ((resource, id), hints) in resources.iter().zip(&mut watched).skip(1) {
         let before = token(&waiter.look(&key(resource, id + 2)).await);
         waiter.release(&key(resource, id + 2)).await;
-        assert!(told(hints).await > before);
+        assert!(notified_token(hints).await > before);
     }
     alive.abort();
 }
 
-/// A claim that waits dies unless it is renewed.
+/// Renews these claims every second, because a waiting claim expires otherwise.
 async fn keep_alive(engine: Redis, claims: Vec<ClaimRef>) {
     loop {
         join_all(claims.iter().map(|claim| engine.try_refresh(claim, 30 * SECOND))).await;
@@ -100,7 +100,7 @@ async fn keep_alive(engine: Redis, claims: Vec<ClaimRef>) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn all_of_a_lock_is_in_one_slot_whatever_its_name() {
+async fn all_keys_of_a_lock_share_one_slot() {
     let cluster = Cluster::start().unwrap();
     let engine = open(&cluster.url()).await;
     for (n, resource) in
@@ -114,7 +114,7 @@ async fn all_of_a_lock_is_in_one_slot_whatever_its_name() {
         for key in &keys {
             assert_eq!(cluster.slot_of(key).unwrap(), slot, "{key}");
         }
-        // A node that has forgotten the scripts is given them again.
+        // The engine must resend the scripts to a node that has lost them.
         for node in cluster.nodes() {
             node.ask("SCRIPT FLUSH");
         }
@@ -127,7 +127,7 @@ async fn all_of_a_lock_is_in_one_slot_whatever_its_name() {
     }
 }
 
-/// At which point of the move of its slot a lock is released.
+/// The step of a slot's migration after which the lock is released.
 #[derive(PartialEq)]
 enum Point {
     Begun,
@@ -137,14 +137,14 @@ enum Point {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn a_slot_moves_while_its_lock_is_held_and_waited_for() {
+async fn holders_and_waiters_survive_a_slot_migration() {
     let cluster = Cluster::start().unwrap();
     let (client, engine) = (client(&cluster.url(), 3 * SECOND).await, open(&cluster.url()).await);
     let slot = slot_of(&cluster, "r");
     let mut last = next_token(&engine, "r", 1).await;
     for point in [Point::Begun, Point::KeysMoved, Point::Ended] {
         let mut held = Some(within("it is held", client.mutex("r").unwrap().lock()).await.unwrap());
-        let mut line = Some(waiters_behind(held.as_ref().unwrap(), &cluster.url()).await);
+        let mut waiters = Some(waiters_behind(held.as_ref().unwrap(), &cluster.url()).await);
         assert!(held.as_ref().unwrap().token().get() > last);
         let mut now = async |here: Point| {
             if let Some(guard) = &held {
@@ -152,17 +152,18 @@ async fn a_slot_moves_while_its_lock_is_held_and_waited_for() {
             }
             if here == point {
                 held.take().unwrap().release().await.unwrap();
-                line.take().unwrap().served().await;
+                waiters.take().unwrap().served().await;
             }
         };
         let to = cluster.other_master(slot).unwrap();
         cluster.begin_move(slot, to).unwrap();
         now(Point::Begun).await;
-        if held_by_nobody(&cluster, slot) {
-            // Neither node may grant it for sure: it is not granted, and it is not half granted.
+        if is_free(&cluster, slot) {
+            // During the migration neither node can safely grant a free lock. The request must fail without storing
+            // anything.
             let error = engine.try_join(claim("r", 2)).await.unwrap_err();
             assert!(error.is_transient(), "{error}");
-            assert!(held_by_nobody(&cluster, slot), "{:?}", keys_in(&cluster, slot));
+            assert!(is_free(&cluster, slot), "{:?}", keys_in(&cluster, slot));
         }
         cluster.move_keys(slot, to).unwrap();
         now(Point::KeysMoved).await;
@@ -175,10 +176,11 @@ async fn a_slot_moves_while_its_lock_is_held_and_waited_for() {
     }
 }
 
-/// It has but one key, of the three that a request may need.
+/// An uncontended claim uses only one of the three keys that a request may name, so the migration does not block its
+/// requests.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn whoever_is_alone_is_renewed_and_goes_while_its_slot_moves() {
+async fn an_uncontended_lock_is_renewed_and_released_during_migration() {
     let cluster = Cluster::start().unwrap();
     let engine = open(&cluster.url()).await;
     let slot = slot_of(&cluster, "r");
@@ -206,11 +208,11 @@ async fn whoever_is_alone_is_renewed_and_goes_while_its_slot_moves() {
     }
 }
 
-fn held_by_nobody(cluster: &Cluster, slot: u16) -> bool {
+fn is_free(cluster: &Cluster, slot: u16) -> bool {
     keys_in(cluster, slot).len() == 1
 }
 
-/// Asks until it is granted.
+/// Repeats a join until it succeeds, and returns the token.
 async fn until_granted(engine: &Redis, resource: &str, id: u128) -> u64 {
     let mut got = None;
     until("it is granted", async || {
@@ -228,9 +230,9 @@ async fn lock_all(client: &Client, names: &[String]) -> Vec<Guard> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn a_master_is_killed_while_200_locks_are_held() {
+async fn killing_a_master_loses_at_most_its_own_locks() {
     let cluster = Cluster::start().unwrap();
-    // Much longer than a take-over: until then the other masters answer nobody either.
+    // The TTL is much longer than a failover, because the other masters also refuse requests until that has finished.
     let client = client(&cluster.url(), 30 * SECOND).await;
     let names: Vec<_> = (0..200).map(|n| format!("r{n}")).collect();
     let guards = lock_all(&client, &names).await;
@@ -242,8 +244,8 @@ async fn a_master_is_killed_while_200_locks_are_held() {
     cluster.await_takeover(slot, old).unwrap();
     measured("from the death of a master to the take-over", killed);
     let taken_over = BootClock.now();
-    // Every hold is renewed, or, if its master was the one that died, reported lost.
-    let fates = guards.iter().map(|guard| async {
+    // Every lock must be renewed. Only a lock on the killed master may be reported as lost instead.
+    let outcomes = guards.iter().map(|guard| async {
         let deadline = guard.deadline();
         within("its holder knows", async {
             tokio::select! {
@@ -253,29 +255,29 @@ async fn a_master_is_killed_while_200_locks_are_held() {
         })
         .await
     });
-    let fates = join_all(fates).await;
-    for ((name, port), survived) in names.iter().zip(ports).zip(&fates) {
+    let outcomes = join_all(outcomes).await;
+    for ((name, port), survived) in names.iter().zip(ports).zip(&outcomes) {
         assert!(*survived || port == old.port(), "`{name}` is lost, and its master lives");
     }
-    let survived = fates.into_iter().filter(|survived| *survived).count();
+    let survived = outcomes.into_iter().filter(|survived| *survived).count();
     measured(&format!("until {survived} holds of 200 were renewed and the others reported lost"), taken_over);
     let tokens: Vec<_> = guards.iter().map(|guard| guard.token()).collect();
     for guard in guards {
-        // Lost or not: it is free after that, or by the end of its time.
+        // The release may fail. Either way the lock becomes free, at the latest when its TTL ends.
         drop(guard.release().await);
     }
     let again = within("all can be had again", lock_all(&client, &names)).await;
     for (guard, before) in again.iter().zip(tokens) {
         assert!(guard.token() > before, "{:?} after {before:?}", guard.token());
     }
-    // Others than those, in the slots of all nodes.
+    // New locks work too, in the slots of all nodes.
     let others: Vec<_> = (0..100).map(|n| format!("s{n}")).collect();
     within("others can be had", lock_all(&client, &others)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn a_master_that_hangs_is_left_for_the_one_that_takes_its_place() {
+async fn requests_move_from_a_hung_master_to_its_successor() {
     let cluster = Cluster::start().unwrap();
     let engine = open(&cluster.url()).await;
     let of_node = |node: &Server| {
@@ -283,7 +285,7 @@ async fn a_master_that_hangs_is_left_for_the_one_that_takes_its_place() {
             |n: &u32| cluster.master_of(slot_of(&cluster, &format!("r{n}"))).unwrap().port() == node.port();
         format!("r{}", (0..).find(served).unwrap())
     };
-    // The replica of each master is three further on.
+    // The replica of the master at index `n` is at index `n + 3`.
     let (old, new) = (&cluster.nodes()[1], &cluster.nodes()[4]);
     let (here, there) = (of_node(old), of_node(&cluster.nodes()[0]));
     let before = next_token(&engine, &here, 1).await;
@@ -314,11 +316,11 @@ async fn a_master_that_hangs_is_left_for_the_one_that_takes_its_place() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn a_dead_master_that_nobody_replaces_is_named_as_a_cause() {
+async fn the_error_names_a_dead_master_as_a_cause() {
     let cluster = Cluster::start().unwrap();
     for node in cluster.nodes() {
         node.ask("CONFIG SET cluster-replica-no-failover yes");
-        // Else the others soon serve nothing at all, and say so.
+        // Without this, the other nodes would soon refuse all requests with `CLUSTERDOWN`.
         node.ask("CONFIG SET cluster-require-full-coverage no");
     }
     let engine = open(&cluster.url()).await;
@@ -333,7 +335,7 @@ async fn a_dead_master_that_nobody_replaces_is_named_as_a_cause() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn a_node_that_forgets_is_warned_of() {
+async fn a_node_that_evicts_keys_gets_a_warning() {
     let cluster = Cluster::start().unwrap();
     assert_eq!(open(&cluster.url()).await.info().warnings, [""; 0]);
     let slot = slot_of(&cluster, "r");
@@ -354,12 +356,12 @@ async fn a_node_that_forgets_is_warned_of() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn a_cluster_that_asks_for_a_password() {
+async fn a_cluster_accepts_only_the_right_password() {
     let nodes = Server::builder().password("secret").option("masterauth", "secret");
     let cluster = Cluster::start_with(&nodes).unwrap();
     let ours = cluster.url().replace("://", "://:secret@");
     let engine = open(&ours).await;
-    // In the slots of all nodes.
+    // Uses enough locks to cover the slots of all nodes.
     for id in 1..20 {
         next_token(&engine, &format!("r{id}"), id).await;
     }
@@ -371,7 +373,7 @@ async fn a_cluster_that_asks_for_a_password() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn as_a_user_with_no_more_rights_than_needed() {
+async fn locks_work_with_the_minimal_acl() {
     let rights = format!("on >secret {}", rights("~lock:*"));
     let cluster = Cluster::start_with(&Server::builder().user("locks", &rights)).unwrap();
     let url = cluster.url().replace("://", "://locks:secret@");
@@ -381,12 +383,12 @@ async fn as_a_user_with_no_more_rights_than_needed() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn a_cluster_where_all_is_encrypted() {
+async fn locks_work_in_an_encrypted_cluster() {
     let cluster = Cluster::start_with(&Server::builder().tls().unwrap()).unwrap();
     let ca = cluster.nodes()[0].certificates().unwrap().authority();
     let url = format!("{}?tls=true&ca={}", cluster.url(), ca.display());
     let (holder, waiter) = (open(&url).await, open(&url).await);
-    // In the slots of all nodes.
+    // Uses enough locks to cover the slots of all nodes.
     for id in 1..20 {
         let resource = format!("r{id}");
         let before = token(&holder.join_one(claim(&resource, id)).await);
@@ -394,7 +396,7 @@ async fn a_cluster_where_all_is_encrypted() {
         let mut hints = waiter.watch(&key(&resource, 100 + id));
         assert_eq!(within("it is subscribed", hints.next()).await, Some(Hint::Look));
         holder.release(&key(&resource, id)).await;
-        assert!(told(&mut hints).await > before);
+        assert!(notified_token(&mut hints).await > before);
     }
     let error = try_open(&format!("{}?tls=true", cluster.url())).await.unwrap_err();
     assert!(error.to_string().contains("`ca=FILE`"), "{error}");
@@ -402,7 +404,7 @@ async fn a_cluster_where_all_is_encrypted() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn every_node_gets_the_tls_mode_and_a_lone_password() {
+async fn tls_mode_and_bare_password_apply_to_every_node() {
     let server = Server::builder().password("hunter2").option("masterauth", "hunter2");
     let cluster = Cluster::start_with(&server.self_signed_tls().unwrap()).unwrap();
     let node = &cluster.nodes()[0];
@@ -417,7 +419,7 @@ async fn every_node_gets_the_tls_mode_and_a_lone_password() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn seeds_that_cannot_serve_do_not_cost_the_timeout() {
+async fn unusable_seeds_are_skipped_before_the_timeout() {
     let cluster = Cluster::start().unwrap();
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let not_a_node = Server::start().unwrap();
@@ -427,7 +429,7 @@ async fn seeds_that_cannot_serve_do_not_cost_the_timeout() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn a_listing_that_misses_a_slot_or_a_node_is_an_error() {
+async fn a_listing_fails_if_a_slot_or_node_is_missing() {
     let nodes = Server::builder().option("cluster-require-full-coverage", "no");
     let cluster = Cluster::start_with(&nodes.option("cluster-replica-no-failover", "yes")).unwrap();
     let engine = open(&cluster.url()).await;
@@ -490,7 +492,7 @@ async fn seeds_of_two_clusters_are_unsafe() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn a_release_that_redis_rs_repeats_is_no_loss() {
+async fn a_release_resent_by_redis_rs_reports_no_loss() {
     let cluster = Cluster::start_divisible(&Server::builder(), 1).unwrap();
     let engine = open(&cluster.url()).await;
     // This also loads the scripts, so that the next release is applied at its first attempt.

@@ -1,4 +1,5 @@
-//! Servers and connections that do not do well: what is forgotten, cut, killed, paused or swallowed.
+//! Failures of servers and connections: lost scripts and data, cut connections, and killed, paused or unreachable
+//! servers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +12,11 @@ use leasehold_testkit::redis::Redis as Server;
 use crate::support::*;
 
 /// A URL whose requests time out soon.
-fn impatient(url: &str) -> String {
+fn with_short_timeout(url: &str) -> String {
     format!("{url}?timeout=300ms")
 }
 
-/// Waits until so many claims stand at `r`.
+/// Waits until the queue of the lock `r` has `count` claims.
 async fn until_queued(engine: &leasehold_redis::Redis, count: usize) {
     until("all stand in the queue", async || {
         let page = engine.inspect_all().await;
@@ -34,7 +35,7 @@ trait InspectAll: leasehold_core::Engine {
 impl InspectAll for leasehold_redis::Redis {}
 
 #[tokio::test]
-async fn a_server_that_has_forgotten_the_scripts_is_given_them_again() {
+async fn scripts_are_resent_after_script_flush() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     let forget = || {
@@ -59,7 +60,7 @@ async fn a_server_that_has_forgotten_the_scripts_is_given_them_again() {
         forget();
         engine.try_leave(&key("r", 2 * id + 1), Manner::Evict).await.unwrap();
     }
-    // Many at a time, each of which finds it gone.
+    // Many concurrent joins, each of which finds the script missing.
     forget();
     let claims: Vec<Claim> = (1..=200).map(|id| claim(&format!("s{id}"), id)).collect();
     let standings = leasehold_core::Engine::join(&engine, &claims).await;
@@ -67,22 +68,22 @@ async fn a_server_that_has_forgotten_the_scripts_is_given_them_again() {
 }
 
 #[tokio::test]
-async fn a_cut_connection_costs_no_hold_and_no_place() {
+async fn holders_and_waiters_survive_a_cut_connection() {
     let server = Server::start().unwrap();
     let (ours, theirs) = (client(&server.url(), LONG).await, client(&server.url(), LONG).await);
-    let looker = open(&server.url()).await;
+    let observer = open(&server.url()).await;
     let (holds, waits) = (ours.mutex("r").unwrap(), theirs.mutex("r").unwrap());
     let mut guard = holds.lock().await.unwrap();
     for _ in 0..3 {
         let waiter = waits.clone();
         let waiting = tokio::spawn(async move { waiter.lock().await.unwrap() });
-        until_queued(&looker, 2).await;
+        until_queued(&observer, 2).await;
         for kind in ["normal", "pubsub"] {
             server.ask(&format!("CLIENT KILL TYPE {kind} SKIPME yes"));
         }
-        // Whoever is not told before the connection is there again looks then.
+        // A waiter that misses its notification while it is disconnected polls after it has reconnected.
         assert!(guard.is_valid());
-        // Its own connection may be cut as well: then this is repeated until it is confirmed.
+        // The holder's connection may be cut too. The release is then retried until the server confirms it.
         drop(guard);
         let next = within("the waiter is woken", waiting).await.unwrap();
         assert_eq!(server.get("lock:r"), Some(next.id().to_string()));
@@ -94,20 +95,20 @@ async fn a_cut_connection_costs_no_hold_and_no_place() {
 }
 
 #[tokio::test]
-async fn a_hand_over_while_the_waiter_has_no_connection_reaches_it() {
+async fn a_disconnected_waiter_learns_of_its_grant_after_reconnecting() {
     let server = Server::start().unwrap();
     let proxy = Proxy::before(server.addr(), 1).unwrap();
     let (ours, theirs) =
         (client(&server.url(), LONG).await, client(&format!("redis://{}", proxy.addr()), LONG).await);
-    let looker = open(&server.url()).await;
+    let observer = open(&server.url()).await;
     let guard = ours.mutex("r").unwrap().lock().await.unwrap();
     let lock = theirs.mutex("r").unwrap();
     let waiting = tokio::spawn(async move { lock.lock().await.unwrap() });
-    until_queued(&looker, 2).await;
+    until_queued(&observer, 2).await;
     proxy.refuse().unwrap();
     proxy.reset();
     guard.release().await.unwrap();
-    assert!(looker.inspect_all().await.queues[0].claims[0].token.is_some());
+    assert!(observer.inspect_all().await.queues[0].claims[0].token.is_some());
     proxy.heal().unwrap();
     let next = within("the waiter is woken", waiting).await.unwrap();
     assert_eq!(server.get("lock:r"), Some(next.id().to_string()));
@@ -115,7 +116,7 @@ async fn a_hand_over_while_the_waiter_has_no_connection_reaches_it() {
 }
 
 #[tokio::test]
-async fn a_hold_survives_the_death_of_a_server_that_writes_everything_down() {
+async fn a_lock_survives_the_crash_of_a_durable_server() {
     let server = Server::builder().durable().start().unwrap();
     let (ours, theirs) = (client(&server.url(), 20 * SECOND).await, client(&server.url(), LONG).await);
     let guard = ours.mutex("r").unwrap().lock().await.unwrap();
@@ -136,14 +137,14 @@ async fn a_hold_survives_the_death_of_a_server_that_writes_everything_down() {
 }
 
 #[tokio::test]
-async fn a_server_that_has_forgotten_a_hold_is_believed() {
+async fn a_lock_lost_in_a_restart_is_reported_as_lost() {
     let server = Server::start().unwrap();
     let (ours, theirs) = (client(&server.url(), 5 * SECOND).await, client(&server.url(), LONG).await);
     let guard = ours.mutex("r").unwrap().lock().await.unwrap();
     let (last, still) = (guard.token(), guard.remaining());
     server.kill().unwrap();
     server.restart().unwrap();
-    // Nobody can know better: another gets it, with a higher token.
+    // The server has no record of the first holder, so it grants the lock to another client, with a higher token.
     let other = within("another gets it", theirs.mutex("r").unwrap().lock()).await.unwrap();
     assert!(other.token() > last, "after {still:?}");
     within("the first hears of it", guard.lost()).await;
@@ -152,9 +153,9 @@ async fn a_server_that_has_forgotten_a_hold_is_believed() {
 }
 
 #[tokio::test]
-async fn what_a_paused_server_did_is_unknown_and_nothing_leaks() {
+async fn requests_to_a_paused_server_have_unknown_outcomes_and_leak_nothing() {
     let server = Server::start().unwrap();
-    let engine = open(&impatient(&server.url())).await;
+    let engine = open(&with_short_timeout(&server.url())).await;
     token(&engine.join_one(claim("held", 1)).await);
     server.pause().unwrap();
     let (held, other) = (key("held", 1), key("other", 3));
@@ -169,7 +170,7 @@ async fn what_a_paused_server_did_is_unknown_and_nothing_leaks() {
     }
     insta::assert_snapshot!(errors[0].to_string().replace(&server.addr().to_string(), "SERVER"));
     server.resume().unwrap();
-    // The join may have been received; its leave is all that is needed, over whichever connection.
+    // The server may have received the join. A leave must be enough to remove it, even over a new connection.
     let mut left = Ok(());
     until("it is connected again", async || {
         left = engine.try_leave(&key("r", 2), Manner::Release).await;
@@ -188,11 +189,11 @@ async fn what_a_paused_server_did_is_unknown_and_nothing_leaks() {
 #[tokio::test]
 async fn a_client_whose_server_was_paused_leaves_nothing_behind() {
     let server = Server::start().unwrap();
-    let ours = Client::builder(open(&impatient(&server.url())).await).ttl(LONG).spawn().unwrap();
+    let ours = Client::builder(open(&with_short_timeout(&server.url())).await).ttl(LONG).spawn().unwrap();
     let lock = ours.mutex("r").unwrap();
     let dropped = lock.lock().await.unwrap();
     server.pause().unwrap();
-    // A guard is dropped, a lock is given up, another is cancelled: each while nobody answers.
+    // While the server does not answer, a guard is dropped, one wait times out, and another is cancelled.
     drop(dropped);
     let given_up = ours.mutex("s").unwrap().lock_timeout(SECOND).await;
     assert!(!matches!(given_up, Ok(Some(_))));
@@ -212,10 +213,10 @@ async fn a_client_whose_server_was_paused_leaves_nothing_behind() {
 }
 
 #[tokio::test]
-async fn a_connection_that_swallows_everything_is_replaced() {
+async fn a_black_holed_connection_is_replaced() {
     let server = Server::start().unwrap();
     let proxy = Proxy::before(server.addr(), 1).unwrap();
-    let engine = open(&impatient(&format!("redis://{}", proxy.addr()))).await;
+    let engine = open(&with_short_timeout(&format!("redis://{}", proxy.addr()))).await;
     let held = token(&engine.join_one(claim("r", 1)).await);
     proxy.black_hole();
     let error = engine.try_refresh(&key("r", 1), LONG).await.unwrap_err();
@@ -230,12 +231,12 @@ async fn a_connection_that_swallows_everything_is_replaced() {
     assert_ne!(server.ask("CLIENT LIST TYPE pubsub").text(), before);
 }
 
-/// A late join would take a free lock for nobody.
+/// If the delayed join ran after its leave, it would take the lock for a claim that no client holds.
 #[tokio::test]
-async fn what_a_lost_connection_still_carries_is_not_done() {
+async fn a_request_delayed_on_a_lost_connection_never_runs() {
     let server = Server::start().unwrap();
     let proxy = Proxy::before(server.addr(), 1).unwrap();
-    let engine = open(&impatient(&format!("redis://{}", proxy.addr()))).await;
+    let engine = open(&with_short_timeout(&format!("redis://{}", proxy.addr()))).await;
     let ours = || server.ask("CLIENT LIST TYPE pubsub").text().to_owned();
     let first = ours().split(' ').next().unwrap().to_owned();
     proxy.spare_new();
@@ -250,17 +251,18 @@ async fn what_a_lost_connection_still_carries_is_not_done() {
 }
 
 #[tokio::test]
-async fn a_client_behind_a_broken_network_loses_its_hold_in_time_and_recovers() {
+async fn a_partitioned_client_loses_its_lock_in_time_and_recovers() {
     let server = Server::start().unwrap();
     let proxy = Proxy::before(server.addr(), 1).unwrap();
-    let engine = open(&impatient(&format!("redis://{}", proxy.addr()))).await;
+    let engine = open(&with_short_timeout(&format!("redis://{}", proxy.addr()))).await;
     let ours = Client::builder_dyn(Arc::new(engine)).ttl(2 * SECOND).spawn().unwrap();
     let theirs = client(&server.url(), LONG).await;
     let lock = ours.mutex("r").unwrap();
     let guard = lock.lock().await.unwrap();
     let first = guard.token();
     proxy.black_hole();
-    // The other gets it by the server's clock, when ours has ended by its own.
+    // The server grants the lock to the other client only after the first holder's lease has ended by that holder's own
+    // clock.
     let other = within("the other gets it", theirs.mutex("r").unwrap().lock()).await.unwrap();
     assert!(!guard.is_valid() && other.token() > first);
     within("the loss is told", guard.lost()).await;
@@ -278,7 +280,7 @@ async fn a_client_behind_a_broken_network_loses_its_hold_in_time_and_recovers() 
 }
 
 #[tokio::test]
-async fn delays_change_nothing() {
+async fn exclusion_holds_under_network_delays() {
     let server = Server::start().unwrap();
     let proxy = Proxy::before(server.addr(), 7).unwrap();
     proxy.delay(Duration::from_millis(5), Duration::from_millis(10));

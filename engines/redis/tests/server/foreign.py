@@ -1,4 +1,4 @@
-"""redis-py's Lock, told what to do line by line: the client that most people have."""
+"""A worker that locks with redis-py, the most widely used client. It reads one command from each line of its input."""
 
 import sys
 
@@ -27,7 +27,7 @@ for line in sys.stdin:
         except redis.exceptions.LockNotOwnedError:
             print("not owned", flush=True)
     elif word == "increment":
-        # Asks more often than ten times a second, or the others would mostly be among themselves.
+        # Polls faster than the default of ten times a second, because the leasehold workers would otherwise rarely compete with it.
         with server.lock(name, timeout=3600, sleep=0.01):
             server.set("number", int(server.get("number")) + 1)
         print("turn", flush=True)

@@ -1,4 +1,5 @@
-//! Other clients on the same key: redis-py's Lock and rslock. Each keeps ours out, and ours keeps it out.
+//! Other lock libraries on the same key: redis-py's `Lock` and rslock. Each of them and leasehold must exclude each
+//! other.
 
 use std::process::Command;
 use std::time::Duration;
@@ -13,72 +14,72 @@ use crate::support::*;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/server/foreign.py");
 
-/// A process with redis-py.
+/// Starts a worker process that locks with redis-py.
 fn redis_py(server: &Server) -> Worker {
     Worker::spawn(Command::new(python().unwrap()).arg(SCRIPT).arg(server.url())).unwrap()
 }
 
-async fn says(worker: &mut Worker, line: &str) -> String {
+async fn reply_to(worker: &mut Worker, line: &str) -> String {
     worker.say(line).unwrap();
     worker.line().await.unwrap()
 }
 
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
-async fn redis_py_keeps_ours_out_and_ours_keeps_it_out() {
+async fn redis_py_and_leasehold_exclude_each_other() {
     let server = Server::start().unwrap();
     let ours = client(&server.url(), LONG).await;
     let mut theirs = redis_py(&server);
     let lock = ours.mutex("r").unwrap();
 
-    // Its default is a lock without an end.
-    assert_eq!(says(&mut theirs, "try lock:r").await, "held");
+    // By default, redis-py's lock has no TTL.
+    assert_eq!(reply_to(&mut theirs, "try lock:r").await, "held");
     assert!(lock.try_lock().await.unwrap().is_none());
-    assert_eq!(says(&mut theirs, "release lock:r").await, "released");
+    assert_eq!(reply_to(&mut theirs, "release lock:r").await, "released");
     let guard = lock.try_lock().await.unwrap().unwrap();
-    assert_eq!(says(&mut theirs, "try lock:r").await, "busy");
-    assert_eq!(says(&mut theirs, "try lock:r 5").await, "busy");
+    assert_eq!(reply_to(&mut theirs, "try lock:r").await, "busy");
+    assert_eq!(reply_to(&mut theirs, "try lock:r 5").await, "busy");
 
-    // Whoever waits over there gets in when ours goes.
+    // A waiter in redis-py gets the lock when leasehold releases it.
     theirs.say("lock lock:r").unwrap();
     guard.release().await.unwrap();
     assert_eq!(theirs.line().await.unwrap(), "held");
     let (waited, released) =
-        tokio::join!(within("ours gets in", lock.lock()), says(&mut theirs, "release lock:r"));
+        tokio::join!(within("ours gets in", lock.lock()), reply_to(&mut theirs, "release lock:r"));
     assert_eq!(released, "released");
     waited.unwrap().release().await.unwrap();
 
-    // Readers and permits keep it out as well.
+    // Readers and holders of permits also exclude redis-py.
     let reader = ours.rwlock("r").unwrap().read().await.unwrap();
-    assert_eq!(says(&mut theirs, "try lock:r").await, "busy");
+    assert_eq!(reply_to(&mut theirs, "try lock:r").await, "busy");
     reader.release().await.unwrap();
     let permits = ours.semaphore("r", 3).unwrap();
     let permit = permits.acquire().await.unwrap();
-    assert_eq!(says(&mut theirs, "try lock:r").await, "busy");
+    assert_eq!(reply_to(&mut theirs, "try lock:r").await, "busy");
     permit.release().await.unwrap();
-    assert_eq!(says(&mut theirs, "try lock:r 30").await, "held");
+    assert_eq!(reply_to(&mut theirs, "try lock:r 30").await, "held");
     assert!(permits.try_acquire().await.unwrap().is_none());
-    assert_eq!(says(&mut theirs, "release lock:r").await, "released");
+    assert_eq!(reply_to(&mut theirs, "release lock:r").await, "released");
     assert_eq!(server.keys(), [""; 0]);
 }
 
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
-async fn rslock_keeps_ours_out_and_ours_keeps_it_out() {
+async fn rslock_and_leasehold_exclude_each_other() {
     let server = Server::start().unwrap();
     let ours = client(&server.url(), LONG).await;
     let mut theirs = LockManager::new(vec![server.url()]);
     theirs.set_retry(1, Duration::ZERO);
     let lock = ours.mutex("r").unwrap();
 
-    // Its value is 20 bytes that are no text.
+    // rslock's value is 20 random bytes, which need not be valid text.
     let held = theirs.lock("lock:r", LONG).await.unwrap();
     assert!(lock.try_lock().await.unwrap().is_none());
     let held = theirs.extend(&held, LONG).await.unwrap();
     let (waited, ()) = tokio::join!(within("ours gets in", lock.lock()), theirs.unlock(&held));
     let guard = waited.unwrap();
     assert!(theirs.lock("lock:r", LONG).await.is_err());
-    // Its release and its extension are no danger to ours.
+    // A stale release or extension by rslock does not affect leasehold's lock.
     theirs.unlock(&held).await;
     assert!(theirs.extend(&held, LONG).await.is_err());
     assert_eq!(server.get("lock:r"), Some(guard.id().to_string()));
@@ -91,19 +92,19 @@ async fn rslock_keeps_ours_out_and_ours_keeps_it_out() {
 
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
-async fn a_lock_without_an_end_is_held_until_it_is_deleted() {
+async fn a_foreign_lock_without_ttl_blocks_until_deleted() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     server.ask("SET lock:r theirs");
     assert_eq!(ahead(&engine.join_one(claim("r", 1)).await), 1);
     assert_eq!(ahead(&engine.join_one(claim("r", 2)).await), 2);
     match engine.look(&key("r", 1)).await {
-        // Nobody says when it ends, so the first of ours looks now and then.
+        // The other library sends no notification, so the first waiter must poll often.
         Standing::Queued { ahead: 1, look_again, .. } => assert!(look_again <= SECOND, "{look_again:?}"),
         other => panic!("{other:?}"),
     }
     assert_eq!(ahead(&engine.look(&key("r", 2)).await), 2);
-    // Readers are no better off, nor is anybody who leaves.
+    // A shared claim must wait too, and a waiter that leaves does not touch the other library's key.
     server.ask("SET lock:s theirs");
     assert_eq!(ahead(&engine.join_one(share("s", 3, (1, 5))).await), 1);
     engine.release(&key("r", 2)).await;
@@ -114,7 +115,7 @@ async fn a_lock_without_an_end_is_held_until_it_is_deleted() {
 
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
-async fn our_queue_waits_behind_a_foreign_value_and_gets_in_after_it() {
+async fn waiters_are_granted_after_a_foreign_lock_ends() {
     let server = Server::start().unwrap();
     let (first, second) = (client(&server.url(), LONG).await, client(&server.url(), LONG).await);
     for end in ["it is deleted", "it expires"] {
@@ -140,14 +141,14 @@ async fn our_queue_waits_behind_a_foreign_value_and_gets_in_after_it() {
 
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
-async fn keyspace_events_tell_the_first_of_ours() {
+async fn keyspace_events_wake_the_first_waiter() {
     let server = Server::builder().option("notify-keyspace-events", "Kgx").start().unwrap();
     let engine = open(&server.url()).await;
     for (id, end) in [(1, "it is deleted"), (2, "it expires")] {
         server.ask("SET lock:r theirs");
         let mut hints = engine.watch(&key("r", id));
         assert_eq!(ahead(&engine.join_one(claim("r", id)).await), 1);
-        // Nothing but the event can tell.
+        // The test does not poll, so only the keyspace event can cause this hint.
         server.ask(if id == 1 { "DEL lock:r" } else { "PEXPIRE lock:r 1" });
         assert_eq!(within(end, hints.next()).await, Some(Hint::Look));
         until_held(&engine, &key("r", id)).await;
@@ -157,7 +158,7 @@ async fn keyspace_events_tell_the_first_of_ours() {
 
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
-async fn a_foreign_key_over_ours_makes_our_holder_lost_and_is_not_touched() {
+async fn an_overwritten_lock_is_lost_and_the_new_value_kept() {
     let server = Server::start().unwrap();
     let locks = client(&server.url(), SECOND).await;
     let guard = locks.mutex("r").unwrap().lock().await.unwrap();
@@ -168,7 +169,7 @@ async fn a_foreign_key_over_ours_makes_our_holder_lost_and_is_not_touched() {
     within("the reader hears of it", reader.lost()).await;
     assert_eq!(guard.release().await.unwrap_err().kind(), ErrorKind::Lost);
     assert_eq!(reader.release().await.unwrap_err().kind(), ErrorKind::Lost);
-    // At the engine itself too, in each form of the queue.
+    // The same holds for direct calls to the engine, with exclusive and shared holders, alone and with other claims.
     let engine = open(&server.url()).await;
     for (name, weight, others) in [("t", 3, 0), ("u", 3, 1), ("v", 1, 0), ("w", 1, 2)] {
         token(&engine.join_one(share(name, 1, (weight, 3))).await);

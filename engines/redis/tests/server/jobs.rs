@@ -28,7 +28,7 @@ async fn each_prefix_has_its_records_under_the_documented_acl() {
 }
 
 #[tokio::test]
-async fn a_listing_fails_on_another_type_of_key_and_on_a_replica() {
+async fn a_listing_fails_on_a_wrong_type_or_a_replica() {
     let server = Server::start().unwrap();
     let store = open(&format!("{}?timeout=60s", server.url())).await.jobs().unwrap();
     let failure = async || store.list(&Query { limit: 1, ..Query::default() }).await.unwrap_err().kind();
@@ -40,12 +40,12 @@ async fn a_listing_fails_on_another_type_of_key_and_on_a_replica() {
 }
 
 #[tokio::test]
-async fn with_wait_replicas_a_deletion_counts_only_once_it_is_replicated() {
+async fn with_wait_replicas_an_unreplicated_deletion_fails() {
     let master = Server::start().unwrap();
     create(&open(&format!("{}?timeout=60s", master.url())).await, "job", "ran").await;
-    let short =
+    let unreplicated =
         ask(async || try_open(&format!("{}?wait_replicas=1&timeout=400ms", master.url())).await).await;
-    let (store, name) = (short.jobs().unwrap(), Name::new("job").unwrap());
+    let (store, name) = (unreplicated.jobs().unwrap(), Name::new("job").unwrap());
     let unknown = store.swap(&name, Some("ran"), None).await.unwrap_err();
     assert_eq!((unknown.kind(), unknown.outcome()), (ErrorKind::Unavailable, Outcome::Unknown));
     assert_eq!(store.read(&name).await.unwrap_err().kind(), ErrorKind::Unavailable);

@@ -22,7 +22,8 @@ async fn a_listing_larger_than_the_output_buffer_keeps_the_connection() {
     assert_eq!(page.queues.iter().map(|queue| queue.claims.len()).sum::<usize>(), 700);
 }
 
-/// A long hold may see millions of tries. One command for each would block the server for seconds.
+/// Millions of waiters may give up during a long hold. If the release ran one command for each of them, it would block
+/// the server for seconds.
 #[tokio::test]
 async fn a_release_does_not_visit_every_waiter_that_gave_up() {
     let server = Server::builder().fake_clock().start().unwrap();

@@ -1,4 +1,4 @@
-//! Clients that wait for a lock while its servers are switched.
+//! Helpers for tests in which clients wait for a lock during a failover or a slot migration.
 
 use leasehold_core::clock::{BootClock, Moment};
 use leasehold_core::{Clock, Guard};
@@ -6,7 +6,7 @@ use leasehold_testkit::waiters::Waiters;
 
 use crate::support::*;
 
-/// Their releases may fail, because a failover can lose a hold.
+/// Queues several clients behind `held`. Their releases may fail, because a failover can lose a held lock.
 pub(crate) async fn waiters_behind(held: &Guard, url: &str) -> Waiters {
     Waiters::behind(held, async || client(url, 5 * SECOND).await).await
 }

@@ -14,7 +14,8 @@ async fn open_with(url: &str, variables: &[(&str, &str)]) -> Result<Redis> {
     Redis::open(Config::from_url(url)?, Env::system()).await
 }
 
-/// The users of the engines' connections, which are the subscribed ones, oldest first. The server rotates its own list.
+/// The user of each engine's connection, oldest first. The engines' connections are the subscribed ones. They are
+/// sorted by id, because the server rotates its list of clients.
 fn users(server: &Server) -> Vec<String> {
     let id_and_user = |client: &str| {
         let of = |key| client.split(' ').find_map(|fact| fact.strip_prefix(key)).unwrap();
@@ -26,7 +27,7 @@ fn users(server: &Server) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn the_password_may_come_from_the_environment_or_stand_alone() {
+async fn passwords_from_the_environment_or_without_a_user_are_accepted() {
     let server = Server::builder()
         .user("default", "on >hunter2 ~* &* +@all")
         .user("me", "on >hunter3 ~* &* +@all")
@@ -54,7 +55,7 @@ async fn the_password_may_come_from_the_environment_or_stand_alone() {
 }
 
 #[tokio::test]
-async fn a_server_without_a_password_is_sent_none() {
+async fn no_password_is_sent_unless_the_server_demands_one() {
     let server = Server::builder().user("me", "on >hunter3 ~* &* +@all").start().unwrap();
     let at = server.addr();
     let variable = [("REDISCLI_AUTH", "hunter3")];
@@ -66,7 +67,7 @@ async fn a_server_without_a_password_is_sent_none() {
 }
 
 #[tokio::test]
-async fn a_rejected_password_is_traced_to_its_origin_and_not_shown() {
+async fn a_rejection_names_the_source_but_not_the_password() {
     let server = Server::builder().password("hunter2").start().unwrap();
     let at = server.addr();
     for (url, password, words) in [
@@ -84,7 +85,7 @@ async fn a_rejected_password_is_traced_to_its_origin_and_not_shown() {
 
 /// The server quotes the arguments of a command that it does not know.
 #[tokio::test]
-async fn a_server_without_hello_does_not_echo_the_password_into_the_error() {
+async fn an_unknown_hello_error_does_not_reveal_the_password() {
     let server = Server::builder().option("rename-command", "HELLO \"\"").start().unwrap();
     let error = try_open(&format!("redis://:hunter2@{}", server.addr())).await.unwrap_err();
     assert!(!format!("{error} {error:?}").contains("hunter2"), "{error:?}");

@@ -1,7 +1,7 @@
-//! The engine on one real server: what stands in it, who else locks there, and what happens when it does not do well.
+//! Tests against real servers: what the engine stores, how it coexists with other clients, and how it handles failures.
 //!
-//! Every test has a server of its own. Nothing sleeps here for something to happen, and nothing is timed: what must
-//! happen is awaited, within [`support::BOUND`].
+//! Every test starts its own server. Tests do not sleep for a fixed time. They wait for the expected event, for at most
+//! [`support::BOUND`].
 
 mod access;
 mod breaks;

@@ -1,4 +1,4 @@
-//! Names: whatever they have in them, and whoever looks for them.
+//! Lock names with unusual characters, and listing locks with `inspect`.
 
 use leasehold_core::{Engine, Name, Query};
 use leasehold_testkit::redis::Redis as Server;
@@ -6,11 +6,11 @@ use leasehold_testkit::redis::Redis as Server;
 use crate::support::*;
 
 #[tokio::test]
-async fn any_name_is_its_key_and_leaves_no_key_behind() {
+async fn unusual_names_work_and_leave_no_key_behind() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     for (n, name) in (1..).zip(&leasehold_testkit::names::unusual()) {
-        // The queue takes both of its forms.
+        // Covers both stored forms: first an uncontended claim, then a queue with a waiter.
         token(&engine.join_one(claim(name, n)).await);
         assert_eq!(server.get(&format!("lock:{name}")), Some(hex(n)), "{name:?}");
         ahead(&engine.join_one(claim(name, 1000 + n)).await);
@@ -22,7 +22,7 @@ async fn any_name_is_its_key_and_leaves_no_key_behind() {
 }
 
 #[tokio::test]
-async fn a_name_that_others_start_with_is_found_by_itself() {
+async fn an_exact_query_skips_longer_names() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     for (id, name) in (1..).zip(["a/b", "ab", "b"]) {
@@ -61,9 +61,9 @@ async fn pages_follow_each_other_without_gaps() {
 }
 
 #[tokio::test]
-async fn anybodys_strings_are_no_locks_of_ours() {
+async fn strings_of_other_programs_are_not_listed() {
     let server = Server::start().unwrap();
-    // Where the prefix is empty, a lock is a key like any other.
+    // With an empty prefix, a lock's key cannot be told from other programs' keys by its name.
     let engine = open(&format!("{}?prefix=", server.url())).await;
     let others = ["0".repeat(32), hex(7), format!("{}leasehold:", hex(7)), "x".repeat(100_000)];
     for n in 0..2000 {
@@ -78,7 +78,7 @@ async fn anybodys_strings_are_no_locks_of_ours() {
 }
 
 #[tokio::test]
-async fn an_onlooker_sees_who_holds_and_who_waits() {
+async fn inspect_shows_holders_and_waiters() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     let mut writer = share("r", 1, (3, 3));
@@ -109,7 +109,7 @@ async fn a_lock_of_another_client_is_shown() {
     let other = &page.queues[0].claims[0];
     insta::assert_snapshot!(other.meta.owner, @r"another client (`lock:r` is `some-\\xff`)");
     assert!(other.ttl_left <= 100 * SECOND && other.token.is_none());
-    // Also to those who wait for it.
+    // The other client's lock is also shown when a leasehold claim waits behind it.
     assert_eq!(ahead(&engine.join_one(claim("r", 1)).await), 1);
     let page = engine.inspect(Query::exactly(&Name::new("r").unwrap())).await.unwrap();
     let owners: Vec<&str> = page.queues[0].claims.iter().map(|claim| &*claim.meta.owner).collect();
@@ -117,9 +117,9 @@ async fn a_lock_of_another_client_is_shown() {
     assert!(owners[0].starts_with("another client"));
 }
 
-/// Without a prefix a lock's name is its key.
+/// Without a prefix, a lock's name is its key, so it could collide with a token counter.
 #[tokio::test]
-async fn what_leasehold_keeps_for_itself_is_no_lock() {
+async fn a_reserved_key_is_refused_as_a_lock_name() {
     let server = Server::start().unwrap();
     let engine = open(&format!("{}?prefix=", server.url())).await;
     token(&engine.join_one(claim("m", 1)).await);

@@ -1,4 +1,4 @@
-//! The plain key: what other clients see of our locks.
+//! The lock's own key (the plain key), which is what other lock libraries see of leasehold's locks.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use leasehold_testkit::redis::Redis as Server;
 
 use crate::support::*;
 
-/// How long after a request its key lives: not less than was asked for, and at most a millisecond more.
-async fn lives(server: &Server, at: &str, ttl: Duration, request: impl Future) {
+/// Runs `request`, and checks that the key `at` then has this TTL, or at most one millisecond more.
+async fn assert_ttl_after(server: &Server, at: &str, ttl: Duration, request: impl Future) {
     let sent = BootClock.now();
     request.await;
     let left = server.pttl(at);
@@ -22,36 +22,37 @@ async fn lives(server: &Server, at: &str, ttl: Duration, request: impl Future) {
 }
 
 #[tokio::test]
-async fn a_mutex_is_a_string_that_begins_with_the_holders_id() {
+async fn a_mutex_is_stored_as_a_string_starting_with_its_holder() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
-    lives(&server, "lock:r", 30 * SECOND, engine.join_one(claim("r", 1))).await;
+    assert_ttl_after(&server, "lock:r", 30 * SECOND, engine.join_one(claim("r", 1))).await;
     let value = server.ask("GET lock:r");
     assert!(value.text().starts_with(&hex(1)));
-    // Other clients may read what keeps them out, and some take it for text.
+    // The value must be printable, because other clients may read it, and some decode it as text.
     assert!(value.text().bytes().all(|byte| byte.is_ascii_graphic()), "{value:?}");
     assert_eq!(server.keys(), ["lock:r"], "there is nothing else of a claim that is alone");
-    lives(&server, "lock:r", 90 * SECOND, engine.try_refresh(&key("r", 1), 90 * SECOND)).await;
-    // A waiter changes nothing about it; from then on there is a queue.
+    assert_ttl_after(&server, "lock:r", 90 * SECOND, engine.try_refresh(&key("r", 1), 90 * SECOND)).await;
+    // A waiter does not change the holder. From now on the lock has a queue, and the key has only the holder's id.
     assert_eq!(ahead(&engine.join_one(claim("r", 2)).await), 1);
     assert_eq!(server.ask("GET lock:r").text(), hex(1));
-    lives(&server, "lock:r", 120 * SECOND, engine.try_refresh(&key("r", 1), 120 * SECOND)).await;
+    assert_ttl_after(&server, "lock:r", 120 * SECOND, engine.try_refresh(&key("r", 1), 120 * SECOND)).await;
     engine.release(&key("r", 1)).await;
     assert_eq!(server.get("lock:r"), Some(hex(2)));
-    // The next holder's own time, which is that of a waiter until it has been heard of.
+    // The key now has the new holder's TTL, which is the short TTL of a waiter until that claim is renewed.
     assert!(server.pttl("lock:r") <= 5001);
-    lives(&server, "lock:r", 30 * SECOND, engine.look(&key("r", 2))).await;
+    assert_ttl_after(&server, "lock:r", 30 * SECOND, engine.look(&key("r", 2))).await;
     engine.release(&key("r", 2)).await;
     assert_eq!(server.keys(), [""; 0]);
 }
 
 #[tokio::test]
-async fn the_key_keeps_others_out_for_as_long_as_one_lives_that_waits() {
+async fn the_key_outlives_the_lease_of_a_waiter() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     let brief = leasehold_core::Claim { ttl: SECOND, ..claim("r", 1) };
     token(&engine.join_one(brief).await);
-    // Its holder may go and the next one hold before the server hears of it.
+    // The key must outlive the waiter's lease, because a local handoff can grant the waiter the lock before the server
+    // learns of it.
     let sent = BootClock.now();
     assert_eq!(ahead(&engine.join_one(claim("r", 2)).await), 1);
     let (left, since) = (server.pttl("lock:r"), BootClock.now().since(sent));
@@ -62,7 +63,7 @@ async fn the_key_keeps_others_out_for_as_long_as_one_lives_that_waits() {
 }
 
 #[tokio::test]
-async fn the_prefix_is_ours_to_choose() {
+async fn the_prefix_option_selects_the_key() {
     let server = Server::start().unwrap();
     for (option, at) in [("", "lock:r"), ("?prefix=", "r"), ("?prefix=app%3A%7Bx%7D/", "app:{x}/r")] {
         let engine = open(&format!("{}{option}", server.url())).await;
@@ -75,22 +76,22 @@ async fn the_prefix_is_ours_to_choose() {
 }
 
 #[tokio::test]
-async fn shared_holds_say_so_until_the_last_of_them_ends() {
+async fn the_key_is_marked_shared_until_all_shared_holders_leave() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     let shared = Some("leasehold:shared".to_owned());
-    lives(&server, "lock:r", 30 * SECOND, engine.join_one(share("r", 1, (1, 3)))).await;
+    assert_ttl_after(&server, "lock:r", 30 * SECOND, engine.join_one(share("r", 1, (1, 3)))).await;
     assert_eq!(server.get("lock:r"), shared);
     let mut second = share("r", 2, (1, 3));
     second.ttl = 90 * SECOND;
-    lives(&server, "lock:r", 90 * SECOND, engine.join_one(second)).await;
+    assert_ttl_after(&server, "lock:r", 90 * SECOND, engine.join_one(second)).await;
     assert_eq!(ahead(&engine.join_one(share("r", 3, (3, 3))).await), 2);
-    // Whoever leaves takes its time with it.
+    // When the holder with the longest lease leaves, the key's TTL shrinks to that of the remaining holder.
     engine.release(&key("r", 2)).await;
     assert_eq!(server.get("lock:r"), shared);
     assert!(server.pttl("lock:r") <= 30_001);
-    lives(&server, "lock:r", 60 * SECOND, engine.try_refresh(&key("r", 1), 60 * SECOND)).await;
-    // A claim to everything is not shared.
+    assert_ttl_after(&server, "lock:r", 60 * SECOND, engine.try_refresh(&key("r", 1), 60 * SECOND)).await;
+    // A claim for the whole capacity is exclusive, so the key has its id.
     engine.release(&key("r", 1)).await;
     assert_eq!(server.get("lock:r"), Some(hex(3)));
     engine.release(&key("r", 3)).await;
@@ -114,7 +115,7 @@ async fn an_at_least_hold_keeps_the_key_after_its_release() {
 #[tokio::test]
 async fn nothing_is_left_behind_but_counters() {
     let server = Server::start().unwrap();
-    // A thousand that join at once take a busy machine longer than a request may usually take.
+    // On a busy machine, a thousand concurrent joins can take longer than the default timeout.
     let engine = open(&format!("{}?timeout=1m", server.url())).await;
     let name = |n: u128| format!("once/{n}");
     let all: Vec<_> = (1..=10_000).map(|n| claim(&name(n), n)).collect();
@@ -134,7 +135,7 @@ async fn nothing_is_left_behind_but_counters() {
     let counters = server.ask("DBSIZE").int();
     assert!((1..=10_000).contains(&counters), "{counters}");
 
-    // Waits, hand-overs, a cancelled wait, and holders and waiters that are never heard of again.
+    // Covers waits, handoffs, cancelled waits, and holders and waiters that expire without leaving.
     let short = Duration::from_millis(200);
     for n in 1..=50 {
         let brief = |id: u128| leasehold_core::Claim { ttl: short, ..claim(&name(n), id) };
@@ -153,7 +154,7 @@ async fn nothing_is_left_behind_but_counters() {
         }
         engine.release(&key(&name(1000 + n), 1 + n % 4)).await;
     }
-    // Names that were used before have no new counter, and no counter ever ends.
+    // The number of counters stays the same, because these names were used before, and counters never expire.
     until("only the same counters are left", async || server.ask("DBSIZE").int() == counters).await;
     assert_eq!(server.keys(), [""; 0]);
     let counter = server.ask("RANDOMKEY");

@@ -1,4 +1,4 @@
-//! The queue among ourselves: no newcomer is faster than whoever waits.
+//! Queueing among leasehold clients: a new claim never overtakes a waiter. Also covers batching and local handoff.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -12,16 +12,16 @@ use leasehold_testkit::redis::Redis as Server;
 
 use crate::support::*;
 
-/// Some time after now, in microseconds since 1970.
-const NOON: u64 = 4_000_000_000_000_000;
+/// A time in the future, in microseconds since 1970.
+const FUTURE: u64 = 4_000_000_000_000_000;
 
 #[tokio::test]
-async fn a_newcomer_does_not_take_a_free_key_past_the_queue() {
+async fn a_new_claim_does_not_overtake_waiters_after_an_expiry() {
     let server = Server::start().unwrap();
     let (ours, theirs) = (open(&server.url()).await, open(&server.url()).await);
     let first = token(&ours.join_one(Claim { ttl: Duration::from_millis(200), ..claim("r", 1) }).await);
     assert_eq!(ahead(&ours.join_one(claim("r", 2)).await), 1);
-    // The holder is never heard of again, and nobody asks for anything until it is dead.
+    // The holder is never renewed, and no script changes the queue until the holder has expired.
     until("only the second is alive", async || {
         let page = theirs.inspect(Query::exactly(&Name::new("r").unwrap())).await.unwrap();
         page.queues[0].claims.len() == 1
@@ -35,27 +35,27 @@ async fn a_newcomer_does_not_take_a_free_key_past_the_queue() {
 }
 
 #[tokio::test]
-async fn one_that_is_refused_lets_in_whoever_is_next() {
+async fn a_refused_join_still_grants_the_next_waiter() {
     let server = Server::builder().fake_clock().start().unwrap();
     let engine = open(&server.url()).await;
-    server.stop_clock_at(NOON).unwrap();
+    server.stop_clock_at(FUTURE).unwrap();
     token(&engine.join_one(Claim { ttl: SECOND, ..claim("r", 1) }).await);
     assert_eq!(ahead(&engine.join_one(claim("r", 2)).await), 1);
     let mut hints = engine.watch(&key("r", 2));
-    server.stop_clock_at(NOON + 2_000_000).unwrap();
+    server.stop_clock_at(FUTURE + 2_000_000).unwrap();
     let refused = engine.join_one(share("r", 3, (1, 2))).await;
     assert!(matches!(refused, Standing::Refused(_)), "{refused:?}");
     assert_eq!(server.get("lock:r"), Some(hex(2)));
-    let told = within("the next one is told", hints.next()).await;
-    assert_eq!(told, Some(Hint::Held(token(&engine.look(&key("r", 2)).await))));
+    let notified = within("the next one is told", hints.next()).await;
+    assert_eq!(notified, Some(Hint::Held(token(&engine.look(&key("r", 2)).await))));
 }
 
-/// However long ago that was: what is left of them keeps nobody out.
+/// The keys that expired claims leave behind must not block a new claim, however long ago they expired.
 #[tokio::test]
-async fn when_all_who_stood_there_are_dead_a_newcomer_need_not_wait() {
+async fn a_new_claim_is_granted_after_all_others_expire() {
     let server = Server::builder().fake_clock().start().unwrap();
     let engine = open(&server.url()).await;
-    server.stop_clock_at(NOON).unwrap();
+    server.stop_clock_at(FUTURE).unwrap();
     let name = |seconds: u64| format!("r/{seconds}");
     for seconds in 2..=12 {
         let brief = |id| Claim { ttl: SECOND, ..claim(&name(seconds), id) };
@@ -63,19 +63,19 @@ async fn when_all_who_stood_there_are_dead_a_newcomer_need_not_wait() {
         assert_eq!(ahead(&engine.join_one(brief(2)).await), 1);
     }
     for seconds in 2..=12 {
-        server.stop_clock_at(NOON + seconds * 1_000_000).unwrap();
+        server.stop_clock_at(FUTURE + seconds * 1_000_000).unwrap();
         let next = engine.join_one(claim(&name(seconds), 3)).await;
         assert!(matches!(next, Standing::Held { .. }), "after {seconds} s: {next:?}");
     }
 }
 
 #[tokio::test]
-async fn neither_does_one_that_a_deleted_key_invites() {
+async fn a_new_claim_does_not_overtake_after_key_deletion() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     token(&engine.join_one(claim("r", 1)).await);
     assert_eq!(ahead(&engine.join_one(claim("r", 2)).await), 1);
-    // Somebody has helped himself; ours is none the worse for it, for the queue knows who holds.
+    // Another program deletes the lock's key. The holder keeps the lock, because the queue's hash still records it.
     server.ask("DEL lock:r");
     assert_eq!(ahead(&engine.join_one(claim("r", 3)).await), 2);
     token(&engine.look(&key("r", 1)).await);
@@ -83,7 +83,7 @@ async fn neither_does_one_that_a_deleted_key_invites() {
 }
 
 #[tokio::test]
-async fn within_an_engine_a_lock_goes_on_before_the_server_hears_of_it() {
+async fn local_handoff_grants_before_the_server_answers() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     token(&engine.join_one(claim("r", 1)).await);
@@ -92,19 +92,19 @@ async fn within_an_engine_a_lock_goes_on_before_the_server_hears_of_it() {
     }
     let mut hints = [2, 3, 4].map(|id| engine.watch(&key("r", id)));
     server.pause().unwrap();
-    let (mut leaving, mut told) = (Vec::new(), Vec::new());
+    let (mut leaving, mut notified) = (Vec::new(), Vec::new());
     for (id, hints) in (1..).zip(&mut hints) {
         let (engine, claim) = (engine.clone(), key("r", id));
         leaving.push(tokio::spawn(async move { engine.release(&claim).await }));
         let Some(Hint::Held(token)) = within("the next one is told", hints.next()).await else { panic!() };
-        told.push(token);
+        notified.push(token);
     }
-    assert!(told.is_sorted_by(|a, b| a < b), "{told:?}");
+    assert!(notified.is_sorted_by(|a, b| a < b), "{notified:?}");
     server.resume().unwrap();
     for left in leaving {
         left.await.unwrap();
     }
-    assert_eq!(token(&engine.look(&key("r", 4)).await), told[2]);
+    assert_eq!(token(&engine.look(&key("r", 4)).await), notified[2]);
     assert_eq!(server.get("lock:r"), Some(hex(4)));
 }
 
@@ -147,7 +147,7 @@ async fn local_handoffs_keep_the_order_of_the_queue() {
 }
 
 #[tokio::test]
-async fn after_the_last_one_has_given_up_a_newcomer_is_not_next() {
+async fn new_claims_keep_queue_order_after_the_last_waiter_leaves() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     token(&engine.join_one(claim("m", 1)).await);
@@ -162,7 +162,7 @@ async fn after_the_last_one_has_given_up_a_newcomer_is_not_next() {
 }
 
 #[tokio::test]
-async fn what_a_server_has_forgotten_is_not_passed_on() {
+async fn no_local_handoff_follows_a_restart_that_lost_the_queue() {
     let server = Server::start().unwrap();
     let (ours, theirs) = (open(&server.url()).await, open(&server.url()).await);
     token(&ours.join_one(claim("r", 1)).await);
@@ -180,7 +180,7 @@ async fn what_a_server_has_forgotten_is_not_passed_on() {
 }
 
 #[tokio::test]
-async fn a_part_of_a_semaphore_waits_behind_a_big_request() {
+async fn a_small_permit_request_waits_behind_a_large_one() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     token(&engine.join_one(Claim { ttl: Duration::from_millis(200), ..share("r", 1, (2, 3)) }).await);
@@ -194,7 +194,7 @@ async fn a_part_of_a_semaphore_waits_behind_a_big_request() {
 }
 
 #[tokio::test]
-async fn in_a_crowd_each_is_answered_for_itself() {
+async fn each_batched_request_gets_its_own_reply() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     let name = |n: u128| format!("r/{n}");
@@ -204,7 +204,7 @@ async fn in_a_crowd_each_is_answered_for_itself() {
         let left = join_all(keys.iter().map(|key| engine.try_leave(key, Manner::Release))).await;
         left.into_iter().filter_map(Result::err).map(|error| error.kind()).collect::<Vec<_>>()
     };
-    // Counters are raised by the first who come.
+    // The first round of joins raises the token counters, so that the second finds them ready.
     let first: Vec<_> = join_all(all.iter().map(|claim| engine.join_one(claim.clone()))).await;
     assert_eq!(leave().await, []);
     assert_eq!(server.keys(), [""; 0]);
@@ -230,7 +230,7 @@ async fn in_a_crowd_each_is_answered_for_itself() {
 }
 
 #[tokio::test]
-async fn in_a_crowd_no_join_overtakes_a_release() {
+async fn no_batched_join_overtakes_a_release() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     for turn in 1..5 {
@@ -239,7 +239,7 @@ async fn in_a_crowd_no_join_overtakes_a_release() {
 }
 
 /// Polls a request once, in a runtime that ends right after that.
-fn ask_in_passing(request: impl Future + Send) {
+fn poll_in_temporary_runtime(request: impl Future + Send) {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -252,32 +252,32 @@ fn ask_in_passing(request: impl Future + Send) {
 }
 
 #[tokio::test]
-async fn a_batch_does_not_end_with_the_runtime_of_its_first_caller() {
+async fn a_batch_outlives_the_runtime_of_its_first_caller() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     let keys: Vec<_> = (0..20).map(|n| key(&format!("r/{n}"), 1)).collect();
-    let crowd = || join_all(keys.iter().map(|key| engine.try_leave(key, Manner::Release)));
-    ask_in_passing(crowd());
-    for left in within("a crowd is answered", crowd()).await {
+    let many_leaves = || join_all(keys.iter().map(|key| engine.try_leave(key, Manner::Release)));
+    poll_in_temporary_runtime(many_leaves());
+    for left in within("a crowd is answered", many_leaves()).await {
         left.unwrap();
     }
 }
 
 #[tokio::test]
-async fn a_wait_for_replicas_does_not_end_with_the_runtime_of_its_first_caller() {
+async fn a_replica_wait_outlives_the_runtime_of_its_first_caller() {
     let server = Server::start().unwrap();
     let engine = open(&format!("{}?wait_replicas=1", server.url())).await;
     let mut other = engine.join(&[claim("s", 2)]);
-    ask_in_passing(join(engine.join(&[claim("r", 1)]), &mut other));
+    poll_in_temporary_runtime(join(engine.join(&[claim("r", 1)]), &mut other));
     let error = within("the other is answered", other).await.remove(0).unwrap_err();
     assert!(error.to_string().contains("of the 1 replicas"), "{error}");
 }
 
-/// Nobody else is there to see to it then.
+/// The caller is dropped outside any runtime, and no other caller is there to finish its batch.
 #[tokio::test]
-async fn who_waits_for_replicas_may_give_up_outside_of_a_runtime() {
+async fn a_replica_wait_can_be_dropped_outside_a_runtime() {
     let server = Server::start().unwrap();
-    // Who has given up would not give the server the script that it does not know.
+    // Loads the script first, because a cancelled caller would not resend its request after `NOSCRIPT`.
     token(&open(&server.url()).await.join_one(claim("other", 2)).await);
     let engine = open(&format!("{}?wait_replicas=1", server.url())).await;
     let mut joining = Box::pin(engine.join(&[claim("r", 1)]));
@@ -286,9 +286,9 @@ async fn who_waits_for_replicas_may_give_up_outside_of_a_runtime() {
     until("it is done all the same", async || server.get("lock:r").is_some()).await;
 }
 
-/// An engine outlives the runtime that it was opened in, as one in a `static` does among tests.
+/// An engine can outlive the runtime in which it was opened, as an engine in a `static` does between tests.
 #[tokio::test]
-async fn without_its_runtime_an_engine_says_so() {
+async fn requests_fail_as_unavailable_after_the_runtime_ends() {
     let server = Server::start().unwrap();
     let url = server.url();
     let opened = std::thread::spawn(move || {
@@ -304,25 +304,25 @@ async fn without_its_runtime_an_engine_says_so() {
     let joined = within("whoever joins is answered", engine.try_join(claim("r", 3))).await;
     assert_eq!(joined.unwrap_err().kind(), ErrorKind::Unavailable);
     let keys: Vec<_> = (0..200).map(|n| key(&format!("r/{n}"), 1)).collect();
-    let crowd = join_all(keys.iter().map(|key| engine.try_leave(key, Manner::Release)));
-    for left in within("a crowd is answered", crowd).await {
+    let many_leaves = join_all(keys.iter().map(|key| engine.try_leave(key, Manner::Release)));
+    for left in within("a crowd is answered", many_leaves).await {
         assert_eq!(left.unwrap_err().kind(), ErrorKind::Unavailable);
     }
 }
 
-/// Since the statistics were reset.
+/// The number of `EVALSHA` calls since the server's statistics were reset.
 pub(crate) fn scripts_run(server: &Server) -> usize {
     let stats = server.ask("INFO commandstats");
     let calls = stats.text().lines().find_map(|line| line.strip_prefix("cmdstat_evalsha:calls=")).unwrap();
     calls.split(',').next().unwrap().parse().unwrap()
 }
 
-/// With a TTL of 30 s that is 50 in ten seconds.
+/// With a TTL of 30 s, that is 50 script calls every ten seconds.
 #[tokio::test]
 async fn ten_thousand_holds_are_renewed_by_fifty_scripts() {
     const HELD: u128 = 10_000;
     let server = Server::start().unwrap();
-    // Ten thousand that join at once take a busy machine longer than a request may usually take.
+    // On a busy machine, ten thousand concurrent joins can take longer than the default timeout.
     let engine = open(&format!("{}?timeout=1m", server.url())).await;
     let all: Vec<_> = (1..=HELD).map(|n| claim(&format!("r/{n}"), n)).collect();
     let held: Vec<_> =
@@ -335,11 +335,11 @@ async fn ten_thousand_holds_are_renewed_by_fifty_scripts() {
     assert_eq!((scripts_run(&server), still == held), (50, true));
 }
 
-/// More than Lua can give to one command.
+/// The release changes more fields than Lua can pass to one command.
 #[tokio::test]
-async fn thousands_of_readers_behind_a_writer_are_let_in_at_once() {
+async fn one_release_grants_thousands_of_waiting_readers() {
     const READERS: u128 = 4_100;
-    // Nothing renews the waiters, and their joins can take longer than their leases.
+    // The clock is stopped, because nothing renews the waiters, and their joins can take longer than their leases.
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock().unwrap();
     let engine = open(&format!("{}?timeout=1m", server.url())).await;
@@ -356,7 +356,7 @@ async fn thousands_of_readers_behind_a_writer_are_let_in_at_once() {
 }
 
 #[tokio::test]
-async fn a_handoff_runs_the_same_commands_in_a_short_and_in_a_long_queue() {
+async fn handoff_commands_do_not_depend_on_queue_length() {
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock().unwrap();
     let url = format!("{}?timeout=1m", server.url());

@@ -1,4 +1,4 @@
-//! Bad input and servers that are no use: what is said, and that nothing is touched.
+//! Invalid input and unusable servers: checks the error messages, and that nothing is changed on the server.
 
 use std::time::Duration;
 
@@ -9,26 +9,27 @@ use leasehold_testkit::redis::Redis as Server;
 
 use crate::support::*;
 
-/// What is said, without what differs from run to run.
-fn said(server: &Server, error: &Error) -> String {
+/// Checks that the failed request was not applied, and returns the error's text without the parts that differ between
+/// runs.
+fn not_applied_text(server: &Server, error: &Error) -> String {
     assert_eq!(error.outcome(), Outcome::NotApplied, "{error:?}");
-    plainly(server, error)
+    stable_text(server, error)
 }
 
-fn plainly(server: &Server, error: &Error) -> String {
+fn stable_text(server: &Server, error: &Error) -> String {
     format!("{}: {error}", error.kind())
         .replace(&server.addr().to_string(), "SERVER")
         .replace(&server.folder().display().to_string(), "FOLDER")
 }
 
-/// Why there is no connection.
+/// Checks that connecting to `url` fails, and returns the error's text.
 async fn refused(server: &Server, url: &str) -> String {
     let error = try_open(url).await.map(drop).expect_err(url);
-    said(server, &error)
+    not_applied_text(server, &error)
 }
 
 #[tokio::test]
-async fn a_key_of_another_type_is_named_and_left_alone() {
+async fn a_key_of_another_type_is_reported_and_unchanged() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     let mut all = Vec::new();
@@ -43,7 +44,7 @@ async fn a_key_of_another_type_is_named_and_left_alone() {
         server.ask(make);
         let before = server.ask("DUMP lock:r");
         let mutex = engine.try_join(claim("r", 1)).await.unwrap_err();
-        all.push(said(&server, &mutex));
+        all.push(not_applied_text(&server, &mutex));
         let permit = engine.try_join(share("r", 1, (1, 3))).await.unwrap_err();
         let refresh = engine.try_refresh(&key("r", 1), SECOND).await.unwrap_err();
         let leave = engine.try_leave(&key("r", 1), Manner::Release).await.unwrap_err();
@@ -54,7 +55,7 @@ async fn a_key_of_another_type_is_named_and_left_alone() {
                 "{kind}: {error:?}"
             );
         }
-        // Nobody of ours is there.
+        // No leasehold claim has been stored.
         let page = engine.inspect(Query::exactly(&Name::new("r").unwrap())).await.unwrap();
         assert!(page.queues.is_empty());
         assert_eq!((server.ask("DUMP lock:r"), server.pttl("lock:r")), (before, -1));
@@ -82,7 +83,7 @@ async fn one_bad_key_does_not_fail_the_others() {
 }
 
 #[tokio::test]
-async fn who_may_not() {
+async fn bad_logins_and_missing_permissions_are_explained() {
     let server = Server::builder()
         .user("default", "off")
         .user("weak", "on >secret ~other:* &* +@all")
@@ -98,28 +99,28 @@ async fn who_may_not() {
     for user in ["weak", "poor"] {
         let engine = open(&format!("redis://{user}:secret@{at}")).await;
         let error = engine.try_join(claim("r", 1)).await.unwrap_err();
-        all.push(said(&server, &error));
+        all.push(not_applied_text(&server, &error));
     }
     assert_eq!(server.keys(), [""; 0]);
     let server = Server::builder().password("secret").start().unwrap();
     all.push(refused(&server, &format!("redis://{}", server.addr())).await);
     all.push(refused(&server, &format!("redis://:wrong@{}", server.addr())).await);
-    // What is in brackets is the server's own, and not the same in all versions.
-    let ours = |said: &String| match said.split_once("denies this request (").zip(said.split_once("); ")) {
+    // Removes the server's own message in parentheses, because it differs between versions.
+    let redact = |text: &String| match text.split_once("denies this request (").zip(text.split_once("); ")) {
         Some(((before, _), (_, after))) => format!("{before}denies this request (…); {after}"),
-        None => said.clone(),
+        None => text.clone(),
     };
-    insta::assert_debug_snapshot!(all.iter().map(ours).collect::<Vec<_>>());
+    insta::assert_debug_snapshot!(all.iter().map(redact).collect::<Vec<_>>());
 }
 
 #[tokio::test]
-async fn no_such_database() {
+async fn an_unknown_database_is_refused() {
     let server = Server::start().unwrap();
     insta::assert_snapshot!(refused(&server, &format!("{}/16", server.url())).await);
 }
 
 #[tokio::test]
-async fn a_replica_is_not_the_server() {
+async fn connecting_to_a_replica_is_refused() {
     let master = Server::start().unwrap();
     let replica = Server::builder().replica_of(&master).start().unwrap();
     let refused = refused(&replica, &replica.url()).await;
@@ -127,7 +128,7 @@ async fn a_replica_is_not_the_server() {
 }
 
 #[tokio::test]
-async fn a_server_that_is_loading() {
+async fn a_loading_server_is_unavailable() {
     let server = Server::builder()
         .option("key-load-delay", "1000")
         .option("loading-process-events-interval-bytes", "1024")
@@ -146,11 +147,11 @@ async fn a_server_that_is_loading() {
         why.is_some()
     })
     .await;
-    insta::assert_snapshot!(said(&server, &why.unwrap()));
+    insta::assert_snapshot!(not_applied_text(&server, &why.unwrap()));
 }
 
 #[tokio::test]
-async fn a_server_without_memory() {
+async fn a_full_server_refuses_only_new_locks() {
     let server = Server::builder().option("maxmemory-policy", "noeviction").start().unwrap();
     let engine = open(&server.url()).await;
     token(&engine.join_one(claim("held", 1)).await);
@@ -158,9 +159,9 @@ async fn a_server_without_memory() {
     engine.join_one(claim("waited", 3)).await;
     server.ask("CONFIG SET maxmemory 1");
     let error = engine.try_join(claim("r", 1)).await.unwrap_err();
-    insta::assert_snapshot!(said(&server, &error));
+    insta::assert_snapshot!(not_applied_text(&server, &error));
     token(&engine.look(&key("held", 1)).await);
-    // Letting go makes room.
+    // A release still works, and frees memory.
     engine.release(&key("held", 1)).await;
     assert_eq!(server.get("lock:held"), None);
     server.ask("CONFIG SET maxmemory 0");
@@ -169,7 +170,7 @@ async fn a_server_without_memory() {
 }
 
 #[tokio::test]
-async fn nobody_is_let_in_by_what_a_server_without_memory_refuses() {
+async fn a_join_refused_for_memory_notifies_no_waiter() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     server.ask("SET lock:r somebody");
@@ -184,12 +185,12 @@ async fn nobody_is_let_in_by_what_a_server_without_memory_refuses() {
     assert!(!stats.text().contains("cmdstat_publish:"), "the first is told that it holds");
     server.ask("CONFIG SET maxmemory 0");
     assert_eq!(ahead(&engine.look(&key("r", 2)).await), 1);
-    let told = within("the first is told", hints.next()).await;
-    assert_eq!(told, Some(Hint::Held(token(&engine.look(&key("r", 1)).await))));
+    let hint = within("the first is told", hints.next()).await;
+    assert_eq!(hint, Some(Hint::Held(token(&engine.look(&key("r", 1)).await))));
 }
 
 #[tokio::test]
-async fn a_release_needs_no_memory_whoever_joins_with_it() {
+async fn a_release_succeeds_on_a_full_server_despite_concurrent_joins() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     token(&engine.join_one(claim("r", 1)).await);
@@ -203,7 +204,7 @@ async fn a_release_needs_no_memory_whoever_joins_with_it() {
 }
 
 #[tokio::test]
-async fn a_server_that_forgets_is_warned_of() {
+async fn a_server_that_evicts_keys_gets_a_warning() {
     let mut all = Vec::new();
     for policy in ["noeviction", "allkeys-lru", "volatile-ttl"] {
         let server = Server::builder()
@@ -218,19 +219,20 @@ async fn a_server_that_forgets_is_warned_of() {
 }
 
 #[tokio::test]
-async fn too_few_replicas_are_warned_of_and_nothing_is_granted() {
+async fn too_few_replicas_cause_a_warning_and_no_grant() {
     let server = Server::start().unwrap();
     let engine = open(&format!("{}?wait_replicas=2&timeout=200ms", server.url())).await;
     insta::assert_debug_snapshot!(engine.info().warnings);
     let error = engine.try_join(claim("r", 1)).await.unwrap_err();
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::Unknown), "{error:?}");
-    // On a busy machine the server itself may be late, and then there is a new connection first.
+    // The leave is retried, because on a busy machine the server itself may exceed the timeout, and the engine then
+    // reconnects first.
     until("it is left", async || engine.try_leave(&key("r", 1), Manner::Release).await.is_ok()).await;
     assert_eq!(server.keys(), [""; 0]);
 }
 
 #[tokio::test]
-async fn nobody_there() {
+async fn an_unreachable_server_is_unavailable() {
     let server = Server::builder().tls().unwrap().start().unwrap();
     let (socket, ca) = (server.socket(), server.certificates().unwrap().authority());
     server.kill().unwrap();
@@ -243,20 +245,20 @@ async fn nobody_there() {
     ] {
         let error = try_open(&url).await.map(drop).expect_err(&url);
         assert_eq!(error.kind(), ErrorKind::Unavailable, "{error:?}");
-        all.push(plainly(&server, &error));
+        all.push(stable_text(&server, &error));
     }
     insta::assert_debug_snapshot!(all);
 }
 
 #[tokio::test]
-async fn plain_and_encrypted_do_not_mix() {
+async fn mismatched_plain_and_encrypted_settings_are_explained() {
     let start = || Server::builder().tls().unwrap().start().unwrap();
     let (server, other, plain) = (start(), start(), Server::start().unwrap());
     let tls = server.url();
     let ca = |server: &Server| server.certificates().unwrap().authority().display().to_string();
     let encrypted = format!("rediss://{}?ca={}&timeout=1s", plain.addr(), ca(&server));
     let error = try_open(&encrypted).await.map(drop).expect_err(&encrypted);
-    let mut all = vec![plainly(&plain, &error)];
+    let mut all = vec![stable_text(&plain, &error)];
     for url in [
         format!("{}?timeout=1s", tls.replace("rediss:", "redis:")),
         format!("{tls}?ca={}", ca(&other)),
@@ -265,26 +267,26 @@ async fn plain_and_encrypted_do_not_mix() {
         format!("{tls}?ca={}/redis.conf", server.folder().display()),
     ] {
         let error = try_open(&url).await.map(drop).expect_err(&url);
-        all.push(plainly(&server, &error));
+        all.push(stable_text(&server, &error));
     }
     server.ask("CONFIG SET tls-auth-clients yes");
     let error = match try_open(&format!("{tls}?ca={}", ca(&server))).await {
         Ok(engine) => engine.try_join(claim("r", 1)).await.unwrap_err(),
         Err(error) => error,
     };
-    all.push(plainly(&server, &error));
+    all.push(stable_text(&server, &error));
     insta::assert_debug_snapshot!(all);
 }
 
 #[tokio::test]
-async fn what_cannot_be_meant_is_never_sent() {
+async fn a_ttl_is_accepted_only_within_the_limits() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     let locks = leasehold_core::Client::new(engine.clone()).unwrap();
     let short = locks.mutex("r").unwrap().ttl(Duration::from_millis(10)).lock().await.unwrap_err();
     assert_eq!(short.kind(), ErrorKind::InvalidInput);
     insta::assert_snapshot!(short);
-    // The longest that is offered is taken, and kept for as long.
+    // The longest TTL that the engine advertises is accepted, and gives the key a valid expiry.
     let longest = engine.info().ttl_max;
     token(&engine.join_one(Claim { ttl: longest, ..claim("r", 1) }).await);
     assert!(server.pttl("lock:r") > 0);

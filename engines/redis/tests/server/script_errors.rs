@@ -10,11 +10,11 @@ use leasehold_testkit::redis::{Builder, Redis as Server};
 use crate::support::*;
 
 #[track_caller]
-fn is(error: &Error, kind: ErrorKind, words: &str) {
+fn assert_error(error: &Error, kind: ErrorKind, words: &str) {
     assert!(error.kind() == kind && error.to_string().contains(words), "{error:?}");
 }
 
-fn patient(server: &Server) -> String {
+fn with_long_timeout(server: &Server) -> String {
     format!("{}?timeout=1m", server.url())
 }
 
@@ -22,12 +22,13 @@ fn held(name: &str, id: u128) -> Claim {
     Claim { ttl: LONG, ..claim(name, id) }
 }
 
-/// `REPLICAOF` keeps the clients' connections open. Each request is the first on its connection after that.
+/// Demotes the server while engines are connected, which `REPLICAOF` does without closing their connections. Each kind
+/// of request uses its own engine, so that it is the first on its connection after the demotion.
 async fn demoted(kind: &Builder, read_only: &str) {
     let server = kind.clone().option("replica-read-only", read_only).start().unwrap();
     let mut engines = Vec::new();
     for _ in 0..6 {
-        engines.push(open(&patient(&server)).await);
+        engines.push(open(&with_long_timeout(&server)).await);
     }
     let before = token(&engines[0].join_one(held("r", 1)).await);
     server.ask("REPLICAOF 127.0.0.1 0");
@@ -41,7 +42,7 @@ async fn demoted(kind: &Builder, read_only: &str) {
         engines[5].inspect(nothing).await.unwrap_err(),
     ];
     for error in &errors {
-        is(error, ErrorKind::Unavailable, "replica");
+        assert_error(error, ErrorKind::Unavailable, "replica");
         assert_eq!(error.outcome(), Outcome::NotApplied, "{error:?}");
     }
     assert_eq!(server.keys(), ["lock:r"]);
@@ -54,7 +55,7 @@ async fn full(kind: &Builder) {
     let server = kind.clone().fake_clock().start().unwrap();
     // The waiters must not expire on a slow machine.
     server.stop_clock_at(4_000_000_000_000_000).unwrap();
-    let (engine, other) = (open(&patient(&server)).await, open(&patient(&server)).await);
+    let (engine, other) = (open(&with_long_timeout(&server)).await, open(&with_long_timeout(&server)).await);
     let permit = |id| Claim { ttl: LONG, ..share("permits", id, (1, 2)) };
     let mut claims = vec![held("contended", 1), permit(2), permit(3)];
     claims.push(Claim { at_least: LONG, ..held("kept", 4) });
@@ -67,7 +68,7 @@ async fn full(kind: &Builder) {
         ahead(&other.join_one(waiter).await);
     }
     server.ask("CONFIG SET maxmemory 1");
-    is(&engine.try_join(claim("new", 7)).await.unwrap_err(), ErrorKind::Unavailable, "'maxmemory'");
+    assert_error(&engine.try_join(claim("new", 7)).await.unwrap_err(), ErrorKind::Unavailable, "'maxmemory'");
     for waiter in &waiters {
         ahead(&other.look(waiter).await);
     }
@@ -103,7 +104,7 @@ async fn full(kind: &Builder) {
 
 async fn denied(kind: &Builder) {
     let server = kind.start().unwrap();
-    let admin = open(&patient(&server)).await;
+    let admin = open(&with_long_timeout(&server)).await;
     let url = format!("redis://app:secret@{}?timeout=1m", server.addr());
     let grant =
         |rights: &str| server.ask(&format!("ACL SETUSER app reset on >secret resetchannels {rights}"));
@@ -123,18 +124,18 @@ async fn denied(kind: &Builder) {
             engine.inspect(Query::exactly(&Name::new("r").unwrap())).await.unwrap_err(),
             engine.inspect(Query { limit: 10, ..Query::default() }).await.unwrap_err(),
         ] {
-            is(&error, ErrorKind::Denied, missing);
+            assert_error(&error, ErrorKind::Denied, missing);
         }
     }
     grant("~* &* +@all -scan");
     let listed = open(&url).await.inspect(Query { limit: 10, ..Query::default() }).await;
-    is(&listed.unwrap_err(), ErrorKind::Denied, "scan");
+    assert_error(&listed.unwrap_err(), ErrorKind::Denied, "scan");
     grant("~* &* +@all -wait");
     let error = open(&format!("{url}&wait_replicas=1")).await.try_join(claim("s", 3)).await.unwrap_err();
-    is(&error, ErrorKind::Denied, "'wait'");
+    assert_error(&error, ErrorKind::Denied, "'wait'");
     assert_eq!(error.outcome(), Outcome::Unknown);
     grant("~* +@all");
-    is(&try_open(&url).await.unwrap_err(), ErrorKind::Denied, "`&leasehold:*`");
+    assert_error(&try_open(&url).await.unwrap_err(), ErrorKind::Denied, "`&leasehold:*`");
 }
 
 async fn refused_by_a_script(kind: &Builder) {
@@ -142,12 +143,12 @@ async fn refused_by_a_script(kind: &Builder) {
     let engine = open(&server.url()).await;
     next_token(&engine, "r", 1).await;
     server.ask(&format!("SET {} {TOKEN_END}", server.counter()));
-    is(&engine.try_join(claim("r", 2)).await.unwrap_err(), ErrorKind::Corrupt, "2^53");
+    assert_error(&engine.try_join(claim("r", 2)).await.unwrap_err(), ErrorKind::Corrupt, "2^53");
     server.ask("HSET lock:hash a 1");
     let (joined, renewed) =
         join(engine.try_join(claim("hash", 3)), engine.try_refresh(&key("hash", 3), LONG)).await;
-    is(&joined.unwrap_err(), ErrorKind::Refused, "is a hash");
-    is(&renewed.unwrap_err(), ErrorKind::Refused, "is a hash");
+    assert_error(&joined.unwrap_err(), ErrorKind::Refused, "is a hash");
+    assert_error(&renewed.unwrap_err(), ErrorKind::Refused, "is a hash");
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
-//! The engine over Sentinels: it follows the master, tells what a fail-over has lost, and can wait for replicas.
+//! The engine with Sentinels: it follows the master, reports locks that a failover has lost, and can wait for replicas.
 //!
-//! Every test has three servers and three Sentinels of its own, who count a master as down after a second.
+//! Every test starts its own three servers and three Sentinels. The Sentinels consider a master down after one second.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -20,36 +20,39 @@ use leasehold_testkit::waiters::until_queue_has;
 use crate::line::{measured, waiters_behind};
 use crate::support::*;
 
-/// An engine that follows a switch at once or never. Nor does any request time out.
-async fn open_still(set: &Sentinels, options: &str) -> leasehold_redis::Redis {
+/// Opens an engine whose timers never fire. It neither polls the Sentinels nor times out, so it follows a failover
+/// either at once or never.
+async fn open_without_timers(set: &Sentinels, options: &str) -> leasehold_redis::Redis {
     let env = Timers::Never.on(ManualClock::new(Moment::BOOT, BootClock.wall_micros()));
     try_open_in(&format!("{}?timeout=5m{options}", set.url()), env).await.unwrap()
 }
 
-/// An engine whose grants are at both replicas when they are answered, however long that takes.
-async fn open_sure(set: &Sentinels) -> leasehold_redis::Redis {
+/// Opens an engine that reports a grant only after both replicas have acknowledged it, however long that takes.
+async fn open_replicated(set: &Sentinels) -> leasehold_redis::Redis {
     open(&format!("{}?wait_replicas=2&timeout=5m", set.url())).await
 }
 
-/// From now on no replica hears of what the master does. The Sentinels mend this, but not at once.
+/// Disconnects the replicas from the master, so that they miss its later writes. The Sentinels repair this, but only
+/// after a while.
 fn leave_replicas_behind(set: &Sentinels) {
     for replica in set.replicas().unwrap() {
         replica.ask("REPLICAOF 127.0.0.1 1");
     }
 }
 
-/// The Sentinels answer, but clients may not hear what they announce: so it is for a user of Redis 7 to whom nobody has
-/// given channels.
-fn silence(set: &Sentinels) {
+/// Denies clients the Sentinels' announcement channels, while queries still work. That is the default for a new ACL
+/// user in Redis 7.
+fn deny_announcements(set: &Sentinels) {
     for sentinel in set.sentinels() {
-        // They announce themselves to each other as clients.
+        // The hello channel stays allowed, because the Sentinels use it as clients to discover each other.
         sentinel.ask("ACL SETUSER default resetchannels &__sentinel__:hello");
     }
 }
 
-/// Takes locks until one is seen at this server.
-async fn led_to(master: &Server, engine: &leasehold_redis::Redis) {
-    // Never the same again: the new master was a replica, and has what was taken before.
+/// Takes locks until one of them is stored on this server.
+async fn until_engine_uses(master: &Server, engine: &leasehold_redis::Redis) {
+    // Each probe uses a new name, because the new master was a replica and so also has the locks that were taken
+    // earlier.
     static NEXT: AtomicU32 = AtomicU32::new(1000);
     until("the engine is led to the new master", async || {
         let id = NEXT.fetch_add(1, Ordering::Relaxed).into();
@@ -60,7 +63,7 @@ async fn led_to(master: &Server, engine: &leasehold_redis::Redis) {
     .await;
 }
 
-/// Takes a lock and sees it at the server that shall be the master.
+/// Takes a lock, checks that it is stored on the expected master, and returns its token.
 async fn granted_by(master: &Server, engine: &leasehold_redis::Redis, resource: &str, id: u128) -> u64 {
     let mut got = None;
     until("the engine grants again", async || {
@@ -72,36 +75,36 @@ async fn granted_by(master: &Server, engine: &leasehold_redis::Redis, resource: 
     token(&got.unwrap()).get()
 }
 
-/// One holds and others wait, by this URL, while the master is switched.
-async fn followed<'a>(set: &'a Sentinels, url: &str, switch: impl FnOnce() -> &'a Server) {
+/// Checks that a holder and its waiters, all connected by this URL, keep working when `switch` replaces the master.
+async fn check_failover<'a>(set: &'a Sentinels, url: &str, switch: impl FnOnce() -> &'a Server) {
     let holder = client(url, 5 * SECOND).await;
     let engine = open(url).await;
     let old = set.master().unwrap().port();
     let before = next_token(&engine, "other", 1).await;
     let held = holder.mutex("r").unwrap().lock().await.unwrap();
-    let line = waiters_behind(&held, url).await;
+    let waiters = waiters_behind(&held, url).await;
     let new = switch();
     let announced = BootClock.now();
     assert_ne!(new.port(), old);
-    led_to(new, &engine).await;
+    until_engine_uses(new, &engine).await;
     measured("from the announcement of the new master to a grant", announced);
     let after = granted_by(new, &engine, "other", 2).await;
     assert!(after > before, "{after} after {before}");
     drop(held.release().await);
-    line.served().await;
+    waiters.served().await;
     measured("to the last waiter", announced);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn a_planned_switch_is_followed() {
+async fn a_planned_failover_is_followed() {
     let set = Sentinels::start().unwrap();
-    followed(&set, &set.url(), || set.fail_over().unwrap()).await;
+    check_failover(&set, &set.url(), || set.fail_over().unwrap()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn a_switch_is_followed_within_a_second() {
+async fn a_failover_is_followed_within_a_second() {
     let set = Sentinels::start().unwrap();
     let engine = open(&set.url()).await;
     // A busy machine may take longer now and then.
@@ -110,39 +113,41 @@ async fn a_switch_is_followed_within_a_second() {
         assert!(took.len() < 5, "{took:?}");
         let new = set.fail_over().unwrap();
         let announced = BootClock.now();
-        led_to(new, &engine).await;
+        until_engine_uses(new, &engine).await;
         took.push(BootClock.now().since(announced));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn where_all_is_encrypted_a_switch_is_followed_too() {
+async fn a_failover_is_followed_over_encrypted_connections() {
     let set = Sentinels::start_with(&Server::builder().tls().unwrap()).unwrap();
     let ca = set.servers()[0].certificates().unwrap().authority();
-    followed(&set, &format!("{}?tls=true&ca={}", set.url(), ca.display()), || set.fail_over().unwrap()).await;
+    check_failover(&set, &format!("{}?tls=true&ca={}", set.url(), ca.display()), || set.fail_over().unwrap())
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
 async fn a_killed_master_is_replaced() {
     let set = Sentinels::start().unwrap();
-    followed(&set, &set.url(), || set.await_new_master(set.kill_master().unwrap()).unwrap()).await;
+    check_failover(&set, &set.url(), || set.await_new_master(set.kill_master().unwrap()).unwrap()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
 async fn a_demoted_master_is_not_used_again() {
     let set = Sentinels::start().unwrap();
-    // Longer than this test: it is not the time-out that ends a request to the old master.
+    // The timeout is longer than the test, so that only the failover can end a request to the old master.
     let engine = open(&format!("{}?timeout=5m", set.url())).await;
     let before = next_token(&engine, "r", 1).await;
     let old = set.master().unwrap();
     old.pause().unwrap();
-    // On its way when it is paused: it may or may not be granted when that goes on, and nobody shall believe it.
-    let under_way = tokio::spawn(engine.join(&[claim("lost", 2)]));
+    // This request is in flight while the old master is paused. That server may grant it when it resumes, and the
+    // engine must not trust such a grant.
+    let in_flight = tokio::spawn(engine.join(&[claim("lost", 2)]));
     let new = set.await_new_master(old).unwrap();
-    let error = within("the request under way fails", under_way).await.unwrap().remove(0).unwrap_err();
+    let error = within("the request under way fails", in_flight).await.unwrap().remove(0).unwrap_err();
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::Unknown), "{error}");
     let (mut last, mut id) = (before, 3);
     let mut rises = async || {
@@ -154,8 +159,8 @@ async fn a_demoted_master_is_not_used_again() {
     };
     rises().await;
     old.resume().unwrap();
-    // It thinks that it is the master until the Sentinels tell it otherwise. With that they end all its connections,
-    // also the one over which it is being asked: then it is asked again.
+    // The old master acts as a master until the Sentinels demote it. They also close all its connections then,
+    // including the one that this test uses for `ROLE`, so a failed `ROLE` is retried.
     until("the old master is a replica", async || {
         rises().await;
         old.command(["ROLE"]).is_ok_and(|role| role.list()[0].text() == "slave")
@@ -163,14 +168,15 @@ async fn a_demoted_master_is_not_used_again() {
     .await;
 }
 
-/// The master is replaced and never hears of it: it answers clients as before.
-async fn left_though_it_answers(set: &Sentinels, engine: &leasehold_redis::Redis) {
+/// Checks that the engine leaves a master that was replaced without learning of it, and that therefore still answers
+/// clients.
+async fn check_stale_master_is_left(set: &Sentinels, engine: &leasehold_redis::Redis) {
     let old = set.master().unwrap();
     let mut last = granted_by(old, engine, "r", 1).await;
     engine.release(&key("r", 1)).await;
     set.network().cut_off(0, Fate::Vanish);
     let new = set.await_new_master(old).unwrap();
-    led_to(new, engine).await;
+    until_engine_uses(new, engine).await;
     for id in 2..20 {
         let next = granted_by(new, engine, "r", id).await;
         engine.release(&key("r", id)).await;
@@ -182,29 +188,30 @@ async fn left_though_it_answers(set: &Sentinels, engine: &leasehold_redis::Redis
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn a_switch_is_followed_because_it_is_announced_though_the_old_master_still_answers() {
+async fn an_announced_failover_is_followed_while_the_old_master_answers() {
     let set = Sentinels::start_divisible(&Server::builder(), 1).unwrap();
-    // It does not ask the Sentinels now and then, as it would otherwise: it must hear them.
-    left_though_it_answers(&set, &open_still(&set, "").await).await;
+    // This engine does not poll the Sentinels, so only their announcement can make it switch.
+    check_stale_master_is_left(&set, &open_without_timers(&set, "").await).await;
 }
 
-/// Until so many engines have asked each Sentinel. From then on clocks that stand still keep them from it.
-async fn asked_by(set: &Sentinels, engines: usize) {
+/// Waits until this many engines have queried each Sentinel. Engines with stopped clocks do not poll them again.
+async fn until_queried_by(set: &Sentinels, engines: usize) {
     let asked =
         |sentinel: &Server| sentinel.ask("CLIENT LIST").text().matches("cmd=sentinel|").count() >= engines;
     until("they have asked the Sentinels", async || set.sentinels().iter().all(asked)).await;
 }
 
-/// The epochs of the Sentinels begin anew with that.
+/// The Sentinels' epochs start over when an operator registers another server under the master's name. The old master
+/// still answers.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn a_master_that_an_operator_has_put_in_the_place_of_another_is_followed_though_that_still_answers() {
+async fn a_master_replaced_by_an_operator_is_followed() {
     let set = Sentinels::start().unwrap();
     let old = set.fail_over().unwrap();
-    let engine = open_still(&set, "").await;
+    let engine = open_without_timers(&set, "").await;
     let before = granted_by(old, &engine, "r", 1).await;
     engine.release(&key("r", 1)).await;
-    asked_by(&set, 1).await;
+    until_queried_by(&set, 1).await;
     let (name, new) = (set.master_name(), set.replicas().unwrap()[0]);
     for sentinel in set.sentinels() {
         sentinel.ask(&format!("SENTINEL REMOVE {name}"));
@@ -213,37 +220,37 @@ async fn a_master_that_an_operator_has_put_in_the_place_of_another_is_followed_t
     for sentinel in set.sentinels() {
         sentinel.ask(&format!("SENTINEL MONITOR {name} 127.0.0.1 {} 2", new.port()));
     }
-    led_to(new, &engine).await;
+    until_engine_uses(new, &engine).await;
     assert!(granted_by(new, &engine, "r", 2).await > before);
     assert_eq!(old.ask("ROLE").list()[0].text(), "master");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn sentinels_that_may_not_be_heard_are_asked() {
+async fn sentinels_are_polled_if_subscribing_is_denied() {
     let set = Sentinels::start_divisible(&Server::builder(), 1).unwrap();
-    silence(&set);
-    left_though_it_answers(&set, &open(&set.url()).await).await;
+    deny_announcements(&set);
+    check_stale_master_is_left(&set, &open(&set.url()).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn a_master_that_turns_read_only_is_left_and_what_is_held_is_renewed_at_the_new_one() {
+async fn renewals_move_to_the_new_master_after_a_readonly_error() {
     let set = Sentinels::start().unwrap();
-    // Only the old master itself can tell that it is none.
-    silence(&set);
+    // Without announcements, the engine can learn of the failover only from the old master's errors.
+    deny_announcements(&set);
     let old = set.master().unwrap();
     let first = Claim { ttl: LONG, ..claim("r", 1) };
-    let held = token(&open_sure(&set).await.join_one(first).await);
+    let held = token(&open_replicated(&set).await.join_one(first).await);
     let mut engines = Vec::new();
     for options in ["", "&wait_replicas=1"] {
-        let engine = open_still(&set, options).await;
+        let engine = open_without_timers(&set, options).await;
         assert_eq!(token(&engine.look(&key("r", 1)).await), held);
         engines.push(engine);
     }
-    asked_by(&set, engines.len()).await;
+    until_queried_by(&set, engines.len()).await;
     let new = set.fail_over().unwrap();
-    // The Sentinels would do so as well, but they end its connections with that.
+    // Demotes the old master by hand, because the Sentinels would also close its connections.
     old.ask(&format!("REPLICAOF 127.0.0.1 {}", new.port()));
     old.await_in_sync().unwrap();
     for (engine, times) in engines.into_iter().zip(2..) {
@@ -256,8 +263,8 @@ async fn a_master_that_turns_read_only_is_left_and_what_is_held_is_renewed_at_th
     }
 }
 
-/// The first claim to a lock goes, many others have it, and the master dies, without a word of that to a replica: the new
-/// master, whose counter is at `older`, and the last token of the old one.
+/// Disconnects the replicas, releases the first claim, issues many more tokens, and kills the master. Returns the new
+/// master, whose counter is still at `older`, and the last token that the old master issued.
 async fn lose_tokens<'a>(
     set: &'a Sentinels,
     engine: &leasehold_redis::Redis,
@@ -277,10 +284,10 @@ async fn lose_tokens<'a>(
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn tokens_rise_over_a_fail_over_to_a_replica_with_an_older_counter() {
+async fn tokens_rise_after_failover_to_an_older_counter() {
     let set = Sentinels::start().unwrap();
     let engine = open(&set.url()).await;
-    let older = next_token(&open_sure(&set).await, "r", 1).await;
+    let older = next_token(&open_replicated(&set).await, "r", 1).await;
     let replicas = set.replicas().unwrap();
     until("the replicas know that it is free", async || replicas.iter().all(|r| r.keys().is_empty())).await;
     let (new, last) = lose_tokens(&set, &engine, older).await;
@@ -288,13 +295,14 @@ async fn tokens_rise_over_a_fail_over_to_a_replica_with_an_older_counter() {
     assert!(next > last, "{next} after {last}");
 }
 
-/// The counter is as old as there, and the clock of whoever raises it is behind as well.
+/// As in the previous test, the new master has an old counter. Here its clock is behind too, so raising the counter to
+/// the clock does not help.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn tokens_fall_if_the_clock_of_that_replica_is_behind() {
+async fn tokens_fall_after_failover_to_an_older_counter_and_clock() {
     let set = Sentinels::start_with(&Server::builder().fake_clock()).unwrap();
     let engine = open(&set.url()).await;
-    let older = next_token(&open_sure(&set).await, "r", 1).await;
+    let older = next_token(&open_replicated(&set).await, "r", 1).await;
     let replicas = set.replicas().unwrap();
     until("the replicas know that it is free", async || replicas.iter().all(|r| r.keys().is_empty())).await;
     for replica in replicas {
@@ -308,13 +316,14 @@ async fn tokens_fall_if_the_clock_of_that_replica_is_behind() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn tokens_rise_over_a_fail_over_that_forgets_a_release() {
+async fn tokens_rise_after_a_failover_loses_a_release() {
     let set = Sentinels::start().unwrap();
     let engine = open(&set.url()).await;
     let first = Claim { ttl: LONG, ..claim("r", 1) };
-    let older = token(&open_sure(&set).await.join_one(first).await).get();
+    let older = token(&open_replicated(&set).await.join_one(first).await).get();
     let (_, last) = lose_tokens(&set, &engine, older).await;
-    // Whoever comes draws its token with its place, behind one who has gone long ago.
+    // The new master still shows the released claim as the holder. A new claim queues behind it, and gets its token
+    // when it joins.
     assert_eq!(ahead(&ask(async || engine.try_join(claim("r", 100)).await).await), 1);
     engine.release(&key("r", 1)).await;
     let next = token(&engine.look(&key("r", 100)).await).get();
@@ -323,21 +332,22 @@ async fn tokens_rise_over_a_fail_over_that_forgets_a_release() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn what_a_fail_over_loses_is_reported_and_a_fence_refuses_it() {
+async fn a_lock_lost_in_a_failover_is_reported_and_fenced() {
     let set = Sentinels::start().unwrap();
-    // The holder asks again after 20 s: it believes as long as that, and the fail-over must be over by then.
+    // The first holder renews after 20 s, and considers its lease valid until then. The failover must finish within
+    // that time.
     let (first, second) = (client(&set.url(), 60 * SECOND).await, client(&set.url(), 60 * SECOND).await);
     leave_replicas_behind(&set);
     let forgotten = first.mutex("r").unwrap().lock().await.unwrap();
     let old = set.kill_master().unwrap();
     set.await_new_master(old).unwrap();
     let held = within("the second has it", second.mutex("r").unwrap().lock()).await.unwrap();
-    // This is the failure that asynchronous replication allows: two hold.
+    // Asynchronous replication allows this failure: the lock has two holders.
     assert!(forgotten.is_valid() && held.is_valid());
     assert!(held.token() > forgotten.token(), "{:?} after {:?}", held.token(), forgotten.token());
-    // And this is what the token is for: a storage that has seen the second refuses the first.
+    // The token guards against it: a store that has seen the second holder's token refuses the first holder.
     fence_refuses(forgotten.token().get(), held.token().get()).await;
-    // The first learns of it when it asks next.
+    // The first holder learns of the loss at its next renewal.
     within("the first knows that it is lost", forgotten.lost()).await;
     assert!(held.is_valid());
     held.release().await.unwrap();
@@ -357,8 +367,8 @@ async fn a_grant_waits_for_replicas() {
     let held = first.mutex("r").unwrap().lock().await.unwrap();
     at_a_replica(&held);
     let waiting = tokio::spawn(async move { (second.mutex("r").unwrap().lock().await.unwrap(), second) });
-    let onlooker = open(&url).await;
-    until_queue_has(&onlooker, held.name(), 2).await;
+    let observer = open(&url).await;
+    until_queue_has(&observer, held.name(), 2).await;
     let before = held.token();
     held.release().await.unwrap();
     let (held, second) = within("the second has it", waiting).await.unwrap();
@@ -369,9 +379,9 @@ async fn a_grant_waits_for_replicas() {
     for replica in &replicas {
         replica.pause().unwrap();
     }
-    // Many at once wait together, and each is told why.
+    // Concurrent requests share one `WAIT`, and each of them gets the error.
     let cut: Vec<_> = (0..20).map(|n| format!("cut{n}")).collect();
-    let asked = cut.iter().map(|resource| onlooker.try_join(claim(resource, 1)));
+    let asked = cut.iter().map(|resource| observer.try_join(claim(resource, 1)));
     for answer in futures_util::future::join_all(asked).await {
         let error = answer.unwrap_err();
         assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::Unknown));
@@ -381,7 +391,7 @@ async fn a_grant_waits_for_replicas() {
         );
     }
     for resource in &cut {
-        onlooker.release(&key(resource, 1)).await;
+        observer.release(&key(resource, 1)).await;
     }
     let refused = second.mutex("cut").unwrap().lock_timeout(2 * SECOND).await;
     assert!(!matches!(refused, Ok(Some(_))), "granted without a replica");
@@ -396,17 +406,18 @@ async fn a_grant_waits_for_replicas() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn a_hand_over_counts_when_as_many_replicas_have_it_as_shall() {
+async fn a_handoff_counts_only_after_enough_replicas_acknowledge_it() {
     let set = Sentinels::start().unwrap();
     let engine = open(&format!("{}?wait_replicas=2", set.url())).await;
     let (master, replicas) = (set.master().unwrap(), set.replicas().unwrap());
     let before = token(&engine.join_one(claim("r", 1)).await);
     let mut hints = engine.watch(&key("r", 2));
     assert_eq!(ahead(&engine.join_one(claim("r", 2)).await), 1);
-    // One of the two is not enough.
+    // One replica's acknowledgement is not enough when two are required.
     replicas[0].pause().unwrap();
     engine.release(&key("r", 1)).await;
-    // The master has let it in, and it is not told that it holds, neither by the hint nor by the answer.
+    // The master has granted the lock to the waiter, but neither the hint nor the reply to a renewal may report that
+    // yet.
     assert_eq!(within("the hint comes", hints.next()).await, Some(Hint::Look));
     assert_eq!(master.get("lock:r"), Some(hex(2)));
     let error = engine.try_refresh(&key("r", 2), LONG).await.unwrap_err();
@@ -421,7 +432,7 @@ async fn a_hand_over_counts_when_as_many_replicas_have_it_as_shall() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn a_hand_over_that_no_replica_confirms_is_withdrawn() {
+async fn a_handoff_that_no_replica_confirms_is_withdrawn() {
     let set = Sentinels::start().unwrap();
     let url = format!("{}?wait_replicas=1", set.url());
     let (first, second) = (client(&url, 60 * SECOND).await, client(&url, 5 * SECOND).await);
@@ -437,7 +448,7 @@ async fn a_hand_over_that_no_replica_confirms_is_withdrawn() {
     held.release().await.unwrap();
     let unconfirmed = master.get("lock:r");
     assert!(unconfirmed.is_some(), "the master has let nobody in");
-    // It is in the queue anew then, under another id.
+    // The client withdraws the unconfirmed grant, and joins the queue again under a new id.
     until("the grant is withdrawn", async || {
         assert!(!waiting.is_finished(), "it holds, and no replica has it");
         master.get("lock:r") != unconfirmed
@@ -453,7 +464,7 @@ async fn a_hand_over_that_no_replica_confirms_is_withdrawn() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn sentinels_that_are_not_there_and_masters_that_nobody_knows() {
+async fn unknown_masters_fail_and_one_dead_sentinel_is_tolerated() {
     let set = Sentinels::start().unwrap();
     let (all, name) = (set.url(), set.master_name());
     let error = try_open(&all.replace(name, "mymaster")).await.unwrap_err();
@@ -463,7 +474,7 @@ async fn sentinels_that_are_not_there_and_masters_that_nobody_knows() {
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert!(error.to_string().contains("Sentinel 127.0.0.1:"), "{error}");
 
-    // Two of three are enough, to connect and to follow.
+    // Two of the three Sentinels are enough to connect and to follow a failover.
     let master = set.master().unwrap();
     set.sentinels()[0].kill().unwrap();
     let error = try_open(&all.replace(name, "mymaster")).await.unwrap_err();
@@ -477,7 +488,7 @@ async fn sentinels_that_are_not_there_and_masters_that_nobody_knows() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn servers_and_sentinels_that_ask_for_passwords() {
+async fn servers_and_sentinels_use_separate_passwords() {
     let set = Sentinels::start().unwrap();
     for sentinel in set.sentinels() {
         sentinel.ask(&format!("SENTINEL SET {} auth-pass secret", set.master_name()));
@@ -513,7 +524,7 @@ async fn servers_and_sentinels_that_ask_for_passwords() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn as_a_user_of_the_sentinels_with_no_more_rights_than_needed() {
+async fn locks_work_with_the_minimal_sentinel_acl() {
     let set = Sentinels::start().unwrap();
     let all = |rules: &str| {
         for sentinel in set.sentinels() {
@@ -540,7 +551,7 @@ async fn as_a_user_of_the_sentinels_with_no_more_rights_than_needed() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn a_holder_that_is_cut_off_with_its_master_loses_the_lock() {
+async fn a_holder_partitioned_with_its_master_loses_the_lock() {
     let set = Sentinels::start_divisible(&Server::builder(), 1).unwrap();
     let proxies: Vec<_> = set.sentinels().iter().map(|one| Proxy::before(one.addr(), 1).unwrap()).collect();
     let addresses: Vec<_> = proxies.iter().map(|proxy| proxy.addr().to_string()).collect();
@@ -558,7 +569,7 @@ async fn a_holder_that_is_cut_off_with_its_master_loses_the_lock() {
     assert_eq!(set.servers()[0].ask("ROLE").list()[0].text(), "master");
     let new = set.await_new_master(&set.servers()[0]).unwrap();
     proxies.iter().for_each(|proxy| proxy.heal().unwrap());
-    led_to(new, &engine).await;
+    until_engine_uses(new, &engine).await;
 }
 
 /// The age, stated in docs/engines/redis.md, at which a confirmation of the master expires.
@@ -576,12 +587,12 @@ async fn half_of_the_sentinels_or_all_replicas_confirm_the_master() {
     token(&engine.join_one(&held).await);
     let renew = async || engine.try_refresh(&held, LONG).await;
 
-    // No Sentinel, but all replicas.
+    // With all Sentinels down, the connected replicas confirm the master.
     sentinels.iter().for_each(|sentinel| sentinel.kill().unwrap());
     clock.skip(CONFIRMATION_TTL);
     token(&ask(renew).await);
 
-    // Neither.
+    // With a replica down as well, nothing confirms the master.
     replicas[0].kill().unwrap();
     let master = &set.servers()[0];
     until("the master misses it", async || master.ask("INFO").text().contains("connected_slaves:1")).await;
@@ -591,11 +602,11 @@ async fn half_of_the_sentinels_or_all_replicas_confirm_the_master() {
     })
     .await;
 
-    // Two Sentinels of three.
+    // Two of the three Sentinels confirm the master again.
     sentinels[..2].iter().for_each(|sentinel| sentinel.restart().unwrap());
     token(&ask(renew).await);
 
-    // One is a minority, whose side of a partition the others may have replaced.
+    // One Sentinel is not enough. It may be cut off together with the master, while the other two perform a failover.
     sentinels[1].kill().unwrap();
     until("renewals stop again", async || {
         let usable = sentinels[0].command(["SENTINEL", "CKQUORUM", set.master_name()]);
@@ -608,7 +619,7 @@ async fn half_of_the_sentinels_or_all_replicas_confirm_the_master() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn silent_sentinels_do_not_cost_the_timeout() {
+async fn unresponsive_sentinels_are_skipped_before_the_timeout() {
     let set = Sentinels::start().unwrap();
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let (silent, real) = (silent.local_addr().unwrap(), set.sentinels()[0].addr());
@@ -620,7 +631,7 @@ async fn silent_sentinels_do_not_cost_the_timeout() {
 #[ignore = "long: needs a cluster"]
 async fn the_setting_survives_a_failover() {
     let set = Sentinels::start().unwrap();
-    open_sure(&set).await.setting(swap(None, "v")).await.unwrap();
+    open_replicated(&set).await.setting(swap(None, "v")).await.unwrap();
     set.kill_master().unwrap();
     let read = ask(async || try_open(&set.url()).await?.setting(None).await).await;
     assert_eq!(read.as_deref(), Some("v"));
@@ -628,7 +639,7 @@ async fn the_setting_survives_a_failover() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn sentinels_that_are_down_or_monitor_another_master_are_found() {
+async fn examine_reports_dead_and_disagreeing_sentinels() {
     let (set, stranger) = (Sentinels::start().unwrap(), Server::start().unwrap());
     let engine = open(&format!("{}?timeout=60s", set.url())).await;
     Findings::of_new(&engine)

@@ -39,12 +39,12 @@ async fn a_setting_that_cannot_be_read_is_an_error() {
 #[tokio::test]
 async fn with_wait_replicas_only_a_replicated_setting_is_returned() {
     let master = Server::start().unwrap();
-    let short =
+    let unreplicated =
         ask(async || try_open(&format!("{}?wait_replicas=1&timeout=400ms", master.url())).await).await;
-    let unknown = short.setting(swap(None, "v")).await.unwrap_err();
+    let unknown = unreplicated.setting(swap(None, "v")).await.unwrap_err();
     assert_eq!((unknown.kind(), unknown.outcome()), (ErrorKind::Unavailable, Outcome::Unknown));
     master.ask("HSET leasehold:{set} lock: v");
-    assert_eq!(short.setting(None).await.unwrap_err().kind(), ErrorKind::Unavailable);
+    assert_eq!(unreplicated.setting(None).await.unwrap_err().kind(), ErrorKind::Unavailable);
 
     let replica = Server::builder().replica_of(&master).start().unwrap();
     let engine = open(&format!("{}?wait_replicas=1&timeout=5m", master.url())).await;

@@ -1,4 +1,4 @@
-//! A server, and engines and clients on it.
+//! Helpers that open engines and clients on a test server, and that inspect the server's keys.
 
 use std::time::Duration;
 
@@ -11,15 +11,15 @@ pub(crate) use leasehold_testkit::requests::*;
 
 leasehold_testkit::engine_helpers!(Redis, Config);
 
-/// A TTL that no test outlives: what is left behind hangs its test.
+/// A TTL longer than any test, so that a leaked claim makes its test hang instead of expiring unnoticed.
 pub(crate) const LONG: Duration = Duration::from_secs(3600);
 
-/// The ACL on the engine's page that starts with this rule.
+/// The line of ACL rules in `docs/engines/redis.md` that starts with this rule.
 pub(crate) fn rights(first: &str) -> &'static str {
     include_str!("../../../../docs/engines/redis.md").lines().find(|line| line.starts_with(first)).unwrap()
 }
 
-/// Locks and releases with a waiter in between, over the server of this URL.
+/// Checks that locking, waiting, listing and releasing work with this URL.
 pub(crate) async fn works(url: &str) {
     let engine = open(url).await;
     token(&engine.join_one(claim("r", 1)).await);
@@ -31,19 +31,19 @@ pub(crate) async fn works(url: &str) {
     assert!(engine.names("", 10).await.is_empty());
 }
 
-/// The claim's id as it stands in the plain key.
+/// A claim's id as it is stored in the lock's key.
 pub(crate) fn hex(id: u128) -> String {
     ClaimId(id).to_string()
 }
 
-/// Acquires and releases, and tells the token.
+/// Acquires and releases a lock, and returns the token that it got.
 pub(crate) async fn next_token(engine: &Redis, resource: &str, id: u128) -> u64 {
     let got = token(&engine.join_one(claim(resource, id)).await).get();
     engine.release(&key(resource, id)).await;
     got
 }
 
-/// A fence that has seen one token refuses the other.
+/// Checks that a fence which has seen the token `seen` refuses the token `lower`.
 pub(crate) async fn fence_refuses(lower: u64, seen: u64) {
     let fence = leasehold_fence::Memory::new();
     let holder = |token| {
@@ -54,7 +54,7 @@ pub(crate) async fn fence_refuses(lower: u64, seen: u64) {
     assert_eq!(fence.enter(holder(lower)).await.unwrap_err().seen, seen);
 }
 
-/// Looks until the claim is held.
+/// Polls until the claim is held, and returns its token.
 pub(crate) async fn until_held(engine: &Redis, claim: &ClaimRef) -> Token {
     let mut held = None;
     until("the claim is held", async || {
@@ -69,17 +69,17 @@ pub(crate) async fn until_held(engine: &Redis, claim: &ClaimRef) -> Token {
     held.unwrap()
 }
 
-/// What a test asks of the server itself.
+/// Commands that a test sends directly to the server.
 pub(crate) trait Ask {
-    /// One command, its words between spaces.
+    /// Runs one command, whose words are separated by spaces.
     fn ask(&self, command: &str) -> Reply;
-    /// The string at a key, if there is one.
+    /// The string at a key, if there is one. For an uncontended claim, only its id is returned.
     fn get(&self, key: &str) -> Option<String>;
     /// How many milliseconds a key has left.
     fn pttl(&self, key: &str) -> i64;
-    /// All keys but the counters of tokens.
+    /// All keys except the token counters.
     fn keys(&self) -> Vec<String>;
-    /// The only counter of tokens.
+    /// The key of the token counter. Panics unless there is exactly one.
     fn counter(&self) -> String;
 }
 
@@ -101,7 +101,7 @@ impl Ask for Server {
             Reply::Nil => None,
             reply => {
                 let text = reply.text();
-                // The id of a claim that is alone, without the rest of it.
+                // Keeps only the id of an uncontended claim, and drops the fields that follow it.
                 Some(text.split_once("leasehold:{").map_or(text, |(id, _)| id).to_owned())
             }
         }

@@ -1,4 +1,4 @@
-//! Tokens rise, whatever becomes of the data and of the clock, and are never rounded.
+//! Tokens keep rising when the server loses data or its clock goes back, and they are never rounded.
 
 use std::fs;
 
@@ -10,13 +10,13 @@ use leasehold_testkit::redis::Redis as Server;
 use crate::support::*;
 
 #[tokio::test]
-async fn tokens_rise_over_flushall() {
+async fn tokens_rise_after_flushall() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     let mut last = next_token(&engine, "r", 1).await;
     for id in 2..10 {
         server.ask("FLUSHALL");
-        // Once over a connection that knew the counter, once over a new one.
+        // Alternates between a connection that has already raised the counter and a new one.
         let engine = if id % 2 == 0 { engine.clone() } else { open(&server.url()).await };
         let next = next_token(&engine, "r", id).await;
         assert!(next > last, "{next} after {last}");
@@ -25,20 +25,20 @@ async fn tokens_rise_over_flushall() {
 }
 
 #[tokio::test]
-async fn tokens_rise_over_flushall_while_somebody_waits() {
+async fn tokens_rise_after_flushall_with_a_waiter() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     let first = token(&engine.join_one(claim("r", 1)).await).get();
     engine.join_one(claim("r", 2)).await;
     server.ask("FLUSHALL");
-    // All are gone, and say so; who comes is above who was.
+    // Both claims are reported as gone, and a new claim gets a higher token than the earlier ones.
     assert_eq!(engine.look(&key("r", 1)).await, leasehold_core::Standing::Gone);
     assert_eq!(engine.look(&key("r", 2)).await, leasehold_core::Standing::Gone);
     assert!(token(&engine.join_one(claim("r", 3)).await).get() > first);
 }
 
 #[tokio::test]
-async fn tokens_rise_over_a_restart_from_an_older_file() {
+async fn tokens_rise_after_a_restart_from_an_older_snapshot() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     let mut last = next_token(&engine, "r", 1).await;
@@ -51,7 +51,8 @@ async fn tokens_rise_over_a_restart_from_an_older_file() {
     server.kill().unwrap();
     fs::write(server.folder().join("dump.rdb"), older).unwrap();
     server.restart().unwrap();
-    // The counter is behind, and this connection does not know that; then another does not.
+    // The restored counter is behind the last token. Both the reconnected engine and a new one must still get higher
+    // tokens.
     assert!(server.get(&server.counter()).unwrap().parse::<u64>().unwrap() < last);
     let mut next = None;
     until("the engine has connected again", async || {
@@ -66,7 +67,7 @@ async fn tokens_rise_over_a_restart_from_an_older_file() {
 }
 
 #[tokio::test]
-async fn tokens_rise_when_the_clock_is_set_back_while_data_is_kept() {
+async fn tokens_rise_when_only_the_clock_is_set_back() {
     let server = Server::builder().fake_clock().start().unwrap();
     let engine = open(&server.url()).await;
     let first = next_token(&engine, "r", 1).await;
@@ -83,7 +84,7 @@ async fn tokens_rise_when_the_clock_is_set_back_while_data_is_kept() {
 }
 
 #[tokio::test]
-async fn tokens_rise_over_a_restart_with_the_clock_set_back() {
+async fn tokens_rise_after_a_restart_with_the_clock_set_back() {
     let server = Server::builder().durable().fake_clock().start().unwrap();
     let before = next_token(&open(&server.url()).await, "r", 1).await;
     server.shift_clock(-3600.0).unwrap();
@@ -108,13 +109,13 @@ async fn tokens_rise_when_the_counter_is_deleted() {
 }
 
 #[tokio::test]
-async fn tokens_rise_after_a_new_connection_has_asked_again_for_what_is_held() {
+async fn tokens_rise_after_a_new_connection_repeats_a_join() {
     let server = Server::start().unwrap();
     let mut last = next_token(&open(&server.url()).await, "r", 9).await;
     for (id, raise) in [(1, None), (3, Token::new(last + 100_000_000))] {
         let held = Claim { raise, ..claim("r", id) };
         let first = token(&open(&server.url()).await.join_one(held.clone()).await).get();
-        // The counter is behind what was given out, as a fail-over may leave it for other locks of the slot.
+        // Sets the counter below the last issued token. A failover can leave it so for the other locks of the slot.
         server.ask(&format!("SET {} {}", server.counter(), first - 1));
         let engine = open(&server.url()).await;
         assert_eq!(token(&engine.join_one(held).await).get(), first);
@@ -132,7 +133,7 @@ async fn tokens_rise_when_the_counter_goes_back_behind_an_open_connection() {
     let engine = open(&format!("{}?timeout=1m", server.url())).await;
     let mut last = next_token(&engine, "{slot}", 1).await;
     let older = format!("SET {} {}", server.counter(), last - 1000);
-    // One mutex, a batch of mutexes, permits, and joins that queue together.
+    // The cases are one mutex, a batch of mutexes, permits, and concurrent joins of one lock.
     for claims in [
         vec![claim("{slot}", 2)],
         (10..30).map(|id| claim(&format!("{{slot}}{id}"), id)).collect(),
@@ -141,7 +142,8 @@ async fn tokens_rise_when_the_counter_goes_back_behind_an_open_connection() {
         vec![claim("{slot}", 7), claim("{slot}", 8)],
     ] {
         server.ask(&older);
-        // The first joins of a batch are sent one by one, and must not raise the counter for the rest.
+        // The first few concurrent joins are sent unbatched. Locks in other slots go first, so that those joins do not
+        // raise the counter under test.
         let others: Vec<_> = (0..8).map(|id| claim(&format!("other{id}"), id)).collect();
         let others = others.iter().filter(|_| claims.len() > 2);
         join_all(others.chain(&claims).map(|claim| engine.join_one(claim))).await;
@@ -156,17 +158,18 @@ async fn tokens_rise_when_the_counter_goes_back_behind_an_open_connection() {
 }
 
 #[tokio::test]
-async fn big_tokens_are_exact_on_every_way() {
+async fn large_tokens_are_never_rounded() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     next_token(&engine, "r", 1).await;
     let counter = server.counter();
-    // Odd numbers that a `double` has and that 14 digits do not.
+    // These tokens fit a `double` exactly, but would be rounded by Lua's default format of 14 digits.
     let mut expected = (1 << 52) + 12_345;
     server.ask(&format!("SET {counter} {expected}"));
     for engine in [engine.clone(), open(&server.url()).await] {
         for weight in [1, 3] {
-            // Alone, then handed over: in the answer, in the hint, at the next look, to onlookers.
+            // Checks the token of an immediate grant and of a handoff: in the reply, in the hint, in the next poll, and
+            // in `inspect`.
             expected += 1;
             assert_eq!(token(&engine.join_one(share("r", 2, (weight, 3))).await).get(), expected);
             assert_eq!(token(&engine.look(&key("r", 2)).await).get(), expected);
@@ -184,7 +187,7 @@ async fn big_tokens_are_exact_on_every_way() {
             assert_eq!(server.get(&counter), Some(expected.to_string()));
         }
     }
-    // Proposed ones too.
+    // Proposed tokens must be exact too.
     expected += 2_000_001;
     let raised = Claim { raise: Token::new(expected), ..claim("r", 4) };
     assert_eq!(token(&engine.join_one(raised).await).get(), expected);
@@ -196,7 +199,7 @@ async fn big_tokens_are_exact_on_every_way() {
 }
 
 #[tokio::test]
-async fn tokens_end_loudly() {
+async fn exhausted_tokens_cause_an_error() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     next_token(&engine, "r", 1).await;
@@ -206,14 +209,14 @@ async fn tokens_end_loudly() {
     engine.join_one(claim("r", 3)).await;
     engine.release(&key("r", 2)).await;
     assert_eq!([last, token(&engine.look(&key("r", 3)).await).get()], [TOKEN_END - 2, TOKEN_END - 1]);
-    // Nobody can be let in any more, which is told to whoever asks; the others can go.
+    // No claim can be granted any more. A request that needs a token gets an error, but claims can still leave.
     assert_eq!(ahead(&engine.join_one(claim("r", 4)).await), 1);
     engine.release(&key("r", 3)).await;
     let refused = engine.try_refresh(&key("r", 4), SECOND).await.unwrap_err();
     assert_eq!((refused.kind(), refused.outcome()), (ErrorKind::Corrupt, Outcome::NotApplied));
     engine.release(&key("r", 4)).await;
     for id in 5..9 {
-        // Small and large requests, over a connection that knows the counter and one that does not.
+        // Covers shared and exclusive claims, over a connection that has raised the counter and over a new one.
         let engine = if id % 2 == 0 { engine.clone() } else { open(&server.url()).await };
         let refused = engine.try_join(share("r", id, (1 + id as u32 / 7, 2))).await.unwrap_err();
         assert_eq!((refused.kind(), refused.outcome()), (ErrorKind::Corrupt, Outcome::NotApplied));
@@ -224,13 +227,13 @@ async fn tokens_end_loudly() {
     assert_eq!(server.keys(), [""; 0]);
 }
 
-/// Locks of one slot share a counter, which a crowd reads and writes once for all.
+/// The locks of one slot share a counter, which a batch reads and writes only once for all its claims.
 #[tokio::test]
-async fn a_crowd_gets_the_tokens_that_each_would_get_alone() {
+async fn batched_joins_get_the_same_tokens_as_single_joins() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     let name = |nth: u64| format!("{{slot}}{nth}");
-    let crowd = async |raise: &dyn Fn(u64) -> Option<Token>| {
+    let join_batch = async |raise: &dyn Fn(u64) -> Option<Token>| {
         let all: Vec<_> =
             (0..20).map(|nth| Claim { raise: raise(nth), ..claim(&name(nth), u128::from(nth)) }).collect();
         let standings = join_all(all.iter().map(|claim| engine.try_join(claim.clone()))).await;
@@ -242,21 +245,26 @@ async fn a_crowd_gets_the_tokens_that_each_would_get_alone() {
     next_token(&engine, &name(0), 100).await;
     let counter = server.counter();
     let count = || server.get(&counter).unwrap().parse::<u64>().unwrap();
-    // Ahead of the clock, so that tokens are consecutive.
+    // Sets the counter ahead of the clock, so that tokens are consecutive.
     let last = count() + 3_600_000_000;
     server.ask(&format!("SET {counter} {last}"));
-    assert_eq!(crowd(&|_| None).await, Vec::from_iter(last + 1..=last + 20));
+    assert_eq!(join_batch(&|_| None).await, Vec::from_iter(last + 1..=last + 20));
     assert_eq!(count(), last + 20);
 
-    // Of each four: a proposal that is above all, the same again, one with few digits, and none.
+    // In each group of four claims, the first proposes a token above all earlier ones, the second proposes the same,
+    // the third proposes a token with few digits, and the fourth proposes none.
     let high = |nth| last + 100 * (1 + nth / 4);
     let proposals =
         |nth| [Some(high(nth)), Some(high(nth)), Some(9), None][nth as usize % 4].and_then(Token::new);
-    assert_eq!(crowd(&proposals).await, Vec::from_iter((0..20).map(|nth| high(nth) + nth % 4)));
+    assert_eq!(join_batch(&proposals).await, Vec::from_iter((0..20).map(|nth| high(nth) + nth % 4)));
     assert_eq!(count(), high(19) + 3);
 
     server.ask(&format!("SET {counter} {}", TOKEN_END - 11));
-    assert_eq!(crowd(&|_| None).await, Vec::from_iter(TOKEN_END - 10..TOKEN_END), "the others are refused");
+    assert_eq!(
+        join_batch(&|_| None).await,
+        Vec::from_iter(TOKEN_END - 10..TOKEN_END),
+        "the others are refused"
+    );
 }
 
 #[tokio::test]

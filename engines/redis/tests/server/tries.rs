@@ -21,7 +21,7 @@ fn changes(server: &Server) -> String {
     info.text().lines().find(|line| line.starts_with("rdb_changes_since_last_save:")).unwrap().to_owned()
 }
 
-/// Makes locks busy in each way that is stored differently. Returns a claim that does not fit each.
+/// Makes one lock busy in each stored form. Returns a claim for each of these locks that cannot be granted.
 async fn busy_locks(engine: &Redis) -> Vec<Claim> {
     token(&engine.join_one(claim("uncontended", 1)).await);
     token(&engine.join_one(claim("queue", 2)).await);

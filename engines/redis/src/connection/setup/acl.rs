@@ -1,8 +1,8 @@
-//! x
+//! Finds out which of the commands that the scripts need are denied to the user.
 
 use redis::{RedisResult, cmd};
 
-use crate::connection::session::{Session, Wire};
+use crate::connection::session::{Session, Transport};
 use crate::schema::keys::LockKey;
 
 /// The commands that the scripts need, each with a valid number of arguments.
@@ -13,13 +13,13 @@ const COMMANDS: [(&str, u8); 19] = [
     ("hget", 2), ("hmget", 2), ("hgetall", 1), ("hexists", 2), ("hset", 3), ("hdel", 2),
 ];
 
-/// The commands of the scripts, with their numbers of arguments.
+/// All commands that the scripts run over this session, each with a valid number of arguments.
 fn commands(session: &Session) -> Vec<(&'static str, u8)> {
-    let publish = if matches!(session.wire, Wire::One(_)) { "publish" } else { "spublish" };
+    let publish = if matches!(session.transport, Transport::Single(_)) { "publish" } else { "spublish" };
     [&COMMANDS[..], &[(publish, 2)]].concat()
 }
 
-/// The commands of the scripts that this user lacks. Fails before Redis 7.
+/// Asks the server which of the scripts' commands this user may not run. Fails before Redis 7.
 pub(crate) async fn probe(session: &Session, lock_key: &LockKey) -> RedisResult<Vec<String>> {
     let mut probe = cmd("EVAL");
     probe
@@ -30,7 +30,8 @@ pub(crate) async fn probe(session: &Session, lock_key: &LockKey) -> RedisResult<
     Ok(redis::from_redis_value(session.send(&probe).await?)?)
 }
 
-/// The same as ACL rules; all of them if the server cannot tell.
+/// The commands that the user lacks, formatted as ACL rules. Lists all of the scripts' commands if the server cannot
+/// tell which are missing.
 pub(crate) async fn missing_commands(session: &Session, lock_key: &LockKey) -> String {
     let missing = probe(session, lock_key).await.ok().filter(|names| !names.is_empty());
     let names =

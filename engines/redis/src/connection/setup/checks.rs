@@ -1,4 +1,5 @@
-//! The checks of one server's settings and state. They do no I/O. `who` names the server in a finding.
+//! Turns one server's settings and state into findings. These functions do no I/O. `label` is how a finding refers to
+//! the server.
 
 use std::collections::BTreeMap;
 
@@ -14,26 +15,26 @@ use crate::wire::info::{Facts, why};
 /// The share of a limit, in percent, from which it counts as nearly reached.
 const NEARLY_FULL: u64 = 90;
 
-/// A check whose request has failed. `rule` is the ACL rule that it needs.
+/// The finding for a check whose request has failed. `rule` is the ACL rule that the request needs.
 pub(crate) fn unknown(check: &'static str, what: &str, error: &RedisError, rule: &str) -> Finding {
     let denied = error::reason(error).is_some_and(|reason| Denial::of(&reason).is_some());
     let remedy = if denied { format!("grant `{rule}`") } else { "check it on the server".to_owned() };
     Finding::new(check, Severity::Unknown, format!("cannot check {what} ({})", why(error)), remedy)
 }
 
-/// A check that needs a field which the server leaves out of `INFO`, as managed servers do.
-fn unreported(check: &'static str, who: &str, field: &str, consequence: &str) -> Finding {
-    let message = format!("{who} does not report `{field}`, so {consequence}");
+/// The finding for a check that needs a field which the server leaves out of `INFO`, as managed servers do.
+fn unreported(check: &'static str, label: &str, field: &str, consequence: &str) -> Finding {
+    let message = format!("{label} does not report `{field}`, so {consequence}");
     Finding::new(check, Severity::Unknown, message, "check that on the server, or with its provider")
 }
 
 /// When a server flushes a write to its disk.
 pub(crate) enum Flush {
     BeforeReply,
-    /// It has no append-only file.
+    /// The server has no append-only file.
     SnapshotsOnly,
     EverySecond,
-    /// Later, because of this setting.
+    /// Some time after the reply, because of this setting.
     Deferred(&'static str),
     /// The settings cannot be read, for this reason.
     Unknown(String),
@@ -44,7 +45,8 @@ impl Flush {
         cmd("CONFIG").arg("GET").arg("*append*").take()
     }
 
-    /// `settings` is the reply to [`Self::settings`], and is awaited only if it matters.
+    /// Determines when the server flushes. `settings` yields the reply to [`Self::settings`], and is not awaited if
+    /// `facts` show that there is no append-only file.
     pub(crate) async fn of(facts: &Facts, settings: impl Future<Output = RedisResult<Value>>) -> Self {
         if facts.get("aof_enabled") == "0" {
             return Self::SnapshotsOnly;
@@ -73,30 +75,33 @@ impl Flush {
         }
     }
 
-    /// Never more than `AsyncReplicated`, because a replica can be attached and promoted at any time.
+    /// The durability of a server that flushes in this way. It is never higher than `AsyncReplicated`, because a
+    /// replica can be attached and promoted at any time.
     pub(crate) fn durability(&self, facts: &Facts) -> Durability {
         let survives = matches!(self, Self::BeforeReply) || facts.replicas() > 0;
         if survives { Durability::AsyncReplicated } else { Durability::Volatile }
     }
 
-    /// Whether it is one of Redis's own defaults.
+    /// Whether this results from Redis's default settings, with or without an append-only file.
     pub(crate) fn is_default(&self) -> bool {
         matches!(self, Self::SnapshotsOnly | Self::EverySecond)
     }
 
-    pub(crate) fn finding(&self, who: &str) -> Finding {
+    pub(crate) fn finding(&self, label: &str) -> Finding {
         const CHECK: &str = "persistence";
         let deferred = |setting| {
             let message =
-                format!("{who} replies before it flushes (`{setting}`), so a power failure can lose locks");
+                format!("{label} replies before it flushes (`{setting}`), so a power failure can lose locks");
             let remedy = "set `appendfsync always` and `no-appendfsync-on-rewrite no`";
             Finding::new(CHECK, Severity::Warning, message, remedy)
         };
         match self {
-            Self::BeforeReply => Finding::fine(CHECK, format!("{who} flushes every write before it replies")),
+            Self::BeforeReply => {
+                Finding::fine(CHECK, format!("{label} flushes every write before it replies"))
+            }
             Self::SnapshotsOnly => {
                 let message = format!(
-                    "{who} loses its locks and token counters when it restarts, which can allow two holders"
+                    "{label} loses its locks and token counters when it restarts, which can allow two holders"
                 );
                 let remedy = "set `appendonly yes` and `appendfsync always`";
                 Finding::new(CHECK, Severity::Warning, message, remedy)
@@ -105,7 +110,7 @@ impl Flush {
             Self::Deferred(setting) => deferred(setting),
             Self::Unknown(why) => {
                 let message =
-                    format!("cannot read `appendfsync` of {who} ({why}), so it is assumed not to flush");
+                    format!("cannot read `appendfsync` of {label} ({why}), so it is assumed not to flush");
                 let remedy = "grant `+config|get`, or check it with the provider";
                 Finding::new(CHECK, Severity::Unknown, message, remedy)
             }
@@ -113,34 +118,35 @@ impl Flush {
     }
 }
 
-/// A server that cannot write its files refuses writes, by default.
-pub(crate) fn disk(facts: &Facts, who: &str) -> Option<Finding> {
+/// Warns if the server's last write to its disk has failed, because by default it then refuses all writes.
+pub(crate) fn disk(facts: &Facts, label: &str) -> Option<Finding> {
     let failed = ["aof_last_write_status", "rdb_last_bgsave_status"]
         .into_iter()
         .find(|key| facts.get(key) == "err")?;
-    let message = format!("{who} cannot write to its disk (`{failed}:err`), so it may refuse locks");
+    let message = format!("{label} cannot write to its disk (`{failed}:err`), so it may refuse locks");
     Some(Finding::new("persistence", Severity::Warning, message, "free disk space, and see the server's log"))
 }
 
-pub(crate) fn eviction(facts: &Facts, who: &str) -> Finding {
+pub(crate) fn eviction(facts: &Facts, label: &str) -> Finding {
     let policy = facts.get("maxmemory_policy");
     match (policy, facts.number("maxmemory")) {
         ("noeviction", _) | (_, Some(0)) => {
-            return Finding::fine("eviction", format!("{who} evicts no keys"));
+            return Finding::fine("eviction", format!("{label} evicts no keys"));
         }
-        ("", _) => return unreported("eviction", who, "maxmemory_policy", "it may evict locks"),
+        ("", _) => return unreported("eviction", label, "maxmemory_policy", "it may evict locks"),
         (_, None) => {
-            return unreported("eviction", who, "maxmemory", &format!("its policy {policy} may evict locks"));
+            let consequence = format!("its policy {policy} may evict locks");
+            return unreported("eviction", label, "maxmemory", &consequence);
         }
         (_, Some(_)) => {}
     }
     let message = format!(
-        "{who} evicts keys when its memory is full (maxmemory-policy {policy}), including locks, which allows two holders"
+        "{label} evicts keys when its memory is full (maxmemory-policy {policy}), including locks, which allows two holders"
     );
     Finding::new("eviction", Severity::Unsafe, message, "set `maxmemory-policy noeviction`")
 }
 
-/// The replicas of a server that is not in a cluster. `as_node` is whether it is a node of a quorum.
+/// Checks the replication of a server that is not in a cluster. `as_node` is whether the server is a node of a quorum.
 pub(crate) fn replication(facts: &Facts, config: &Config, as_node: bool) -> Finding {
     const CHECK: &str = "replication";
     if let Some(unknown) = unreported_replication(facts, "the server") {
@@ -172,7 +178,7 @@ pub(crate) fn replication(facts: &Facts, config: &Config, as_node: bool) -> Find
             format!("promote only the most advanced of all replicas, or set `wait_replicas={replicas}`");
         return Finding::new(CHECK, Severity::Warning, message, remedy);
     }
-    // With Sentinels the URL itself asks for failover.
+    // A URL with Sentinels asks for failover, so asynchronous replicas are expected and cause no warning.
     if has_sentinels {
         return failover(facts, "the master");
     }
@@ -191,48 +197,48 @@ pub(crate) fn replication(facts: &Facts, config: &Config, as_node: bool) -> Find
     )
 }
 
-fn unreported_replication(facts: &Facts, who: &str) -> Option<Finding> {
+fn unreported_replication(facts: &Facts, label: &str) -> Option<Finding> {
     let fields = [
         ("role", "its demotion to a writable replica would go unnoticed"),
         ("connected_slaves", "it may have replicas, and a failover may lose locks"),
     ];
     let (field, consequence) = fields.into_iter().find(|(field, _)| facts.get(field).is_empty())?;
-    Some(unreported("replication", who, field, consequence))
+    Some(unreported("replication", label, field, consequence))
 }
 
-/// The replicas of a master that is meant to fail over.
-pub(crate) fn failover(facts: &Facts, who: &str) -> Finding {
-    if let Some(unknown) = unreported_replication(facts, who) {
+/// Checks that a master which is meant to fail over has a replica.
+pub(crate) fn failover(facts: &Facts, label: &str) -> Finding {
+    if let Some(unknown) = unreported_replication(facts, label) {
         return unknown;
     }
     match facts.replicas() {
         0 => {
-            let message = format!("{who} has no replica, so its locks are unavailable while it is down");
+            let message = format!("{label} has no replica, so its locks are unavailable while it is down");
             Finding::new("replication", Severity::Warning, message, "add a replica, or reconnect one")
         }
         count => {
             let message = format!(
-                "{who} can fail over (asynchronous replicas: {count}), which may lose the latest grants"
+                "{label} can fail over (asynchronous replicas: {count}), which may lose the latest grants"
             );
             Finding::fine("replication", message)
         }
     }
 }
 
-/// Memory and connections.
-pub(crate) fn limits(facts: &Facts, who: &str) -> [Finding; 2] {
+/// Checks how close the server is to its limits on memory and on connections.
+pub(crate) fn limits(facts: &Facts, label: &str) -> [Finding; 2] {
     let limit = |used, setting, unit, effect| {
         let (used, most) = match (facts.number(used), facts.number(setting)) {
             (Some(used), Some(most)) => (used, most),
             (_, most) => {
                 let field = if most.is_none() { setting } else { used };
-                return unreported("limits", who, field, &format!("its free {unit} are unknown"));
+                return unreported("limits", label, field, &format!("its free {unit} are unknown"));
             }
         };
         if most == 0 {
-            return Finding::fine("limits", format!("{who} uses {used} {unit}, and has no `{setting}`"));
+            return Finding::fine("limits", format!("{label} uses {used} {unit}, and has no `{setting}`"));
         }
-        let mut found = format!("{who} uses {used} of {most} {unit}");
+        let mut found = format!("{label} uses {used} of {most} {unit}");
         if setting == "maxclients" {
             found += &format!(", which leaves room for {} more clients", most.saturating_sub(used));
         }

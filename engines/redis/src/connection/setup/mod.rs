@@ -1,4 +1,8 @@
-//! Checks how a server is set up: its role, and how it flushes, replicates and evicts.
+//! Checks how a server is set up: its role, and how it persists, replicates and evicts data. Both connecting and
+//! `doctor` run these checks.
+//!
+//! This file sends the requests. `checks` turns their replies into findings, and `acl` finds the commands that the user
+//! lacks.
 
 pub(crate) mod acl;
 pub(crate) mod checks;
@@ -16,19 +20,19 @@ use redis::{Cmd, FromRedisValue, RedisResult, Value, cmd};
 use crate::config::{Config, Target};
 use crate::connection::cluster::ClusterConnection;
 use crate::connection::dial::Connection;
-use crate::connection::session::{Session, Wire};
+use crate::connection::session::{Session, Transport};
 use crate::connection::setup::checks::Flush;
 use crate::error;
 use crate::wire::info::{Facts, why};
 
 /// The results of the checks that connecting runs.
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct SetupReport {
     pub(crate) findings: Vec<Finding>,
-    /// The text of the findings that connecting warns of.
+    /// The findings that become warnings in the engine's `EngineInfo`, as text.
     pub(crate) warnings: Vec<String>,
     pub(crate) durability: Durability,
-    /// Whether the server notifies clients when another client's key goes.
+    /// Whether the server sends keyspace events when a key is deleted or expires.
     pub(crate) keyspace_events: bool,
     /// The server, or the masters of a cluster; none if `INFO` cannot be read.
     pub(crate) servers: Vec<Server>,
@@ -37,8 +41,8 @@ pub(crate) struct Found {
 /// A server that has been checked.
 #[derive(Debug)]
 pub(crate) struct Server {
-    /// Its name in a finding.
-    pub(crate) who: String,
+    /// How findings refer to this server.
+    pub(crate) label: String,
     /// Its host and port, in a cluster.
     pub(crate) node: Option<(String, u16)>,
     pub(crate) facts: Facts,
@@ -50,7 +54,7 @@ impl Server {
     }
 }
 
-impl Found {
+impl SetupReport {
     fn new(durability: Durability) -> Self {
         Self {
             findings: Vec::new(),
@@ -61,14 +65,15 @@ impl Found {
         }
     }
 
-    /// For a server whose settings could not be read.
+    /// The report for a server whose settings could not be read.
     pub(crate) fn unchecked(finding: Finding) -> Self {
-        let mut found = Self::new(Durability::Volatile);
-        found.add(finding, true);
-        found
+        let mut report = Self::new(Durability::Volatile);
+        report.add(finding, true);
+        report
     }
 
-    /// Unless it is fine, connecting `warns` of the finding or leaves it to `examine`.
+    /// Adds a finding. If `warns` is true and the finding is a problem, it also becomes a warning on connecting.
+    /// Otherwise only `examine` shows it.
     fn add(&mut self, finding: Finding, warns: bool) {
         if warns && finding.severity > Severity::Fine {
             self.warnings.push(finding.to_string());
@@ -76,10 +81,11 @@ impl Found {
         self.findings.push(finding);
     }
 
-    /// Checks eviction and persistence. Redis's own defaults get a warning only in a quorum, whose guarantees depend on the flush.
-    fn add_storage(&mut self, Server { who, facts, .. }: &Server, flush: &Flush, as_node: bool) {
-        self.add(checks::eviction(facts, who), true);
-        self.add(flush.finding(who), as_node || !flush.is_default());
+    /// Checks eviction and persistence. Redis's default persistence settings cause a warning only for a node of a
+    /// quorum, because the quorum's guarantees depend on its nodes flushing each write.
+    fn add_storage(&mut self, Server { label, facts, .. }: &Server, flush: &Flush, as_node: bool) {
+        self.add(checks::eviction(facts, label), true);
+        self.add(flush.finding(label), as_node || !flush.is_default());
         self.durability = self.durability.min(flush.durability(facts));
     }
 
@@ -115,7 +121,7 @@ pub(crate) async fn check_master(config: &Config, connection: &mut Connection) -
         let facts = Facts::from(connection.send_packed_command(cmd("INFO").arg("replication")).await);
         let replica = facts.map_or_else(|_| "a replica".to_owned(), |facts| facts.replica());
         return Err(match config.target {
-            // A Sentinel may not have heard of a switch yet.
+            // This error is transient, because the Sentinel may not know of a failover yet.
             Target::Sentinel { .. } => {
                 let message = format!("the server that the Sentinels name is {replica}, not a master yet");
                 Error::new(ErrorKind::Unavailable, "connect", message).with("server", server)
@@ -132,66 +138,68 @@ pub(crate) async fn check_master(config: &Config, connection: &mut Connection) -
     }
     // Other errors, such as a missing right to `PING`, do not mean that locks fail.
     let mut errors = answers.into_iter().filter_map(|answer| answer.extract_error().err());
-    match errors.find(|error| ["LOADING", "BUSY", "MASTERDOWN"].iter().any(|code| error::says(error, code))) {
+    let not_ready = ["LOADING", "BUSY", "MASTERDOWN"];
+    match errors.find(|error| not_ready.iter().any(|code| error::has_code(error, code))) {
         Some(error) => Err(failed(error)),
         None => Ok(()),
     }
 }
 
-/// Checks a server before it is used, maybe as a node of a quorum: what makes it useless is an error, what makes it doubtful a
-/// warning.
-pub(crate) async fn check(config: &Config, session: &Session, as_node: bool) -> Result<Found> {
-    if let Wire::Cluster(connection) = &session.wire {
+/// Checks a server before it is used. `as_node` is whether it is a node of a quorum. A set-up in which locks cannot
+/// work is an error, and a risky one is a warning.
+pub(crate) async fn check(config: &Config, session: &Session, as_node: bool) -> Result<SetupReport> {
+    if let Transport::Cluster(connection) = &session.transport {
         return Ok(check_cluster(session, connection.clone()).await);
     }
     let (facts, settings, keyspace_events, kill) = join4(
         session.send(&cmd("INFO")),
         session.send(&Flush::settings()),
         keyspace_events(session),
-        // No client has that id.
+        // Tests the right to `CLIENT KILL` without killing anything, because no client has this id.
         session.send(cmd("CLIENT").arg("KILL").arg("ID").arg(i64::MAX)),
     )
     .await;
-    let mut found = match Facts::from(facts) {
+    let mut report = match Facts::from(facts) {
         Ok(facts) => {
             let flush = Flush::of(&facts, async { settings }).await;
-            Found { keyspace_events, ..check_one(config, facts, &flush, as_node)? }
+            SetupReport { keyspace_events, ..check_one(config, facts, &flush, as_node)? }
         }
         Err(why) => {
             let message = format!(
                 "cannot read `INFO` ({why}): the server's set-up is not checked, and its demotion to a writable replica would go \
                  unnoticed"
             );
-            Found::unchecked(Finding::new("rights", Severity::Unknown, message, "grant `+info`"))
+            SetupReport::unchecked(Finding::new("rights", Severity::Unknown, message, "grant `+info`"))
         }
     };
-    if kill.is_err_and(|error| error::says(&error, "NOPERM")) {
+    if kill.is_err_and(|error| error::has_code(&error, "NOPERM")) {
         let message = "this user may not run `CLIENT KILL`, so a request in flight on a lost connection can run late and \
                        block a lock until its TTL expires";
-        found.add(Finding::new("rights", Severity::Warning, message, "grant `+client|kill`"), true);
+        report.add(Finding::new("rights", Severity::Warning, message, "grant `+client|kill`"), true);
     }
-    Ok(found)
+    Ok(report)
 }
 
-fn check_one(config: &Config, facts: Facts, flush: &Flush, as_node: bool) -> Result<Found> {
+fn check_one(config: &Config, facts: Facts, flush: &Flush, as_node: bool) -> Result<SetupReport> {
     if facts.get("cluster_enabled") == "1" {
         let message = "the server is a cluster node; use `redis+cluster://`";
         return Err(Error::new(ErrorKind::InvalidInput, "connect", message)
             .with("server", &config.target)
             .with("refused as", "cluster node"));
     }
-    let server = Server { who: "the server".to_owned(), node: None, facts };
-    let mut found = Found::new(Durability::AsyncReplicated);
-    found.add_storage(&server, flush, as_node);
-    // With Sentinels, the master has no replica for a moment after each failover.
+    let server = Server { label: "the server".to_owned(), node: None, facts };
+    let mut report = SetupReport::new(Durability::AsyncReplicated);
+    report.add_storage(&server, flush, as_node);
+    // With Sentinels there is no warning unless `wait_replicas` is set, because the master briefly has no replica after
+    // each failover.
     let warns = config.wait_replicas > 0 || !matches!(config.target, Target::Sentinel { .. });
-    found.add(checks::replication(&server.facts, config, as_node), warns);
-    found.servers.push(server);
-    Ok(found)
+    report.add(checks::replication(&server.facts, config, as_node), warns);
+    report.servers.push(server);
+    Ok(report)
 }
 
-/// Checks the masters of a cluster. It is as durable as the weakest.
-async fn check_cluster(session: &Session, mut connection: ClusterConnection) -> Found {
+/// Checks each master of a cluster. The cluster's durability is that of its weakest master.
+async fn check_cluster(session: &Session, mut connection: ClusterConnection) -> SetupReport {
     let masters = RoutingInfo::MultiNode((MultipleNodeRoutingInfo::AllMasters, None));
     let answers = connection.route_command(cmd("INFO"), masters).await.and_then(Value::extract_error);
     let answers: BTreeMap<String, String> = match answers.and_then(|all| Ok(redis::from_redis_value(all)?)) {
@@ -199,7 +207,7 @@ async fn check_cluster(session: &Session, mut connection: ClusterConnection) -> 
         Err(error) => {
             let message =
                 format!("cannot read `INFO` of every master ({}): their set-up is not checked", why(&error));
-            return Found::unchecked(match error.code() {
+            return SetupReport::unchecked(match error.code() {
                 Some("NOPERM" | "ERR") => Finding::new("rights", Severity::Unknown, message, "grant `+info`"),
                 _ => {
                     let remedy = "restore the masters that are down";
@@ -208,20 +216,20 @@ async fn check_cluster(session: &Session, mut connection: ClusterConnection) -> 
             });
         }
     };
-    let mut found = Found::new(Durability::AsyncReplicated);
+    let mut report = SetupReport::new(Durability::AsyncReplicated);
     for (address, facts) in answers {
         let (host, port) = address.rsplit_once(':').unwrap_or_default();
         let node = Some((host.to_owned(), port.parse().unwrap_or(0)));
-        let server = Server { who: format!("the node {address}"), node, facts: Facts(facts) };
+        let server = Server { label: format!("the node {address}"), node, facts: Facts(facts) };
         let flush = Flush::of(&server.facts, server.query(session, &Flush::settings())).await;
-        found.add_storage(&server, &flush, false);
-        found.add(checks::failover(&server.facts, &server.who), false);
-        found.servers.push(server);
+        report.add_storage(&server, &flush, false);
+        report.add(checks::failover(&server.facts, &server.label), false);
+        report.servers.push(server);
     }
-    found
+    report
 }
 
-/// Whether the server tells when keys are deleted and when they expire.
+/// Whether the server sends keyspace events both when a key is deleted and when it expires.
 async fn keyspace_events(session: &Session) -> bool {
     let answer = session.send(cmd("CONFIG").arg("GET").arg("notify-keyspace-events")).await;
     let flags = match answer {
