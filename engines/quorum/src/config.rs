@@ -130,7 +130,7 @@ pub(crate) fn check(nodes: &[(String, Arc<dyn Engine>)]) -> Result<Vec<String>> 
     Ok(even_size(count).iter().map(Finding::to_string).collect())
 }
 
-/// A warning if `count` nodes are an even number.
+/// Returns a warning if the number of nodes is even.
 pub(crate) fn even_size(count: usize) -> Option<Finding> {
     count.is_multiple_of(2).then(|| {
         let message = format!("{count} nodes tolerate no more failures than {}", count - 1);

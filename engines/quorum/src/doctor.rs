@@ -1,4 +1,5 @@
-//! `examine`: the findings of all nodes, and whether a majority answers.
+//! `examine`, on which `leasehold doctor` is based: collects the findings of all nodes, and checks whether a majority
+//! answers.
 
 use std::time::Duration;
 

@@ -19,8 +19,8 @@ use crate::state::shared::Shared;
 
 /// How long to wait for a majority. It is generous, because a node may have many keys to scan.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// `inspect` has no TTL to derive a node timeout from, so it uses this one. That timeout limits the wait for the
-/// remaining nodes once the result is known.
+/// A nominal TTL from which the node timeout is derived, because `inspect` has no TTL of its own. That timeout limits
+/// the wait for the remaining nodes once the result is known.
 const TTL: Duration = Duration::from_secs(30);
 
 /// One claim as several nodes show it.
@@ -42,7 +42,7 @@ impl Shared {
         let (mut pages, mut errors, mut merged) = (BTreeMap::new(), BTreeMap::new(), None);
         // After a majority has answered, wait for the full timeout only if the result depends on the other nodes.
         let mut until = self.env.now() + TIMEOUT;
-        let mut soon = until;
+        let mut short_deadline = until;
         while let Some(Some((nth, page))) = self.env.clock.in_time(until, asked.next()).await {
             match page {
                 Ok(page) => drop(pages.insert(nth, page)),
@@ -51,9 +51,9 @@ impl Shared {
             if pages.len() >= self.majority() {
                 let unread = self.nodes.len() - pages.len();
                 let page = merge(pages.values().cloned().collect(), query.limit, self.majority(), unread);
-                soon = soon.min(self.env.now() + self.config.node_timeout(TTL));
+                short_deadline = short_deadline.min(self.env.now() + self.config.node_timeout(TTL));
                 if page.is_ok() {
-                    until = soon;
+                    until = short_deadline;
                 }
                 merged = Some(page);
             }
@@ -80,18 +80,18 @@ impl Shared {
 fn merge(pages: Vec<Page>, limit: usize, majority: usize, unread: usize) -> std::result::Result<Page, Name> {
     // The nodes' pages may end at different lock names. Stop at the lowest of those, because later locks may be missing
     // from some pages.
-    let known_to = pages.iter().filter_map(|page| page.next.clone()).min();
+    let complete_until = pages.iter().filter_map(|page| page.next.clone()).min();
     let mut by_name: BTreeMap<Name, Vec<QueueView>> = BTreeMap::new();
     for queue in pages.into_iter().flat_map(|page| page.queues) {
-        if known_to.as_ref().is_none_or(|end| queue.name <= *end) {
+        if complete_until.as_ref().is_none_or(|end| queue.name <= *end) {
             by_name.entry(queue.name.clone()).or_default().push(queue);
         }
     }
-    let more = known_to.is_some() || by_name.len() > limit;
+    let more = complete_until.is_some() || by_name.len() > limit;
     let queues =
         by_name.into_iter().take(limit).map(|(name, views)| merge_queue(views, majority, unread).ok_or(name));
     let queues = queues.collect::<std::result::Result<Vec<_>, _>>()?;
-    let next = queues.last().filter(|_| more).map(|queue| queue.name.clone()).or(known_to);
+    let next = queues.last().filter(|_| more).map(|queue| queue.name.clone()).or(complete_until);
     Ok(Page { queues, next })
 }
 

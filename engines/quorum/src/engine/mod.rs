@@ -1,4 +1,7 @@
 //! The public engine, which forwards each request to the module that implements it.
+//!
+//! `info` derives the quorum's guarantees from those of its nodes, and `sequential` wraps the nodes for
+//! `Order::OneByOne`.
 
 pub(crate) mod info;
 mod sequential;
@@ -140,8 +143,8 @@ impl Engine for Quorum {
     }
 
     fn lifeline(&self) -> Option<Lifeline<'_>> {
-        // A lifeline is one open file that keeps a process's claims from being released as crashed. A quorum has none,
-        // because each node could have a different one.
+        // A lifeline is an open file that keeps a process's claims from being released as crashed. A quorum has none,
+        // because an engine can return only one, and each node could have its own.
         None
     }
 

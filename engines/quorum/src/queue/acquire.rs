@@ -18,10 +18,10 @@ use crate::state::leftovers::{Leftover, Work};
 use crate::state::shared::Shared;
 use crate::voting::tally::{self, Decision};
 
-/// How often a higher token is proposed before the claim backs off.
+/// How many times a claim proposes a higher token before it backs off.
 pub(crate) const RAISES_MAX: u32 = 6;
-/// How often a claim that only a minority has granted retries. After that, it withdraws from all nodes except the one
-/// where it queues.
+/// How many times a claim retries while only a minority grants it. After that, it withdraws from all nodes except the
+/// one where it queues.
 const MINORITY_RETRIES_MAX: u32 = 5;
 /// The lower limit of the base delay between rounds, before jitter.
 const RETRY_DELAY_MIN: Duration = Duration::from_micros(200);

@@ -17,7 +17,7 @@ use crate::state::shared::Shared;
 use crate::voting::round::Round;
 use crate::voting::tally::{self, Decision};
 
-/// Which request the nodes get.
+/// The kind of request that an attempt sends to the nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Verb {
     Join,

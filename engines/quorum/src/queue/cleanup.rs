@@ -152,7 +152,8 @@ impl Shared {
         }
     }
 
-    /// Asks one node to keep a held claim as long as the others do. Returns `None` if the claim is not held.
+    /// Asks one node to keep a held claim for as long as the other nodes do. Returns `None` if the claim is no longer
+    /// held.
     fn extend_hold(
         &self,
         node: usize,
@@ -218,11 +219,11 @@ impl Shared {
 
     /// Returns whether the node has confirmed all these leaves, and if so marks it as responsive.
     fn confirm_leaves(&self, node: usize, answers: &[Result<Left>]) -> bool {
-        let certain = answers.iter().all(Result::is_ok);
-        if certain {
+        let confirmed = answers.iter().all(Result::is_ok);
+        if confirmed {
             self.nodes[node].set_responsive(true);
         }
-        certain
+        confirmed
     }
 
     /// Retries leaves until the node confirms them or their claims expire. While a node is down, every release adds a
@@ -235,9 +236,9 @@ impl Shared {
         let unconfirmed = || unconfirmed.lock().unwrap_or_else(PoisonError::into_inner);
         {
             let mut all = unconfirmed();
-            let is_repeated = !all.is_empty();
+            let has_retry_loop = !all.is_empty();
             all.extend(leaves.into_iter().map(|leave| (leave, until)));
-            if is_repeated {
+            if has_retry_loop {
                 return;
             }
         }
@@ -249,8 +250,8 @@ impl Shared {
                 unconfirmed().iter().take(batch).map(|(leave, _)| leave.clone()).collect();
             let deadline = self.env.now() + TIMEOUT;
             let answers = self.env.clock.in_time(deadline, engine.leave_checked(&leaves)).await;
-            let certain = answers.as_ref().is_some_and(|answers| self.confirm_leaves(node, answers));
-            if certain {
+            let confirmed = answers.as_ref().is_some_and(|answers| self.confirm_leaves(node, answers));
+            if confirmed {
                 backoff.reset();
             } else {
                 backoff.advance();

@@ -102,15 +102,15 @@ impl Shared {
             let Some(Some((node, claim))) = asked else {
                 return self.acquire(key, ttl, Verb::Resume, false).await;
             };
-            let ask = Refresh { claim, ttl, raise: None };
+            let poll = Refresh { claim, ttl, raise: None };
             let mut round = Round::new();
-            round.ask(node, self.nodes[node].engine.refresh(slice::from_ref(&ask)));
+            round.ask(node, self.nodes[node].engine.refresh(slice::from_ref(&poll)));
             self.await_single(&mut round, ttl).await;
             // Discard the reply if the claim's phase, node or generation has changed in the meantime.
-            let ours = |entry: &mut Entry| {
-                matches!(Phase::of(entry), Phase::Waits(at, _) if at == node) && entry.key(node) == ask.claim
+            let is_current = |entry: &mut Entry| {
+                matches!(Phase::of(entry), Phase::Waits(at, _) if at == node) && entry.key(node) == poll.claim
             };
-            match self.claims.with(key.id, ours) {
+            match self.claims.with(key.id, is_current) {
                 Some(true) => return self.handle_poll(key, ttl, round).await,
                 Some(false) => {}
                 None => return Ok(Standing::Gone),

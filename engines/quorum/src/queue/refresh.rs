@@ -1,4 +1,4 @@
-//! x
+//! `refresh`: renews the claims that are held, and polls those that wait.
 
 use std::sync::Arc;
 
@@ -12,19 +12,19 @@ use crate::state::shared::Shared;
 
 impl Shared {
     /// Renews held claims in one round, and polls waiting claims concurrently.
-    pub(crate) async fn refresh(self: &Arc<Self>, asks: &[Refresh]) -> Batch<Result<Standing>> {
-        let mut answers: Batch<Option<Result<Standing>>> = asks.iter().map(|_| None).collect();
+    pub(crate) async fn refresh(self: &Arc<Self>, claims: &[Refresh]) -> Batch<Result<Standing>> {
+        let mut answers: Batch<Option<Result<Standing>>> = claims.iter().map(|_| None).collect();
         let mut held: Batch<Item<'_>> = Batch::new();
         let mut waiting: Batch<usize> = Batch::new();
-        for (at, ask) in asks.iter().enumerate() {
-            let known = self.claims.with(ask.claim.id, |entry| {
-                entry.until = entry.until.max(self.env.now() + ask.ttl);
+        for (at, request) in claims.iter().enumerate() {
+            let known = self.claims.with(request.claim.id, |entry| {
+                entry.until = entry.until.max(self.env.now() + request.ttl);
                 let keys = (0..self.nodes.len()).map(|node| entry.key(node)).collect();
                 (Phase::of(entry), keys, entry.node_tokens.clone())
             });
             match known {
                 Some((Phase::Held(token), keys, node_tokens)) => {
-                    held.push(Item { at, ask, token, keys, node_tokens })
+                    held.push(Item { at, request, token, keys, node_tokens })
                 }
                 Some((Phase::Waits(..) | Phase::Fresh, ..)) => waiting.push(at),
                 // An unknown claim is `Gone` too: only the `Quorum` that joined it has the per-node ids and tokens that
@@ -32,7 +32,7 @@ impl Shared {
                 Some((Phase::Leaving, ..)) | None => answers[at] = Some(Ok(Standing::Gone)),
             }
         }
-        let polls = join_all(waiting.iter().map(|&at| self.poll_waiter(&asks[at].claim, asks[at].ttl)));
+        let polls = join_all(waiting.iter().map(|&at| self.poll_waiter(&claims[at].claim, claims[at].ttl)));
         if held.is_empty() {
             for (at, answer) in waiting.iter().zip(polls.await) {
                 answers[*at] = Some(answer);

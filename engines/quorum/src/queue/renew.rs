@@ -1,5 +1,5 @@
-//! `refresh`. A hold is renewed only if a majority has kept it without interruption, which rules out a conflicting
-//! holder in between. A renewal never recreates a claim or changes its token.
+//! Renews held claims. A renewal succeeds only if a majority has kept the claim without interruption, which rules out a
+//! conflicting holder in between. A renewal never recreates a claim or changes its token.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::voting::tally::{self, Renewal};
 /// A held claim to renew. `at` is its index in the caller's batch.
 pub(super) struct Item<'a> {
     pub(super) at: usize,
-    pub(super) ask: &'a Refresh,
+    pub(super) request: &'a Refresh,
     pub(super) token: Token,
     /// The claim's id on each node.
     pub(super) keys: PerNode<ClaimRef>,
@@ -25,32 +25,33 @@ pub(super) struct Item<'a> {
 }
 
 impl Shared {
+    /// Renews one claim. Returns `Gone` if the claim is unknown or has never been held.
     pub(crate) async fn renew_one(self: &Arc<Self>, key: &ClaimRef, ttl: Duration) -> Result<Standing> {
-        let ask = Refresh { claim: key.clone(), ttl, raise: None };
+        let request = Refresh { claim: key.clone(), ttl, raise: None };
         let known = self.claims.with(key.id, |entry| {
             entry.until = entry.until.max(self.env.now() + ttl);
             let keys = (0..self.nodes.len()).map(|node| entry.key(node)).collect();
             (entry.accepted, keys, entry.node_tokens.clone())
         });
         let Some((Some(token), keys, node_tokens)) = known else { return Ok(Standing::Gone) };
-        let mut answers = self.renew(&[Item { at: 0, ask: &ask, token, keys, node_tokens }]).await;
+        let mut answers = self.renew(&[Item { at: 0, request: &request, token, keys, node_tokens }]).await;
         answers.pop().expect("an answer for each")
     }
 
     /// Renews held claims with one batch for each node.
     pub(super) async fn renew(self: &Arc<Self>, items: &[Item<'_>]) -> Batch<Result<Standing>> {
         let sent = self.env.now();
-        let longest = items.iter().map(|item| item.ask.ttl).max().unwrap_or_default();
+        let longest = items.iter().map(|item| item.request.ttl).max().unwrap_or_default();
         let mut round = Round::new();
         let mut batch: Batch<Refresh> = Batch::with_capacity(items.len());
-        for (node, asked) in self.nodes.iter().enumerate() {
+        for (node, member) in self.nodes.iter().enumerate() {
             batch.clear();
             batch.extend(items.iter().map(|item| Refresh {
                 claim: item.keys[node].clone(),
-                ttl: item.ask.ttl,
+                ttl: item.request.ttl,
                 raise: None,
             }));
-            round.ask(node, asked.engine.refresh(&batch));
+            round.ask(node, member.engine.refresh(&batch));
         }
         let decided: Option<Batch<Renewal>> = round
             .until(self, self.config.node_timeout(longest), self.majority(), |round| {
@@ -64,7 +65,7 @@ impl Shared {
         let decided = decided.expect("when the time is up it is decided");
         let took = self.env.now().since(sent);
         let is_held = |(item, renewal): (&Item<'_>, &Renewal)| {
-            matches!(renewal, Renewal::Held(_)).then_some(item.ask.claim.id)
+            matches!(renewal, Renewal::Held(_)).then_some(item.request.claim.id)
         };
         let confirmed: Batch<Option<ClaimId>> = items.iter().zip(&decided).map(is_held).collect();
         for call in &round.calls {
@@ -78,7 +79,7 @@ impl Shared {
                 }
                 Renewal::Unknown => Err(self.failure("refresh", "confirm the hold", &round, at)),
                 Renewal::Gone => {
-                    self.claims.with(item.ask.claim.id, |entry| entry.lost = true);
+                    self.claims.with(item.request.claim.id, |entry| entry.lost = true);
                     Ok(Standing::Gone)
                 }
             });

@@ -20,15 +20,15 @@ use crate::voting::round::Round;
 use crate::voting::tally::Decision;
 
 impl Shared {
-    /// Grants, renews or refuses a claim. It never leaves one waiting.
+    /// Grants, renews or refuses a claim. The claim is never left waiting in a queue.
     pub(crate) async fn try_claim(self: &Arc<Self>, claim: &Claim) -> Result<Standing> {
         check(claim)?;
         let (key, ttl) = (&claim.key(), claim.ttl);
         self.claims.enter(claim, self.nodes.len(), self.env.now(), |_| ());
         let Some(guard) = self.lock_claim(key).await else { return Ok(Standing::Gone) };
         let known = self.claims.with(key.id, |entry| (Phase::of(entry), entry.on_other_nodes));
-        // Where a refusal is likely, one node is asked first. The other nodes then stay free for the claim whose turn
-        // it is.
+        // If a refusal is likely, only one node is asked first, so that this try takes no votes on the other nodes from
+        // the claim at the head of the queue.
         let (first, mut in_doubt) = match known {
             Some((Phase::Held(_), _)) => {
                 drop(guard);

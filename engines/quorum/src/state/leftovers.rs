@@ -1,4 +1,5 @@
-//! x
+//! The work that callers leave to the cleanup task, such as requests that were still in flight when their round was
+//! decided.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -15,6 +16,7 @@ pub(crate) struct Leftover {
     pub(crate) work: Work,
 }
 
+/// What the cleanup task has to finish on a node.
 #[derive(Debug)]
 pub(crate) enum Work {
     /// A `join` in flight. If the claim is released or withdrawn meanwhile, the `leave` may reach the node first, so it

@@ -17,7 +17,8 @@ pub(crate) struct Node {
     /// Whether the last request to this node failed or timed out. An acquisition or release with enough other replies
     /// does not wait for such a node, but still needs a majority of all nodes.
     suspect: AtomicBool,
-    /// Unconfirmed releases, with their claims' expiry. One retry loop runs while this is not empty.
+    /// The leaves that this node has not confirmed, each with the time at which its claim expires. One retry loop runs
+    /// while this is not empty.
     pub(crate) unconfirmed: Mutex<Vec<(Leave, Moment)>>,
 }
 

@@ -47,7 +47,8 @@ impl Shared {
         self.nodes.len() / 2 + 1
     }
 
-    /// The first node that answered its last request.
+    /// The first node that is not suspect, which means that its last request neither failed nor timed out. New waiters
+    /// queue there.
     pub(crate) fn first_node(&self) -> usize {
         self.nodes.iter().position(|node| !node.is_suspect()).unwrap_or(0)
     }

@@ -15,7 +15,7 @@ use super::claim;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Fault {
     Healthy,
-    /// It refuses connections.
+    /// The node refuses connections.
     Down,
     /// Requests do not arrive, and no answer comes.
     CutOff,
@@ -23,11 +23,11 @@ pub(super) enum Fault {
     Mute,
     /// Replies consume tokio's cooperative budget, as reads from a socket do.
     Cooperative,
-    /// Another client raises the register above the proposal just before each join.
+    /// Another client raises the node's token counter above the proposed token just before each join.
     Overtaken,
     /// Joins and renewals apply only on the second poll of their reply, as when Redis must reload a script.
     SecondPoll,
-    /// It applies a leave only when its reply is polled for the second time.
+    /// The node applies a leave only when its reply is polled for the second time.
     SlowToLeave,
 }
 

@@ -1,3 +1,5 @@
+//! Tests of a quorum over memory engines with injected faults.
+
 use std::slice;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -48,7 +50,7 @@ impl Nodes {
         Self { faulty_nodes, quorum, env }
     }
 
-    /// Another process on the same nodes.
+    /// Simulates another process that uses the same nodes.
     fn another(&self) -> Self {
         let quorum = Self::quorum(&self.faulty_nodes, Order::Together, &self.env);
         Self { faulty_nodes: self.faulty_nodes.clone(), quorum, env: self.env.clone() }
@@ -137,7 +139,7 @@ fn manual_env() -> (Arc<ManualClock>, Env) {
 }
 
 #[tokio::test]
-async fn an_uncontended_claim_is_granted_at_once_with_one_token_on_all_nodes() {
+async fn an_uncontended_claim_gets_one_token_from_all_nodes() {
     let nodes = Nodes::new(5);
     let joined = nodes.quorum.join(&[claim(1)]).now_or_never().expect("memory answers at once");
     let first = token(&joined[0]);
@@ -151,7 +153,8 @@ async fn an_uncontended_claim_is_granted_at_once_with_one_token_on_all_nodes() {
     assert!(token(&nodes.join(&claim(2)).await) > first);
 }
 
-/// Runs outside a worker thread, as `#[tokio::main]` does. There, an exhausted budget wakes the task immediately.
+/// The test runs outside a worker thread, as `#[tokio::main]` does. There, tokio wakes a task with an exhausted budget
+/// immediately, so a round that looped instead of yielding would never end.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_round_yields_when_the_cooperative_budget_is_exhausted() {
     let nodes = Nodes::new(5);
@@ -261,7 +264,7 @@ async fn locking_tolerates_the_failure_of_a_minority() {
 }
 
 #[tokio::test]
-async fn without_a_majority_nothing_is_held_and_nothing_is_left_behind() {
+async fn a_join_without_a_majority_fails_and_is_cleaned_up() {
     for fault in [Fault::Down, Fault::CutOff, Fault::Mute] {
         let nodes = Nodes::new(5);
         nodes.fault(2..5, fault);
@@ -381,7 +384,7 @@ async fn the_cleanup_task_ends_when_the_quorum_is_dropped() {
 }
 
 #[tokio::test]
-async fn a_hold_is_missing_only_if_a_majority_says_so() {
+async fn a_release_reports_missing_only_if_a_majority_does() {
     for (wiped, last, expected) in [
         (3..5, Fault::Healthy, Left::Done),
         (2..5, Fault::Down, Left::Done),

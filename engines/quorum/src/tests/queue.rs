@@ -1,4 +1,4 @@
-//! Waiters: their order, and the head's way to a majority.
+//! Waiters: the order in which they are granted, and how the head of the queue acquires a majority.
 
 use super::*;
 
@@ -81,20 +81,20 @@ async fn two_claims_with_a_minority_each_do_not_deadlock() {
         let leave = Leave { claim: claim(gone).key(), manner: Manner::Release };
         nodes.faulty_nodes[node].memory().leave(&[leave]).await;
     }
-    let (mut held, mut decision) = (0, 0);
+    let (mut held, mut turn) = (0, 0);
     while held < 2 {
-        let (who, claim) = if decision % 2 == 0 { (&nodes, claim(3)) } else { (&other, claim(2)) };
-        decision += 1;
-        if let Ok(Standing::Held { .. }) = who.refresh(&claim).await {
+        let (process, claim) = if turn % 2 == 0 { (&nodes, claim(3)) } else { (&other, claim(2)) };
+        turn += 1;
+        if let Ok(Standing::Held { .. }) = process.refresh(&claim).await {
             held += 1;
-            who.leave(&claim).await.unwrap();
+            process.leave(&claim).await.unwrap();
         }
-        assert!(decision < 1000, "they block each other");
+        assert!(turn < 1000, "they block each other");
     }
 }
 
 #[tokio::test]
-async fn a_head_that_had_to_wait_for_a_slow_node_keeps_its_place() {
+async fn a_head_delayed_by_a_slow_node_keeps_its_position() {
     let nodes = Nodes::new(5);
     // Another claim occupies two nodes, and a third node does not answer.
     for node in [1, 2] {
@@ -115,7 +115,7 @@ async fn a_head_that_had_to_wait_for_a_slow_node_keeps_its_place() {
 }
 
 #[tokio::test]
-async fn a_head_whose_tokens_are_overtaken_keeps_its_place() {
+async fn a_head_whose_proposals_are_rejected_keeps_its_position() {
     let nodes = Nodes::new(3);
     nodes.fault(0..3, Fault::Overtaken);
     assert_eq!(waits(&nodes.join(&claim(1)).await), 1);
@@ -125,7 +125,7 @@ async fn a_head_whose_tokens_are_overtaken_keeps_its_place() {
 }
 
 #[tokio::test]
-async fn a_head_that_withdraws_also_leaves_where_it_has_been_revoked() {
+async fn a_withdrawal_also_removes_a_revoked_generation() {
     let nodes = Nodes::new(5);
     for node in [1, 2, 3] {
         nodes.faulty_nodes[node].memory().join(&[claim(9)]).await;

@@ -43,7 +43,7 @@ async fn a_partly_revoked_hold_excludes_others_until_it_is_released() {
 }
 
 #[tokio::test]
-async fn a_revoked_hold_stays_until_it_expires_on_a_node_that_never_answered_its_join() {
+async fn a_revoked_hold_stays_on_a_silent_node_until_expiry() {
     let (clock, env) = manual_env();
     let nodes = Nodes::with_env(3, Order::Together, env);
     nodes.fault([2], Fault::Mute);

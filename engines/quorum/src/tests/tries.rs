@@ -34,7 +34,7 @@ impl Nodes {
 }
 
 #[tokio::test]
-async fn a_refused_try_needs_no_leave_and_the_next_asks_one_node() {
+async fn after_a_refused_try_the_next_asks_only_one_node() {
     for order in [Order::Together, Order::OneByOne] {
         let nodes = Nodes::with_order(3, order);
         let first = token(&nodes.attempt(&claim(1)).await);
@@ -49,10 +49,10 @@ async fn a_refused_try_needs_no_leave_and_the_next_asks_one_node() {
 }
 
 #[tokio::test]
-async fn a_try_that_the_first_node_refuses_has_left_the_others_when_it_is_answered() {
+async fn a_refused_try_leaves_the_other_nodes_before_returning() {
     let nodes = Nodes::new(5);
     nodes.occupy([0], &claim(9)).await;
-    // Its cleanup task never runs, as in a process that exits.
+    // This quorum's cleanup task never runs, as in a process that exits.
     let (quorum, _tail) =
         Quorum::new(Nodes::named(&nodes.faulty_nodes), Config::default(), nodes.env.clone()).unwrap();
     nodes.fault(1..5, Fault::SlowToLeave);
@@ -72,7 +72,7 @@ async fn the_try_that_the_first_node_grants_wins_a_split_vote() {
     nodes.evict([1, 2], claim(8).key()).await;
     clock.advance(Duration::from_millis(1));
     let held = token(&winner.await[0]);
-    // It acquires the other nodes in the background, and then survives the loss of two.
+    // The winner acquires the other nodes in the background, and then survives the loss of two nodes.
     nodes.evict([3, 4], claim(9).key()).await;
     while nodes.claim_counts().await != [1; 5] {
         clock.advance(Duration::from_millis(1));
@@ -84,7 +84,7 @@ async fn the_try_that_the_first_node_grants_wins_a_split_vote() {
 }
 
 #[tokio::test]
-async fn a_join_that_splits_the_vote_is_answered_before_it_has_a_majority() {
+async fn a_join_in_a_split_vote_is_soon_reported_as_queued() {
     let (clock, env) = manual_env();
     let nodes = Nodes::with_env(3, Order::Together, env);
     nodes.occupy([1, 2], &claim(9)).await;
@@ -106,7 +106,7 @@ async fn a_try_is_refused_by_a_holder_that_lacks_the_first_node() {
 }
 
 #[tokio::test]
-async fn a_late_leave_of_a_lost_race_does_not_end_the_repeated_try() {
+async fn a_late_leave_does_not_end_a_repeated_try() {
     let nodes = Nodes::new(3);
     nodes.occupy([0], &claim(9)).await;
     assert_eq!(nodes.attempt(&claim(1)).await.unwrap(), BUSY);
@@ -117,7 +117,7 @@ async fn a_late_leave_of_a_lost_race_does_not_end_the_repeated_try() {
 }
 
 #[tokio::test]
-async fn the_last_try_of_a_waiter_leaves_the_queue_or_uses_its_turn() {
+async fn a_waiters_last_try_is_granted_or_leaves_the_queue() {
     let nodes = Nodes::new(3);
     let first = token(&nodes.join(&claim(1)).await);
     for id in [2, 3] {

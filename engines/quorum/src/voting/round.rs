@@ -154,8 +154,8 @@ impl<T> Round<T> {
 }
 
 impl Shared {
-    /// The error for item `at` of a round without a majority. A node's permanent error takes precedence. The outcome is
-    /// unknown, because nodes may have applied the request without answering.
+    /// The error for item `at` of a round that did not reach a majority. If a node returned a permanent error, that
+    /// error is used. The outcome is unknown, because nodes may have applied the request without answering.
     pub(crate) fn failure<T>(
         &self,
         operation: &'static str,

@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn the_queue_of_the_first_node_that_answers_is_not_passed() {
+    fn a_majority_does_not_bypass_the_first_answering_nodes_queue() {
         let waits = |node| Some(Decision::Waits { node, ahead: 1, ttl: TTL, look_again: TTL });
         assert_eq!(decide(&[Vote::Silent, held(7), held(7)], false), None);
         assert_eq!(decide(&[queued(), held(7), held(7)], true), waits(0));
