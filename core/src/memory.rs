@@ -1,4 +1,4 @@
-//! The memory engine: the [`Ledger`] behind a lock.
+//! The memory engine: a [`Ledger`] behind a mutex.
 //!
 //! It serves one process. Each call completes synchronously and returns a ready future.
 
@@ -59,18 +59,18 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
 impl Memory {
     /// An empty engine.
     pub fn new(env: Env) -> Self {
-        let inbox = Inbox::beside(Ledger::new(env.clock.wall_micros()));
+        let inbox = Inbox::with_extra(Ledger::new(env.clock.wall_micros()));
         Self { shared: Arc::new(Shared { inbox, env, setting: Mutex::default(), jobs: Arc::default() }) }
     }
 
     /// Applies a batch and notifies the claims that it grants.
     fn apply<T, A>(&self, items: &[A], mut step: impl FnMut(&mut Ledger, &A) -> T) -> Reply<T> {
         let mut woken = SmallVec::<[Waker; 1]>::new();
-        // The ledger's only panic is the end of all tokens, before anything has changed.
+        // Poisoning is harmless: the ledger panics only when it runs out of tokens, and before it has changed anything.
         let mut state = self.shared.inbox.lock();
-        let State { slots, beside: ledger } = &mut *state;
+        let State { slots, extra: ledger } = &mut *state;
         let results = match items {
-            // Nearly every batch.
+            // Fast path: nearly every batch has one item.
             [item] => Batch::from_buf([Ok(step(ledger, item))]),
             _ => items.iter().map(|item| Ok(step(ledger, item))).collect(),
         };
@@ -121,7 +121,7 @@ impl Engine for Memory {
     }
 
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
-        let page = self.shared.inbox.lock().beside.inspect(self.shared.env.now(), &query);
+        let page = self.shared.inbox.lock().extra.inspect(self.shared.env.now(), &query);
         Box::pin(std::future::ready(Ok(page)))
     }
 

@@ -21,7 +21,7 @@ use crate::util::Work;
 use slots::Slots;
 
 /// With more callers than this, waking them all costs more than spawning a driver task for the batch.
-const FEW: usize = 16;
+const WAKE_ALL_MAX: usize = 16;
 
 /// Collects items into batches, one batch at a time, in the order in which they were submitted.
 ///
@@ -31,7 +31,7 @@ pub struct Batcher<Op, Out>(Arc<Shared<Op, Out>>);
 struct Shared<Op, Out> {
     state: Mutex<State<Op, Out>>,
     run: Box<dyn Fn(Vec<Op>) -> Work<Vec<Out>> + Send + Sync>,
-    orphans: Box<dyn Fn(Work<()>) + Send + Sync>,
+    spawn_driver: Box<dyn Fn(Work<()>) + Send + Sync>,
     size_max: usize,
 }
 
@@ -44,9 +44,9 @@ struct State<Op, Out> {
     /// How many slot handles exist.
     handles: usize,
     /// How many handles have been polled at least once, and so can be expected to be polled again when they are woken.
-    attending: usize,
+    polled_handles: usize,
     /// The slot of the driver task, if there is one. That task runs the batches that dropped callers have left behind, or
-    /// that more than [`FEW`] callers wait for.
+    /// that more than [`WAKE_ALL_MAX`] callers wait for.
     driver: Option<usize>,
     /// The last task that was about to start a batch, identified by the address of its waker.
     last_task: Option<usize>,
@@ -71,8 +71,9 @@ struct InFlight<Out> {
 /// What a handle does next, after it has unlocked the state.
 enum Step<Op, Out> {
     /// Return the item's result, which is `None` if its batch panicked. If this was the last handle and work remains, the
-    /// second field is a driver for that work. The handle must pass it to `orphans`, because no other caller would run it.
-    Answer(Option<Out>, Option<Work<()>>),
+    /// second field is a driver for that work. The handle must pass it to `spawn_driver`, because no other caller would run
+    /// it.
+    Return(Option<Out>, Option<Work<()>>),
     Start(Vec<Op>),
     Resume(Work<Vec<Out>>),
     /// Wake these other handles, and return `Pending`.
@@ -96,19 +97,20 @@ impl<Op: Send + 'static, Out: Send + 'static> Batcher<Op, Out> {
     /// Creates a batcher. `run` executes a batch and returns one result for each item, in order. A batch takes no further
     /// item once the sizes of its items add up to `size_max`.
     ///
-    /// `orphans` receives a future that drives the remaining batches, when the last caller has gone or when many callers
-    /// wait. It should spawn that future, because a submitted item must be executed even if no caller waits for its result.
+    /// `spawn_driver` receives a future that drives the remaining batches, when the last caller has gone or when many
+    /// callers wait. It should spawn that future, because a submitted item must be executed even if no caller waits for its
+    /// result.
     pub fn new(
         size_max: usize,
         run: impl Fn(Vec<Op>) -> Work<Vec<Out>> + Send + Sync + 'static,
-        orphans: impl Fn(Work<()>) + Send + Sync + 'static,
+        spawn_driver: impl Fn(Work<()>) + Send + Sync + 'static,
     ) -> Self {
         let state = State {
             queue: VecDeque::new(),
             flight: None,
             slots: Slots::default(),
             handles: 0,
-            attending: 0,
+            polled_handles: 0,
             driver: None,
             last_task: None,
             contended: false,
@@ -116,7 +118,7 @@ impl<Op: Send + 'static, Out: Send + 'static> Batcher<Op, Out> {
         Self(Arc::new(Shared {
             state: Mutex::new(state),
             run: Box::new(run),
-            orphans: Box::new(orphans),
+            spawn_driver: Box::new(spawn_driver),
             size_max,
         }))
     }
@@ -172,22 +174,22 @@ struct SlotHandle<Op: Send + 'static, Out: Send + 'static> {
     shared: Arc<Shared<Op, Out>>,
     /// `None` once the handle has taken its result or given up its slot.
     slot: Option<usize>,
-    attending: bool,
+    was_polled: bool,
     yielded: bool,
     driver: bool,
 }
 
 impl<Op: Send + 'static, Out: Send + 'static> SlotHandle<Op, Out> {
     fn new(shared: &Arc<Shared<Op, Out>>, slot: usize, driver: bool) -> Self {
-        Self { shared: shared.clone(), slot: Some(slot), attending: false, yielded: driver, driver }
+        Self { shared: shared.clone(), slot: Some(slot), was_polled: false, yielded: driver, driver }
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Out>> {
         let mut driven = false;
         loop {
             match self.step(cx, driven) {
-                Step::Answer(out, rest) => {
-                    rest.into_iter().for_each(&self.shared.orphans);
+                Step::Return(out, driver) => {
+                    driver.into_iter().for_each(&self.shared.spawn_driver);
                     return Poll::Ready(Some(out.expect("the batch with this item panicked")));
                 }
                 Step::Idle => return Poll::Ready(None),
@@ -207,17 +209,17 @@ impl<Op: Send + 'static, Out: Send + 'static> SlotHandle<Op, Out> {
         let slot = self.slot.expect("polled after its answer");
         let shared = self.shared.clone();
         let state = &mut *shared.lock();
-        if let Some(answer) = state.slots.answer(slot) {
+        if let Some(answer) = state.slots.take_result(slot) {
             self.slot = None;
             state.handles -= 1;
-            state.attending -= usize::from(self.attending);
-            let rest = (state.handles == 0).then(|| state.rest(&shared)).flatten();
-            return Step::Answer(answer, rest);
+            state.polled_handles -= usize::from(self.was_polled);
+            let driver = (state.handles == 0).then(|| state.create_driver(&shared)).flatten();
+            return Step::Return(answer, driver);
         }
-        if !std::mem::replace(&mut self.attending, true) {
-            state.attending += 1;
+        if !std::mem::replace(&mut self.was_polled, true) {
+            state.polled_handles += 1;
         }
-        state.slots.attend(slot, None);
+        state.slots.set_waker(slot, None);
         let mut others = Vec::new();
         if let Some(flight) = &mut state.flight {
             if flight.woken && driven {
@@ -225,7 +227,7 @@ impl<Op: Send + 'static, Out: Send + 'static> SlotHandle<Op, Out> {
                 // its cooperative budget, tokio makes the batch return `Pending` and wake itself until the task yields. Wake
                 // the other handles too, because this one may never be polled again.
                 cx.waker().wake_by_ref();
-                others = state.slots.wakers();
+                others = state.slots.take_wakers();
             } else if flight.woken
                 && let Some(work) = flight.work.take()
             {
@@ -248,7 +250,7 @@ impl<Op: Send + 'static, Out: Send + 'static> SlotHandle<Op, Out> {
         } else {
             return Step::Start(state.start(self.shared.size_max));
         }
-        state.slots.attend(slot, Some(cx.waker()));
+        state.slots.set_waker(slot, Some(cx.waker()));
         Step::Wait(others)
     }
 
@@ -256,7 +258,7 @@ impl<Op: Send + 'static, Out: Send + 'static> SlotHandle<Op, Out> {
     fn retire(&mut self, state: &mut State<Op, Out>) {
         let Some(slot) = self.slot.take() else { return };
         state.handles -= 1;
-        state.attending -= usize::from(self.attending);
+        state.polled_handles -= usize::from(self.was_polled);
         if self.driver {
             state.driver = None;
             state.slots.release(slot);
@@ -274,16 +276,16 @@ impl<Op: Send + 'static, Out: Send + 'static> Drop for SlotHandle<Op, Out> {
         let shared = self.shared.clone();
         let mut state = shared.lock();
         self.retire(&mut state);
-        if state.attending > 0 {
+        if state.polled_handles > 0 {
             // This handle may have been the only one that was woken, so wake the others to take over.
-            let wakers = state.slots.wakers();
+            let wakers = state.slots.take_wakers();
             drop(state);
             wakers.into_iter().for_each(Waker::wake);
         } else if !self.driver
-            && let Some(rest) = state.rest(&shared)
+            && let Some(driver) = state.create_driver(&shared)
         {
             drop(state);
-            (shared.orphans)(rest);
+            (shared.spawn_driver)(driver);
         }
     }
 }
@@ -299,19 +301,19 @@ impl<Op: Send + 'static, Out: Send + 'static> Shared<Op, Out> {
     /// Polls the batch in flight once. The state is unlocked during the poll, so other callers can submit items and be
     /// polled.
     fn advance(self: &Arc<Self>, work: impl FnOnce(&Self) -> Work<Vec<Out>>) {
-        let broken = BreakOnPanic(self);
+        let on_panic = FailBatchOnPanic(self);
         let mut work = work(self);
         let waker = Waker::from(self.clone());
         let polled = work.as_mut().poll(&mut Context::from_waker(&waker));
-        std::mem::forget(broken);
+        std::mem::forget(on_panic);
         let mut state = self.lock();
         match polled {
             Poll::Pending => {
                 let flight = state.flight.as_mut().expect("only who polls a batch ends it");
                 flight.work = Some(work);
-                let rest = (state.handles > FEW).then(|| state.rest(self)).flatten();
+                let driver = (state.handles > WAKE_ALL_MAX).then(|| state.create_driver(self)).flatten();
                 drop(state);
-                rest.into_iter().for_each(&self.orphans);
+                driver.into_iter().for_each(&self.spawn_driver);
             }
             Poll::Ready(outs) => {
                 let wakers = state.finish(outs.into_iter().map(Some));
@@ -323,9 +325,9 @@ impl<Op: Send + 'static, Out: Send + 'static> Shared<Op, Out> {
 }
 
 /// Ends the batch without results if it panics, so that its callers panic too instead of waiting forever.
-struct BreakOnPanic<'a, Op, Out>(&'a Shared<Op, Out>);
+struct FailBatchOnPanic<'a, Op, Out>(&'a Shared<Op, Out>);
 
-impl<Op, Out> Drop for BreakOnPanic<'_, Op, Out> {
+impl<Op, Out> Drop for FailBatchOnPanic<'_, Op, Out> {
     fn drop(&mut self) {
         let wakers = self.0.lock().finish(std::iter::empty());
         wakers.into_iter().for_each(Waker::wake);
@@ -335,8 +337,8 @@ impl<Op, Out> Drop for BreakOnPanic<'_, Op, Out> {
 /// The waker of the batch in flight. It wakes every waiting handle, and the first one to be polled polls the batch. If it
 /// woke only one chosen caller, and that caller's future were kept but not polled, all the others would stall.
 ///
-/// With more than [`FEW`] handles, it wakes only the driver task, provided that task has been polled and is waiting. The
-/// callers can rely on the driver, because it runs on the engine's runtime and wakes them if it is dropped.
+/// With more than [`WAKE_ALL_MAX`] handles, it wakes only the driver task, provided that task has been polled and is
+/// waiting. The callers can rely on the driver, because it runs on the engine's runtime and wakes them if it is dropped.
 impl<Op: Send + 'static, Out: Send + 'static> Wake for Shared<Op, Out> {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
@@ -350,8 +352,8 @@ impl<Op: Send + 'static, Out: Send + 'static> Wake for Shared<Op, Out> {
             // A handle is polling the batch right now, and checks `woken` afterwards.
             return;
         }
-        let driver = state.driver.filter(|_| state.handles > FEW).and_then(|slot| state.slots.waker(slot));
-        let wakers = driver.map_or_else(|| state.slots.wakers(), |driver| vec![driver]);
+        let driver = state.driver.filter(|_| state.handles > WAKE_ALL_MAX).and_then(|i| state.slots.waker(i));
+        let wakers = driver.map_or_else(|| state.slots.take_wakers(), |driver| vec![driver]);
         drop(state);
         wakers.into_iter().for_each(Waker::wake);
     }
@@ -359,7 +361,7 @@ impl<Op: Send + 'static, Out: Send + 'static> Wake for Shared<Op, Out> {
 
 impl<Op: Send + 'static, Out: Send + 'static> State<Op, Out> {
     /// Creates the driver's future, unless no work remains or a driver already exists.
-    fn rest(&mut self, shared: &Arc<Shared<Op, Out>>) -> Option<Work<()>> {
+    fn create_driver(&mut self, shared: &Arc<Shared<Op, Out>>) -> Option<Work<()>> {
         if (self.flight.is_none() && self.queue.is_empty()) || self.driver.is_some() {
             return None;
         }
@@ -373,7 +375,7 @@ impl<Op, Out> State<Op, Out> {
     /// Allocates a slot for a new handle, and counts that handle.
     fn take_slot(&mut self) -> usize {
         self.handles += 1;
-        self.slots.take()
+        self.slots.allocate()
     }
 
     /// Whether several callers have been active recently: the last batch had more than one item, or the previous call came
@@ -405,7 +407,7 @@ impl<Op, Out> State<Op, Out> {
     /// panic. Returns the wakers of all waiting handles, because each must either take its result or start the next batch.
     fn finish(&mut self, mut outs: impl Iterator<Item = Option<Out>>) -> Vec<Waker> {
         let flight = self.flight.take().expect("only who polls a batch ends it");
-        let wakers = self.slots.wakers();
+        let wakers = self.slots.take_wakers();
         for slot in flight.slots {
             self.slots.fill(slot, outs.next().flatten());
         }

@@ -13,10 +13,11 @@ pub struct DetachOnDrop<T: Send + 'static> {
     runtime: Handle,
 }
 
-/// Wraps `work` so that it always runs to completion. The caller polls it; it needs no task unless it is dropped.
+/// Wraps `work` so that it always runs to completion. The caller polls it, and a task is spawned only if it is dropped
+/// unfinished.
 ///
 /// # Cancel safety
-/// Dropped on the way, it goes on in the background.
+/// If the future is dropped unfinished, `work` continues in a background task.
 pub fn detach_on_drop<T: Send + 'static>(
     runtime: &Handle,
     work: impl Future<Output = T> + Send + 'static,
@@ -53,7 +54,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_nobody_waits_for_is_done() {
+    async fn a_dropped_future_finishes_in_the_background() {
         let ((go, gone), (tell, told)) = (oneshot::channel::<()>(), oneshot::channel::<()>());
         let mut work = detach_on_drop(&Handle::current(), async move {
             gone.await.unwrap();

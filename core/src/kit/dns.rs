@@ -1,10 +1,11 @@
 //! Host name lookups that outlive the attempt to connect. Not part of the stable API.
 //!
-//! The resolver waits 5 s for a dead name server, which is longer than most attempts. So lookups run on their own threads, and all
-//! attempts for a name wait for the same answer. A lookup can also be stuck on its own, for example after a lost packet. So while
-//! there is no answer, further lookups start beside it, and the first one that succeeds serves all attempts.
+//! The system resolver waits 5 s for a dead name server, which is longer than most connection attempts last. So lookups run
+//! on their own threads, and all attempts for a name wait for the same answer. A single lookup can also get stuck, for
+//! example after a lost packet. So while there is no answer, further lookups start in parallel, and the first one that
+//! succeeds serves all attempts.
 //!
-//! An answer is kept in proportion to the time that it took, so healthy DNS has no cache.
+//! An answer is cached for a time proportional to how long its lookup took, so fast DNS is in effect not cached.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,17 +23,17 @@ use crate::warnings::Reporter;
 /// The label of the context that [`explain`] adds.
 const LABEL: &str = "slow DNS";
 const REMEDY: &str = "check the name servers, or raise `timeout` in the engine URL";
-/// A lookup counts as slow after this long, and a further one then starts beside it.
+/// A lookup counts as slow after this long, and another lookup then starts in parallel.
 const SLOW: Duration = Duration::from_millis(500);
 /// The most lookups of one name that run at once, including those that no attempt waits for any more.
 const THREADS_MAX: usize = 8;
 const KEPT_MAX: Duration = Duration::from_secs(60);
-/// The resolver spends 5 s on each dead name server.
+/// How long [`despite_slow_dns`] keeps retrying. The resolver spends 5 s on each dead name server.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The wait for one answer about a name, which its attempts share.
-struct Question {
+/// The resolution of one host name, which all connection attempts for that name share. It may start several lookups.
+struct Resolution {
     began: Moment,
     answer: SetOnce<Answer>,
     first_used: OnceLock<Moment>,
@@ -46,7 +47,7 @@ struct Answer {
     result: io::Result<Vec<SocketAddr>>,
 }
 
-impl Question {
+impl Resolution {
     fn new(began: Moment) -> Self {
         Self { began, answer: SetOnce::new(), first_used: OnceLock::new() }
     }
@@ -55,8 +56,9 @@ impl Question {
         self.answer.get().map_or(now.since(self.began), |answer| answer.took) >= SLOW
     }
 
-    /// An answer waits for the next attempt. It then lasts for two more lookups, because that attempt may need another name, as
-    /// with Sentinel and its master.
+    /// Whether this resolution is still pending or its answer may be reused. An unused answer is kept for the next
+    /// connection attempt. After its first use, it is kept for twice the lookup's duration, because that attempt may need to
+    /// resolve another name too, as with a Redis Sentinel and its master.
     fn is_current(&self, now: Moment) -> bool {
         let Some(&Answer { ended, took, ref result }) = self.answer.get() else { return true };
         let until = self.first_used.get().map_or(ended + took * 20, |used| *used + took * 2);
@@ -66,10 +68,10 @@ impl Question {
 
 #[derive(Default)]
 struct Host {
-    question: Option<Arc<Question>>,
-    /// When the latest lookup for that question began.
+    resolution: Option<Arc<Resolution>>,
+    /// When the latest lookup for that resolution began.
     last_lookup: Option<Moment>,
-    /// Each running lookup has a clone.
+    /// Counts the running lookups, each of which holds a clone.
     threads: Arc<()>,
 }
 
@@ -77,37 +79,37 @@ fn with_hosts<T>(work: impl FnOnce(&mut BTreeMap<String, Host>, Moment) -> T) ->
     static HOSTS: LazyLock<Mutex<(forkguard::Guard, BTreeMap<String, Host>)>> = LazyLock::new(Mutex::default);
     let (process, hosts) = &mut *HOSTS.lock().unwrap_or_else(PoisonError::into_inner);
     if process.detected_fork() {
-        // Their threads exist only in the parent.
+        // Forget the inherited lookups, because their threads exist only in the parent process.
         std::mem::forget(std::mem::take(hosts));
     }
     let now = BootClock.now();
     hosts.retain(|_, host| {
-        if host.question.take_if(|question| !question.is_current(now)).is_some() {
+        if host.resolution.take_if(|resolution| !resolution.is_current(now)).is_some() {
             host.last_lookup = None;
         }
-        host.question.is_some() || Arc::strong_count(&host.threads) > 1
+        host.resolution.is_some() || Arc::strong_count(&host.threads) > 1
     });
     work(hosts, now)
 }
 
-/// Returns the current question about a name, and starts a lookup for it if one is due.
-fn ask(
+/// Returns the current resolution of a name, and starts a lookup for it if one is due.
+fn start_or_join(
     name: &str,
     lookup: impl FnOnce() -> io::Result<Vec<SocketAddr>> + Send + 'static,
-) -> io::Result<Arc<Question>> {
+) -> io::Result<Arc<Resolution>> {
     with_hosts(|hosts, now| {
         let host = hosts.entry(name.to_owned()).or_default();
-        let question = Arc::clone(host.question.get_or_insert_with(|| Question::new(now).into()));
-        let is_due = !question.answer.initialized() && host.last_lookup.is_none_or(|last| now >= last + SLOW);
+        let current = Arc::clone(host.resolution.get_or_insert_with(|| Resolution::new(now).into()));
+        let is_due = !current.answer.initialized() && host.last_lookup.is_none_or(|last| now >= last + SLOW);
         if is_due && Arc::strong_count(&host.threads) <= THREADS_MAX {
-            let (asked, thread, is_first) =
-                (Arc::clone(&question), Arc::clone(&host.threads), host.last_lookup.is_none());
+            let (pending, thread, is_first) =
+                (Arc::clone(&current), Arc::clone(&host.threads), host.last_lookup.is_none());
             let started = super::thread::spawn("leasehold-dns", move || {
                 let (result, ended) = (lookup(), BootClock.now());
                 drop(thread);
-                // The failure of a further lookup is ignored, because the first one may still succeed.
+                // The failure of a later lookup is ignored, because the first one may still succeed.
                 if is_first || result.is_ok() {
-                    drop(asked.answer.set(Answer { ended, took: ended.since(now), result }));
+                    drop(pending.answer.set(Answer { ended, took: ended.since(now), result }));
                 }
             });
             match started {
@@ -115,7 +117,7 @@ fn ask(
                 _ => host.last_lookup = Some(now),
             }
         }
-        Ok(question)
+        Ok(current)
     })
 }
 
@@ -130,16 +132,16 @@ async fn resolve_with(
     lookup: impl FnOnce() -> io::Result<Vec<SocketAddr>> + Clone + Send + 'static,
 ) -> io::Result<Vec<SocketAddr>> {
     let clock: &dyn Clock = &BootClock;
-    let question = ask(host, lookup.clone())?;
+    let resolution = start_or_join(host, lookup.clone())?;
     let Answer { took, result, .. } = loop {
-        if let Some(answer) = clock.in_time(clock.now() + SLOW, question.answer.wait()).await {
+        if let Some(answer) = clock.in_time(clock.now() + SLOW, resolution.answer.wait()).await {
             break answer;
         }
-        ask(host, lookup.clone())?;
+        start_or_join(host, lookup.clone())?;
     };
-    question.first_used.get_or_init(|| clock.now());
+    resolution.first_used.get_or_init(|| clock.now());
     if result.is_ok() && *took >= SLOW {
-        // A warning would change the doctor's exit code for a set-up that works.
+        // This is not a warning, because a warning would change the exit code of `doctor` for a setup that works.
         let message = format!("the DNS lookup of `{host}` succeeds, but takes over {SLOW:?}");
         Reporter::default().note(|| vec![Finding::fine("dns", message)]);
     }
@@ -152,12 +154,12 @@ async fn resolve_with(
 pub fn slow_host(addresses: &str) -> Option<&str> {
     let mut names = addresses.split(|c: char| !c.is_alphanumeric() && !"-._".contains(c));
     with_hosts(|hosts, now| {
-        let question = |name: &str| hosts.get(name)?.question.as_ref();
-        names.find(|name| question(name).is_some_and(|question| question.is_slow(now)))
+        let resolution = |name: &str| hosts.get(name)?.resolution.as_ref();
+        names.find(|name| resolution(name).is_some_and(|resolution| resolution.is_slow(now)))
     })
 }
 
-/// Adds the [`slow_host`] to a timeout, which would otherwise blame the server.
+/// Adds the [`slow_host`] to a timeout error, which would otherwise suggest that the server is at fault.
 pub fn explain(error: Error, addresses: &str) -> Error {
     match slow_host(addresses).filter(|_| error.is_transient()) {
         Some(host) => error.with(LABEL, format_args!("the lookup of `{host}` takes over {SLOW:?}; {REMEDY}")),
@@ -165,7 +167,8 @@ pub fn explain(error: Error, addresses: &str) -> Error {
     }
 }
 
-/// Repeats an attempt that a slow lookup has outlasted. A short-lived process would otherwise never connect.
+/// Repeats `attempt` while it fails because a DNS lookup is slower than its timeout. Without this, a short-lived process
+/// would never connect.
 pub async fn despite_slow_dns<T, E: std::fmt::Debug, F: Future<Output = Result<T, E>>>(
     attempt: impl Fn() -> F,
 ) -> Result<T, E> {
@@ -173,7 +176,7 @@ pub async fn despite_slow_dns<T, E: std::fmt::Debug, F: Future<Output = Result<T
     loop {
         let next = BootClock.now() + RETRY_INTERVAL;
         match attempt().await {
-            // A quorum and a router pass on the errors of their engines only as text.
+            // Search the error's text, because a quorum and a router pass on their engines' errors only as text.
             Err(error) if BootClock.now() < until && format!("{error:?}").contains(LABEL) => {}
             result => return result,
         }
@@ -252,7 +255,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_further_lookup_succeeds_beside_stuck_ones() {
+    async fn a_later_lookup_succeeds_while_earlier_ones_are_stuck() {
         let resolver = Resolver::default();
         let found =
             resolver.resolve("stuck.invalid", |nth| if nth < 2 { Lookup::IsStuck } else { Lookup::Succeeds });
@@ -268,7 +271,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn stuck_lookups_of_earlier_questions_count_towards_the_limit_of_threads() {
+    async fn earlier_stuck_lookups_count_towards_the_thread_limit() {
         let (resolver, host) = (Resolver::default(), "limited.invalid");
         let earlier = with_hosts(|hosts, _| {
             vec![Arc::clone(&hosts.entry(host.into()).or_default().threads); THREADS_MAX]
@@ -281,11 +284,11 @@ mod tests {
     }
 
     #[test]
-    fn only_a_slow_answer_is_kept_and_not_for_long() {
+    fn an_answer_is_cached_in_proportion_to_its_delay() {
         let at = |millis| Moment::BOOT + Duration::from_millis(millis);
         let answered = |took, result| {
             let answer = Answer { ended: at(took), took: Duration::from_millis(took), result };
-            Question { answer: SetOnce::new_with(Some(answer)), ..Question::new(at(0)) }
+            Resolution { answer: SetOnce::new_with(Some(answer)), ..Resolution::new(at(0)) }
         };
         for (took, used, ends) in
             [(1, None, 21), (1, Some(1), 3), (5000, None, 65_000), (5000, Some(6000), 16_000)]
@@ -302,10 +305,10 @@ mod tests {
 
     #[test]
     fn only_a_timeout_at_the_slow_host_blames_dns() {
-        let asked = |began| Host { question: Some(Question::new(began).into()), ..Host::default() };
+        let pending = |began| Host { resolution: Some(Resolution::new(began).into()), ..Host::default() };
         with_hosts(|hosts, now| {
-            hosts.insert("slow.invalid".into(), asked(now - SLOW));
-            hosts.insert("fresh.invalid".into(), asked(Moment::NEVER));
+            hosts.insert("slow.invalid".into(), pending(now - SLOW));
+            hosts.insert("fresh.invalid".into(), pending(Moment::NEVER));
         });
         let blames =
             |kind, addresses| explain(Error::new(kind, "connect", ""), addresses).to_string().contains(LABEL);

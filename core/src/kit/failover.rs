@@ -1,8 +1,9 @@
 //! Connects to the first of several addresses that can serve.
 //!
-//! Addresses are tried in order. The next one starts as soon as an attempt fails, or when the latest has used its share of the
-//! time, one second at most. A slow attempt keeps running beside the later ones, and the first to succeed wins. So a silent
-//! address costs its share and no more, and a slow server still gets the whole timeout.
+//! Addresses are tried in order. The next attempt starts as soon as an attempt fails, or when the latest attempt has used
+//! its share of the timeout, which is at most one second. A slow attempt keeps running alongside the later ones, and the
+//! first to succeed wins. So an unresponsive address delays the connection only by its share, and a slow server still gets
+//! the whole timeout.
 //!
 //! An attempt should include everything that decides whether the server can serve: the handshake, the login and the check of
 //! its role.
@@ -21,8 +22,8 @@ const HEAD_START_MAX: Duration = Duration::from_secs(1);
 
 /// Runs `attempt` on the addresses until one succeeds. Returns `None` if no attempt has ended by `until`.
 ///
-/// If none succeeds, the error is the first that a retry would not cure, or else the first. The other addresses' errors are added
-/// to its context.
+/// If no attempt succeeds, returns the first error that is not transient, or else the first error. The other addresses'
+/// errors are added to its context.
 ///
 /// # Cancel safety
 /// Dropping the future drops the attempts in flight, and so does returning.

@@ -1,4 +1,5 @@
-//! The client's rules, for a program that passes the claims of other processes to an engine, as the lock service does.
+//! The checks and limits that a client applies, for use by a program that forwards the claims of other processes to an
+//! engine, as the lock service does.
 
 use std::time::Duration;
 
@@ -13,14 +14,16 @@ use crate::error::Result;
 use crate::route::Route;
 pub use crate::util::refusal::{is_same_lock, refused};
 
-/// Whether a payload has the mark of a reservation, which a hold must not have. Not part of the stable API.
+/// Whether a payload starts with the marker of a reservation, which an ordinary hold's payload must not do. Not part of the
+/// stable API.
 #[doc(hidden)]
 pub fn marks_reservation(payload: &str) -> bool {
     payload.starts_with(RESERVATION_MARK)
 }
 
-/// Checks a claim as a [`Client`](crate::Client) would: against its route, or without one against `info`. Returns its TTL, rounded
-/// up to the engine's step. `fenced` is the owner's declaration that the storage checks the token.
+/// Checks a claim as a [`Client`](crate::Client) would: against its route, or against `info` if it has no route. Returns the
+/// claim's TTL, rounded up to the engine's granularity. `fenced` is the owner's declaration that the storage checks the
+/// token.
 ///
 /// # Errors
 /// [`InvalidInput`](crate::ErrorKind::InvalidInput) or [`Unsupported`](crate::ErrorKind::Unsupported), with the rule that it breaks.

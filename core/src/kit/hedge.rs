@@ -1,11 +1,11 @@
 //! Sends an overdue renewal a second time, on a new connection.
 //!
-//! A firewall or a NAT can forget a connection without telling either end. An engine's fixed timeout notices that too late for a
-//! short lease. So a renewal that is unanswered after a sixteenth of its TTL is *hedged*: the engine connects again and repeats
-//! it, while the first attempt keeps running.
+//! A firewall or a NAT can drop a connection without telling either end. An engine's fixed timeout notices that too late for
+//! a short lease. So a renewal that is unanswered after a sixteenth of its TTL is *hedged*: the engine opens a new
+//! connection and repeats the renewal, while the first attempt keeps running.
 //!
-//! A slow server is spared. After two slow renewals, the next waits twice as long as the faster of them took. Renewals that are
-//! overdue together share one new connection.
+//! Two rules avoid adding load to a server that is merely slow. After two slow renewals, the next one is hedged only after
+//! twice the time that the faster of them took. And renewals that are overdue at the same time share one new connection.
 
 use std::pin::pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,11 +13,12 @@ use std::time::Duration;
 
 use crate::{Batch, Env, Moment, Refresh, Result};
 
-/// A renewal is overdue after this part of its TTL. A leader with the longest grace period has about an eighth of the TTL between
-/// its renewal and the end of its term, and the second attempt needs half of that.
-const OVERDUE_PART: u32 = 16;
+/// A renewal is overdue after `ttl / OVERDUE_DIVISOR`. A leader with the longest grace period has about an eighth of the TTL
+/// between sending its renewal and the end of its term, and half of that time is left for the second attempt.
+const OVERDUE_DIVISOR: u32 = 16;
 const OVERDUE_MIN: Duration = Duration::from_millis(100);
-/// A waiter, and a holder just after a handoff, have a lease of a few seconds whatever their TTL is.
+/// The longest wait before hedging. It is needed because a waiter, and a holder just after a handoff, have a lease of only a
+/// few seconds whatever their TTL is.
 const OVERDUE_MAX: Duration = Duration::from_secs(1);
 
 /// The result of a renewal.
@@ -38,7 +39,7 @@ impl<T> Answer for Batch<Result<T>> {
     }
 }
 
-/// The TTL by which a batch of renewals is hedged.
+/// The shortest TTL in a batch of renewals, which decides when the batch is hedged.
 pub fn shortest_ttl(renewals: &[Refresh]) -> Duration {
     renewals.iter().map(|renewal| renewal.ttl).min().unwrap_or_default()
 }
@@ -55,11 +56,11 @@ pub struct Hedge {
 impl Hedge {
     /// Returns the result of `first`, unless that is overdue and `second` succeeds before it.
     ///
-    /// `reconnect` must make later requests use a new connection, and return whether it has. If it cannot connect, it must keep the
-    /// old connection. Neither it nor `second` is polled before `first` is overdue.
+    /// `reconnect` must make later requests use a new connection, and return whether it succeeded. If it cannot connect, it
+    /// must keep the old connection. Neither `reconnect` nor `second` is polled before `first` is overdue.
     ///
     /// # Cancel safety
-    /// Dropping the future drops all three, and so does returning.
+    /// All three futures are dropped when this future is dropped or completes.
     pub async fn run<T: Answer>(
         &self,
         env: &Env,
@@ -96,10 +97,11 @@ impl Hedge {
     fn overdue_at(&self, sent: Moment, ttl: Duration) -> Moment {
         let (ended, [last, before]) = *self.latest();
         let usual = if sent.since(ended) < ttl { last.min(before) } else { Duration::ZERO };
-        sent + (ttl / OVERDUE_PART).clamp(OVERDUE_MIN, OVERDUE_MAX).max(usual * 2)
+        sent + (ttl / OVERDUE_DIVISOR).clamp(OVERDUE_MIN, OVERDUE_MAX).max(usual * 2)
     }
 
-    /// Reconnects, unless another attempt has ended since `sent`. Its result then counts for this renewal too.
+    /// Reconnects, unless another attempt to reconnect has ended since `sent`. In that case, returns the result of that
+    /// attempt.
     async fn reconnect_once(&self, env: &Env, sent: Moment, reconnect: impl Future<Output = bool>) -> bool {
         let mut reconnected = self.reconnected.lock().await;
         if reconnected.0 <= sent {
@@ -110,7 +112,8 @@ impl Hedge {
     }
 }
 
-/// Records the end of an attempt to reconnect. One that is dropped counts as failed, or each renewal behind it would start another.
+/// Records the end of an attempt to reconnect. An attempt that is dropped counts as failed, because otherwise each renewal
+/// that was waiting for it would start another.
 struct Attempt<'a> {
     env: &'a Env,
     result: &'a mut (Moment, bool),

@@ -1,7 +1,7 @@
 //! An HTTP/1.1 client for small requests and responses, over TCP or TLS. It needs the feature `http`.
 //!
-//! It sends a request once, and tells a request that was not sent from one whose outcome is unknown. Timeouts, retries and
-//! [`failover`] are the caller's.
+//! It sends each request once, and distinguishes a request that was not sent from one whose outcome is unknown. The caller
+//! is responsible for timeouts, retries and [`failover`].
 
 use std::error::Error as StdError;
 use std::net::SocketAddr;
@@ -37,7 +37,7 @@ pub fn proxy_note() -> String {
     name.map(|name| format!("; leasehold does not use {name}, and needs a direct route")).unwrap_or_default()
 }
 
-/// Looks host names up. The default resolver panics if its thread cannot start.
+/// Resolves host names. It replaces hyper's default resolver, which panics if its thread cannot start.
 #[derive(Clone, Debug)]
 struct Resolver;
 
@@ -87,7 +87,7 @@ impl Connector {
     }
 }
 
-/// Connections by host and port. Each request in flight has its own.
+/// A pool of connections by host and port. Each request in flight has its own connection.
 #[derive(Debug)]
 pub struct Pool {
     client: Mutex<Client<Https, Full<Bytes>>>,
@@ -110,8 +110,9 @@ impl Pool {
         *self.client() = self.builder.build(self.connector.0.clone());
     }
 
-    /// Sends a request, and reads the whole response. The attempt is counted in `attempts`, and settled if nothing was sent.
-    /// Only the caller can tell whether a response settles it.
+    /// Sends a request, and reads the whole response. The attempt is counted in `attempts`, and is marked as settled if
+    /// nothing was sent. After a response, the caller must settle it if appropriate, because only the caller knows whether
+    /// that response proves the outcome.
     ///
     /// # Cancel safety
     /// If the future is dropped, the request may still be applied, and the attempt stays unsettled.
@@ -181,7 +182,7 @@ impl Response {
     }
 }
 
-/// Why there is no response. It has the message and the source of its cause.
+/// Why a request got no response. Its message and its source are those of the underlying error.
 #[derive(Debug)]
 pub enum Failure {
     /// No connection was made, so nothing was sent.
@@ -196,7 +197,8 @@ impl Failure {
         &**cause
     }
 
-    /// The cause and its sources. `source` would skip the error that an `io::Error` wraps.
+    /// The chain of underlying errors. This looks inside each `io::Error`, because `source` would skip the error that it
+    /// wraps.
     fn causes(&self) -> impl Iterator<Item = &(dyn StdError + 'static)> {
         iter::successors(Some(self.cause()), |cause| {
             match cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {

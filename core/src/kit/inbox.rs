@@ -15,46 +15,46 @@ use hashbrown::hash_map::Entry;
 use crate::claim::ClaimId;
 use crate::engine::{Hint, Hints};
 
-/// How many hints are remembered for claims that nobody watches yet: a hand-over may be told before the waiter
-/// has read the answer to its `join`.
+/// How many hints are kept for claims that have no watcher yet. The notification of a grant can arrive before the waiter has
+/// read the reply to its `join`.
 const EARLY_HINTS_MAX: usize = 1024;
 
-/// Hints by claim; and, for an engine that lives in this process, what it keeps under the same lock. Cheap to clone;
-/// clones share.
+/// Holds the hints for each claim until its watcher reads them. An in-process engine can also keep its own state, `T`, under
+/// the same mutex. Clones are cheap and share their state.
 #[derive(Debug)]
 pub struct Inbox<T = ()>(Arc<Shared<T>>);
 
 #[derive(Debug)]
 struct Shared<T> {
     state: Mutex<State<T>>,
-    /// How often all were told to look. Written under the lock.
+    /// How many times [`Inbox::look`] has told all watchers to recheck. It changes only while `state` is locked.
     looks: AtomicU64,
 }
 
-/// What is under the lock.
+/// The state that the inbox's mutex protects.
 #[derive(Debug)]
 pub(crate) struct State<T> {
     pub(crate) slots: Slots,
-    pub(crate) beside: T,
+    pub(crate) extra: T,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Slots {
-    watched: HashMap<ClaimId, Slot, BuildHasherDefault<Random>>,
+    watched: HashMap<ClaimId, Slot, BuildHasherDefault<IdHasher>>,
     early: VecDeque<(ClaimId, Hint)>,
 }
 
-/// What a watcher has not read, and how it is woken.
+/// One watcher's unread hint, and its waker.
 #[derive(Debug, Default)]
 struct Slot {
-    /// The last hint, for each later one makes the earlier ones stale.
+    /// Only the latest hint is kept, because it supersedes the earlier ones.
     hint: Option<Hint>,
     waker: Option<Waker>,
 }
 
 impl Slot {
     fn put(&mut self, hint: Hint) -> Option<Waker> {
-        // A look must not hide the news that the claim is held.
+        // `Hint::Look` must not replace an unread hint, which may say that the claim is held.
         if !(hint == Hint::Look && self.hint.is_some()) {
             self.hint = Some(hint);
         }
@@ -62,11 +62,11 @@ impl Slot {
     }
 }
 
-/// Claim ids are random: any part of one is as good as a hash of it.
+/// A hasher that uses the low bits of a claim id as its hash, which is enough because claim ids are random.
 #[derive(Debug, Default)]
-struct Random(u64);
+struct IdHasher(u64);
 
-impl Hasher for Random {
+impl Hasher for IdHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -83,7 +83,8 @@ impl Hasher for Random {
 }
 
 impl Slots {
-    /// Puts a hint where the claim's watcher finds it, now or when it comes; who is to be woken for it.
+    /// Stores a hint for the claim's watcher, even if the watcher does not exist yet. Returns the waker that the caller must
+    /// wake.
     pub(crate) fn put(&mut self, id: ClaimId, hint: Hint) -> Option<Waker> {
         if let Some(slot) = self.watched.get_mut(&id) {
             return slot.put(hint);
@@ -103,7 +104,7 @@ impl Slots {
 
 impl Default for Inbox {
     fn default() -> Self {
-        Self::beside(())
+        Self::with_extra(())
     }
 }
 
@@ -114,13 +115,13 @@ impl<T> Clone for Inbox<T> {
 }
 
 impl<T: Send + 'static> Inbox<T> {
-    /// With something beside it.
-    pub(crate) fn beside(beside: T) -> Self {
-        let state = Mutex::new(State { slots: Slots::default(), beside });
+    /// Creates an inbox that keeps `extra` under its mutex.
+    pub(crate) fn with_extra(extra: T) -> Self {
+        let state = Mutex::new(State { slots: Slots::default(), extra });
         Self(Arc::new(Shared { state, looks: AtomicU64::default() }))
     }
 
-    /// Puts a hint where the claim's watcher finds it, now or when it comes.
+    /// Delivers a hint to the claim's watcher. If the claim has no watcher yet, the hint is kept for it.
     pub fn deliver(&self, id: ClaimId, hint: Hint) {
         let waker = self.lock().slots.put(id, hint);
         if let Some(waker) = waker {
@@ -128,7 +129,7 @@ impl<T: Send + 'static> Inbox<T> {
         }
     }
 
-    /// Tells every watcher to look, as after a lost connection.
+    /// Tells every watcher to recheck its claim, for example after a lost connection.
     pub fn look(&self) {
         let mut state = self.lock();
         self.0.looks.fetch_add(1, Ordering::Relaxed);
@@ -136,22 +137,22 @@ impl<T: Send + 'static> Inbox<T> {
             state.slots.watched.iter_mut().filter_map(|(id, slot)| Some((*id, slot.put(Hint::Look)?)));
         let mut woken: Vec<(ClaimId, Waker)> = woken.collect();
         drop(state);
-        // The order of a hash map is random, and a simulated run must be the same each time.
+        // Sort the wakers, because a hash map's order is arbitrary and a simulation must be deterministic.
         woken.sort_unstable_by_key(|(id, _)| *id);
         for (_, waker) in woken {
             waker.wake();
         }
     }
 
-    /// The hints for a claim from now on, and what came for it just before. One watcher a claim; that the claim is
-    /// held is the last that it hears.
+    /// Streams the hints for a claim, starting with one that arrived shortly before this call, if any. A claim may have only
+    /// one watcher. The stream yields nothing after `Hint::Held`.
     pub fn watch(&self, id: ClaimId) -> Hints {
         let looks = self.0.looks.load(Ordering::Relaxed);
         Box::pin(Watcher { inbox: self.clone(), id, stage: Stage::Opened { looks } })
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, State<T>> {
-        // Nothing in here can panic half-way, so what is in a poisoned lock is still good.
+        // Poisoning is harmless: no code under this mutex can panic partway through an update.
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -164,11 +165,11 @@ struct Watcher<T: Send + 'static> {
 
 #[derive(Clone, Copy)]
 enum Stage {
-    /// It has not been polled; when it was made, all had been told to look so often.
+    /// The watcher has not been polled yet. `looks` is the value that `Shared::looks` had when the watcher was created.
     Opened { looks: u64 },
-    /// It has a slot.
+    /// The watcher has a slot in `Slots::watched`.
     Watching,
-    /// It has read the last hint.
+    /// The watcher has yielded `Hint::Held`, which is its last hint.
     Over,
 }
 
@@ -219,7 +220,7 @@ mod tests {
     use crate::token::Token;
 
     #[test]
-    fn early_hints_are_kept_and_held_is_not_hidden() {
+    fn an_early_held_hint_is_kept_and_not_overwritten() {
         let inbox = Inbox::default();
         let held = Hint::Held(Token::new(7).unwrap());
         inbox.deliver(ClaimId(1), held);
@@ -230,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn held_is_the_last_word_and_nothing_is_left_of_a_watcher() {
+    fn held_is_the_last_hint_and_dropped_watchers_leave_no_slot() {
         let inbox = Inbox::default();
         let held = Hint::Held(Token::new(7).unwrap());
         let (mut first, second) = (inbox.watch(ClaimId(1)), inbox.watch(ClaimId(2)));

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use crate::{Env, Error, Outcome};
 
-/// What has become of the attempts of one operation. An attempt may be dropped in flight, so it is counted when it starts.
+/// Tracks the outcomes of the attempts of one operation. An attempt may be dropped in flight, so it is counted when it
+/// starts.
 #[derive(Debug, Default)]
 pub struct Attempts {
-    /// How many were started and have no known outcome.
+    /// How many attempts were started and have no known outcome.
     unsettled: AtomicU32,
-    /// How many the server has answered with a transient error.
+    /// How many attempts the server has answered with a transient error.
     refused: AtomicU32,
     refused_max: Option<u32>,
     is_stopped: AtomicBool,
@@ -52,7 +53,8 @@ impl Attempts {
         self.unsettled.load(Relaxed) == 0
     }
 
-    /// Makes the error's outcome unknown if an attempt is unsettled: the rejection of another one then proves nothing.
+    /// Sets the error's outcome to unknown if any attempt is unsettled, because that attempt may have been applied even
+    /// though another one was rejected.
     pub fn with_outcome(&self, error: Error) -> Error {
         if self.are_settled() { error } else { error.with_outcome(Outcome::Unknown) }
     }

@@ -31,10 +31,10 @@ use crate::util::Work;
 pub use stall::{Stall, Stalls};
 pub use sweep::{Sweeper, Tables};
 
-/// The answered renewals of a request wait for its skipped ones for this part of the shortest TTL.
-const LATE_PART: u32 = 12;
+/// If some renewals of a request were skipped, the answered ones wait for them for at most the shortest TTL divided by this.
+const SKIPPED_WAIT_DIVISOR: u32 = 12;
 
-/// A batch's result for a leave whose claim was [missing](Left::Missing).
+/// The value that a batch returns for a leave whose claim was [missing](Left::Missing).
 pub const MISSING: Standing = Standing::Refused(Refusal::Busy);
 
 /// Converts a batch's results for leaves.
@@ -86,7 +86,8 @@ impl Pager {
         }
     }
 
-    /// The page, if it is full or the table has no more rows. `None` if skipped names have left room, so that another query is needed.
+    /// Returns the page if it is full or the table has no more rows. Returns `None` if invalid names were skipped and the
+    /// page still has room, so that another query is needed.
     pub fn page(&mut self) -> Option<Page> {
         let last = std::mem::take(&mut self.names) <= self.limit;
         (self.full || last).then(|| std::mem::take(&mut self.page))
@@ -143,7 +144,8 @@ impl Op {
         }
     }
 
-    /// The answer with these results, one for each claim. `None` marks a skipped claim. A leave has [`MISSING`] or any other standing.
+    /// Builds the answer to this call from its results, one for each claim. `None` marks a skipped claim. The result of a
+    /// leave is [`MISSING`] if the claim did not exist, and any other standing if it did.
     pub fn answered(self, standings: Batch<Option<Result<Standing>>>) -> Answer {
         self.answered_as(standings, |op| op)
     }
@@ -152,7 +154,7 @@ impl Op {
         // A client must learn of a successful renewal before its lease ends.
         let timeout = match &self {
             Self::Refresh(asks) if standings.iter().any(Option::is_some) => {
-                shortest_ttl(asks).min(WAITING_TTL_MAX) / LATE_PART
+                shortest_ttl(asks).min(WAITING_TTL_MAX) / SKIPPED_WAIT_DIVISOR
             }
             _ => Duration::MAX,
         };
@@ -270,7 +272,8 @@ impl<R> std::fmt::Debug for Renewals<R> {
 }
 
 impl<R: From<Op> + Send + 'static> Renewals<R> {
-    /// The batchers wait for row locks, and `reconnect` replaces their connection.
+    /// `new_batcher` must create batchers that wait for row locks instead of skipping them. `reconnect` must replace the
+    /// connection that they use, and return whether it succeeded.
     pub fn new(
         new_batcher: impl Fn() -> Batcher<R, Answer<R>> + Send + Sync + 'static,
         reconnect: impl Fn() -> Work<bool> + Send + Sync + 'static,
@@ -363,7 +366,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_claim_that_is_skipped_twice_does_not_get_the_next_answer() {
+    async fn a_claim_skipped_twice_fails_without_shifting_other_answers() {
         let all_but_one = batcher(|id| (id != 3).then(|| Ok(held(id))));
         let waiting = Waiting::new(all_but_one, Env::system(), Handle::current());
         let answers = waiting.for_all_of(batcher(|_| None).submit(renewals(3..6), 3)).await;
@@ -390,7 +393,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_renewed_claim_does_not_wait_for_ever_for_a_skipped_one() {
+    async fn a_skipped_renewal_delays_the_others_only_briefly() {
         let never =
             Batcher::new(10, |_: Vec<Op>| Box::pin(std::future::pending()), |rest| drop(tokio::spawn(rest)));
         let waiting = Waiting::new(never, Env::system(), Handle::current());

@@ -33,7 +33,7 @@ impl Worker {
         Ok(Self(sender))
     }
 
-    /// Queues `work` now. The future gives its result, or resumes its panic.
+    /// Queues `work` immediately, before the first poll. The future returns its result, or resumes its panic.
     ///
     /// # Cancel safety
     /// The work runs even if the future is dropped.

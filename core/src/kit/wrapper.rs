@@ -23,8 +23,9 @@ macro_rules! wrapper {
         /// A wrapper that implements `Engine` directly gets the default of each method that it leaves out. It then silently loses
         /// a capability of the inner engine, such as its job records or the mandatory fencing of its routes.
         ///
-        /// New claims arrive by `join` and by `try_claim`, so a wrapper that checks or changes claims must override both.
-        /// Both ways to end a claim arrive at `leave_checked`. A wrapper that repeats that request must answer [`Left::Done`].
+        /// New claims arrive through both `join` and `try_claim`, so a wrapper that checks or changes claims must override
+        /// both. `leave` and `leave_checked` both arrive at the wrapper's `leave_checked`. A wrapper that repeats that
+        /// request must answer [`Left::Done`].
         ///
         /// The two traits have the same method names. Where both are in scope, call `Engine::join(&wrapper, claims)`.
         ///

@@ -33,7 +33,7 @@ impl<Out> Slots<Out> {
     }
 
     /// Allocates a slot for a new caller, and returns its index.
-    pub(super) fn take(&mut self) -> usize {
+    pub(super) fn allocate(&mut self) -> usize {
         let slot = self.free.pop().unwrap_or(self.all.len());
         if slot == self.all.len() {
             self.all.push(Slot::Free);
@@ -43,13 +43,13 @@ impl<Out> Slots<Out> {
     }
 
     pub(super) fn release(&mut self, slot: usize) -> Slot<Out> {
-        self.attend(slot, None);
+        self.set_waker(slot, None);
         self.free.push(slot);
         std::mem::replace(&mut self.all[slot], Slot::Free)
     }
 
     /// Sets or clears the waker of a slot. Does nothing unless the slot is waiting for its result.
-    pub(super) fn attend(&mut self, slot: usize, waker: Option<&Waker>) {
+    pub(super) fn set_waker(&mut self, slot: usize, waker: Option<&Waker>) {
         let Slot::Waiting(kept) = &mut self.all[slot] else { return };
         self.wakers -= usize::from(kept.is_some());
         self.wakers += usize::from(waker.is_some());
@@ -65,7 +65,7 @@ impl<Out> Slots<Out> {
     }
 
     /// Takes the wakers out of all waiting slots. The caller must wake them.
-    pub(super) fn wakers(&mut self) -> Vec<Waker> {
+    pub(super) fn take_wakers(&mut self) -> Vec<Waker> {
         if self.wakers == 0 {
             return Vec::new();
         }
@@ -86,7 +86,7 @@ impl<Out> Slots<Out> {
 
     /// Takes the slot's result and frees the slot, or returns `None` if there is no result yet. `Some(None)` means that the
     /// batch panicked.
-    pub(super) fn answer(&mut self, slot: usize) -> Option<Option<Out>> {
+    pub(super) fn take_result(&mut self, slot: usize) -> Option<Option<Out>> {
         if !matches!(self.all[slot], Slot::Done(_)) {
             return None;
         }

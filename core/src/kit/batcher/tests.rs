@@ -12,7 +12,7 @@ use super::*;
 type Started = Arc<Mutex<Vec<(Vec<u32>, Option<oneshot::Sender<()>>)>>>;
 
 /// A batcher whose batches block until the test completes them. It records those batches, and the driver futures that it
-/// passes to `orphans`.
+/// passes to `spawn_driver`.
 struct Rig {
     batcher: Batcher<u32, u32>,
     started: Started,
@@ -23,7 +23,7 @@ impl Rig {
     fn new() -> Self {
         let started = Started::default();
         let left: Arc<Mutex<Vec<Work<()>>>> = Arc::default();
-        let (log, orphans) = (started.clone(), left.clone());
+        let (log, drivers) = (started.clone(), left.clone());
         let batcher = Batcher::new(
             8,
             move |ops: Vec<u32>| {
@@ -34,7 +34,7 @@ impl Rig {
                     ops.iter().map(|op| op * 10).collect()
                 })
             },
-            move |work| orphans.lock().unwrap().push(work),
+            move |work| drivers.lock().unwrap().push(work),
         );
         Self { batcher, started, left }
     }
@@ -48,7 +48,7 @@ impl Rig {
     }
 
     /// Lets the most recently started batch complete.
-    fn let_go(&self) {
+    fn complete_batch(&self) {
         let go = self.started.lock().unwrap().last_mut().and_then(|(_, go)| go.take());
         go.expect("a batch is under way").send(()).unwrap();
     }
@@ -74,7 +74,7 @@ fn poll<F: Future + Unpin>(future: &mut F, waker: &Waker) -> Poll<F::Output> {
 }
 
 /// Polls up to twice, because under contention a caller yields once before it starts a batch.
-fn press<F: Future + Unpin>(future: &mut F) -> Poll<F::Output> {
+fn poll_past_yield<F: Future + Unpin>(future: &mut F) -> Poll<F::Output> {
     let waker = noop_waker();
     match poll(future, &waker) {
         Poll::Pending => poll(future, &waker),
@@ -95,21 +95,21 @@ fn an_uncontended_batch_runs_in_the_callers_first_poll() {
 fn items_submitted_during_a_batch_form_the_next_batch() {
     let rig = Rig::new();
     let mut first = rig.submit(1);
-    assert!(press(&mut first).is_pending());
+    assert!(poll_past_yield(&mut first).is_pending());
     let mut others: Vec<_> = (2..5).map(|op| rig.submit(op)).collect();
     for other in &mut others {
-        assert!(press(other).is_pending());
+        assert!(poll_past_yield(other).is_pending());
     }
     assert_eq!(rig.batches(), [vec![1]]);
-    rig.let_go();
-    assert_eq!(press(&mut first), Poll::Ready(10));
-    assert!(press(&mut others[1]).is_pending());
+    rig.complete_batch();
+    assert_eq!(poll_past_yield(&mut first), Poll::Ready(10));
+    assert!(poll_past_yield(&mut others[1]).is_pending());
     assert_eq!(rig.batches(), [vec![1], vec![2, 3, 4]]);
-    rig.let_go();
+    rig.complete_batch();
     // The first caller to be polled completes the batch for all of them.
-    assert_eq!(press(&mut others[2]), Poll::Ready(40));
-    assert_eq!(press(&mut others[0]), Poll::Ready(20));
-    assert_eq!(press(&mut others[1]), Poll::Ready(30));
+    assert_eq!(poll_past_yield(&mut others[2]), Poll::Ready(40));
+    assert_eq!(poll_past_yield(&mut others[0]), Poll::Ready(20));
+    assert_eq!(poll_past_yield(&mut others[1]), Poll::Ready(30));
     assert!(rig.idle());
 }
 
@@ -117,14 +117,14 @@ fn items_submitted_during_a_batch_form_the_next_batch() {
 fn a_batch_takes_no_more_items_after_reaching_size_max() {
     let rig = Rig::new();
     let mut all: Vec<_> = (0..5).map(|op| rig.batcher.submit(op, 3)).collect();
-    assert!(press(&mut all[0]).is_pending());
-    rig.let_go();
-    assert_eq!(press(&mut all[0]), Poll::Ready(0));
-    assert!(press(&mut all[4]).is_pending());
+    assert!(poll_past_yield(&mut all[0]).is_pending());
+    rig.complete_batch();
+    assert_eq!(poll_past_yield(&mut all[0]), Poll::Ready(0));
+    assert!(poll_past_yield(&mut all[4]).is_pending());
     assert_eq!(rig.batches(), [vec![0, 1, 2], vec![3, 4]]);
-    rig.let_go();
+    rig.complete_batch();
     for (op, one) in all.iter_mut().enumerate().skip(1) {
-        assert_eq!(press(one), Poll::Ready(op as u32 * 10));
+        assert_eq!(poll_past_yield(one), Poll::Ready(op as u32 * 10));
     }
 }
 
@@ -134,20 +134,20 @@ fn a_follower_takes_over_the_batch_of_a_dropped_leader() {
     let wakes = Arc::new(WakeCounter::default());
     let waker = Waker::from(wakes.clone());
     let mut leader = rig.submit(1);
-    assert!(press(&mut leader).is_pending());
+    assert!(poll_past_yield(&mut leader).is_pending());
     let mut follower = rig.submit(2);
     assert!(poll(&mut follower, &waker).is_pending());
     // The leader is dropped while its batch is in flight.
     drop(leader);
     assert_eq!(wakes.0.swap(0, Ordering::Relaxed), 1, "the baton is passed");
     assert!(poll(&mut follower, &waker).is_pending());
-    rig.let_go();
+    rig.complete_batch();
     assert_eq!(wakes.0.load(Ordering::Relaxed), 1, "the end of the batch wakes who is left");
     while rig.batches().len() == 1 {
         assert!(poll(&mut follower, &waker).is_pending());
     }
     assert_eq!(rig.batches(), [vec![1], vec![2]]);
-    rig.let_go();
+    rig.complete_batch();
     assert_eq!(poll(&mut follower, &waker), Poll::Ready(20));
     assert!(rig.idle());
 }
@@ -158,7 +158,7 @@ fn a_leader_dropped_after_it_was_woken_wakes_another() {
     let (wakes, other) = (Arc::new(WakeCounter::default()), Arc::new(WakeCounter::default()));
     let mut leader = rig.submit(1);
     assert!(poll(&mut leader, &Waker::from(wakes.clone())).is_pending());
-    rig.let_go();
+    rig.complete_batch();
     assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
     let mut late = rig.submit(2);
     let waker = Waker::from(other.clone());
@@ -167,7 +167,7 @@ fn a_leader_dropped_after_it_was_woken_wakes_another() {
     drop(leader);
     assert!(other.0.load(Ordering::Relaxed) >= 1);
     assert!(poll(&mut late, &waker).is_pending());
-    rig.let_go();
+    rig.complete_batch();
     assert_eq!(poll(&mut late, &waker), Poll::Ready(20));
     assert!(rig.idle());
 }
@@ -191,25 +191,25 @@ fn an_unpolled_leader_does_not_block_other_callers() {
     *follower.lock().unwrap() = Some(batcher.submit(2, 1));
     assert!(poll(&mut leader, &noop_waker()).is_pending());
     assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
-    assert_eq!(press(follower.lock().unwrap().as_mut().unwrap()), Poll::Ready(2));
+    assert_eq!(poll_past_yield(follower.lock().unwrap().as_mut().unwrap()), Poll::Ready(2));
 }
 
 #[test]
 fn a_dropped_followers_item_is_still_executed() {
     let rig = Rig::new();
     let mut leader = rig.submit(1);
-    assert!(press(&mut leader).is_pending());
+    assert!(poll_past_yield(&mut leader).is_pending());
     let unpolled = rig.submit(2);
     let mut polled = rig.submit(3);
-    assert!(press(&mut polled).is_pending());
+    assert!(poll_past_yield(&mut polled).is_pending());
     drop((unpolled, polled));
     let mut last = rig.submit(4);
-    rig.let_go();
-    assert_eq!(press(&mut leader), Poll::Ready(10));
-    assert!(press(&mut last).is_pending());
+    rig.complete_batch();
+    assert_eq!(poll_past_yield(&mut leader), Poll::Ready(10));
+    assert!(poll_past_yield(&mut last).is_pending());
     assert_eq!(rig.batches(), [vec![1], vec![2, 3, 4]]);
-    rig.let_go();
-    assert_eq!(press(&mut last), Poll::Ready(40));
+    rig.complete_batch();
+    assert_eq!(poll_past_yield(&mut last), Poll::Ready(40));
     assert!(rig.idle());
 }
 
@@ -226,8 +226,8 @@ fn dropping_the_last_caller_hands_remaining_work_to_a_driver() {
         drop(waits);
         let mut left = rig.left.lock().unwrap().pop().expect("what is left was handed on");
         assert!(rig.left.lock().unwrap().is_empty(), "once");
-        while press(&mut left).is_pending() {
-            rig.let_go();
+        while poll_past_yield(&mut left).is_pending() {
+            rig.complete_batch();
         }
         assert_eq!(rig.batches().concat(), [1, 2], "after {polls} polls");
         drop(left);
@@ -239,19 +239,19 @@ fn dropping_the_last_caller_hands_remaining_work_to_a_driver() {
 fn a_dropped_driver_leaves_the_rest_to_the_next_caller() {
     let rig = Rig::new();
     let mut only = rig.submit(1);
-    assert!(press(&mut only).is_pending());
+    assert!(poll_past_yield(&mut only).is_pending());
     drop(only);
     let mut left = rig.left.lock().unwrap().pop().unwrap();
-    assert!(press(&mut left).is_pending());
+    assert!(poll_past_yield(&mut left).is_pending());
     // The driver is dropped, as when its runtime shuts down. It must not create another driver, or that would repeat
     // forever.
     drop(left);
     assert!(rig.left.lock().unwrap().is_empty());
-    rig.let_go();
+    rig.complete_batch();
     let mut next = rig.submit(2);
-    assert!(press(&mut next).is_pending());
-    rig.let_go();
-    assert_eq!(press(&mut next), Poll::Ready(20));
+    assert!(poll_past_yield(&mut next).is_pending());
+    rig.complete_batch();
+    assert_eq!(poll_past_yield(&mut next), Poll::Ready(20));
     assert_eq!(rig.batches(), [vec![1], vec![2]]);
     assert!(rig.idle());
 }
@@ -271,12 +271,12 @@ fn a_panic_in_a_batch_reaches_only_its_own_callers() {
     let mut fine = batcher.submit(1, 1);
     let mut unlucky = batcher.submit(13, 1);
     let catch = |f: &mut Submitted<u32, u32>| {
-        std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| press(f))).is_err()
+        std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| poll_past_yield(f))).is_err()
     };
     assert!(catch(&mut fine), "the leader sees the panic itself");
     assert!(catch(&mut unlucky));
     assert!(catch(&mut fine), "and so does everybody in the batch");
-    assert_eq!(press(&mut batcher.submit(2, 1)), Poll::Ready(2));
+    assert_eq!(poll_past_yield(&mut batcher.submit(2, 1)), Poll::Ready(2));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -389,45 +389,45 @@ async fn batches_complete_after_the_task_exhausts_its_coop_budget() {
     assert_eq!(all, (0..5000).collect::<Vec<_>>());
 }
 
-/// Starts a batch with more than `FEW` callers waiting, all with this waker. Returns the callers and the driver, which has
-/// already been polled.
-fn crowd(rig: &Rig, waker: &Waker) -> (Vec<Submitted<u32, u32>>, Work<()>) {
-    let mut all: Vec<_> = (0..=FEW as u32).map(|op| rig.submit(op)).collect();
+/// Starts a batch with more than `WAKE_ALL_MAX` callers waiting, all with this waker. Returns the callers and the driver,
+/// which has already been polled.
+fn start_large_batch(rig: &Rig, waker: &Waker) -> (Vec<Submitted<u32, u32>>, Work<()>) {
+    let mut all: Vec<_> = (0..=WAKE_ALL_MAX as u32).map(|op| rig.submit(op)).collect();
     assert!(all.iter_mut().all(|one| poll(one, waker).is_pending()));
     let mut driver = rig.left.lock().unwrap().pop().expect("so many have a task");
-    assert!(press(&mut driver).is_pending());
+    assert!(poll_past_yield(&mut driver).is_pending());
     (all, driver)
 }
 
 #[test]
 fn with_a_driver_callers_wake_only_when_the_batch_ends() {
     let (rig, wakes) = (Rig::new(), Arc::new(WakeCounter::default()));
-    let (mut all, mut driver) = crowd(&rig, &wakes.clone().into());
-    rig.let_go();
+    let (mut all, mut driver) = start_large_batch(&rig, &wakes.clone().into());
+    rig.complete_batch();
     assert_eq!(wakes.0.load(Ordering::Relaxed), 0);
-    assert!(press(&mut driver).is_pending());
+    assert!(poll_past_yield(&mut driver).is_pending());
     assert_eq!(wakes.0.load(Ordering::Relaxed), all.len());
-    assert_eq!(press(&mut all[1]), Poll::Ready(10));
+    assert_eq!(poll_past_yield(&mut all[1]), Poll::Ready(10));
 }
 
 #[test]
 fn dropping_a_woken_driver_wakes_the_callers() {
     let (rig, wakes) = (Rig::new(), Arc::new(WakeCounter::default()));
-    let (mut all, driver) = crowd(&rig, &wakes.clone().into());
-    rig.let_go();
+    let (mut all, driver) = start_large_batch(&rig, &wakes.clone().into());
+    rig.complete_batch();
     drop(driver);
     assert_eq!(wakes.0.load(Ordering::Relaxed), all.len());
-    assert_eq!(press(&mut all[1]), Poll::Ready(10));
+    assert_eq!(poll_past_yield(&mut all[1]), Poll::Ready(10));
 }
 
 #[test]
 fn the_driver_yields_between_batches() {
     let left: Arc<Mutex<Vec<Work<()>>>> = Arc::default();
-    let orphans = left.clone();
+    let drivers = left.clone();
     let batcher: Batcher<u32, u32> = Batcher::new(
         1,
         |ops| Box::pin(std::future::ready(ops)),
-        move |work| orphans.lock().unwrap().push(work),
+        move |work| drivers.lock().unwrap().push(work),
     );
     (0..3).for_each(|op| drop(batcher.submit(op, 1)));
     let mut driver = left.lock().unwrap().pop().unwrap();

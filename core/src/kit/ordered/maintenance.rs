@@ -18,17 +18,17 @@ use crate::kit::ordered::store::{Owned, Store};
 use crate::kit::ordered::table::{Entry, Removal, State};
 
 /// How many removals run concurrently.
-const EXITS_AT_A_TIME: usize = 64;
+const CONCURRENT_REMOVALS: usize = 64;
 /// The timeout of one removal.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many times per TTL a session is swept: its contenders in the store are compared with the client's claims.
-const SWEEPS: u32 = 2;
+const SWEEPS_PER_TTL: u32 = 2;
 /// The longest interval between sweeps, and the longest time that an idle session is kept. A request that is
 /// applied late can leave an orphaned contender, which blocks its lock until the next sweep.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// The shortest interval between sweeps.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
-/// A failed sweep is retried after the TTL divided by this.
+/// A failed sweep is retried after `ttl / RETRY_DIVISOR`.
 const RETRY_DIVISOR: u32 = 20;
 
 /// Removes the contenders of expired claims, and retries failed removals, until the engine is dropped.
@@ -52,14 +52,14 @@ pub(super) async fn remove_expired<S: Store>(weak: Weak<Inner<S>>) {
 /// Periodically compares a session's contenders in the store with the client's claims, until the session ends. Closes
 /// the session once it is idle.
 pub(super) async fn maintain_session<S: Store>(weak: Weak<Inner<S>>, session: Arc<Session>) {
-    let mut pause = (session.ttl / SWEEPS).min(PAUSE_MAX);
+    let mut pause = (session.ttl / SWEEPS_PER_TTL).min(PAUSE_MAX);
     let mut sweep = false;
     loop {
         let Some(inner) = weak.upgrade().filter(|_| !session.is_over()) else { return };
         // Subscribes before the sweep, so that no change after the sweep's read is missed.
         let changed = inner.store.upset(&session.id);
         if sweep {
-            let divisor = if inner.sweep(&session).await.is_ok() { SWEEPS } else { RETRY_DIVISOR };
+            let divisor = if inner.sweep(&session).await.is_ok() { SWEEPS_PER_TTL } else { RETRY_DIVISOR };
             pause = (session.ttl / divisor).min(PAUSE_MAX);
         } else if inner.env.now().since(session.idle_since()) >= session.ttl.min(PAUSE_MAX)
             && inner.retire_if_unused(&session)
@@ -98,7 +98,7 @@ impl<S: Store> Inner<S> {
     async fn exit_all(&self, removals: Vec<Removal>) {
         // A claim whose removal fails stays in the table, and is retried.
         stream::iter(removals)
-            .for_each_concurrent(EXITS_AT_A_TIME, async |removal| {
+            .for_each_concurrent(CONCURRENT_REMOVALS, async |removal| {
                 let until = self.env.now() + REMOVAL_TIMEOUT;
                 self.env.clock.in_time(until, self.exit(removal)).await;
             })

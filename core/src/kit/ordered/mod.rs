@@ -1,14 +1,15 @@
 //! An engine over a store with ordered keys and sessions, such as ZooKeeper, etcd or Consul. Implement [`Store`];
 //! [`Ordered`] turns it into an [`Engine`].
 //!
-//! A claim is a [`Contender`] in the store, owned by a session that all of a client's claims with the same
-//! TTL share. If the client dies, its session expires and the store removes the contenders. While the client
-//! lives, it keeps a deadline for each claim and removes expired contenders itself.
+//! Each claim is stored as a [`Contender`], an entry in its lock's queue. The contender belongs to a session, which is
+//! shared by all of a client's claims with the same TTL. If the client dies, its session expires and the store removes the
+//! contenders. While the client lives, it keeps a deadline for each claim and removes expired contenders itself.
 //!
 //! # Why holders never exceed the capacity
 //! 1. All clients see a queue in the same order, and a new contender is always added at its end.
-//! 2. A claim is granted only if its weight fits the capacity together with all contenders ahead of it. Those
-//!    can only leave, so the claim still fits however old the read of the queue is.
+//! 2. A claim is granted only if its weight, added to the weights of all contenders ahead of it, fits the capacity.
+//!    Contenders ahead of a claim can leave but none can be added, so the claim still fits however old the read of the queue
+//!    is.
 //! 3. A holder's contender stays until the claim is released, its deadline passes, or its session ends. A
 //!    lease outlasts neither that deadline nor the time for which the store has promised to keep the session.
 //!    That time is counted from when the last confirmed heartbeat was sent, so a delayed reply only shortens
@@ -60,10 +61,10 @@ pub use store::{Contender, Key, Owned, Queue, Store};
 /// An engine over a [`Store`]. Clones are cheap and share their sessions. Dropping the last clone closes the
 /// sessions, which releases all of their locks.
 pub struct Ordered<S: Store> {
-    life: Arc<Life<S>>,
+    handle: Arc<CloseOnDrop<S>>,
 }
 
-struct Life<S: Store> {
+struct CloseOnDrop<S: Store> {
     inner: Arc<Inner<S>>,
     maintenance: AbortHandle,
 }
@@ -86,7 +87,7 @@ struct Inner<S: Store> {
 
 impl<S: Store> Clone for Ordered<S> {
     fn clone(&self) -> Self {
-        Self { life: Arc::clone(&self.life) }
+        Self { handle: Arc::clone(&self.handle) }
     }
 }
 
@@ -96,7 +97,7 @@ impl<S: Store> fmt::Debug for Ordered<S> {
     }
 }
 
-impl<S: Store> Drop for Life<S> {
+impl<S: Store> Drop for CloseOnDrop<S> {
     fn drop(&mut self) {
         self.maintenance.abort();
         let inner = Arc::clone(&self.inner);
@@ -140,12 +141,12 @@ impl<S: Store> Ordered<S> {
         });
         let maintenance =
             inner.runtime.spawn(maintenance::remove_expired(Arc::downgrade(&inner))).abort_handle();
-        Self { life: Arc::new(Life { inner, maintenance }) }
+        Self { handle: Arc::new(CloseOnDrop { inner, maintenance }) }
     }
 
     /// The store.
     pub fn store(&self) -> &S {
-        &self.life.inner.store
+        &self.handle.inner.store
     }
 }
 
@@ -176,15 +177,15 @@ impl<S: Store> Engine for Ordered<S> {
     }
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
-        Reply::later(Arc::clone(&self.life.inner).join(claims.to_vec()))
+        Reply::later(Arc::clone(&self.handle.inner).join(claims.to_vec()))
     }
 
     fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
-        Reply::later(Arc::clone(&self.life.inner).try_claim(claims.to_vec()))
+        Reply::later(Arc::clone(&self.handle.inner).try_claim(claims.to_vec()))
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        Reply::later(Arc::clone(&self.life.inner).refresh(claims.to_vec()))
+        Reply::later(Arc::clone(&self.handle.inner).refresh(claims.to_vec()))
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
@@ -192,15 +193,15 @@ impl<S: Store> Engine for Ordered<S> {
     }
 
     fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
-        Reply::later(Arc::clone(&self.life.inner).leave(claims.to_vec()))
+        Reply::later(Arc::clone(&self.handle.inner).leave(claims.to_vec()))
     }
 
     fn watch(&self, claim: &ClaimRef) -> Hints {
-        waiting::hints(Arc::clone(&self.life.inner), claim.clone())
+        waiting::hints(Arc::clone(&self.handle.inner), claim.clone())
     }
 
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
-        Box::pin(inspect::page(Arc::clone(&self.life.inner), query))
+        Box::pin(inspect::page(Arc::clone(&self.handle.inner), query))
     }
 
     fn times_left(&self, name: &Name) -> Work<Result<TimesLeft>> {
@@ -208,7 +209,7 @@ impl<S: Store> Engine for Ordered<S> {
     }
 
     fn alarms(&self) -> Alarms {
-        let alarm = self.life.inner.alarm.subscribe();
+        let alarm = self.handle.inner.alarm.subscribe();
         let alarms =
             stream::unfold(alarm, |mut alarm| async { alarm.changed().await.ok().map(|()| ((), alarm)) });
         Box::pin(alarms)
@@ -219,7 +220,7 @@ impl<S: Store> Engine for Ordered<S> {
     }
 
     fn gone_reason(&self, claim: &ClaimRef) -> Option<Error> {
-        self.life.inner.table().end_reason(claim.id)
+        self.handle.inner.table().end_reason(claim.id)
     }
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {

@@ -1,4 +1,4 @@
-//! Applies the queue rule to a store's queue: whether a claim holds, and if not, which contenders it must watch.
+//! Decides from a store's queue whether a claim holds the lock, and if not, which contenders it must watch.
 
 use crate::claim::{Claim, ClaimId};
 use crate::engine::Refusal;
@@ -9,11 +9,11 @@ use crate::token::Token;
 /// The most contenders that one waiter watches. It notices the removal of any others at its next refresh.
 const WATCHED_MAX: usize = 64;
 
-/// The most blockers that are checked when a try withdraws from the queue. On etcd, each blocker needs two conditions,
-/// and all conditions must fit in one transaction.
+/// The most blockers whose existence is checked when a try removes its contender from the queue. On etcd, each blocker needs
+/// two conditions, and all conditions must fit in one transaction.
 const CHECKED_MAX: usize = 60;
 
-/// The result of the queue rule for one claim.
+/// Whether a claim holds the lock, waits, is refused or is missing, according to a snapshot of its queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Position {
     Held(Token),
@@ -31,9 +31,9 @@ pub(super) enum Blockers {
     Moved {
         /// The waiter just ahead, which is watched for both its removal and its grant.
         predecessor: Key,
-        /// The contender whose release makes room for this claim, if permits are released in grant order. By watching
-        /// it, the claim need not wait for its predecessor's handoff. `None` if the store has not yet given this claim
-        /// a token.
+        /// The contender whose release makes room for this claim, if permits are released in grant order. By watching it,
+        /// the claim can be granted without waiting for its predecessor to announce its own grant. `None` if the store has
+        /// not yet given this claim a token.
         expected: Option<Key>,
     },
 }
@@ -66,8 +66,8 @@ pub(super) fn refusal(queue: &Queue, claim: &Claim) -> Option<Refusal> {
 }
 
 /// Returns contenders whose presence keeps the claim `id` waiting: a single one if that suffices, or else up to
-/// `CHECKED_MAX`. They are taken from the head of the queue, because the waiters just ahead of a claim that has timed
-/// out are often about to time out too.
+/// `CHECKED_MAX`. They are taken from the head of the queue, because the waiters just ahead of a claim that has timed out
+/// are often about to time out and leave too.
 pub(super) fn withdrawal_blockers(queue: &Queue, id: ClaimId) -> Vec<Key> {
     let Some(at) = queue.contenders.iter().position(|c| c.id == Some(id)) else { return Vec::new() };
     let (ahead, own) = (&queue.contenders[..at], &queue.contenders[at]);
@@ -100,10 +100,10 @@ fn weight_of(contenders: &[Contender]) -> u64 {
 
 /// The fewest contenders that `own` must watch. `None` if `own` fits the capacity.
 ///
-/// Adding up weights from `own` towards the head, the first contender that exceeds the capacity is a blocker. If that
-/// blocker and `own` alone would fit, the removal of a contender between them can make room too. Only a semaphore's
-/// first waiter watches all of these, because otherwise a release would wake as many waiters as there are permits. A
-/// later waiter watches its predecessor, which announces its own grant.
+/// Add up the weights from `own` towards the head of the queue. The first contender at which the sum exceeds the capacity is
+/// the blocker. If the blocker and `own` would fit together, the removal of any contender between them can make room too.
+/// Only a semaphore's first waiter watches all of those contenders, because otherwise a release would wake as many waiters
+/// as there are permits. A later waiter watches its predecessor, which announces when it is granted.
 fn blockers(ahead: &[Contender], own: &Contender) -> Option<Blockers> {
     let (capacity, weight) = (u64::from(own.capacity), u64::from(own.weight));
     let mut taken = weight;
@@ -184,7 +184,8 @@ mod tests {
         let mut queue = queue(3, &[1, 1, 1, 1, 2, 2, 3, 1, 1]);
         assert!(matches!(position(&queue, ClaimId(2)), Position::Held(_)));
         assert_eq!(watched(&queue, 4), ["k2", "k3 moves"]);
-        // A waiter that cannot hold together with its predecessor ignores that one's grant.
+        // A waiter that cannot hold at the same time as its predecessor watches only for the predecessor's removal, not its
+        // grant.
         assert_eq!([5, 6, 7].map(|id| watched(&queue, id)), [["k4"], ["k5"], ["k6"]]);
         assert_eq!(watched(&queue, 8), ["k6", "k7 moves"]);
         queue.contenders[8].token = None;

@@ -10,12 +10,12 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kit::hedge::Hedge;
 use crate::kit::ordered::store::{SessionId, Store};
 
-/// A refresh needs no heartbeat if the last one is younger than the TTL divided by this. The heartbeat's age is
-/// deducted from the lease, so an older one would leave a holder less time to retry its next renewal.
+/// A refresh needs no heartbeat if the last one is more recent than `ttl / FRESH_DIVISOR`. The heartbeat's age is deducted
+/// from the lease, so relying on an older heartbeat would leave a holder less time to retry its next renewal.
 const FRESH_DIVISOR: u32 = 16;
-/// A join starts a heartbeat in the background if the last one is older than the TTL divided by this.
+/// A join starts a heartbeat in the background if the last one is older than `ttl / STALE_DIVISOR`.
 const STALE_DIVISOR: u32 = 6;
-/// A join waits for a heartbeat if the last one is older than the TTL divided by this.
+/// A join waits for a new heartbeat if the last one is older than `ttl / USABLE_DIVISOR`.
 const USABLE_DIVISOR: u32 = 2;
 
 /// A confirmed heartbeat. The store received it after `sent`, so the session lasts at least until `sent +
@@ -30,7 +30,7 @@ struct Heartbeat {
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) id: SessionId,
-    /// The TTL that it was opened for.
+    /// The TTL that was requested when the session was opened.
     pub(super) ttl: Duration,
     heartbeat: Mutex<Heartbeat>,
     /// When a join last used the session, in nanoseconds.
@@ -77,12 +77,12 @@ impl Session {
         self.is_within(USABLE_DIVISOR, now)
     }
 
-    /// Whether it is known to be lost or closed.
+    /// Whether the session is known to be lost or closed.
     pub(super) fn is_over(&self) -> bool {
         self.over.load(Ordering::Acquire)
     }
 
-    /// Why it is over, if the store has reported that.
+    /// Why the session ended, if the store has reported a reason.
     pub(super) fn end_reason(&self) -> Option<&Error> {
         self.end_reason.get()
     }

@@ -1,7 +1,7 @@
 //! The [`Store`] trait that [`Ordered`](super::Ordered) needs: sessions, and queues of contenders that are removed
 //! when their session ends.
 //!
-//! A store does not decide which claims hold. It reports the queue, and `Ordered` applies the rule.
+//! A store does not decide which claims hold the lock. It only reports the queue, and `Ordered` decides from that.
 
 use std::fmt;
 use std::sync::Arc;
@@ -89,10 +89,10 @@ pub struct Queue {
 /// 3. Repeating [`enter`](Self::enter) for the same claim in the same session creates no second contender.
 /// 4. `open` and `beat` return a time for which the session is guaranteed to last after the request was
 ///    received.
-/// 5. A failed request that may have been applied has the outcome [`Unknown`](crate::Outcome::Unknown). A
-///    missing session is [`ErrorKind::Lost`](crate::ErrorKind::Lost). From `beat` or `enter`, that error
-///    means that all of the session's contenders have been or will be removed. Their holders see it, so it
-///    should carry the server's reason.
+/// 5. A failed request that may have been applied has the outcome [`Unknown`](crate::Outcome::Unknown). A missing session is
+///    reported as [`ErrorKind::Lost`](crate::ErrorKind::Lost). From `beat` or `enter`, that error means that all of the
+///    session's contenders have been or will be removed. The error is passed on to their holders, so it should carry the
+///    server's reason.
 pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// The engine's capabilities and guarantees.
     fn info(&self) -> &EngineInfo;
@@ -116,9 +116,10 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// flight, and its future is polled to completion.
     fn enter(&self, session: &SessionId, claim: &Claim) -> Work<Result<Queue>>;
 
-    /// Reads the queue for a try. If the queue has no room, the try is refused without a session or a write, so every
-    /// contender returned must have existed during the request. Omitting contenders is safe, because a try that seems
-    /// to fit goes on to [`try_enter`](Self::try_enter). The try also goes on after any error but `Unavailable`.
+    /// Reads the queue before a try. If the queue has no room, the try is refused without opening a session or writing, so
+    /// every contender returned must have existed during the request. Omitting contenders is safe, because a try that seems
+    /// to fit continues with [`try_enter`](Self::try_enter). The try also continues after any error other than
+    /// `Unavailable`.
     fn peek(&self, claim: &Claim) -> Work<Result<Queue>> {
         self.line(&claim.name)
     }
@@ -201,9 +202,9 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// Marks a contender as revoked, so that its client stops renewing it. Succeeds if it does not exist.
     fn revoke(&self, name: &Name, key: &Key) -> Work<Result<()>>;
 
-    /// Resolves when `key`, which blocked this client's contender `own` in the snapshot `stamp`, may have
-    /// been removed. It resolves at once if the store can no longer watch from that snapshot. An early
-    /// wake-up is safe, because the queue is then read. Dropping the future ends the watch.
+    /// Resolves when the contender `key` may have been removed. `key` blocked this client's contender `own` in the queue
+    /// snapshot with the version `stamp`. The future resolves at once if the store can no longer watch from that version. An
+    /// early wake-up is safe, because the engine then reads the queue. Dropping the future ends the watch.
     ///
     /// A store that [admits holders in a separate step](Contender::token) also resolves the future when `own` is
     /// admitted. `key` equals `own` if the claim is waiting only for that admission.

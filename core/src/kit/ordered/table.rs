@@ -19,14 +19,14 @@ use crate::token::Token;
 /// The delay before an unconfirmed removal is retried.
 pub(super) const RETRY: Duration = Duration::from_secs(1);
 
-/// Between two reads of its queue, a waiter may skip `ahead / AHEAD_PER_SKIP` reads. Longer queues are thus read less
-/// often, which bounds the average cost of a refresh.
+/// Between two reads of its queue, a waiter may skip the read in `ahead / AHEAD_PER_SKIP` refreshes, where `ahead` is the
+/// number of claims ahead of it. Longer queues are thus read less often, which bounds the average cost of a refresh.
 const AHEAD_PER_SKIP: u32 = 32;
 
-/// The state of a claim. A revoked or left claim is never granted or renewed again.
+/// The state of a claim. A claim in the state `Revoked` or `Left` is never granted or renewed again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// Its join is unsent, in flight, or has an unknown outcome.
+    /// The claim's join has not been sent, is in flight, or has an unknown outcome.
     Entering,
     Waiting,
     /// A try is removing the claim's contender. Only that try may report the claim as held.
@@ -46,23 +46,23 @@ pub(super) type EnterLock = Arc<tokio::sync::Mutex<()>>;
 pub(super) struct Entry {
     pub(super) claim: Claim,
     pub(super) state: State,
-    /// Set just before the join is sent.
+    /// The claim's session, which is set just before the join is sent.
     pub(super) session: Option<Arc<Session>>,
-    /// Its contender, once it is known.
+    /// The key of the claim's contender, once it is known.
     pub(super) key: Option<Key>,
     /// When the claim expires unless it is refreshed. In the state `Left`, when to retry removing its contender.
     pub(super) due: Moment,
     /// The contenders that the claim waits for, and the store's version of the queue snapshot that showed them.
     pub(super) blockers: Option<(Blockers, u64)>,
-    /// How many claims were ahead of it when its queue was last read.
+    /// How many claims were ahead of this one when its queue was last read.
     ahead: u32,
     /// How many refreshes have skipped reading the queue since the last read.
     skipped: u32,
-    /// Whether it has ever waited behind more than one contender.
+    /// Whether the claim has ever waited behind more than one contender.
     pub(super) contended: bool,
     pub(super) enter_lock: EnterLock,
     /// Whether a join had an unknown outcome, so that a contender may exist although `key` is `None`.
-    doubtful: bool,
+    outcome_unknown: bool,
 }
 
 /// What a join has to do, given the claim's state.
@@ -96,7 +96,7 @@ impl Table {
             skipped: 0,
             contended: false,
             enter_lock: EnterLock::default(),
-            doubtful: false,
+            outcome_unknown: false,
         });
         match entry.state {
             State::Left | State::Revoked => Found::Over,
@@ -133,11 +133,12 @@ impl Table {
     }
 
     /// Whether a request to put the claim in the queue had an unknown outcome.
-    pub(super) fn is_doubtful(&self, id: ClaimId) -> bool {
-        self.entries.get(&id).is_some_and(|entry| entry.doubtful)
+    pub(super) fn is_outcome_unknown(&self, id: ClaimId) -> bool {
+        self.entries.get(&id).is_some_and(|entry| entry.outcome_unknown)
     }
 
-    /// Marks a live waiter as withdrawing, and returns its session and its contender. `None` if it does not wait.
+    /// Marks a live waiter as withdrawing, and returns its session and its contender's key. `None` if the claim is not
+    /// waiting.
     pub(super) fn begin_withdrawal(&mut self, id: ClaimId, now: Moment) -> Option<(Arc<Session>, Key)> {
         let entry = self.entries.get_mut(&id).filter(|e| e.state == State::Waiting && e.due > now)?;
         let contender = (entry.session.clone()?, entry.key.clone()?);
@@ -201,7 +202,7 @@ impl Table {
         true
     }
 
-    /// Renews a live waiter whose queue was not read, and returns its last position. `None` if it does not wait.
+    /// Renews a live waiter whose queue was not read, and returns its last position. `None` if the claim is not waiting.
     pub(super) fn keep_waiting(&mut self, id: ClaimId, now: Moment, ttl: Duration) -> Option<Position> {
         let entry = self.entries.get_mut(&id)?;
         let (blockers, _) = entry.blockers.clone()?;
@@ -218,8 +219,8 @@ impl Table {
     /// a sweep removes the contenders of unknown claims.
     pub(super) fn failed(&mut self, id: ClaimId, not_applied: bool) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
-        entry.doubtful |= !not_applied;
-        if !entry.doubtful && entry.key.is_none() && entry.state != State::Revoked {
+        entry.outcome_unknown |= !not_applied;
+        if !entry.outcome_unknown && entry.key.is_none() && entry.state != State::Revoked {
             self.entries.remove(&id);
         }
     }
@@ -289,7 +290,7 @@ impl Table {
 pub(super) struct Removal {
     pub(super) id: ClaimId,
     pub(super) name: Name,
-    /// `None` if it must be looked up in the queue.
+    /// The contender's key, or `None` if it must be looked up in the queue.
     pub(super) key: Option<Key>,
 }
 

@@ -1,4 +1,4 @@
-//! `try_claim` over a store: afterwards the claim is held or does not exist.
+//! `try_claim` over a store. After a try, the claim either holds the lock or is no longer in the queue.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::kit::ordered::rule::{Position, position, refusal, withdrawal_blockers
 use crate::kit::ordered::session::Session;
 use crate::kit::ordered::store::{Key, Queue, Store};
 use crate::kit::ordered::table::{Found, State};
-use crate::kit::ordered::verbs::{each, standing};
+use crate::kit::ordered::verbs::{run_per_lock, standing};
 
 /// How many times a try asks the store to remove its contender only if it is still blocked, before removing it
 /// unconditionally. If the holders change within every round trip, the condition keeps failing, so without a limit the
@@ -23,7 +23,7 @@ const CONDITIONAL_WITHDRAWALS: usize = 3;
 
 impl<S: Store> Inner<S> {
     pub(super) async fn try_claim(self: Arc<Self>, claims: Vec<Claim>) -> Batch<Result<Standing>> {
-        each(claims, |claim| &claim.name, |claim| Box::pin(Arc::clone(&self).try_one(claim))).await
+        run_per_lock(claims, |claim| &claim.name, |claim| Box::pin(Arc::clone(&self).try_one(claim))).await
     }
 
     /// Runs one try, after the claim's earlier joins and tries have finished. From that point on, the try runs to
@@ -57,7 +57,7 @@ impl<S: Store> Inner<S> {
         self.prepare(claim, now).await;
         // Skips the early refusal if a previous request for this claim had an unknown outcome, because the contender
         // that seems to block the claim may be its own.
-        if !self.table().is_doubtful(claim.id) {
+        if !self.table().is_outcome_unknown(claim.id) {
             match self.store.peek(claim).await.map(|queue| refusal(&queue, claim)) {
                 Ok(Some(why)) => return Ok(self.refuse(claim, why)),
                 Err(error) if error.kind() == ErrorKind::Unavailable => {
@@ -79,7 +79,7 @@ impl<S: Store> Inner<S> {
         }
     }
 
-    /// Forgets a claim that has no contender.
+    /// Refuses a claim that has no contender in the store, and removes it from the table.
     fn refuse(&self, claim: &Claim, why: Refusal) -> Standing {
         self.table().failed(claim.id, true);
         Standing::Refused(why)

@@ -20,10 +20,11 @@ use crate::kit::ordered::{Inner, maintenance};
 use crate::name::Name;
 use crate::util::Work;
 
-/// How many sessions a join tries, if each is lost before the claim is stored.
+/// How many sessions a join tries in turn, if each one is lost before the claim is stored.
 const SESSIONS_TO_TRY: usize = 3;
 
-/// The most keys for [`Store::contains`]. If a queue's waiters need more, they share one read of the queue instead.
+/// The most keys that are passed to [`Store::contains`]. If a queue's waiters need more, they share one read of the queue
+/// instead.
 const CHECKED_MAX: usize = 8;
 
 /// The result of polling each queue, by session and lock name. `None` means that the queue was not read, because this
@@ -35,7 +36,7 @@ type Enter<S> = fn(&S, &SessionId, &Claim) -> Work<Result<Queue>>;
 
 /// Runs the items of different locks concurrently and those of one lock in order. The results have the order
 /// of the items.
-pub(super) async fn each<T, O>(
+pub(super) async fn run_per_lock<T, O>(
     items: Vec<T>,
     name: impl Fn(&T) -> &Name,
     run: impl Fn(T) -> Work<Result<O>>,
@@ -62,7 +63,7 @@ impl<S: Store> Inner<S> {
         match <[Claim; 1]>::try_from(claims) {
             Ok([claim]) => Batch::from_buf([self.join_one(&claim).await]),
             Err(claims) => {
-                each(
+                run_per_lock(
                     claims,
                     |claim| &claim.name,
                     |claim| {
@@ -341,7 +342,7 @@ impl<S: Store> Inner<S> {
         match <[Leave; 1]>::try_from(requests) {
             Ok([request]) => Batch::from_buf([self.leave_one(&request).await]),
             Err(requests) => {
-                each(
+                run_per_lock(
                     requests,
                     |request| &request.claim.name,
                     |request| {
@@ -367,8 +368,8 @@ impl<S: Store> Inner<S> {
         let removal = self.table().leave(id, now);
         match removal {
             Some(removal) => {
-                // Maintenance repeats the removal after `RETRY`, and may overtake this request. From then on, `Missing`
-                // does not prove that the claim was lost.
+                // The maintenance task repeats the removal after `RETRY`, and its request may overtake this one. After that
+                // time, `Missing` therefore does not prove that the claim was lost.
                 self.schedule_maintenance(now + RETRY);
                 let left = self.exit(removal).await?;
                 Ok(if self.env.now() < now + RETRY { left } else { Left::Done })
@@ -423,7 +424,8 @@ pub(super) fn standing(position: Position, ttl: Duration, left: Duration) -> Sta
         Position::Held(token) => Standing::Held { token, ttl },
         Position::Queued { ahead, .. } => {
             let ttl = ttl.min(WAITING_TTL_MAX);
-            // Watches also report expiries. A blocker beyond `WATCHED_MAX` is checked at the next refresh.
+            // The waiter need not poll before its next renewal, because watches also report expired blockers. A blocker that
+            // is not watched because of `WATCHED_MAX` is checked at that renewal.
             Standing::Queued { ahead, ttl, look_again: ttl }
         }
         Position::Refused(why) => Standing::Refused(why),

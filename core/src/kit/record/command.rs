@@ -36,7 +36,7 @@ impl Command {
         }
     }
 
-    /// The operation that an error names.
+    /// The name of the operation, for error messages.
     pub(super) fn operation(&self) -> &'static str {
         match self {
             Self::Join(_) | Self::Try(_) => "lock",
@@ -46,7 +46,7 @@ impl Command {
     }
 }
 
-/// Groups numbered commands by lock, and keeps their order within each lock.
+/// Groups commands, each paired with its index in the request, by lock. Keeps their order within each lock.
 pub(super) fn by_lock(mut commands: Vec<(usize, Command)>) -> Vec<(Vec<usize>, Vec<Command>)> {
     commands.sort_by(|(_, a), (_, b)| a.name().cmp(b.name()));
     let groups = commands.chunk_by(|(_, a), (_, b)| a.name() == b.name());

@@ -26,8 +26,8 @@ use crate::{
 /// The most claims in one request.
 const BATCH_MAX: usize = 256;
 
-/// What a [`RecordEngine`] offers on any store. The caller adds what depends on the store: its reach, its durability, the range
-/// of TTLs, and when tokens rise.
+/// The capabilities that a [`RecordEngine`] has on any store. The caller adds those that depend on the store: its reach, its
+/// durability, the range of TTLs, and the condition under which tokens stay monotonic.
 pub fn info(engine: &'static str) -> EngineInfo {
     let mut info = EngineInfo::least(engine);
     info.clock = ClockKind::Observed;
@@ -54,9 +54,10 @@ pub struct Options {
     pub takeover_margin: Option<Duration>,
     /// Sets [`EngineInfo::strict_timeout`].
     pub strict_timeout: bool,
-    /// For a store with slow writes: the average time between the renewals of all waiters on one lock. In a long queue, a waiter's
-    /// claim then lives longer by this much for each claim, and so does a crashed waiter's. Clients that do not hold the lock also
-    /// back off from their first conflict, and pause while a holder's renewal is due. Zero turns all of this off.
+    /// For a store with slow writes: the average interval between waiters' renewals on one lock, counting all waiters
+    /// together. To achieve that in a long queue, each waiter's lifetime is extended by this much per claim in the queue, so
+    /// a crashed waiter also takes longer to expire. In addition, clients that do not hold the lock back off after their
+    /// first conflict, and pause while a holder's renewal is due. Zero turns all of this off.
     pub write_spacing: Duration,
 }
 
@@ -67,7 +68,7 @@ impl Options {
     }
 }
 
-/// What the queues of all locks use.
+/// The state that the queues of all locks share.
 #[derive(Debug)]
 pub(super) struct Context<S> {
     pub(super) store: S,
@@ -77,7 +78,8 @@ pub(super) struct Context<S> {
 }
 
 impl<S: Store> Context<S> {
-    /// The time of renewal hints, in milliseconds since 1970: the local wall clock, corrected by the server's if that is known.
+    /// The current time on the clock that renewal timestamps use, in milliseconds since 1970. This is the local wall clock,
+    /// corrected by the server's clock if that is known.
     pub(super) fn hint_millis(&self, now: Moment) -> u64 {
         let wall = self.env.clock.wall_micros();
         self.store.server_clock().map_or(wall, |clock| clock.token_floor(wall, now)) / 1000
@@ -125,7 +127,7 @@ impl<S: Store> RecordEngine<S> {
     pub fn new(store: S, info: EngineInfo, options: Options, env: Env) -> Self {
         let runtime = Handle::current();
         Self::with_spawner(store, info, options, env, move |mut work| {
-            // The first poll is the caller's, so that the request does not wait for a worker.
+            // Poll the work once in the caller's task, so that the request is sent without waiting for a runtime worker.
             let _runtime = runtime.enter();
             if work.as_mut().now_or_never().is_none() {
                 runtime.spawn(work);
@@ -187,13 +189,14 @@ impl<S: Store> RecordEngine<S> {
         })
     }
 
-    /// Starts the commands of one lock, behind all earlier ones. They are applied even if the result is dropped.
+    /// Starts the commands of one lock, which run after all commands submitted earlier. They are applied even if the
+    /// returned future is dropped.
     fn start(&self, commands: Vec<Command>) -> impl Future<Output = Answers> + use<S> {
         let (shared, queue) = (self.shared.clone(), self.shared.queue(commands[0].name()));
         let answers = queue.submit(commands);
         let (sender, flushed) = oneshot::channel();
         (self.spawn)(Box::pin(async move {
-            // The caller may be gone.
+            // The caller may have dropped its future.
             let _ = sender.send(AssertUnwindSafe(queue.flush(&shared.context)).catch_unwind().await);
         }));
         async move {
@@ -233,7 +236,7 @@ impl<S: Store> Engine for RecordEngine<S> {
         self.request(claims.iter().cloned().map(Command::Leave), |(_, left)| left)
     }
 
-    /// Unless the store's watch is open, the stream polls the lock's record for as long as it is polled itself.
+    /// While the returned stream is being polled, it reads the lock's record periodically, unless the store's watch is open.
     fn watch(&self, claim: &ClaimRef) -> Hints {
         let (shared, queue) = (self.shared.clone(), self.shared.queue(&claim.name));
         let hints = shared.context.inbox.watch(claim.id);

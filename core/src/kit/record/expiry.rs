@@ -1,8 +1,9 @@
 //! Decides when a claim has expired, from how long this client has seen it unchanged.
 //!
-//! By default only the local clock is read. Writes also store in the record when a claim was first seen, by the server's clock.
-//! With `takeover_margin`, a client counts from there too, and so continues the observation of a client that has left. For a
-//! [released](StoredClaim::is_released) minimum hold it always does, because no work depends on that claim.
+//! By default, only the local clock is used. Writes also store in the record when a claim's beat was first seen, by the
+//! server's clock. With `takeover_margin`, a client also counts from that stored time, and so continues the observation of a
+//! client that has exited. A client always does that for a [released](StoredClaim::is_released) claim that remains only for
+//! its minimum hold, because no work depends on such a claim.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use super::{Record, ServerClock, StoredClaim};
 use crate::ledger::Entry;
 use crate::{ClaimId, Moment, Token};
 
-/// A holder whose renewal has been due for this long is dead or cut off, so yielding to it no longer helps.
+/// If a holder's renewal has been due for this long, the holder is assumed to be dead or disconnected, so waiters stop
+/// postponing their writes for it.
 const DUE_MAX: Duration = Duration::from_secs(5);
 
 /// The expiry times of one lock's claims.
@@ -41,16 +43,16 @@ struct Observation {
 }
 
 impl Expiry {
-    /// Observes a record that the store had at or before `now`.
+    /// Updates the expiry times from a record that the store had at or before `now`.
     pub(super) fn observe(&mut self, record: &Record, now: Moment) {
         *self = self.with(record, now);
     }
 
-    /// The expiry times after [`observe`](Self::observe).
+    /// The expiry times as they would be after [`observe`](Self::observe).
     pub(super) fn with(&self, record: &Record, now: Moment) -> Self {
         let observe = |claim: &StoredClaim| {
-            // A claim that expires and joins again repeats its id and its beats. It then has another time of joining or, if a
-            // late copy of the first write has restored it, another token.
+            // A claim that expires and joins again has the same id, and may repeat its beats. It can be told apart by its
+            // join time or, if a late copy of its first write has restored it, by its token.
             let before = self.claims.get(&claim.id).filter(|before| before.since == claim.since);
             let unchanged = before.filter(|before| {
                 before.beat == claim.beat && before.token.is_none_or(|_| before.token == claim.token)
@@ -71,8 +73,8 @@ impl Expiry {
         Self { claims: record.claims.iter().map(observe).collect(), observed: Some(now) }
     }
 
-    /// An observed claim as the queue rule needs it. `takeover` is the server's clock and the margin, if stored observations
-    /// count.
+    /// Converts an observed claim to an entry of the ledger's queue. If the observation times stored in the record may
+    /// expire the claim, `takeover` is the server's clock and the margin to add.
     pub(super) fn entry(
         &self,
         claim: &StoredClaim,
@@ -99,11 +101,13 @@ impl Expiry {
         }
     }
 
-    /// Whether the stored times suggest that an observed claim has expired. That can start a watch, and never expires the claim.
-    /// `hint_millis` is the current time on the clock of [renewal hints](StoredClaim::renewed).
+    /// Whether the timestamps in the record suggest that an observed claim has expired. A caller may then start to watch the
+    /// claim, but this alone never expires it. `hint_millis` is the current time on the clock that [renewal
+    /// timestamps](StoredClaim::renewed) use.
     pub(super) fn looks_dead(&self, claim: &StoredClaim, hint_millis: u64, now: Moment) -> bool {
         let Some(seen) = self.claims.get(&claim.id) else { return false };
-        // A renewal that this client has witnessed outweighs a hint from a wrong clock.
+        // If this client has itself seen the claim being renewed recently, ignore the timestamp, which may come from a wrong
+        // clock.
         let is_renewed = seen.absent.is_some_and(|absent| now < absent + claim.life);
         let ends_unwatched = claim.is_released() && claim.seen.is_some();
         !seen.own && !is_renewed && !ends_unwatched && is_overdue(claim, Duration::from_millis(hint_millis))
@@ -111,7 +115,7 @@ impl Expiry {
 
     /// Whether the stored times suggest that an observed claim holds the lock, and that its client is trying to renew it.
     pub(super) fn is_holder_due(&self, claim: &StoredClaim, hint_millis: u64) -> bool {
-        // The hint of a claim that has just been granted dates from when it waited.
+        // A claim that has just been granted still has the timestamp of its last renewal as a waiter, which must be ignored.
         let is_holders_hint =
             self.claims.get(&claim.id).is_some_and(|seen| seen.held.is_some_and(|held| held <= seen.first));
         let age = claim.renewed().map(|renewed| Duration::from_millis(hint_millis.saturating_sub(renewed)));
@@ -136,26 +140,28 @@ impl Expiry {
         self.claims.values().any(|seen| seen.own)
     }
 
-    /// Whether one of this client's claims holds.
+    /// Whether one of this client's claims holds the lock.
     pub(super) fn any_own_held(&self) -> bool {
         self.claims.values().any(|seen| seen.own && seen.token.is_some())
     }
 
-    /// Whether any claim has yet to expire.
+    /// Whether any claim has not expired yet.
     pub(super) fn any_alive(&self, now: Moment) -> bool {
         self.claims.values().any(|seen| seen.deadline > now)
     }
 }
 
-/// When a claim expires according to the observation in the record.
+/// When a claim expires, counted from the observation time that is stored in the record.
 fn stored_deadline(claim: &StoredClaim, clock: ServerClock, margin: Duration) -> Option<Moment> {
     Some(clock.after(claim.seen?, claim.life.saturating_add(margin)))
 }
 
-/// Whether a claim's lifetime has passed at `time` since 1970, by any of its stored times.
+/// Whether a claim's lifetime has passed at `time` (since 1970), counted from either its renewal timestamp or its stored
+/// observation time.
 fn is_overdue(claim: &StoredClaim, time: Duration) -> bool {
     let renewed = claim.renewed().map(Duration::from_millis).or_else(|| {
-        // Earlier releases count beats, and a live claim has had at least one in each lifetime since it joined.
+        // Older versions of leasehold store a counter as the beat, instead of a time. A live claim is renewed at least once
+        // per lifetime, so the counter gives the latest possible time of its last renewal.
         let beats = u32::try_from(claim.beat).ok().filter(|_| !claim.revoked)?;
         Duration::from_millis(claim.since).checked_add(claim.life.max(claim.at_least).checked_mul(beats)?)
     });

@@ -4,7 +4,8 @@ use super::engine::Shared;
 use super::{Read, Store};
 use crate::{Name, Page, Query, Result};
 
-/// A page of queues. A store need not keep records in order, so all that match are read unless the query names one lock.
+/// Returns a page of queues. A store need not keep its records sorted, so this reads all matching records unless the query
+/// names one lock.
 pub(super) async fn page<S: Store>(shared: &Shared<S>, query: &Query) -> Result<Page> {
     let context = &shared.context;
     if let Some(name) = query.first() {
@@ -22,7 +23,8 @@ pub(super) async fn page<S: Store>(shared: &Shared<S>, query: &Query) -> Result<
     Ok(Page { queues, next })
 }
 
-/// Names a claim that looks dead, and the ways past it: a client that does not wait never sees a claim expire.
+/// If a claim looks dead, returns a message that names its owner and says how to take the lock over. The advice is needed
+/// because a client that does not wait never sees a claim expire.
 pub(super) async fn explain_busy<S: Store>(shared: &Shared<S>, name: &Name) -> Option<String> {
     let owner = shared.queue(name).dead_owner(&shared.context).await?;
     let try_again = match shared.context.options.takeover_margin {

@@ -13,10 +13,10 @@ use crate::{Claim, Error, ErrorKind, Meta, Name, Query, Result, Rng, Token};
 /// How many bytes of owners and payloads a record has room for.
 const RECORD_BYTES_MAX: usize = 400 * 1024;
 
-/// The way from a [`MemoryStore`] to its table.
+/// The simulated network between a [`MemoryStore`] and its table.
 pub trait Network: Debug + Send + Sync + 'static {
-    /// Delivers a request by calling it: never, once or several times, and also after this future has ended. Returns the reply
-    /// to one delivery, or `None` if none arrives.
+    /// Delivers a request by calling it. It may do so never, once or several times, even after this future has completed.
+    /// Returns the reply to one delivery, or `None` if no reply arrives.
     ///
     /// # Cancel safety
     /// The request may still be delivered after the future is dropped.
@@ -26,7 +26,8 @@ pub trait Network: Debug + Send + Sync + 'static {
     ) -> impl Future<Output = Option<T>> + Send;
 }
 
-/// A network that takes no time. It loses one request in eight, and one reply in four, after which it repeats the request at once.
+/// A network without delay. It loses one request in eight. For one request in four, it loses the reply and repeats the
+/// request at once.
 #[derive(Debug)]
 pub struct Lossy(pub Arc<dyn Rng>);
 
@@ -58,9 +59,9 @@ struct Data {
 pub struct MemoryStore<N> {
     /// The data.
     pub table: Table,
-    /// The way to it.
+    /// The network through which requests reach the table.
     pub network: N,
-    /// How often a request is sent before it fails.
+    /// How many times a request is sent before it fails.
     pub attempts_max: u32,
     /// Whether the store has the [fast path](Store::enter).
     pub can_enter: bool,
@@ -79,7 +80,7 @@ impl<N: Network> MemoryStore<N> {
         for _ in 0..self.attempts_max {
             let (table, request) = (self.table.clone(), request.clone());
             let deliver = move || request(&mut table.0.lock().unwrap_or_else(PoisonError::into_inner));
-            // The network may have repeated the request, so no reply settles an attempt.
+            // The attempt is never marked as settled, because the network may have delivered the request more than once.
             attempts.start();
             if let Some(reply) = self.network.send(deliver).await {
                 return Ok(reply);

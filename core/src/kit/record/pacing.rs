@@ -14,22 +14,23 @@ use crate::kit::backoff::Backoff;
 use crate::kit::retry::jitter;
 use crate::{ClaimId, Moment, Refresh, Standing};
 
-/// How many conflicts are retried without a pause. The record has just been returned then, and each conflict means that another
-/// client has made progress.
+/// How many conflicts are retried without a pause. An immediate retry is useful because the client has just received the
+/// current record, and each conflict means that another client has made progress.
 const IMMEDIATE_RETRIES: u32 = 8;
-/// The longest pause after each further conflict.
+/// The upper bound of the random pause after each further conflict.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(4), Duration::from_millis(64));
-/// The longest pause of a client that does not hold, in write spacings.
+/// The longest pause of a client that does not hold the lock, as a multiple of `write_spacing`.
 const SPACINGS_MAX: u32 = 2;
-/// The longest time for which a waiter yields to a holder, in write spacings. It is limited because the holder may be dead.
+/// The longest time for which a waiter postpones its write so that a holder can renew, as a multiple of `write_spacing`. It
+/// is limited because the holder may be dead.
 const YIELD_SPACINGS: u32 = 8;
-/// A queue of up to this many claims needs no longer lifetimes.
+/// Waiters' lifetimes are not extended in a queue of up to this many claims.
 const SHORT_QUEUE: usize = 4;
 /// The most by which a waiter's lifetime is extended.
 const EXTENSION_MAX: Duration = Duration::from_secs(60);
 
 /// Whether the queue is long enough for its writes to be paced.
-pub(super) fn is_crowded<S>(context: &Context<S>, record: &Record) -> bool {
+pub(super) fn needs_pacing<S>(context: &Context<S>, record: &Record) -> bool {
     record.claims.len() > SHORT_QUEUE && !context.options.write_spacing.is_zero()
 }
 
@@ -40,13 +41,13 @@ pub(super) enum Turn {
     TimedOut,
 }
 
-/// Times the attempts of one change. Conditional writes have no priority, so a write that matters more, such as the holder's,
-/// succeeds on a slow store only if the other clients pause together.
+/// Schedules the attempts to write one change. Conditional writes have no priorities. On a slow store, an important write
+/// such as the holder's renewal therefore succeeds only if all the other clients pause at the same time.
 pub(super) struct Pacer<'a, S> {
     context: &'a Context<S>,
     deadline: Moment,
     conflicts: u32,
-    /// The pause that the last conflict calls for.
+    /// The pause before the next attempt, which the last conflict has set.
     backoff: Option<Duration>,
     yield_until: Option<Moment>,
 }
@@ -62,11 +63,13 @@ impl<'a, S: Store> Pacer<'a, S> {
         }
     }
 
-    /// Notes that the attempt which `started` then, and would have given these answers, has lost a race.
+    /// Records that a write has conflicted, and chooses the pause before the next attempt. The attempt began at `started`,
+    /// and would have produced `answers`.
     pub(super) fn note_conflict(&mut self, expiry: &Expiry, answers: &[Standing], started: Moment) {
         let Context { env, options, .. } = self.context;
         self.conflicts += 1;
-        // A claim that is not withdrawn blocks the queue until it expires.
+        // A write that removes this client's claim gets the same short pauses as a holder's, because the claim would
+        // otherwise block the queue until it expires.
         let withdraws = expiry.any_own() && !answers.iter().all(is_in_queue);
         let longest = if expiry.any_own_held() || withdraws || options.write_spacing.is_zero() {
             self.conflicts.checked_sub(IMMEDIATE_RETRIES + 1).map(|failures| BACKOFF.delay_after(failures))
@@ -76,7 +79,7 @@ impl<'a, S: Store> Pacer<'a, S> {
         self.backoff = longest.map(|longest| jitter(env, longest));
     }
 
-    /// When to write a change of `record` that gives these answers.
+    /// Decides when to attempt the write that changes `record` and produces `answers`.
     pub(super) fn turn(&mut self, record: &Record, expiry: &Expiry, answers: &[Standing]) -> Turn {
         let (env, now) = (&self.context.env, self.context.env.now());
         let limit = self.yield_limit(record, expiry, answers);
@@ -97,19 +100,21 @@ impl<'a, S: Store> Pacer<'a, S> {
         self.context.options.write_spacing * SPACINGS_MAX
     }
 
-    /// Whether this is a join that has lost a race while a handoff is incomplete. If callers that time out joined faster than
-    /// they can withdraw, every grant would go to one that has left.
+    /// Whether this is a join that has conflicted while a new holder has not yet confirmed its grant by renewing. Such a
+    /// join must pause. Otherwise callers with short timeouts could join faster than they can withdraw, and every grant
+    /// would go to a caller that has already given up.
     fn awaits_handoff(&self, record: &Record, expiry: &Expiry, answers: &[Standing]) -> bool {
         self.conflicts > 0
-            && is_crowded(self.context, record)
+            && needs_pacing(self.context, record)
             && !expiry.any_own()
             && answers.iter().all(|standing| matches!(standing, Standing::Queued { .. }))
             && expiry.any_unconfirmed_grant()
     }
 
-    /// For how long the write may be postponed, if it only serves waiters of a contended lock and a holder's renewal is due.
+    /// How long the write may be postponed to let a holder renew. `None` unless the lock is contended, a holder's renewal is
+    /// due, and the write concerns only waiters.
     fn yield_limit(&self, record: &Record, expiry: &Expiry, answers: &[Standing]) -> Option<Duration> {
-        let is_contended = self.conflicts > 0 || is_crowded(self.context, record);
+        let is_contended = self.conflicts > 0 || needs_pacing(self.context, record);
         if !is_contended || expiry.any_own_held() {
             return None;
         }
@@ -120,7 +125,7 @@ impl<'a, S: Store> Pacer<'a, S> {
             // A client that is in the queue already must still renew in time.
             Standing::Queued { ttl, .. } if is_queued => Some(limit.min(*ttl * 2 / 5)),
             Standing::Queued { .. } => Some(limit),
-            // A try answers at once, unless it ends a wait.
+            // A try is answered without delay, unless it withdraws a claim that is already waiting.
             Standing::Refused(_) if !is_queued => None,
             Standing::Gone | Standing::Refused(_) => Some(limit.min(WAITING_TTL_MAX * 2 / 5)),
             _ => None,
@@ -128,7 +133,7 @@ impl<'a, S: Store> Pacer<'a, S> {
     }
 }
 
-/// Extends the lifetimes of the waiters that are `renewed` by `spacing` for each claim of a long queue.
+/// Extends the lifetime of each waiter in `renewed` by `spacing` for each claim in the queue beyond `SHORT_QUEUE`.
 pub(super) fn extend_waiters(claims: &mut [StoredClaim], renewed: &HashSet<ClaimId>, spacing: Duration) {
     let extension = (spacing * claims.len().saturating_sub(SHORT_QUEUE) as u32).min(EXTENSION_MAX);
     for claim in claims.iter_mut().filter(|claim| claim.token.is_none() && renewed.contains(&claim.id)) {
@@ -142,14 +147,14 @@ pub(super) struct Renewals(HashMap<ClaimId, Renewal>);
 
 #[derive(Debug)]
 struct Renewal {
-    /// The claim's beat and time of joining, which together identify the write.
+    /// The claim's beat and join time, which together identify the write.
     version: (u64, u64),
-    /// No client has seen that version before this time.
+    /// No client can have seen that version before this time.
     sent: Moment,
 }
 
 impl Renewals {
-    /// Notes the result of commands that were `started` then.
+    /// Records the waiters' writes, given the result of commands that began at `started`.
     pub(super) fn note(
         &mut self,
         record: &Record,
@@ -167,7 +172,7 @@ impl Renewals {
         }
     }
 
-    /// Whether the command refreshes a waiter whose stored claim outlives the TTL of this answer, so that it needs no write.
+    /// Whether a waiter's refresh needs no write, because its stored claim will outlive the TTL that `standing` promises.
     pub(super) fn covers(
         &self,
         record: &Record,
@@ -182,7 +187,7 @@ impl Renewals {
         };
         let stored = record.claims.iter().find(|claim| claim.id == command.id());
         stored.zip(self.0.get(&command.id())).is_some_and(|(claim, renewal)| {
-            // The last tenth allows for an observer whose clock runs faster.
+            // Use only nine tenths of the extension, in case an observer's clock runs faster.
             let extension = claim.life.saturating_sub(*ttl) * 9 / 10;
             (claim.beat, claim.since) == renewal.version && now < renewal.sent + extension
         })

@@ -1,4 +1,4 @@
-//! Applies commands to a record with the queue rule. There is no I/O here.
+//! Applies commands to a record, using the ledger's queue to decide grants. This module does no I/O.
 
 use std::time::Duration;
 
@@ -13,16 +13,16 @@ use crate::engine::{Left, Refusal};
 use crate::ledger::Queue;
 use crate::{Claim, ClaimId, Leave, Manner, Mint, Moment, Standing};
 
-/// The answers to some commands, which are valid once the record is written.
+/// The result of applying commands to a record. The answers are valid only once the new record has been written.
 pub(super) struct Plan {
     pub(super) answers: Vec<Standing>,
     /// For each command, whether it ends a claim that is not in the queue.
     pub(super) left: Vec<Left>,
-    /// `None` if the record does not change.
+    /// The record to write, or `None` if the record does not change.
     pub(super) next: Option<Record>,
 }
 
-/// The queue of a record that `expiry` has observed. `capacity` applies if the record has none.
+/// Builds the ledger's queue from a record that `expiry` has observed. `capacity` is used if the record has none.
 pub(super) fn queue_of<S: Store>(
     context: &Context<S>,
     record: &Record,
@@ -40,7 +40,8 @@ pub(super) fn queue_of<S: Store>(
     }))
 }
 
-/// Plans `commands`, whose first attempt began at `requested`, on a record that `expiry` has observed.
+/// Computes the result of applying `commands` to a record that `expiry` has observed. `requested` is when the first attempt
+/// to apply them began.
 pub(super) fn plan<S: Store>(
     context: &Context<S>,
     record: &Record,
@@ -49,7 +50,7 @@ pub(super) fn plan<S: Store>(
     requested: Moment,
     now: Moment,
 ) -> Plan {
-    // A foreign holder has no capacity, so the first claim behind it sets that.
+    // A foreign holder has no capacity, so the first claim behind it sets the lock's capacity.
     let capacity = commands.iter().find_map(Command::claim).map(|claim| claim.capacity);
     let mut queue = queue_of(context, record, capacity.unwrap_or(1), expiry, now);
     let before = record.claims.iter().zip(queue.entries());
@@ -66,17 +67,19 @@ pub(super) fn plan<S: Store>(
         renewed.map(|(command, _)| command.id()).filter(|id| !released.contains(id)).collect();
 
     let time = context.hint_millis(now);
-    // A client times its next renewal from its request. If the hint moved with each retry, waiters would yield too late.
+    // Store the time of the first attempt as the renewal timestamp, because a client schedules its next renewal from when it
+    // made the request. If the timestamp advanced with each retry, waiters would pause for that next renewal too late.
     let hint = time.saturating_sub(now.since(requested).as_millis() as u64);
     let with_new_beat = |entry, beat_min: u64, since| {
         StoredClaim::of(entry, beat_min.max(hint), now, since).with_released(released.contains(&entry.id))
     };
     let claims = queue.entries().map(|entry| match before.get(&entry.id) {
-        // It had expired, and one of the commands has joined it again.
+        // The claim had expired, and one of the commands has added it again.
         Some((old, deadline)) if *deadline <= now => {
             with_new_beat(entry, old.beat + 1, context.wall_millis())
         }
-        // Observers must count anew after a renewal or a release, and when a minimum hold has moved the deadline.
+        // A new beat restarts the observers' expiry timers. That is needed after a renewal or a release, and when a minimum
+        // hold has moved the deadline.
         Some((old, deadline))
             if renewed.contains(&entry.id) || released.contains(&entry.id) || *deadline != entry.deadline =>
         {
@@ -89,15 +92,18 @@ pub(super) fn plan<S: Store>(
     pacing::extend_waiters(&mut claims, &renewed, context.options.write_spacing);
     let mut must_write = claims != record.claims;
     if let Some(clock) = context.store.server_clock() {
-        // A refused claim changes nothing, but the next try may come from another process and need its observation.
+        // A refused claim does not change the queue. But the next try may come from another process, which needs this
+        // client's observation times to be stored in the record.
         let needs_observation = answers.iter().any(|standing| matches!(standing, Standing::Refused(_)));
         let latest = clock.at_most(now);
         for claim in claims.iter_mut().filter(|claim| !renewed.contains(&claim.id)) {
-            // A write would make the next renewal of a live foreign holder conflict.
+            // Do not write just to store an observation of a live foreign holder, because that would make its next renewal
+            // conflict.
             let is_live_foreign =
                 claim.is_foreign() && claim.renewed().is_some() && !expiry.looks_dead(claim, time, now);
             must_write |= needs_observation && claim.seen.is_none() && !is_live_foreign;
-            // An observation that lies in the future dates from before a backward step of the server's clock.
+            // A stored observation time that lies in the future means that the server's clock has stepped back, so it is
+            // lowered.
             claim.seen = Some(claim.seen.map_or(latest, |seen| seen.min(latest)));
         }
     }
@@ -135,17 +141,17 @@ fn apply(
     command: &Command,
     now: Moment,
 ) -> (Standing, Left) {
-    // Waiters learn of grants from the record, once it is written.
+    // The list of grants is not used, because waiters learn of grants from the record once it is written.
     let granted = &mut Vec::new();
     let standing = match command {
         Command::Join(claim) | Command::Try(claim) => {
             let join = if matches!(command, Command::Try(_)) { Queue::try_claim } else { Queue::join };
-            // Expired claims must not take the room.
+            // Remove expired claims first, so that they do not count towards the record's size limit.
             queue.settle(now, mint, granted);
             if has_room(store, queue, claim) {
                 return (join(queue, now, claim, mint, granted), Left::Done);
             }
-            // Any other reason for a refusal comes first.
+            // The record is full. If the claim would also be refused for another reason, report that reason instead.
             Standing::Refused(match join(&mut queue.clone(), now, claim, &mut mint.clone(), granted) {
                 Standing::Refused(why) => why,
                 _ => Refusal::QueueFull { max: queue.entries().len() as u32 },

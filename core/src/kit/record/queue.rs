@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use super::command::Command;
 use super::engine::Context;
 use super::expiry::Expiry;
-use super::pacing::{Pacer, Renewals, Turn, is_crowded};
+use super::pacing::{Pacer, Renewals, Turn, needs_pacing};
 use super::plan::{self, Plan};
 use super::waiters::Waiters;
 use super::watch::Watch;
@@ -22,15 +22,16 @@ use crate::{Claim, Error, ErrorKind, Hint, Moment, Name, Outcome, Result, Standi
 /// the server's reason before its own deadline.
 const REFUSALS_MAX: u32 = 6;
 
-/// One answer for each command, or the error of all.
+/// One answer for each command, or one error for all of them.
 pub(super) type Answers = Result<Vec<(Standing, Left)>>;
 
 #[derive(Debug)]
 pub(super) struct LockQueue<S: Store> {
     pub(super) name: Name,
     pub(super) watch: Watch,
-    /// The record as last seen, while this client has a claim in it. Otherwise the queue may well be empty by now, and the fast
-    /// path is the better guess. A writer holds this lock, so one write is in flight at a time.
+    /// The record as last seen, kept while this client has a claim in it. Without such a claim, the queue is likely to be
+    /// empty by now, so the fast path is a better guess than an old record. A writing task holds this mutex, so only one
+    /// write is in flight at a time.
     cache: tokio::sync::Mutex<Option<Versioned<S::Version>>>,
     state: Mutex<State>,
 }
@@ -40,11 +41,11 @@ struct State {
     expiry: Expiry,
     /// The owner of the first claim that looked dead when the record was last observed.
     dead_owner: Option<Arc<str>>,
-    /// The commands for the next write, by caller.
+    /// The commands for the next write, grouped by caller.
     pending: Vec<(Vec<Command>, oneshot::Sender<Answers>)>,
     renewals: Renewals,
     waiters: Waiters,
-    /// The latest record from the watch, if it came during the write in flight.
+    /// The latest record from the watch, if it arrived while a write was in flight.
     pushed: Option<Record>,
     /// When the record was last polled.
     polled: Option<Moment>,
@@ -73,7 +74,7 @@ impl State {
 enum Current<V> {
     /// The write was applied.
     Ours(Versioned<V>),
-    /// Another write came first.
+    /// The write conflicted with another client's write.
     Theirs(Versioned<V>),
 }
 
@@ -83,11 +84,12 @@ impl<S: Store> LockQueue<S> {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // No change of the state is left half done by a panic.
+        // Poisoning is harmless: no code under this mutex can panic partway through an update.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether an observation is in progress, which would have to start again if this queue were dropped.
+    /// Whether this client is timing the expiry of any claim. If this queue were dropped, that timing would have to start
+    /// again.
     pub(super) fn is_observing(&self, now: Moment) -> bool {
         self.state().expiry.any_alive(now)
     }
@@ -104,7 +106,7 @@ impl<S: Store> LockQueue<S> {
         let mut cache = self.cache.lock().await;
         let pending = std::mem::take(&mut self.state().pending);
         let commands: Vec<Command> = pending.iter().flat_map(|(commands, _)| commands).cloned().collect();
-        // An earlier flush may have taken them all.
+        // An earlier flush may already have taken all pending commands.
         let Some(first) = commands.first() else { return };
         let attempts = match commands.iter().any(|command| matches!(command, Command::Leave(_))) {
             true => Attempts::default(),
@@ -124,13 +126,13 @@ impl<S: Store> LockQueue<S> {
         };
         for (commands, sender) in pending {
             let part = answers.as_mut().map(|answers| answers.take(commands.len()).collect());
-            // The caller may be gone.
+            // The caller may have dropped its future.
             let _ = sender.send(part.map_err(|error| error.clone()));
         }
     }
 
-    /// Applies the commands until a write succeeds or none is needed. Returns the answers and the resulting record. `known`
-    /// is the record to start from, and after an error it is the last one seen.
+    /// Applies the commands to the record, and retries until a write succeeds or none is needed. Returns the answers and the
+    /// resulting record. `known` is the record to start from. After an error, it holds the last record that was seen.
     async fn change(
         &self,
         context: &Context<S>,
@@ -164,16 +166,18 @@ impl<S: Store> LockQueue<S> {
             let was_cached = std::mem::take(&mut is_cached);
             let Plan { answers, mut left, next } = self.plan(context, &current.record, commands, requested);
             if !write.attempts.are_settled() {
-                // An earlier attempt may have removed the claims.
+                // An earlier attempt with an unknown outcome may have removed the claims, so a missing claim is not reported
+                // as lost.
                 left.fill(Left::Done);
             }
             let next = match next {
                 Some(next) => next,
-                // Without a write, nothing would show that the cache is out of date.
+                // Read the record and plan again, because without a write nothing would reveal that the cached record is out
+                // of date.
                 None if was_cached => continue,
                 None => return Ok((answers, left, current)),
             };
-            // This comes after the plan, because a try that has lost a race usually needs no further write.
+            // Pace only after planning, because a try whose write has conflicted usually needs no further write.
             let turn = pacer.turn(&current.record, &self.state().expiry, &answers);
             match turn {
                 Turn::Now => {}
@@ -193,7 +197,7 @@ impl<S: Store> LockQueue<S> {
                 Current::Ours(current) => return Ok((answers, left, current)),
                 Current::Theirs(current) => *known = Some(current),
             }
-            // An outdated cache is no sign of contention.
+            // A conflict that an outdated cache has caused does not indicate contention.
             if !was_cached {
                 pacer.note_conflict(&self.state().expiry, &answers, started);
             }
@@ -204,7 +208,8 @@ impl<S: Store> LockQueue<S> {
     fn fast_path_claim<'a>(&self, commands: &'a [Command], now: Moment) -> Option<&'a Claim> {
         let claim = match commands {
             [Command::Join(claim)] => claim,
-            // A try of a lock that was last seen in use reads first, because a write costs more even if its condition fails.
+            // If the lock was in use when last seen, a try reads first, because a write costs more than a read even if its
+            // condition fails.
             [Command::Try(claim)] if !self.is_observing(now) => claim,
             _ => return None,
         };
@@ -262,7 +267,8 @@ impl<S: Store> LockQueue<S> {
 
     fn plan(&self, context: &Context<S>, record: &Record, commands: &[Command], requested: Moment) -> Plan {
         let now = context.env.now();
-        // A cached record may be older than one that `inspect` has seen, and must not restart those observations.
+        // Plan on a copy of the expiry times, because a cached record may be older than one that `inspect` has seen, and
+        // must not restart the timers from that observation.
         let state = self.state();
         plan::plan(
             context,
@@ -274,7 +280,8 @@ impl<S: Store> LockQueue<S> {
         )
     }
 
-    /// Observes a record that has just arrived, and notifies the waiters. The claims of `commands` get answers instead.
+    /// Observes a record that has just arrived, and notifies the waiters. The claims in `commands` are not notified, because
+    /// they get answers instead.
     fn observe(&self, context: &Context<S>, record: &Record, commands: &[Command]) {
         let mut state = self.state();
         state.observe(context, record, context.env.now());
@@ -283,8 +290,9 @@ impl<S: Store> LockQueue<S> {
         }
         let hints = state.waiters.hints(record);
         drop(state);
-        // In a crowd, the first renewal may take longer than a waiter's short lease, so the hold starts only after it.
-        let must_renew = is_crowded(context, record);
+        // In a long queue, a new holder's first renewal may take longer than the short lease that it had as a waiter. So
+        // make the waiter refresh, and let its hold start only after that renewal.
+        let must_renew = needs_pacing(context, record);
         for (id, hint) in hints {
             context.inbox.deliver(id, if must_renew { Hint::Look } else { hint });
         }
@@ -299,7 +307,7 @@ impl<S: Store> LockQueue<S> {
                 state.expiry.mark_own(command.id());
             }
         }
-        // The watch may have been ahead of the reply.
+        // The watch may have delivered a newer record before the reply arrived.
         if let Some(record) = state.pushed.take() {
             Self::wake(context, state, &record);
         }
@@ -317,7 +325,8 @@ impl<S: Store> LockQueue<S> {
         Self::wake(context, state, &record);
     }
 
-    /// Makes the waiters refresh whose state `record` changes. It may be of any age, so it grants nothing itself.
+    /// Tells each waiter whose state differs in `record` to refresh. A record from the watch may be of any age, so it never
+    /// grants the lock directly.
     fn wake(context: &Context<S>, mut state: MutexGuard<'_, State>, record: &Record) {
         let hints = state.waiters.hints(record);
         drop(state);
@@ -326,7 +335,7 @@ impl<S: Store> LockQueue<S> {
         }
     }
 
-    /// The record that was just observed, if this client has a claim in it.
+    /// Returns the record that was just observed if it should be cached, which is when this client has a claim in it.
     fn cacheable(&self, current: Versioned<S::Version>) -> Option<Versioned<S::Version>> {
         self.state().expiry.any_own().then_some(current)
     }
@@ -344,11 +353,12 @@ impl<S: Store> LockQueue<S> {
             }
             state.polled = Some(now);
         }
-        // A failure is left to the next poll, or to the waiter's own refresh.
+        // A failed read is ignored, because the next poll or the waiter's own refresh reads again.
         if let Ok(current) = self.read(context, Read::look(&self.name), &[]).await
             && let Ok(mut cache) = self.cache.try_lock()
         {
-            // A waiter that now holds renews at once, and then needs no read.
+            // Cache the record, because a waiter that has just been granted the lock renews at once, and can then skip the
+            // read.
             *cache = self.cacheable(current);
         }
         context.env.now() + interval.mul_f64(0.9) + jitter(&context.env, interval.mul_f64(0.2))
@@ -363,7 +373,8 @@ impl<S: Store> LockQueue<S> {
             state.dead(context, record, now).map(|claim| (claim.id, claim.life)).collect();
         for claim in &mut view.claims {
             if let Some(&life) = dead.get(&claim.id) {
-                // A marked claim needs an age, and a foreign holder's is known only to exceed its lifetime.
+                // A claim that is marked as dead needs a nonzero age. A foreign holder's age is unknown, except that it
+                // exceeds its lifetime.
                 if claim.age.is_zero() {
                     claim.age = life;
                 }

@@ -13,7 +13,8 @@ pub struct ServerClock {
 }
 
 impl ServerClock {
-    /// The server read its clock between `sent` and `received`, and rounded it down to these `seconds` since 1970.
+    /// Creates a reading. The server read its clock between `sent` and `received`, and rounded it down to `seconds` since
+    /// 1970.
     pub fn new(seconds: u64, sent: Moment, received: Moment) -> Self {
         Self { date: Duration::from_secs(seconds), sent, received }
     }
@@ -23,8 +24,9 @@ impl ServerClock {
         self.date.as_secs()
     }
 
-    /// A [token floor](super::Store::token_floor) in microseconds since 1970: the local wall clock, kept within the bounds that this
-    /// reading gives for the server's time at `now`. So two clients' floors differ by at most a second and a request's duration.
+    /// A [token floor](super::Store::token_floor) in microseconds since 1970. It is the local wall clock, clamped to the
+    /// range in which the server's time at `now` must lie according to this reading. Two clients' floors therefore differ by
+    /// at most one second plus the duration of a request.
     pub fn token_floor(self, wall_micros: u64, now: Moment) -> u64 {
         let micros = |elapsed: Duration| u64::try_from((self.date + elapsed).as_micros()).unwrap_or(u64::MAX);
         let earliest = micros(now.since(self.received));
@@ -37,7 +39,7 @@ impl ServerClock {
         self.date.as_secs() + 1 + elapsed.as_secs() + u64::from(elapsed.subsec_nanos() > 0)
     }
 
-    /// The local time by which `span` has passed on the server's clock since it showed `seconds`.
+    /// The local time by which the server's clock has certainly reached `seconds` plus `span`.
     pub(super) fn after(self, seconds: u64, span: Duration) -> Moment {
         self.received + Duration::from_secs(seconds).saturating_add(span).saturating_sub(self.date)
     }

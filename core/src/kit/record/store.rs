@@ -20,11 +20,11 @@ use crate::{Claim, Error, Meta, Name, Result};
 /// # Cancel safety
 /// The futures may be dropped at any point. A write may still be applied afterwards.
 pub trait Store: Debug + Send + Sync + 'static {
-    /// What a conditional write needs to know beside the record: an ETag, or the fields of other programs. It is `()` if the
-    /// [revision](Record::revision) is the condition.
+    /// What a conditional write needs in addition to the record, such as an ETag or the fields that other programs own. It
+    /// is `()` if the [revision](Record::revision) is the condition.
     type Version: Debug + Send + Sync + 'static;
 
-    /// Reads a lock's record, which is the default if there is none.
+    /// Reads a lock's record. Returns the default record if the lock has none.
     fn read(&self, read: Read<'_>) -> impl Future<Output = Result<Versioned<Self::Version>>> + Send;
 
     /// Replaces `from` with `to`, unless the record has been written, created or deleted since `from` was current.
@@ -35,11 +35,12 @@ pub trait Store: Debug + Send + Sync + 'static {
         to: Record,
     ) -> impl Future<Output = Result<Written<Self::Version>>> + Send;
 
-    /// The fast path, for a store that can increment a counter: if the lock's queue is empty, writes `to` with the lock's next
-    /// token as the record's token and as that of its one claim. Returns `None` if the store has no such request.
+    /// The fast path, for a store that can increment a counter. If the lock's queue is empty, increments the lock's token
+    /// and writes `to`, with the new token in both the record and its only claim. Returns `None` if the store does not
+    /// support such a request.
     ///
-    /// A late copy of this write can restore an earlier revision with a higher token. A store that has it must therefore also
-    /// refuse a [`swap`](Self::swap) that would lower the token.
+    /// A late copy of this write can restore an earlier revision with a higher token. A store that implements this method
+    /// must therefore also refuse a [`swap`](Self::swap) that would lower the token.
     fn enter(
         &self,
         _write: Write<'_>,
@@ -48,8 +49,8 @@ pub trait Store: Debug + Send + Sync + 'static {
         ready(Ok(None))
     }
 
-    /// The record's current state and then each later one, for a store that can push them. The stream ends on any failure; the
-    /// engine then polls, and later calls this again. Items are only hints, so they may be late or missing.
+    /// Streams the record's current state and then each later state, for a store that can push changes. The stream ends on
+    /// any failure; the engine then polls, and later calls this again. Items are only hints, so they may be late or missing.
     fn watch(&self, _name: &Name) -> Option<BoxStream<'static, Versioned<Self::Version>>> {
         None
     }
@@ -64,7 +65,7 @@ pub trait Store: Debug + Send + Sync + 'static {
     /// The error for a claim that would not [fit](Self::fits) even into an empty record.
     fn too_large(&self, claim: &Claim) -> Error;
 
-    /// The number above which the next token is issued, given the record's last token. A store whose records may be deleted
+    /// The number that the next token must exceed, given the record's last token. A store whose records may be deleted
     /// raises it to a [clock reading](ServerClock::token_floor).
     fn token_floor(&self, last: u64) -> u64 {
         last
@@ -89,7 +90,7 @@ pub trait Store: Debug + Send + Sync + 'static {
     }
 }
 
-/// What a read is for.
+/// The target and context of a read.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Read<'a> {
@@ -102,13 +103,13 @@ pub struct Read<'a> {
 }
 
 impl<'a> Read<'a> {
-    /// A read that no holder waits for.
+    /// A read that is not urgent, because no holder waits for it.
     pub fn look(name: &'a Name) -> Self {
         Self { name, operation: "look", is_for_holder: false }
     }
 }
 
-/// What a write is for.
+/// The target and context of a write.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Write<'a> {
@@ -116,10 +117,11 @@ pub struct Write<'a> {
     pub name: &'a Name,
     /// The caller's operation, for errors.
     pub operation: &'static str,
-    /// Shared by all writes of that operation. The store counts each attempt here, and settles those that it knows were
-    /// rejected. Any later error of the operation has an unknown outcome if one is left.
+    /// The attempts of all writes of that operation. The store counts each attempt here, and marks as settled those that it
+    /// knows were rejected. If an unsettled attempt remains, any later error of the operation has an unknown outcome.
     pub attempts: &'a Attempts,
-    /// Whether this client holds the lock, so that a delay can cost a lease. A store that limits its request rate sends these first.
+    /// Whether this client holds the lock, so that a delay could make it lose its lease. A store that limits its request
+    /// rate sends these writes first.
     pub is_for_holder: bool,
 }
 
@@ -133,7 +135,7 @@ impl<'a> Write<'a> {
 /// The result of a conditional write.
 #[derive(Clone, Debug)]
 pub enum Written<V> {
-    /// It was applied, and this is what it stored.
+    /// The write was applied, and this is the record that it stored.
     Done(Versioned<V>),
     /// The condition failed, perhaps because of an earlier attempt of the same write. This is the current record, if the server
     /// returned it; otherwise the engine reads it.

@@ -7,13 +7,15 @@ use crate::{Claim, ClaimId, Meta, Moment, Token};
 
 /// The id of a foreign holder.
 const FOREIGN: ClaimId = ClaimId(0);
-/// A smaller beat is a count from an earlier release, and not a time. As a time, this is in 2001.
+/// A beat below this value is a counter that an older version of leasehold wrote, and not a time. As a time, this value is
+/// in 2001.
 const TIMED_BEAT_MIN: u64 = 1_000_000_000_000;
-/// A released claim's `at_least` is this much short of whole milliseconds. Stores construct [`StoredClaim`] with literals, so it cannot
-/// gain a field, and a store that does not know the mark removes it by rounding up.
+/// A released claim is marked by making its `at_least` this much less than a whole number of milliseconds. The mark is not a
+/// field, because stores construct [`StoredClaim`] with struct literals, which a new field would break. A store that does
+/// not know about the mark removes it by rounding up.
 const RELEASED_MARK: Duration = Duration::from_nanos(1);
 
-/// One lock. The default is a lock that has no record yet.
+/// The stored state of one lock. The default value stands for a lock that has no record yet.
 ///
 /// A record stays when its last claim leaves, to keep the token.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -44,37 +46,40 @@ pub struct StoredClaim {
     pub id: ClaimId,
     /// How much of the capacity it takes.
     pub weight: u32,
-    /// Rises with each renewal, to at least the time in milliseconds since 1970. That time is a hint, and never expires the claim.
+    /// A number that increases with each renewal, to at least the current time in milliseconds since 1970. That time is only
+    /// a hint, and never expires the claim.
     pub beat: u64,
     /// The claim has expired once a client has seen the same beat for this long. It is in whole milliseconds.
     pub life: Duration,
-    /// The shortest duration of its hold.
+    /// The claim's minimum hold.
     pub at_least: Duration,
     /// Its token, once it is held.
     pub token: Option<Token>,
     /// Whether it can no longer be renewed.
     pub revoked: bool,
-    /// When it joined, in milliseconds since 1970 on its owner's wall clock. No deadline is computed from it, but it tells
-    /// a claim that has joined again from the expired one with the same id.
+    /// When the claim joined, in milliseconds since 1970 on its owner's wall clock. No deadline is computed from this. It
+    /// distinguishes a claim that has joined again from the expired claim with the same id.
     pub since: u64,
-    /// A time on the [server's clock](super::ServerClock), in seconds since 1970, by which the owner had sent this beat. It must
-    /// not outlast the beat, so a client that does not know the field has to drop it when it writes the queue.
+    /// A time on the [server's clock](super::ServerClock), in seconds since 1970, by which the owner had sent the current
+    /// beat. It is invalid once the beat changes, so a client that does not know this field must drop it when it writes the
+    /// queue.
     pub seen: Option<u64>,
     /// Its owner and payload.
     pub meta: Meta,
 }
 
 impl StoredClaim {
-    /// The hold of another program's lock client, which changes `version` at least once in each `life`.
+    /// A claim that stands for a hold by another program's lock client. That client changes `version` at least once per
+    /// `life`.
     ///
-    /// A store puts it first in the queue when it reads a record, and never encodes it. If a record to write no longer has it,
-    /// the hold has expired or was evicted, and the write takes the lock over. A store that cannot keep its [`seen`](Self::seen) sets
-    /// that to `u64::MAX`, or every refused try would write an observation. A store that knows when the hold was last renewed puts
-    /// that into [`since`](Self::since).
+    /// A store puts this claim first in the queue when it reads a record, and never encodes it. If a record that is being
+    /// written no longer has the claim, the hold has expired or was evicted, and the write takes the lock over. A store that
+    /// cannot save the claim's [`seen`](Self::seen) sets it to `u64::MAX`, because every refused try would otherwise write
+    /// an observation time. A store that knows when the hold was last renewed puts that time into [`since`](Self::since).
     pub fn foreign(owner: &str, version: &str, life: Duration) -> Self {
         Self {
             id: FOREIGN,
-            // It takes the whole capacity, whatever that is.
+            // A foreign holder takes the whole capacity, whatever that is.
             weight: u32::MAX,
             beat: version.bytes().fold(0, |sum: u64, byte| sum.wrapping_mul(31).wrapping_add(byte.into())),
             life,
@@ -93,8 +98,8 @@ impl StoredClaim {
         self.id == FOREIGN
     }
 
-    /// Whether its owner has released it, so that only its minimum hold remains. Such a claim ends by the server's clock. A store
-    /// keeps this as an optional field, and restores it with [`with_released`](Self::with_released).
+    /// Whether the claim's owner has released it, so that it remains only for its minimum hold. Such a claim expires by the
+    /// server's clock. A store saves this as an optional field, and restores it with [`with_released`](Self::with_released).
     pub fn is_released(&self) -> bool {
         self.revoked && whole_millis(self.at_least).checked_sub(RELEASED_MARK) == Some(self.at_least)
     }
@@ -106,7 +111,7 @@ impl StoredClaim {
         Self { at_least: whole_millis(self.at_least).saturating_sub(mark), ..self }
     }
 
-    /// About when it was last renewed, in milliseconds since 1970, if its writer has stored that.
+    /// Roughly when the claim was last renewed, in milliseconds since 1970, if its writer has stored that.
     pub(super) fn renewed(&self) -> Option<u64> {
         match self.is_foreign() {
             true => Some(self.since).filter(|&since| since != u64::MAX),
@@ -130,7 +135,7 @@ impl StoredClaim {
         }
     }
 
-    /// An entry whose lifetime starts now.
+    /// Converts a ledger entry to a stored claim whose lifetime starts at `now`.
     pub(super) fn of(entry: &Entry, beat: u64, now: Moment, since: u64) -> Self {
         Self {
             id: entry.id,
@@ -147,7 +152,7 @@ impl StoredClaim {
     }
 }
 
-/// Rounds up.
+/// Rounds up to whole milliseconds.
 fn whole_millis(span: Duration) -> Duration {
     Duration::from_millis(u64::try_from(span.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX))
 }

@@ -1,4 +1,4 @@
-//! This client's waiting claims on one lock, and the hints that a record has for them.
+//! This client's waiting claims on one lock, and the hints that they get when the record changes.
 
 use std::collections::BTreeSet;
 
@@ -18,14 +18,16 @@ impl Waiters {
         }
     }
 
-    /// The hints for the waiters. Those that are held or gone in `record` no longer wait.
+    /// Returns the hints that `record` gives the waiters. Waiters that hold the lock in `record`, or are missing from it,
+    /// are removed from the set.
     pub(super) fn hints(&mut self, record: &Record) -> Batch<(ClaimId, Hint)> {
         let mut hints = Batch::new();
         if self.0.is_empty() {
             return hints;
         }
         let mut missing = self.0.clone();
-        // A foreign holder grants nothing when it releases, so a waiter has to write.
+        // A foreign holder does not grant the lock to the next claim when it releases, so a waiter must refresh to write its
+        // own grant.
         let is_free = record.claims.first().is_some_and(|first| first.token.is_none());
         for claim in &record.claims {
             missing.remove(&claim.id);

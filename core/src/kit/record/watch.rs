@@ -34,7 +34,7 @@ impl Watch {
     }
 }
 
-/// Counts a stream as open.
+/// Counts a stream as open until this guard is dropped.
 struct Open<'a>(&'a Watch);
 
 impl<'a> Open<'a> {

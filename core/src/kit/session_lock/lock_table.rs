@@ -43,7 +43,8 @@ pub enum Command<K, L> {
         key: K,
         /// The claim that needs it.
         claim: Requester,
-        /// The previous holder's lock. It is released first, so that other clients' waiters are not starved.
+        /// The previous holder's lock. It is unlocked before the key is requested again, so that other clients' waiters are
+        /// not starved.
         after: Option<HeldLock<L>>,
     },
     /// Draws tokens for further readers. Report the result to [`LockTable::admitted`].
@@ -98,8 +99,8 @@ enum Activity {
     Blocking(Arc<PendingWait>, Subscribers),
 }
 
-/// The tasks that wait for the end of an [`Activity`]. They get `Ok` if the server has refused the key, and otherwise
-/// the senders are dropped.
+/// The tasks that wait for the end of an [`Activity`]. Each receives `Ok` if the server refused the key because it is busy.
+/// After any other result, the senders are dropped.
 type Subscribers = Vec<oneshot::Sender<()>>;
 
 impl Activity {
@@ -158,8 +159,8 @@ struct Queue<L> {
     entries: VecDeque<Entry>,
     lock: Option<HeldLock<L>>,
     activity: Activity,
-    /// Whether the last admission of readers failed, usually because another client's writer is waiting. It is not
-    /// retried until a waiter is renewed.
+    /// Whether the last attempt to admit further readers failed, usually because another client's writer is waiting. The
+    /// attempt is not repeated until a waiter is renewed.
     readers_blocked: bool,
 }
 
@@ -181,7 +182,8 @@ impl<L> Queue<L> {
         first.is_some_and(|first| is_reader(&first.claim) == pending.shared)
     }
 
-    /// Whether this wait should continue.
+    /// Whether this wait should continue: it has not been cancelled, the first claim can use its lock, and a task awaits one
+    /// of the claims.
     fn wants(&self, pending: &PendingWait) -> bool {
         let is_cancelled =
             matches!(&self.activity, Activity::Blocking(_, subscribers) if !subscribers.is_empty());
@@ -196,7 +198,8 @@ impl<L> Queue<L> {
             match entry.state {
                 State::Asking => false,
                 State::Held(_) => !both_read,
-                // A reader that waits behind a request in flight may be admitted next.
+                // A reader that is waiting only because a request is in flight may be admitted next, so it does not block a
+                // new reader.
                 State::Waiting => !(both_read && is_asking),
             }
         })
@@ -346,8 +349,8 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
         queue.activity.subscribe()
     }
 
-    /// If the claim is a waiting reader with only readers ahead, and a request for its key is in flight, returns a
-    /// receiver that resolves when that request ends.
+    /// Lets a reader wait for its admission. If the claim is a waiting reader with only readers ahead, and a request for its
+    /// key is in flight, returns a receiver that resolves when that request ends.
     pub fn soon(&mut self, id: ClaimId) -> Option<oneshot::Receiver<()>> {
         let queue = self.queues.get_mut(self.key_of.get(&id)?)?;
         let Activity::Asking(_) = queue.activity else { return None };
@@ -356,7 +359,7 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
         waits.then(|| queue.activity.subscribe())?
     }
 
-    /// If a request for this claim is in flight: a receiver that resolves when that request ends.
+    /// If a request for this claim is in flight, returns a receiver that resolves when that request ends.
     pub(super) fn in_flight(&mut self, id: ClaimId) -> Option<oneshot::Receiver<()>> {
         let queue = self.queues.get_mut(self.key_of.get(&id)?)?;
         let asking = queue.find(id)?.state == State::Asking;

@@ -7,18 +7,20 @@
 //! - The *main* session takes every key that is free when it is requested.
 //! - A *waiting* session blocks in the server on one key and then holds it. Their number is limited; when none is
 //!   available, waiters poll.
-//! - The *side* session holds nothing. It serves `inspect`, admits further readers and evicts.
+//! - The *side* session holds no locks. It serves `inspect` and evictions, and admits further readers to a key that this
+//!   client already holds in shared mode.
 //!
 //! Waiting sessions and the side session are opened on demand, and closed when they have been idle for five seconds.
 //!
 //! # Why holders exclude each other
 //!
 //! 1. Between sessions, the server's lock manager excludes conflicting holders.
-//! 2. Within a client, the [`lock_table`] does. It grants a claim only while a session has the key, and unlocks the key
-//!    only after all its holders have left or expired.
+//! 2. Within a client, the [`lock_table`] excludes them. It grants a claim only while a session has the key, and unlocks the
+//!    key only after all its holders have left or expired.
 //! 3. The server keeps a session for its idle timeout after each request. A lease never exceeds [what remains of that
-//!    time](Session::left), so it ends before the server frees the lock of a silent client.
-//! 4. A token is drawn while the key is locked, so it exceeds the tokens of earlier conflicting holders.
+//!    time](Session::left), so the lease ends before the server frees the lock of a client that has stopped sending
+//!    requests.
+//! 4. A token is drawn from the server while the key is locked, so it exceeds the tokens of earlier conflicting holders.
 //!
 //! A closed connection, a killed session or a server restart frees the locks *before* their leases end. Holders are
 //! notified as soon as the client detects that. Until then, only a fence protects their data.
@@ -115,7 +117,7 @@ pub trait Server: Send + Sync + Sized + 'static {
     /// Checks that the server supports this kind of claim.
     ///
     /// # Errors
-    /// If it does not. The error should name an alternative.
+    /// If the server does not support the claim. The error should name an alternative.
     fn check(&self, claim: &Claim) -> Result<()>;
 
     /// The key of a lock.
@@ -247,7 +249,7 @@ pub struct Sessions<S: Server> {
     maintenance_at: AtomicU64,
     /// Wakes the maintenance task when `maintenance_at` moves earlier.
     reschedule: Notify,
-    /// Makes the client refresh its claims, because some have ended before their leases did.
+    /// Makes the client refresh its claims. It is raised when claims have been lost before their leases expired.
     alarm: watch::Sender<()>,
     closed: AtomicBool,
 }

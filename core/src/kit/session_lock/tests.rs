@@ -12,7 +12,7 @@ use crate::engine::Refusal;
 #[derive(Default)]
 struct FakeSession {
     over: AtomicBool,
-    /// The server has ended it for idleness, which the client learns only from its next request.
+    /// Whether the server has ended the session for being idle. The client learns that only from its next request.
     idled_out: AtomicBool,
     /// Locking this delays the session's replies.
     reply_gate: tokio::sync::Mutex<()>,
@@ -213,7 +213,8 @@ async fn a_silent_session_does_not_block_renewals_on_other_sessions() {
     }
     let first = Arc::clone(&driver.sessions().all()[0]);
     let _silent = first.reply_gate.lock().await;
-    // A fake session last answered at the boot. With a long TTL, that would be recent enough on a machine that has just started.
+    // A fake session reports its last reply at boot time. With a long TTL, on a machine that has just started, that reply
+    // would count as recent and no heartbeat would be sent.
     let requests =
         claims.map(|claim| Refresh { claim: claim.key(), ttl: Duration::from_secs(5), raise: None });
     let answers = driver.refresh(&requests).await;
@@ -244,7 +245,7 @@ async fn a_release_succeeds_even_if_the_successors_request_fails() {
 }
 
 #[tokio::test]
-async fn a_release_fails_if_its_session_is_lost_on_the_way() {
+async fn a_release_fails_if_its_session_is_lost_in_flight() {
     let (driver, first) = start_with_two().await;
     let session = Arc::clone(&driver.sessions().all()[0]);
     let silent = session.reply_gate.lock().await;
@@ -288,7 +289,7 @@ async fn a_release_does_not_wait_for_the_successors_session() {
 }
 
 #[tokio::test]
-async fn an_expired_holder_is_unlocked_without_waiting_for_the_successors_session() {
+async fn unlocking_an_expired_holder_does_not_wait_for_a_session() {
     let (driver, first) = start_with_two().await;
     let sessions = driver.sessions();
     sessions.retire(Moment::NEVER);
@@ -350,7 +351,7 @@ fn is_busy(standing: &Result<Standing>) -> bool {
 }
 
 #[tokio::test]
-async fn a_try_shares_only_a_refusal_of_a_request_that_was_sent_after_it_began() {
+async fn a_try_reuses_a_refusal_only_from_a_later_request() {
     let tries: Vec<Claim> = (1..6).map(|id| claim("m", id, 9)).collect();
     let driver = start().await;
     let refusals = &driver.sessions().server().refusals;
@@ -381,7 +382,7 @@ async fn a_waiters_last_try_keeps_a_grant_that_beats_the_cancellation() {
 }
 
 #[tokio::test]
-async fn a_try_is_not_refused_because_of_a_wait_that_is_being_cancelled() {
+async fn a_cancelled_wait_does_not_cause_a_try_to_fail() {
     let (driver, waiter) = (start().await, claim("m", 1, 9));
     let server = driver.sessions().server();
     server.refusals.store(1, Ordering::Relaxed);

@@ -27,7 +27,8 @@ impl<S: Server> Sessions<S> {
                 Ok(joined) => return joined,
                 Err(ended) => ended.await.is_ok(),
             };
-            // An exclusive claim conflicts with any holder, so another claim's refusal applies to it too.
+            // An exclusive claim conflicts with any holder. So if the server has refused another claim, it would refuse this
+            // one too.
             if was_refused && is_recent && !is_reader(claim) {
                 return Joined::Refused(Refusal::Busy);
             }

@@ -1,6 +1,6 @@
 //! `join`, `refresh` and `leave`, and the execution of the lock table's commands.
 //!
-//! A future is as large as its largest state, so everything off the uncontended path is boxed.
+//! A future is as large as its largest state, so every future that the uncontended path does not need is boxed.
 
 use std::pin::Pin;
 use std::slice;
@@ -20,13 +20,13 @@ use crate::engine::{Batch, Refusal, Standing};
 use crate::kit::detach::detach_on_drop;
 use crate::{Claim, ClaimId, Error, ErrorKind, Moment, Outcome, Result};
 
-/// A renewal needs no heartbeat if the session was confirmed within the claim's TTL divided by this.
+/// A renewal needs no heartbeat if the session's last answered request is more recent than `ttl / FRESH_DIVISOR`.
 const FRESH_DIVISOR: u32 = 6;
-/// Limits how long a batch of renewals waits for slow sessions once it has one result. The limit is the batch's
-/// shortest TTL, capped at `WAITING_TTL_MAX`, divided by this.
+/// Limits how long a batch of renewals waits for slow sessions after its first result is ready. The limit is
+/// `min(shortest TTL in the batch, WAITING_TTL_MAX) / SLOW_DIVISOR`.
 const SLOW_DIVISOR: u32 = 12;
 
-/// A session to confirm, with the range of TTLs of the holders that are being renewed on it.
+/// A session that must be confirmed as alive, with the longest and shortest TTL of the holders that are being renewed on it.
 struct SessionCheck<L> {
     session: Arc<L>,
     longest: Duration,
@@ -324,9 +324,9 @@ impl<S: Server> Sessions<S> {
         if session.is_over() { taken.map(drop) } else { Ok(()) }
     }
 
-    /// Tries to lock a key, and returns `true` if it was busy. The previous hold, `after`, is unlocked beforehand,
-    /// so that a session already waiting in the server gets the key. `first` means that the claim's own `join` is
-    /// calling.
+    /// Tries to lock a key, and returns `true` if it was busy. The previous holder's lock, `after`, is unlocked beforehand,
+    /// so that a session already waiting in the server gets the key. `first` is `true` if the caller is the claim's own
+    /// `join`.
     async fn take(
         self: &Arc<Self>,
         key: S::Key,
@@ -390,7 +390,7 @@ impl<S: Server> Sessions<S> {
         let side = self.side().await;
         let probe = async |_| self.server.admit(side.as_ref().map_err(Error::clone)?, key.clone()).await;
         let tokens = join_all(claims.iter().copied().map(probe)).await;
-        // A failed request does not admit its reader either.
+        // A reader whose request failed is treated as not admitted.
         let asked: Vec<_> =
             claims.into_iter().zip(tokens.iter().map(|token| *token.as_ref().unwrap_or(&None))).collect();
         let (hints, next) = {
@@ -455,7 +455,8 @@ impl<S: Server> Sessions<S> {
 
 fn queued(ahead: u32, ttl: Duration) -> Standing {
     let ttl = ttl.min(WAITING_TTL_MAX);
-    // No earlier poll is needed: the pending wait detects remote releases, and the lock table local ones.
+    // The waiter need not poll before its next renewal, because the blocking wait detects other clients' releases, and the
+    // lock table detects this client's.
     Standing::Queued { ahead, ttl, look_again: ttl }
 }
 

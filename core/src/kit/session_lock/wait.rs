@@ -1,5 +1,5 @@
-//! Blocking waits in the server, and the pool of sessions for them. A blocked session can do nothing else, so it
-//! holds no lock while it waits, and it keeps the lock that it acquires.
+//! Blocking waits in the server, and the pool of sessions for them. A blocked session can send no other request, so it must
+//! hold no lock while it waits. A lock that it acquires stays on that session until it is released.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,4 +1,4 @@
-//! What the SQL engines report about lock tables that were dropped, or may be.
+//! The messages of the SQL engines about lock tables that have been dropped, or are at risk of being dropped.
 
 use crate::examine::{Finding, Severity};
 
@@ -10,7 +10,8 @@ const HISTORY_TABLES: &str = "alembic_version flyway_schema_history _prisma_migr
     schema_migrations knex_migrations sequelizemeta __drizzle_migrations mikro_orm_migrations migrations __efmigrationshistory \
     doctrine_migration_versions goose_db_version atlas_schema_revisions _sqlx_migrations __diesel_schema_migrations seaql_migrations";
 
-/// Looks for a migration tool among the tables that share a `place`, such as a schema, with the lock tables.
+/// Checks whether a migration tool's history table is among `tables`, the other tables in the same schema or database as the
+/// lock tables. `place` is the word for that container in the message, such as "schema".
 pub fn check_neighbours<'a>(tables: impl Iterator<Item = &'a str>, place: &str, remedy: &str) -> Finding {
     let is_history = |table: &&str| HISTORY_TABLES.split(' ').any(|known| known.eq_ignore_ascii_case(table));
     let tables = tables.filter(is_history).collect::<Vec<_>>().join("`, `");

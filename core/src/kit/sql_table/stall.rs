@@ -7,12 +7,12 @@ use crate::examine::Finding;
 use crate::warnings::Reporter;
 use crate::{Env, Error, ErrorKind, Moment, Outcome};
 
-/// Times an engine's requests out, and diagnoses those that are overdue.
+/// Applies a timeout to an engine's requests, and diagnoses those that are overdue.
 #[derive(Debug)]
 pub struct Stalls {
     env: Env,
     timeout: Duration,
-    /// The latest diagnosis, and until when it stands for others. Locked during a diagnosis.
+    /// The time until which other requests reuse the latest diagnosis, and that diagnosis. Locked while a diagnosis runs.
     latest: tokio::sync::Mutex<(Moment, Option<Finding>)>,
     reporter: Reporter,
 }
@@ -35,13 +35,14 @@ impl Stall {
 }
 
 impl Stalls {
-    /// Requests get `timeout`.
+    /// Creates an instance that gives each request `timeout`.
     pub fn new(env: Env, timeout: Duration) -> Self {
         Self { env, timeout, latest: tokio::sync::Mutex::default(), reporter: Reporter::default() }
     }
 
-    /// Awaits `request` until the timeout. After half of that, `diagnose` runs beside it, and should use another connection. Its
-    /// finding shortens the timeout by a quarter. It is also a [warning](crate::warnings), because the caller may give up earlier.
+    /// Awaits `request` until the timeout. After half of the timeout, `diagnose` runs concurrently, and should use another
+    /// connection. If it finds a cause, the timeout is shortened by a quarter. The cause is also reported as a
+    /// [warning](crate::warnings), because the caller may give up earlier.
     ///
     /// # Cancel safety
     /// Dropping the future drops the diagnosis, and so does returning.
@@ -54,7 +55,7 @@ impl Stalls {
         if let Some(answer) = clock.in_time(sent + self.timeout / 2, &mut request).await {
             return Ok(answer);
         }
-        // Boxed, because every request would carry this future.
+        // Boxed, because this large future would otherwise be part of every request's future.
         Box::pin(async move {
             let mut rest = std::pin::pin!(clock.in_time(sent + self.timeout, request));
             let cause = tokio::select! {
@@ -62,7 +63,8 @@ impl Stalls {
                 answer = &mut rest => return answer.ok_or(Stall { cause: None }),
                 cause = self.cause(diagnose()) => cause.map(Box::new),
             };
-            // By default a try has the same timeout, whose error would come first and name no cause.
+            // Fail early if the cause is known. By default a try has the same timeout, so its own error, which names no
+            // cause, would otherwise come first.
             let until = sent + if cause.is_some() { self.timeout / 4 * 3 } else { self.timeout };
             clock.in_time(until, rest).await.flatten().ok_or(Stall { cause })
         })

@@ -1,7 +1,8 @@
 //! Deletes the expired rows of locks that are never requested again.
 //!
-//! A pass reads both tables in the order of their keys, a few rows in each step. It evicts a claim that does not exist from each
-//! expired lock, because any request removes the expired claims of its lock. So a sweep cannot remove a live claim.
+//! A pass reads both tables in key order, a limited number of rows in each step. For each lock with an expired row, it sends
+//! an eviction for a random claim id that does not exist. That is enough, because any request removes the expired claims of
+//! its lock. A sweep therefore cannot remove a live claim.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -15,9 +16,10 @@ use crate::{Batch, ClaimId, ClaimRef, Env, Leave, Manner, Name};
 /// The most rows of a table that a step reads, and the most that it deletes.
 const READ_MAX: usize = 2000;
 const DELETE_MAX: usize = 128;
-/// Opening an engine starts no step after this time. A process that exits soon does only this part of a pass.
+/// While an engine is being opened, it starts no further step after this long. A process that exits soon does only this part
+/// of a pass.
 const AT_OPEN: Duration = Duration::from_millis(100);
-/// The pause after a pass, as a multiple of its duration, and its bounds.
+/// The pause after a pass, as a multiple of the pass's duration. `REST_MIN` and `REST_MAX` bound the pause.
 const REST_FACTOR: u32 = 500;
 const REST_MIN: Duration = Duration::from_secs(60);
 const REST_MAX: Duration = Duration::from_secs(3600);
@@ -37,8 +39,8 @@ pub trait Tables: Send + Sync + 'static {
     fn leave(self: Arc<Self>, leaves: Batch<Leave>) -> impl Future<Output = ()> + Send;
 }
 
-/// Sweeps for 100 ms when an engine connects, and then in the background until it is dropped. While the engine sends requests, a pass
-/// starts every 1 to 60 minutes, by the tables' size.
+/// Sweeps for 100 ms when an engine connects, and then in the background until it is dropped. While the engine sends
+/// requests, a pass starts every 1 to 60 minutes, depending on the size of the tables.
 #[derive(Debug)]
 pub struct Sweeper {
     used: Arc<Notify>,
@@ -46,7 +48,7 @@ pub struct Sweeper {
 }
 
 impl Sweeper {
-    /// Begins the first pass, and leaves its rest to a task.
+    /// Begins the first pass, and spawns a task that finishes it and runs the later passes.
     ///
     /// # Cancel safety
     /// Dropping the future ends the pass.
@@ -77,7 +79,7 @@ async fn run<T: Tables>(tables: Weak<T>, env: Env, mut pass: Pass, used: Arc<Not
         drop(tables);
         let now = env.now();
         if has_more {
-            // Locks get the connection for at least half of the time.
+            // Pause for as long as the step took, so that lock requests get the connection for at least half of the time.
             env.clock.sleep_until(now + now.since(sent)).await;
         } else {
             env.clock.sleep_until(now + (now.since(began) * REST_FACTOR).clamp(REST_MIN, REST_MAX)).await;

@@ -31,23 +31,23 @@ pub(super) struct Backend {
     changed: watch::Sender<u64>,
     pub(super) opens: AtomicUsize,
     pub(super) beats: AtomicUsize,
-    pub(super) looks: AtomicUsize,
+    pub(super) reads: AtomicUsize,
     pub(super) enters: AtomicUsize,
     /// How many replies to `enter` are dropped.
-    pub(super) lose_answers: AtomicU32,
-    /// How many calls of `enter` are rejected after those.
-    pub(super) turn_away: AtomicU32,
-    /// While it is set, no contender is added or withdrawn.
+    pub(super) replies_to_drop: AtomicU32,
+    /// How many calls of `enter` are rejected, once there are no more replies to drop.
+    pub(super) enters_to_reject: AtomicU32,
+    /// While this is set, requests that add or withdraw a contender wait until it is notified.
     pub(super) gate: Mutex<Option<Arc<Notify>>>,
-    /// While it is set, the replies to `open` and `beat` are held back.
-    pub(super) silence: Mutex<Option<Arc<Notify>>>,
-    /// Whether the requests that were held back then fail.
+    /// While this is set, the replies to `open` and `beat` wait until it is notified.
+    pub(super) session_gate: Mutex<Option<Arc<Notify>>>,
+    /// Whether the requests that waited at `session_gate` fail afterwards.
     pub(super) leaderless: AtomicBool,
-    /// The queue that cannot be read.
+    /// The name of a lock whose queue cannot be read.
     pub(super) unreadable: Mutex<Option<Name>>,
     /// While it is set, contenders are listed but their records cannot be read.
     pub(super) opaque: AtomicBool,
-    /// Whether a request is waiting at the gate.
+    /// Notified when a request starts to wait at either gate.
     pub(super) at_gate: Notify,
 }
 
@@ -57,7 +57,7 @@ struct State {
     connections: u64,
     sessions: BTreeMap<SessionId, (Duration, Moment)>,
     /// How often other connections have changed each connection's contenders.
-    upsets: BTreeMap<u64, u64>,
+    external_changes: BTreeMap<u64, u64>,
     queues: BTreeMap<Name, Vec<(SessionId, Contender)>>,
     announced: BTreeSet<Key>,
 }
@@ -71,8 +71,8 @@ impl Backend {
         }
     }
 
-    async fn silence(&self) -> Result<()> {
-        let gate = self.silence.lock().unwrap().clone();
+    async fn session_gate(&self) -> Result<()> {
+        let gate = self.session_gate.lock().unwrap().clone();
         if let Some(gate) = gate {
             self.at_gate.notify_one();
             gate.notified().await;
@@ -93,7 +93,7 @@ impl State {
         self.queues.retain(|_, queue| !queue.is_empty());
     }
 
-    /// Records that the connection `by` changes this contender.
+    /// Counts a change to this contender if it was made by a connection, `by`, other than the contender's own.
     fn upset(&mut self, by: u64, name: &Name, key: &Key) {
         let Some((session, _)) = self.queues.get(name).into_iter().flatten().find(|(_, c)| c.key == *key)
         else {
@@ -101,7 +101,7 @@ impl State {
         };
         let owner = session.split('.').next().and_then(|nth| nth.parse().ok()).expect("ids begin so");
         if owner != by {
-            *self.upsets.entry(owner).or_default() += 1;
+            *self.external_changes.entry(owner).or_default() += 1;
         }
     }
 
@@ -129,7 +129,7 @@ impl Fake {
         Self { backend: Arc::default(), env: env.clone(), nth: 0 }
     }
 
-    /// Another connection.
+    /// Opens another connection to the same server.
     pub(super) fn connect(&self) -> Self {
         let nth = self.change(|state| {
             state.connections += 1;
@@ -163,7 +163,7 @@ impl Fake {
     pub(super) fn kill_sessions(&self) {
         self.change(|state| {
             state.sessions.clear();
-            (0..=state.connections).for_each(|nth| *state.upsets.entry(nth).or_default() += 1);
+            (0..=state.connections).for_each(|nth| *state.external_changes.entry(nth).or_default() += 1);
         });
     }
 
@@ -197,7 +197,7 @@ impl Store for Fake {
         let until = self.env.now() + ttl;
         self.change(|state| state.sessions.insert(id.clone(), (ttl, until)));
         let backend = Arc::clone(&self.backend);
-        Box::pin(async move { backend.silence().await.map(|()| Session { id, ttl }) })
+        Box::pin(async move { backend.session_gate().await.map(|()| Session { id, ttl }) })
     }
 
     fn beat(&self, session: &SessionId) -> Work<Result<Session>> {
@@ -211,7 +211,7 @@ impl Store for Fake {
                 Ok(Session { id: session.clone(), ttl: *ttl })
             }),
         );
-        Box::pin(async move { backend.silence().await.and(answer) })
+        Box::pin(async move { backend.session_gate().await.and(answer) })
     }
 
     fn close(&self, session: &SessionId) -> Work<Result<()>> {
@@ -246,13 +246,13 @@ impl Store for Fake {
                 }
                 Ok(state.line(&claim.name))
             });
-            let answers = &fake.backend.lose_answers;
+            let answers = &fake.backend.replies_to_drop;
             if answers.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
                 return Err(
                     Error::new(ErrorKind::Unavailable, "enter", "lost").with_outcome(Outcome::Unknown)
                 );
             }
-            let away = &fake.backend.turn_away;
+            let away = &fake.backend.enters_to_reject;
             if away.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
                 return Err(Error::new(ErrorKind::Unavailable, "enter", "turned away")
                     .with_outcome(Outcome::NotApplied));
@@ -281,7 +281,7 @@ impl Store for Fake {
     }
 
     fn line(&self, name: &Name) -> Work<Result<Queue>> {
-        self.backend.looks.fetch_add(1, Ordering::Relaxed);
+        self.backend.reads.fetch_add(1, Ordering::Relaxed);
         if self.backend.unreadable.lock().unwrap().as_ref() == Some(name) {
             return done(Err(Error::new(ErrorKind::Refused, "look", "that is no lock")));
         }
@@ -368,9 +368,10 @@ impl Store for Fake {
     }
 
     fn upset(&self, session: &SessionId) -> Work<()> {
-        let upsets = |fake: &Self| fake.look(|state| state.upsets.get(&fake.nth).copied());
-        let (fake, session, before) = (self.clone(), session.clone(), upsets(self));
+        let external_changes =
+            |fake: &Self| fake.look(|state| state.external_changes.get(&fake.nth).copied());
+        let (fake, session, before) = (self.clone(), session.clone(), external_changes(self));
         let is_open = move |fake: &Self| fake.look(|state| state.sessions.contains_key(&session));
-        Box::pin(async move { fake.until(|fake| upsets(fake) != before || !is_open(fake)).await })
+        Box::pin(async move { fake.until(|fake| external_changes(fake) != before || !is_open(fake)).await })
     }
 }

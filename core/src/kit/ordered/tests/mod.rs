@@ -59,7 +59,7 @@ fn manual_env() -> (Arc<ManualClock>, Env) {
     (Arc::clone(&clock), Env { clock, ..Env::system() })
 }
 
-/// Advances by a second, and lets the tasks of a single-threaded runtime do what is due.
+/// Advances the clock by a second, and lets the tasks of a single-threaded runtime do the work that is due.
 async fn tick(clock: &ManualClock) {
     clock.advance(Duration::from_secs(1));
     // No task under test needs this many polls.
@@ -69,7 +69,7 @@ async fn tick(clock: &ManualClock) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tasks_of_one_client_and_clients_take_turns() {
+async fn tasks_and_clients_exclude_each_other() {
     let fake = Fake::new(&Env::system());
     let (inside, last) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU64::new(0)));
     let clients = [(); 3].map(|()| Client::new(engine(&fake)).unwrap());
@@ -96,7 +96,7 @@ async fn tasks_of_one_client_and_clients_take_turns() {
 }
 
 #[tokio::test]
-async fn a_lost_session_is_one_event_for_all_its_claims() {
+async fn a_lost_session_notifies_all_of_its_holders() {
     let fake = Fake::new(&Env::system());
     let client = Client::builder(engine(&fake)).ttl(LONG).spawn().unwrap();
     let mut guards: Vec<Guard> = Vec::new();
@@ -118,7 +118,7 @@ async fn no_claim_can_join_a_session_while_it_is_being_retired() {
     let (_clock, env) = manual_env();
     let (engine, claim) = (Ordered::new(Fake::new(&env).connect(), env), claim("m", 1, LONG));
     assert!(is_held(&join(&engine, &claim).await));
-    let inner = &engine.life.inner;
+    let inner = &engine.handle.inner;
     let session = inner.sessions.all().pop().unwrap();
     assert!(!inner.retire_if_unused(&session) && !session.is_over());
 
@@ -135,7 +135,7 @@ async fn no_claim_can_join_a_session_while_it_is_being_retired() {
 }
 
 #[tokio::test]
-async fn the_reason_that_a_join_learns_is_kept_until_the_claim_would_have_expired() {
+async fn a_lost_sessions_reason_is_kept_until_the_claim_expires() {
     let (clock, env) = manual_env();
     let fake = Fake::new(&env);
     let engine = Ordered::new(fake.connect(), env);
@@ -165,7 +165,7 @@ async fn a_waiter_in_a_lost_session_is_reported_as_gone() {
 }
 
 #[tokio::test]
-async fn claims_of_one_session_die_one_by_one() {
+async fn claims_of_one_session_expire_independently() {
     let fake = Fake::new(&Env::system());
     let engine = engine(&fake);
     let ttl = Duration::from_millis(300);
@@ -186,7 +186,7 @@ async fn a_sweep_removes_an_orphaned_contender() {
     let ttl = Duration::from_millis(200);
     let (kept, late) = (claim("m", 1, ttl), claim("late", 2, LONG));
     join(&engine, &kept).await;
-    // A late request for a claim that the client has forgotten.
+    // Simulates a late request that creates a contender for a claim that the client has forgotten.
     fake.enter(&fake.a_session(), &late).await.unwrap();
     while fake.contenders() == 2 {
         refresh(&engine, &kept).await;
@@ -221,7 +221,7 @@ async fn a_slowly_opened_session_is_not_replaced() {
     let fake = Fake::new(&env);
     let engine = Ordered::new(fake.connect(), env);
     let gate = Arc::new(Notify::new());
-    *fake.backend.silence.lock().unwrap() = Some(Arc::clone(&gate));
+    *fake.backend.session_gate.lock().unwrap() = Some(Arc::clone(&gate));
     // Half of the session's timeout passes, and the claims have not expired.
     let ttl = Duration::from_secs(8);
     let [one, two] = [claim("a", 1, ttl), claim("b", 2, ttl)].map(|c| tokio::spawn(engine.join(&[c])));
@@ -229,7 +229,7 @@ async fn a_slowly_opened_session_is_not_replaced() {
     for _ in 0..4 {
         tick(&clock).await;
     }
-    *fake.backend.silence.lock().unwrap() = None;
+    *fake.backend.session_gate.lock().unwrap() = None;
     gate.notify_one();
     for answers in [one.await.unwrap(), two.await.unwrap()] {
         assert!(is_held(answers[0].as_ref().unwrap()));
@@ -238,7 +238,7 @@ async fn a_slowly_opened_session_is_not_replaced() {
 }
 
 #[tokio::test]
-async fn joins_that_wait_for_a_silent_server_fail_and_leave_no_contender() {
+async fn joins_to_a_stalled_server_fail_and_leave_no_contender() {
     let (clock, env) = manual_env();
     let ttl = Duration::from_secs(60);
     // The server stalls either on opening the session or, if `is_open`, on a heartbeat.
@@ -249,7 +249,7 @@ async fn joins_that_wait_for_a_silent_server_fail_and_leave_no_contender() {
             join(&engine, &claim("m", 1, ttl)).await;
         }
         let gate = Arc::new(Notify::new());
-        *fake.backend.silence.lock().unwrap() = Some(Arc::clone(&gate));
+        *fake.backend.session_gate.lock().unwrap() = Some(Arc::clone(&gate));
         fake.backend.leaderless.store(leaderless, Ordering::Relaxed);
         // A join now needs a heartbeat first.
         for _ in 0..if is_open { 30 } else { 0 } {
@@ -260,7 +260,7 @@ async fn joins_that_wait_for_a_silent_server_fail_and_leave_no_contender() {
         for _ in 0..6 {
             tick(&clock).await;
         }
-        *fake.backend.silence.lock().unwrap() = None;
+        *fake.backend.session_gate.lock().unwrap() = None;
         gate.notify_one();
         for joining in joins {
             let error = joining.await.unwrap().pop().unwrap().unwrap_err();
@@ -274,7 +274,7 @@ async fn joins_that_wait_for_a_silent_server_fail_and_leave_no_contender() {
 }
 
 #[tokio::test]
-async fn a_claim_that_is_left_while_it_enters_does_not_stay() {
+async fn a_release_during_the_join_removes_the_contender() {
     let fake = Fake::new(&Env::system());
     let engine = engine(&fake);
     let gate = Arc::new(Notify::new());
@@ -289,7 +289,7 @@ async fn a_claim_that_is_left_while_it_enters_does_not_stay() {
 }
 
 #[tokio::test]
-async fn a_claim_that_is_asked_for_many_times_enters_once() {
+async fn concurrent_joins_of_one_claim_add_one_contender() {
     let fake = Fake::new(&Env::system());
     let engine = engine(&fake);
     let gate = Arc::new(Notify::new());
@@ -313,7 +313,7 @@ async fn a_retry_recovers_from_a_lost_reply() {
     let fake = Fake::new(&Env::system());
     let engine = engine(&fake);
     let claim = claim("m", 1, LONG);
-    fake.backend.lose_answers.store(1, Ordering::Relaxed);
+    fake.backend.replies_to_drop.store(1, Ordering::Relaxed);
     let error = engine.join(std::slice::from_ref(&claim)).await.pop().unwrap().unwrap_err();
     assert_eq!(error.outcome(), crate::error::Outcome::Unknown);
     assert!(is_held(&refresh(&engine, &claim).await), "a refresh finds it, too");
@@ -325,13 +325,13 @@ async fn a_retry_recovers_from_a_lost_reply() {
 async fn a_rejected_retry_keeps_a_claim_with_an_unknown_outcome() {
     let fake = Fake::new(&Env::system());
     let (engine, claim) = (engine(&fake), claim("m", 1, LONG));
-    fake.backend.lose_answers.store(1, Ordering::Relaxed);
-    fake.backend.turn_away.store(1, Ordering::Relaxed);
+    fake.backend.replies_to_drop.store(1, Ordering::Relaxed);
+    fake.backend.enters_to_reject.store(1, Ordering::Relaxed);
     for outcome in [Outcome::Unknown, Outcome::NotApplied] {
         let error = engine.join(std::slice::from_ref(&claim)).await.pop().unwrap().unwrap_err();
         assert_eq!(error.outcome(), outcome);
         assert_eq!(fake.contenders(), 1);
-        assert!(engine.life.inner.table().knows(claim.id), "a sweep would remove it");
+        assert!(engine.handle.inner.table().knows(claim.id), "a sweep would remove it");
     }
     assert!(is_held(&join(&engine, &claim).await));
 }
@@ -349,7 +349,7 @@ async fn heartbeats_do_not_depend_on_the_number_of_holds() {
         assert!(is_held(&standing.unwrap()));
     }
     assert_eq!(fake.backend.beats.load(Ordering::Relaxed), 0, "it has just been opened");
-    assert_eq!(fake.backend.looks.load(Ordering::Relaxed), 0);
+    assert_eq!(fake.backend.reads.load(Ordering::Relaxed), 0);
 }
 
 #[tokio::test]
@@ -364,13 +364,13 @@ async fn one_release_wakes_one_of_two_hundred_waiters() {
     for waiter in &mut hints {
         assert_eq!(waiter.next().now_or_never(), None);
     }
-    let looks = fake.backend.looks.load(Ordering::Relaxed);
+    let reads = fake.backend.reads.load(Ordering::Relaxed);
     end(&engine, &claims[0], Manner::Release).await;
     assert!(matches!(hints[0].next().await, Some(Hint::Held(_))));
     for waiter in &mut hints[1..] {
         assert_eq!(waiter.next().now_or_never(), None);
     }
-    assert_eq!(fake.backend.looks.load(Ordering::Relaxed) - looks, 1);
+    assert_eq!(fake.backend.reads.load(Ordering::Relaxed) - reads, 1);
 }
 
 #[tokio::test]
@@ -383,17 +383,17 @@ async fn a_permit_granted_by_a_refresh_notifies_the_next_waiter() {
     }
     let mut last = engine.watch(&permits[4].key());
     assert_eq!(last.next().now_or_never(), None);
-    let looks = fake.backend.looks.load(Ordering::Relaxed);
+    let reads = fake.backend.reads.load(Ordering::Relaxed);
     end(&engine, &permits[0], Manner::Release).await;
     end(&engine, &permits[2], Manner::Release).await;
     assert_eq!(last.next().now_or_never(), None);
-    assert_eq!(fake.backend.looks.load(Ordering::Relaxed), looks, "it watches neither of these holders");
+    assert_eq!(fake.backend.reads.load(Ordering::Relaxed), reads, "it watches neither of these holders");
     assert!(is_held(&refresh(&engine, &permits[3]).await));
     assert!(matches!(last.next().await, Some(Hint::Held(_))));
 }
 
 #[tokio::test]
-async fn permits_that_are_released_in_order_do_not_wait_for_the_previous_handoff() {
+async fn in_order_releases_grant_permits_without_awaiting_earlier_handoffs() {
     let fake = Fake::new(&Env::system());
     let engine = engine(&fake);
     let permits = [0, 1, 2, 3].map(|nth| Claim { capacity: 2, ..claim("s", nth, LONG) });
@@ -409,7 +409,7 @@ async fn permits_that_are_released_in_order_do_not_wait_for_the_previous_handoff
 }
 
 #[tokio::test]
-async fn an_operator_elsewhere_evicts_and_revokes() {
+async fn another_client_can_evict_or_revoke_a_holder() {
     let fake = Fake::new(&Env::system());
     let (engine, operator) = (engine(&fake), engine(&fake));
     let client = Client::builder(engine.clone()).ttl(Duration::from_secs(2)).spawn().unwrap();
@@ -443,7 +443,7 @@ async fn a_contender_that_cannot_be_read_is_not_reported_as_revoked() {
             "{error}"
         );
     }
-    // A claim that is not there is still no error.
+    // Revoking a claim that does not exist still succeeds.
     end(&operator, &claim("m", 2, LONG), Manner::Revoke).await;
     assert!(is_held(&refresh(&engine, &holder).await));
 }
@@ -466,7 +466,7 @@ async fn an_unreadable_lock_does_not_delay_other_loss_notifications() {
 }
 
 #[tokio::test]
-async fn a_lock_that_cannot_be_read_hides_no_others() {
+async fn a_listing_skips_an_unreadable_lock() {
     let fake = Fake::new(&Env::system());
     let engine = engine(&fake);
     for (nth, name) in ["a", "broken", "c"].into_iter().enumerate() {
@@ -493,7 +493,7 @@ async fn a_holder_whose_contender_was_recreated_loses_its_lock() {
 }
 
 #[tokio::test]
-async fn a_hold_is_as_long_as_its_session_surely_is() {
+async fn a_lease_is_limited_to_the_sessions_remaining_time() {
     let (clock, env) = manual_env();
     let engine = Ordered::new(Fake::new(&env).connect(), env);
     let ttl = Duration::from_secs(12);
@@ -515,7 +515,7 @@ async fn a_refused_claim_leaves_nothing_behind() {
 }
 
 #[tokio::test]
-async fn nothing_is_left_of_an_engine_that_is_dropped() {
+async fn dropping_the_engine_removes_its_contenders() {
     let fake = Fake::new(&Env::system());
     let engine = engine(&fake);
     join(&engine, &claim("m", 1, LONG)).await;
@@ -535,12 +535,12 @@ async fn a_waiter_far_back_reads_its_queue_rarely_and_stays_alive() {
     let waiter = share(100, CAPACITY_MAX);
     join(&writer, &waiter).await;
     end(&readers, &share(0, 1), Manner::Release).await;
-    let before = fake.backend.looks.load(Ordering::Relaxed);
+    let before = fake.backend.reads.load(Ordering::Relaxed);
     let poll = async || {
         tick(&clock).await;
         tick(&clock).await;
         let Standing::Queued { ahead, .. } = refresh(&writer, &waiter).await else { panic!("it must wait") };
-        (ahead, fake.backend.looks.load(Ordering::Relaxed) - before)
+        (ahead, fake.backend.reads.load(Ordering::Relaxed) - before)
     };
     for expected in [(100, 0), (100, 0), (100, 0), (99, 1), (99, 1)] {
         assert_eq!(poll().await, expected);

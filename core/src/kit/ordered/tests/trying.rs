@@ -9,7 +9,7 @@ fn attempt(engine: &Ordered<Fake>, claim: &Claim) -> impl Future<Output = Result
 }
 
 fn knows(engine: &Ordered<Fake>, claim: &Claim) -> bool {
-    engine.life.inner.table().knows(claim.id)
+    engine.handle.inner.table().knows(claim.id)
 }
 
 /// Starts a try, and pauses it just before its first write. Notifying the returned gate resumes the try.
@@ -56,14 +56,14 @@ async fn a_try_that_loses_a_race_removes_its_contender() {
 async fn a_try_finds_its_own_contender_after_a_lost_answer() {
     let fake = Fake::new(&Env::system());
     let (engine, claim) = (engine(&fake), claim("m", 1, LONG));
-    fake.backend.lose_answers.store(1, Ordering::Relaxed);
+    fake.backend.replies_to_drop.store(1, Ordering::Relaxed);
     assert_eq!(attempt(&engine, &claim).await.unwrap_err().outcome(), Outcome::Unknown);
     assert!(is_held(&attempt(&engine, &claim).await.unwrap()));
     assert_eq!(fake.contenders(), 1);
 }
 
 #[tokio::test]
-async fn a_grant_during_a_withdrawal_is_kept_and_only_the_try_reports_it() {
+async fn only_the_try_reports_a_grant_during_its_withdrawal() {
     let fake = Fake::new(&Env::system());
     let engine = engine(&fake);
     let [holder, waiter] = [1, 2].map(|nth| claim("m", nth, LONG));
@@ -81,7 +81,7 @@ async fn a_grant_during_a_withdrawal_is_kept_and_only_the_try_reports_it() {
 }
 
 #[tokio::test]
-async fn a_withdrawal_goes_on_if_the_lock_passes_to_another_waiter() {
+async fn a_withdrawal_continues_if_another_waiter_gets_the_lock() {
     let fake = Fake::new(&Env::system());
     let engine = engine(&fake);
     let claims = [1, 2, 3].map(|nth| claim("m", nth, LONG));

@@ -24,11 +24,12 @@ pub enum Kind {
 
 /// The key of a document, which is a DNS subdomain (RFC 1123).
 ///
-/// A lock whose name is one keeps it, so that other programs find it. Other names, those that look mapped, and jobs get a readable
-/// part and 128 bits of SHA-256.
+/// If a lock's name is already a valid subdomain, the name is its key, so that other programs can find the lock. All other
+/// keys consist of a readable part and 128 bits of SHA-256. That applies to other lock names, to names that look like such a
+/// hashed key, and to jobs.
 pub fn key(kind: Kind, name: &Name) -> String {
     let name = name.as_str();
-    // No name has a control character, so a job's text differs from every lock's.
+    // Names cannot contain control characters, so the newline makes a job's hashed text differ from every lock's.
     let text = match kind {
         Kind::Setting => return SETTING.to_owned(),
         Kind::Lock if is_subdomain(name) && !looks_mapped(name) && name != SETTING => return name.to_owned(),

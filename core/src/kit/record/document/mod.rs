@@ -1,7 +1,8 @@
 //! The stored format of stores that keep JSON texts under restricted keys, such as S3 and Kubernetes. It needs the feature `http`.
 //!
-//! A lock's record is one *document*, under the lock's [`key`]. So is each job record, and the setting; see [`Texts`]. Every
-//! document has its format version, the true name, and a random revision, so that no two writes store the same bytes.
+//! A lock's record is stored as one JSON *document*, under the lock's [`key`]. Each job record and the setting are documents
+//! too; see [`Texts`]. Every document contains its format version, its original name, and a random revision, so that no two
+//! writes store the same bytes.
 
 mod key;
 mod texts;
@@ -90,8 +91,8 @@ pub fn encode(name: &Name, record: &Record) -> String {
 /// Reads the document of a lock that is stored under `key`.
 ///
 /// # Errors
-/// `Corrupt` if it is not the document of a lock with this key, and `Unsupported` if a later release wrote it. The caller
-/// adds where it is stored.
+/// `Corrupt` if `text` is not the document of a lock with this key, and `Unsupported` if a newer version of leasehold wrote
+/// it. The caller should add the document's location to the error.
 pub fn decode(operation: &'static str, key: &str, text: &[u8]) -> Result<(Name, Record)> {
     let Lock { name, revision, token, capacity, claims, .. } = from_json(operation, text)?;
     let name = checked_name(operation, Kind::Lock, key, &name)?;
@@ -138,7 +139,7 @@ fn from_json<T: DeserializeOwned>(operation: &'static str, text: &[u8]) -> Resul
     struct Header {
         leasehold: u32,
     }
-    // The parser's own message could quote another program's data.
+    // Report only the position, because the parser's own message could quote another program's data.
     let unreadable = |why: serde_json::Error| {
         corrupt(operation, &format!("it cannot be read at line {}, column {}", why.line(), why.column()))
     };
@@ -153,7 +154,7 @@ fn from_json<T: DeserializeOwned>(operation: &'static str, text: &[u8]) -> Resul
     }
 }
 
-/// The name in a document, which must be the one that its key stands for. A copy under another key is not a lock.
+/// Checks that the name in a document maps to the key under which it is stored. A copy under another key is not a lock.
 fn checked_name(operation: &'static str, kind: Kind, key: &str, name: &str) -> Result<Name> {
     let name = Name::new(name).ok().filter(|name| self::key(kind, name) == key);
     name.ok_or_else(|| corrupt(operation, "it belongs to another name"))

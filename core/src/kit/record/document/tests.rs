@@ -5,7 +5,7 @@ fn name(text: &str) -> Name {
     Name::new(text).unwrap()
 }
 
-/// Format 1. Later releases must read it.
+/// A document in format 1, which later versions of leasehold must still be able to read.
 const STORED: &str = concat!(
     r#"{"leasehold":1,"name":"nightly","revision":"r","token":7,"capacity":2,"claims":["#,
     r#"{"id":"00000000000000000000000000000001","weight":2,"beat":3,"life_ms":30000,"since_ms":5,"owner":"a","#,
@@ -22,7 +22,7 @@ fn a_document_is_written_as_it_was_read() {
 }
 
 #[test]
-fn a_release_is_a_field_of_its_own() {
+fn the_released_mark_is_stored_as_a_separate_field() {
     let released = STORED.replace(r#""revoked":true"#, r#""revoked":true,"released":true"#);
     for (text, is_released) in [(STORED, false), (&released, true)] {
         let (name, record) = decode("lock", "nightly", text.as_bytes()).unwrap();
@@ -31,7 +31,7 @@ fn a_release_is_a_field_of_its_own() {
 }
 
 #[test]
-fn damaged_copied_and_later_documents_are_refused() {
+fn damaged_copied_and_newer_documents_are_refused() {
     let kind = |key, text: &str| decode("lock", key, text.as_bytes()).unwrap_err().kind();
     assert_eq!(kind("copy", STORED), ErrorKind::Corrupt);
     assert_eq!(kind("nightly", r#"{"leasehold":2}"#), ErrorKind::Unsupported);

@@ -11,7 +11,7 @@ use crate::job::{Call, JobStore, Records};
 use crate::kit::retry::Attempts;
 use crate::{Env, Error, ErrorKind, Name, Outcome, Query, Result};
 
-/// How often a write is tried that conflicts although the document has not changed.
+/// How many times a write is attempted if it keeps conflicting although the document has not changed.
 const WRITES_MAX: u32 = 8;
 
 /// Texts by key, with linearizable reads and conditional writes. Every request must end within a timeout.
@@ -19,7 +19,7 @@ const WRITES_MAX: u32 = 8;
 /// # Cancel safety
 /// The futures may be dropped at any point. A write may still be applied afterwards.
 pub trait Texts: Send + Sync + 'static {
-    /// What a conditional write needs.
+    /// The version that a conditional write must name, such as an ETag.
     type Version: Send + Sync;
 
     /// The text under a key, and its version.
@@ -29,8 +29,8 @@ pub trait Texts: Send + Sync + 'static {
         key: &str,
     ) -> impl Future<Output = Result<Option<(Vec<u8>, Self::Version)>>> + Send;
 
-    /// Replaces this version, or creates the text if there is none. Returns `false` if the condition failed, perhaps because of an
-    /// earlier attempt of the same write.
+    /// Replaces the text that has `version`, or creates the text if `version` is `None`. Returns `false` if the condition
+    /// failed, perhaps because an earlier attempt of the same write had succeeded.
     fn put(
         &self,
         kind: Kind,
@@ -54,7 +54,7 @@ struct Cell {
     leasehold: u32,
     name: String,
     revision: String,
-    /// `None` after a deletion. The document stays, because locking needs no right to delete.
+    /// `None` after a deletion. The document itself is kept, so that clients need no permission to delete.
     value: Option<String>,
 }
 
@@ -66,7 +66,7 @@ pub struct Cells<T> {
 }
 
 impl<T: Texts> Cells<T> {
-    /// The cells in `texts`.
+    /// Stores job records and the setting in `texts`.
     pub fn new(texts: Arc<T>, env: Env) -> Self {
         Self { texts, env }
     }
@@ -74,7 +74,7 @@ impl<T: Texts> Cells<T> {
     /// As [`Engine::setting`](crate::Engine::setting).
     ///
     /// # Errors
-    /// Those of the store, and as [`decode`](super::decode).
+    /// The store's errors, and those of [`decode`](super::decode).
     ///
     /// # Cancel safety
     /// If the future is dropped, the change may still be applied.

@@ -160,7 +160,7 @@ fn a_try_is_busy_even_if_the_record_is_also_full() {
 
 /// A client repeats a join with the same id if the reply is lost, and the claim may have expired in between.
 #[test]
-fn a_claim_that_joins_again_is_observed_anew() {
+fn rejoining_restarts_a_claims_expiry_timer() {
     let fixture = Fixture::default();
     let [owner, idle, remover] = [(); 3].map(|()| fixture.client());
     owner.join(&claim(1));
@@ -174,7 +174,7 @@ fn a_claim_that_joins_again_is_observed_anew() {
 }
 
 #[test]
-fn a_claim_that_joins_again_gets_its_whole_at_least_hold() {
+fn a_rejoined_claim_gets_its_whole_minimum_hold() {
     let fixture = Fixture::default();
     let (owner, kept) = (fixture.client(), Claim { at_least: TTL, ..claim(1) });
     owner.join(&kept);
@@ -184,7 +184,8 @@ fn a_claim_that_joins_again_gets_its_whole_at_least_hold() {
     assert_eq!(fixture.client().join(&claim(2)), None);
 }
 
-/// A holder and 30 waiters, each of which refreshes every second for a minute. Returns them, and the number of their writes.
+/// Creates a holder and 30 waiters, and refreshes each every second for a minute. Returns them, and the number of the
+/// waiters' writes.
 fn long_queue(fixture: &Fixture) -> (Vec<(Client, Claim)>, u64) {
     let queue: Vec<_> = (1..=31).map(|id| (fixture.client(), claim(id))).collect();
     for (client, claim) in &queue {
@@ -210,7 +211,7 @@ fn write_spacing_limits_the_writes_of_waiters() {
 }
 
 #[tokio::test]
-async fn a_waiter_yields_until_the_holder_renews_but_not_for_ever() {
+async fn a_waiter_pauses_for_a_due_renewal_up_to_a_limit() {
     // The age of the holder's last renewal, whether it renews, and the longest pause. The times are in seconds.
     for (age, renews, pause) in [(4, true, 1), (4, false, 4), (9, false, 0)] {
         let fixture = Fixture { write_spacing: Duration::from_millis(500), ..Fixture::default() };
@@ -235,7 +236,7 @@ async fn a_waiter_yields_until_the_holder_renews_but_not_for_ever() {
 }
 
 #[test]
-fn a_waiter_that_skips_a_write_lives_as_long_as_it_was_told() {
+fn a_refresh_without_a_write_keeps_the_promised_ttl() {
     for skipped in 0..16 {
         let fixture = Fixture { write_spacing: Duration::from_millis(500), ..Fixture::default() };
         let (queue, _) = long_queue(&fixture);
@@ -255,7 +256,7 @@ fn a_waiter_that_skips_a_write_lives_as_long_as_it_was_told() {
 }
 
 #[test]
-fn the_token_floor_follows_the_local_clock_only_within_the_servers_second() {
+fn the_token_floor_is_clamped_to_the_servers_time() {
     let at = |millis| Moment::BOOT + Duration::from_millis(millis);
     let floor = |wall| ServerClock::new(100, at(0), at(10)).token_floor(wall, at(2010));
     assert_eq!([0, 102_500_000, u64::MAX].map(floor), [102_000_000, 102_500_000, 103_010_000]);

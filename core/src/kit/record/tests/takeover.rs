@@ -1,4 +1,4 @@
-//! Short-lived clients behind the claims of crashed ones, in simulated time.
+//! Tests of how short-lived clients take over the claims of crashed clients, in simulated time.
 
 use std::pin::pin;
 
@@ -60,7 +60,7 @@ impl Fixture {
 
 #[tokio::test]
 async fn a_caller_takes_over_after_it_has_watched_a_whole_ttl() {
-    // The last case meets the lock under another capacity.
+    // In the last case, the caller asks for a capacity that differs from that of the dead claims.
     for (ttl, timeout, capacity) in [(10, 0, 1), (10, 2, 1), (60, 0, 1), (70, 15, 1), (10, 0, 3)] {
         let fixture = Fixture::after_crash(&[Claim { ttl: ttl * SECOND, ..claim(1) }, claim(2)]);
         let mut call = pin!(fixture.takes(capacity, timeout * SECOND));
@@ -100,7 +100,7 @@ async fn a_dead_waiter_behind_a_live_holder_starts_no_watch() {
 }
 
 #[tokio::test]
-async fn one_dead_permit_is_enough() {
+async fn one_dead_permit_is_enough_for_a_takeover() {
     let permit = |id, ttl: u32| Claim { capacity: 3, ttl: ttl * SECOND, ..claim(id) };
     let fixture = Fixture::after_crash(&[permit(1, 3600), permit(2, 100), permit(3, 10)]);
     assert_eq!(fixture.dead_claims(), 2);
@@ -128,7 +128,7 @@ async fn a_crashed_run_is_not_running_and_the_next_call_repeats_it() {
         crate::Client::builder(WithJobs(fixture.client().0, Arc::clone(&jobs))).env(env).ttl(TTL)
     };
     let job = |client: &crate::Client| client.job("m").unwrap().once_for("v1").timeout(Duration::ZERO);
-    // Its driver never runs, so nothing renews or removes the claim.
+    // The crashed client's driver never runs, so nothing renews or removes its claim.
     let (crashed, _driver) = builder().build().unwrap();
     let guard = crashed.mutex("m").unwrap().lock().await.unwrap();
     assert!(matches!(job(&crashed).attempt().unwrap().begin(&guard).await, Ok(Begin::Started(_))));
