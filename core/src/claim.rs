@@ -96,8 +96,8 @@ pub struct Claim {
     pub capacity: u32,
     /// How much of the capacity this claim takes, 1 to `capacity`.
     pub weight: u32,
-    /// How long the claim lives after each request of its owner, once held. While it waits it lives the
-    /// shorter of this and [`WAITING_TTL_MAX`].
+    /// How long the claim lives after each request of its owner, once it is held. While it waits, it lives for the shorter
+    /// of this and [`WAITING_TTL_MAX`].
     pub ttl: Duration,
     /// The minimum hold, which applies even after a release or a crash; zero for none.
     pub at_least: Duration,
@@ -142,10 +142,10 @@ pub struct Refresh {
     /// How long a held claim lives after the engine receives this request. A waiting claim lives for the shorter of
     /// this and [`WAITING_TTL_MAX`].
     pub ttl: Duration,
-    /// A proposed new token for a held claim. Engines without [`raise`](crate::EngineInfo::raise) ignore it. It is
-    /// accepted if it is above every token that the engine has issued or accepted for this lock. A proposal that is not
-    /// above the claim's own token changes nothing, because it may be a duplicate of an old request. Any other proposal
-    /// gets the claim a newly issued token, so the reply shows how high the next proposal must be.
+    /// A proposed new token for a held claim. Engines without [`raise`](crate::EngineInfo::raise) ignore it. It is accepted
+    /// if it is above every token that the engine has issued or accepted for this lock. A proposal that is not above the
+    /// claim's own token changes nothing, because it may be a duplicate of an old request. After any other proposal, the
+    /// engine issues the claim a new token, so the reply shows how high the next proposal must be.
     pub raise: Option<Token>,
 }
 

@@ -46,7 +46,7 @@ impl Moment {
         Duration::from_nanos(self.nanos_since(earlier))
     }
 
-    /// The same in nanoseconds.
+    /// Like [`since`](Self::since), in nanoseconds.
     pub(crate) const fn nanos_since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
@@ -73,8 +73,8 @@ impl Sub<Duration> for Moment {
     }
 }
 
-/// A span in nanoseconds, at most 584 years. Arithmetic on these is much cheaper than on `Duration`, and every
-/// lock does some.
+/// Converts a span to nanoseconds, saturating at 584 years. Arithmetic on `u64` is much cheaper than on `Duration`, and
+/// every acquisition does some.
 pub(crate) const fn nanos(span: Duration) -> u64 {
     span.as_secs().saturating_mul(1_000_000_000).saturating_add(span.subsec_nanos() as u64)
 }
@@ -174,8 +174,8 @@ impl Clock for BootClock {
     }
 }
 
-/// The operating system's randomness. Each number comes from the kernel, because copies of the process, such as those restored
-/// from one snapshot, would share a generator in its memory and draw the same claim ids.
+/// The operating system's randomness. Each number comes from the kernel. A generator in the process's memory would be
+/// duplicated in copies of the process, such as those restored from one snapshot, and they would draw the same claim ids.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemRng;
 
@@ -199,7 +199,7 @@ mod tests {
         let mut sleep = BootClock.sleep_until(at);
         let polled = poll_fn(|cx| {
             let before = sleep.as_mut().poll(cx).is_ready();
-            // No timer fires as long as this task does not let others run.
+            // Busy-wait, so that the timer cannot fire: this task does not let the runtime run.
             while BootClock.now() < at {}
             Poll::Ready((before, sleep.as_mut().poll(cx).is_ready()))
         });

@@ -1,7 +1,7 @@
 //! The [`Engine`] trait, which stores the queues of locks, and its contract.
 //!
 //! # To ensure correctness
-//! The conformance suite has a test for each line, and a deliberately broken engine that the test must catch.
+//! For each of these rules, the conformance suite has a test, and a deliberately broken engine that the test must catch.
 //! 1. A repeated `join` renews the claim exactly as `refresh` does, and never queues it twice. The client recovers from a
 //!    lost reply by sending the request again.
 //! 2. `refresh` of a waiting claim keeps its position in the queue. `Gone` is final. Each claim has its own result.
@@ -61,7 +61,7 @@ pub struct Reply<T> {
     pub(crate) is_passive: bool,
 }
 
-/// `Ready` saves the allocation for an engine that has its results at once.
+/// The results of a [`Reply`]. `Ready` saves an allocation for an engine that has its results at once.
 enum Answer<T> {
     Ready(Option<Batch<Result<T>>>),
     Later(Pin<Box<dyn Future<Output = Batch<Result<T>>> + Send>>),
@@ -78,7 +78,8 @@ impl<T> Reply<T> {
         Self { answer: Answer::Later(Box::pin(answers)), is_passive: false }
     }
 
-    /// Declares whether the reply is passive: the poll in which it succeeds wakes no task that other requests need (ADR 26).
+    /// Declares whether the reply is passive, which means that the poll in which it succeeds wakes no task that other
+    /// requests depend on (ADR 26).
     #[doc(hidden)]
     pub const fn passive(mut self, is_passive: bool) -> Self {
         self.is_passive = is_passive;
@@ -160,9 +161,10 @@ pub trait Engine: fmt::Debug + Send + Sync + 'static {
 
     /// Like [`join`](Self::join), but leaves no claim waiting.
     ///
-    /// A new claim is granted if it fits beside all live claims, including waiters. Otherwise the answer is [`Refusal::Busy`],
-    /// and the engine should write nothing. A claim that is already held is renewed. A claim that is already waiting is removed,
-    /// in one atomic step with that check, and is answered `Busy` too. The client sends no `leave` after `Busy`.
+    /// A new claim is granted if it fits the capacity together with all live claims, including waiters. Otherwise the answer
+    /// is [`Refusal::Busy`], and the engine should write nothing. A claim that is already held is renewed. A claim that is
+    /// already waiting is removed, atomically with the check that it still waits, and is answered `Busy` too. The client
+    /// sends no `leave` after `Busy`.
     ///
     /// The default calls `join`, and the client withdraws a claim that is queued. That is safe, but each refused try then
     /// blocks the next one for a round trip, and frequent tries can keep a free lock idle.
@@ -193,8 +195,8 @@ pub trait Engine: fmt::Debug + Send + Sync + 'static {
     /// Lists holders and waiters, by lock name.
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>>;
 
-    /// Asks the server for the time left of a lock's claims, rounded up, where [`ClaimView::ttl_left`] is only the whole TTL. It is
-    /// for display, and not part of the stable API.
+    /// Asks the server how much time each of a lock's claims has left, rounded up. This is for engines whose
+    /// [`ClaimView::ttl_left`] shows only the whole TTL. It is for display, and not part of the stable API.
     #[doc(hidden)]
     fn times_left(&self, _name: &Name) -> Work<Result<TimesLeft>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
@@ -219,7 +221,8 @@ pub trait Engine: fmt::Debug + Send + Sync + 'static {
         Box::pin(std::future::ready(None))
     }
 
-    /// A warning if the server's other lock clients would use another key for this name, and so not be excluded. It does no I/O.
+    /// A warning if the server's other lock clients would use a different key for this name, so that their locks and
+    /// leasehold's would not exclude each other. It does no I/O.
     fn name_warning(&self, _name: &Name) -> Option<String> {
         None
     }
@@ -339,7 +342,7 @@ pub enum Refusal {
         /// The most claims that the queue accepts.
         max: u32,
     },
-    /// The claim of a [try](Engine::try_claim) does not fit beside the holders and waiters.
+    /// The claim of a [try](Engine::try_claim) does not fit the capacity together with the holders and waiters.
     Busy,
 }
 
@@ -370,8 +373,8 @@ impl Query {
         Self { prefix: name.as_str().to_owned(), after: None, limit: 1 }
     }
 
-    /// The first lock that could match, if the query asks for only one. An engine that looks this lock up by name need not
-    /// search for others if its queue is empty: they follow on the next page.
+    /// If the query asks for only one lock, the first name that could match. An engine may look this lock up by name, and
+    /// need not search for others if its queue is empty, because they follow on the next page.
     pub fn first(&self) -> Option<Name> {
         if self.limit == 1 && self.after.is_none() { Name::new(&self.prefix).ok() } else { None }
     }

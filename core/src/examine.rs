@@ -2,11 +2,12 @@
 
 use std::fmt;
 
-/// The label of a warning that can mean two holders in normal operation. It is part of the text, so it survives the engines that
-/// pass on the warnings of others.
+/// The prefix of a warning about something that can allow two holders in normal operation. It is part of the warning's text,
+/// so that it is preserved when one engine passes on another's warnings.
 const EXCLUSION_AT_RISK: &str = "exclusion at risk: ";
 
-/// Labels a warning that can mean two holders in normal operation, such as clients that use different lock spaces.
+/// Labels a warning about something that can allow two holders in normal operation, such as clients that use different lock
+/// spaces.
 pub fn exclusion_at_risk(warning: impl fmt::Display) -> String {
     format!("{EXCLUSION_AT_RISK}{warning}")
 }

@@ -105,8 +105,8 @@ pub struct EngineInfo {
     pub ttl_step: Duration,
     /// The most items in one request.
     pub batch_max: usize,
-    /// The most waiting claims that one client has at the engine for one lock. Its other waiters queue locally, in FIFO order.
-    /// A client uses more than 16 only while the engine's queue is shorter than twice this number.
+    /// The most waiting claims that one client has at the engine for one lock. Its other waiters queue locally, in FIFO
+    /// order. If this is above 16, a client exceeds 16 only while the engine's queue is shorter than twice this number.
     #[serde(skip)]
     pub window: usize,
     /// Whether a waiter costs the engine less than a caller that polls with tries. An overloaded client then keeps queueing.
@@ -120,8 +120,8 @@ pub struct EngineInfo {
     /// Whether a claim may take part of the capacity: readers, and semaphore permits unless
     /// [`readers_only`](Self::readers_only) is set.
     pub shared: bool,
-    /// Whether the engine has readers but refuses semaphores. A majority of nodes cannot count permits, and PostgreSQL's
-    /// advisory locks have none. See [`permits`](Self::permits).
+    /// Whether the engine has readers but refuses semaphores. That applies to a quorum, because a majority of nodes cannot
+    /// count permits, and to PostgreSQL's advisory locks, which have none. See [`permits`](Self::permits).
     pub readers_only: bool,
     /// Whether a mutex and a reader/writer lock with the same name refuse each other. If not, a mutex and a writer wait
     /// for each other, because the later claim joins as the same kind of lock as the earlier one. That would be unsafe
@@ -130,9 +130,9 @@ pub struct EngineInfo {
     pub separate_kinds: bool,
     /// Whether the engine offers minimum holds (`at_least`).
     pub at_least: bool,
-    /// Whether tokens also order holders that use the server's other lock clients, and not leasehold.
+    /// Whether tokens also order the holders that use the server's other lock clients instead of leasehold.
     pub orders_foreign: bool,
-    /// Whether one lost session loses every claim of a client.
+    /// Whether a client loses all of its claims when it loses one session.
     pub shared_fate: bool,
     /// Whether each client keeps its own queues. Its own claims are served in FIFO order, and of other clients it sees
     /// only which one holds the lock.

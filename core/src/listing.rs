@@ -6,8 +6,8 @@ use crate::claim::{ClaimId, Meta};
 use crate::name::Name;
 use crate::token::Token;
 
-/// The part below a millisecond of both times of a claim that looks dead. Engines construct [`ClaimView`] with literals, so it cannot
-/// gain a field.
+/// A claim is marked as looking dead by setting the sub-millisecond part of both `age` and `ttl_left` to this value. The
+/// mark is not a field, because engines construct [`ClaimView`] with struct literals, which a new field would break.
 const DEAD_MARK_NANOS: u32 = 999_983;
 const NANOS_PER_MILLI: u32 = 1_000_000;
 
@@ -21,7 +21,8 @@ pub struct Page {
 }
 
 impl Page {
-    /// The queue of this lock, if it has any claims. If it has none, [`Query::exactly`](crate::Query::exactly) may have found the next longer name.
+    /// The queue of this lock, if it has any claims. Use this instead of taking the first queue, because if the lock has no
+    /// claims, [`Query::exactly`](crate::Query::exactly) may have found a longer name with the same prefix.
     pub fn queue(self, name: &Name) -> Option<QueueView> {
         self.queues.into_iter().find(|queue| queue.name == *name)
     }

@@ -51,8 +51,8 @@ impl Name {
         &self.0
     }
 
-    /// The name of a lock that leasehold itself uses beside this one, such as `NAME#leasehold-leader`; `None` if that would be too
-    /// long. It has the same route as this name.
+    /// The name of an auxiliary lock that leasehold itself uses for this one, such as `NAME#leasehold-leader`; `None` if
+    /// that would be too long. It has the same route as this name.
     pub fn companion(&self, kind: &str) -> Option<Self> {
         Self::new(&format!("{self}{COMPANION}{kind}")).ok()
     }

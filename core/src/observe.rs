@@ -100,7 +100,7 @@ pub struct Wait<'a> {
     pub queued: bool,
     /// Whether it failed while the client held it back from an engine that was overloaded, slow or down.
     pub overloaded: bool,
-    /// For `leasehold-metrics`: the number that `wait_queued_as` got, or 0.
+    /// For `leasehold-metrics`: the number that was passed to `wait_queued_as` for this call, or 0.
     #[doc(hidden)]
     pub number: u64,
 }
@@ -167,7 +167,8 @@ pub trait Observer: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Called for each engine when a client is built, with the engine's name, or behind a router with the
-    /// [lane's](crate::route::Lane::name). An observer that is returned receives that engine's events in place of this one.
+    /// [lane's](crate::route::Lane::name). If this returns an observer, that observer receives the engine's events instead
+    /// of this one.
     fn for_engine(&self, _engine: &str) -> Option<Arc<dyn Observer>> {
         None
     }
@@ -198,7 +199,7 @@ pub trait Observer: fmt::Debug + Send + Sync + 'static {
     /// Called at most once per call, when it first has to queue, in the client or in the engine.
     fn wait_queued(&self, _name: &Name) {}
 
-    /// For `leasehold-metrics`: the same with a number that is unique in this process.
+    /// For `leasehold-metrics`: like `wait_queued`, with a number that identifies the wait within this process.
     #[doc(hidden)]
     fn wait_queued_as(&self, name: &Name, _number: u64) {
         self.wait_queued(name);

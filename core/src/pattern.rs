@@ -21,7 +21,7 @@ pub struct Pattern {
     segments: Box<[Segment]>,
     /// Whether it ends in `**`.
     open: bool,
-    /// How many bytes every matching name shares with the start of `text`.
+    /// The length of the prefix of `text` with which every matching name starts.
     fixed: usize,
 }
 

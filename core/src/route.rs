@@ -43,8 +43,8 @@ pub trait Router: Send + Sync {
     /// The lanes that [`Route::lane`] indexes. They never change.
     fn lanes(&self) -> Vec<Lane>;
 
-    /// One route for each pattern, in the order of matching, with what all of the pattern's engines offer. The lock service passes
-    /// them on to its clients.
+    /// One route for each pattern, in the order of matching, with the features that all of the pattern's engines have in
+    /// common. The lock service passes these on to its clients.
     fn routes(&self) -> Vec<Route> {
         Vec::new()
     }
@@ -94,8 +94,8 @@ impl Route {
     }
 }
 
-/// Names that depend on the same servers. A client batches and limits the requests of each lane separately, so a server that
-/// hangs delays no other lane.
+/// A group of names that depend on the same servers. A client batches and limits the requests of each lane separately, so a
+/// server that hangs delays no other lane.
 #[derive(Clone, Debug)]
 pub struct Lane {
     /// The lane's name, for logs and metrics.

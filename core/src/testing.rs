@@ -1,4 +1,5 @@
-//! The test engine of every language: isolated, in memory, and with faults that take effect at once. Not part of the stable API.
+//! The test engine that the libraries of all languages use. It is isolated, lives in memory, and has injectable faults that
+//! take effect at once. Not part of the stable API.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -18,7 +19,7 @@ use crate::{
     Refresh, Reply, Result, Standing,
 };
 
-/// The key of a fault of the whole engine. It is no lock's name.
+/// The key under which a fault of the whole engine is stored. It is not a valid lock name.
 const EVERY_LOCK: &str = "";
 /// The owner and the TTL of the claim that makes a lock busy.
 const RIVAL: &str = "leasehold-testing";
@@ -29,20 +30,22 @@ const RIVAL_TTL: Duration = Duration::from_secs(24 * 3600);
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub enum Fault {
-    /// Another client takes it over. A request with a timeout is busy at once, and one without waits until the fault ends.
+    /// Another client takes the lock over. A request with a timeout is reported as busy at once, and one without waits until
+    /// the fault ends.
     Busy,
-    /// Its holders lose it, and each new holder loses it as soon as it is granted.
+    /// The lock's holders lose it, and each new holder loses it as soon as it is granted.
     Lost,
     /// Requests fail at once with `Unavailable`. Holds are not renewed.
     Unreachable,
 }
 
-/// Locks and job records that only the clients of this engine and of its clones see.
+/// An in-memory engine with injectable faults. Only the clients of this engine and of its clones see its locks and job
+/// records.
 #[derive(Clone, Debug)]
 pub struct Faults {
     memory: Memory,
     env: Env,
-    /// Each change is also an alarm, at which the clients refresh their claims.
+    /// The current faults, by lock name. Each change also raises an alarm, which makes the clients refresh their claims.
     faults: Arc<watch::Sender<HashMap<String, Fault>>>,
     clients: Arc<Mutex<Vec<Weak<Shared>>>>,
 }
@@ -53,12 +56,13 @@ impl Faults {
         Self { memory: Memory::new(env.clone()), env, faults: Arc::default(), clients: Arc::default() }
     }
 
-    /// Makes the guards of this client learn of a loss at once.
+    /// Registers a client, so that its guards learn of an injected loss at once.
     pub fn attach(&self, client: &Client) {
         self.clients.lock().unwrap_or_else(PoisonError::into_inner).push(client.downgrade());
     }
 
-    /// Replaces the fault of one lock, or without a name that of the whole engine. When it returns, the guards know of their loss.
+    /// Sets or clears the fault of one lock, or of the whole engine if `name` is `None`. By the time this returns, the
+    /// affected guards know of their loss.
     pub fn set(&self, name: Option<&Name>, fault: Option<Fault>) {
         let key = name.map_or(EVERY_LOCK, Name::as_str);
         self.faults.send_modify(|faults| {
@@ -74,7 +78,7 @@ impl Faults {
         }
     }
 
-    /// The target of a call for all of these locks, or for any one if they are the members of a `pool`.
+    /// The [`Target`] of a call that acquires all of these locks, or any one of them if they are the members of `pool`.
     pub fn target<'a>(
         &'a self,
         names: impl IntoIterator<Item = &'a Name>,
@@ -100,7 +104,8 @@ impl Faults {
         Ok(())
     }
 
-    /// Removes the lock's holders, and tells them. For a `successor`, the waiters must queue again too.
+    /// Removes the lock's holders, and notifies them. If a `successor` is given, it takes the lock, and the waiters are
+    /// removed too, so that they queue again behind it.
     fn take_away(&self, name: &Name, successor: Option<Claim>) {
         self.evict(name, |claim| claim.token.is_some() || successor.is_some());
         self.memory.join(successor.as_slice()).now_or_never();
@@ -117,14 +122,14 @@ impl Faults {
     fn evict(&self, name: &Name, is_chosen: impl Fn(&ClaimView) -> bool) {
         let queue =
             self.memory.inspect(Query::exactly(name)).now_or_never().and_then(|page| page.ok()?.queue(name));
-        // From the end, so that no waiter is granted the lock on the way.
+        // Evict from the end of the queue, so that no waiter is granted the lock in between.
         for claim in queue.into_iter().flat_map(|queue| queue.claims).rev().filter(is_chosen) {
             let claim = ClaimRef { name: name.clone(), id: claim.id };
             self.memory.leave(&[Leave { claim, manner: Manner::Evict }]).now_or_never();
         }
     }
 
-    /// Sends those requests whose locks can be reached.
+    /// Forwards the requests to the memory engine, and fails those whose locks are unreachable.
     fn forward<R, T>(
         &self,
         requests: &[R],
@@ -140,7 +145,8 @@ impl Faults {
     }
 }
 
-/// The locks of one call. It applies their faults without the waits that real ones would cause.
+/// The locks that one call requests. It applies their injected faults immediately, without the waits that real faults would
+/// cause.
 pub struct Target<'a> {
     engine: &'a Faults,
     names: Vec<&'a Name>,
@@ -148,7 +154,7 @@ pub struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    /// The target of an application's call for one lock, if the client is a test's.
+    /// The target of an application's call for one lock. `None` unless the client uses the test engine.
     pub(crate) fn one(client: &'a Client, request: Request<'a>) -> Option<Self> {
         let engine = client.faults().filter(|_| !request.terms.is_part && !request.name.is_companion())?;
         Some(engine.target([request.name], None))
@@ -164,8 +170,8 @@ impl<'a> Target<'a> {
         if self.pool.is_some() { busy == self.names.len() } else { busy > 0 }
     }
 
-    /// Call this before the acquisition. Returns false if the call has a timeout and is busy; one without waits for the fault to end.
-    /// It is boxed, to keep the future of a real call small.
+    /// Call this before the acquisition. If the locks are busy, returns false for a call with a timeout, and otherwise waits
+    /// for the fault to end. The future is boxed, to keep the future of a call outside tests small.
     pub fn admit(&self, has_timeout: bool) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
             let mut changes = self.engine.faults.subscribe();
@@ -183,7 +189,7 @@ impl<'a> Target<'a> {
         })
     }
 
-    /// Call this after the acquisition.
+    /// Call this after the acquisition. It takes away the locks that have the fault [`Fault::Lost`].
     pub fn apply_losses(&self) {
         for name in self.names.iter().filter(|name| self.has(name, Fault::Lost)) {
             self.engine.take_away(name, None);

@@ -80,7 +80,7 @@ struct Collector {
 }
 
 impl Collector {
-    /// Returns whether the finding has come in time.
+    /// Adds a finding. Returns `false` if it is too late, because the findings have already been returned.
     fn add(&self, finding: &Finding) -> bool {
         let mut findings = self.findings.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(findings) = &mut *findings else { return false };
@@ -91,7 +91,8 @@ impl Collector {
     }
 }
 
-/// Reports one condition of an engine's connections, from any task. Create it while the engine is being opened.
+/// Reports one condition of an engine's connections, such as an expired certificate, from any task. Create it while the
+/// engine is being opened, so that its findings reach [`examine`] and [`explain`].
 #[derive(Debug)]
 pub struct Reporter {
     collector: Weak<Collector>,
@@ -120,7 +121,7 @@ impl Reporter {
         *self.last.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    /// Whether the engine was opened within [`examine`], and that is still running.
+    /// Whether the engine was opened within a call of [`examine`] that is still running.
     pub fn is_examining(&self) -> bool {
         self.collector.upgrade().is_some_and(|collector| collector.is_examining)
     }

@@ -31,7 +31,7 @@ pub(crate) struct Started {
 pub(super) enum Attempt {
     /// The claim is held.
     Held(Started),
-    /// The claim has expired, or named the wrong capacity. The caller joins again with a new one, at the end of the queue.
+    /// The claim has expired, or had the wrong capacity. The caller joins again with a new claim, at the end of the queue.
     Again,
     /// The lock is busy, and the engine has no room for more waiters. The caller asks again after a pause.
     Poll,
@@ -52,7 +52,7 @@ pub(crate) enum Progress<'a> {
 
 type OnProgress<'a> = Option<&'a (dyn Fn(Progress<'_>) + Sync)>;
 
-/// One call for a lock, over all of its claims.
+/// The state of one call that acquires a lock. The call may send several claims, one after another.
 struct Acquisition<'a> {
     client: &'a Client,
     request: Request<'a>,
@@ -68,7 +68,7 @@ struct Acquisition<'a> {
 
 /// Permission to send a claim.
 struct Slot<'a> {
-    /// For a caller that waited in the backlog.
+    /// The `Queued` event of a caller that has waited in the backlog.
     event: Option<QueuedEvent<'a>>,
 }
 
@@ -102,7 +102,7 @@ impl Client {
         let call = shared.gate.begin_call(request.name, limits.began);
         let mut result = acquisition.contend().await;
         call.end(limits.until(), matches!(result, Ok(Some(_))));
-        // Dead claims can also keep a lock under another capacity.
+        // A refusal counts as blocked too, because dead claims with a different capacity can cause it.
         let is_blocked =
             result.as_ref().map_or_else(|error| error.kind() == ErrorKind::Refused, Option::is_none);
         // Boxed, to keep the future of an uncontended call small.
@@ -176,7 +176,8 @@ impl<'a> Acquisition<'a> {
         }
     }
 
-    /// Frees the slot, and [watches](Client::watch_dead) the claims that look dead. Returns whether the call goes on, as a try.
+    /// Frees the window slot, and [watches](Client::watch_dead) the claims that look dead. Returns whether the call should
+    /// continue, in which case it continues as a try.
     async fn watch_dead(&mut self, request: Request<'a>) -> bool {
         let shared = self.client.shared();
         self.ticket = shared.window.ticket(request.name, true, Moment::NEVER).with_weight(request.weight);
@@ -261,7 +262,7 @@ impl<'a> Acquisition<'a> {
         self.progress(Progress::Queued);
     }
 
-    /// Waits in the engine's queue, unless this is a try on an engine that queues tries.
+    /// Waits in the engine's queue. A try, which some engines queue instead of refusing, times out at once.
     async fn wait(&mut self, waiting: &mut Waiting<'_>, id: ClaimId, arrival: Arrival) -> Attempt {
         self.record_queued();
         let limits = &self.retry.limits;
@@ -286,7 +287,7 @@ impl<'a> Acquisition<'a> {
         attempt
     }
 
-    /// Asks for the whole lock under the capacity that its queue has, from the next claim on.
+    /// Makes the following claims request the whole lock with `capacity`, which is the capacity of the lock's current queue.
     fn adopt_capacity(&mut self, capacity: u32) -> Attempt {
         (self.request.capacity, self.request.weight) = (capacity, capacity);
         let now = self.client.shared().env.now();
@@ -299,10 +300,12 @@ impl<'a> Acquisition<'a> {
         Attempt::Again
     }
 
-    /// Shares an outage with the callers in the backlog. Returns when to retry, or the error if the call must end.
+    /// Handles a failed claim, and reports a transient error to the callers in the backlog. Returns when to retry, or the
+    /// error if the call must end.
     fn after_failure(&mut self, id: ClaimId, error: Error) -> Result<Moment> {
         let now = self.client.shared().env.now();
-        // A short timeout of this caller says nothing about the engine.
+        // An error that arrives after this caller's own timeout is not shared, because a short timeout says nothing about
+        // the engine.
         if error.is_transient() && now < self.retry.limits.until() {
             self.ticket.failed(&error, self.retry.attempt_began..now);
             self.progress(Progress::Failed(&error));
@@ -351,7 +354,7 @@ fn report_acquired(client: &Client, started: &Started, began: Moment, report: &m
         // There is no guard yet that would release the hold if an observer panics.
         let waiting = Waiting::new(client, Arc::clone(hold));
         report.end_after(WaitOutcome::Acquired(*token), waited);
-        // A route's engines connect at its first lock.
+        // Report the route's warnings now, because a route connects to its engines only at its first lock.
         if let Ok(Some(route)) = client.route(&hold.key().name) {
             client.shared().report_warnings(&route.info);
         }

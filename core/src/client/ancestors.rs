@@ -15,7 +15,8 @@ pub(crate) fn is_ancestor(owner: &str) -> bool {
 }
 
 impl Client {
-    /// For the command and the language libraries: whether the engine lists an ancestor of this process as a holder of this lock.
+    /// Whether the engine lists an ancestor of this process as a holder of this lock. This is for the `leasehold` command
+    /// and the language libraries.
     ///
     /// # Cancel safety
     /// This method only reads, so it is safe to cancel.

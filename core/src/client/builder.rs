@@ -109,14 +109,15 @@ impl<E> Builder<E> {
         self
     }
 
-    /// Replaces the client's safety decisions, for the simulator's mutations.
+    /// Replaces the client's safety rules, so that the simulator can test that it detects broken ones.
     #[doc(hidden)]
     pub fn rules(mut self, rules: Rules) -> Self {
         self.rules = rules;
         self
     }
 
-    /// Breaks admission control, for the simulator's mutations. Not part of the stable API.
+    /// Introduces a deliberate bug into admission control, so that the simulator can test that it detects the bug. Not part
+    /// of the stable API.
     #[doc(hidden)]
     pub fn flaw(mut self, flaw: Option<Flaw>) -> Self {
         self.flaw = flaw;
@@ -193,7 +194,7 @@ impl Builder {
     }
 
     fn client(&self, Lane { name, info }: Lane, owner: &Arc<str>, lanes: Box<[Client]>) -> Client {
-        // A client with lanes has no claims of its own.
+        // A client with lanes makes no claims itself, so only the lanes need per-engine observers.
         let for_engine = |observer: &Arc<dyn Observer>| {
             lanes
                 .is_empty()
@@ -242,7 +243,7 @@ impl Builder {
             .with_source(e)
         })?;
         let (client, driver) = self.build()?;
-        runtime::settle(&client, &runtime);
+        runtime::record_runtime(&client, &runtime);
         let wakeups = client.with_lanes().map(|lane| Arc::downgrade(&lane.shared().registry.wakeup));
         runtime::watch(runtime.clone(), wakeups.collect(), Arc::clone(client.clock()))?;
         let _worker = FreeWorker;

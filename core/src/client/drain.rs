@@ -14,12 +14,12 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 impl Client {
     /// Waits up to `timeout` until this client holds no lock, and then [shuts it down](Self::shutdown), which can take 5 s more.
     ///
-    /// Calls still succeed during the wait, because running work may need a further lock. So first stop what begins new work, and
-    /// resign from elections. Calls that still wait at the end fail with [`ErrorKind::Closed`].
+    /// New calls still succeed during the wait, because running work may need a further lock. So first stop whatever starts
+    /// new work, and resign from elections. Calls that are still waiting at the end fail with [`ErrorKind::Closed`].
     ///
     /// # Errors
-    /// [`ErrorKind::Busy`] if a lock is still held. The client then refuses new calls, but that lock is not released under its
-    /// work: exit and let it expire, or call `shutdown`. Otherwise as `shutdown`.
+    /// [`ErrorKind::Busy`] if a lock is still held. The client then refuses new calls, but does not release that lock while
+    /// work may be running under it: exit and let it expire, or call `shutdown`. Otherwise, the errors of `shutdown`.
     ///
     /// # Cancel safety
     /// If the future is dropped, the client may be open or closed, and no longer caches reads. No hold has been ended.
@@ -38,7 +38,7 @@ impl Client {
         Err(Error::new(ErrorKind::Busy, "shutdown", message).with("lock", &hold.key().name))
     }
 
-    /// Waits until the application holds no lock. Returns one that it still holds at `until`.
+    /// Waits until the application holds no lock. If it still holds any at `until`, returns one of them.
     async fn still_held(&self, until: Moment) -> Option<Arc<Hold>> {
         let clock = self.clock();
         loop {

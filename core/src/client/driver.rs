@@ -26,8 +26,8 @@ use crate::error::Result;
 use crate::observe::What;
 use crate::util::backoff::Backoff;
 
-/// How far ahead the driver searches for renewals that can share a batch with one that is due.
-const HORIZON: Duration = Duration::from_millis(2500);
+/// When one renewal is due, the driver looks this far ahead for others that can be sent in the same batch.
+const BATCH_HORIZON: Duration = Duration::from_millis(2500);
 /// The delay before a failed `leave` is retried.
 const LEAVE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
@@ -52,12 +52,12 @@ impl std::fmt::Debug for Driver {
     }
 }
 
-/// A call of the driver that has ended.
+/// The result of an operation that the driver had in flight.
 enum Done {
     /// Joins or refreshes, whose answers have been applied.
     Applied,
     Left(LeaveAnswers),
-    /// The `join` of a claim that can now be withdrawn.
+    /// The `join` of an abandoned claim has ended, so the claim can now be withdrawn.
     Joined(Leaving),
     /// A [`Task::Run`].
     Ran,
@@ -79,13 +79,14 @@ impl Driver {
 
     async fn run_lane(mut self) {
         if let Ok(runtime) = Handle::try_current() {
-            // The builder has already set it if it spawned this driver.
+            // This fails harmlessly if the builder spawned this driver, because the builder has then already set the
+            // runtime.
             let _ = self.shared.runtime.set(runtime);
         }
         let mut finished = 0;
         while !self.shared.is_forked() {
             let now = self.shared.env.now();
-            let work = self.shared.registry.take(now, HORIZON, finished);
+            let work = self.shared.registry.take(now, BATCH_HORIZON, finished);
             self.renew(now, work.due);
             work.tasks.into_iter().for_each(|task| self.begin(task, now));
             while let Some(entry) = self.retries.first_entry().filter(|e| e.key().0 <= now) {
@@ -99,12 +100,13 @@ impl Driver {
         }
     }
 
-    /// Sleeps until something happens; returns how many tasks are finished.
+    /// Sleeps until a call ends, the driver is woken, an alarm arrives or `until` is reached. Returns how many [`Task`]s
+    /// have finished.
     async fn sleep(&mut self, until: Moment) -> usize {
         let shared = Arc::clone(&self.shared);
         tokio::select! {
             biased;
-            // Calls come first, because a crowd of callers can fire the wake-up without pause.
+            // Poll the calls first, because under high load the wake-up can fire continuously and would starve them.
             Some(done) = self.calls.next(), if !self.calls.is_empty() => self.finish(done),
             () = shared.registry.wakeup.notified() => 0,
             alarm = self.alarms.next() => {
@@ -139,7 +141,8 @@ impl Driver {
                 let kind = if due.held { Kind::Renewal } else { Kind::Refresh };
                 let is_provisional = hold.state().is_provisional;
                 let mut scheduler = shared.gate.lock();
-                // On a slow link, protecting such a short lease would hold back the rest of its own call.
+                // A provisional hold's short TTL is not recorded. On a slow link, lowering the budget to protect that lease
+                // would delay the joins that its own call still has to send.
                 if !is_provisional {
                     scheduler.budget.record_renewal(refresh.ttl, now);
                 }
@@ -192,7 +195,8 @@ impl Driver {
         match done {
             Done::Applied => 0,
             Done::Joined(mut leaving) => {
-                // The claim need not have expired: if this process was paused, the join may only just have been sent.
+                // Allow one attempt even if `until` has passed. The claim may still exist, because this process may have
+                // been paused and have sent the join only just now.
                 leaving.until = leaving.until.max(now);
                 self.begin(Task::Leave(leaving), now);
                 0
@@ -208,7 +212,7 @@ impl Driver {
         }
     }
 
-    /// Plans the retry of a `leave` if it needs one. Returns whether its task is finished.
+    /// Schedules the retry of a `leave` if it needs one. Returns whether its task is finished.
     fn finish_leave(&mut self, mut leaving: Leaving, answer: Option<Result<Left>>, now: Moment) -> bool {
         let is_confirmed = matches!(answer, Some(Ok(_)));
         if let Some(answer) = answer {
@@ -253,15 +257,16 @@ impl Shared {
                 self.leave(hold.leaving(false, now));
                 self.registry.remove(hold);
             }
-            // The caller may have had the lock, so a minimum hold must be kept.
+            // Send a release and not a withdrawal, because the caller may have had the lock, and its minimum hold must then
+            // be kept.
             RefreshResult::Stray => self.leave(hold.leaving(true, now)),
         }
     }
 }
 
 impl Drop for Driver {
-    /// The driver's runtime may have ended, or an observer may have panicked in it. Waiters must then fail instead of waiting for
-    /// ever. Holds end at their deadlines.
+    /// The driver is dropped early if its runtime ends or an observer panics in it. Waiters must then fail instead of
+    /// waiting forever. Holds end at their deadlines.
     fn drop(&mut self) {
         for hold in self.shared.registry.close() {
             hold.fail_waiter(closed());

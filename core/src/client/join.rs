@@ -1,7 +1,7 @@
 //! Sends the `join` or `try_claim` of one claim, and repeats it until the engine has answered.
 //!
-//! A claim exists before its first byte is sent, and from then on it always has an owner: [`Joining`], the registry or the
-//! driver. There is no await point at which dropping the future leaks it.
+//! From before its first request is sent, a claim always has an owner that will end it: [`Joining`], the registry or the
+//! driver. So there is no await point at which dropping the future leaks the claim.
 
 use std::future::poll_fn;
 use std::slice;
@@ -39,7 +39,8 @@ pub(super) enum Joined<'a> {
     Queued(Waiting<'a>, Arrival),
     /// The engine has refused a try.
     Busy,
-    /// The claim asked for the whole lock, and was refused only because the queue has this capacity.
+    /// The claim asked for the whole lock, and was refused only because the lock's queue has a different capacity, given
+    /// here.
     OtherKind(u32),
     /// The claim is gone, or the answer came too late to be trusted.
     Expired,
@@ -47,10 +48,12 @@ pub(super) enum Joined<'a> {
     TimedOut(Outcome),
 }
 
-/// What the scheduler must learn about one claim. Dropping it reports the end of the attempt.
+/// The load that one claim puts on the engine, for the scheduler. Dropping this tells the scheduler that the attempt has
+/// ended.
 pub(super) struct Load<'a> {
     shared: &'a Shared,
-    /// How long the claim's `join` was held back. Reset it unless the caller gives up.
+    /// How long the scheduler held the claim's `join` back. A nonzero value at the drop is reported as a sign of overload,
+    /// so the owner must reset it unless the caller is giving up.
     pub(super) held_back: Duration,
     /// Whether the claim is counted as waiting in the engine.
     is_queued: bool,
@@ -74,33 +77,34 @@ impl Drop for Load<'_> {
     }
 }
 
-/// One claim until the engine has answered for it. [`Client::shutdown`] waits for it. If it is dropped before the claim is in the
-/// registry, the driver withdraws the claim.
+/// Owns a claim until the engine has answered its `join`. [`Client::shutdown`] waits for this. If this is dropped before the
+/// claim is in the registry, the driver withdraws the claim.
 pub(super) struct Joining<'a, 't> {
     client: &'a Client,
     ticket: &'t mut Ticket<'a>,
     load: &'t mut Load<'a>,
-    /// For a caller that waited in the backlog, or whose try was refused.
+    /// The `Queued` event of a caller that has waited in the backlog, or whose try was refused.
     event: Option<QueuedEvent<'a>>,
-    /// `None` once it is in the registry.
+    /// `None` once the claim is in the registry.
     claim: Option<Claim>,
-    /// Whether the caller only tries, or polls because the engine has no room for more waiters.
+    /// Whether the request is a try: either the caller does not want to wait, or the engine has no room for more waiters.
     is_try: bool,
     kind: Kind,
     /// The request that has not been answered yet.
     call: Option<Reply<Standing>>,
     /// Whether the latest `call` is [passive](Reply::passive).
     pub(super) is_passive: bool,
-    /// For a `call` that this task has sent.
+    /// The scheduler's permit for `call`, if this task sent the request itself.
     permit: Option<Permit>,
-    /// While `call` is held back: its key, and the receiver of [`UnsentJoin::sent`].
+    /// While the scheduler holds `call` back: its key in the scheduler, and the receiver of [`UnsentJoin::sent`].
     unsent: Option<(Key, oneshot::Receiver<(Moment, bool)>)>,
-    /// How long it has been held back while the engine was answering other requests.
+    /// How long the scheduler has held the request back while the engine was answering other requests.
     pub(super) throttled: Duration,
     /// A time just before the latest request was sent.
     sent: Moment,
-    /// When the claim may have expired at the engine. A later answer could be about a repeated request that has queued the id anew,
-    /// and the client would then trust a hint that was meant for the expired claim. So the id is not used after this.
+    /// The time from which the claim may have expired at the engine. The claim's id is not used after this. A later answer
+    /// could come from a repeated request that has queued the id again, and the client might then trust a hint that was
+    /// meant for the expired claim.
     expires: Moment,
     /// When the caller's timeout ends.
     until: Moment,
@@ -135,8 +139,9 @@ impl<'a, 't> Joining<'a, 't> {
             return Err(closed());
         }
         let (sent, ttl) = (retry.attempt_began, claim.waiting_ttl());
-        // A surge would otherwise pass as joins of free locks, until its first answers arrive.
-        if ticket.has_rivals && claim.weight == claim.capacity {
+        // If other callers of this client want the same lock, mark it as contended now. Otherwise a burst of joins would
+        // count as uncontended until the first answers arrive.
+        if ticket.has_other_callers && claim.weight == claim.capacity {
             client.shared().gate.lock().contention.remember(&claim.name, sent);
         }
         Ok(Self {
@@ -178,7 +183,7 @@ impl<'a, 't> Joining<'a, 't> {
             match self.receive().await {
                 None => return self.give_up(Outcome::Unknown),
                 Some(Ok(standing)) => {
-                    // Once the claim is queued, every change must wake this task.
+                    // Capture this task's waker, because every change to a queued claim must wake it.
                     let waiter = match standing {
                         Standing::Queued { .. } => Some(poll_fn(|cx| Poll::Ready(cx.waker().clone())).await),
                         _ => None,
@@ -215,8 +220,9 @@ impl<'a, 't> Joining<'a, 't> {
         self.expires.min(self.until)
     }
 
-    /// Whether a try may replace the `join`. It would remove a claim that an earlier request has queued, and would not take over from a
-    /// dead holder on an engine where only waiters do that.
+    /// Whether the `join` may be sent as a try instead. A repeated request may not, because the try would remove a claim
+    /// that an earlier request has queued. Nor may a join on an engine that keeps dead claims, because there only a waiter
+    /// takes over from a dead holder.
     fn may_poll(&self) -> bool {
         !self.repeated && !self.client.shared().info.keeps_dead_claims
     }
@@ -255,7 +261,7 @@ impl<'a, 't> Joining<'a, 't> {
         }));
         self.ticket.posted();
         let (_, unsent) = self.unsent.insert((key, on_sent));
-        // A client that closes from now on cancels the request.
+        // Check only after submitting. If the client closes after this check, it cancels the submitted request.
         if shared.registry.is_closed() {
             return Err(closed());
         }
@@ -279,12 +285,14 @@ impl<'a, 't> Joining<'a, 't> {
         Ok(true)
     }
 
-    /// Waits for the answer to the latest request. Returns `None`, and keeps the request for the driver, if it does not come in time.
+    /// Waits for the answer to the latest request. If it does not arrive in time, returns `None` and keeps the request, so
+    /// that the driver can await it before withdrawing the claim.
     async fn receive(&mut self) -> Option<Result<Standing>> {
         let (shared, deadline) = (self.client.shared(), self.deadline());
         let call = self.call.as_mut().expect("a request has been sent");
         let answers = shared.env.clock.in_time(deadline, shared.await_reply(call)).await;
-        // The driver reports the requests that it sends. A short timeout of this caller is not a failure of the engine.
+        // Report only requests that this task has sent, because the driver reports its own. If the caller's short timeout
+        // ended the wait, report nothing, because that is not a failure of the engine.
         if self.permit.is_some() && (answers.is_some() || self.expires <= self.until) {
             shared.report_request("join", self.sent, answers.as_ref());
         }
@@ -297,13 +305,14 @@ impl<'a, 't> Joining<'a, 't> {
         self.may_exist |= match &answer {
             Ok(Standing::Refused(Refusal::Busy)) => false,
             Ok(_) => true,
-            // A request that can be retried may also still arrive, late.
+            // After a transient error, the request may still reach the engine late.
             Err(error) => error.is_transient() || error.outcome() != Outcome::NotApplied,
         };
         Some(answer)
     }
 
-    /// Ends the join without an answer. An earlier error takes precedence: it says more, and the lock is not known to be busy.
+    /// Ends the join without an answer. If an earlier request has failed, returns its error instead of a timeout, because
+    /// the error is more informative and the lock is not known to be busy.
     fn give_up(&mut self, outcome: Outcome) -> Result<Joined<'a>> {
         match self.last_error.take() {
             None if self.client.shared().env.now() >= self.until => Ok(Joined::TimedOut(outcome)),
@@ -346,7 +355,8 @@ impl<'a, 't> Joining<'a, 't> {
                 return Ok(Joined::Busy);
             }
             Standing::Refused(why) => return Err(refused(claim, why)),
-            // Only one request has queued the claim, after `sent`, so the answer cannot be about an earlier claim with this id.
+            // This answer may be accepted however late it is. Only one request was sent, so it cannot refer to an id that
+            // has expired and been queued again.
             Standing::Queued { .. } if !self.repeated => self.sent,
             _ => shared.env.now(),
         };
@@ -411,7 +421,7 @@ impl Drop for Joining<'_, '_> {
             let leaving = Leaving::withdrawal(claim.key(), (claim.ttl, claim.at_least), shared.env.now());
             shared.leave_after(self.call.take(), self.permit.take(), leaving);
         }
-        // This comes last, so that `shutdown` finds the withdrawal once no claim is joining.
+        // This comes last, so that by the time `shutdown` sees no joining claims, the driver has the withdrawal.
         shared.registry.end_join();
     }
 }

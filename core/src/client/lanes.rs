@@ -1,4 +1,5 @@
-//! A client of a routing engine. Each [lane](crate::route::Lane) is a client of its own, with its own claims, limits and driver.
+//! The client's support for an engine that routes names to other engines. Each [lane](crate::route::Lane) has its own inner
+//! client, with its own claims, limits and driver.
 
 use std::sync::Arc;
 
@@ -22,7 +23,8 @@ impl Client {
     /// the servers' own limits and [warnings](crate::EngineInfo::warnings).
     ///
     /// # Errors
-    /// As [`route`](Self::route); the engine's error; or why the route must not use that engine.
+    /// The errors of [`route`](Self::route), the engine's error, or an error that says why the route must not use that
+    /// engine.
     ///
     /// # Cancel safety
     /// This method is cancel safe.

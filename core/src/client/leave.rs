@@ -19,7 +19,8 @@
 //!                               +----- after a pause, until the TTL ends ---+--- failed or unanswered
 //! ```
 //!
-//! An owner gives the driver its task *before* it removes the claim from the registry, so `shutdown` always finds one of the two.
+//! An owner gives the driver its task *before* it removes the claim from the registry, so `shutdown` always sees either the
+//! claim or the task, and waits for it.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -64,11 +65,11 @@ impl Leaving {
         Self { leave, until, failures: 0, _release: None, slot: None, caller: None }
     }
 
-    /// Records that the engine has answered or failed, and so is not still working on the request.
+    /// Records that the engine has answered or failed the request, and so is no longer working on it.
     pub(super) fn answered(&mut self, answer: Result<Left>) {
         self.slot = None;
         if let Some(caller) = self.caller.take() {
-            // An earlier attempt may be the reason why the claim is missing.
+            // After a failed attempt, do not report the claim as missing, because that attempt may have removed it.
             drop(caller.send(answer.map(|left| if self.failures > 0 { Left::Done } else { left })));
         }
     }
@@ -96,7 +97,7 @@ impl Shared {
         }
         let delivered = hold.state().delivered;
         let valid = hold.release(now);
-        // If it was released before, that call has sent the request.
+        // If the hold was already released, the earlier call has sent the request.
         if valid.is_some() {
             self.start_leave(hold, delivered, now);
             self.registry.remove(hold);
@@ -105,19 +106,22 @@ impl Shared {
         self.report_end(hold, now, valid == Some(true));
     }
 
-    /// Sends a `leave` from the current task if it can, and passes the reply to the driver. The task's next request then usually
-    /// arrives after it, and finds the lock free. `delivered` says that the caller has had a guard.
+    /// Sends a `leave` from the current task if possible, and lets the driver await the reply. The task's next request then
+    /// usually reaches the engine after the `leave`, and finds the lock free. `delivered` is whether the caller has had a
+    /// guard.
     pub(super) fn start_leave(&self, hold: &Hold, delivered: bool, now: Moment) {
         let Ok(_request) = self.request("release") else { return };
         let registry = &self.registry;
         let leaving = hold.leaving(delivered, now);
         let counted = |leaving: Leaving| if delivered { leaving } else { leaving.in_window(&self.window) };
         let unconfirmed = |leaving: Leaving| counted(leaving).before_tries(&self.releases);
-        // An engine that has panicked must not panic again, and the driver batches claims that end together.
+        // Leave the request to the driver during a panic, because an engine that has panicked might panic again. Do the same
+        // during a shutdown, because the driver batches claims that end together.
         if thread::panicking() || registry.is_closed() || !(self.rules.leaves)() {
             return self.leave(counted(leaving));
         }
-        // A guard in a thread-local may be dropped after tokio's own thread-locals.
+        // A guard in a thread-local may be dropped after tokio's own thread-locals, so that the runtime cannot be entered
+        // here.
         if Handle::try_current().is_err_and(|e| e.is_thread_local_destroyed()) {
             return registry.push(Task::Leave(unconfirmed(leaving)));
         }
@@ -142,7 +146,7 @@ impl Shared {
         }
         match answer {
             Poll::Pending => {
-                // Polling the call may have woken the driver.
+                // Polling the call may have woken the driver, so let another worker run it.
                 let _worker = FreeWorker;
                 registry.push_polled(
                     Task::AwaitLeave { sent: now, call, permit, leaving: unconfirmed(leaving) },
@@ -154,7 +158,7 @@ impl Shared {
         }
     }
 
-    /// Has the driver withdraw a claim, after the reply to its `join` or `try_claim` if one is in flight.
+    /// Makes the driver withdraw a claim. If its `join` or `try_claim` is in flight, the driver waits for the reply first.
     pub(super) fn leave_after(
         &self,
         call: Option<Reply<Standing>>,
@@ -174,7 +178,7 @@ impl Shared {
         }
     }
 
-    /// Has the driver end a claim. If the driver has ended, the request is sent once.
+    /// Makes the driver end a claim. If the driver has ended, sends the request once, without retries.
     pub(super) fn leave(&self, leaving: Leaving) {
         if self.registry.is_driver_gone() {
             self.leave_detached(leaving.leave.clone());
@@ -184,7 +188,8 @@ impl Shared {
 
     /// Sends a `leave` once and ignores its reply, because there is no driver to retry it.
     pub(super) fn leave_detached(&self, leave: Leave) {
-        // The driver's runtime may have ended. A request in it would then panic, whereas a spawned task is only dropped.
+        // Spawn the request, because the driver's runtime may have ended. Polling a request in that runtime would panic,
+        // whereas a spawned task is only dropped.
         let Some(runtime) = Handle::try_current().ok().or_else(|| self.runtime.get().cloned()) else {
             return;
         };

@@ -2,18 +2,18 @@
 //!
 //! Applications use [`Client`] and its [`Builder`]. The [`Driver`] is the client's one background task.
 
-// In the caller's task:
+// These modules run in the caller's task:
 // - `request` validates what a caller asks for.
-// - `acquire` is the loop over its claims. Its steps are `admission`, `join`, `wait`, `retry` and `takeover`.
+// - `acquire` loops over claims until one is granted. Its steps are `admission`, `join`, `wait`, `retry` and `takeover`.
 // - `release` ends a hold and waits for the engine; `leave` ends a claim without waiting.
 // - `drain` waits for the held locks before a shutdown.
-// In the background:
-// - `driver` renews claims and completes their removal, and `send` has its requests; `runtime` keeps it running beside blocked tasks.
-// Shared by both:
+// These run in the background:
+// - `driver` renews claims and completes their removal; `send` has its requests; `runtime` keeps it running when tasks block.
+// These are shared by both:
 // - `hold` is one claim and its deadline; `registry` orders all of them by due time.
-// - `rules` has the decisions that safety depends on.
+// - `rules` contains the decisions that safety depends on.
 // - `report` calls the observers.
-// - `lanes` gives each engine behind a router a client of its own.
+// - `lanes` gives each engine behind a router its own inner client, called a lane.
 mod acquire;
 pub(crate) mod admission;
 pub(crate) mod ancestors;
@@ -130,18 +130,18 @@ pub(crate) struct Shared {
     process: forkguard::Guard,
 }
 
-/// Notifies the driver when the last client is dropped. Guards and leases hold a client, so they count.
+/// Notifies the driver when the last clone of the client is dropped. Guards and leases each contain a clone.
 #[derive(Debug)]
 struct ClientHandle {
     shared: Arc<Shared>,
-    /// Empty unless the engine routes.
+    /// One inner client for each engine behind a router. Empty if the engine is not a router.
     lanes: Box<[Client]>,
 }
 
 impl Drop for ClientHandle {
     fn drop(&mut self) {
         if self.shared.is_forked() {
-            // Dropping the engine would close sessions and files that the parent uses.
+            // Leak the state, because dropping the engine would close sessions and files that the parent process uses.
             return std::mem::forget(Arc::clone(&self.shared));
         }
         self.shared.registry.abandon();
@@ -213,8 +213,8 @@ impl Client {
         }
     }
 
-    /// Lists the holders and waiters of the locks that match `query`. The waiters are a lower bound: the engine knows at most a
-    /// [window](EngineInfo::window) of them for each client.
+    /// Lists the holders and waiters of the locks that match `query`. Some waiters may be missing, because each client sends
+    /// at most a [window](EngineInfo::window) of its waiters to the engine.
     ///
     /// # Errors
     /// The engine's error.
@@ -225,7 +225,7 @@ impl Client {
         self.call("inspect", async { self.engine().inspect(query).await }).await
     }
 
-    /// Runs a request that concerns no claim in the caller's task, and polls it within the driver's runtime.
+    /// Runs a request that concerns no claim. The caller's task polls it, inside the context of the driver's runtime.
     pub(crate) async fn call<T>(
         &self,
         operation: &'static str,
@@ -248,8 +248,8 @@ impl Client {
     /// The engine's error. A claim that no longer exists is not an error.
     ///
     /// # Fencing
-    /// An evicted holder may consider its lease valid until its own deadline. Raise the storage's mark above its token
-    /// first.
+    /// An evicted holder may consider its lease valid until its own deadline. First raise the storage's fencing mark above
+    /// that holder's token.
     ///
     /// # Cancel safety
     /// If the future is dropped, the claim may or may not have ended. Calling this again is harmless.
@@ -320,11 +320,11 @@ impl Shared {
     /// Refuses new requests and releases every claim.
     fn close(&self, now: Moment) {
         let mut holds = self.registry.close();
-        // Dropping the joins that are held back fails their callers.
+        // Dropping the joins that the gate has not yet sent makes their callers fail.
         let _unsent = self.gate.lock().cancel_from(Kind::Join);
-        // The owner of a release in progress finishes and reports it.
+        // Skip the holds that are already being released, because the task that began each release finishes and reports it.
         holds.retain(|hold| !matches!(hold.state().phase, Phase::Ended(End::Released)));
-        // Waiters go first, or a release here would grant one of them the lock.
+        // Remove the waiters first, because releasing a holder could otherwise grant one of them the lock.
         holds.sort_by_cached_key(|hold| matches!(hold.state().phase, Phase::Held));
         for hold in holds {
             self.release_in_background(&hold, now);
@@ -346,30 +346,31 @@ impl Shared {
         }
     }
 
-    /// Begins a request in the caller's task. Keep the result until the request has ended.
+    /// Begins a request in the caller's task, and fails in a forked child. Keep the returned guard until the request has
+    /// ended.
     fn request(&self, operation: &'static str) -> Result<Option<FreeWorker>> {
         if self.is_forked() {
             let message = "this client was connected before a fork and belongs to the parent; connect again in the child";
             return Err(Error::new(ErrorKind::Closed, operation, message));
         }
-        // An engine within the process has no tasks that a request could wake.
+        // An in-process engine needs no guard, because it has no tasks that a request could wake.
         Ok((self.info.reach != Reach::Process).then(|| FreeWorker))
     }
 
-    /// Has the driver remove a claim as if its caller had never held it.
+    /// Makes the driver remove a claim as if its caller had never held it.
     pub(crate) fn evict(&self, hold: &Hold) {
         if !self.is_forked() {
             self.leave(hold.leaving(false, self.env.now()));
         }
     }
 
-    /// Has the driver run a task, or drops it if the driver has ended. `shutdown` waits for the task.
+    /// Makes the driver run a task, or drops the task if the driver has ended. `shutdown` waits for the task.
     pub(crate) fn defer(&self, task: crate::util::Work<()>) {
         self.registry.push(Task::Run(task));
     }
 
-    /// Enters the driver's runtime while the client is open. What an engine starts during a request, such as a session, must not end
-    /// with the runtime of the task that happened to send it.
+    /// Enters the driver's runtime while the client is open. Anything that an engine starts during a request, such as a
+    /// session, then runs there, and does not end with the runtime of the task that happened to send the request.
     fn enter_runtime(&self) -> Option<EnterGuard<'_>> {
         self.runtime.get().filter(|_| !self.registry.is_closed()).map(Handle::enter)
     }

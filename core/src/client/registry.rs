@@ -22,7 +22,7 @@ use crate::util;
 /// A `leave` without an answer is repeated after this long.
 pub(super) const LEAVE_REPEAT: Duration = Duration::from_secs(2);
 
-/// What a caller leaves to the driver. [`Client::shutdown`](super::Client::shutdown) waits for it.
+/// Work that a caller hands to the driver. [`Client::shutdown`](super::Client::shutdown) waits for it.
 pub(crate) enum Task {
     /// End a claim.
     Leave(Leaving),
@@ -40,12 +40,12 @@ impl std::fmt::Debug for Task {
     }
 }
 
-/// Wakes the driver. It is also the waker of a dropped guard's `leave`, so it must not own the client.
+/// Wakes the driver. It is also the waker of a dropped guard's `leave`, so it must not keep the client alive.
 #[derive(Debug, Default)]
 pub(crate) struct Wakeup {
     notify: Notify,
     wake_count: AtomicUsize,
-    /// What the driver sleeps until, in nanoseconds. Written under the registry's lock.
+    /// The time until which the driver sleeps, in nanoseconds. Written under the registry's lock.
     due: AtomicU64,
 }
 
@@ -60,7 +60,7 @@ impl Wakeup {
         self.wake_count.load(Acquire)
     }
 
-    /// Resolves when it has fired since the last call resolved.
+    /// Resolves once the wake-up has fired since the previous call resolved.
     pub(crate) async fn notified(&self) {
         self.notify.notified().await;
     }
@@ -81,11 +81,11 @@ impl Wake for Wakeup {
 #[derive(Debug, Default)]
 pub(crate) struct Registry {
     inner: Mutex<Inner>,
-    /// How many claims are joining, and the flag [`CLOSED`], which is set under the lock.
+    /// How many claims are joining. The highest bit is the flag [`CLOSED`], which is set under the lock.
     joining: AtomicUsize,
     /// Fires when the driver has work before the end of its sleep.
     pub(crate) wakeup: Arc<Wakeup>,
-    /// Notifies `shutdown` that no claim may be outstanding any more.
+    /// Tells `shutdown` to check whether any claim is still outstanding.
     pub(crate) idle: Notify,
 }
 
@@ -97,7 +97,8 @@ struct Inner {
     /// The other claims, by due time.
     due: BTreeMap<(Moment, ClaimId), Arc<Hold>>,
     tasks: Vec<Task>,
-    /// The tasks that the driver has taken and not finished, and the leaves that came after its end.
+    /// The number of tasks that the driver has taken and not finished, plus the leaves that were pushed after the driver
+    /// ended.
     in_flight: usize,
     /// The last client has been dropped, so there will be no new claims.
     abandoned: bool,
@@ -105,10 +106,10 @@ struct Inner {
     driver_gone: bool,
 }
 
-/// New claims are refused.
+/// The bit of `Registry::joining` that is set once new claims are refused.
 const CLOSED: usize = 1 << (usize::BITS - 1);
 
-/// What the driver takes from the registry at a time.
+/// The claims and tasks that the driver takes from the registry in one iteration.
 #[derive(Debug, Default)]
 pub(crate) struct Work {
     pub(crate) due: Vec<Arc<Hold>>,
@@ -153,7 +154,7 @@ impl Inner {
 
 impl Registry {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // Nothing under this lock can panic between two changes that belong together.
+        // Poisoning is harmless: no code under this mutex can panic partway through an update.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -189,17 +190,21 @@ impl Registry {
     /// Changes the due time of a claim, unless it has been removed.
     pub(crate) fn reschedule(&self, hold: &Arc<Hold>, next: Moment) {
         let position = &hold.position;
-        // The driver reads a fresh claim's due time itself, so only its current sleep can be too long. That can be checked
-        // without the registry's lock. The driver removes a claim from `fresh`, reads its due time under the hold's lock, and
-        // then publishes its wake-up time. The caller has changed the hold under the same lock before it gets here. So either
-        // the driver has seen the change, or these two loads are as recent as its latest sleep.
+        // Fast path, without the registry's lock. The driver will read the due time of a claim in `fresh` itself, so nothing
+        // needs to be done unless the driver is sleeping past `next`.
+        //
+        // The relaxed loads are enough for this reason. The driver removes a claim from `fresh`, reads its due time under
+        // the hold's lock, and then publishes its wake-up time. The caller has changed the hold under that same lock before
+        // it gets here. So either the driver has seen the change, or these two loads are as recent as the driver's latest
+        // sleep.
         if position.fresh.load(Relaxed) != NOT_FRESH && next >= self.wakeup.due() {
             return;
         }
         let mut inner = self.lock();
         if position.fresh.load(Relaxed) == NOT_FRESH && position.due.load(Relaxed) != next.as_nanos() {
             let Some(entry) = inner.due.remove(&position.key(hold)) else { return };
-            // The driver sorts it in when it next runs, unless it has been removed by then.
+            // Put the claim back into `fresh`. The driver moves it to `due` when it next runs, unless it has been removed by
+            // then.
             position.fresh.store(inner.fresh.len(), Relaxed);
             inner.fresh.push(entry);
         }
@@ -243,16 +248,17 @@ impl Registry {
             // Dropping a call runs the engine's code, so unlock first.
             return drop(inner);
         }
-        // The reply to a `leave` wakes the driver by itself.
+        // The driver need not wake for an `AwaitLeave` until it times out, because the reply wakes the driver by itself.
         let due = if let Task::AwaitLeave { sent, .. } = task { sent + LEAVE_REPEAT } else { Moment::BOOT };
         inner.tasks.push(task);
         self.wake_before(inner, due);
     }
 
-    /// Like [`push`](Self::push), for a task whose call has been polled. `wake_count` is the count from before its latest poll.
+    /// Like [`push`](Self::push), for a task whose call has already been polled. `wake_count` is the wake-up's count from
+    /// before the latest poll.
     pub(crate) fn push_polled(&self, task: Task, wake_count: usize) {
         self.push(task);
-        // The waker may have fired before the driver could find the task here.
+        // The reply may have woken the driver before the task was pushed. The driver then found nothing, so wake it again.
         if self.wakeup.wake_count() != wake_count {
             self.wakeup.wake_by_ref();
         }
@@ -267,7 +273,8 @@ impl Registry {
         }
     }
 
-    /// Takes the driver's work. If any claim is due at `now`, that includes all claims that are due within `horizon`.
+    /// Takes the driver's work. If any claim is due at `now`, the result includes all claims that are due within `horizon`.
+    /// `finished` is how many tasks the driver has finished since the last call.
     pub(crate) fn take(&self, now: Moment, horizon: Duration, finished: usize) -> Work {
         let mut inner = self.lock();
         inner.in_flight -= finished;
@@ -283,8 +290,8 @@ impl Registry {
         Work { due, tasks: std::mem::take(&mut inner.tasks) }
     }
 
-    /// Records that the driver has ended, and returns its remaining work. No unfinished call is kept, because it could block a
-    /// connection that other clients share.
+    /// Records that the driver has ended, and returns its remaining work. The registry must not keep unfinished calls,
+    /// because a call that is never polled could block a connection that other clients share.
     pub(crate) fn driver_gone(&self) -> Work {
         self.lock().driver_gone = true;
         self.idle.notify_waiters();
@@ -296,7 +303,7 @@ impl Registry {
         self.is_closed() && self.lock().driver_gone
     }
 
-    /// Returns until when the driver may sleep, or `None` if it has finished for good.
+    /// Returns the time until which the driver may sleep, or `None` if the driver should exit.
     pub(crate) fn plan_sleep(&self, now: Moment, next_retry: Moment) -> Option<Moment> {
         let mut inner = self.lock();
         let has_work = !inner.tasks.is_empty();
@@ -308,8 +315,8 @@ impl Registry {
         }
         inner.sort_fresh();
         let next = inner.due.first_key_value().map_or(Moment::NEVER, |((at, _), _)| *at).min(next_retry);
-        // A wake-up time stays set even if its claim has been removed. Otherwise each new claim would wake the driver to set
-        // another, which costs more than one needless wake-up.
+        // Keep a planned wake-up time even if its claim has been removed. Otherwise each new claim would wake the driver to
+        // plan another, which costs more than one needless wake-up.
         let set = Some(self.wakeup.due()).filter(|at| *at > now);
         let wake_at = if has_work { Moment::BOOT } else { set.map_or(next, |set| set.min(next)) };
         self.wakeup.due.store(wake_at.as_nanos(), Relaxed);

@@ -20,7 +20,7 @@ impl Client {
         let shared = self.shared();
         let mut worker = shared.request("release")?;
         let now = shared.env.now();
-        // A hold with a live guard is already released only if the client was shut down.
+        // While its guard exists, a hold can only have been released already by a shutdown of the client.
         let Some(valid) = hold.release(now) else {
             shared.report_end(hold, now, false);
             return Err(hold.lost());
@@ -74,16 +74,17 @@ impl Client {
 struct PendingRelease<'a> {
     shared: &'a Shared,
     hold: &'a Arc<Hold>,
-    /// Whether the engine has confirmed the release, or the driver already has it.
+    /// Whether the engine has confirmed the release, or the release has been handed to the driver.
     settled: bool,
     /// Whether the hold was valid until its release, as far as is known.
     valid: bool,
-    /// Taken from the hold, so that a shutdown during the release does not report it as lost.
+    /// The end of the hold, still to be reported to the observers. It is taken out of the hold, so that a shutdown during
+    /// the release does not report the hold as lost.
     unreported: (Reported, Duration),
 }
 
 impl PendingRelease<'_> {
-    /// Has the driver send the `leave`, and returns its first answer.
+    /// Makes the driver send the `leave`, and returns the answer to its first attempt.
     fn leave_to_driver(&mut self) -> Reply<Left> {
         let (mut leaving, (caller, answer)) =
             (self.hold.leaving(true, self.shared.env.now()), oneshot::channel());

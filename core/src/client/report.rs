@@ -37,7 +37,8 @@ impl Shared {
         }
     }
 
-    /// Logs a message of a campaign. A warning that no observer logs goes to the process's handler.
+    /// Logs a message about an election campaign. If it is a warning and no observer logs it, it goes to the process's
+    /// warning handler.
     pub(crate) fn log_campaign(&self, message: &str, is_warning: bool) {
         let loggers = self.observers.iter().filter(|observer| observer.log_campaign(message, is_warning));
         if loggers.count() == 0 && is_warning {
@@ -52,7 +53,8 @@ impl Shared {
         }
     }
 
-    /// Reports that a claim is now waiting or held. The first call of [`report_end`](Self::report_end) reports the end of that.
+    /// Reports that a claim is now waiting or held. The next call of [`report_end`](Self::report_end) reports the end of
+    /// that phase.
     pub(super) fn report_begin(&self, hold: &Hold, what: What, reported: Reported) {
         if self.is_observed() {
             hold.state().reported = Reported::Nothing;
@@ -67,7 +69,7 @@ impl Shared {
         self.report_taken(hold, self.take_unreported(hold, now), released);
     }
 
-    /// Takes the phase whose end has not been reported, with its length. Only the caller can then report that end.
+    /// Takes the phase whose end has not been reported, with its duration. After this, only the caller can report that end.
     pub(super) fn take_unreported(&self, hold: &Hold, now: Moment) -> (Reported, Duration) {
         if !self.is_observed() {
             return (Reported::Nothing, Duration::ZERO);
@@ -117,7 +119,8 @@ impl Shared {
     }
 }
 
-/// Reports one call for a lock. Dropping it before the end reports the call as withdrawn.
+/// Reports one call that acquires a lock to the observers. If this is dropped before `end`, the call is reported as
+/// withdrawn.
 pub(super) struct WaitReport<'a> {
     shared: &'a Shared,
     /// Empty once the end is reported.
@@ -125,7 +128,7 @@ pub(super) struct WaitReport<'a> {
     on_end: Vec<OnWaitEnd>,
     name: &'a Name,
     began: Moment,
-    /// 0 until the call queues.
+    /// The process-wide number of this wait, or 0 until the call has to queue.
     number: u64,
 }
 

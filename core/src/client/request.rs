@@ -18,13 +18,14 @@ pub(crate) const RESERVATION_MARK: &str = "#leasehold-reservation";
 /// How long a caller is willing to wait.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Timeout {
-    /// Not at all.
+    /// The caller does not wait in the queue. This is a try.
     Zero,
-    /// Not in a queue, and this long for the answer. The caller waits later if the lock is busy, so observers see no timeout.
+    /// A try that waits at most this long for the engine's answer. If the lock is busy, the caller waits for it in a later
+    /// request, so no timeout is reported to the observers.
     Probe(Duration),
-    /// This long.
+    /// The caller waits for at most this long.
     After(Duration),
-    /// For ever.
+    /// The caller waits without a limit.
     Never,
 }
 
@@ -51,7 +52,7 @@ pub(crate) struct Request<'a> {
     pub(crate) terms: &'a Terms,
 }
 
-/// The terms of a hold that a caller may set.
+/// The options of a hold that a caller may set.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Terms {
     pub(crate) ttl: Option<Duration>,
@@ -60,21 +61,22 @@ pub(crate) struct Terms {
     pub(crate) payload: Option<Arc<str>>,
     pub(crate) fenced: bool,
     pub(crate) takes_over: bool,
-    /// Whether this is one of several locks of a call, which applies the faults of a test itself.
+    /// Whether this lock is one of several that a single call acquires. That call applies a test's injected faults itself.
     pub(crate) is_part: bool,
     /// Whether the payload may have the [mark of a reservation](RESERVATION_MARK).
     pub(crate) may_reserve: bool,
 }
 
 impl Client {
-    /// Checks what can be checked before anything is sent; the TTL to ask for and the longest hold.
+    /// Validates a request before anything is sent. Returns the TTL to ask for, and the maximum hold.
     pub(crate) fn terms(&self, request: Request<'_>) -> Result<(Duration, Option<Duration>)> {
         request.check(self.route(request.name)?.as_deref(), &self.shared().info, self.shared().ttl)
     }
 }
 
 impl Request<'_> {
-    /// Checks the request against its route, or without one against `info`. Returns the TTL to ask for and the longest hold.
+    /// Checks the request against its route, or against `info` if it has no route. Returns the TTL to ask for, and the
+    /// maximum hold.
     pub(crate) fn check(
         self,
         route: Option<&Route>,
@@ -101,7 +103,8 @@ impl Request<'_> {
             Some(route) => self.apply_route(route, default_ttl)?,
             None => self.terms.ttl.unwrap_or(default_ttl),
         };
-        // The server sets the range of session timeouts. The router checks it once it has connected.
+        // On an engine with sessions, the server sets the range of TTLs, so a route's range is unknown until it has
+        // connected. The router checks the TTL at that point.
         let is_range_known = info.clock != ClockKind::Session || route.is_none_or(|route| route.connected);
         if is_range_known && (ttl < info.ttl_min || ttl > info.ttl_max) {
             return bad(format!(
@@ -145,7 +148,7 @@ impl Request<'_> {
                 "only a reservation's payload starts with `{RESERVATION_MARK}`; use other text"
             ));
         }
-        // A hold that may not last a whole TTL is not asked for longer.
+        // If the maximum hold is shorter than the TTL, ask only for the maximum hold.
         let short = self.terms.at_most.map_or(ttl, |most| ttl.min(most.max(info.ttl_min)));
         Ok((round_up(short, info.ttl_step), self.terms.at_most))
     }
@@ -178,7 +181,7 @@ impl Request<'_> {
     }
 }
 
-/// The next multiple of `step`, nearly always the TTL itself.
+/// Rounds `ttl` up to a multiple of `step`. Nearly every TTL is such a multiple already.
 fn round_up(ttl: Duration, step: Duration) -> Duration {
     let (ttl, step) = (nanos(ttl), nanos(step).max(1));
     Duration::from_nanos(ttl.div_ceil(step).saturating_mul(step))

@@ -20,16 +20,18 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// The shortest pause between two polls of a busy lock under overload.
 const POLL_PAUSE_MIN: Duration = Duration::from_millis(100);
 
-/// A healthy engine can need longer than a timeout below this for one answer.
+/// A timeout below this counts as short: even a healthy engine can need longer for one answer.
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The range of how long before its timeout a caller in a crowd sends its last try. The minimum covers a grant's commits.
+/// How long before its timeout a caller in a long queue sends its last try, as a range. The minimum allows for the commits
+/// that a grant needs.
 const LAST_TRY_LEAD: Range<Duration> = Duration::from_millis(30)..Duration::from_millis(500);
 
 const HELD_BACK: &str = "the engine did not answer in time, and this call was held back behind others, so the lock is not known to be \
                          busy; check the engine's load and the link to it, or use a longer timeout";
 
-/// The error for a caller that was held back, and whose time has run out before anything was known about its lock.
+/// The error for a caller whose timeout ended while the client was holding its request back, so that nothing is known about
+/// the lock.
 pub(super) fn held_back() -> Error {
     Error::new(ErrorKind::Unavailable, "lock", HELD_BACK)
 }
@@ -63,21 +65,24 @@ impl Limits {
         }
     }
 
-    /// When a caller whose claim was queued just now should end its wait with a try, so that the answer comes before its timeout.
+    /// When a caller whose claim has just been queued should end its wait with a try, so that the answer arrives before its
+    /// timeout. `None` if the queue is too short for that to be needed.
     ///
-    /// The first waiter in a queue is usually the next to time out. If callers time out in quick succession, each grant would go to
-    /// one whose `leave` is already in flight. `None` if the queue is too short for that.
+    /// The last try is needed because the first waiter in a queue is usually the next to time out. If callers time out in
+    /// quick succession, each grant would otherwise go to a caller whose `leave` is already in flight.
     pub(super) fn last_try(&self, arrival: Arrival, now: Moment) -> Option<Moment> {
         let Timeout::After(span) = self.timeout else { return None };
         let round_trips = now.since(arrival.sent).saturating_mul(5);
         let lead = (LAST_TRY_LEAD.start + round_trips).min(LAST_TRY_LEAD.end);
         let left = self.until().since(now);
-        // The caller waits for half of its time, unless a try that needs several round trips would then be answered too late.
+        // The caller waits for at least half of its remaining time, unless a try that needs several round trips would then
+        // be answered too late.
         let lead_max = (left / 2).max(round_trips).min(left);
         (arrival.ahead > 1 && span / arrival.ahead < lead * 2).then(|| now + (left - lead.min(lead_max)))
     }
 
-    /// When to stop retrying an engine that is unavailable from `since` on: at the timeout, or without one after a TTL.
+    /// When to stop retrying an engine that has been unavailable since `since`: at the caller's timeout, or after one TTL if
+    /// there is none.
     pub(super) fn give_up(&self, since: Moment) -> Moment {
         match self.timeout {
             Timeout::After(_) | Timeout::Probe(_) => self.until(),
@@ -132,19 +137,21 @@ impl RetryState {
         }
     }
 
-    /// Takes over what the backlog has learned about the engine from other callers.
+    /// Records that the caller has left the backlog, and adopts the retry deadline that was derived there from other
+    /// callers' failures.
     pub(super) fn record_admission(&mut self, admitted: &Admitted<'_>) {
         self.attempt_began = admitted.at;
         self.give_up = admitted.give_up;
     }
 
-    /// Time in the scheduler does not count as an outage while the engine answers other requests.
+    /// Extends the retry deadline by `span`, because time for which the scheduler held the request back does not count as an
+    /// outage while the engine answers other requests.
     pub(super) fn record_throttling(&mut self, span: Duration) {
         self.attempt_began = self.attempt_began + span;
         self.give_up = (self.give_up + span).min(self.limits.until());
     }
 
-    /// The engine has been available, so an outage counts from `now` at the earliest.
+    /// Records that the engine was available at `now`, which restarts the time for which an outage is retried.
     pub(super) fn record_available(&mut self, now: Moment) {
         self.give_up = self.limits.give_up(now);
     }
@@ -174,8 +181,9 @@ impl RetryState {
         self.attempt_began = now;
     }
 
-    /// The pause before the next claim. Claims expire when the engine is overloaded, so the pause grows. Its jitter, taken from the
-    /// previous claim's id, keeps claims that expired together from joining together.
+    /// The pause before the next claim. It grows with each claim, because an overloaded engine is a common reason for claims
+    /// to expire. Its jitter, taken from the previous claim's id, keeps claims that expired together from rejoining
+    /// together.
     fn pause(&self, previous: ClaimId) -> Duration {
         let pause = self.limits.backoff().delay_after(self.rejoins);
         pause / 2 + pause / 512 * u32::from(previous.0 as u8)

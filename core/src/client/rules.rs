@@ -1,6 +1,6 @@
-//! The few decisions on which the client's safety rests, as values.
+//! The few decisions on which the client's safety rests, as function pointers.
 //!
-//! They are values so that the simulator can get each of them wrong on purpose and show that it notices.
+//! They are replaceable so that the simulator can break each one on purpose, and show that it detects the fault.
 //! Applications must not change them.
 
 use std::time::Duration;
@@ -28,7 +28,8 @@ pub struct Rules {
     pub deadline: fn(sent: Moment, received: Moment, ttl: Duration) -> Moment,
     /// Whether a guard may be handed out, or a renewal counted, at `now`.
     pub in_time: fn(now: Moment, deadline: Moment) -> bool,
-    /// The deadline of a hold that a hint starts without a further round trip; `None` if the client must ask the engine first.
+    /// The deadline of a hold that starts on a `Held` hint, without a further round trip. `None` if the client must ask the
+    /// engine first.
     pub hint_starts: fn(now: Moment, deadline: Moment, granted: Duration) -> Option<Moment>,
     /// The delay until a waiter's next poll, given the engine's `look_again` and the waiter's renewal interval `pace`.
     pub look: fn(look_again: Duration, pace: Duration) -> Duration,
@@ -39,13 +40,15 @@ pub struct Rules {
 impl Default for Rules {
     fn default() -> Self {
         Self {
-            // The engine counts from the receipt, which is after the sending; the answer's arrival says nothing.
+            // Count from when the request was sent. The engine counts from when it received the request, which is later. The
+            // answer's arrival time is no safe start, because the answer may have been delayed.
             deadline: |sent, _received, ttl| {
                 let ttl = nanos(ttl);
                 sent.plus(ttl.saturating_sub(drift_nanos(ttl)))
             },
             in_time: |now, deadline| now < deadline,
-            // The hint says nothing about time: the deadline is still that of the last answer.
+            // A hint does not extend the lease, so the deadline is still that of the last answer. At least half of the
+            // granted TTL must be left.
             hint_starts: |now, deadline, granted| {
                 (now < deadline && deadline.nanos_since(now).saturating_mul(2) >= nanos(granted))
                     .then_some(deadline)

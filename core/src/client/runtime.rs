@@ -2,11 +2,12 @@
 //!
 //! One blocked task can stall a multi-threaded tokio runtime although its other workers are idle, in two ways:
 //!
-//! - A task that it has woken waits in its worker's LIFO slot, which no other worker can steal. [`FreeWorker`] empties the slot.
-//! - Its worker was the one that polled timers and sockets, and the others sleep until they are given a task. [`watch`] gives
-//!   them one.
+//! - A task that the blocked task has woken waits in that worker's LIFO slot, from which no other worker can steal.
+//!   [`FreeWorker`] empties the slot.
+//! - The blocked worker was the one that polled timers and sockets, and the other workers sleep until they are given a task.
+//!   [`watch`] gives them one.
 //!
-//! When all workers are busy, only a thread of the client's own helps: [`on_own_thread`].
+//! When all workers are busy, only a dedicated thread for the client helps: [`on_own_thread`].
 
 use std::sync::{Arc, Weak};
 use std::thread;
@@ -32,8 +33,9 @@ fn has_other_workers(runtime: &Handle) -> bool {
 pub(super) struct FreeWorker;
 
 impl FreeWorker {
-    /// Cancels it, for a request that has ended with a successful [passive](crate::Reply::passive) reply. The caller's next request
-    /// would push the empty task out of the slot, which wakes another thread.
+    /// Disarms the guard, for a request that has ended with a successful [passive](crate::Reply::passive) reply. Otherwise
+    /// the guard would spawn its empty task, and the caller's next request would push that task out of the LIFO slot, which
+    /// needlessly wakes another thread.
     pub(super) const fn dismiss(worker: &mut Option<Self>) {
         std::mem::forget(worker.take());
     }
@@ -41,7 +43,8 @@ impl FreeWorker {
 
 impl Drop for FreeWorker {
     fn drop(&mut self) {
-        // Only a task has a worker. A new task takes the LIFO slot, and moves its occupant to the queue that workers share.
+        // Only code that runs in a task is on a worker. Spawning an empty task puts it into the LIFO slot, and moves the
+        // slot's previous task to the queue that other workers can steal from.
         if tokio::task::try_id().is_some()
             && let Ok(runtime) = Handle::try_current()
             && has_other_workers(&runtime)
@@ -52,7 +55,7 @@ impl Drop for FreeWorker {
 }
 
 /// Records the runtime that the driver will run on, because a caller may need it before the driver has started.
-pub(super) fn settle(client: &Client, runtime: &Handle) {
+pub(super) fn record_runtime(client: &Client, runtime: &Handle) {
     for lane in client.with_lanes() {
         lane.shared().runtime.get_or_init(|| runtime.clone());
     }
@@ -85,7 +88,7 @@ pub(super) async fn on_own_thread(
                 match connect.await {
                     Err(error) => drop(sender.send(Err(error))),
                     Ok((client, driver)) => {
-                        settle(&client, &Handle::current());
+                        record_runtime(&client, &Handle::current());
                         // If the caller has gone, the client is dropped here and the driver ends at once.
                         drop(sender.send(Ok(client)));
                         driver.run().await;

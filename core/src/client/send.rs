@@ -19,7 +19,8 @@ use crate::engine::{Batch, Left, Standing};
 use crate::error::Result;
 use crate::util::backoff::Backoff;
 
-/// How long a `leave` may take. It quadruples with each retry, because repeating requests makes a slow engine slower.
+/// How long a `leave` may take. The timeout quadruples with each retry, because repeating requests makes a slow engine
+/// slower.
 const LEAVE_TIMEOUT: Backoff = Backoff::new(LEAVE_REPEAT, Duration::from_secs(16));
 
 pub(crate) type Permit = gate::Permit<Unsent>;
@@ -39,7 +40,8 @@ pub(crate) struct UnsentJoin {
     pub(super) is_try: bool,
     /// Whether it may be sent as a try instead.
     pub(super) may_poll: bool,
-    /// Gets the time at which it is sent, and whether as a try. If the receiver has closed, it is not sent.
+    /// Receives the time at which the join is sent, and whether it is sent as a try. If the receiver has closed, the join is
+    /// not sent.
     pub(super) sent: oneshot::Sender<(Moment, bool)>,
     pub(super) answer: oneshot::Sender<Result<Standing>>,
 }
@@ -48,13 +50,15 @@ pub(crate) struct UnsentJoin {
 pub(super) type LeaveAnswers = (Vec<Leaving>, Option<Batch<Result<Left>>>);
 
 impl Shared {
-    /// Sends requests of one kind, and applies the answers. Those of leaves are returned, because the driver retries them.
+    /// Sends requests of one kind, and applies the answers. The answers to leaves are returned instead, because the driver
+    /// retries those that failed.
     pub(super) async fn send(&self, permit: Permit, requests: Vec<Unsent>) -> Option<LeaveAnswers> {
         let (mut joins, mut refreshes, mut leaves) = (Vec::new(), Vec::new(), Vec::new());
         for request in requests {
             match request {
                 Unsent::Join(join) => joins.push(join),
-                // A refresh that was held back may be a repetition of one that has been answered meanwhile.
+                // Skip a refresh that is no longer needed. While it was held back, another refresh of its claim may have
+                // been answered.
                 Unsent::Refresh { hold, refresh, due } => {
                     refreshes.extend(hold.needs_refresh(due).then_some((hold, refresh)))
                 }
@@ -84,7 +88,8 @@ impl Shared {
         match self.env.clock.in_time(sent + timeout, &mut calls).await {
             Some(answers) => permit.joined(answers.into_iter().flatten().next().as_deref()),
             None => {
-                // The lock's next joins may go, but the withdrawals of these must still wait for the answer.
+                // Free the permit, so that the lock's next joins can be sent. Keep awaiting these joins, because their
+                // withdrawals must wait for the answers.
                 drop(permit);
                 calls.await;
             }
@@ -102,7 +107,7 @@ impl Shared {
         let answers = self.env.clock.in_time(now + timeout, self.join(&claims, is_try)).await;
         self.report_request("join", now, answers.as_ref());
         for (caller, answer) in callers.into_iter().zip(answers.as_ref()?) {
-            // A caller that has gone has left its reply to the driver, unless that has ended.
+            // If the caller has been dropped, the driver awaits this answer instead, unless the driver has ended.
             drop(caller.send(answer.clone()));
         }
         answers
@@ -111,12 +116,12 @@ impl Shared {
     async fn send_refreshes(&self, permit: Permit, claims: Vec<(Arc<Hold>, Refresh)>) {
         let (holds, batch): (Vec<_>, Vec<_>) = claims.into_iter().unzip();
         let Some(longest) = batch.iter().map(|refresh| refresh.ttl).max() else { return };
-        // Read before the call: some engines send when called, not when polled.
+        // Read the clock before the call, because some engines send the request when called, not when polled.
         let sent = self.env.now();
         let answers = self.env.clock.in_time(sent + longest, self.engine.refresh(&batch)).await;
         permit.answered(answers.as_deref());
         self.report_request("refresh", sent, answers.as_ref());
-        // If no answer came for a whole TTL, the refresh has been repeated meanwhile.
+        // A refresh that got no answer for a whole TTL is simply dropped, because it has been repeated in the meantime.
         let now = self.env.now();
         for (hold, answer) in holds.iter().zip(answers.into_iter().flatten()) {
             self.apply_answer(hold, answer, sent, now);
@@ -125,7 +130,7 @@ impl Shared {
 
     async fn send_leaves(&self, permit: Permit, asked: Vec<Leaving>) -> LeaveAnswers {
         let sent = self.env.now();
-        // The claims may have expired while they were held back.
+        // Skip the request if all of its claims have expired while it was held back.
         if asked.iter().all(|leaving| sent > leaving.until + LEAVE_REPEAT) {
             return (asked, None);
         }

@@ -1,7 +1,9 @@
-//! Gets a caller that would give up past the claims of crashed clients, on engines that [keep them](crate::EngineInfo::keeps_dead_claims).
+//! Lets a caller that would otherwise give up take the lock over from crashed clients, on engines that [keep dead
+//! claims](crate::EngineInfo::keeps_dead_claims).
 //!
-//! Such an engine expires a claim once one client has seen it unchanged for its TTL. This module only keeps the caller there for that
-//! long, and lists the lock meanwhile. The engine still decides when the claim ends.
+//! Such an engine expires a claim once a single client has seen it unchanged for its TTL. This module only makes the caller
+//! wait for that long, and lists the lock meanwhile so that the engine observes the claim. The engine still decides when the
+//! claim ends.
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -15,7 +17,7 @@ use crate::engine::{ClaimView, EngineInfo, Query, QueueView};
 use crate::name::Name;
 use crate::warnings;
 
-/// The most by which a watch passes the caller's timeout.
+/// The longest time by which watching dead claims may exceed the caller's timeout.
 const WATCH_MAX: Duration = Duration::from_secs(60);
 /// How often the lock is listed, and so how soon a renewal ends the watch.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -23,8 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Client {
-    /// After a request has found its lock busy: watches the claims that look dead if it may, and otherwise warns of them. Returns
-    /// whether the caller should try once more.
+    /// Called after a request has found its lock busy. If claims look dead, watches them until they expire, or only warns
+    /// about them if the request may not take over. Returns whether the caller should try once more.
     pub(super) async fn watch_dead(&self, request: Request<'_>) -> bool {
         let (shared, name) = (self.shared(), request.name);
         let route = self.route(name).ok().flatten();
@@ -35,14 +37,15 @@ impl Client {
         }
         let advice = self.call("lock", async { Ok(shared.engine.explain_busy(name).await) });
         let advice = advice.now_or_never().and_then(|advice| advice.ok()?);
-        // A service's refusal does not say what its engine has seen.
+        // The lock service's refusal does not say whether a claim looks dead, so there the lock is listed even without
+        // advice.
         if !request.terms.takes_over || advice.is_none() && !is_service {
             advice.inspect(|advice| self.warn(name, advice));
             return false;
         }
         let limit = if strict_timeout { Duration::ZERO } else { WATCH_MAX };
         let until = shared.env.now() + limit;
-        // The caller's own claim must not block its next try.
+        // Wait for the withdrawal of the caller's own claim, which would otherwise block its next try.
         if let Some(withdrawn) = shared.releases.end(name, &shared.env, WAITING_TTL_MAX) {
             withdrawn.await;
         }
@@ -51,7 +54,7 @@ impl Client {
             return false;
         };
         let dead = queue.claims.iter().filter(|claim| claim.looks_dead());
-        // Without such a claim, the one of the advice has just expired or been renewed.
+        // If no claim looks dead now, the claim that the advice referred to has just expired or been renewed.
         let Some(last) = dead.max_by_key(|claim| claim.ttl_left) else { return advice.is_some() };
         let subject = format!("the claim of {} looks dead", last.meta.owner);
         let Some(span) =
@@ -67,7 +70,8 @@ impl Client {
         true
     }
 
-    /// Lists the lock until no dead claim is in the way, a live holder is, or `until` has come. `left` is the expected time.
+    /// Lists the lock repeatedly until no dead claim blocks the request, a live holder blocks it, or `until` is reached.
+    /// `left` is the expected time until the dead claims expire.
     async fn watch(&self, request: Request<'_>, mut left: Duration, until: Moment) {
         let clock = self.clock();
         let polls = async {
@@ -108,7 +112,8 @@ impl Client {
 
 /// How long it takes until enough dead claims have expired for the request to fit; `None` if live holders leave no room.
 ///
-/// Live waiters do not count. If their timeouts are short and overlap, there is always one, and none of them sees the expiry.
+/// Live waiters are ignored. If waiters have short, overlapping timeouts, there is always one in the queue, yet none of them
+/// stays long enough to see the expiry.
 fn time_until_room(queue: &QueueView, request: Request<'_>) -> Option<Duration> {
     let is_held = |claim: &ClaimView| claim.token.is_some() || claim.is_foreign();
     let (mut dead, live): (Vec<_>, Vec<_>) = queue.claims.iter().partition(|claim| claim.looks_dead());
@@ -116,7 +121,7 @@ fn time_until_room(queue: &QueueView, request: Request<'_>) -> Option<Duration> 
     let mut holders = live.into_iter().filter(|claim| is_held(claim));
     let mut room = holders.try_fold(room, |room, claim| room.checked_sub(claim.weight))?;
     dead.sort_by_key(|claim| claim.ttl_left);
-    // The claims that expire last may stay if they fit beside the request.
+    // The dead claims that expire last need not be waited for, as long as they fit the capacity together with the request.
     for claim in dead.into_iter().rev() {
         let Some(rest) = room.checked_sub(claim.weight) else { return Some(claim.ttl_left) };
         room = rest;

@@ -35,8 +35,9 @@ impl<'a> Waiting<'a> {
 
     /// Waits until the claim is held or has ended, or until `until`.
     ///
-    /// Its first poll must be the one in which the `join` was answered or the claim's state was last polled. The claim has not changed
-    /// before that poll, and every later change wakes that poll's waker.
+    /// This future must first be polled in the same task poll in which the `join` was answered or the claim's state was last
+    /// checked. That lets the first poll skip the state: the claim has not changed since, and the waker that is registered
+    /// for later changes is the current one.
     pub(super) async fn wait(&mut self, until: Moment, ticket: &Ticket<'_>) -> Attempt {
         let shared = self.client.shared();
         let hold = self.hold.as_ref().expect("the hold gets another owner only after the wait");
@@ -52,7 +53,8 @@ impl<'a> Waiting<'a> {
                 if let Poll::Ready(token) = poll_state(shared, hold, cx) {
                     return Poll::Ready(token);
                 }
-                // Each renewal wakes this task, which keeps its slot by showing that it is still polled.
+                // Each renewal wakes this task. Tell the window that the future is still being polled, so that it keeps its
+                // slot.
                 ticket.keep();
             }
             if until == Moment::NEVER {
@@ -68,7 +70,8 @@ impl<'a> Waiting<'a> {
     /// Ends the wait with a `try_claim` of the claim, which keeps the lock if it has been granted and otherwise leaves the queue.
     /// A caller that does not get the lock still returns only at `until`.
     ///
-    /// The caller gets no guard while the try is in flight: the try could arrive after the release, and take the lock again.
+    /// The caller is not given a guard while the try is in flight, because the try could reach the engine after that guard's
+    /// release, and take the lock again.
     pub(super) async fn last_try(&mut self, claim: Claim, until: Moment, ticket: &Ticket<'_>) -> Attempt {
         let shared = self.client.shared();
         let (clock, sent) = (&shared.env.clock, shared.env.now());
@@ -77,7 +80,7 @@ impl<'a> Waiting<'a> {
             return Attempt::TimedOut;
         }
         let Some(permit) = shared.gate.admit(Kind::Leave, 1, None, sent) else {
-            // A try that is held back would be answered too late.
+            // Skip the try, because it would be answered too late if the scheduler held it back.
             return self.resume(&hold, until, ticket).await;
         };
         if !shared.registry.begin_join() {
@@ -112,7 +115,8 @@ impl<'a> Waiting<'a> {
         let shared = self.client.shared();
         match poll_fn(|cx| Poll::Ready(poll_state(shared, hold, cx))).await {
             Poll::Ready(Ok(token)) => return self.end(Ok(token)),
-            // The try was not sent, or the engine has only the default `try_claim`.
+            // The claim is still waiting, because the try was not sent or the engine's default `try_claim` does not remove
+            // claims.
             Poll::Pending => return self.wait(until, ticket).await,
             Poll::Ready(Err(_)) => self.withdraw(hold),
         }
@@ -129,7 +133,8 @@ impl<'a> Waiting<'a> {
         }
     }
 
-    /// Removes the claim from the engine's queue, unless that has been done. A try in flight is answered first.
+    /// Removes the claim from the engine's queue, unless that has been done. If a try is in flight, the removal waits for
+    /// its answer.
     fn withdraw(&mut self, hold: &Arc<Hold>) {
         let shared = self.client.shared();
         let now = shared.env.now();
@@ -185,7 +190,7 @@ fn poll_hints(
     None
 }
 
-/// Starts the hold and returns its token, or has the driver poll the engine.
+/// Applies one hint. Either starts the hold and returns its token, or makes the driver refresh the claim.
 fn apply_hint(shared: &Shared, hold: &Arc<Hold>, hint: Hint) -> Option<Token> {
     // Read the clock now: a process that was paused since the hint was sent must not start the hold.
     let now = shared.env.now();

@@ -10,7 +10,8 @@ use crate::clock::{Clock, Moment, Sleep};
 pin_project! {
     /// A future with a deadline; see [`in_time`](trait.Clock.html#method.in_time).
     ///
-    /// An `async fn` would store the inner future three times, and so enlarge the future of every request.
+    /// This is written by hand because an `async fn` would store the inner future three times, and so enlarge the future of
+    /// every request.
     #[must_use = "a future does nothing unless it is polled"]
     pub struct InTime<'a, F> {
         #[pin]

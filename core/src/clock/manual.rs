@@ -1,4 +1,5 @@
-//! The clock of this crate's tests. The testkit's clocks implement the `Clock` of another build of this crate.
+//! The clock for this crate's unit tests. They cannot use the testkit's clocks, which implement the `Clock` trait of another
+//! build of this crate.
 
 use std::time::Duration;
 

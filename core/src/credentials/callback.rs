@@ -26,9 +26,9 @@ pub(super) struct Callback {
 struct State {
     /// The result of the latest call that succeeded.
     login: Option<Login>,
-    /// When the latest call ended, and why it failed.
+    /// When the latest call ended, and its error if it failed.
     latest: Option<(Moment, Option<String>)>,
-    /// Open while a call runs.
+    /// A channel that stays open while a call is running.
     running: Option<watch::Receiver<()>>,
 }
 
@@ -45,8 +45,8 @@ impl Callback {
         self.state().login.clone()
     }
 
-    /// Waits for the running call, or for a new one if the latest has ended at least `max_age` ago. Fails if the latest call has.
-    /// The call is a task, so it outlives a caller whose timeout is shorter.
+    /// Waits for the running call, or starts a new one and waits for it if the latest call ended at least `max_age` ago.
+    /// Fails if the latest call has failed. The call runs as a task, so it outlives a caller whose timeout is shorter.
     pub(super) async fn refresh(self: &Arc<Self>, env: &Env, max_age: Duration) -> Result<()> {
         if let Some(mut running) = self.running_call(env, max_age) {
             while running.changed().await.is_ok() {}

@@ -15,7 +15,8 @@ use crate::clock::Env;
 use crate::error::Result;
 use crate::url::EngineUrl;
 
-/// How the error of a failed callback begins, for engines whose driver passes errors on as text.
+/// The prefix of the error message of a failed callback. Engines whose driver passes errors on as text recognize the error
+/// by it.
 #[doc(hidden)]
 pub const CALLBACK_FAILED: &str = "cannot get the engine's password";
 
@@ -79,7 +80,7 @@ pub(crate) struct UrlSource {
     pub(crate) parse: fn(&str) -> Result<EngineUrl>,
 }
 
-// A panic in a callback is caught, and changes no state.
+// This is sound because a panic in a callback is caught, and changes no state.
 impl UnwindSafe for Credentials {}
 impl RefUnwindSafe for Credentials {}
 
@@ -134,7 +135,8 @@ impl Credentials {
         Self { url_source: Some(source), ..self }
     }
 
-    /// Sets the parser for [`rereading_url`](Self::rereading_url), if the first URL had another than [`EngineUrl::parse`].
+    /// Sets the parser for [`rereading_url`](Self::rereading_url), if the original URL was not parsed with
+    /// [`EngineUrl::parse`].
     #[doc(hidden)]
     #[must_use]
     pub fn parsed_by(self, parse: fn(&str) -> Result<EngineUrl>) -> Self {
@@ -146,7 +148,8 @@ impl Credentials {
         self.callback.is_some()
     }
 
-    /// Runs the callback unless it has a result, so that a slow first call does not count toward an engine's timeout.
+    /// Runs the callback now unless it already has a result, so that a slow first call does not count toward an engine's
+    /// timeout.
     ///
     /// # Errors
     /// [`Unavailable`](crate::ErrorKind::Unavailable) if the callback fails.

@@ -11,7 +11,7 @@ use tokio::task::coop::unconstrained;
 use super::lease::loss_first;
 use super::sequence::{acquire_in_order, any_lost};
 use super::within::within;
-use super::{Guard, Lease, Mode, Under, granted, run_under, terms, timeout};
+use super::{Guard, Lease, Mode, WorkGuard, granted, run_under, terms, timeout};
 use crate::client::{Client, Request, Terms, Timeout};
 use crate::error::{Error, ErrorKind, Result};
 use crate::name::Name;
@@ -19,11 +19,11 @@ use crate::name::Name;
 /// Mutexes that are held together or not at all. Every client acquires them in the order of their names,
 /// so callers cannot deadlock by listing them in different orders.
 ///
-/// A call that may wait tries up to 64 locks at once after the first. If one is busy, it releases the later ones and waits for
-/// that one. So any of the locks can be held for a moment by a call that does not get them all.
+/// After the first lock, a call that may wait tries up to 64 locks at once. If one is busy, the call releases the later ones
+/// and waits for that one. So a call that does not get all the locks may still hold any of them for a moment.
 ///
-/// Taking a further lock while you hold these is outside that order, and can deadlock. A maximum hold (`at_most`)
-/// caps the TTL, and begins when all locks are held. A minimum hold (`at_least`) begins for each lock when that lock is acquired.
+/// Taking a further lock while you hold these does not follow that order, and can deadlock. A maximum hold (`at_most`) caps
+/// the TTL, and begins when all locks are held. A minimum hold (`at_least`) begins for each lock when that lock is acquired.
 #[derive(Clone, Debug)]
 pub struct All {
     client: Client,
@@ -167,19 +167,20 @@ impl Guards {
     /// # Cancel safety
     /// If the future is dropped, the releases continue in the background.
     pub async fn release(self) -> Result<()> {
-        // With tokio's budget, each turn would poll every release and complete only 128, which takes quadratic time.
+        // Bypass tokio's cooperative budget. With it, each poll would visit every release but complete only 128, which takes
+        // quadratic time.
         loss_first(unconstrained(join_all(self.0.into_iter().map(Guard::release))).await)
     }
 }
 
-impl Under for Guards {
+impl WorkGuard for Guards {
     type Leases = Vec<Lease>;
 
     fn leases(&self) -> Vec<Lease> {
         self.iter().map(|guard| Lease::clone(guard)).collect()
     }
 
-    async fn over(&self) -> Error {
+    async fn wait_for_loss(&self) -> Error {
         any_lost(&self.0).await.lost_error()
     }
 
@@ -187,7 +188,7 @@ impl Under for Guards {
         self.iter().try_for_each(|guard| Lease::check(guard))
     }
 
-    async fn let_go(self) -> Result<()> {
+    async fn release_guard(self) -> Result<()> {
         self.release().await
     }
 }

@@ -10,9 +10,9 @@ use crate::client::{Client, Request, Timeout};
 use crate::clock::Moment;
 use crate::error::{Error, ErrorKind, Result};
 
-/// How long a reader waits for another reader's acquisition before it asks the engine itself. The other reader's future may
-/// not be polled any more.
-const FOLLOW_MAX: Duration = Duration::from_secs(5);
+/// How long a reader waits for another reader's acquisition before it asks the engine itself. The wait is limited because
+/// the other reader's future may no longer be polled.
+const FILL_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The cached read claim of one lock.
 #[derive(Debug)]
@@ -82,7 +82,8 @@ impl Cache {
     fn get(&self, client: &Client, request: Request<'_>) -> Option<Guard> {
         let state = self.state();
         let (entry, now) = (state.entry.as_ref()?, client.shared().env.now());
-        // The route may require fencing, and only an acquisition checks that.
+        // A read that does not declare `fenced` must not reuse a claim that did. The route may require fencing, and only an
+        // acquisition checks that.
         let declared = request.terms.fenced || !entry.fenced;
         (declared && now < entry.expires && entry.claim.is_healthy(now))
             .then(|| Guard::joint(Arc::clone(&entry.claim)))
@@ -97,17 +98,18 @@ impl Cache {
     ) -> Result<Option<Guard>> {
         let env = &client.shared().env;
         let began = env.now();
-        // Only the engine's reply tells a busy lock from an outage, so a reader keeps half of its timeout to ask for one.
-        let follow = match timeout {
+        // Wait for another reader for at most half of the timeout. The rest is kept for this reader's own request, because
+        // only the engine's reply distinguishes a busy lock from an outage.
+        let fill_wait = match timeout {
             Timeout::Zero | Timeout::Probe(_) => Duration::ZERO,
-            Timeout::After(span) => FOLLOW_MAX.min(span / 2),
-            Timeout::Never => FOLLOW_MAX,
+            Timeout::After(span) => FILL_WAIT_MAX.min(span / 2),
+            Timeout::Never => FILL_WAIT_MAX,
         };
-        let filling = env.clock.in_time(began + follow, self.filling.lock()).await;
+        let filling = env.clock.in_time(began + fill_wait, self.filling.lock()).await;
         if let Some(guard) = self.get(client, request) {
             return Ok(Some(guard));
         }
-        // While a writer waits, the claim may not be cached, so other readers must not wait for it.
+        // While a writer waits, this reader's claim will not be cached, so do not make other readers wait for it.
         let _filling = filling.filter(|_| self.state().writers == 0);
         let held = acquire(client, request, remaining(timeout, env.now().since(began)), Held::new).await?;
         Ok(held.map(|held| {
@@ -141,7 +143,8 @@ impl Cache {
     }
 }
 
-/// Evicts a claim when it is dropped, so a claim is never cached without a running timer.
+/// Removes a claim from the cache when this is dropped. The timer task owns it, so a claim is never cached without a running
+/// timer.
 struct Eviction {
     cache: Weak<Cache>,
     id: ClaimId,

@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::{Lease, PoolGuard, Term, Under};
+use super::{Lease, PoolGuard, Term, WorkGuard};
 use crate::error::{Error, Result};
 
 /// How a lock is held. A fence needs the mode with the token, because it treats readers and writers differently.
@@ -46,19 +46,19 @@ pub struct Permit {
 pub(super) struct Held {
     lease: Lease,
     /// Set once `release` has started or another `Held` has taken the lease over, so that `drop` does nothing.
-    relieved: bool,
+    skip_release: bool,
 }
 
 impl Held {
     pub(super) fn new(lease: Lease) -> Self {
-        Self { lease, relieved: false }
+        Self { lease, skip_release: false }
     }
 
     /// Takes over these holds, so that they are released with this one.
     pub(super) fn with_ancestors(mut self, ancestors: Vec<Self>) -> Self {
         if !ancestors.is_empty() {
             let take_over = |mut ancestor: Self| {
-                ancestor.relieved = true;
+                ancestor.skip_release = true;
                 ancestor.lease.clone()
             };
             self.lease.set_ancestors(ancestors.into_iter().map(take_over).collect());
@@ -68,14 +68,14 @@ impl Held {
 
     /// Releases the hold. Do not use `self` afterwards.
     async fn release(&mut self) -> Result<()> {
-        self.relieved = true;
+        self.skip_release = true;
         self.lease.release_and_wait().await
     }
 }
 
 impl Drop for Held {
     fn drop(&mut self) {
-        if !self.relieved {
+        if !self.skip_release {
             self.lease.release_in_background();
         }
     }
@@ -138,17 +138,17 @@ impl Permit {
     }
 }
 
-/// Implements `Under` for a guard type.
-macro_rules! under {
+/// Implements `WorkGuard` for a guard type.
+macro_rules! impl_work_guard {
     ($guard:ident, $leases:ty, $get:expr) => {
-        impl Under for $guard {
+        impl WorkGuard for $guard {
             type Leases = $leases;
 
             fn leases(&self) -> $leases {
                 $get(self)
             }
 
-            async fn over(&self) -> Error {
+            async fn wait_for_loss(&self) -> Error {
                 self.lost().await;
                 self.lost_error()
             }
@@ -157,15 +157,15 @@ macro_rules! under {
                 Lease::check(self)
             }
 
-            async fn let_go(self) -> Result<()> {
+            async fn release_guard(self) -> Result<()> {
                 self.release().await
             }
         }
     };
 }
-under!(Guard, Lease, Lease::clone);
-under!(Permit, Lease, Lease::clone);
-under!(PoolGuard, (String, Lease), |held: &Self| (held.member().to_owned(), Lease::clone(held)));
+impl_work_guard!(Guard, Lease, Lease::clone);
+impl_work_guard!(Permit, Lease, Lease::clone);
+impl_work_guard!(PoolGuard, (String, Lease), |held: &Self| (held.member().to_owned(), Lease::clone(held)));
 
 /// A guard or a term, async or blocking, which converts into a fence's `Sequencer`. Not part of the stable API.
 pub trait AsHold {

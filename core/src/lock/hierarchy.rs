@@ -15,8 +15,8 @@ pub const DEPTH_MAX: usize = 16;
 /// A tree of locks under a declared root, with `/` between the levels of a name. The holder of a [`Node`] excludes every node
 /// above and below it. Nodes in different branches do not contend.
 ///
-/// All users of a tree must declare the same root. Plain locks take no part: a [`Mutex`](super::Mutex) on `warehouse/eu` does
-/// not exclude the holder of `warehouse`.
+/// All users of a tree must declare the same root. Plain locks are not part of the tree: a [`Mutex`](super::Mutex) on
+/// `warehouse/eu` does not exclude the holder of `warehouse`.
 ///
 /// ```
 /// # async fn example(locks: leasehold_core::Client) -> leasehold_core::Result<()> {
@@ -99,7 +99,8 @@ impl Hierarchy {
         below.match_indices('/').map(|(at, _)| Name::new(&name[..root.len() + at])).collect()
     }
 
-    /// Checks that this name lives with the root: on one engine, and under one route, which is moved as a whole.
+    /// Checks that this name is on the same engine and route as the root. The route must be the same because locks are moved
+    /// between engines one route at a time.
     fn check_route(&self, name: &Name) -> Result<()> {
         let (Some(root), Some(route)) = (self.client.route(&self.root)?, self.client.route(name)?) else {
             return Ok(());

@@ -55,7 +55,8 @@ impl Lease {
         Self { client: client.clone(), hold: started.hold, token: started.token, ancestors: None }
     }
 
-    /// Makes these leases part of this one. From then on only this lease's own token must be read.
+    /// Attaches the leases of a node's ancestors to this lease. From then on, only this lease's own token must be read to
+    /// avoid a `TokenUnread` event.
     pub(super) fn set_ancestors(&mut self, ancestors: Arc<[Self]>) {
         ancestors.iter().for_each(|ancestor| ancestor.hold.token_unread.store(false, Relaxed));
         self.ancestors = Some(ancestors);
@@ -69,7 +70,7 @@ impl Lease {
         self.token
     }
 
-    /// The token, without counting as a use of it at a fence.
+    /// Returns the token without marking it as read, so that it does not suppress a `TokenUnread` event.
     pub(super) const fn peek_token(&self) -> Token {
         self.token
     }
@@ -167,8 +168,9 @@ impl Lease {
         if self.is_valid() { Ok(()) } else { Err(self.lost_error()) }
     }
 
-    /// Moves the end of the [maximum hold](crate::Mutex::at_most) to `span` from now, unless it is later. Work that calls this in each
-    /// round keeps its lock while it makes progress, and loses it once it hangs. Without a maximum hold, this is [`check`](Self::check).
+    /// Moves the end of the [maximum hold](crate::Mutex::at_most) to `span` from now, unless it is already later. Work that
+    /// calls this in each iteration keeps its lock while it makes progress, and loses it once it hangs. Without a maximum
+    /// hold, this is the same as [`check`](Self::check).
     ///
     /// Only a renewal moves the [deadline](Self::deadline), so call this at least a round trip before the old limit.
     ///
@@ -185,7 +187,7 @@ impl Lease {
         Ok(())
     }
 
-    /// The error for a hold that has ended, or whose term has.
+    /// The error for an extension that failed because the hold, or a leader's term, has ended.
     pub(super) fn not_extended(&self) -> Error {
         self.check().err().unwrap_or_else(|| {
             let message = "the term has ended; stop its work, resign, and stand again";
@@ -202,8 +204,9 @@ impl Lease {
         }
     }
 
-    /// Reports the hold to the observers as lost, although it may still be valid: its work was stopped because it could not be
-    /// renewed, or the engine no longer has it. Its end is not reported again.
+    /// Reports the hold to the observers as lost, although it may still be valid. This is for a hold whose work was stopped
+    /// because it could not be renewed, or because the engine no longer has it. The hold's end is not reported a second
+    /// time.
     #[doc(hidden)]
     pub fn report_lost(&self) {
         let shared = self.client.shared();
@@ -281,7 +284,8 @@ impl Lease {
     async fn until(&self, condition: impl Fn(Status) -> bool) {
         let shared = self.client.shared();
         while !shared.is_forked() {
-            // A `Notified` receives `notify_waiters` from its creation on.
+            // Create the `Notified` futures before reading the status. Each receives `notify_waiters` from its creation on,
+            // so no change is missed.
             let mut own = pin!(self.hold.changed.notified());
             let mut others: Vec<_> =
                 self.ancestors().iter().map(|lease| Box::pin(lease.hold.changed.notified())).collect();

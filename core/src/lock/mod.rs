@@ -109,47 +109,47 @@ async fn acquire<G>(
     Ok(started.map(|started| wrap(Lease::new(client, started, request.terms.fenced))))
 }
 
-/// The result of a wait with [`Timeout::Never`].
+/// Unwraps the result of a wait with [`Timeout::Never`], which is always a grant.
 fn granted<G>(guard: Option<G>) -> G {
     guard.expect("a wait without a timeout cannot time out")
 }
 
 /// A guard that work can run under.
-trait Under: Sized {
+trait WorkGuard: Sized {
     /// The leases that the work receives.
     type Leases;
 
     fn leases(&self) -> Self::Leases;
 
     /// Resolves with the error to report when the hold ends.
-    fn over(&self) -> impl Future<Output = Error> + Send;
+    fn wait_for_loss(&self) -> impl Future<Output = Error> + Send;
 
-    /// Returns that error now if the hold is no longer valid.
+    /// Fails with the same error immediately if the hold is no longer valid.
     fn check(&self) -> Result<()>;
 
     /// Releases the lock and waits for the engine to confirm it.
-    fn let_go(self) -> impl Future<Output = Result<()>> + Send;
+    fn release_guard(self) -> impl Future<Output = Result<()>> + Send;
 }
 
-/// Runs work under a guard: cancelled when the hold is lost, released when it is done.
-async fn run_under<G: Under, T, Fut>(guard: G, work: impl FnOnce(G::Leases) -> Fut) -> Result<T>
+/// Runs work under a guard. Cancels the work if the hold is lost, and releases the lock when the work is done.
+async fn run_under<G: WorkGuard, T, Fut>(guard: G, work: impl FnOnce(G::Leases) -> Fut) -> Result<T>
 where
     Fut: Future<Output = T>,
 {
     let out = tokio::select! {
         biased;
-        over = guard.over() => return Err(over),
+        error = guard.wait_for_loss() => return Err(error),
         out = work(guard.leases()) => out,
     };
     release_after_work(guard).await.map(|()| out)
 }
 
 /// Releases the lock, and fails only if it was lost.
-async fn release_after_work(guard: impl Under) -> Result<()> {
+async fn release_after_work(guard: impl WorkGuard) -> Result<()> {
     guard.check()?;
-    match guard.let_go().await {
+    match guard.release_guard().await {
         Err(error) if error.kind() == ErrorKind::Lost => Err(error),
-        // The driver retries a release that fails.
+        // Other errors are ignored, because the driver retries a release that fails.
         _ => Ok(()),
     }
 }

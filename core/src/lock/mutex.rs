@@ -8,11 +8,12 @@ use crate::client::{Client, Request, Terms, Timeout};
 use crate::error::Result;
 use crate::name::Name;
 
-/// A lock with one holder at a time. It is not reentrant. Waiters are served in FIFO order; clients with more than a
-/// [window](crate::EngineInfo::window) of them take turns.
+/// A lock with one holder at a time. It is not reentrant. Waiters are served in FIFO order, except that clients with more
+/// waiters than their [window](crate::EngineInfo::window) take turns.
 ///
 /// A mutex, the writer of a [`RwLock`](super::RwLock) and `leasehold run` on the same name wait for each other. On
-/// ZooKeeper, a mutex and the other two fail with [`Refused`](crate::ErrorKind::Refused) instead.
+/// ZooKeeper, a mutex cannot wait for the other two, nor they for it: the later one fails with
+/// [`Refused`](crate::ErrorKind::Refused).
 #[derive(Clone, Debug)]
 pub struct Mutex {
     pub(super) client: Client,

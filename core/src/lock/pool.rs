@@ -1,7 +1,8 @@
 //! Pools: any free one of several mutexes. ADR 73 gives the reasons.
 //!
-//! Callers with the same members queue for a *turnstile*, which is one more mutex. Its holder tries the members, and then waits in
-//! their queues. The turnstile only orders callers; exclusion comes from each member's own mutex.
+//! Callers with the same list of members first queue for a *turnstile*, which is an additional mutex. The caller that holds
+//! the turnstile tries the members, and then waits in their queues. The turnstile only orders callers; exclusion comes from
+//! each member's own mutex.
 
 use std::collections::HashSet;
 use std::fmt::Display;
@@ -22,15 +23,15 @@ use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::name::{NAME_BYTES_MAX, Name};
 use crate::testing::Target;
 
-/// The most members in whose queues a caller stays for its whole wait.
+/// A caller waits in the queues of at most this many members for the whole of its wait.
 const QUEUES_MAX: usize = 16;
-/// The most of the other members that it tries, or waits for, at once.
+/// The most members, beyond the first [`QUEUES_MAX`], that a caller tries or waits for at the same time.
 const GROUP_MAX: usize = 64;
-/// How long it first stays in the queues of such a group.
+/// How long a caller waits in the queues of such a group in the first round, before it moves on to the next group.
 const FIRST_STAY: Duration = Duration::from_secs(1);
-/// How long a search of a large pool should take.
+/// The target duration for trying all members of a large pool. It decides how many tries run concurrently.
 const SEARCH_TARGET: Duration = Duration::from_secs(2);
-/// The shortest pause between two searches among the other members.
+/// The shortest pause between two polls of the members in whose queues the caller does not wait permanently.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the last search after a timeout may take.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -85,7 +86,8 @@ impl Client {
     }
 }
 
-/// A companion of a member, so that the members' route and access rights cover it.
+/// The name of the turnstile. It is a companion name of one member, so that the members' route and access rights apply to
+/// it.
 fn turnstile(members: &[Name]) -> Name {
     let mut sorted: Vec<_> = members.iter().map(Name::as_str).collect();
     sorted.sort_unstable();
@@ -196,7 +198,8 @@ impl Pool {
         {
             return Ok(None);
         }
-        // Watching one member's dead claim must not keep the caller from a free member.
+        // Search without takeover first, so that watching one member's dead claim cannot delay the caller while another
+        // member is free.
         let terms = Terms { takes_over: false, is_part: true, ..self.terms.clone() };
         let search = Search { pool: self, info, terms, timeout, began: self.client.clock().now() };
         let mut guard = match timeout {
@@ -215,7 +218,7 @@ fn mutex<'a>(name: &'a Name, terms: &'a Terms) -> Request<'a> {
     Request { name, capacity: 1, weight: 1, terms }
 }
 
-/// One call for a member.
+/// The state of one call that acquires a member.
 struct Search<'a> {
     pool: &'a Pool,
     info: &'a EngineInfo,
@@ -231,10 +234,11 @@ impl Search<'_> {
 
     /// Waits for the turnstile, and then for a member. `ttl` is that of a member.
     async fn wait(&self, ttl: Duration) -> Result<Option<Guard>> {
-        // A caller that dies in the turnstile delays the others for this long. Another TTL can cost another session.
+        // Use a short TTL, because a caller that dies while holding the turnstile delays the others for that long. But keep
+        // the members' TTL on engines where each different TTL needs its own session.
         let ttl =
             if self.info.session_per_ttl { ttl } else { ttl.min(WAITING_TTL_MAX.max(self.info.ttl_min)) };
-        // It protects no data, so it is exempt from a route's mandatory fencing.
+        // The turnstile protects no data, so it is declared as fenced to pass a route's mandatory fencing.
         let terms = Terms { ttl: Some(ttl), fenced: true, ..Terms::default() };
         let is_short = matches!(self.timeout, Timeout::After(span) if span < SHORT_TIMEOUT);
         let turn = match self.lock(&self.pool.turnstile, &terms, self.timeout).await {
@@ -257,10 +261,10 @@ impl Search<'_> {
 
     async fn wait_for_any(&self) -> Result<Option<Guard>> {
         let clock = self.pool.client.clock();
-        // With session locks, each wait occupies a connection.
+        // With session locks, wait in only one queue, because each wait occupies a connection.
         let queues = if self.info.own_queues { 1 } else { QUEUES_MAX };
         let (queued, polled) = self.pool.members.split_at(queues.min(self.pool.members.len()));
-        // Joining the queues at once would take every free member for a moment.
+        // Try the members one by one first, because joining all queues at once would take every free member for a moment.
         if let Some(guard) = self.poll(&self.pool.members).await? {
             return Ok(Some(guard));
         }
@@ -283,12 +287,13 @@ impl Search<'_> {
         }
     }
 
-    /// Waits for one group of members after another, because a poll never gets a member that always has a waiter. The stay doubles
-    /// with each round, so that it outlasts any queue.
+    /// Waits in the queues of one group of members after another. Polling alone is not enough, because a poll never gets a
+    /// member that always has a waiter. The time in each group doubles with each round, so that it eventually outlasts any
+    /// queue.
     async fn rotate(&self, members: &[Name]) -> Result<Option<Guard>> {
         let (clock, mut stay) = (self.pool.client.clock(), FIRST_STAY);
         let size = if self.info.own_queues { 3 } else { (members.len() / 4).clamp(QUEUES_MAX, GROUP_MAX) };
-        // Most waits in a busy pool end before these joins would pay off.
+        // Delay these joins, because most waits in a busy pool end before they would help.
         clock.sleep_until(clock.now() + POLL_INTERVAL).await;
         if members.len() <= size {
             return self.wait_among(members).await;
@@ -320,15 +325,17 @@ impl Search<'_> {
         }
     }
 
-    /// Tries these members for a waiter. The waits in the queues decide how long an outage is retried.
+    /// Tries these members on behalf of a waiting caller. Transient errors are ignored, because the caller's waits in the
+    /// queues decide how long an outage is retried.
     async fn poll(&self, members: &[Name]) -> Result<Option<Guard>> {
         self.try_among(members, &mut 0)
             .await
             .or_else(|error| if error.is_transient() { Ok(None) } else { Err(error) })
     }
 
-    /// A timeout can end in the turnstile although a member is free, such as behind a caller that has died there. This also tells a
-    /// busy pool from an outage. `failure` is the error with which the wait has ended.
+    /// Tries all members once more after a timeout. A member may be free although the caller timed out at the turnstile, for
+    /// example behind a caller that died while holding it. The try also distinguishes a busy pool from an outage. `failure`
+    /// is the error with which the wait ended.
     async fn last_try(&self, failure: Option<Error>) -> Result<Option<Guard>> {
         let (clock, mut answers) = (self.pool.client.clock(), 0);
         let search = self.try_among(&self.pool.members, &mut answers);
@@ -344,9 +351,11 @@ impl Search<'_> {
         }
     }
 
-    /// Tries the members in order, and counts the engine's `answers`. It lists nothing, because most engines scan for that.
+    /// Tries the members in order, and counts the engine's `answers`. It does not list the members to find a free one,
+    /// because on most engines a listing is a scan.
     ///
-    /// Concurrent tries can take several free members for a moment, so only a large pool on a distant engine gets them.
+    /// Concurrent tries can take several free members for a moment, so they are used only for a large pool on an engine with
+    /// slow round trips.
     async fn try_among(&self, members: &[Name], answers: &mut usize) -> Result<Option<Guard>> {
         let clock = self.pool.client.clock();
         let (mut rest, mut size, mut refused, mut round_trip) = (members, 1, 0, Duration::MAX);
@@ -357,7 +366,7 @@ impl Search<'_> {
             }
             (rest, round_trip) = (&rest[group.len()..], round_trip.min(clock.now().since(began)));
             *answers += group.len();
-            // The first try may have had to connect.
+            // Ignore the duration of the first try, which may have had to connect.
             if members.len() > QUEUES_MAX && *answers > 1 {
                 let one_by_one = round_trip * members.len() as u32;
                 size = (one_by_one.div_duration_f32(SEARCH_TARGET).ceil() as usize).clamp(1, GROUP_MAX);
@@ -391,7 +400,7 @@ impl Search<'_> {
         Ok(None)
     }
 
-    /// Watches the members' dead claims side by side, and takes the first that expires.
+    /// Watches the members' dead claims concurrently, and takes the first member whose claim expires.
     async fn take_over(&self) -> Result<Option<Guard>> {
         for group in self.pool.members.chunks(QUEUES_MAX) {
             if let Some(guard) = self.try_together(group, &self.pool.terms, &mut 0).await? {

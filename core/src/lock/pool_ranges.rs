@@ -1,4 +1,4 @@
-//! Warns of a pool's member that was meant as several.
+//! Warns about a pool member whose name looks like a range or a list, such as `gpu0-gpu3`.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -7,14 +7,15 @@ use super::Pool;
 use crate::name::Name;
 use crate::warnings;
 
-/// The members that have been reported. A program may create its handle anew for each call.
+/// The members that have already caused a warning. They are remembered because a program may create a new pool handle for
+/// each call.
 static REPORTED: Mutex<BTreeSet<Name>> = Mutex::new(BTreeSet::new());
 const REPORTED_MAX: usize = 100;
 
 pub(super) fn warn(pool: &str, members: &[Name]) {
     for name in members {
         let member = &name.as_str()[pool.len() + 1..];
-        let Some(list) = meant(member, members.len() == 1) else { continue };
+        let Some(list) = intended_list(member, members.len() == 1) else { continue };
         let mut reported = REPORTED.lock().unwrap_or_else(PoisonError::into_inner);
         if reported.len() < REPORTED_MAX && reported.insert(name.clone()) {
             drop(reported);
@@ -27,8 +28,9 @@ pub(super) fn warn(pool: &str, members: &[Name]) {
     }
 }
 
-/// The list that `member` seems to stand for. Forms that are also ordinary names, such as `rack1-2`, count only if it is alone.
-fn meant(member: &str, is_alone: bool) -> Option<String> {
+/// The list of members that `member` seems to stand for. A form that is also an ordinary name, such as `rack1-2`, counts as
+/// a range only if it is the pool's only member.
+fn intended_list(member: &str, is_alone: bool) -> Option<String> {
     if is_alone && member.contains([',', ';', '|']) {
         return Some(member.replace([';', '|'], ",").replace([' ', '[', ']', '{', '}'], ""));
     }
@@ -47,7 +49,7 @@ fn meant(member: &str, is_alone: bool) -> Option<String> {
             _ => true,
         };
         let (prefix, suffix) = match before.strip_suffix(['[', '{', '(']) {
-            // The command cuts `node[1-4,7]` at the comma.
+            // The closing bracket may be missing, because the `leasehold` command splits `node[1-4,7]` at the comma.
             Some(prefix) if after.is_empty() => (prefix, after),
             Some(prefix) => (prefix, after.strip_prefix([']', '}', ')'])?),
             None if is_range && after.is_empty() => (before, after),

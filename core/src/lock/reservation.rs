@@ -1,4 +1,5 @@
-//! Reservations: released minimum holds with a mark in their payload, which any process can end. ADR 82 gives the reasons.
+//! Reservations. A reservation is a claim that has been released but stays for its minimum hold, and has a marker in its
+//! payload. Any process can end it. ADR 82 gives the reasons.
 
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ impl Mutex {
     /// withdraws the reservation as soon as it reaches the engine.
     ///
     /// # Fencing
-    /// Nobody is told when a reservation expires. Work that can outlast it needs a fence.
+    /// There is no notification when a reservation expires. Work that can outlast the reservation needs a fence.
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the reservation.
@@ -32,8 +33,8 @@ impl Mutex {
         Ok(self.reserve_undelivered(span).await?.map(UndeliveredReservation::deliver))
     }
 
-    /// Like [`reserve`](Self::reserve), for a binding whose caller can still be cancelled before it receives the token. Not part of the
-    /// stable API.
+    /// Like [`reserve`](Self::reserve), for a language binding whose caller can still be cancelled before it receives the
+    /// token. Not part of the stable API.
     #[doc(hidden)]
     pub async fn reserve_undelivered(&self, span: Duration) -> Result<Option<UndeliveredReservation>> {
         let longest = self.longest_reservation()?;
@@ -55,9 +56,9 @@ impl Mutex {
         Ok(Some(reservation))
     }
 
-    /// Releases the guard, and retries for as long as a try would. A token can end its reservation only once the engine has this
-    /// release, so the retries cannot be left to the driver: the process may exit as soon as it has the token. They stop when the
-    /// reservation `ends`, because its token would then protect nothing.
+    /// Releases the guard, and retries for as long as a try would. The retries cannot be left to the driver, because the
+    /// process may exit as soon as it has the token, and `end_reservation` works only once the engine has applied this
+    /// release. The retries stop at `ends`, when the reservation expires, because its token would then protect nothing.
     async fn confirm_release(&self, guard: Guard, ends: Moment) -> Result<()> {
         let (clock, claim) = (self.client.clock(), ClaimRef { name: self.name.clone(), id: guard.id() });
         let (mut result, mut backoff) = (guard.release().await, RELEASE_BACKOFF);
@@ -105,13 +106,14 @@ impl Mutex {
     }
 }
 
-/// Older clients do not refuse the mark, so a claim that can still be renewed never counts.
+/// Whether a claim is a reservation. The marker alone is not enough, because older clients allow it in an ordinary hold's
+/// payload. So a claim that can still be renewed never counts.
 fn is_reservation(claim: &ClaimView) -> bool {
     claim.revoked && claim.meta.payload.as_deref().is_some_and(|text| text.starts_with(RESERVATION_MARK))
 }
 
-/// A reservation whose token the caller has not received yet. Dropping it withdraws the reservation, because nobody else could end it.
-/// Not part of the stable API.
+/// A reservation whose token the caller has not received yet. Dropping it withdraws the reservation, because no process
+/// would have the token to end it. Not part of the stable API.
 #[derive(Debug)]
 pub struct UndeliveredReservation {
     token: Token,

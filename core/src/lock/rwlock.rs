@@ -1,4 +1,4 @@
-//! The reader/writer lock: a reader weighs 1, a writer all of the capacity.
+//! The reader/writer lock: a reader's claim has weight 1, and a writer's takes the whole capacity.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +15,8 @@ use crate::name::Name;
 /// starve.
 ///
 /// A writer, a [`Mutex`](super::Mutex) and `leasehold run` on the same name wait for each other. On ZooKeeper, a mutex
-/// and the other two fail with [`Refused`](crate::ErrorKind::Refused) instead. A reader is refused on
-/// every engine if it finds the name in use as a mutex.
+/// cannot wait for the other two, nor they for it: the later one fails with [`Refused`](crate::ErrorKind::Refused). A reader
+/// is refused on every engine if it finds the name in use as a mutex.
 #[derive(Clone, Debug)]
 pub struct RwLock {
     client: Client,
@@ -165,7 +165,8 @@ impl RwLock {
 
     async fn acquire(&self, mode: Mode, timeout: Timeout) -> Result<Option<Guard>> {
         let (client, request) = (&self.client, request(&self.name, mode, &self.terms));
-        // A forked child must not touch the cache's mutex. The client refuses its requests.
+        // A forked child bypasses the cache, because it must not touch the cache's mutex. The client then refuses its
+        // request.
         match (self.cache.as_ref().filter(|_| !client.shared().is_forked()), mode) {
             (None, _) => acquire(client, request, timeout, Guard::new(mode)).await,
             (Some(cache), Mode::Shared) => cache.read(client, request, timeout).await,

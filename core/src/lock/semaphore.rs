@@ -1,4 +1,4 @@
-//! The semaphore: capacity n, weight k.
+//! The semaphore: the lock's capacity is its number of permits, and a claim's weight is the number that it requests.
 
 use std::time::Duration;
 

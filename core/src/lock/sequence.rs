@@ -1,10 +1,11 @@
 //! Acquires several locks in order, under one timeout.
 //!
-//! A call waits in a queue only while it holds exactly the earlier locks, so calls cannot deadlock. Between two waits it may try
-//! several locks at once, and keeps those before the first busy one. ADR 17 has the reasons.
+//! A call waits in a lock's queue only while it holds all earlier locks and no later ones, so calls cannot deadlock. Between
+//! two waits it may try several locks at once, and keeps those before the first busy one. ADR 17 has the reasons.
 //!
-//! A maximum hold begins when all locks are held, but it caps their TTL from the start, so that it also applies after a crash. If that
-//! TTL turns out to be too short to take the free locks, the call starts again with the usual one.
+//! A maximum hold begins when all locks are held, but it caps their TTL from the start, so that it also applies after a
+//! crash. If the capped TTL turns out to be too short to acquire even the free locks, the call starts again with the usual
+//! TTL.
 
 use std::future::pending;
 use std::ops::Deref;
@@ -31,7 +32,8 @@ pub(super) async fn acquire_in_order(
     requests: &[Request<'_>],
     timeout: Timeout,
 ) -> Result<Option<Vec<Held>>> {
-    // Names may have different routes. Refuse a bad one before waiting for any other.
+    // Validate all requests first, because names may have different routes, and an invalid request should fail before any
+    // wait.
     requests.iter().try_for_each(|request| client.terms(*request).map(drop))?;
     let test = client.faults().map(|faults| faults.target(requests.iter().map(|request| request.name), None));
     if let Some(test) = &test
@@ -64,13 +66,14 @@ struct Sequence<'a> {
     is_waiting: AtomicBool,
 }
 
-/// A lock that the caller has not received yet. If it is dropped here, no work was done under it.
-struct Part {
+/// A lock that has been acquired but not yet returned to the caller. If it is dropped in this state, no work was done under
+/// it, so its minimum hold does not apply.
+struct Acquired {
     held: Option<Held>,
     has_waited: bool,
 }
 
-impl Drop for Part {
+impl Drop for Acquired {
     fn drop(&mut self) {
         self.held.iter().for_each(|held| held.disown());
     }
@@ -80,13 +83,13 @@ impl Drop for Part {
 struct TtlCap {
     /// The shortest of the capped TTLs; `None` if the call uses the usual ones.
     ttl: Option<Duration>,
-    /// Until then, the call has the time for another round with the cap. It gets only one.
+    /// Until this time, the call can afford to start again with the cap still in place. It does so at most once.
     retry_until: Moment,
 }
 
 impl TtlCap {
-    /// Records that a lock has expired while the call took free ones, and lifts the cap. But if no lock was granted for half of the TTL,
-    /// the cause may be a single stall of the engine, so the cap stays for one more round.
+    /// Records that a lease has expired while the call was acquiring free locks, and lifts the cap. But if no lock was
+    /// granted for half of the TTL, the cause may be a single stall of the engine, so the cap stays for one more round.
     fn record_expiry(&mut self, last_grant: Moment, now: Moment) {
         self.ttl = self.ttl.filter(|ttl| now.since(last_grant) > *ttl / 2 && now < self.retry_until);
         self.retry_until = now;
@@ -94,13 +97,14 @@ impl TtlCap {
 }
 
 impl Sequence<'_> {
-    async fn acquire(&self) -> Result<Option<Vec<Part>>> {
+    async fn acquire(&self) -> Result<Option<Vec<Acquired>>> {
         let (clock, lookahead) = (self.client.clock(), &self.client.shared().lookahead);
         let ttl = self.requests.iter().filter_map(|request| self.capped_ttl(request)).min();
         let mut cap = TtlCap { ttl, retry_until: self.after_part_of_timeout(6) };
         'restart: loop {
-            let (mut parts, mut losses) = (Vec::<Part>::new(), FuturesUnordered::new());
-            // The number of free locks since the last wait; `None` if the next one must be awaited alone.
+            let (mut parts, mut losses) = (Vec::<Acquired>::new(), FuturesUnordered::new());
+            // The number of free locks since the last wait. `None` if the next lock must be requested on its own, with a
+            // wait.
             let mut streak = None;
             let caps_ttl = cap.ttl.is_some();
             while parts.len() < self.requests.len() {
@@ -118,7 +122,8 @@ impl Sequence<'_> {
                             if caps_ttl && self.has_expired(&lost) && !self.is_waiting.load(Relaxed) {
                                 cap.record_expiry(asked, clock.now());
                                 drop(parts);
-                                // A try is withdrawn only after its answer, and the next round would find its lock taken.
+                                // Wait for the answers to the remaining tries. A try is withdrawn only after its answer, so
+                                // the next round would otherwise find its lock taken by this call.
                                 while group.len() > 1 && results.next().await.is_some() {}
                             }
                             continue 'restart;
@@ -131,7 +136,8 @@ impl Sequence<'_> {
                             losses.extend(part.held.as_deref().cloned().map(until_lost));
                             parts.push(part);
                         }
-                        // A claim waits for its answer only as long as its TTL, so the cap may be what has failed it.
+                        // A claim waits for its answer for at most its TTL, so the capped TTL may have caused this failure.
+                        // Start again without the cap.
                         Some(Err(error)) if caps_ttl && group.len() == 1 && self.is_unanswered(&error) => {
                             cap.ttl = None;
                             continue 'restart;
@@ -140,7 +146,7 @@ impl Sequence<'_> {
                             return self.failure(error, parts.len(), asked).map_or(Ok(None), Err);
                         }
                         Some(_) if group.len() == 1 => return Ok(None),
-                        // Dropping `results` withdraws the later claims, also those without an answer.
+                        // Dropping `results` withdraws the later claims, including those that have no answer yet.
                         Some(_) => {
                             streak = None;
                             break;
@@ -183,7 +189,7 @@ impl Sequence<'_> {
         self.client.terms(*request).ok().map(|(ttl, _)| ttl).filter(|ttl| *ttl < usual)
     }
 
-    /// Whether a lease has run out. One that an operator has ended is lost before its deadline.
+    /// Whether a lease has reached its deadline, as opposed to being lost earlier, for example because an operator ended it.
     fn has_expired(&self, lease: &Lease) -> bool {
         self.client.clock().now() >= lease.deadline()
     }
@@ -205,8 +211,9 @@ impl Sequence<'_> {
         }
     }
 
-    /// Whether a claim is cheap to withdraw. A minimum hold would outlast a crash, and a record engine needs two writes. A hierarchy's
-    /// locks, which have readers, are never held without their ancestors.
+    /// Whether this lock may be tried before the earlier locks are held. That requires a claim that is cheap to withdraw,
+    /// which rules out a minimum hold, because it would outlast a crash, and a record engine, because it needs two writes.
+    /// The reader/writer locks of a hierarchy are excluded too, because they must never be held without their ancestors.
     fn may_try_early(&self, request: &Request<'_>) -> bool {
         let route = self.client.route(request.name).ok().flatten();
         let info = route.as_ref().map_or(&self.client.shared().info, |route| &route.info);
@@ -218,7 +225,7 @@ impl Sequence<'_> {
         request: &Request<'_>,
         ttl: Option<Duration>,
         timeout: Timeout,
-    ) -> Result<Option<Part>> {
+    ) -> Result<Option<Acquired>> {
         let (client, is_queued) = (self.client.lane(request.name)?, AtomicBool::new(false));
         let terms = Terms { ttl: ttl.or(request.terms.ttl), at_most: None, ..request.terms.clone() };
         let on_progress = |progress: Progress<'_>| {
@@ -233,7 +240,7 @@ impl Sequence<'_> {
         self.found_taken.fetch_or(has_waited || started.is_none(), Relaxed);
         started.iter().for_each(|started| started.hold.state().is_provisional = ttl.is_some());
         let held = started.map(|started| Held::new(Lease::new(client, started, terms.fenced)));
-        Ok(held.is_some().then_some(Part { held, has_waited }))
+        Ok(held.is_some().then_some(Acquired { held, has_waited }))
     }
 
     fn may_retry(&self, error: &Error) -> bool {
@@ -241,10 +248,11 @@ impl Sequence<'_> {
         error.is_transient() && !matches!(left, Timeout::Zero)
     }
 
-    /// The error of the call if a request that began at `asked` has failed after `acquired` locks; `None` if the locks count as busy.
+    /// The call's error when a request that began at `asked` has failed, after `acquired` locks were acquired. `None` if the
+    /// call should report the locks as busy instead.
     fn failure(&self, error: Error, acquired: usize, asked: Moment) -> Option<Error> {
         let Timeout::After(span) = self.timeout else { return Some(error) };
-        // The earlier locks have used up the time, and too little was left for a reply about this one.
+        // Whether the earlier locks used up the timeout, so that too little time was left for a reply about this one.
         let was_short = self.client.clock().now().since(asked) < SHORT_TIMEOUT.min(asked.since(self.began));
         if !(was_short && error.is_transient() && acquired > 0) {
             return Some(error);

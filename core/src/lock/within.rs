@@ -1,13 +1,14 @@
-//! The bounded waits for which a busy lock is an error, and work under them. ADR 78 gives the reasons.
+//! The `*_within` and `*_detached` methods: waits with a timeout that report a busy lock as an error, and run work under the
+//! lock. ADR 78 gives the reasons.
 
 use std::fmt::Display;
 use std::panic::resume_unwind;
 use std::time::Duration;
 
-use super::{Under, release_after_work};
+use super::{WorkGuard, release_after_work};
 use crate::error::{Error, ErrorKind, Outcome};
 
-/// Defines the three methods over a lock's `$timeout` method. The lock needs a method `name` for the error.
+/// Defines three methods on top of a lock's `$timeout` method. The lock must have a method `name`, for the error message.
 macro_rules! within {
     ($timeout:ident -> $guard:ty: $within:ident, $run:ident, $detached:ident($($argument:ident: $type:ty),+)) => {
         #[doc = concat!("Like [`", stringify!($timeout), "`](Self::", stringify!($timeout), "), but a busy lock is an error, so `?`")]
@@ -40,7 +41,7 @@ macro_rules! within {
         {
             let guard = self.$within(span).await?;
             #[allow(unused_parens, reason = "only a pool has two arguments")]
-            let ($($argument),+) = super::Under::leases(&guard);
+            let ($($argument),+) = super::WorkGuard::leases(&guard);
             super::within::run(work($($argument),+), guard).await
         }
 
@@ -61,7 +62,7 @@ macro_rules! within {
         {
             let guard = self.$within(span).await?;
             #[allow(unused_parens, reason = "only a pool has two arguments")]
-            let ($($argument),+) = super::Under::leases(&guard);
+            let ($($argument),+) = super::WorkGuard::leases(&guard);
             super::within::detach(super::within::run(work($($argument),+), guard)).await?
         }
     };
@@ -76,11 +77,11 @@ pub(super) fn busy(name: impl Display, span: Duration) -> Error {
 /// Runs fallible work under a guard. The work is dropped before the lock is released.
 pub(super) async fn run<T, E: From<Error>>(
     work: impl Future<Output = Result<T, E>>,
-    guard: impl Under,
+    guard: impl WorkGuard,
 ) -> Result<T, E> {
     let output = tokio::select! {
         biased;
-        lost = guard.over() => return Err(lost.with_outcome(Outcome::Unknown).with("work", "cancelled").into()),
+        lost = guard.wait_for_loss() => return Err(lost.with_outcome(Outcome::Unknown).with("work", "cancelled").into()),
         output = work => output,
     };
     let released = release_after_work(guard).await;

@@ -15,7 +15,8 @@ pub(crate) const DEFAULTS_TO_UTC: bool = true;
 
 #[cfg(any(target_os = "linux", target_os = "android"))]
 const BOOT: ClockId = ClockId::CLOCK_BOOTTIME;
-/// Elsewhere the monotonic clock is the nearest there is; it stops in suspend on some systems.
+/// Other systems have no boot-time clock. The monotonic clock is the closest substitute, but on some of them it stops during
+/// a suspend.
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
 const BOOT: ClockId = ClockId::CLOCK_MONOTONIC;
 
@@ -37,12 +38,13 @@ pub(crate) fn ancestors() -> impl Iterator<Item = String> {
     })
 }
 
-/// Refuses a server's Unix socket on a system that has none.
+/// Fails on a system that has no Unix sockets, so on Unix it always succeeds.
 pub fn check_unix_socket() -> Result<()> {
     Ok(())
 }
 
-/// The path in the text after a URL's scheme, if it begins with a drive letter on a system that has drives.
+/// On a system with drives, returns the path in the text after a URL's scheme if it begins with a drive letter. Always
+/// `None` on Unix.
 pub fn drive_path(_: &str) -> Option<&str> {
     None
 }

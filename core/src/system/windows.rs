@@ -28,7 +28,8 @@ pub(crate) fn host_name() -> Option<String> {
     get_computer_name(ComputerNameKind::PhysicalDnsHostname).ok()?.into_string().ok()
 }
 
-/// None are known: a process keeps the id of a parent that has ended, and Windows soon gives that id to another.
+/// Returns no ancestors, because Windows cannot identify them reliably: a process keeps the id of a parent that has ended,
+/// and Windows soon reuses that id.
 pub(crate) fn ancestors() -> impl Iterator<Item = String> {
     std::iter::empty()
 }
@@ -38,13 +39,13 @@ pub fn check_unix_socket() -> Result<()> {
     Err(Error::new(ErrorKind::Unsupported, "engine URL", message))
 }
 
-/// Drivers write up to three slashes before the drive.
+/// Skips leading slashes, because database drivers write up to three before the drive letter.
 pub fn drive_path(rest: &str) -> Option<&str> {
     let path = rest.trim_start_matches('/');
     matches!(path.as_bytes(), [b'A'..=b'Z' | b'a'..=b'z', b':', b'/' | b'\\', ..]).then_some(path)
 }
 
-/// A file inherits its directory's access control list instead.
+/// Always `None`, because on Windows a file inherits its directory's access control list instead.
 pub fn mode(_: &Metadata) -> Option<u32> {
     None
 }
@@ -53,7 +54,7 @@ pub fn permissions(_: u32) -> Option<Permissions> {
     None
 }
 
-/// Flushing a file also flushes the journal's records of its name.
+/// Flushes the file itself, which on Windows also flushes the file system journal's records of its name.
 pub fn sync_entry(path: &Path) -> io::Result<()> {
     File::options().write(true).open(path)?.sync_all()
 }

@@ -15,7 +15,7 @@ pub fn advice(error: &Error) -> &'static str {
 const NOTHING_IN_COMMON: &str = "the server and the client have no TLS version or cipher in common; enable TLS 1.2 or 1.3 on the \
      server, with ECDHE on X25519, P-256 or P-384";
 
-/// The faults that rustls has no variant for.
+/// Extracts the webpki error of a certificate fault for which rustls has no variant.
 pub(super) fn webpki_fault(fault: &CertificateError) -> Option<&webpki::Error> {
     let CertificateError::Other(other) = fault else { return None };
     other.0.downcast_ref()
@@ -83,7 +83,7 @@ fn of_alert(alert: AlertDescription) -> &'static str {
             "the server does not know the CA of the client certificate; use one from a CA that it trusts, with any \
              intermediate certificates after it in the file"
         }
-        // Go and Java send these for every fault, also for a missing certificate.
+        // Go and Java servers send these alerts for every certificate fault, including a missing certificate.
         BadCertificate | CertificateUnknown | UnsupportedCertificate => {
             "the server refused the client certificate, or requires one; name one with `cert=FILE&key=FILE` that is valid now, \
              allows `clientAuth` and is from a CA that the server trusts"

@@ -1,4 +1,4 @@
-//! Judges the dates of certificates.
+//! Checks the validity periods of certificates.
 
 use std::path::Path;
 
@@ -11,17 +11,17 @@ use crate::examine::{Finding, Severity};
 const CHECK: &str = "certificate";
 const HOUR: u64 = 3600;
 const DAY: u64 = 24 * HOUR;
-/// A certificate expires soon within this time, if it is also in the last fifth of its lifetime. Automatic renewal comes earlier,
-/// so a short-lived certificate is no permanent alarm.
+/// A certificate counts as expiring soon if less than this is left and it is also in the last fifth of its lifetime.
+/// Automatic renewal happens earlier than that, so a short-lived certificate does not cause a permanent warning.
 const NOTICE_MAX: u64 = 30 * DAY;
 const CHAIN_MAX: usize = 8;
 
-/// When the certificate expires. `name` is its name in the message.
+/// A finding about when the certificate expires. `name` is how the message refers to the certificate.
 pub(super) fn check(name: &str, der: &CertificateDer<'_>) -> Option<Finding> {
     Some(judge(name, &x509::parse(der)?))
 }
 
-/// The same, only if it has expired or is not valid yet.
+/// Like [`check`], but returns a finding only if the certificate has expired or is not valid yet.
 pub(super) fn if_invalid(name: &str, der: &CertificateDer<'_>) -> Option<Finding> {
     let certificate = x509::parse(der)?;
     let (start, end) = dates(&certificate);
@@ -34,7 +34,7 @@ pub(super) fn ca_name(file: Option<&Path>) -> String {
     })
 }
 
-/// When the server's certificate and those that vouch for it expire. Other CAs of a bundle do not matter.
+/// Findings about the expiry of the server's certificate and of the CAs in its chain. Other CAs in a bundle are ignored.
 pub(super) fn of_chain(
     host: &str,
     (leaf, intermediates): (&CertificateDer<'_>, &[CertificateDer<'_>]),

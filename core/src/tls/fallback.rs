@@ -1,4 +1,4 @@
-//! Keeps `sslmode=prefer` from falling back to plain text in silence.
+//! Warns when `sslmode=prefer` falls back to plain text.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::examine::{Finding, Severity};
 use crate::warnings::Reporter;
 
-/// What an engine's connections in the mode [`Prefer`](super::Mode::Prefer) have turned out to be.
+/// Tracks whether an engine's connections in the mode [`Prefer`](super::Mode::Prefer) were encrypted.
 #[derive(Debug, Default)]
 pub struct Fallback {
     has_connected: AtomicBool,
@@ -23,8 +23,8 @@ impl Fallback {
         self.later.clear();
     }
 
-    /// Records a connection in plain text. `failure` is why TLS has failed, or `None` if the server does not offer it, which is
-    /// worth a warning only after an encrypted connection.
+    /// Records a connection in plain text. `failure` is why TLS failed, or `None` if the server does not offer TLS. The
+    /// latter causes a warning only if an earlier connection was encrypted.
     pub fn plain(&self, failure: Option<String>) {
         let is_first = !self.has_connected.swap(true, Ordering::Relaxed);
         let has_encrypted = self.has_encrypted.load(Ordering::Relaxed);

@@ -56,7 +56,8 @@ impl CaFile {
         &self.file.paths[0]
     }
 
-    /// The CAs for a new connection. rustls ignores the dates of a CA where OpenSSL refuses, so an expired file is a warning.
+    /// The CAs for a new connection. Warns if none of them is currently valid, because rustls ignores the dates of a CA,
+    /// whereas OpenSSL would refuse it.
     pub(super) fn current(&self) -> Arc<Version<Trust, 1>> {
         let current = self.file.current();
         let expired = |ca| expiry::if_invalid(&expiry::ca_name(Some(self.path())), ca);
@@ -78,7 +79,8 @@ impl SystemCas {
         (now.as_secs().abs_diff(read) < SYSTEM_CAS_SECONDS).then_some(trust)
     }
 
-    /// If there are none, the handshake fails and says so.
+    /// Reads and caches the system's CAs. Finding none is not an error here, because the handshake then fails and reports
+    /// it.
     pub(super) fn read(&self, now: UnixTime) -> Arc<Trust> {
         let trust = Arc::new(Trust::new(system_cas()));
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((now.as_secs(), Arc::clone(&trust)));
@@ -95,7 +97,8 @@ impl Parse<2> for Arc<CertifiedKey> {
             unusable(key_path, "the key is not RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519")
         })?;
         let chain = certificates(cert_path, cert)?;
-        // rustls's own comparison refuses an X.509 version 1 certificate, which is the server's to judge.
+        // Compare the keys here, because rustls's own comparison rejects an X.509 version 1 certificate, and accepting one
+        // is the server's decision.
         if x509::public_key(&chain[0]).zip(signer.public_key()).is_some_and(|(one, other)| *one != *other) {
             let why = format!("it is not the key of the first certificate in `{}`", cert_path.display());
             return Err(unusable(key_path, why));
@@ -123,7 +126,8 @@ impl Identity {
         Self { files, name, expired }
     }
 
-    /// The pair for a new connection. A server that refuses an expired one often closes the connection without a reason.
+    /// The certificate and key for a new connection. Warns if the certificate has expired, because a server that refuses it
+    /// often closes the connection without giving a reason.
     pub(super) fn current(&self) -> Arc<Version<Arc<CertifiedKey>, 2>> {
         let current = self.files.current();
         if let Some(finding) = expiry::if_invalid(&self.name, &current.value.cert[0]) {
@@ -133,7 +137,7 @@ impl Identity {
     }
 }
 
-/// At least one certificate. MySQL's driver also reads a single one in DER.
+/// Parses one or more certificates in PEM. A single one in DER is accepted too, as MySQL's driver does.
 fn certificates(path: &Path, contents: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(contents).collect();
     match all.map_err(|_| unusable(path, "it is incomplete or malformed"))? {

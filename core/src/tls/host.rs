@@ -1,4 +1,4 @@
-//! The CAs of the runtime that has loaded leasehold, such as Node. They count wherever the system's do.
+//! The CAs of the language runtime that has loaded leasehold, such as Node. They are trusted wherever the system's CAs are.
 
 use std::sync::{Mutex, PoisonError};
 

@@ -93,7 +93,7 @@ impl Options {
     /// [`ErrorKind::InvalidInput`] for an unknown value, options that contradict each other, or `cert` without `key`.
     pub fn take(url: &mut EngineUrl) -> Result<Self> {
         let mut files = Tls::take(url)?;
-        // libpq's name for the system's CAs.
+        // `sslrootcert=system` is libpq's way to select the system's CAs.
         let system = files.ca.take_if(|ca| ca.as_os_str() == "system").is_some();
         let mode = take_mode(url)?.or((system || files.ca.is_some()).then_some(Mode::VerifyFull));
         match mode {

@@ -8,7 +8,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::examine::{Finding, Severity};
 use crate::warnings::Reporter;
 
-/// A value that `N` files hold together.
+/// A value that is parsed from `N` files together.
 pub(super) trait Parse<const N: usize>: Sized {
     fn parse(paths: &[PathBuf; N], contents: &[Vec<u8>; N]) -> Result<Self>;
 }
@@ -21,7 +21,8 @@ pub(super) struct Version<T, const N: usize> {
 
 pub(super) struct Reloaded<T, const N: usize> {
     pub(super) paths: [PathBuf; N],
-    /// A pipe can be read only once, and opening it again may block.
+    /// Whether each path is a regular file. Only those are read again, because a pipe can be read only once, and opening it
+    /// again may block.
     is_regular: [bool; N],
     last: Mutex<Arc<Version<T, N>>>,
     unusable: Reporter,
@@ -43,7 +44,8 @@ impl<T: Parse<N>, const N: usize> Reloaded<T, N> {
         Ok(Self { paths, is_regular: [false; N], last, unusable: Reporter::default() })
     }
 
-    /// What the files hold now. In the middle of a rotation, one may be missing, incomplete or older than the other.
+    /// The files' current contents, or their last usable contents if they are unusable now. In the middle of a rotation, one
+    /// file may be missing, incomplete or older than the other.
     pub(super) fn current(&self) -> Arc<Version<T, N>> {
         let last = self.last();
         match self.read_again(&last) {
@@ -66,7 +68,8 @@ impl<T: Parse<N>, const N: usize> Reloaded<T, N> {
         Arc::clone(&self.last.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Compares contents, which detects a write, a rename and a new symbolic link alike.
+    /// Reads the files, and parses them if they have changed. Comparing the contents detects a write, a rename and a new
+    /// symbolic link alike.
     fn read_again(&self, last: &Arc<Version<T, N>>) -> Result<Arc<Version<T, N>>> {
         let mut contents = std::array::from_fn(|_| Vec::new());
         for (nth, bytes) in contents.iter_mut().enumerate() {
@@ -85,7 +88,7 @@ fn read(path: &Path) -> Result<Vec<u8>> {
 
 pub(super) fn unusable(file: &Path, why: impl std::fmt::Display) -> Error {
     let file = file.to_string_lossy();
-    // sqlx writes the PEM itself into a URL if it has no file, and that may be a private key.
+    // Do not quote a value that is itself PEM. sqlx writes PEM into a URL if it has no file, and that may be a private key.
     let message = if file.contains("-----BEGIN") {
         "a certificate or key is given as text; write it to a file, and name that file".to_owned()
     } else {

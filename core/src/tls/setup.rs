@@ -15,8 +15,8 @@ use super::verify::{NativeCa, Verifier};
 use super::{Mode, Tls};
 use crate::error::Result;
 
-/// How an engine encrypts its connections. Each one reads the files again; files that have become unusable cause a
-/// [warning](crate::warnings), and their last usable contents stay in effect.
+/// How an engine encrypts its connections. Each connection reads the certificate files again. Files that have become
+/// unusable cause a [warning](crate::warnings), and their last usable contents stay in effect.
 #[derive(Clone, Debug)]
 pub struct Setup {
     verifier: Verifier,
@@ -69,9 +69,10 @@ impl Setup {
         Ok(())
     }
 
-    /// Also trusts the CAs that the server's native client would trust alone, unless a CA is named or the mode is
-    /// [`Mode::NoVerify`]. The file may be meant for another server, so a certificate that passes only without it is accepted, with a
-    /// warning. `source` names the setting in that warning.
+    /// Also trusts the CAs in `file`, which are the only ones that the server's native client would trust. This has no
+    /// effect if a CA is named or the mode is [`Mode::NoVerify`]. The file may be meant for another server, so a certificate
+    /// that it rejects is still accepted, with a warning, if it passes the usual verification. `source` names the setting in
+    /// that warning.
     ///
     /// # Errors
     /// As [`load`](Self::load).
@@ -83,8 +84,8 @@ impl Setup {
         Ok(())
     }
 
-    /// A server that is reached by its IP address may have a certificate for one of these host names instead. That is for servers
-    /// which these hosts announce. IP addresses among `hosts` are skipped.
+    /// Lets a server that is reached by its IP address present a certificate for one of these host names instead. This is
+    /// for servers whose addresses these hosts announce. IP addresses among `hosts` are skipped.
     pub fn accept_names<'a>(&mut self, hosts: impl IntoIterator<Item = &'a str>) {
         let names = hosts.into_iter().filter_map(|host| ServerName::try_from(host.to_owned()).ok());
         self.verifier.other_names = names.filter(|name| matches!(name, ServerName::DnsName(_))).collect();
@@ -98,7 +99,8 @@ impl Setup {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(self.verifier.clone()))
             .with_client_cert_resolver(Arc::new(self.resolver.clone()));
-        // A resumed session would keep the identity and the trust of its first handshake.
+        // Disable resumption, because a resumed session would keep the client certificate and the trusted CAs of its first
+        // handshake.
         config.resumption = Resumption::disabled();
         config
     }
@@ -111,8 +113,8 @@ impl Setup {
         }
     }
 
-    /// Whether [`examine`](crate::warnings::examine) wants the server's certificate, which only a handshake with
-    /// [`config`](Self::config) shows.
+    /// Whether [`examine`](crate::warnings::examine) is running and needs the server's certificate, which only a handshake
+    /// with [`config`](Self::config) reveals.
     pub fn is_examined(&self) -> bool {
         self.verifier.reporter.is_examining()
     }

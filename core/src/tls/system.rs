@@ -10,7 +10,7 @@ pub fn system_cas() -> Vec<CertificateDer<'static>> {
 }
 
 fn read() -> rustls_native_certs::CertificateResult {
-    // The keychain is read through Apple's Security framework, which can crash in a forked child.
+    // In a forked child, read the CA bundle instead of the keychain, because Apple's Security framework can crash there.
     #[cfg(target_os = "macos")]
     if ["SSL_CERT_FILE", "SSL_CERT_DIR"].iter().all(|name| std::env::var_os(name).is_none()) && is_forked() {
         return rustls_native_certs::load_certs_from_paths(Some("/etc/ssl/cert.pem".as_ref()), None);
@@ -18,7 +18,8 @@ fn read() -> rustls_native_certs::CertificateResult {
     rustls_native_certs::load_native_certs()
 }
 
-/// Whether this process has not called `exec` since its fork. A fork handler would miss a fork that came before this library was loaded.
+/// Whether this process has not called `exec` since its fork. This asks the kernel, because a fork handler would miss a fork
+/// that happened before this library was loaded.
 #[cfg(target_os = "macos")]
 #[expect(unsafe_code, reason = "nix lacks this call")]
 fn is_forked() -> bool {

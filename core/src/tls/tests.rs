@@ -242,7 +242,7 @@ fn assert_say(texts: &[String], words: &[&str]) {
 fn each_mode_verifies_what_it_promises() {
     let (ca, other) = (Ca::new("ca"), Ca::new("other").0);
     let (server, ca) = (ca.issue(&for_db()), ca.0);
-    // The right CA and name; the right CA and another name; another CA; no CA.
+    // The four cases are: the right CA and name; the right CA and another name; another CA; no CA.
     for (mode, expected) in [
         (Mode::VerifyFull, [true, false, false, false]),
         (Mode::VerifyCa, [true, true, false, false]),

@@ -1,5 +1,5 @@
-//! Verifies a server's certificate as far as the mode asks. rustls does the checks; this adds the self-signed certificates that
-//! servers' manuals tell people to create.
+//! Verifies a server's certificate as far as the mode requires. rustls does the checks. This module adds support for the
+//! self-signed certificates that servers' manuals tell people to create.
 
 use std::fmt;
 use std::path::Path;
@@ -26,7 +26,7 @@ pub(super) struct Verifier {
     pub(super) mode: Mode,
     pub(super) ca: Option<Arc<CaFile>>,
     pub(super) native: Option<Arc<NativeCa>>,
-    /// What the certificate of a server that is reached by its IP address may name instead.
+    /// The host names that a certificate may have instead, if its server is reached by IP address.
     pub(super) other_names: Vec<ServerName<'static>>,
     pub(super) reporter: Arc<Reporter>,
     system: Arc<SystemCas>,
@@ -92,7 +92,7 @@ impl Verifier {
                 self.note_dates(server, None, &[]);
                 Ok(())
             }
-            // Without the name, any certificate from any public CA would pass.
+            // Always check the host name here, because otherwise any certificate from any public CA would pass.
             (None, Mode::VerifyCa | Mode::VerifyFull) => {
                 let is_named = host_cas().iter().any(|named| named == server.certificate);
                 let verify = |trust: Arc<Trust>| {
@@ -100,7 +100,8 @@ impl Verifier {
                     self.verify_by(server, &trust, is_named, true)
                 };
                 match self.system.cached(server.now).map(verify) {
-                    // The CA may have been added since.
+                    // Read the system's CAs again after a failure, because the CA may have been added since they were
+                    // cached.
                     None | Some(Err(_)) => verify(self.system.read(server.now)),
                     Some(Ok(())) => Ok(()),
                 }
@@ -115,7 +116,7 @@ impl Verifier {
         self.verify_by(server, trust, is_named, self.mode == Mode::VerifyFull)
     }
 
-    /// `is_named` is whether the user has named the server's very certificate.
+    /// Verifies the certificate against `trust`. `is_named` is whether the user has named this exact certificate as trusted.
     fn verify_by(
         &self,
         server: &Presented<'_>,
@@ -132,13 +133,15 @@ impl Verifier {
             now,
             algorithms().all,
         ) {
-            // `openssl req -x509` marks a self-signed certificate as a CA. webpki reports that only after it has checked the dates.
+            // Accept a named certificate that is marked as a CA, which is how `openssl req -x509` creates a self-signed one.
+            // Its dates are valid, because webpki reports this error only after checking them.
             Err(Error::InvalidCertificate(fault))
                 if is_named && webpki_fault(&fault) == Some(&webpki::Error::CaUsedAsEndEntity) => {}
             other => other?,
         }
         let verify_name = |host: &ServerName<'_>| match verify_server_name(&parsed, host) {
-            // As in libpq, the common name counts if there is no other name; here only in a certificate that the user has named.
+            // As in libpq, the common name is used if the certificate has no subject alternative name. Here that applies
+            // only to a certificate that the user has named.
             Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
                 presented, ..
             })) if is_named && presented.is_empty() && has_common_name(certificate, &host.to_str()) => Ok(()),
@@ -213,8 +216,8 @@ fn algorithms() -> WebPkiSupportedAlgorithms {
     super::provider().signature_verification_algorithms
 }
 
-/// The key of a certificate that webpki cannot parse, such as one of X.509 version 1. Only a mode that verifies nothing gets this far
-/// with one, and can still encrypt.
+/// The public key of a certificate that webpki cannot parse, such as one of X.509 version 1. Only a mode that verifies
+/// nothing gets this far with such a certificate, and the key lets it still encrypt.
 fn key_if_unparsable(certificate: &CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'static>> {
     ParsedCertificate::try_from(certificate).err().and_then(|_| x509::public_key(certificate))
 }

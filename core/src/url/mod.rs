@@ -30,9 +30,9 @@ pub struct EngineUrl {
     rest: String,
     raw: String,
     options: Vec<(String, String)>,
-    /// The options that the engine has asked for, to suggest one.
+    /// The option names that the engine has asked for. An error about an unknown option suggests the nearest of them.
     asked: Vec<&'static str>,
-    /// Whether the options hold a secret, or may.
+    /// Whether the options contain a secret, or may contain one.
     secret: bool,
     /// Whether white space was removed from the end of the path.
     path_trimmed: bool,
@@ -101,7 +101,8 @@ pub fn decode(text: &str) -> Result<String> {
         .map_err(|_| refuse("the engine URL does not decode to UTF-8; write a `%` itself as `%25`"))
 }
 
-/// Decodes an option's value. sqlx writes a certificate's path as `file: PATH`. There and in its `options[KEY]`, `+` is a space.
+/// Decodes an option's value. sqlx writes a certificate's path as `file: PATH`. In such a path, and in the value of sqlx's
+/// `options[KEY]`, `+` stands for a space.
 fn decode_value(key: &str, value: &str) -> Result<String> {
     match ["file%3A+", "file:+"].iter().find_map(|marker| value.strip_prefix(marker)) {
         Some(path) if key.starts_with("ssl") => decode(&path.replace('+', " ")),
@@ -110,8 +111,9 @@ fn decode_value(key: &str, value: &str) -> Result<String> {
     }
 }
 
-/// Whether every `@` is unambiguous: the one that ends a login, one in the options after a login, or one in a login that is given as
-/// options. Any other usually follows a password that was not encoded, whose parts would be read as hosts and options.
+/// Whether every `@` is unambiguous. That is true of the `@` that ends a login, of one in the options after a login, and of
+/// one in a login that is given as options. Any other `@` usually follows a password that was not percent-encoded, whose
+/// parts would be misread as hosts and options.
 fn is_login_whole(rest: &str) -> bool {
     let Some(rest) = rest.strip_prefix("//").filter(|rest| !rest.starts_with('/')) else { return true };
     let (place, options) = rest.split_once('?').unwrap_or((rest, ""));
@@ -138,7 +140,8 @@ pub fn format_address(host: &str, port: u16) -> String {
 /// Parses `HOST`, `HOST:PORT`, `[IPv6]` or `[IPv6]:PORT`.
 ///
 /// # Errors
-/// [`ErrorKind::InvalidInput`] if it is none of these. What follows the colon is not shown: it is a password if the host was forgotten.
+/// [`ErrorKind::InvalidInput`] if the text is none of these. The error omits what follows the colon, because that is a
+/// password if the host was forgotten.
 pub fn host_and_port(text: &str, port: u16, example: &str) -> Result<(String, u16)> {
     if text.is_empty() {
         return Err(refuse(format!("the engine URL names no host; write `{example}`")));
@@ -179,7 +182,8 @@ impl EngineUrl {
         if !is_login_whole(rest) {
             return Err(not_encoded());
         }
-        // systemd and Docker keep a comment in a variable's value. `a #1` may be a directory.
+        // Reject a trailing comment, which systemd and Docker keep in a variable's value. Only a `#` that is followed by
+        // white space or the end counts, because `a #1` may be a directory.
         if comments(rest).any(|text| text.chars().next().is_none_or(char::is_whitespace)) {
             return Err(refuse(
                 "the engine URL is followed by a comment; remove it, or write the `#` as `%23`",
@@ -196,7 +200,7 @@ impl EngineUrl {
                 )),
             })
             .collect::<Result<_>>()?;
-        // With an `@` in them, what looks like options may be the end of a password.
+        // If the options contain an `@`, they may really be the end of a password that was not encoded.
         let secret = query.contains('@') || options.iter().any(|(key, _)| is_secret(key));
         let last = options.last().map(|(key, _)| key.as_str());
         let warning = last.filter(|key| trimmed && LOCK_SPACE_OPTIONS.contains(key));
@@ -219,7 +223,7 @@ impl EngineUrl {
             min_in_flight: None,
             options,
         };
-        // A configuration has this option in its engines' URLs.
+        // A `config:` URL does not take this option, which belongs in the URLs of the configured engines.
         if url.scheme != "config"
             && let Some((_, text)) = url.take_all(&["min_in_flight"]).pop()
         {
@@ -271,7 +275,8 @@ impl EngineUrl {
         &self.rest
     }
 
-    /// The same text, not decoded. Split this one, because an encoded `@` in a password is not a separator.
+    /// The text between the scheme and the options, not decoded. Split this instead of [`rest`](Self::rest), because an
+    /// encoded `@` in a password is not a separator.
     pub fn raw(&self) -> &str {
         &self.raw
     }
@@ -289,7 +294,8 @@ impl EngineUrl {
     /// Splits the text after `//` into the login, if any, the hosts and the path.
     ///
     /// # Errors
-    /// [`ErrorKind::InvalidInput`] if there is no `//`, or a `/` before the `@`: it could be in a password, or begin the path.
+    /// [`ErrorKind::InvalidInput`] if there is no `//`. Also if there is a `/` before the `@`, because it could either be
+    /// part of a password or begin the path.
     pub fn login_hosts_path(&self, example: &str) -> Result<(Option<&str>, &str, &str)> {
         let rest = self.behind_slashes(example)?;
         let (place, path) = rest.split_once('/').unwrap_or((rest, ""));
@@ -373,7 +379,8 @@ impl EngineUrl {
         let Some((unknown, _)) = self.options.first() else { return Ok(self.warnings) };
         let hint = suggestion(unknown, self.asked.iter().copied(), "it has no options");
         let scheme = &self.scheme;
-        // An `&` in a secret that was not encoded turns the rest of the secret into an option.
+        // Do not quote the option if the URL has a secret, because an unencoded `&` turns the rest of a secret into an
+        // option.
         Err(refuse(if self.secret {
             format!(
                 "the `{scheme}:` URL has an unknown option, or a secret whose `&` is not written as `%26`; {hint}"

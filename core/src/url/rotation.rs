@@ -1,4 +1,4 @@
-//! The URL of a running engine, with the login that its file has now.
+//! Rereads a running engine's URL from its file, to pick up a changed login.
 
 use std::fs::{self, File};
 use std::io::{self, Read};

@@ -20,7 +20,7 @@ pub fn split(url: &str) -> Result<(String, &str)> {
         .split_at_checked(5)
         .filter(|(jdbc, _)| jdbc.eq_ignore_ascii_case("jdbc:"))
         .map_or(url, |(_, url)| url);
-    // A single word is a scheme, and its engine explains what must follow.
+    // A single word is treated as a scheme, so that its engine can explain what must follow.
     let is_word = url.chars().all(|c| c.is_ascii_alphabetic() || c == '+');
     let (scheme, rest) = if is_word { Some((url, "")) } else { url.split_once(':') }.ok_or_else(missing)?;
     let is_scheme = scheme.starts_with(|c: char| c.is_ascii_alphabetic())

@@ -1,7 +1,7 @@
-//! Which failures of an engine that has already worked are outages, and what to log of them.
+//! Decides which failures of an engine that has already worked count as outages, and what to log about them.
 //!
-//! Before the first success, a refusal usually means a mistake in the URL or the set-up, and is reported at once. Afterwards the
-//! same refusal usually means maintenance or a deployment, so a process that runs without end retries it.
+//! Before the first success, a refusal usually means a mistake in the URL or the setup, and is reported at once. Afterwards
+//! the same refusal usually means maintenance or a deployment, so a long-running process retries it.
 
 use crate::engine::EngineInfo;
 use crate::error::{Error, ErrorKind, Outcome};
@@ -10,14 +10,16 @@ use crate::error::{Error, ErrorKind, Outcome};
 pub fn may_pass(error: &Error, info: &EngineInfo) -> bool {
     match error.kind() {
         ErrorKind::Refused | ErrorKind::Closed => false,
-        // A lock service refuses a route with these. Another server reports a missing database or table with them.
+        // From a lock service, these errors mean that it refuses the route, which is permanent. From another server, they
+        // mean a missing database or table, which may come back.
         ErrorKind::InvalidInput | ErrorKind::Unsupported => !info.is_service,
         _ => true,
     }
 }
 
-/// The error for a reply that came from a proxy or another server instead of the engine. It has `kind` during the operation
-/// `connect`, because the URL is probably wrong. Later it is an outage, and the proxy may or may not have forwarded the request.
+/// The error for a reply that came from a proxy or another server instead of the engine. During the operation `connect` it
+/// has the given `kind`, because the URL is probably wrong. Later it counts as an outage with an unknown outcome, because
+/// the proxy may or may not have forwarded the request.
 pub fn foreign_reply(kind: ErrorKind, operation: &'static str, message: impl Into<String>) -> Error {
     if operation == "connect" {
         return Error::new(kind, operation, message);
@@ -25,7 +27,8 @@ pub fn foreign_reply(kind: ErrorKind, operation: &'static str, message: impl Int
     Error::new(ErrorKind::Unavailable, operation, message).with_outcome(Outcome::Unknown)
 }
 
-/// What distinguishes one failure from another: its kind and its words, except those with digits, such as times and ids.
+/// Identifies the cause of a failure, so that repeats can be recognized. It consists of the error's kind and its message,
+/// without the words that contain digits, such as times and ids.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Cause(ErrorKind, String);
 
@@ -37,7 +40,8 @@ impl Cause {
     }
 }
 
-/// Words the start of each outage, each of its causes once, and its end. Not part of the stable API.
+/// Produces the log messages for an outage: one for its start, one for each new cause, and one for its end. Not part of the
+/// stable API.
 #[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct OutageLog(Vec<Cause>);

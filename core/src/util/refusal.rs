@@ -30,7 +30,7 @@ pub fn refused(claim: &Claim, why: &Refusal) -> Error {
     Error::new(kind, "lock", message)
 }
 
-/// What a capacity is used as.
+/// The kind of lock that has this capacity, for messages.
 fn kind_of(capacity: u32) -> String {
     match capacity {
         1 => "a mutex".into(),

@@ -14,8 +14,8 @@ use crate::clock::Env;
 use crate::name::Name;
 use crate::util::Work;
 
-/// A `join` waits for pending releases for at most this part of its TTL.
-const PATIENCE_PART: u32 = 6;
+/// A `join` waits for pending releases for at most its waiting TTL divided by this.
+const WAIT_DIVISOR: u32 = 6;
 
 /// The callers that wait for each pending release. A caller resumes when all of its releases have ended.
 type Pending = BTreeMap<(Name, ClaimId), Vec<Arc<oneshot::Sender<()>>>>;
@@ -30,7 +30,7 @@ pub struct Release(Releases, (Name, ClaimId));
 
 impl Releases {
     fn lock(&self) -> MutexGuard<'_, Pending> {
-        // Nothing in here panics half-way.
+        // Poisoning is harmless: no code under this mutex can panic partway through an update.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -41,28 +41,28 @@ impl Releases {
         Release(self.clone(), key)
     }
 
-    /// What an engine should wait for before it sends this claim, if anything. Readers and permits do not wait, because they
-    /// usually fit beside the claim that is leaving.
+    /// If releases of the claim's lock are pending, returns a future that the engine should await before it sends the claim.
+    /// Readers and permits do not wait, because they usually fit the capacity together with the claim that is leaving.
     pub fn before(&self, claim: &Claim, env: &Env) -> Option<Work<()>> {
         let all = claim.weight == claim.capacity;
-        all.then(|| self.end(&claim.name, env, claim.waiting_ttl() / PATIENCE_PART))?
+        all.then(|| self.end(&claim.name, env, claim.waiting_ttl() / WAIT_DIVISOR))?
     }
 
-    /// Waits at most `patience` for the lock's releases that are pending now; `None` if there are none.
-    pub(crate) fn end(&self, name: &Name, env: &Env, patience: Duration) -> Option<Work<()>> {
+    /// Returns a future that waits at most `timeout` for the lock's releases that are pending now; `None` if there are none.
+    pub(crate) fn end(&self, name: &Name, env: &Env, timeout: Duration) -> Option<Work<()>> {
         let mut all = self.lock();
         if all.is_empty() {
             return None;
         }
-        let mut those =
+        let mut found =
             all.range_mut((name.clone(), ClaimId(0))..=(name.clone(), ClaimId(u128::MAX))).peekable();
-        those.peek()?;
-        let (tell, told) = oneshot::channel();
-        let tell = Arc::new(tell);
-        those.for_each(|(_, waiting)| waiting.push(Arc::clone(&tell)));
-        let (clock, until) = (Arc::clone(&env.clock), env.now() + patience);
+        found.peek()?;
+        let (sender, all_ended) = oneshot::channel();
+        let sender = Arc::new(sender);
+        found.for_each(|(_, waiting)| waiting.push(Arc::clone(&sender)));
+        let (clock, until) = (Arc::clone(&env.clock), env.now() + timeout);
         Some(Box::pin(async move {
-            clock.in_time(until, told).await;
+            clock.in_time(until, all_ended).await;
         }))
     }
 }
@@ -85,7 +85,7 @@ mod tests {
     async fn the_earlier_ones_of_a_lock_are_waited_for_and_no_others() {
         let (releases, env) = (Releases::default(), Env::system());
         let begin = |name, id| releases.begin(&ClaimRef { name: Name::new(name).unwrap(), id: ClaimId(id) });
-        let end = |patience| releases.end(&Name::new("m").unwrap(), &env, patience);
+        let end = |timeout| releases.end(&Name::new("m").unwrap(), &env, timeout);
         let _others = [begin("l", 1), begin("mm", 1)];
         assert!(end(Duration::MAX).is_none());
         let [one, two] = [begin("m", 1), begin("m", 2)];

@@ -11,7 +11,7 @@ use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::ledger::QUEUE_CLAIMS_MAX;
 use crate::observe::What;
 
-/// The end of a wait in the backlog, with a slot.
+/// The result of a wait in the backlog that has ended with a slot.
 pub(crate) struct Admitted<'a> {
     pub(crate) at: Moment,
     /// When to stop retrying an unavailable engine.
@@ -19,8 +19,8 @@ pub(crate) struct Admitted<'a> {
     pub(crate) event: QueuedEvent<'a>,
 }
 
-/// Waits for a slot for `claim`, behind `ahead` other callers; `None` if the lock is busy or the timeout has ended. The callers
-/// with slots probe the engine for this one, so it shares their errors.
+/// Waits for a slot for `claim`, behind `ahead` other callers. Returns `None` if the lock is busy or the timeout has ended.
+/// This caller sends no request, so if the engine is unavailable, it fails with the errors of the callers that have slots.
 pub(crate) async fn wait<'a>(
     shared: &'a Shared,
     ticket: &mut Ticket<'_>,
@@ -78,7 +78,7 @@ pub(crate) fn full() -> Error {
 /// The observer's `Queued` event for a caller whose claim is not in the engine's queue. Dropping it reports the end of the wait.
 pub(crate) struct QueuedEvent<'a> {
     shared: &'a Shared,
-    /// `None` once the end is reported, or is the hold's to report.
+    /// `None` once the end of the wait has been reported, or the claim's `Hold` is responsible for reporting it.
     claim: Option<ClaimRef>,
     since: Moment,
 }
@@ -89,7 +89,7 @@ impl<'a> QueuedEvent<'a> {
         Self { shared, claim: Some(claim), since: shared.env.now() }
     }
 
-    /// The engine has the claim, whose hold reports the end.
+    /// Records that the claim has joined the engine's queue. From now on, its `Hold` reports the end of the wait.
     pub(crate) fn joined(mut self) {
         self.claim = None;
     }

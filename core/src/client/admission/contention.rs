@@ -1,7 +1,8 @@
-//! Remembers the contended locks, and paces their joins after an overload.
+//! Remembers which locks are contended, and after an overload limits the rate of their joins, which is called pacing.
 //!
-//! The budget keeps the engine busy, but not with useful work: if the holders are the bottleneck, every further join finds its lock
-//! taken. So each such answer delays the next join for a contended lock, and each grant to a waiter takes one delay back.
+//! The budget keeps the engine busy, but not necessarily with useful work: if the holders are the bottleneck, every further
+//! join finds its lock taken. So each answer that finds a lock taken postpones the next join for a contended lock by one
+//! delay, and each grant to a waiter cancels one delay.
 
 use std::time::Duration;
 
@@ -10,21 +11,24 @@ use hashbrown::HashSet;
 use crate::clock::Moment;
 use crate::name::Name;
 
-/// A lock that was found taken counts as contended for once or twice this long.
+/// A lock that was found taken counts as contended for at least this long, and for at most twice as long.
 const REMEMBERED: Duration = Duration::from_secs(3);
-/// Each caller that gives up for lack of budget prolongs the pacing by this much, so that a single one has almost no effect.
+/// Each caller that gives up because the budget held it back prolongs the pacing by this much. The step is small, so that a
+/// single caller has almost no effect.
 const PACING_STEP: Duration = Duration::from_millis(100);
 const PACING_MAX: Duration = Duration::from_secs(10);
-/// The delay is this part of the pacing's remaining time: 33 ms at most, and shrinking to nothing.
-const DELAY_PART: u32 = 300;
-/// This many stored claims take one delay back, so that a fast engine may refuse more joins than a slow one.
+/// One delay is the remaining time of the pacing divided by this. It is 33 ms at most, and shrinks to zero as the pacing
+/// ends.
+const DELAY_DIVISOR: u32 = 300;
+/// One delay is cancelled each time the engine has granted or queued this many new claims, so that a fast engine is allowed
+/// more unsuccessful joins than a slow one.
 const STORED_PER_DELAY: u32 = 4;
-/// How many delays may be outstanding without holding anything back.
+/// How many delays may accumulate before any join is held back.
 const BURST: u32 = 4;
 
 #[derive(Debug, Default)]
 pub(crate) struct Contention {
-    /// The locks that were found taken since `rotated`, and in the period before.
+    /// The locks that were found taken since `rotated`, and those that were found taken in the period before that.
     taken: [HashSet<Name>; 2],
     rotated: Moment,
     paced_until: Moment,
@@ -56,7 +60,8 @@ impl Contention {
         self.paced_until = (self.paced_until.max(now) + PACING_STEP).min(now + PACING_MAX);
     }
 
-    /// Records that the engine has queued or refused a claim. The delays are limited, because joins for other locks add them too.
+    /// Records that the engine has queued or refused a claim, which adds one delay. The total is capped, because joins that
+    /// are not paced add delays too.
     pub(super) fn record_taken(&mut self, name: &Name, now: Moment) {
         self.remember(name, now);
         let delay = self.delay(now);
@@ -74,7 +79,7 @@ impl Contention {
     }
 
     fn delay(&self, now: Moment) -> Duration {
-        self.paced_until.since(now) / DELAY_PART
+        self.paced_until.since(now) / DELAY_DIVISOR
     }
 
     fn rotate(&mut self, now: Moment) {

@@ -17,7 +17,7 @@ use crate::name::Name;
 #[derive(Debug)]
 pub struct Limiter {
     gate: Arc<Gate<oneshot::Sender<Pass>>>,
-    /// Held by the one waiting caller that does the driver's work.
+    /// Held by the one waiting caller that currently dispatches the held-back joins, as the driver does in a client.
     dispatcher: Mutex<()>,
 }
 
@@ -38,7 +38,7 @@ impl Limiter {
         Self { gate: Gate::new(info, clock, Arc::default(), None), dispatcher: Mutex::new(()) }
     }
 
-    /// Counts refreshes or leaves, which never wait and leave less room for joins.
+    /// Counts refreshes or leaves as in flight. They never wait, but they leave less room for joins.
     pub fn count(&self, claims: usize) -> Pass {
         Pass(self.gate.permit(self.gate.lock().start(Kind::Renewal, claims, self.gate.clock.now())))
     }
@@ -53,7 +53,7 @@ impl Limiter {
         self.gate.limits()
     }
 
-    /// Records that a caller who would have waited `until` then has stopped waiting.
+    /// Records that a call has ended. `until` is when its timeout ends, or would have ended.
     pub fn call_ended(&self, name: &Name, began: Moment, until: Moment, is_granted: bool) {
         self.gate.begin_call(name, began).end(until, is_granted);
     }
@@ -63,7 +63,8 @@ impl Limiter {
         self.gate.update(|scheduler, now| scheduler.contention.remember(name, now));
     }
 
-    /// Waits until a join of this many claims may be sent, of which the first is for `name`. The future must be polled or dropped.
+    /// Waits until a join of `claims` claims may be sent. `name` is the lock of the first claim. The future must be polled
+    /// or dropped, because it may be the one that dispatches the other callers' joins.
     pub async fn join(&self, name: &Name, claims: usize) -> Pass {
         let (gate, since) = (&self.gate, self.gate.clock.now());
         let kind = gate.lock().classify(Kind::Join, Some(name), since);
@@ -85,7 +86,7 @@ impl Limiter {
         let (gate, _dispatcher) = (&self.gate, self.dispatcher.lock().await);
         loop {
             match gate.next(gate.clock.now()) {
-                // Without a lock's name, joins are not batched.
+                // There is exactly one caller, because joins that are submitted without a lock's name are not batched.
                 Ok((permit, mut callers)) => drop(callers.remove(0).send(Pass(permit))),
                 Err(until) => _ = gate.clock.in_time(until, gate.wakeup.notified()).await,
             }

@@ -1,4 +1,4 @@
-//! Shares a [`Scheduler`] between callers and the task that sends what is held back.
+//! Shares a [`Scheduler`] between the callers and the task that sends the held-back requests.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Wake;
@@ -16,8 +16,9 @@ use crate::name::Name;
 #[derive(Debug)]
 pub(crate) struct Gate<T> {
     scheduler: Mutex<Scheduler<T>>,
-    /// An engine without a window has no server to protect, so callers' own requests are not counted.
-    is_open: bool,
+    /// Whether the requests that callers send themselves bypass the scheduler. They do on an engine with an unlimited
+    /// window, because it has no server to protect.
+    is_bypassed: bool,
     pub(crate) clock: Arc<dyn Clock>,
     /// Wakes the task that calls [`next`](Self::next).
     pub(crate) wakeup: Arc<Wakeup>,
@@ -30,7 +31,8 @@ pub(crate) struct Permit<T> {
     ending: Ending,
 }
 
-/// Tells the scheduler how a call has ended. If it is dropped before that, the time until its cancellation counts as its timeout.
+/// Tells the scheduler how a call has ended. If this is dropped without [`end`](Self::end), the call was cancelled, and the
+/// time until the cancellation counts as its timeout.
 pub(crate) struct PendingCall<'a, T> {
     gate: &'a Gate<T>,
     name: &'a Name,
@@ -47,7 +49,7 @@ impl<T> Gate<T> {
         flaw: Option<Flaw>,
     ) -> Arc<Self> {
         let scheduler = Mutex::new(Scheduler::new(info, flaw));
-        Arc::new(Self { scheduler, is_open: info.window >= QUEUE_CLAIMS_MAX, clock, wakeup })
+        Arc::new(Self { scheduler, is_bypassed: info.window >= QUEUE_CLAIMS_MAX, clock, wakeup })
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Scheduler<T>> {
@@ -59,15 +61,15 @@ impl<T> Gate<T> {
         PendingCall { gate: self, name, began, end: None }
     }
 
-    /// The limits for locks that may be free and for taken ones, unless the gate is open.
+    /// The limits for locks that may be free and for taken ones. `None` if the scheduler is bypassed.
     pub(crate) fn limits(&self) -> Option<[usize; 2]> {
-        let scheduler = (!self.is_open).then(|| self.lock())?;
+        let scheduler = (!self.is_bypassed).then(|| self.lock())?;
         Some([scheduler.budget.free.size, scheduler.budget.taken.size])
     }
 
-    /// Tells the scheduler about a caller, unless the gate is open.
+    /// Updates the scheduler, unless it is bypassed.
     pub(crate) fn update(&self, change: impl FnOnce(&mut Scheduler<T>, Moment)) {
-        if !self.is_open {
+        if !self.is_bypassed {
             self.change(change);
         }
     }
@@ -91,7 +93,7 @@ impl<T> Gate<T> {
         lock: Option<&Name>,
         now: Moment,
     ) -> Option<Permit<T>> {
-        if self.is_open {
+        if self.is_bypassed {
             return Some(Permit { counted: None, ending: Ending::Unanswered });
         }
         self.lock().admit(kind, claims, lock, now).map(|flight| self.permit(flight))
@@ -129,7 +131,7 @@ impl<T> Permit<T> {
         self.counted.as_ref().is_some_and(|(_, flight)| flight.must_not_queue)
     }
 
-    /// Ends the request. Transient errors are no answers.
+    /// Ends the request. If all of its results are transient errors, it counts as unanswered.
     pub(crate) fn answered<A>(mut self, answers: Option<&[Result<A>]>) {
         if answers.into_iter().flatten().any(|answer| !answer.as_ref().is_err_and(Error::is_transient)) {
             self.ending = Ending::Answered;

@@ -1,26 +1,28 @@
-//! How many locks of a set a client tries at once.
+//! Decides how many locks a call that acquires several locks tries concurrently. That number is the *width*.
 //!
-//! The tries from the first busy lock on are wasted, and take the engine's time from grants. As in a retry budget, each one must be
-//! earned back by grants. Rare contention then changes nothing, and under steady contention the width falls to one.
+//! When one lock is busy, its try and the tries of the later locks are wasted, and take engine time away from grants. As in
+//! a retry budget, each wasted try adds a debt that grants must pay off. Rare contention therefore changes nothing, and
+//! under steady contention the width falls to one.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::budget::BUDGET_FIRST;
+use super::budget::BUDGET_INITIAL;
 
-const WIDTH_MAX: usize = BUDGET_FIRST;
+const WIDTH_MAX: usize = BUDGET_INITIAL;
 const GRANTS_PER_WASTED_TRY: usize = 32;
-/// The limit lets a client recover soon after a long period of contention.
+/// The debt is capped, so that a client recovers soon after a long period of contention.
 const DEBT_MAX: usize = 4 * WIDTH_MAX * GRANTS_PER_WASTED_TRY;
 
 #[derive(Debug, Default)]
 pub(crate) struct Lookahead {
-    /// The grants that are still to be earned.
+    /// How many grants are still needed to pay for the wasted tries.
     debt: AtomicUsize,
 }
 
 impl Lookahead {
-    /// The width for a call that has found its last `streak` locks free. The streak keeps a large free set fast beside contended ones.
+    /// The width for a call that has found its last `streak` locks free. The streak raises the width, so that a large set of
+    /// free locks stays fast while other calls meet contention.
     pub(crate) fn width(&self, streak: usize) -> usize {
         let allowed = (2 * WIDTH_MAX).saturating_sub(self.debt.load(Relaxed) / GRANTS_PER_WASTED_TRY);
         allowed.max(streak / 4).clamp(1, WIDTH_MAX)

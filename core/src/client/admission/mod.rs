@@ -16,9 +16,9 @@
 //! | 1. [`backlog`] | lock | a caller that has no claim yet | it gets a slot in the [`window`] | keeps the lock's queue in the engine short |
 //! | 2. [`scheduler`] | client, or lane of a router | a request | the [`budget`] has room for its kind | keeps the engine's queue of requests short |
 //!
-//! A new caller that finds a free slot also goes through the scheduler while a `join` from the backlog is unanswered, so that it does
-//! not overtake that one. [`contention`] remembers which locks were found taken, and paces their joins after an overload.
-//! The [`gate`] shares the scheduler between tasks, and [`forwarded`] offers it to the lock service.
+//! A new caller that finds a free slot also goes through the scheduler while a `join` from the backlog is unanswered, so
+//! that it does not overtake that join. [`contention`] remembers which locks were found taken, and limits the rate of their
+//! joins after an overload. The [`gate`] shares the scheduler between tasks, and [`forwarded`] lets the lock service use it.
 //!
 //! [`leave`](super::leave) explains how a claim ends. ADR 27 has the reasons for this design.
 

@@ -11,10 +11,11 @@ use crate::clock::Moment;
 use crate::error::Error;
 use crate::ledger::QUEUE_CLAIMS_MAX;
 
-/// The slots that a client has for a lock however long the engine's queue is, unless more callers than this wait and give up.
+/// The number of slots that a client has for one lock, however long the engine's queue is. The window shrinks below this
+/// only if callers from the backlog give up.
 pub(super) const SIZE_MIN: usize = 16;
-/// While recent callers are preferred, the oldest gets one of this many turns.
-pub(super) const TURNS: usize = 8;
+/// While recent callers are preferred because of overload, the oldest caller still gets one turn in this many.
+pub(super) const OLDEST_EVERY: usize = 8;
 
 /// Wakers to call after the window is unlocked.
 pub(super) type Wakers = SmallVec<[Waker; 1]>;
@@ -26,9 +27,10 @@ pub(super) struct LockWindow {
     backlog: Option<Box<Backlog>>,
     /// The number of the latest caller.
     newest: u64,
-    /// The lock has been found taken during the calls of all callers up to this number.
+    /// Every caller whose number is at most this one has had the lock found taken during its call.
     taken_for: u64,
-    /// The latest answer has refused a try. Tries share a refusal, so many of them in flight would only delay the holder's release.
+    /// Whether the latest answer refused a try. The window is then narrowed: one refusal answers many waiting tries, so more
+    /// tries in flight would only delay the holder's release.
     pub(super) is_refusing: bool,
     outage: Option<Box<Outage>>,
 }
@@ -48,7 +50,7 @@ pub(super) enum Stage {
     OrderedJoin,
     /// Its turn in the engine's queue.
     Queued,
-    /// The answer to another request.
+    /// The answer to any other request.
     Other,
 }
 
@@ -63,14 +65,16 @@ pub(super) enum Ending {
 struct Backlog {
     with_timeout: Waiters,
     without_timeout: Waiters,
-    /// The waiters that only try, with their weights, until the lock is known to be busy.
+    /// The weight of each waiter that is a try, by number. A try is removed from here once the lock is known to be busy.
     tries: BTreeMap<u64, u32>,
-    /// The caller that was admitted last, until it has posted its `join`. The next one waits for that, so joins are posted in order.
+    /// The caller that was admitted last, until it has submitted its `join`. The next caller is not admitted before then, so
+    /// that joins are submitted in order.
     posting: Option<u64>,
     last_sweep: Option<Moment>,
     /// The slots beyond [`SIZE_MIN`].
     extra_slots: usize,
-    /// The slots of [`SIZE_MIN`] that are closed, because callers give up before the engine has served its queue.
+    /// How many of the [`SIZE_MIN`] slots are closed, because callers have been giving up before their turn in the engine's
+    /// queue.
     closed_slots: usize,
     turn: usize,
 }
@@ -78,22 +82,23 @@ struct Backlog {
 #[derive(Debug, Default)]
 struct Waiters {
     by_number: BTreeMap<u64, Waiter>,
-    /// How many have given up in the window since the oldest one last got the lock. Those without a timeout were cancelled.
+    /// How many of these callers have given up after getting a slot, since the oldest one last got the lock. For callers
+    /// without a timeout, giving up means being cancelled.
     misses: usize,
 }
 
 #[derive(Debug)]
 struct Waiter {
     waker: Option<Waker>,
-    /// It is a try, and the lock is busy.
+    /// Whether this waiter is a try, and the lock has been found busy.
     busy: bool,
-    /// It has not been polled since the last sweep.
+    /// Whether this waiter has not been polled since the last sweep.
     idle: bool,
 }
 
 impl Waiters {
-    /// The next to admit. After a whole window of misses, that is the first of the newest quarter: in FIFO order, each caller would
-    /// get its slot just before it gives up.
+    /// The next waiter to admit, which is normally the oldest. After `SIZE_MIN` misses, it is the first of the newest
+    /// quarter of the waiters, because in FIFO order each caller would get its slot just before it gives up.
     fn next(&self, is_oldest_turn: bool) -> Option<u64> {
         let (&oldest, &newest) = (self.by_number.first_key_value()?.0, self.by_number.last_key_value()?.0);
         if is_oldest_turn || self.misses < SIZE_MIN {
@@ -112,7 +117,7 @@ impl Backlog {
         [&mut self.with_timeout, &mut self.without_timeout]
     }
 
-    fn like(&mut self, caller: Caller) -> &mut Waiters {
+    fn group_of(&mut self, caller: Caller) -> &mut Waiters {
         if caller.until == Moment::NEVER { &mut self.without_timeout } else { &mut self.with_timeout }
     }
 
@@ -128,7 +133,7 @@ impl Backlog {
     fn pop(&mut self) -> Option<(u64, Waiter)> {
         let is_oldest_turn = self.turn == 0;
         let number = self.all().into_iter().filter_map(|waiters| waiters.next(is_oldest_turn)).min()?;
-        self.turn = (self.turn + 1) % TURNS;
+        self.turn = (self.turn + 1) % OLDEST_EVERY;
         Some((number, self.remove(number)?))
     }
 }
@@ -158,12 +163,12 @@ impl LockWindow {
                 // Cancelling a claim that has waited in the engine is no sign of overload.
                 let was_queued =
                     self.slots.iter().any(|slot| slot.number == caller.number && slot.stage == Stage::Queued);
-                backlog.like(caller).misses +=
+                backlog.group_of(caller).misses +=
                     usize::from(caller.until != Moment::NEVER || !(caller.is_try || was_queued));
             }
             Ending::Granted { .. } => {
                 backlog.closed_slots = backlog.closed_slots.saturating_sub(1);
-                let waiters = backlog.like(caller);
+                let waiters = backlog.group_of(caller);
                 if waiters.by_number.range(..caller.number).next().is_none() {
                     waiters.misses = 0;
                 }
@@ -171,8 +176,8 @@ impl LockWindow {
         }
     }
 
-    /// Adapts the number of slots to the length of the engine's queue, which all clients share: one more while it is short and
-    /// callers wait for slots, and half of the extra ones when it is long.
+    /// Adapts the number of slots to the length of the engine's queue, which all clients share. Adds a slot while that queue
+    /// is short and callers wait for slots, and removes half of the extra slots when it is long.
     pub(super) fn resize(&mut self, ahead: usize, size_max: usize) {
         let size = self.size(size_max);
         let Some(backlog) = &mut self.backlog else { return };
@@ -233,7 +238,7 @@ impl LockWindow {
         if caller.is_try && !busy {
             backlog.tries.insert(caller.number, caller.weight);
         }
-        let waiters = backlog.like(caller);
+        let waiters = backlog.group_of(caller);
         if waiters.by_number.is_empty() {
             waiters.misses = 0;
         }
@@ -254,7 +259,8 @@ impl LockWindow {
             if self.touch(caller.number, Stage::OrderedJoin) {
                 return Poll::Ready(Admission::Slot);
             }
-            // A sweep has removed it while it was not polled.
+            // The caller is neither in the backlog nor in a slot, so a sweep removed it while it was not being polled. Add
+            // it again.
             if matches!(self.enter(caller, size_max), Entry::Full) {
                 self.push(caller);
             }
@@ -289,7 +295,8 @@ impl LockWindow {
         }
     }
 
-    /// Ends as busy the tries in the backlog whose numbers are at most `last`, and whose weights are at least `weight_min`.
+    /// Tells the tries in the backlog that the lock is busy, if their number is at most `last` and their weight at least
+    /// `weight_min`.
     pub(super) fn end_tries(&mut self, last: u64, weight_min: u32, wakers: &mut Wakers) {
         let Some(backlog) = &mut self.backlog else { return };
         let ended: Vec<_> = backlog.tries.extract_if(..=last, |_, weight| *weight >= weight_min).collect();

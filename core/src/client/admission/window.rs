@@ -21,8 +21,9 @@ use crate::error::Error;
 use crate::ledger::QUEUE_CLAIMS_MAX;
 use crate::name::Name;
 
-/// A caller that is not polled between two sweeps loses its slot, or is skipped in the backlog. A caller that is polled
-/// reports to the window at least every [`WAITING_TTL_MAX`].
+/// The time between two sweeps, which remove futures that are no longer polled. A caller that is not polled between two
+/// sweeps loses its slot, or is skipped in the backlog. A caller that is being polled reports to the window at least every
+/// [`WAITING_TTL_MAX`].
 pub(super) const SWEEP_INTERVAL: Duration = WAITING_TTL_MAX.saturating_add(Duration::from_secs(1));
 
 /// The slots and backlogs of all locks of one client.
@@ -51,12 +52,12 @@ pub(super) struct Caller {
     pub(super) until: Moment,
 }
 
-/// A time in which every `join` for a lock has failed.
+/// A period during which every `join` for a lock has failed.
 #[derive(Clone, Debug)]
 pub(crate) struct Outage {
-    /// When the first of them was sent.
+    /// When the first failed `join` was sent.
     pub(crate) since: Moment,
-    /// When the latest was sent, and when it failed.
+    /// When the latest failed `join` was sent, and when it failed.
     pub(crate) latest: Range<Moment>,
     pub(crate) error: Error,
 }
@@ -71,7 +72,7 @@ pub enum Entry {
         /// How many callers of the same client are ahead of it.
         ahead: usize,
     },
-    /// The client already has as many callers for this lock as a queue takes.
+    /// The client already has as many callers for this lock as a queue can hold.
     Full,
 }
 
@@ -80,7 +81,8 @@ pub enum Entry {
 pub enum Admission {
     /// The caller has a slot.
     Slot,
-    /// Only for a try: the engine has queued an earlier claim, or has refused a try of no more weight during this call.
+    /// The lock is busy. Only a try gets this result: when the engine has queued an earlier claim, or has refused a try of
+    /// equal or lower weight during this call.
     Busy,
 }
 
@@ -91,14 +93,16 @@ pub struct Ticket<'a> {
     window: &'a Window,
     name: &'a Name,
     caller: Caller,
-    /// Its next `join` must follow those of the callers that were admitted before it.
+    /// Whether this caller's next `join` must follow those of the callers that were admitted before it.
     in_order: bool,
     /// Whether other callers wanted the lock when this one entered.
-    pub(crate) has_rivals: bool,
-    /// Whether it has come from the backlog, and is a client's. How such a call ends shows whether the window is too wide.
+    pub(crate) has_other_callers: bool,
+    /// Whether this caller belongs to a `Client` and got its slot from the backlog. Whether such a call ends with a grant
+    /// shows whether the window is too wide.
     from_backlog: bool,
     ending: Ending,
-    /// The number of the latest caller when this one got its slot. Those up to it began before its request was sent.
+    /// The number of the latest caller at the time when this one got its slot. All callers up to that number began before
+    /// this caller's request was sent.
     last_caller: u64,
 }
 
@@ -116,7 +120,7 @@ impl Window {
         Self { size_max: size_max.max(1), state: Mutex::default() }
     }
 
-    /// Whether a whole queue fits into the window, which then has nothing to count.
+    /// Whether the window is as large as the longest possible queue, so that slots need not be counted.
     fn is_unlimited(&self) -> bool {
         self.size_max >= QUEUE_CLAIMS_MAX
     }
@@ -129,14 +133,15 @@ impl Window {
             name,
             caller,
             in_order: false,
-            has_rivals: false,
+            has_other_callers: false,
             from_backlog: false,
             ending: Ending::GaveUp,
             last_caller: 0,
         }
     }
 
-    /// Takes a slot for a withdrawal, even if none is free: the caller still has its own, and is about to free that.
+    /// Takes a slot for a withdrawal, even if none is free. That is acceptable because the caller is about to free its own
+    /// slot.
     pub(crate) fn withdrawal(self: &Arc<Self>, name: &Name) -> Option<Withdrawal> {
         if self.is_unlimited() {
             return None;
@@ -148,7 +153,7 @@ impl Window {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing under this lock can panic between two changes that belong together.
+        // Poisoning is harmless: no code under this mutex can panic partway through an update.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -182,8 +187,9 @@ impl Ticket<'_> {
         self
     }
 
-    /// Asks for a slot, before each claim. A caller keeps the slot of its previous claim unless the withdrawal of that claim has
-    /// filled the window. Then its number puts it at the front of the backlog.
+    /// Asks for a slot; call this before each claim. A caller keeps the slot of its previous claim, unless the withdrawal of
+    /// that claim has filled the window. In that case the caller enters the backlog, where its original number puts it at
+    /// the front.
     pub fn enter(&mut self) -> Entry {
         if self.window.is_unlimited() {
             return Entry::Slot;
@@ -196,7 +202,7 @@ impl Ticket<'_> {
         } else if lock.reuse_slot(self.caller.number, self.window.size_max) {
             return Entry::Slot;
         }
-        (self.in_order, self.has_rivals) = (lock.has_ordered_join(), !lock.is_empty());
+        (self.in_order, self.has_other_callers) = (lock.has_ordered_join(), !lock.is_empty());
         lock.enter(self.caller, self.window.size_max)
     }
 
@@ -233,8 +239,8 @@ impl Ticket<'_> {
         });
     }
 
-    /// Reports that the engine has answered this try with [`Busy`](crate::engine::Refusal::Busy). That is also the answer for the
-    /// tries in the backlog that began before it was sent, unless they have less weight.
+    /// Reports that the engine has answered this try with [`Busy`](crate::engine::Refusal::Busy). The same answer is given
+    /// to the tries in the backlog that began before this one was sent, unless their weight is lower.
     pub fn refused(&self) {
         self.window.update(self.name, |lock, wakers| {
             lock.record_taken();
@@ -268,12 +274,14 @@ impl Ticket<'_> {
         self.window.lock().locks.get(self.name).is_some_and(|lock| lock.was_taken_for(self.caller.number))
     }
 
-    /// The engine's outage, unless a claim is still queued there.
+    /// The current outage for this lock. `None` if there is none, or if one of this client's claims is still queued in the
+    /// engine.
     pub(crate) fn outage(&self) -> Option<Outage> {
         self.window.lock().locks.get(self.name)?.outage()
     }
 
-    /// Removes the futures that are kept but not polled. Callers in the backlog call it every [`WAITING_TTL_MAX`].
+    /// Removes the callers whose futures are kept but not polled. Callers in the backlog call this every
+    /// [`WAITING_TTL_MAX`].
     pub(crate) fn sweep(&self, now: Moment) {
         self.window.update(self.name, |lock, _| lock.sweep(now));
     }

@@ -50,7 +50,7 @@ pub(crate) struct Hold {
     /// Notified at every change of phase or deadline, once [`State::watched`] is set.
     pub(crate) changed: Notify,
     pub(super) position: Position,
-    /// Set while the caller has declared that it fences and has not read the token.
+    /// Set while the caller has declared that it uses fencing but has not read the token.
     pub(crate) token_unread: AtomicBool,
 }
 
@@ -87,7 +87,7 @@ impl Hold {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
-        // State changes are plain assignments: a panic elsewhere cannot leave one half done.
+        // Poisoning is harmless: state changes are plain assignments, which a panic cannot leave half done.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -96,7 +96,7 @@ impl Hold {
         self.state().next_due()
     }
 
-    /// When the claim has expired at the engine if it is not refreshed after `now`.
+    /// The time by which the claim will have expired at the engine, if it is not refreshed after `now`.
     pub(crate) fn expired_by(&self, now: Moment) -> Moment {
         now + self.timing.ttl
     }

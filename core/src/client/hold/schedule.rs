@@ -7,15 +7,16 @@ use crate::client::rules::Rules;
 use crate::clock::{Moment, nanos};
 use crate::util::backoff::Backoff;
 
-/// A renewal is due after this part of the TTL, give or take a tenth of that.
-const RENEW_PART: u64 = 3;
-/// A holder repeats an unanswered request after this part of the TTL. A waiter keeps its usual pace, so that a slow engine gets no
-/// more requests from its queues than a fast one.
-const REPEAT_PART: u64 = 6;
-/// A renewal may be sent early by this part of the TTL, to share a batch with others. It is also the longest backoff,
+/// A renewal is due after `ttl / RENEW_DIVISOR`, with a jitter of 10 %.
+const RENEW_DIVISOR: u64 = 3;
+/// A holder repeats an unanswered refresh after `ttl / REPEAT_DIVISOR`. A waiter keeps its usual interval instead, so that a
+/// slow engine gets no more requests from waiters than a fast one.
+const REPEAT_DIVISOR: u64 = 6;
+/// A renewal may be sent up to `ttl / SLACK_DIVISOR` early, to share a batch with others. That is also the longest backoff,
 /// and the longest time between two attempts to renew a hold that is at risk.
-const SLACK_PART: u64 = 12;
-/// A hold that a hint has started is renewed to its full TTL this soon. Shorter holds need no renewal.
+const SLACK_DIVISOR: u64 = 12;
+/// A hold that was started by a hint is renewed to its full TTL after this delay. A hold that is released sooner needs no
+/// renewal.
 const AFTER_HINT: Duration = Duration::from_millis(10);
 /// The first pause after a failed request.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
@@ -25,7 +26,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(10);
 pub(super) struct Schedule {
     /// When the next refresh is due.
     pub(super) refresh_at: Moment,
-    /// How many nanoseconds earlier it may be sent.
+    /// How many nanoseconds before `refresh_at` the refresh may be sent.
     slack: u64,
     /// How many refreshes in a row have failed.
     failures: u32,
@@ -33,8 +34,8 @@ pub(super) struct Schedule {
     last_due: Moment,
     /// When the latest refresh that has been answered was sent.
     last_answered: Moment,
-    /// Whether no answer at all has arrived since `last_due`. The two times cannot tell that: a slow engine may still be answering
-    /// earlier refreshes.
+    /// Whether no answer at all has arrived since `last_due`. This cannot be derived from `last_due` and `last_answered`,
+    /// because a slow engine may still be answering earlier refreshes.
     unanswered: bool,
 }
 
@@ -67,13 +68,13 @@ impl Schedule {
 
     /// Records that a refresh has become due, and plans its repetition in case it is not answered.
     pub(super) fn record_due(&mut self, now: Moment, ttl: Duration, held: bool) {
-        self.refresh_at = now.plus(nanos(ttl) / if held { REPEAT_PART } else { RENEW_PART });
+        self.refresh_at = now.plus(nanos(ttl) / if held { REPEAT_DIVISOR } else { RENEW_DIVISOR });
         (self.last_due, self.unanswered) = (now, true);
     }
 
     /// Limits the time from the latest refresh to the next, for a hold that is at risk.
     pub(super) fn hurry(&mut self, ttl: Duration) {
-        self.refresh_at = self.refresh_at.min(self.last_due.plus(nanos(ttl) / SLACK_PART));
+        self.refresh_at = self.refresh_at.min(self.last_due.plus(nanos(ttl) / SLACK_DIVISOR));
         self.slack = 0;
     }
 
@@ -85,23 +86,25 @@ impl Schedule {
     /// Plans a holder's next renewal.
     pub(super) fn after_held(&mut self, sent: Moment, ttl: Duration, id: ClaimId) {
         self.failures = 0;
-        self.refresh_at = sent.plus(jitter(nanos(ttl) / RENEW_PART, id, sent));
-        self.slack = nanos(ttl) / SLACK_PART;
+        self.refresh_at = sent.plus(jitter(nanos(ttl) / RENEW_DIVISOR, id, sent));
+        self.slack = nanos(ttl) / SLACK_DIVISOR;
     }
 
-    /// Plans the renewal of a lease that a maximum hold had shortened, as if it had been granted for `ttl`. That time may have passed.
+    /// Plans the renewal of a lease that a maximum hold had shortened, as if the lease had been granted for `ttl`. The
+    /// resulting time may already have passed.
     pub(super) fn after_extension(&mut self, deadline: Moment, ttl: Duration) {
-        self.refresh_at = self.refresh_at.min((deadline - ttl).plus(nanos(ttl) / RENEW_PART));
+        self.refresh_at = self.refresh_at.min((deadline - ttl).plus(nanos(ttl) / RENEW_DIVISOR));
     }
 
     /// Plans a renewal that leaves time for retries before `end`, for a hold that began at `started`.
     pub(super) fn renew_before(&mut self, end: Moment, started: Moment) {
         let last = self.last_due.max(started);
-        self.refresh_at = self.refresh_at.min(last.plus(end.nanos_since(last) / RENEW_PART));
-        self.slack = self.slack.min(end.nanos_since(last) / SLACK_PART);
+        self.refresh_at = self.refresh_at.min(last.plus(end.nanos_since(last) / RENEW_DIVISOR));
+        self.slack = self.slack.min(end.nanos_since(last) / SLACK_DIVISOR);
     }
 
-    /// Plans a waiter's next refresh: at its usual pace, or at `look_again`, when a claim ahead of it can expire.
+    /// Plans a waiter's next refresh: after its usual interval, or after `look_again` if that is sooner, because a claim
+    /// ahead of it can expire then.
     pub(super) fn after_queued(
         &mut self,
         sent: Moment,
@@ -115,10 +118,10 @@ impl Schedule {
             // A later refresh is in flight. Planning the next one from both answers would double their rate.
             return;
         }
-        let pace = jitter(nanos(ttl) / RENEW_PART, id, sent);
+        let pace = jitter(nanos(ttl) / RENEW_DIVISOR, id, sent);
         self.refresh_at = sent + (rules.look)(look_again, Duration::from_nanos(pace));
-        // A poll for an expiry would find nothing if it were sent early.
-        self.slack = if nanos(look_again) < pace { 0 } else { nanos(ttl) / SLACK_PART };
+        // A refresh that checks for an expiry gets no slack, because it would find nothing if it were sent early.
+        self.slack = if nanos(look_again) < pace { 0 } else { nanos(ttl) / SLACK_DIVISOR };
     }
 
     /// Plans the refresh after a hint that the claim is held. `deadline` is `None` if the hint could not start the hold.
@@ -130,7 +133,7 @@ impl Schedule {
 
     /// Plans a retry with exponential backoff.
     pub(super) fn after_failure(&mut self, now: Moment, ttl: Duration, id: ClaimId) {
-        let longest = Duration::from_nanos(nanos(ttl) / SLACK_PART);
+        let longest = Duration::from_nanos(nanos(ttl) / SLACK_DIVISOR);
         let pause = Backoff::new(BACKOFF_MIN, longest).delay_after(self.failures.min(16));
         self.failures += 1;
         self.refresh_at = now.plus(jitter(nanos(pause), id, now));
@@ -138,8 +141,8 @@ impl Schedule {
     }
 }
 
-/// A span in nanoseconds, give or take a tenth, so that claims that began together do not stay in step. The id is random and the
-/// time changes, so no other randomness is needed.
+/// Varies a span in nanoseconds by up to 10 %, so that claims that began together do not stay in step. The id is random and
+/// the time changes, so no other source of randomness is needed.
 fn jitter(span: u64, id: ClaimId, at: Moment) -> u64 {
     let bits = (id.0 as u64).wrapping_add(at.as_nanos()).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 56;
     span - span / 10 + span / 1280 * bits

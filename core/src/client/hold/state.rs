@@ -28,7 +28,7 @@ pub(crate) enum End {
     Released,
     /// Its deadline passed, or the engine no longer has it.
     Lost,
-    /// It was waiting, and got an error that a retry cannot cure.
+    /// The claim was waiting, and got an error that is not transient.
     Failed(Error),
 }
 
@@ -59,16 +59,17 @@ pub(crate) enum RefreshResult {
 #[derive(Debug)]
 pub(crate) struct State {
     pub(crate) phase: Phase,
-    /// Until when the engine certainly keeps the claim, but no later than `max_end`.
+    /// The time until which the engine certainly keeps the claim, capped at `max_end`.
     pub(crate) deadline: Moment,
     /// The TTL in the latest answer.
     granted: Duration,
     pub(crate) token: Option<Token>,
-    /// When the hold began, or before that, the wait.
+    /// When the hold began. While the claim is waiting, when the wait began.
     pub(crate) started: Moment,
     /// The end of the maximum hold.
     max_end: Moment,
-    /// The last part of the lease, in which a leader only stops its work. The hold cannot be extended then.
+    /// The length of the grace period: the last part of the lease, in which a leader only stops its work. The hold cannot be
+    /// extended during that period.
     grace: Duration,
     /// Whether `max_end` has moved since the latest refresh became due.
     is_extended: bool,
@@ -79,10 +80,11 @@ pub(crate) struct State {
     pub(super) schedule: Schedule,
     /// Why the latest renewal failed; `None` if it succeeded.
     pub(crate) renewal_error: Option<Error>,
-    /// Whether the caller has received the hold. A future that is kept but never polled again does not receive it, and must not block
-    /// others for ever, so such a hold is not renewed. Its minimum hold does not apply either.
+    /// Whether the caller has received the hold. A future that is kept but never polled again does not receive it. So that
+    /// it cannot block others forever, an undelivered hold is not renewed, and its minimum hold does not apply.
     pub(crate) delivered: bool,
-    /// Whether the claim has a capped TTL for a maximum hold that has not begun, because its call is still acquiring further locks.
+    /// Whether the claim's TTL is capped by a maximum hold that has not begun yet, because its call is still acquiring
+    /// further locks.
     pub(crate) is_provisional: bool,
     /// Whether a [stray](RefreshResult::Stray) answer has already caused another `leave`.
     left_again: bool,
@@ -105,7 +107,8 @@ impl State {
     ) -> Option<Self> {
         let mut state = Self {
             phase: Phase::Waiting,
-            // Deadlines only move forward, so a later one here could override that of the first answer.
+            // Start from the earliest possible time. Deadlines only move forward, so a later initial value could override
+            // the deadline of the first answer.
             deadline: Moment::BOOT,
             granted: Duration::ZERO,
             token: None,
@@ -141,7 +144,7 @@ impl State {
         self.deadline >= self.max_end
     }
 
-    /// The same, apart from the allowance for clock drift and the engine's rounding.
+    /// Like [`is_capped`](Self::is_capped), but tolerates the allowance for clock drift and the engine's rounding.
     fn is_nearly_capped(&self) -> bool {
         self.deadline + 2 * drift(self.granted) >= self.max_end
     }
@@ -189,8 +192,8 @@ impl State {
             (_, Err(error)) if error.is_transient() => self.retry(error, timing, now),
             (Phase::Held, Err(error)) => self.retry(error, timing, now),
             (_, Err(error)) => self.end(End::Failed(error)),
-            // After its deadline the claim may have expired, and a late `join` may have queued its id anew. A hint could then be
-            // about either of the two.
+            // A waiter accepts an answer only before its deadline. After that, the claim may have expired and a late `join`
+            // may have queued its id again. A hint could then refer to either of the two claims.
             (Phase::Waiting, Ok(standing)) if (rules.in_time)(now, self.deadline) => self
                 .apply_to_waiter(&standing, (sent, now), timing, rules)
                 .unwrap_or_else(|| self.end(End::Lost)),
@@ -201,9 +204,10 @@ impl State {
                 let deadline = (rules.deadline)(sent, now, ttl);
                 self.renew(ttl, deadline, (sent, now), timing)
             }
-            // The request is older than the hint that started the hold.
+            // This refresh was sent before the hint that started the hold, so its answer is out of date.
             (Phase::Held, Ok(Standing::Queued { .. })) if sent < self.started => RefreshResult::Nothing,
-            // The answer is too late, or the engine has the claim as waiting, under another token or not at all.
+            // The claim is lost: either the answer is too late, or the engine reports the claim as waiting, as held with
+            // another token, or as gone.
             (_, Ok(standing)) => {
                 if !matches!(standing, Standing::Held { token, .. } if self.token == Some(token)) {
                     self.renewal_error = Some(gone(self.renewal_error.take(), now < self.deadline));
@@ -213,8 +217,9 @@ impl State {
         }
     }
 
-    /// Applies the answer that the release of a valid hold has found the claim missing, and returns whether that proves a loss. It
-    /// does not if the claim may have expired while the request was in flight, or if another `leave` may have overtaken it.
+    /// Handles the engine's answer that the claim was missing when a valid hold was released. Returns whether that proves a
+    /// loss. It does not if the claim may have expired while the request was in flight, or if another `leave` may have
+    /// removed the claim first.
     pub(crate) fn apply_missing(&mut self, now: Moment) -> bool {
         let is_lost = now < self.deadline && !self.left_again;
         if is_lost {
@@ -242,7 +247,7 @@ impl State {
             }
             Standing::Queued { ttl, look_again, .. } => {
                 self.granted = ttl;
-                // Answers can arrive out of order.
+                // Never move the deadline back, because answers can arrive out of order.
                 self.deadline = self.deadline.max((rules.deadline)(sent, now, ttl));
                 self.schedule.after_queued(sent, ttl, look_again, timing.id, rules);
                 Some(RefreshResult::Nothing)
@@ -288,13 +293,13 @@ impl State {
         self.deadline_changed(now);
     }
 
-    /// Makes the rest of the lease a grace period, so that it is neither renewed nor extended.
+    /// Turns the rest of the lease into a grace period, so that the lease is neither renewed nor extended.
     pub(crate) fn let_expire(&mut self, now: Moment) {
         self.limit(Duration::ZERO, self.deadline.since(now), now);
     }
 
-    /// Moves the maximum hold to `span` from now, unless it is later. The deadline stays until the engine answers a renewal. Returns
-    /// false if the hold has ended, or is in its grace period.
+    /// Moves the end of the maximum hold to `span` from now, unless it is already later. The deadline does not move until
+    /// the engine answers a renewal. Returns false if the hold has ended, or is in its grace period.
     pub(super) fn extend(&mut self, span: Duration, now: Moment, timing: &Timing) -> bool {
         let (end, is_valid) = (now + span + self.grace, self.is_valid(now + self.grace));
         if !is_valid || end <= self.max_end {
@@ -304,14 +309,15 @@ impl State {
             self.schedule.after_extension(self.deadline, timing.ttl.min(end.since(now)));
         }
         (self.max_end, self.is_extended) = (end, true);
-        // Repeated calls must not postpone the warning.
+        // Keep the earlier `risk_at`, so that repeated calls cannot postpone the at-risk warning.
         let risk_at = self.risk_at;
         self.deadline_changed(now);
         self.risk_at = self.risk_at.min(risk_at);
         true
     }
 
-    /// Marks the hold as at risk once it is. Returns its remaining time if that has just happened and the caller has the hold.
+    /// Marks the hold as at risk if `risk_at` has passed. Returns its remaining time if this call has marked it and the
+    /// caller has received the hold.
     pub(super) fn check_risk(&mut self, now: Moment) -> Option<Duration> {
         if !self.is_held() || self.at_risk || now < self.risk_at {
             return None;
@@ -342,8 +348,9 @@ impl State {
         if self.at_risk {
             self.schedule.hurry(timing.ttl);
         }
-        // Do not ask for time beyond the maximum hold, unless the engine grants no less. A capped lease is refreshed only after an
-        // alarm, and that must not shorten it.
+        // Do not ask for time beyond the maximum hold, except to reach the engine's minimum TTL. A lease that already lasts
+        // until the maximum hold ends is refreshed only after an alarm. That refresh asks for the full TTL, so that it
+        // cannot shorten the lease.
         let most = if self.is_capped() { timing.ttl } else { self.max_end.since(now) };
         Some(timing.ttl.min(most).max(ttl_min))
     }
@@ -373,7 +380,8 @@ impl State {
         RefreshResult::Renewed(self.deadline.since(now))
     }
 
-    /// Sets when the hold becomes at risk. A capped lease never does, and is not renewed until it is extended.
+    /// Sets when the hold becomes at risk. A lease that already lasts until the end of the maximum hold is never at risk,
+    /// and is not renewed until the maximum hold is extended.
     fn deadline_changed(&mut self, now: Moment) {
         if self.is_capped() {
             (self.risk_at, self.schedule.refresh_at) = (Moment::NEVER, Moment::NEVER);

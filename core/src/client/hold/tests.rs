@@ -15,7 +15,7 @@ fn token(n: u64) -> Token {
     Token::new(n).unwrap()
 }
 
-/// A claim whose `join`, sent at 0, was answered so at `now`.
+/// A claim whose `join` was sent at time 0, and got `answer` at `now`.
 fn answered(answer: &Standing, now: u64, at_most: Option<Duration>) -> Option<Arc<Hold>> {
     let claim = Claim {
         name: Name::new("r").unwrap(),
@@ -63,7 +63,7 @@ fn a_task_that_applies_a_hint_is_not_woken_for_it_later() {
 
 #[test]
 fn the_deadline_counts_from_the_sending() {
-    // 10 s less 0.2 % and 2 ms, from the sending at 0; the answer took two seconds.
+    // The TTL of 10 s, minus 0.2 % and 2 ms, counts from time 0, when the request was sent. The answer took two seconds.
     let hold = answered(&held(1), 2000, None).unwrap();
     assert_eq!(hold.state().deadline.since(ms(2000)), Duration::from_millis(7978));
     assert!(hold.is_valid(ms(9977)) && !hold.is_valid(ms(9978)));
@@ -158,7 +158,7 @@ fn at_most_is_not_asked_beyond_where_the_engine_grants_less() {
     assert!(hold.due(deadline, ttl_min).ended);
 }
 
-/// A hint starts this hold with what is left of the waiter's lease.
+/// A hint starts this hold with only the remainder of the waiter's lease.
 #[test]
 fn a_hold_of_the_shortest_ttl_lasts_as_long_as_it_may() {
     let hold = answered(&queued(), 1, Some(TTL)).unwrap();

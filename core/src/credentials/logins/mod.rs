@@ -1,4 +1,5 @@
-//! For engine authors: the login to send, kept up to date with its files and its [callback](Credentials::callback).
+//! For engine authors: provides the login to send, and keeps it up to date with the secret files and the
+//! [callback](Credentials::callback).
 //!
 //! To read the files again, [`Logins`] runs the engine's own URL parser again, and keeps only the login. An engine creates it in
 //! `Config::from_url`, calls [`Logins::opened`] when it opens, and logs in like this:
@@ -35,7 +36,8 @@ use crate::url::EngineUrl;
 const REREAD_INTERVAL: Duration = Duration::from_secs(1);
 /// A new connection runs the callback again if its result is this old.
 const CALLBACK_AGE_MAX: Duration = Duration::from_secs(30);
-/// How long a new connection waits for that call. The previous result usually still works, and a renewal may be waiting.
+/// How long a new connection waits for that call. The wait is short because the previous result usually still works, and a
+/// renewal may be waiting for the connection.
 const CALLBACK_WAIT: Duration = Duration::from_millis(250);
 /// The most logins that one attempt tries.
 const TRIES_MAX: usize = 4;
@@ -57,7 +59,7 @@ struct Shared {
 struct Origin {
     url: EngineUrl,
     parse: fn(EngineUrl) -> Result<Login>,
-    /// What `parse` gave at first.
+    /// The login that `parse` returned originally.
     first: Login,
 }
 
@@ -66,12 +68,12 @@ struct State {
     /// The last usable login of the URL and its files, and when they were last read.
     written: Login,
     read_at: Option<Moment>,
-    /// `written` with the callback's result.
+    /// The newest login: `written`, overridden by the callback's result if there is one.
     latest: Arc<Login>,
     /// The login to try first: `latest`, unless the server has refused that and accepted the previous one.
     current: Arc<Login>,
     accepted: Option<Arc<Login>>,
-    /// Whether the server has accepted a login since a refusal last ran the callback.
+    /// Whether the server has accepted a login since the last refusal that made the callback run.
     has_worked: bool,
 }
 
@@ -82,8 +84,8 @@ impl fmt::Debug for Logins {
 }
 
 impl Logins {
-    /// The logins of a URL from which no login option has been taken out. `parse` finds the login in such a URL and in its files,
-    /// and `first` is the login that they have now.
+    /// Creates the logins of a URL. The URL must still contain its login options. `parse` extracts the login from such a URL
+    /// and its files, and `first` is the login that they contain now.
     pub fn of_url(url: EngineUrl, first: Login, parse: fn(EngineUrl) -> Result<Login>) -> Self {
         let credentials = url.credentials().cloned().unwrap_or_default();
         Self::new(Some(Origin { url: url.for_rereading(), parse, first: first.clone() }), credentials, first)
@@ -100,14 +102,14 @@ impl Logins {
         Self(Arc::new(Shared { origin, credentials, configured, state: Mutex::new(state) }))
     }
 
-    /// The same sources for an engine that opens now. A user or password in `configured` that the program has set after parsing
-    /// the URL is not read again.
+    /// Returns logins with the same sources, for an engine that is being opened now. If the program has set a user or
+    /// password in `configured` after parsing the URL, that value is kept when the files are read again.
     #[must_use]
     pub fn opened(&self, configured: Login) -> Self {
         Self::new(self.0.origin.clone(), self.0.credentials.clone(), configured)
     }
 
-    /// The same sources without the callback, for an engine's second login.
+    /// Returns logins with the same sources except the callback, for an engine that needs a second login.
     #[must_use]
     pub fn without_callback(&self) -> Self {
         Self::new(self.0.origin.clone(), Credentials::default(), self.0.configured.clone())
@@ -133,7 +135,7 @@ impl Logins {
         self.attempt(env, Duration::ZERO).await
     }
 
-    /// The login for a request that carries it. It reads the files again at most once a second.
+    /// The login for an engine that sends it with every request. It reads the files again at most once a second.
     ///
     /// # Errors
     /// As [`for_connection`](Self::for_connection).
@@ -165,7 +167,7 @@ impl Logins {
         let (mut state, now) = (self.state(), env.now());
         if state.read_at.is_none_or(|at| now.since(at) >= max_age) {
             state.read_at = Some(now);
-            // A file without the secret is in the middle of a rotation.
+            // Keep the previous login if the secret has disappeared, because the file is then in the middle of a rotation.
             if let Some(login) =
                 self.reread().filter(|login| login.has_secret() || !state.written.has_secret())
             {
@@ -235,8 +237,9 @@ impl Deref for Attempt<'_> {
 }
 
 impl Attempt<'_> {
-    /// Records the server's verdict, and returns whether there is another login to try. After a refusal, that is a changed one from
-    /// the files or the callback, or else the one that worked last: a file may change before the server does.
+    /// Records the server's verdict, and returns whether there is another login to try. After a refusal, the next login is a
+    /// changed one from the files or the callback. If there is none, it is the login that worked last, because a file may be
+    /// updated before the server is.
     ///
     /// # Errors
     /// If there is no other login because the callback fails.
@@ -278,7 +281,8 @@ impl Attempt<'_> {
         }
     }
 
-    /// The latest login, unless it has been refused. It is then the first to try for other attempts too.
+    /// Returns the latest login, unless this attempt has had it refused. Also makes it the first login that other attempts
+    /// try.
     fn untried_latest(&self) -> Option<Arc<Login>> {
         let mut state = self.logins.updated(self.env, Duration::ZERO);
         let latest = Some(Arc::clone(&state.latest)).filter(|login| !self.refused.contains(login))?;

@@ -88,9 +88,10 @@ impl Campaign {
 
     /// Returns a stream of this process's role. It ends with the campaign: when that is dropped, or with an error.
     ///
-    /// Until the engine has accepted a claim of the campaign, every error but an outage ends it. After that, only
-    /// [`Refused`](ErrorKind::Refused), [`Closed`](ErrorKind::Closed) and a lock service's refusal of the route do, and without
-    /// [`keep_trying`](Election::keep_trying) also [`Denied`](ErrorKind::Denied) and [`Corrupt`](ErrorKind::Corrupt).
+    /// Until the engine has accepted a claim of the campaign, every error except an outage ends the campaign. After that, it
+    /// ends only on [`Refused`](ErrorKind::Refused), [`Closed`](ErrorKind::Closed) or a lock service's refusal of the route.
+    /// Without [`keep_trying`](Election::keep_trying), it also ends on [`Denied`](ErrorKind::Denied) and
+    /// [`Corrupt`](ErrorKind::Corrupt).
     pub fn roles(&self) -> Roles {
         Roles::new(stream::unfold(Some((self.status.clone(), true)), |state| async {
             let (mut receiver, is_first) = state?;
@@ -103,8 +104,8 @@ impl Campaign {
         }))
     }
 
-    /// Waits until this process leads, and returns its term. With [`at_most`](Election::at_most), it first stands again if a term has
-    /// ended, unless the process has resigned.
+    /// Waits until this process leads, and returns its term. With [`at_most`](Election::at_most), it first becomes a
+    /// candidate again if a term has ended, unless the process has resigned.
     ///
     /// # Errors
     /// The error that ended the campaign; see [`roles`](Self::roles).
@@ -134,7 +135,7 @@ impl Campaign {
     /// Once the future has been polled, the resignation continues in the background.
     pub async fn resign(&self) -> Result<()> {
         let (reply, released) = oneshot::channel();
-        // If the task has ended, `reply` is dropped here.
+        // If the task has ended, the send fails and drops `reply`, so the wait below returns the task's error.
         drop(self.commands.send(Command::Resign(reply)));
         released.await.unwrap_or_else(|_| Err(self.failure()))
     }
@@ -155,7 +156,8 @@ impl Campaign {
     }
 }
 
-/// After a pause, a term may be over before the campaign's task has run again.
+/// Reports a leader whose term has ended as a follower. After the process was paused, a term may be over before the
+/// campaign's task has run again.
 fn without_ended_term(status: Status) -> Status {
     match &status.role {
         Role::Leader(term) if !term.is_current() => Status { role: Role::Follower(None), ..status },

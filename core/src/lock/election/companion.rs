@@ -1,4 +1,5 @@
-//! The two locks beside an election's mutex. Leadership never depends on them.
+//! The companion locks: two auxiliary locks next to an election's mutex. They help to observe the leader, and leadership
+//! never depends on them.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -26,18 +27,20 @@ pub(super) struct Companion {
 impl Companion {
     /// The lock that notifies followers of the end of a term; `None` if the engine cannot notify them.
     ///
-    /// Engines notify only waiters, and a follower in the election's own queue would delay the next leader if it died there. So the
-    /// leader holds this lock as its writer, and followers wait for it as readers.
+    /// Engines notify only waiters, but a follower cannot wait in the election's own queue, because it would delay the next
+    /// leader if it died there. So the leader holds this lock as its writer, and followers wait for it as readers.
     pub(super) fn of(election: &Election) -> Option<Self> {
         Self::new(election, "leader", |info| info.wakeups == Wakeups::Push)
     }
 
-    /// The lock that waiting candidates hold as readers, to [mark](super::holder) their claims.
+    /// The lock that waiting candidates hold as readers. Such a read claim is the candidate's [standby
+    /// marker](super::holder).
     pub(super) fn standby(election: &Election) -> Option<Self> {
         Self::new(election, "queued", |_| true)
     }
 
-    /// `None` also if the engine has no readers or shows no other clients, or if the election's name leaves no room for the suffix.
+    /// Returns `None` if `is_useful` rejects the engine, if the engine has no readers or does not show other clients'
+    /// claims, or if the election's name leaves no room for the suffix.
     fn new(election: &Election, kind: &str, is_useful: fn(&EngineInfo) -> bool) -> Option<Self> {
         let is_usable = election.with_info(|info| info.shared && !info.own_queues && is_useful(info));
         let name = election.mutex.name.companion(kind).filter(|_| matches!(is_usable, Ok(true)))?;
@@ -45,9 +48,9 @@ impl Companion {
         Some(Self { election: election.clone(), name, terms: election.clone().fenced().terms })
     }
 
-    /// Sets the terms of the marker for a candidate with this address and TTL. The marker must outlast a dead candidate's waiting
-    /// claim: it shares that claim's session, or else gets twice that claim's TTL. It gets no more, because a marker whose release
-    /// was lost hides a live leader until it expires.
+    /// Sets the options of the standby marker for a candidate with this address and TTL. The marker must outlast a dead
+    /// candidate's waiting claim, so it either shares that claim's session or gets twice that claim's TTL. Its TTL is no
+    /// longer than that, because a marker whose release was lost hides a live leader until it expires.
     pub(super) fn marking(mut self, address: &Arc<str>, ttl: Duration) -> Self {
         let route = self.election.mutex.client.route(&self.name).ok().flatten();
         let longest = self
@@ -60,7 +63,7 @@ impl Companion {
         self
     }
 
-    /// Keeps a guard of the lock in `held` for as long as the future is polled. Errors are only retried.
+    /// Keeps a guard of the lock in `held` for as long as the future is polled. Errors are retried and never reported.
     pub(super) async fn hold(&self, mode: Mode, held: &mut Option<Guard>) -> Infallible {
         let (clock, mut retry) = (self.election.mutex.client.clock(), RETRY);
         loop {

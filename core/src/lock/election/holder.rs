@@ -1,8 +1,8 @@
-//! Reads who holds an election's mutex, and whether that process knows it.
+//! Reads which process holds an election's mutex, and whether that process has begun to lead.
 //!
-//! An engine grants the lock to the first waiter even if that process has died. So a campaign holds the
-//! [standby marker](Companion::standby) while it waits, and releases it before it leads. A holder without a marker is the leader,
-//! which includes plain mutexes and campaigns of earlier releases.
+//! An engine grants the lock to the first waiter even if that process has died. So a campaign holds a [standby
+//! marker](Companion::standby) while it waits, and releases it before it leads. A holder without a marker is the leader.
+//! That includes plain mutexes and the campaigns of older versions of leasehold, which never have a marker.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ impl Holder {
 }
 
 impl Election {
-    /// Whether the engine elects, but does not show the leader to others.
+    /// Whether the engine supports elections but does not show the leader to other clients.
     pub(super) fn hides_leader(&self) -> bool {
         self.with_info(|info| info.own_queues).unwrap_or(false)
     }
@@ -53,7 +53,7 @@ impl Election {
         let clock = self.mutex.client.clock();
         let began = clock.now();
         let claims = self.claims_of(&self.mutex.name).await?;
-        // The read then shows only that the engine answers.
+        // On such an engine, the read above only checks that the engine answers.
         if self.hides_leader() {
             return Ok(Holder::None);
         }
@@ -75,17 +75,18 @@ impl Election {
     async fn markers(&self) -> Result<Vec<ClaimView>> {
         let Some(standby) = Companion::standby(self) else { return Ok(Vec::new()) };
         match standby.claims().await {
-            // The user may have access only to the election's own name.
+            // Assume that there are no markers, because the user may have access only to the election's own name.
             Err(error) if matches!(error.kind(), ErrorKind::Denied | ErrorKind::Refused) => Ok(Vec::new()),
             markers => markers,
         }
     }
 }
 
-/// Whether one of `markers` belongs to the holder. They were read at most `skew` after the election's `claims`.
+/// Whether one of `markers` belongs to the holder. The markers were read at most `skew` after the election's `claims`.
 ///
-/// Processes can have the same owner and address, as after the restart of a container. A marker that is older than the holder's
-/// claim was left by such a process, and each such waiter accounts for one marker.
+/// Several processes can have the same owner and address, for example after a container has restarted. So a marker that is
+/// older than the holder's claim is ignored, because an earlier such process left it. And each waiter with the same owner
+/// and address is assumed to own one of the remaining markers.
 fn is_marked(holder: &ClaimView, claims: &[ClaimView], markers: &[ClaimView], skew: Duration) -> bool {
     let is_alike = |claim: &&ClaimView| claim.meta == holder.meta;
     let markers =

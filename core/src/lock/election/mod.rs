@@ -1,8 +1,8 @@
 //! Election: a mutex whose payload is the leader's address.
 //!
-//! [`campaign`] is a candidate's handle, and [`task`] does its work. [`role`] has what both report, and [`status`]
-//! publishes and logs it. [`holder`] reads who leads, and [`watcher`] decides when to read that again. [`companion`] has the locks
-//! that both need.
+//! [`campaign`] is a candidate's handle, and [`task`] is its background task. [`role`] defines the roles that they report,
+//! and [`status`] publishes and logs those. [`holder`] reads who the leader is, and [`watcher`] decides when to read that
+//! again. [`companion`] has the auxiliary locks that candidates and followers use.
 
 mod campaign;
 mod companion;
@@ -36,11 +36,12 @@ use watcher::Watcher;
 /// A process takes part with [`campaign`](Self::campaign), or only watches with [`follow`](Self::follow).
 #[derive(Clone, Debug)]
 pub struct Election {
-    /// It has no options set; [`candidate`](Self::candidate) applies `terms`.
+    /// The election's mutex, without options. [`candidate`](Self::candidate) applies `terms` to it.
     mutex: Mutex,
     terms: Terms,
     grace: Option<Duration>,
-    /// Not in `terms`, because it limits neither the companions nor a campaign's TTL.
+    /// The limit of a term. It is kept out of `terms`, because it must neither apply to the companion locks nor cap a
+    /// campaign's TTL.
     at_most: Option<Duration>,
     keep_trying: bool,
 }
@@ -88,8 +89,8 @@ impl Election {
     /// Ends each term this long after it began, unless the leader [extends](Term::extend) it, so that a leader whose work hangs is
     /// replaced. The [grace period](Self::grace) follows.
     ///
-    /// However a term ends, the campaign then stands again only when the program calls [`stand`](Campaign::stand) or
-    /// [`elected`](Campaign::elected).
+    /// With this option, the campaign does not rejoin the queue by itself after a term, however that term ends. The program
+    /// must call [`stand`](Campaign::stand) or [`elected`](Campaign::elected).
     #[must_use]
     pub fn at_most(mut self, span: Duration) -> Self {
         self.at_most = Some(span);
@@ -127,7 +128,8 @@ impl Election {
     }
 
     /// Returns the current leader, if there is one. The answer may be out of date when it arrives. A waiting
-    /// [campaign](Self::campaign) that has been granted the lock counts only once it has begun to lead, because it may have died.
+    /// [campaign](Self::campaign) that has been granted the lock counts only once it has begun to lead, because its process
+    /// may have died while it waited.
     ///
     /// # Errors
     /// [`Unsupported`](ErrorKind::Unsupported) if the engine does not show the payloads of other clients
@@ -153,7 +155,7 @@ impl Election {
         let mut watcher = Watcher::new(self.clone());
         loop {
             match watcher.poll().await {
-                // Not only a higher token: an engine that has lost its data may start again from a lower one.
+                // Accept a lower token too, because an engine that has lost its data may start again from a lower one.
                 Ok(Some(leader)) if Some(leader.token) != after => return Ok(leader),
                 Err(error) if !watcher.is_overdue() => return Err(error),
                 _ => {}
@@ -165,8 +167,8 @@ impl Election {
     ///
     /// An engine that [pushes](crate::engine::Wakeups::Push) notifies the stream when the term of a
     /// [campaign](Self::campaign) ends. The stream also polls once a second. It survives an [outage](Roles::outage). Any
-    /// other error of [`leader`](Self::leader) ends it if the engine has never answered, and is otherwise retried as by a
-    /// [campaign](Campaign::roles).
+    /// other error of [`leader`](Self::leader) ends the stream if the engine has never answered. Otherwise the error is
+    /// retried under the same rules as in a [campaign](Campaign::roles).
     pub fn follow(&self) -> Roles {
         Watcher::new(self.clone()).into_roles()
     }

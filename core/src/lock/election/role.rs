@@ -105,7 +105,7 @@ impl Deref for Term {
     }
 }
 
-/// A role, and the error that keeps it from being up to date.
+/// A role, and the error that is preventing updates to it, if any.
 #[derive(Clone, Debug)]
 pub(super) struct Status {
     pub(super) role: Role,

@@ -1,4 +1,5 @@
-//! Publishes a campaign's role, with the outage that keeps it from being up to date, and logs its outages and its end.
+//! Publishes a campaign's role, together with any outage that prevents updates to it. Also logs the campaign's outages and
+//! its end.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -17,15 +18,15 @@ use crate::util::outage::OutageLog;
 const WARNINGS_MAX: u32 = 12;
 const WARNINGS_PERIOD: Duration = Duration::from_secs(60);
 
-/// The constructor of a role that does not lead.
-pub(super) type Watching = fn(Option<Leader>) -> Role;
+/// The constructor of a role other than the leader's: `Role::Follower` or `Role::Candidate`.
+pub(super) type NonLeaderRole = fn(Option<Leader>) -> Role;
 
 /// The errors that a campaign is retrying. There are two, because a server may answer reads while it refuses claims.
 #[derive(Default)]
 pub(super) struct Failures {
     /// Cleared when the engine accepts a claim.
     pub(super) claim: Option<Error>,
-    /// Cleared when the engine shows the leader.
+    /// Cleared when a read of the leader succeeds.
     pub(super) read: Option<Error>,
 }
 
@@ -55,7 +56,7 @@ impl Publisher {
     }
 
     /// Publishes `role` with the leader that was seen last.
-    pub(super) fn publish_known(&self, role: Watching) {
+    pub(super) fn publish_known(&self, role: NonLeaderRole) {
         let leader = self.status.borrow().as_ref().ok().and_then(|status| status.role.leader());
         self.publish(role(leader));
     }
@@ -74,7 +75,8 @@ impl Publisher {
         });
     }
 
-    /// A change that exceeds the limit is reported after a later poll, if it still holds.
+    /// The warning to log if an outage has begun, changed or ended. A change that exceeds the rate limit is reported after a
+    /// later poll, if it still applies then.
     fn warning(&self, outage: Option<&Error>) -> Option<String> {
         let (mut log, now) =
             (self.log.lock().unwrap_or_else(PoisonError::into_inner), self.client.clock().now());

@@ -10,7 +10,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use super::companion::Companion;
 use super::role::{Role, Status, Term};
-use super::status::{Failures, Publisher, Watching};
+use super::status::{Failures, NonLeaderRole, Publisher};
 use super::watcher::Watcher;
 use super::{Election, Leader};
 use crate::claim::{ClaimId, ClaimRef};
@@ -21,24 +21,24 @@ use crate::lock::{Guard, Lease, Mode, granted};
 use crate::observe::What;
 use crate::util::backoff::Backoff;
 
-/// The delay before a process stands again after a loss or an error.
+/// The delay before a process becomes a candidate again after a loss or an error.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 /// How long the start of a term waits for the release of the standby marker.
-const UNMARK_MAX: Duration = Duration::from_millis(250);
+const MARKER_RELEASE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A request from the campaign's handle.
 #[derive(Debug)]
 pub(super) enum Command {
     Resign(oneshot::Sender<Result<()>>),
     Stand,
-    /// Stands after a lost term, but not after a resignation.
+    /// Becomes a candidate again after a lost term, but not after a resignation.
     Resume,
 }
 
 type Commands = mpsc::UnboundedReceiver<Command>;
 
 enum State {
-    /// Follows until this time, or until it is asked to stand.
+    /// The process is a follower until this time, or until the program asks it to become a candidate.
     Follower(Moment),
     Candidate,
     Leader(Guard),
@@ -56,8 +56,8 @@ pub(super) struct Task {
     retry: Backoff,
     /// Whether the engine has ever accepted a claim of this campaign.
     has_worked: AtomicBool,
-    /// The guard of a term that was lost. It is no longer renewed. Releasing it would let the next leader start while this
-    /// process is still stopping its work.
+    /// The guard of a term that was lost. It is kept but no longer renewed, because releasing it would let the next leader
+    /// start while this process is still stopping its work.
     lost: Option<Guard>,
 }
 
@@ -100,7 +100,7 @@ impl Task {
         command.map_or(State::Candidate, |command| self.apply(command, until))
     }
 
-    /// Applies a command to a process that would follow until `until`.
+    /// Applies a command while the process is a follower. Without a command, it would stay one until `until`.
     fn apply(&mut self, command: Option<Command>, until: Moment) -> State {
         match command {
             Some(Command::Resume) if self.lost.is_none() => State::Follower(until),
@@ -122,9 +122,10 @@ impl Task {
         };
         match event {
             Ok(Ok(guard)) => {
-                // Others then see this leader by the time that its term begins. The driver finishes a slow release.
+                // Release the marker first, so that other processes see this leader by the time its term begins. If the
+                // release is slow, the driver finishes it.
                 if let Some(marker) = marker {
-                    self.clock().in_time(self.clock().now() + UNMARK_MAX, marker.release()).await;
+                    self.clock().in_time(self.clock().now() + MARKER_RELEASE_TIMEOUT, marker.release()).await;
                 }
                 State::Leader(guard)
             }
@@ -132,7 +133,7 @@ impl Task {
                 let lost = self.lost.take().filter(|_| error.kind() != ErrorKind::Closed);
                 self.status.fail(error);
                 if let Some(lost) = lost {
-                    // Its grace period may not be over.
+                    // Keep the lost term's guard until its deadline, because its grace period may not be over.
                     self.clock().sleep_until(lost.deadline()).await;
                 }
                 State::Ended
@@ -157,9 +158,10 @@ impl Task {
         let term = Term { lease, address, owner, open: receiver, grace, expired: Arc::default() };
         *self.status.failures() = Failures::default();
         self.status.publish(Role::Leader(term.clone()));
-        // It is dropped after the release below, so that notified followers find the successor.
+        // This guard is dropped after the release below, so that the followers that it notifies find the next leader.
         let mut companion = None;
-        // The program can notice the end of a term before this task does, and its request to stand must not be dropped.
+        // The program can notice the end of a term before this task does. Its request to become a candidate again must then
+        // not be ignored.
         let has_ended = || at_most.is_some() && !term.is_current();
         let command = async {
             loop {
@@ -197,7 +199,7 @@ impl Task {
                 self.lost = Some(guard);
                 match command {
                     Some(command) => self.apply(command, Moment::NEVER),
-                    // The work may hang, so only the program can ask for another term.
+                    // The work may be hanging, so only the program can ask for another term.
                     None if at_most.is_some() => State::Follower(Moment::NEVER),
                     None => self.back_off(),
                 }
@@ -205,10 +207,11 @@ impl Task {
         }
     }
 
-    /// Resigns without leading.
+    /// Handles a resignation while the process is not the leader.
     fn withdraw(&mut self, reply: oneshot::Sender<Result<()>>) -> State {
         self.lost = None;
-        // No further claim will show the end of an outage, so the next read does.
+        // No further claim will be sent that could clear a claim error. Treat it as a read error, so that the next
+        // successful read clears it.
         let mut failures = self.status.failures();
         failures.read = failures.claim.take().or(failures.read.take());
         drop(failures);
@@ -277,8 +280,9 @@ impl Task {
         }
     }
 
-    /// A handoff comes with the rest of a waiter's short lease, which may be less than the grace period. This waits for the
-    /// renewal that follows at once.
+    /// Returns whether more than the grace period is left of the lease. After a handoff, the lease is the remainder of a
+    /// waiter's short lease, which may be less than that. So this first waits for the renewal that immediately follows a
+    /// handoff.
     async fn has_time_to_lead(&self, lease: &Lease) -> bool {
         let renewed = async {
             while lease.is_valid() && lease.remaining() < self.grace + self.grace / 2 {
@@ -298,13 +302,14 @@ impl Task {
     }
 
     /// Publishes `role` with each new leader.
-    async fn watch(&self, role: Watching) -> Infallible {
+    async fn watch(&self, role: NonLeaderRole) -> Infallible {
         let mut watcher = Watcher::new(self.election.clone());
         loop {
             let polled = watcher.poll().await;
             self.status.failures().read = polled.as_ref().err().cloned();
             match polled {
-                // The engine may show this process as the leader just before its term, and for a while after it.
+                // Do not report this process as another leader. The engine may show it as the leader just before its term,
+                // and for a while after it.
                 Ok(leader) => self.status.publish(role(leader.filter(|leader| !self.is_own(leader)))),
                 Err(_) => self.status.publish_known(role),
             }
@@ -356,7 +361,7 @@ async fn hold(companion: Option<Companion>, mode: Mode, held: &mut Option<Guard>
     }
 }
 
-/// Whether a renewal met a failure, and did not only learn from a healthy engine that its claim is gone.
+/// Whether a renewal failed because of an engine problem, as opposed to a healthy engine reporting that the claim is gone.
 fn is_engine_failure(renewal: &Error) -> bool {
     renewal.kind() != ErrorKind::Lost || renewal.context().any(|(what, _)| what == "last error")
 }

@@ -64,7 +64,7 @@ async fn a_campaign_waits_for_a_plain_candidate_and_knows_its_address() {
 #[tokio::test]
 async fn an_evicted_leader_is_elected_again() {
     let (client, _) = client();
-    // It learns of the eviction from a renewal, which is due after a third of the TTL.
+    // The leader learns of the eviction from a renewal, which is due after a third of the TTL.
     let campaign = client.election("e").unwrap().ttl(Duration::from_secs(1)).campaign("a").unwrap();
     let first = campaign.elected().await.unwrap();
     client.unlock(ClaimRef { name: first.name().clone(), id: first.id() }, Manner::Evict).await.unwrap();

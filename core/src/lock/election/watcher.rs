@@ -1,4 +1,4 @@
-//! Finds out who leads: by polling, and sooner when the [companion lock](Companion::of) reports the end of a term.
+//! Tracks the leader by polling. It polls sooner when the [companion lock](Companion::of) signals the end of a term.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,16 +18,21 @@ use crate::util::backoff::Backoff;
 
 /// The longest time between two polls. Polling never stops, because an evicted leader may still hold the companion lock.
 const POLL: Duration = Duration::from_secs(1);
-/// The same while there is no leader, on an engine that pushes: no lock can report the start of a term.
+/// The longest time between two polls while there is no leader, on an engine that pushes notifications. It is short because
+/// no lock can signal the start of a term.
 const POLL_VACANT: Duration = Duration::from_millis(200);
-/// The same on an engine that hides the leader. A campaign polls it only to notice outages, and the read is costly.
+/// The time between two polls on an engine that hides the leader. A campaign polls there only to notice outages, and the
+/// read is costly.
 const POLL_HIDDEN: Duration = Duration::from_secs(5);
-/// The polls after a change. They find the successor, and cover the time until the watcher waits for the companion lock.
+/// The delays between the polls that follow a change. These polls find the next leader, and cover the time until the watcher
+/// is waiting for the companion lock.
 const AFTER_CHANGE: Backoff = Backoff::new(Duration::from_millis(5), POLL);
-/// The range of the time after which an unanswered poll counts as an outage. Within it, that is half of the leader's lease.
+/// A poll that is unanswered after half of the leader's remaining lease counts as an outage. That timeout is clamped to
+/// `TIMEOUT_MIN..=TIMEOUT_MAX`.
 const TIMEOUT_MIN: Duration = Duration::from_millis(500);
 const TIMEOUT_MAX: Duration = Duration::from_secs(2);
-/// After a slow answer, the next poll gets twice its time, up to this. A slow engine then causes one outage, not one for each poll.
+/// After a slow answer, the next poll's timeout is twice that answer's duration, up to this limit. A slow engine then causes
+/// one outage, instead of one for each poll.
 const TIMEOUT_SLOW_MAX: Duration = Duration::from_secs(10);
 /// How long a candidate that has been granted the lock gets to begin its term before a vacancy is reported.
 const HANDOFF: Duration = Duration::from_secs(1);
@@ -84,7 +89,8 @@ impl Watcher {
             self.has_worked |= holder.is_ok();
             if self.last.replace((seen, now)).is_none_or(|(before, _)| before != seen) {
                 self.backoff.reset();
-                // The caller may take its time over a change, and must not block the companion lock meanwhile.
+                // Stop waiting for the companion lock. The caller may be slow to handle the change, and an unpolled wait
+                // would block that lock meanwhile.
                 self.notification = None;
                 handoff_end = (seen == Seen::Standby).then(|| now + HANDOFF);
             }
@@ -94,7 +100,7 @@ impl Watcher {
         }
     }
 
-    /// Whether the latest poll has only timed out. The next one returns its result.
+    /// Whether the latest poll has timed out while its read is still running. The next poll returns that read's result.
     pub(super) fn is_overdue(&self) -> bool {
         self.overdue.is_some()
     }

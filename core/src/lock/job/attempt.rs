@@ -23,7 +23,7 @@ pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The pauses between the reads of a caller that waits for the lock.
 const WAITER_POLLS: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
-/// Delays of two starts that differ by less count as the same.
+/// Two runs count as equally late if their delays differ by less than this.
 const DELAY_SPREAD_MS: u64 = 5 * 60_000;
 
 /// One call of a [`Job`], for callers that take the lock themselves. [`Job::run`] shows the order of the steps. Take the
@@ -110,7 +110,8 @@ impl Attempt {
         let job = &self.job;
         let latest_run = |texts: Texts| {
             let occurrence = self.occurrence(&texts.parse(&job.name)?)?;
-            // A run without an end may still succeed.
+            // Check the limits only if the latest run has ended without settling the occurrence, because a run without an
+            // end may still succeed.
             if occurrence.run.as_ref().is_some_and(|run| run.end().is_some() && !self.is_final(run)) {
                 self.check_start(&occurrence)?;
             }
@@ -118,7 +119,8 @@ impl Attempt {
         };
         let read = job.client.call("job", async {
             match latest_run(job.read_together().await?) {
-                // A later companion can count attempts whose success the main record does not show yet.
+                // Read again in the safe order. If the companion was read later than the main record, it can count an
+                // attempt whose success the main record does not show yet.
                 Err(_) => latest_run(job.read().await?),
                 run => run,
             }
@@ -130,8 +132,8 @@ impl Attempt {
         }
     }
 
-    /// The run that has settled this occurrence, if there is one. An engine that does not answer within 2 s
-    /// is no error here, because [`begin`](Self::begin) decides.
+    /// The run that has settled this occurrence, if there is one. If the engine does not answer within 2 s, this returns
+    /// `None` and not an error, because [`begin`](Self::begin) makes the final decision.
     ///
     /// # Errors
     /// As [`Job::history`], and [`Refused`](ErrorKind::Refused) if the last run is dated more than a period ahead of this clock,
@@ -144,8 +146,9 @@ impl Attempt {
         Ok(run.filter(|run| self.is_final(run)))
     }
 
-    /// Awaits `acquire`, which takes the job's lock, unless a run [settles](Self::settled_by) this occurrence first. It reads the
-    /// record before, and every 2 to 30 s meanwhile, because a minimum hold or another key's run can keep the lock for long.
+    /// Awaits `acquire`, which takes the job's lock, unless a run [settles](Self::settled_by) this occurrence first. It
+    /// reads the record before the wait and every 2 to 30 s during it, because a minimum hold or another key's run can keep
+    /// the lock for a long time.
     ///
     /// # Errors
     /// As [`settled_by`](Self::settled_by), before `acquire` is polled.
@@ -160,7 +163,7 @@ impl Attempt {
         let settled = async {
             loop {
                 clock.sleep_until(clock.now() + backoff.next_delay()).await;
-                // `begin` reports an error that lasts.
+                // Errors are ignored here, because `begin` reports any that persists.
                 if let Ok(Some(run)) = self.settled_by().await {
                     return run;
                 }
@@ -190,8 +193,8 @@ impl Attempt {
                 if self.is_final(&run) {
                     return Ok(Some(run));
                 }
-                // A listing can fail, and the deadline often cuts the last one off. A run without an end then counts as running,
-                // unless an earlier listing has shown that it is not.
+                // Listing the lock can fail, and the deadline often cuts the last listing off. A run without an end then
+                // counts as running, unless an earlier listing has shown that it is not.
                 let is_running =
                     clock.in_time(deadline, self.job.is_running(&run)).await.and_then(Result::ok);
                 if is_running.unwrap_or(not_running != Some(run.token())) {
@@ -204,8 +207,8 @@ impl Attempt {
         Ok(None)
     }
 
-    /// Under an exclusive lock on the job's name: records the start, unless the occurrence is settled. A skipped call gets no
-    /// [minimum hold](Job::at_least), and neither does one that fails here.
+    /// Records the start of a run, unless the occurrence is settled. The caller must hold an exclusive lock on the job's
+    /// name. If the call is skipped or fails here, the lock's [minimum hold](Job::at_least) does not apply.
     ///
     /// # Errors
     /// As [`settled_by`](Self::settled_by); [`Lost`](ErrorKind::Lost) if the lease has ended; [`Refused`](ErrorKind::Refused) if
@@ -228,7 +231,8 @@ impl Attempt {
             let message = format!("the lease is on `{}`; a job needs the lock of its own name", lease.name());
             return Err(Error::new(ErrorKind::InvalidInput, "job", message).with("job", &job.name));
         }
-        // An earlier write with an unknown outcome may still arrive, so every write has the same start time.
+        // Use the same start time in every retry, so that an earlier write with an unknown outcome is recognized if it
+        // arrives late.
         let (start_ms, mut written, mut warnings) = (job.now_ms(), None, Vec::new());
         let begin = job.update(Scope::Both, |texts| {
             lease.check()?;
@@ -246,7 +250,8 @@ impl Attempt {
             }
             self.check_start(&occurrence)?;
             let run = self.new_run(lease, start_ms, &occurrence);
-            // A retry may find the companion already changed, so the earlier warnings stay.
+            // Keep the warnings of earlier attempts, because a retry may find the companion already changed, and would not
+            // produce them again.
             for warning in [
                 self.note_schedule(&mut history, &occurrence),
                 self.note_ambiguity(&mut history),
@@ -263,7 +268,8 @@ impl Attempt {
         lease.check().map(|()| begin)
     }
 
-    /// Puts the caller's schedule into the history. Returns a warning if it can repeat or skip work.
+    /// Records the caller's schedule in the history. Returns a warning if this call can cause work to be repeated or
+    /// skipped.
     fn note_schedule(&self, history: &mut History, occurrence: &Occurrence) -> Option<String> {
         match &self.job.schedule {
             Schedule::Calendar(calendar) => self.note_calendar(history, calendar, occurrence.due_ms?),
@@ -301,7 +307,7 @@ impl Attempt {
         ))
     }
 
-    /// Returns a warning, once for each stored calendar, if the scheduler may read it differently.
+    /// Returns a warning, once for each stored calendar, if the external scheduler may interpret the calendar differently.
     fn note_ambiguity(&self, history: &mut History) -> Option<String> {
         let Schedule::Calendar(calendar) = &self.job.schedule else { return None };
         history.companion.calendar.as_ref().filter(|stored| !stored.has_warned)?;
@@ -316,7 +322,8 @@ impl Attempt {
         ))
     }
 
-    /// A scheduler in another zone can start every run late, without any skip. That shows as the same delay for two occurrences.
+    /// Detects a scheduler in another time zone, which can start every run late without causing any skip. The symptom is
+    /// that two occurrences have the same delay.
     fn steady_delay(&self, history: &History, calendar: &Calendar) -> Option<String> {
         let delay = self.called_ms - self.late_for(calendar)?;
         let is_alike = |run: &Run| {
@@ -328,7 +335,7 @@ impl Attempt {
             .then(|| format!("its runs start {} min late; {LIKELY_CAUSE}", delay / 60_000))
     }
 
-    /// Makes room for the caller's key. Returns a warning if that forgets another.
+    /// Makes room for the caller's key. Returns a warning if the job has to forget another key for that.
     fn note_key(&self, history: &mut History) -> Option<String> {
         let Job { name, schedule, .. } = &self.job;
         let limit = if companion::name_of(name).is_some() { KEYS_KEPT } else { KEYED_RUNS_KEPT };
@@ -339,7 +346,8 @@ impl Attempt {
         ))
     }
 
-    /// The records after the start of `run`. A job gets a companion only once the main record is not enough.
+    /// The records to write for the start of `run`. A job gets a companion record only once it has something to store that
+    /// the main record cannot hold.
     fn records(&self, mut history: History, run: &Run) -> Texts {
         history.push(run.clone());
         let has_many_keys =

@@ -16,10 +16,10 @@ use crate::error::{Error, ErrorKind, Result};
 /// gap since the previous scheduled time.
 pub const EARLY_MAX: Duration = Duration::from_secs(60);
 
-/// How late a start may be, if half of the gap to the next scheduled time is longer.
+/// How late a start may be. Half of the gap to the next scheduled time is the limit instead, if that is shorter.
 const LATE_MAX_MS: u64 = 3_600_000;
 const EXPRESSION_BYTES_MAX: usize = 500;
-/// A schedule must have a time after this one, the start of 2026.
+/// The start of 2026. A schedule is valid only if it has a scheduled time after this.
 pub(super) const REFERENCE_MS: u64 = 1_767_225_600_000;
 
 /// The times at which a job is due; see [`Job::schedule`](super::Job::schedule).
@@ -64,7 +64,7 @@ fn early(period: u64) -> u64 {
     (period / 4).min(EARLY_MAX.as_millis() as u64)
 }
 
-/// The scheduled time that follows from the stored slot of a run with a calendar.
+/// Derives a run's scheduled time from its stored `until_ms` and `period_ms`, for a run that had a calendar.
 pub(super) fn implied_due(run: &Run) -> Option<u64> {
     let period = run.0.period_ms?;
     run.0.until_ms?.checked_add(early(period))?.checked_sub(period).filter(|due| due % 1000 == 0)
@@ -127,7 +127,8 @@ impl Calendar {
         self.after(to_millis(time)).map(from_millis)
     }
 
-    /// How a scheduler may read the expression or the zone differently in the year after `ms`, with the remedy.
+    /// If a scheduler may interpret the expression or the zone differently in the year after `ms`, describes the difference
+    /// and the remedy.
     pub(super) fn ambiguity(&self, ms: u64) -> Option<String> {
         // 24 steps of 15 days and an hour visit every month, weekday and hour.
         let samples = (0..24).map(|step| ms + step * 361 * 3_600_000);
@@ -145,7 +146,9 @@ impl Calendar {
             .reduce(|one, other| format!("{one}; also, {other}"))
     }
 
-    /// The cause, if a call at `ms` after this run leaves out just the times that lack either the day or the weekday.
+    /// Detects a scheduler that requires both the day and the weekday to match, where this calendar requires either. Returns
+    /// an explanation if the times that were left out between `last` and a call at `ms` are exactly those that match only
+    /// one of the two.
     pub(super) fn left_out_days(&self, last: &Run, ms: u64) -> Option<String> {
         let both =
             Self::new(&dialect::with_both_days(&self.expression, &self.cron)?, Some(self.zone())).ok()?;
@@ -170,7 +173,7 @@ impl Calendar {
         self.slot(run.0.until_ms?.checked_sub(1)?).filter(|slot| slot.has(run))
     }
 
-    /// The slot that a run counts for. With another schedule, that is the one in which it started.
+    /// The slot that a run counts for. If the run had another schedule, that is the slot in which it started.
     pub(super) fn slot_of(&self, run: &Run) -> Option<Slot> {
         self.own_slot(run).or_else(|| self.slot(run.0.start_ms))
     }
@@ -181,7 +184,7 @@ impl Calendar {
 
     pub(super) fn at_or_before(&self, ms: u64) -> Option<u64> {
         let mut latest = millis(&self.cron.find_previous_occurrence(&self.local(ms)?, true).ok()?)?;
-        // Around a change of the clocks, the two directions of the search must agree. The forward one decides.
+        // Around a daylight saving change, the backward and the forward search can disagree. The forward search decides.
         while let Some(later) = self.after(latest).filter(|later| (latest + 1..=ms).contains(later)) {
             latest = later;
         }

@@ -1,7 +1,9 @@
-//! A job's second record, `NAME#leasehold-job`: its calendar, its older keys, and how often each occurrence was started.
+//! The companion: a job's second record, `NAME#leasehold-job`. It stores the job's calendar, its older keys, and how often
+//! each occurrence was started.
 //!
-//! Earlier releases would drop these from the main record. A start writes the companion first, and it summarizes only runs that the
-//! main record already has, so a crash between the two writes settles nothing.
+//! These cannot go into the main record, because older versions of leasehold would drop them when they write it. A start
+//! writes the companion first. The companion summarizes only runs that the main record already has, so a crash between the
+//! two writes cannot mark an occurrence as settled.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh64::xxh64;
@@ -23,15 +25,15 @@ pub(super) fn is_companion(name: &Name) -> bool {
 #[serde(default)]
 pub(super) struct Companion {
     version: u32,
-    /// One success without a period, with the token and the time of the start that wrote this record. Earlier releases list the
-    /// companion as a job, and must not find it overdue.
+    /// A placeholder: one successful run without a period, with the token and the time of the start that wrote this record.
+    /// Older versions list the companion as a job of its own, and this keeps them from reporting it as overdue.
     runs: Vec<StoredRun>,
     pub(super) calendar: Option<StoredCalendar>,
-    /// The token and the start of the last run that the following fields count.
+    /// The token and the start time of the last run that is included in `latest` and `keys`.
     counted: (u64, u64),
-    /// The `until_ms` of the latest occurrence with a period, and its starts.
+    /// The `until_ms` of the latest occurrence with a period, and how often that occurrence was started.
     latest: (u64, u32),
-    /// In the order of their last runs.
+    /// The remembered keys, in the order of their last runs.
     keys: Vec<Key>,
     /// The last scheduled time for which a late call has warned.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -42,9 +44,9 @@ pub(super) struct Companion {
 pub(super) struct StoredCalendar {
     pub(super) expression: String,
     pub(super) zone: String,
-    /// The first scheduled time that ran with it.
+    /// The first scheduled time that ran with this calendar.
     pub(super) since_ms: u64,
-    /// Whether a start has warned that it has two readings.
+    /// Whether a start has already warned that this calendar is ambiguous.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_warned: bool,
 }
@@ -93,7 +95,8 @@ fn hash(key: &str) -> u64 {
 }
 
 impl Companion {
-    /// Whether it was written for these runs. An earlier release forgets a job by removing only the main record.
+    /// Whether this companion was written for these runs. It may be left over from earlier ones, because an older version
+    /// forgets a job by removing only the main record.
     pub(super) fn belongs_to(&self, runs: &[Run]) -> bool {
         runs.len() >= RUNS_KEPT
             || runs
@@ -106,12 +109,12 @@ impl Companion {
         !self.runs.is_empty()
     }
 
-    /// Adds the runs of the main record. Repeating this changes nothing.
+    /// Adds the runs of the main record to the counts. This is idempotent.
     pub(super) fn count(&mut self, runs: &[Run]) {
         let counted = self.counted;
         for run in runs {
             let position = (run.token().get(), run.0.start_ms);
-            // The last counted run may have ended since.
+            // Skip the runs before the last counted one. That one is processed again, because it may have ended since.
             if position.0 < counted.0 {
                 continue;
             }
@@ -153,7 +156,8 @@ impl Companion {
         Some((Run(Box::new(run)), found.starts))
     }
 
-    /// Forgets the oldest keys, so that `limit` remain with the one that starts now. Returns when the last forgotten one ran.
+    /// Forgets the oldest keys, so that `limit` keys remain, including the one that starts now. Returns when the last
+    /// forgotten key ran.
     pub(super) fn make_room(&mut self, key: Option<&str>, limit: usize) -> Option<u64> {
         let is_new = key.is_some_and(|key| self.key(key).is_none());
         let excess = (self.keys.len() + usize::from(is_new)).saturating_sub(limit);
@@ -167,7 +171,7 @@ impl Companion {
     }
 }
 
-/// This record, with the note that a late call for `due_ms` has warned; `None` if it is damaged.
+/// Returns `record` with a note that a late call for `due_ms` has warned. `None` if the record is damaged.
 pub(super) fn with_warning(record: &str, due_ms: u64) -> Option<String> {
     serde_json::to_string(&Companion { warned_ms: Some(due_ms), ..serde_json::from_str(record).ok()? }).ok()
 }

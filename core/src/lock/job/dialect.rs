@@ -1,4 +1,4 @@
-//! Reads a cron expression, and finds those that schedulers read differently.
+//! Parses cron expressions, and detects those that different schedulers interpret differently.
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule};
@@ -11,7 +11,7 @@ pub(super) fn parse(fields: &[&str]) -> Result<Cron, String> {
     let parser = CronParser::builder()
         .sloppy_ranges(true)
         .fixed_time_rule(if has_fixed_times { FixedTimeRule::All } else { FixedTimeRule::NoWildcard })
-        // Spring requires both the day and the weekday to match, and cron one of them.
+        // Spring requires both the day and the weekday to match, whereas cron requires only one of them.
         .dom_and_dow(fields.len() == 6)
         .build();
     match fields {
@@ -38,8 +38,8 @@ fn is_open_step(entry: &str) -> bool {
     entry.contains('/') && !entry.contains('-')
 }
 
-/// The expression for the parser, which counts weekdays from Sunday. Spring's week runs from Monday (1) to Sunday (7), and only a
-/// range can begin with Sunday as 0.
+/// Rewrites the expression for the parser, which counts weekdays from Sunday. Spring's week runs from Monday (1) to Sunday
+/// (7), and only a range can begin with Sunday as 0.
 fn normalize(fields: &[&str]) -> String {
     let text = fields.join(" ").replace('?', "*").to_ascii_uppercase();
     let Some((others, weekday)) = text.rsplit_once(' ').filter(|_| fields.len() == 6) else { return text };
@@ -54,14 +54,14 @@ fn normalize(fields: &[&str]) -> String {
     format!("{others} {}", entries.collect::<Vec<_>>().join(","))
 }
 
-/// If either the day or the weekday must match: the expression that needs both.
+/// If the expression requires either the day or the weekday to match, returns the variant that requires both.
 pub(super) fn with_both_days(expression: &str, Cron { pattern, .. }: &Cron) -> Option<String> {
     let (others, weekday) = expression.rsplit_once(' ').filter(|_| expression.split(' ').count() == 5)?;
     let needs_both = weekday.starts_with('+') || pattern.is_dom_wildcard() || pattern.is_dow_wildcard();
     (!needs_both).then(|| format!("{others} +{weekday}"))
 }
 
-/// Describes another known reading of a valid expression, and the spelling that has only one.
+/// If a known scheduler interprets this valid expression differently, describes that and suggests an unambiguous spelling.
 pub(super) fn ambiguity(expression: &str, cron: &Cron) -> Option<String> {
     let expression = expression.to_ascii_uppercase();
     let fields: Vec<_> = expression.split(' ').collect();

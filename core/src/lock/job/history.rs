@@ -17,7 +17,7 @@ use crate::token::Token;
 pub const RUNS_KEPT: usize = 20;
 /// A job remembers this many of the latest [keys](super::Job::once_for).
 pub const KEYS_KEPT: usize = 1000;
-/// The main record has the last run of this many of them.
+/// The main record keeps the last run of this many keys. Older keys are only in the companion record.
 pub(super) const KEYED_RUNS_KEPT: usize = 50;
 /// The longest key, in bytes of UTF-8. A longer owner is cut to the same length.
 pub const KEY_BYTES_MAX: usize = 100;
@@ -39,7 +39,8 @@ pub enum End {
     Signal(i32),
     /// The lock was lost, or its maximum hold ended, before the work did.
     LockLost,
-    /// A signal, a shutdown or a cancellation reached the work, so it may be unfinished. Earlier releases read this as `Failed`.
+    /// The work was interrupted by a signal, a shutdown or a cancellation, so it may be unfinished. Older versions of
+    /// leasehold read this as `Failed`.
     Stopped,
 }
 
@@ -89,7 +90,8 @@ pub(super) struct StoredRun {
     pub(super) at_most_once: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) due_ms: Option<u64>,
-    /// Stores [`End::Stopped`] beside an `end` of `Failed`, because earlier releases refuse another value there.
+    /// Set, together with an `end` of `Failed`, to store [`End::Stopped`], because older versions reject an unknown value in
+    /// `end`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) stopped: bool,
 }
@@ -150,8 +152,8 @@ impl Run {
     }
 }
 
-/// The recent runs of a job: the last [`RUNS_KEPT`], and beside them the last success, the last scheduled run, and the last run of
-/// each of the last 50 keys.
+/// The recent runs of a job. These are the last [`RUNS_KEPT`] runs, plus the last success, the last scheduled run, and the
+/// last run of each of the last 50 keys.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct History {
     pub(super) runs: Vec<Run>,
@@ -169,7 +171,8 @@ impl History {
     /// Reads the record that a [`JobStore`](super::JobStore) has for `name`.
     ///
     /// # Errors
-    /// [`Unsupported`](ErrorKind::Unsupported) if a later release wrote it, and [`Corrupt`](ErrorKind::Corrupt) if it is damaged.
+    /// [`Unsupported`](ErrorKind::Unsupported) if a newer version of leasehold wrote it, and [`Corrupt`](ErrorKind::Corrupt)
+    /// if it is damaged.
     pub fn parse(name: &Name, record: &str) -> Result<Self> {
         let runs: Vec<_> =
             decode::<Stored<Vec<Box<StoredRun>>>>(name, record)?.runs.into_iter().map(Run).collect();
@@ -184,7 +187,8 @@ impl History {
             self.companion = stored;
             self.companion.count(&self.runs);
         }
-        // Earlier releases do not store `due_ms`, and drop it from other runs.
+        // Restore `due_ms`, because older versions do not store it, and drop it from other runs when they rewrite the
+        // record.
         if let Some(calendar) = &self.companion.calendar {
             for run in self.runs.iter_mut().filter(|run| run.0.due_ms.is_none()) {
                 run.0.due_ms = implied_due(run).filter(|due| *due >= calendar.since_ms);

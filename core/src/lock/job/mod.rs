@@ -1,4 +1,5 @@
-//! Jobs: work that runs once for each occurrence of a schedule, on whichever host calls first, and its history.
+//! Jobs: work that runs once for each occurrence of a schedule, on whichever host calls first. Each job also keeps a history
+//! of its runs.
 //!
 //! leasehold is not a scheduler. Cron or a timer calls the job on every host, and the job's *record* in the engine
 //! tells later callers that it is done. An occurrence is *settled* once it needs no further run.
@@ -80,7 +81,7 @@ pub enum Ran<T> {
     Here {
         /// What it returned.
         output: T,
-        /// Why its end is not recorded, if it is not. The next caller may then run it again.
+        /// The error that prevented the run's end from being recorded, if any. The next caller may then run the work again.
         unrecorded: Option<Error>,
     },
     /// The work was skipped, because the given run has settled the occurrence or, if the [timeout](Job::timeout) has
@@ -139,18 +140,19 @@ impl Job {
 
     /// Runs the job once for each time of this calendar. It replaces a period or a key.
     ///
-    /// A call belongs to the latest scheduled time, or to the next if that is [very near](EARLY_MAX). So a late start or a retry by
-    /// hand never takes the place of the next run. Earlier times that were missed are not made up.
+    /// A call belongs to the latest scheduled time, or to the next if that is [very near](EARLY_MAX). So a late start or a
+    /// manual retry never takes the place of the next run. Runs for earlier times that were missed are not caught up.
     #[must_use]
     pub fn schedule(mut self, calendar: Calendar) -> Self {
         self.schedule = Schedule::Calendar(calendar);
         self
     }
 
-    /// Declares that calls come between the times of the [schedule](Self::schedule) on purpose.
+    /// Declares that the job is intentionally called between the times of its [schedule](Self::schedule).
     ///
-    /// Otherwise a call that is skipped an hour after its scheduled time, or half of the gap if that is less, [warns](crate::warnings) once
-    /// for each occurrence, because its scheduler probably reads the schedule differently.
+    /// Without this, a call that is skipped long after its scheduled time [warns](crate::warnings), once for each
+    /// occurrence, because its scheduler probably interprets the schedule differently. Long means an hour, or half of the
+    /// gap to the next scheduled time if that is less.
     #[must_use]
     pub fn polling(mut self) -> Self {
         self.is_polling = true;
@@ -159,17 +161,17 @@ impl Job {
 
     /// Runs the job once for each occurrence of a schedule with this period, from 1 s to 31 days. It replaces a calendar or a key.
     ///
-    /// A run settles the calls of the next half period, so no boundary such as midnight exists. No occurrence is doubled or
-    /// skipped while clock skew and the delay of a call each stay under a quarter of the period. Callers that come more often than
-    /// the period get one run for each period on average.
+    /// After a run, the calls of the next half period are skipped, so there is no fixed boundary such as midnight. No
+    /// occurrence is doubled or skipped while clock skew and the delay of a call each stay under a quarter of the period.
+    /// Callers that come more often than the period get one run for each period on average.
     #[must_use]
     pub fn once_per(mut self, period: Duration) -> Self {
         self.schedule = Schedule::Period(period);
         self
     }
 
-    /// Runs the job once for this key, such as a date or a migration's version, among the last [`KEYS_KEPT`] keys. It replaces a
-    /// calendar or a period. A start that forgets a key [warns](Started::warnings).
+    /// Runs the job once for this key, such as a date or a migration's version. The job remembers its last [`KEYS_KEPT`]
+    /// keys, and a start that makes it forget one [warns](Started::warnings). This option replaces a calendar or a period.
     #[must_use]
     pub fn once_for(mut self, key: &str) -> Self {
         self.schedule = Schedule::Key(key.to_owned());
@@ -191,17 +193,18 @@ impl Job {
         self
     }
 
-    /// Limits the wait for the lock in [`run`](Self::run). A caller that has stopped waiting cannot take over a run that fails.
-    /// Behind a claim that looks dead, the wait [can be longer](Self::take_over_dead).
+    /// Limits the wait for the lock in [`run`](Self::run). A caller that has stopped waiting cannot take over if another
+    /// host's run fails. Behind a claim that looks dead, the wait [can be longer](Self::take_over_dead).
     #[must_use]
     pub fn timeout(mut self, span: Duration) -> Self {
         self.timeout = timeout(span);
         self
     }
 
-    /// Waits for the lock, and runs `work` unless this occurrence is settled. An `Err` from the work is recorded as a failure. The
-    /// work is cancelled (dropped) as soon as the lock is lost. `Ok` declares that the work is finished, so return an `Err` if a
-    /// shutdown cuts it short. A skip that may drop work [warns](Attempt::skip_warning).
+    /// Waits for the lock, and runs `work` unless this occurrence is settled. An `Err` from the work is recorded as a
+    /// failure. The work is cancelled (dropped) as soon as the lock is lost. `Ok` declares that the work is finished, so
+    /// return an `Err` if a shutdown cuts it short. If the call is skipped and its work may be left undone, it
+    /// [warns](Attempt::skip_warning).
     ///
     /// # Errors
     /// As [`attempt`](Self::attempt), [`Mutex::lock`](super::Mutex::lock) and [`Attempt::begin`]; the work has not started then.
@@ -253,7 +256,7 @@ impl Job {
                 run_started(started, &guard, work(guard.clone(), scheduled)).await
             }
         };
-        // A lease that has only expired since the work ended is no loss.
+        // If the lease expired only after the work had ended, that is not reported as a loss.
         let must_be_held = matches!(ran, Ok(Ran::Here { .. })) && guard.is_valid();
         match guard.release().await {
             Err(error) if must_be_held && error.kind() == ErrorKind::Lost => Err(error),
@@ -354,7 +357,8 @@ impl Job {
     }
 }
 
-/// The result of a call that was skipped for this run, or else for a busy lock.
+/// Emits any warning for a skipped call, and returns the call's result. `run` is the run that caused the skip, or `None` if
+/// the lock was busy.
 async fn skipped<T>(attempt: &Attempt, run: Option<Run>) -> Ran<T> {
     attempt.skip_warning(run.as_ref()).await.iter().for_each(warnings::emit);
     run.map_or(Ran::Busy, Ran::Elsewhere)

@@ -18,8 +18,8 @@ pub struct Outlook {
     pub zone: String,
     /// The next scheduled time.
     pub next_due: SystemTime,
-    /// The scheduled times without a start, newest first, as far back as the recent runs reach. A start may be an hour late, or
-    /// half of the gap to the next time if that is less.
+    /// The scheduled times for which no run started, newest first, as far back as the recent runs reach. A time counts as
+    /// missed after an hour, or after half of the gap to the next time if that is less.
     pub missed: Vec<SystemTime>,
     /// The first slot after the last success.
     owed: Slot,
@@ -27,8 +27,8 @@ pub struct Outlook {
 }
 
 impl Outlook {
-    /// Whether a scheduled time has passed since the last success, by more than a start may be late. A job that is running has
-    /// until the following scheduled time.
+    /// Whether a scheduled time since the last success is further in the past than a start may be late. A job that is
+    /// running is overdue only from the following scheduled time.
     pub fn is_overdue(&self, is_running: bool) -> bool {
         self.now_ms > if is_running { self.owed.next } else { self.owed.latest_start() }
     }
@@ -54,7 +54,7 @@ impl History {
     }
 
     fn missed(&self, calendar: &Calendar, since_ms: u64, now_ms: u64) -> Vec<SystemTime> {
-        // The history has gaps before these runs.
+        // Use only the last `RUNS_KEPT` runs, because the history has gaps before them.
         let recent = &self.runs[self.runs.len().saturating_sub(RUNS_KEPT)..];
         let started: Vec<_> = recent.iter().filter_map(|run| Some(calendar.slot_of(run)?.due)).collect();
         let oldest = started.first().map_or(since_ms, |due| since_ms.max(*due));

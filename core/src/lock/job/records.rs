@@ -23,7 +23,8 @@ pub(super) struct Texts {
 
 /// Which records a change concerns.
 pub(super) enum Scope {
-    /// The main record, with the text that it probably has. It is read only if the first swap fails.
+    /// Only the main record, with its expected text. If that is given, the record is read only after the first swap has
+    /// failed.
     Main(Option<String>),
     Both,
 }
@@ -67,16 +68,18 @@ impl Jobs {
 }
 
 impl Job {
-    /// Reads the companion first, so that a former holder cannot replace a later companion on the basis of an earlier main record.
+    /// Reads both records, the companion first. In the other order, a former holder could combine an old main record with a
+    /// newer companion, and then overwrite that companion.
     pub(super) async fn read(&self) -> Result<Texts> {
         match self.read_companion().await {
             Err(error) if error.is_transient() => Err(error),
-            // A refusal of both should name the job itself.
+            // If both reads are refused, report the main record's error, which names the job itself.
             companion => Ok(Texts { main: self.read_main().await?, companion: companion? }),
         }
     }
 
-    /// Reads both records in one round trip. The companion can be later than the main record, so base no write on the result.
+    /// Reads both records in one round trip. The companion can then be newer than the main record, so do not base a write on
+    /// the result.
     pub(super) async fn read_together(&self) -> Result<Texts> {
         let (companion, main) = join(self.read_companion(), self.read_main()).await;
         Ok(Texts { main: main?, companion: companion? })

@@ -14,14 +14,14 @@ pub const PERIOD_MIN: Duration = Duration::from_secs(1);
 /// The longest period of a schedule: the longest month.
 pub const PERIOD_MAX: Duration = Duration::from_secs(31 * 24 * 3600);
 
-/// Occurrences may follow each other faster than the period, by this part of it. That moves a boundary that a manual run has put
-/// among the scheduled calls away from them.
-const SLACK_PART: u64 = 32;
+/// Occurrences may follow each other faster than the period, by `period / SLACK_DIVISOR`. If a manual run has put the
+/// boundary between occurrences close to the time of the scheduled calls, this gradually moves the boundary away from them.
+const SLACK_DIVISOR: u64 = 32;
 
 /// What makes two calls of a job the same occurrence.
 #[derive(Clone, Debug)]
 pub(super) enum Schedule {
-    /// Nothing: every call runs.
+    /// No two calls are the same occurrence, so every call runs.
     Always,
     Calendar(Calendar),
     Period(Duration),
@@ -98,14 +98,15 @@ fn by_period(period: u64, history: &History, called_ms: u64, now_ms: u64) -> Res
             ..lasting(until)
         }
     } else {
-        // The second term keeps callers that come more often than the period at one run for each period.
+        // The second argument of `max` limits callers that come more often than the period to one run for each period.
         let step = period.min(month_after(called_ms));
-        lasting(earliest_until.max(until.saturating_add(step - step / SLACK_PART)))
+        lasting(earliest_until.max(until.saturating_add(step - step / SLACK_DIVISOR)))
     })
 }
 
-/// The shortest time from a monthly call to the next. In the caller's zone it may be a day earlier, and a call on one of a month's last
-/// days is followed by one at the end of the next month.
+/// The shortest time from a monthly call at `called_ms` to the next. It considers the adjacent months too, because the date
+/// may be a day earlier in the caller's zone, and because a call on one of a month's last days is followed by one at the end
+/// of the next month.
 fn month_after(called_ms: u64) -> u64 {
     const DAY: u64 = 24 * 3_600_000;
     let days = |ms| timestamp(ms).to_zoned_datetime(TimeZone::UTC).days_in_month() as u64;
@@ -139,7 +140,8 @@ fn by_calendar(calendar: &Calendar, history: &History, called_ms: u64, now_ms: u
     Ok(found)
 }
 
-/// Skipping would hide a wrong clock until its time has come, and running could repeat the job on every call.
+/// Fails if a run is dated more than a period in the future, which means that a clock is wrong. Skipping the call would hide
+/// the wrong clock until that date, and running could repeat the job on every call.
 fn check_date(run: &Run, period: u64, now_ms: u64) -> Result<()> {
     if run.0.start_ms.saturating_sub(now_ms) <= period {
         return Ok(());

@@ -15,11 +15,11 @@ pub(super) const LIKELY_CAUSE: &str = "the scheduler probably has another time z
 const RETRY: &str = "call it again, or let it wait longer for the lock";
 
 tokio::task_local! {
-    /// The holds of the runs whose work contains the current call.
+    /// The lock names and tokens of the runs from whose work the current call is made.
     static ENCLOSING: Vec<(Name, Token)>;
 }
 
-/// For the blocking API: calls `work` as part of the run under this lease, so that a call of the same job within it warns.
+/// For the blocking API: calls `work` as part of the run under this lease, so that a nested call of the same job warns.
 #[doc(hidden)]
 pub fn within_run<T>(lease: &Lease, work: impl FnOnce() -> T) -> T {
     let mut holds = ENCLOSING.try_with(Vec::clone).unwrap_or_default();
@@ -51,7 +51,7 @@ impl Attempt {
         clock.in_time(clock.now() + CHECK_TIMEOUT, Box::pin(request)).await?.ok()
     }
 
-    /// The cause of a skip, if this holder of the lock is an enclosing run or an ancestor process.
+    /// Explains the skip if the lock's holder, given by `owner` and `token`, is an enclosing run or an ancestor process.
     fn nested_cause(&self, owner: &str, token: Token) -> Option<String> {
         let cause = if ENCLOSING.try_with(|holds| holds.contains(&(self.job.name.clone(), token))) == Ok(true)
         {
@@ -62,7 +62,8 @@ impl Attempt {
         Some(format!("{cause}; remove one of the two calls, or give the inner one another name"))
     }
 
-    /// Why this run of the same occurrence does not do the caller's work.
+    /// Explains why `run`, which belongs to the same occurrence, does not complete the caller's work. `None` if it has done
+    /// so or still may.
     async fn unfinished_cause(&self, run: &Run) -> Result<Option<String>> {
         let mut end = run.end();
         if end.is_none() {
@@ -72,7 +73,7 @@ impl Attempt {
             if !self.is_final(run) || self.job.is_running(run).await? {
                 return Ok(None);
             }
-            // The run may have ended just before it left the lock.
+            // Read the history again, because the run may have recorded its end just before it released the lock.
             end = self
                 .job
                 .history()
@@ -93,7 +94,7 @@ impl Attempt {
         )))
     }
 
-    /// What keeps the lock busy; `None` if that is the same work.
+    /// Explains what keeps the lock busy. `None` if the holder is doing the same work.
     async fn busy_cause(&self) -> Option<String> {
         let (job, clock) = (&self.job, self.job.client.clock());
         let mut cause = "its lock was held for another purpose".to_owned();
@@ -125,7 +126,8 @@ impl Attempt {
                 if let Some(claim) = holder {
                     cause = format!("its lock was held for another purpose by {}", claim.meta.owner);
                 }
-                // `taken_by` has given only the holder of a scheduled job the time to record its start.
+                // For a scheduled job, `taken_by` has already waited for the holder to record its start. For any other job,
+                // keep polling for that here.
                 if job.is_scheduled() {
                     return Ok(Some(format!("{cause}; {RETRY}")));
                 }
@@ -141,7 +143,8 @@ impl Attempt {
         (!self.job.is_polling && self.called_ms >= slot.latest_start()).then_some(slot.due)
     }
 
-    /// Notes in the companion that a late call for this time has warned. Returns false if another call has.
+    /// Records in the companion that a late call for this scheduled time has warned. Returns false if another call has
+    /// already done so.
     async fn claim_warning(&self, due: u64) -> Result<bool> {
         let (client, Some(name)) = (&self.job.client, companion::name_of(&self.job.name)) else {
             return Ok(true);

@@ -1,12 +1,13 @@
-//! Finds the time zone of a schedule, and the others that its scheduler may use.
+//! Finds the time zone of a schedule, and the other zones that its scheduler may be using instead.
 
 use jiff::tz::{Offset, TimeZone, TimeZoneDatabase};
 
 use super::calendar::{REFERENCE_MS, invalid, timestamp};
 use crate::error::Result;
 
-/// The host's rules come first, because its scheduler follows them. The aliases of UTC are exempt, because a mounted
-/// `/etc/localtime` often covers their file.
+/// Looks up a zone by name. The host's time zone database is preferred to the bundled one, because the host's scheduler uses
+/// it. The aliases of UTC always come from the bundled one, because a mounted `/etc/localtime` often hides the host's file
+/// for them.
 pub(super) fn named(name: &str) -> Result<TimeZone> {
     let zone = match TimeZoneDatabase::bundled().get(name) {
         Ok(zone) if is_utc(&zone) => Ok(zone),
@@ -20,7 +21,7 @@ pub(super) fn named(name: &str) -> Result<TimeZone> {
     })
 }
 
-/// The zone needs a name, because other hosts read it from the job's record.
+/// This host's time zone. It must have an IANA name, because other hosts read that name from the job's record.
 pub(super) fn host() -> Result<TimeZone> {
     match (TimeZone::try_system(), std::env::var("TZ")) {
         (Ok(zone), Ok(name)) if zone.iana_name() == Some(&name) => named(&name),
@@ -37,7 +38,8 @@ fn is_utc(zone: &TimeZone) -> bool {
     zone.to_offset(since) == Offset::UTC && zone.following(since).next().is_none()
 }
 
-/// The zones that a scheduler may use in place of `zone`, each with the cause and the remedy. They may have the same rules.
+/// The zones that a scheduler may be using instead of `zone`, each with a text that gives the cause and the remedy. They may
+/// have the same rules as `zone`.
 pub(super) fn alternatives(zone: &TimeZone, is_default: bool) -> impl Iterator<Item = (TimeZone, String)> {
     let name = zone.iana_name().unwrap_or("UTC");
     let variable = |variable| std::env::var(variable).ok().filter(|_| is_default);

@@ -11,18 +11,20 @@ use std::time::Duration;
 
 use hashbrown::HashMap;
 
-use super::budget::{BUDGET_FIRST, BUDGET_MIN, Budget, DELAY_MAX, RECENT, STALL_MAX, Sent};
+use super::budget::{BUDGET_INITIAL, BUDGET_MIN, Budget, DELAY_MAX, RECENT, STALL_MAX, Sent};
 use super::contention::Contention;
-use super::slots::{SIZE_MIN, TURNS};
+use super::slots::{OLDEST_EVERY, SIZE_MIN};
 use crate::claim::WAITING_TTL_MAX;
 use crate::client::rules::Flaw;
 use crate::clock::Moment;
 use crate::engine::EngineInfo;
 use crate::name::Name;
 
-/// A batch of refreshes or leaves may always be this large. Smaller ones waste the engine's flushes, and larger ones delay free locks.
+/// A batch of refreshes or leaves may be this large even if the budget has less room. Smaller batches waste the engine's
+/// disk flushes, and larger ones delay the joins of free locks.
 const BATCH_MIN: usize = 32;
-/// The engine has too many waiters if a refresh is held back for this long, which is about half of the time between two.
+/// If a waiter's refresh is held back for this long, the engine is assumed to have too many waiters. This is about half of
+/// the time between two refreshes.
 const REFRESH_DELAY_MAX: Duration = Duration::from_millis(800);
 
 /// The kinds of requests, from the highest priority to the lowest.
@@ -47,7 +49,7 @@ impl Kind {
         self >= Self::Join
     }
 
-    /// The keys of this kind from `at` on.
+    /// The range of the keys of this kind whose time is `at` or later.
     const fn since(self, at: Moment) -> RangeInclusive<Key> {
         Key { kind: self, at, number: 0 }..=Key { kind: self, at: Moment::NEVER, number: u64::MAX }
     }
@@ -57,7 +59,7 @@ impl Kind {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Key {
     kind: Kind,
-    /// When it entered that state.
+    /// When the request was held back or sent.
     at: Moment,
     number: u64,
 }
@@ -65,9 +67,10 @@ pub(crate) struct Key {
 /// How a join may share a request with the adjacent joins of its lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Order {
-    /// They are one batch, which the engine applies in order.
+    /// The joins are sent as one batch, which the engine applies in order.
     Exact,
-    /// They are concurrent requests. Some engines take a round trip for each claim of a batch, and answer all at its end.
+    /// The joins are sent as concurrent requests. This is faster on engines that need a round trip for each claim of a
+    /// batch, and answer them all at the end.
     Any,
 }
 
@@ -76,9 +79,9 @@ pub(crate) enum Order {
 pub(crate) enum Ending {
     /// The engine has granted a new claim.
     Granted,
-    /// It has queued one.
+    /// The engine has queued a new claim.
     Queued,
-    /// It has given another answer.
+    /// The engine has given any other answer.
     Answered,
     /// The request has failed or timed out, or was not sent after all.
     Unanswered,
@@ -89,7 +92,7 @@ pub(crate) enum Ending {
 pub(crate) struct Flight {
     key: Key,
     sent: Sent,
-    /// The lock whose next joins wait for it.
+    /// The lock whose next joins must wait until this request has ended.
     lock: Option<Name>,
     /// The engine has no room for more waiters, so a join should be sent as a try.
     pub(crate) must_not_queue: bool,
@@ -121,22 +124,23 @@ pub(crate) struct Scheduler<T> {
     /// See [`EngineInfo::cheap_waiters`].
     cheap_waiters: bool,
     held_back: BTreeMap<Key, HeldBack<T>>,
-    /// The requests that are held back, except joins that are known to wait for earlier ones of their lock.
+    /// The held-back requests that could be sent. This omits the joins that are known to be waiting for earlier joins of
+    /// their lock.
     ready: BTreeSet<Key>,
     locks: HashMap<Name, LockQueue>,
     /// The number of claims in each request that counts against the budget.
     flights: BTreeMap<Key, usize>,
-    /// Their sum for each kind.
+    /// The number of claims in flight, for each kind.
     in_flight: [usize; KINDS.len()],
-    /// How many times each kind has been served.
+    /// For each kind, how many times it has been served, modulo [`OLDEST_EVERY`].
     turns: [usize; KINDS.len()],
     last_number: u64,
-    /// Until then, joins that are older than `age_max` yield to newer ones.
+    /// Until this time, the scheduler sheds load: joins that are older than `age_max` are sent after newer ones.
     shedding_until: Moment,
     age_max: Duration,
-    /// Until then, the engine is taken to have as many waiters as it can refresh.
-    crowded_until: Moment,
-    /// The claims that wait in the engine's queues.
+    /// Until this time, the engine is assumed to have as many waiters as it can refresh.
+    too_many_waiters_until: Moment,
+    /// How many of this client's claims are waiting in the engine's queues.
     waiters: usize,
     flaw: Option<Flaw>,
 }
@@ -161,7 +165,7 @@ impl<T> Scheduler<T> {
             last_number: 0,
             shedding_until: Moment::BOOT,
             age_max: Duration::ZERO,
-            crowded_until: Moment::BOOT,
+            too_many_waiters_until: Moment::BOOT,
             waiters: 0,
             flaw,
         }
@@ -190,14 +194,15 @@ impl<T> Scheduler<T> {
         }
         self.flights.insert(key, claims);
         self.in_flight[kind as usize] += claims;
-        // A try costs most engines less than a waiter and its withdrawal.
+        // Under overload, send joins as tries, because on most engines a try costs less than queueing a waiter and
+        // withdrawing it.
         let have_many_given_up = now < self.shedding_until && self.contention.is_paced(now + RECENT);
         let must_not_queue = have_many_given_up && !self.cheap_waiters
-            || now < self.crowded_until && self.waiters >= self.budget.taken.size;
+            || now < self.too_many_waiters_until && self.waiters >= self.budget.taken.size;
         Flight { key, sent: Sent { claims, in_flight }, lock: None, must_not_queue }
     }
 
-    /// Holds a request back. With `lock`, it follows the earlier joins of that lock.
+    /// Holds a request back. If `lock` is given, the request is ordered after the earlier joins of that lock.
     pub(crate) fn submit(
         &mut self,
         kind: Kind,
@@ -216,7 +221,7 @@ impl<T> Scheduler<T> {
         key
     }
 
-    /// Takes back a request, unless it has been started.
+    /// Removes and returns a held-back request. `None` if it has already been started.
     pub(crate) fn cancel(&mut self, key: Key) -> Option<T> {
         self.ready.remove(&key);
         let HeldBack { request, lock, .. } = self.held_back.remove(&key)?;
@@ -231,20 +236,20 @@ impl<T> Scheduler<T> {
         Some(request)
     }
 
-    /// Takes back all requests of this and lower priorities.
+    /// Removes and returns all held-back requests of this and lower priorities.
     pub(crate) fn cancel_from(&mut self, kind: Kind) -> Vec<T> {
         let keys: Vec<_> = self.held_back.keys().filter(|key| key.kind >= kind).copied().collect();
         keys.into_iter().filter_map(|key| self.cancel(key)).collect()
     }
 
-    /// Records that a caller has given up whose join was held back for `age`. In FIFO order, the next ones would reach the engine as
-    /// late, and none would be served.
+    /// Records that a caller has given up after its join was held back for `age`. Under overload this starts load shedding,
+    /// because in FIFO order the following joins would reach the engine just as late, and none would be served.
     pub(crate) fn gave_up(&mut self, age: Duration, now: Moment) {
         if age <= DELAY_MAX {
             return;
         }
         let size = self.budget.free.size.min(self.budget.taken.size);
-        if self.total() >= size || size < BUDGET_FIRST {
+        if self.total() >= size || size < BUDGET_INITIAL {
             self.contention.record_overload(now);
         }
         if self.contention.is_paced(now) {
@@ -263,7 +268,8 @@ impl<T> Scheduler<T> {
         self.waiters -= 1;
         if is_granted {
             self.contention.record_grant(now);
-            // Healthy queueing must end the strict limits, even if no further join for a free lock comes to do that.
+            // A grant shows that the queues are moving. Count it towards ending the strict limits, which otherwise only a
+            // join for a free lock could do, and none may come.
             if self.oldest(Kind::Join).is_none() {
                 self.budget.misjudged.record(false);
             }
@@ -298,7 +304,7 @@ impl<T> Scheduler<T> {
                     .misjudged
                     .record(ending == Ending::Queued || must_not_queue && ending != Ending::Granted);
             }
-            // Releases can be much faster than joins, and would hide their delay.
+            // Only joins adjust the limits, because releases can be much faster and would hide the joins' delay.
             if key.kind.is_join() {
                 self.budget.record_join(key.kind == Kind::Join, sent, now.since(key.at), now);
             }
@@ -342,14 +348,15 @@ impl<T> Scheduler<T> {
         if lock.is_some_and(|name| self.contention.is_contended(name, now)) { Kind::Contended } else { kind }
     }
 
-    /// Until when joins for contended locks must wait, if they must. They still get a turn now and then, so that none starves.
+    /// The time until which pacing holds back the joins for contended locks; `None` if it does not. One such join is still
+    /// sent every `STALL_MAX`, so that they do not starve.
     fn paced_until(&self, now: Moment) -> Option<Moment> {
         let paced = self.contention.is_paced(now).then(|| self.contention.next_join(now))?;
         Some(paced.min(self.last_contended + STALL_MAX)).filter(|at| *at > now)
     }
 
-    /// How many more claims of this kind may be in flight. Joins get what all kinds leave of their limit, and those of locks
-    /// that may be free at least half of it.
+    /// How many more claims of this kind may be in flight. For joins, that is their limit minus the claims of all kinds in
+    /// flight. Joins of locks that may be free are always allowed half of their limit.
     fn room(&self, kind: Kind, now: Moment) -> usize {
         let (own, free, taken) =
             (self.in_flight[kind as usize], self.budget.free.size, self.budget.taken.size);
@@ -369,32 +376,32 @@ impl<T> Scheduler<T> {
 
     fn next_batch(&mut self, oldest: Key, room: usize, now: Moment) -> (Flight, Vec<T>) {
         if oldest.kind == Kind::Refresh && now.since(oldest.at) > REFRESH_DELAY_MAX {
-            self.crowded_until = now + WAITING_TTL_MAX;
+            self.too_many_waiters_until = now + WAITING_TTL_MAX;
         }
         let most = room.max(BATCH_MIN).min(self.batch_max);
         let keys = self.ready.range(oldest.kind.since(oldest.at)).take(most).copied().collect();
         self.start_held_back(oldest.kind, keys, now)
     }
 
-    /// Chooses a join and starts it. `None` if it turns out to wait for its lock.
+    /// Chooses a join and starts it. `None` if the chosen join must wait for earlier joins of its lock.
     fn next_joins(&mut self, oldest: Key, room: usize, now: Moment) -> Option<(Flight, Vec<T>)> {
         let kind = oldest.kind;
         if now.since(oldest.at) > STALL_MAX {
             self.budget.record_strain(now);
         }
-        self.turns[kind as usize] = (self.turns[kind as usize] + 1) % TURNS;
-        let is_rare_turn = self.turns[kind as usize] == 0 && self.flaw != Some(Flaw::OldestNeverServed);
+        self.turns[kind as usize] = (self.turns[kind as usize] + 1) % OLDEST_EVERY;
+        let is_oldest_turn = self.turns[kind as usize] == 0 && self.flaw != Some(Flaw::OldestNeverServed);
         let newest = *self.ready.range(kind.since(oldest.at)).next_back()?;
         if now < self.shedding_until || self.flaw == Some(Flaw::Unordered) {
             let recent = self.ready.range(kind.since(now - self.age_max)).next().map_or(newest, |key| *key);
-            // The oldest caller gets every few turns and a place in the engine's queue, so that it cannot starve.
+            // Every few turns, send the oldest join and let it queue in the engine, so that it cannot starve.
             let (mut flight, joins) =
-                self.start_held_back(kind, vec![if is_rare_turn { oldest } else { recent }], now);
-            flight.must_not_queue &= !is_rare_turn || now < self.crowded_until;
+                self.start_held_back(kind, vec![if is_oldest_turn { oldest } else { recent }], now);
+            flight.must_not_queue &= !is_oldest_turn || now < self.too_many_waiters_until;
             return Some((flight, joins));
         }
-        // The newest caller's lock gets every few turns, so that it need not wait for the whole of an earlier burst.
-        let key = if self.turns[kind as usize].is_multiple_of(TURNS / 2) { newest } else { oldest };
+        // Every few turns, serve the newest caller's lock, so that it need not wait for the whole of an earlier burst.
+        let key = if self.turns[kind as usize].is_multiple_of(OLDEST_EVERY / 2) { newest } else { oldest };
         let Some((name, _)) = self.held_back[&key].lock.clone() else {
             return Some(self.start_held_back(kind, vec![key], now));
         };
@@ -415,7 +422,8 @@ impl<T> Scheduler<T> {
         (self.start(kind, claims, now), keys.into_iter().filter_map(|key| self.cancel(key)).collect())
     }
 
-    /// Stops counting the requests that are stuck, as on a failed shard, or whose futures are not polled. Returns when the next one will be.
+    /// Stops counting the requests that are stuck, for example on a failed shard, or whose futures are not polled. Returns
+    /// when the next request will count as stuck.
     fn uncount_stuck(&mut self, now: Moment) -> Moment {
         let (mut next, usual) =
             (Moment::NEVER, (4 * self.budget.latency).clamp(STALL_MAX, WAITING_TTL_MAX / 2));
@@ -427,7 +435,8 @@ impl<T> Scheduler<T> {
                     break;
                 }
                 self.uncount(key);
-                // If nothing is answered, the next requests count for longer, or they would pile up in front of a stalled engine.
+                // If no request is being answered, raise the latency estimate, so that the next requests are counted for
+                // longer. Otherwise they would pile up in front of a stalled engine.
                 if self.budget.last_answer <= key.at {
                     self.budget.latency = usual;
                 }

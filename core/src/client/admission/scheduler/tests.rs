@@ -17,15 +17,15 @@ enum Step {
     Tick(u64),
     /// This many of the oldest requests in flight are answered.
     Answer(usize),
-    /// The same, but they fail, which leaves the budget as it is.
+    /// This many of the oldest requests in flight fail, which does not change the limits.
     Fail(usize),
-    /// A caller gives up that was held back for this many milliseconds.
+    /// A caller gives up after being held back for this many milliseconds.
     GiveUp(u64),
-    /// This many give up, which starts the pacing.
+    /// This many callers give up, which starts the pacing.
     Overload(usize),
     /// The engine queues this many claims of the lock of `SubmitInOrder`.
     Waiters(usize),
-    /// One of them is granted.
+    /// One of those queued claims is granted.
     Grant,
     /// The engine has cheap waiters.
     CheapWaiters,
@@ -99,7 +99,7 @@ fn transitions() {
             HashMap::new(),
         );
         let mut flights: VecDeque<_> =
-            (0..BUDGET_FIRST).map(|_| scheduler.admit(Join, 1, None, now).unwrap()).collect();
+            (0..BUDGET_INITIAL).map(|_| scheduler.admit(Join, 1, None, now).unwrap()).collect();
         for &step in *steps {
             match step {
                 Submit(kind, all) => {
