@@ -1,4 +1,4 @@
-//! Reads, lists and changes a job's main record together with its [companion](super::companion).
+//! Reads, lists and changes a job's main record together with its [companion record](super::companion).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! The stored format of stores that keep JSON texts under restricted keys, such as S3 and Kubernetes. It needs the feature `http`.
 //!
-//! A lock's record is stored as one JSON *document*, under the lock's [`key`]. Each job record and the setting are documents
+//! A lock's record is stored as one JSON *document*, under the lock's [`key()`]. Each job record and the setting are documents
 //! too; see [`Texts`]. Every document contains its format version, its original name, and a random revision, so that no two
 //! writes store the same bytes.
 
