@@ -6,6 +6,11 @@
 //! promised to keep that claim for its TTL, so the server admits no other claim during that time. The token belongs to the
 //! queue position, so the engine knows the successor's token in advance.
 //!
+//! A release hands the lock on only if the released claim is known to be first. Either the successor's reply has said so, or
+//! the claim has been granted the lock at the position that the successor follows. The id alone does not prove the latter:
+//! after a claim has expired or left, a late copy of its `join` can queue the id again, behind another holder. So a grant
+//! counts only until the claim's first release, and only while the server must still have the claim at the granted position.
+//!
 //! An engine may use this only where every waiter requests the whole lock, tokens are assigned at `join`, and no
 //! other program can acquire the lock while a claim waits.
 //!
@@ -25,11 +30,9 @@ use crate::token::Token;
 /// How long an entry is kept, at least, after its last update. This is the longest TTL that a waiter can have.
 const MEMORY: Duration = WAITING_TTL_MAX;
 /// The number of entries at which outdated ones are first removed.
-const LOOK_AT: usize = 64;
-/// For this long after a grant, a reply that does not show the new holder at the head of the queue is assumed to predate the
-/// grant. The new holder cannot expire within this time, because a client accepts a grant only with at least half of its TTL
-/// left, and the shortest TTL is 100 ms.
-const STALE_REPLY: Duration = Duration::from_millis(50);
+const SWEEP_MIN: usize = 64;
+/// The shortest TTL that a claim can have.
+const TTL_MIN: Duration = Duration::from_millis(100);
 
 static DISABLED: AtomicBool = AtomicBool::new(false);
 
@@ -67,6 +70,17 @@ pub struct QueuePosition {
     pub token: Token,
 }
 
+/// The request to which the server has replied that a claim is waiting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WaitRequest {
+    /// Whether the request was a `join`. The reply to a `refresh` proves less, because it can arrive after the claim's release.
+    pub is_join: bool,
+    /// A time before the request was sent.
+    pub sent: Moment,
+    /// The TTL that the server has granted to the waiting claim.
+    pub ttl: Duration,
+}
+
 /// What one engine instance knows about its waiting claims, their predecessors, and the holders that were granted the lock
 /// after waiting.
 #[derive(Debug, Default)]
@@ -75,46 +89,36 @@ pub struct Handoff(Mutex<Entries>);
 #[derive(Debug, Default)]
 struct Entries {
     claims: HashMap<ClaimId, Entry>,
-    look_at: usize,
+    sweep_at: usize,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Entry {
-    /// This claim's successor, and the successor's token.
-    next: Option<(ClaimId, Token)>,
-    /// Whether this claim is first in the queue. Only then does its release hand the lock to `next`.
-    first: bool,
+    /// This claim's successor, and the position that the server has reported to the successor.
+    next: Option<(ClaimId, QueuePosition)>,
+    /// The token of this claim's own position, and the time until which the server certainly keeps the claim there.
+    kept: Option<(Token, Moment)>,
     /// The token with which this claim was granted the lock, by a local handoff or by a notification.
     held: Option<Token>,
-    /// Until this time, `first` stays true even if a successor's reply contradicts it, because that reply may predate the
-    /// grant.
-    grant_is_new_until: Moment,
-    until: Moment,
+    outdated_at: Moment,
+}
+
+impl Entry {
+    /// Whether the claim has been granted the lock, and cannot have been queued again since it joined.
+    fn holds_its_position(&self, now: Moment) -> bool {
+        self.kept.is_some_and(|(token, until)| self.held == Some(token) && now < until)
+    }
 }
 
 impl Entries {
     fn of(&mut self, id: ClaimId, now: Moment) -> &mut Entry {
-        if self.claims.len() >= self.look_at.max(LOOK_AT) {
-            self.claims.retain(|_, entry| now < entry.until);
-            self.look_at = 2 * self.claims.len();
+        if self.claims.len() >= self.sweep_at.max(SWEEP_MIN) {
+            self.claims.retain(|_, entry| now < entry.outdated_at);
+            self.sweep_at = 2 * self.claims.len();
         }
-        let until = now + MEMORY;
-        let entry = self.claims.entry(id).or_insert(Entry {
-            next: None,
-            first: false,
-            held: None,
-            grant_is_new_until: now,
-            until,
-        });
-        entry.until = until;
+        let entry = self.claims.entry(id).or_default();
+        entry.outdated_at = now + MEMORY;
         entry
-    }
-
-    fn grant(&mut self, id: ClaimId, token: Token, now: Moment) {
-        let entry = self.of(id, now);
-        entry.first = true;
-        entry.held = Some(token);
-        entry.grant_is_new_until = now + STALE_REPLY;
     }
 }
 
@@ -129,32 +133,43 @@ impl Handoff {
     /// If the claim has already been granted the lock, the claims that were ahead of it are gone and the reply is out of
     /// date: the server has not seen the release yet, or has lost it in a crash. The claim then still holds, and this
     /// returns its token. The exception is a position with a different token, which cancels the recorded grant.
-    pub fn waits(&self, id: ClaimId, behind: Option<QueuePosition>, now: Moment) -> Option<Token> {
+    pub fn waits_after(
+        &self,
+        request: WaitRequest,
+        id: ClaimId,
+        behind: Option<QueuePosition>,
+        now: Moment,
+    ) -> Option<Token> {
         let mut entries = self.lock();
-        if let Some(QueuePosition { before, first, token }) = behind.filter(|_| is_enabled()) {
-            let entry = entries.of(before, now);
-            entry.next = Some((id, token));
-            // If the reply says that the predecessor is not first, an earlier `first` is kept only while the reply may
-            // predate the predecessor's grant. After that, the reply means that the predecessor has expired, and that a late
-            // copy of its `join` has queued it again behind the current holder. Its release must then grant nothing.
-            entry.first = first || entry.first && now < entry.grant_is_new_until;
+        if let Some(position) = behind.filter(|_| is_enabled()) {
+            entries.of(position.before, now).next = Some((id, position));
+            // The last quarter of the TTL is a margin for clock drift.
+            let until = request.sent + request.ttl * 3 / 4;
+            if request.is_join {
+                entries.of(id, now).kept = Some((position.token, until));
+            } else if let Some(Entry { kept: Some((token, kept_until)), .. }) = entries.claims.get_mut(&id)
+                && *token == position.token
+            {
+                *kept_until = until.max(*kept_until);
+            }
         }
         let entry = entries.claims.get_mut(&id)?;
-        // The reply shows another claim ahead of this one. Unless this claim was granted the lock at this same position,
-        // which the token identifies, it neither holds nor is first, whatever was recorded earlier. The server may have
-        // removed the claim, and then queued it again because a `join` arrived late.
-        if behind.is_some_and(|behind| entry.held != Some(behind.token)) {
-            (entry.held, entry.first) = (None, false);
-        }
-        let held = entry.held?;
-        entry.until = now + MEMORY;
-        Some(held)
+        entry.outdated_at = now + MEMORY;
+        // With another token, the server has removed the claim, and has queued its id again because a `join` was repeated.
+        entry.held.take_if(|held| behind.is_some_and(|position| position.token != *held));
+        entry.held
     }
 
-    /// Records that the engine is notifying this claim of its grant, so the claim is now first in its queue.
+    /// [`waits_after`](Self::waits_after) for a caller that does not know the request. It assumes a `join` with the shortest
+    /// TTL, so fewer releases hand the lock on.
+    pub fn waits(&self, id: ClaimId, behind: Option<QueuePosition>, now: Moment) -> Option<Token> {
+        self.waits_after(WaitRequest { is_join: true, sent: now, ttl: TTL_MIN }, id, behind, now)
+    }
+
+    /// Records that the engine is notifying this claim of its grant.
     pub fn holds(&self, id: ClaimId, token: Token, now: Moment) {
         if is_enabled() {
-            self.lock().grant(id, token, now);
+            self.lock().of(id, now).held = Some(token);
         }
     }
 
@@ -164,9 +179,12 @@ impl Handoff {
     pub fn goes(&self, id: ClaimId, now: Moment) -> Option<(ClaimId, Token)> {
         let mut entries = self.lock();
         let entry = entries.claims.remove(&id).filter(|_| is_enabled())?;
-        let (next, token) = entry.next.filter(|(_, token)| entry.first && entry.held < Some(*token))?;
-        entries.grant(next, token, now);
-        Some((next, token))
+        let (next, QueuePosition { first, token, .. }) = entry.next?;
+        let is_first = first || entry.holds_its_position(now);
+        (is_first && entry.held < Some(token)).then(|| {
+            entries.of(next, now).held = Some(token);
+            (next, token)
+        })
     }
 
     /// Records that the server no longer has this claim, so that a later release of it hands the lock to no successor.
@@ -174,11 +192,13 @@ impl Handoff {
         self.lock().claims.remove(&id);
     }
 
-    /// Unlinks this claim from its predecessor, so that the predecessor's release does not hand the lock to it. An engine
-    /// calls this when another program's lock is ahead of the claim, or when a try may remove the claim from the queue.
+    /// Unlinks this claim from its predecessor, so that the predecessor's release does not hand the lock to it, and stops
+    /// relying on its position. An engine calls this when another program's lock is ahead of the claim, or when a try may
+    /// remove the claim from the queue.
     pub fn cut_off(&self, id: ClaimId) {
-        for entry in self.lock().claims.values_mut() {
+        for (claim, entry) in &mut self.lock().claims {
             entry.next.take_if(|(next, _)| *next == id);
+            entry.kept.take_if(|_| *claim == id);
         }
     }
 
@@ -280,6 +300,60 @@ mod tests {
             handoff.waits(ClaimId(3), behind(1, false, 40), later);
             assert_eq!(handoff.goes(ClaimId(1), later), None, "the second claim holds");
         }
+    }
+
+    #[test]
+    fn a_repeated_release_of_a_requeued_waiter_causes_no_handoff() {
+        let handoff = Handoff::default();
+        handoff.waits(ClaimId(2), behind(1, true, 20), NOW);
+        handoff.goes(ClaimId(2), NOW);
+        // Another client joins, and a late copy of claim 2's `join` queues that id behind it. Claim 3 follows.
+        handoff.waits(ClaimId(3), behind(2, false, 50), NOW);
+        handoff.goes(ClaimId(1), NOW);
+        assert_eq!(handoff.goes(ClaimId(2), NOW), None, "the other client holds");
+    }
+
+    fn at(seconds: u64) -> Moment {
+        NOW + Duration::from_secs(seconds)
+    }
+
+    fn request(is_join: bool, sent: u64) -> WaitRequest {
+        WaitRequest { is_join, sent: at(sent), ttl: Duration::from_secs(4) }
+    }
+
+    /// Claim 2 sends its `join` at 0 s, and gets the token 20 at 2 s. After `meanwhile`, claim 3 queues behind it. Returns whether
+    /// a grant to claim 2 with the token `granted` lets its release at `released` seconds hand the lock on.
+    fn hands_on(meanwhile: impl Fn(&Handoff), granted: u64, released: u64) -> bool {
+        let handoff = Handoff::default();
+        handoff.waits_after(request(true, 0), ClaimId(2), behind(1, true, 20), at(2));
+        meanwhile(&handoff);
+        handoff.waits_after(request(true, 2), ClaimId(3), behind(2, false, 90), at(2));
+        handoff.holds(ClaimId(2), token(granted), at(2));
+        handoff.goes(ClaimId(2), at(released)).is_some()
+    }
+
+    #[test]
+    fn a_grant_counts_only_while_the_server_must_keep_its_position() {
+        let refresh = |own| {
+            move |handoff: &Handoff| {
+                _ = handoff.waits_after(request(false, 2), ClaimId(2), behind(1, true, own), at(2))
+            }
+        };
+        assert!(hands_on(|_| {}, 20, 2));
+        assert!(!hands_on(|_| {}, 20, 3), "the TTL counts from the request");
+        assert!(hands_on(refresh(20), 20, 4));
+        assert!(!hands_on(refresh(40), 20, 4), "the refresh has renewed another position");
+        assert!(!hands_on(|_| {}, 10, 2), "the grant was for an earlier position");
+        assert!(!hands_on(|handoff| handoff.cut_off(ClaimId(2)), 20, 2), "a try may have removed the claim");
+    }
+
+    #[test]
+    fn a_renewed_holder_is_not_swept() {
+        let handoff = Handoff::default();
+        handoff.holds(ClaimId(1), token(10), NOW);
+        handoff.waits(ClaimId(1), None, at(4));
+        (2..200).for_each(|id| handoff.holds(ClaimId(id), token(20), at(6)));
+        assert_eq!(handoff.waits(ClaimId(1), None, at(6)), Some(token(10)));
     }
 
     #[test]

@@ -6,6 +6,7 @@ mod names;
 mod network;
 mod outage;
 mod plain;
+mod requeued;
 mod sessions;
 mod table;
 
@@ -35,6 +36,7 @@ const TTL: Duration = Duration::from_secs(30);
 pub(crate) fn tests() -> Vec<Test> {
     [
         copies::tests(),
+        requeued::tests(),
         names::tests(),
         network::tests(),
         leaders::tests(),

@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use hashbrown::{HashMap, HashSet};
 use leasehold_core::claim::WAITING_TTL_MAX;
 use leasehold_core::kit::backoff::Backoff;
+use leasehold_core::kit::handoff::WaitRequest;
 use leasehold_core::kit::sql_table::{Answer, MISSING, Op, Request};
 use leasehold_core::{Batch, Claim, ClaimId, Error, ErrorKind, Moment, Name, Outcome, Result, Standing};
 
@@ -389,7 +390,7 @@ impl Inner {
                 // does not link the claim for a local handoff again.
                 queued.behind.take_if(|_| waiters.is_tried(name, id));
             }
-            let standing = self.standing(item, status.as_ref(), now);
+            let standing = self.standing(item, status.as_ref(), (sent, now));
             has_work |= match (&standing, status) {
                 (Standing::Queued { .. }, Some(Status::Queued(Queued { handoffs, token, .. }))) => {
                     if let Some(token) = token {
@@ -410,12 +411,14 @@ impl Inner {
 
     /// Converts a claim's status in a reply to its standing, and keeps the record of local handoffs up to date. A claim that
     /// the server reports as waiting is returned as held if it has already been granted the lock at that same position.
-    fn standing(&self, item: &Item<'_>, status: Option<&Status>, now: Moment) -> Standing {
+    fn standing(&self, item: &Item<'_>, status: Option<&Status>, (sent, now): (Moment, Moment)) -> Standing {
         let ttl = match item {
             Item::Join(claim) | Item::Try(claim) => claim.ttl,
             Item::Refresh(refresh) => refresh.ttl,
             Item::Leave(_) => Duration::ZERO,
         };
+        let request =
+            WaitRequest { is_join: matches!(item, Item::Join(_)), sent, ttl: ttl.min(WAITING_TTL_MAX) };
         match status {
             None | Some(Status::Missing) => {
                 self.context.handoff.gone(item.id());
@@ -431,10 +434,11 @@ impl Inner {
             }
             Some(&Status::Queued(Queued { behind, token: position, foreign: false, .. }))
                 if self.context.config.local_handoff
-                    && let Some(token) = self.context.handoff.waits(item.id(), behind, now)
+                    && let Some(token) =
+                        self.context.handoff.waits_after(request, item.id(), behind, now)
                     && position.is_none_or(|position| position == token) =>
             {
-                Standing::Held { token, ttl: ttl.min(WAITING_TTL_MAX) }
+                Standing::Held { token, ttl: request.ttl }
             }
             Some(&Status::Queued(Queued { ahead, mut look_again, foreign, .. })) => {
                 if foreign {
@@ -443,7 +447,7 @@ impl Inner {
                 if foreign && ahead == 1 {
                     look_again = look_again.min(FOREIGN_POLL);
                 }
-                Standing::Queued { ahead, ttl: ttl.min(WAITING_TTL_MAX), look_again }
+                Standing::Queued { ahead, ttl: request.ttl, look_again }
             }
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use leasehold_core::kit::handoff::{Handoff, QueuePosition};
+use leasehold_core::kit::handoff::{Handoff, QueuePosition, WaitRequest};
 use leasehold_core::kit::hedge::Hedge;
 use leasehold_core::kit::inbox::Inbox;
 use leasehold_core::{ClaimId, Env, Error, Token};
@@ -108,8 +108,13 @@ impl Shared {
 
     /// Records a reply in which the claim is still waiting, at this position. If a local handoff has granted it the
     /// lock meanwhile, the reply is out of date, and this returns the claim's token.
-    pub(crate) fn record_waiting(&self, id: ClaimId, position: Option<QueuePosition>) -> Option<Token> {
-        self.handoff_enabled().then(|| self.handoff.waits(id, position, self.env.now()))?
+    pub(crate) fn record_waiting(
+        &self,
+        request: WaitRequest,
+        id: ClaimId,
+        position: Option<QueuePosition>,
+    ) -> Option<Token> {
+        self.handoff_enabled().then(|| self.handoff.waits_after(request, id, position, self.env.now()))?
     }
 
     /// Records that a claim is being released. If its successor belongs to this client and can get the lock by local

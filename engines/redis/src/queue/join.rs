@@ -34,7 +34,12 @@ impl Inner {
         if lock_key.is_reserved() {
             return Err(error::reserved_key(&lock_key.key));
         }
+        if is_try {
+            // The try removes the claim if it is waiting, so a local handoff must no longer rely on the claim's position.
+            self.connection.shared.handoff.gone(claim.id);
+        }
         let session = self.connection.confirmed_session().await?;
+        let sent = self.connection.shared.env.now();
         let raised = session.has_raised(lock_key.slot);
         let exclusive = claim.weight == claim.capacity && claim.at_least.is_zero();
         let fast_path = single && exclusive && (is_try || !self.contended_slots.contains(lock_key.slot));
@@ -61,7 +66,7 @@ impl Inner {
             self.contended_slots.set(lock_key.slot, matches!(value, Value::Array(_)));
         }
         let standing =
-            self.apply_reply("lock", &session, (lock_key, claim.id), &value, (claim.ttl, unacked))?;
+            self.apply_reply("lock", &session, (lock_key, claim.id), &value, (claim.ttl, sent, unacked))?;
         if matches!(standing, Standing::Held { .. }) {
             session.set_raised(lock_key.slot);
             if exclusive && let Some(claims) = &self.fast_path {

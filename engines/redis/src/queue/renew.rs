@@ -37,6 +37,7 @@ impl Inner {
     /// Makes one attempt to renew these claims over `session`.
     async fn refresh_on(&self, session: Arc<Session>, claims: &[Refresh]) -> Batch<Result<Standing>> {
         let fail_all = |error: leasehold_core::Error| claims.iter().map(|_| Err(error.clone())).collect();
+        let sent = self.connection.shared.env.now();
         claims.iter().for_each(|claim| self.connection.shared.note_proposal(claim.raise));
         let lock_keys: Vec<LockKey> =
             claims.iter().map(|refresh| self.lock_key(refresh.claim.name.as_str())).collect();
@@ -77,7 +78,7 @@ impl Inner {
                         &session,
                         (lock_key, refresh.claim.id),
                         &value,
-                        (refresh.ttl, unacked),
+                        (refresh.ttl, sent, unacked),
                     );
                     // The server has rejected the proposed token, and has raised the counter to its clock. Recording
                     // that makes the server compare later proposals only with the counter. If it compared them with its

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::Result;
 use leasehold_core::claim::ClaimId;
 use leasehold_core::engine::{Hint, Refusal, Standing};
+use leasehold_core::kit::handoff::WaitRequest;
+use leasehold_core::{Moment, Result};
 use redis::Value;
 
 use crate::connection::session::Session;
@@ -17,14 +18,14 @@ use crate::wire::{self, StandingReply};
 impl Inner {
     /// Parses a claim's standing, and updates the keyspace subscriptions and the records for local handoff. `unacked`
     /// is the number of required replicas that have not acknowledged the request. If there are any, a grant is reported
-    /// as an error.
+    /// as an error. `operation` is `lock` for a join, and `sent` is a time before the request was sent.
     pub(super) fn apply_reply(
         &self,
         operation: &'static str,
         session: &Arc<Session>,
         (lock_key, id): (&LockKey, ClaimId),
         value: &Value,
-        (ttl, unacked): (Duration, u32),
+        (ttl, sent, unacked): (Duration, Moment, u32),
     ) -> Result<Standing> {
         let StandingReply { mut standing, foreign, behind } = wire::standing(operation, value, ttl)?;
         if unacked > 0 && matches!(standing, Standing::Held { .. }) {
@@ -36,7 +37,8 @@ impl Inner {
         match standing {
             Standing::Queued { .. } if foreign => self.connection.shared.handoff.cut_off(id),
             Standing::Queued { ttl, .. } => {
-                if let Some(token) = self.connection.shared.record_waiting(id, behind) {
+                let request = WaitRequest { is_join: operation == "lock", sent, ttl };
+                if let Some(token) = self.connection.shared.record_waiting(request, id, behind) {
                     standing = Standing::Held { token, ttl };
                 }
             }

@@ -1,0 +1,30 @@
+//! A claim that has left its queue, and that a late copy of its `join` has queued again.
+
+use super::TTL;
+use crate::setup::Setup;
+use crate::test::{Test, test};
+use crate::verdict::Verdict;
+
+const WITH_LOCAL_HANDOFF: &[&str] = &["postgres", "redis"];
+
+pub(super) fn tests() -> Vec<Test> {
+    vec![test!("requeued", releasing_a_requeued_claim_does_not_grant_the_lock).on(WITH_LOCAL_HANDOFF)]
+}
+
+async fn releasing_a_requeued_claim_does_not_grant_the_lock(setup: Setup) -> Verdict {
+    let (ours, other) = (setup.probe().await?, setup.probe().await?);
+    let [first, withdrawn, last] = [(); 3].map(|()| ours.claim("m", TTL));
+    let rival = other.claim("m", TTL);
+    ours.join(&first).await?.held()?;
+    ours.join(&withdrawn).await?.ahead()?;
+    ours.leave(&withdrawn).await?;
+    other.join(&rival).await?.ahead()?;
+    // The other engine sends the late copy, because our engine never sees the reply to it.
+    other.join(&withdrawn).await?.ahead()?;
+    ours.join(&last).await?.ahead()?;
+    ours.leave(&first).await?;
+    other.until_held(&rival).await?;
+    ours.leave(&withdrawn).await?;
+    ours.refresh(&last).await?.ahead()?;
+    Ok(())
+}
