@@ -1,6 +1,7 @@
 //! Simulations with fixed seeds.
 
 mod disagreement;
+mod handoff;
 mod moves;
 mod mutations;
 mod outage;
