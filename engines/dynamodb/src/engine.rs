@@ -19,7 +19,7 @@ use crate::jobs::Jobs;
 use crate::schema::{Description, Replication};
 use crate::store::TableStore;
 use crate::wire::Table;
-use crate::{examine, schema};
+use crate::{doctor, schema};
 
 /// The longest TTL: no lock stays held for longer than this without a renewal.
 const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -87,7 +87,7 @@ impl DynamoDb {
             http.client.require_server_clock()?;
         }
         let mut info = info_of(&config, &table.replication);
-        info.warnings = Finding::warnings(&examine::at_open(&http, &config, &table));
+        info.warnings = Finding::warnings(&doctor::at_open(&http, &config, &table));
         let Description { hash, range, .. } = table;
         let name = config.table_name(http.client.endpoint());
         let table = Table { name, hash, range, layout: config.layout, forget: config.forget };

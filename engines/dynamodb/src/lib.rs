@@ -3,9 +3,9 @@
 mod aws;
 mod config;
 mod connection;
+mod doctor;
 mod engine;
 mod error;
-mod examine;
 mod item;
 mod jobs;
 mod schema;

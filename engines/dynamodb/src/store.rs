@@ -12,7 +12,7 @@ use crate::config::Config;
 use crate::connection::{Http, Reply};
 use crate::item::{ForeignVersion, Item};
 use crate::wire::Table;
-use crate::{error, examine, setting, size};
+use crate::{doctor, error, setting, size};
 
 #[derive(Debug)]
 pub(crate) struct TableStore {
@@ -134,6 +134,6 @@ impl Store for TableStore {
     }
 
     async fn examine(&self) -> Result<Vec<Finding>> {
-        examine::all(&self.http, &self.config, &self.table).await
+        doctor::all(&self.http, &self.config, &self.table).await
     }
 }

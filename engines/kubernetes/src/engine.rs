@@ -10,7 +10,7 @@ use leasehold_core::{Env, Error, ErrorKind, Result};
 
 use crate::config::Config;
 use crate::connection::Connection;
-use crate::examine;
+use crate::doctor;
 use crate::record::TTL_MIN;
 use crate::store::LeaseStore;
 use crate::wire::Call;
@@ -60,7 +60,7 @@ pub async fn open(config: Config, env: Env) -> Result<impl Engine> {
         return Err(Error::new(ErrorKind::Unsupported, "connect", message));
     }
     let mut info = INFO.clone();
-    info.warnings = Finding::warnings(&examine::at_open(&connection, &config));
+    info.warnings = Finding::warnings(&doctor::at_open(&connection, &config));
     let mut options = Options::new(POLL, config.timeout);
     options.strict_timeout = config.strict_timeout;
     options.takeover_margin = config.takeover_margin;

@@ -3,9 +3,9 @@
 mod config;
 mod connection;
 mod credentials;
+mod doctor;
 mod engine;
 mod error;
-mod examine;
 mod limiter;
 mod prune;
 mod record;

@@ -17,7 +17,7 @@ use crate::config::Config;
 use crate::connection::Connection;
 use crate::record::{self, LABEL, Lease, Stored, TTL_MIN};
 use crate::wire::Call;
-use crate::{error, examine, watch};
+use crate::{doctor, error, watch};
 
 /// The maximum size of a lock's record. It is small because etcd keeps every version until its next compaction, and each renewal
 /// writes a new one.
@@ -155,7 +155,7 @@ impl Store for LeaseStore {
     }
 
     async fn examine(&self) -> Result<Vec<Finding>> {
-        examine::all(&self.connection, &self.config).await
+        doctor::all(&self.connection, &self.config).await
     }
 }
 

@@ -3,9 +3,9 @@
 mod checks;
 mod config;
 mod connection;
+mod doctor;
 mod engine;
 mod error;
-mod examine;
 mod store;
 
 pub use config::{Addressing, Config};

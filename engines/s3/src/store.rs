@@ -12,7 +12,7 @@ use leasehold_core::kit::retry::Attempts;
 use leasehold_core::{Claim, Error, ErrorKind, Meta, Name, Query, Result};
 
 use crate::connection::{Bucket, ETag, ETagForm, Object, folder};
-use crate::{checks, examine};
+use crate::{checks, doctor};
 
 /// The maximum size of a record. It is limited because every change and every poll transfers the whole record.
 const RECORD_BYTES_MAX: usize = 256 * 1024;
@@ -196,7 +196,7 @@ impl Store for BucketStore {
     }
 
     async fn examine(&self) -> Result<Vec<Finding>> {
-        Ok([self.findings.clone(), examine::all(self.bucket()).await?].concat())
+        Ok([self.findings.clone(), doctor::all(self.bucket()).await?].concat())
     }
 }
 
