@@ -4,6 +4,7 @@
 It builds one test program with a copy of that file and of the simulation for each guard. The simulation
 must find a violation, except for the few guards that only a unit test reaches.
 """
+
 import os
 import re
 import shutil
@@ -24,7 +25,10 @@ GUARDS = {
     "position_counts_from_the_request": ("request.sent +", "now +"),
     "only_a_join_records_a_position": ("if request.is_join {", "if true {"),
     "only_the_same_position_is_renewed": ("&& *token == position.token", ""),
-    "release_ends_the_position": ("let entry = entries.claims.remove(&id)", "let entry = entries.claims.get(&id).copied()"),
+    "release_ends_the_position": (
+        "let entry = entries.claims.remove(&id)",
+        "let entry = entries.claims.get(&id).copied()",
+    ),
     "another_token_cancels_the_grant": ("position.token != *held", "false"),
     "grant_outlives_a_lost_release": ("        entry.held\n    }", "        None\n    }"),
     "notified_grant_is_recorded": ("self.lock().of(id, now).held = Some(token);", ""),
@@ -37,6 +41,7 @@ GUARDS = {
 }
 # These guards matter only if several delays coincide, which random schedules rarely achieve.
 UNIT_TESTED = {
+    "only_a_join_records_a_position",
     "grant_is_for_the_position",
     "position_counts_from_the_request",
     "only_the_same_position_is_renewed",
@@ -69,7 +74,9 @@ def write_copy(name: str, guard: str, replacement: str) -> None:
     source = source.replace("Default)]\nstruct Entry ", "Default, Clone, Copy)]\nstruct Entry ")
     (copy / "handoff.rs").write_text(source.replace("crate::", "leasehold_core::"))
     (copy / "mod.rs").write_text((copy / "mod.rs").read_text() + "mod handoff;\n")
-    (copy / "process.rs").write_text((copy / "process.rs").read_text().replace("leasehold_core::kit::", "super::"))
+    (copy / "process.rs").write_text(
+        (copy / "process.rs").read_text().replace("leasehold_core::kit::", "super::")
+    )
 
 
 def run_tests(*arguments: str) -> str:
@@ -82,7 +89,9 @@ def main() -> None:
     os.environ.setdefault("LEASEHOLD_HANDOFF_SEEDS", "1000")
     for name, (guard, replacement) in GUARDS.items():
         write_copy(name, guard, replacement)
-    (CRATE / "src/lib.rs").write_text("#![cfg(test)]\n#![allow(warnings)]\n" + "".join(f"mod {name};\n" for name in GUARDS))
+    (CRATE / "src/lib.rs").write_text(
+        "#![cfg(test)]\n#![allow(warnings)]\n" + "".join(f"mod {name};\n" for name in GUARDS)
+    )
     (CRATE / "Cargo.toml").write_text(MANIFEST)
     shutil.copy(ROOT / "Cargo.lock", CRATE)
     # The unit tests run first, because the simulation ends by disabling local handoff.

@@ -348,6 +348,15 @@ mod tests {
     }
 
     #[test]
+    fn a_refresh_that_is_answered_after_the_release_records_no_position() {
+        let released = |handoff: &Handoff| {
+            handoff.goes(ClaimId(2), at(2));
+            handoff.waits_after(request(false, 2), ClaimId(2), behind(1, true, 20), at(2));
+        };
+        assert!(!hands_on(released, 20, 2));
+    }
+
+    #[test]
     fn a_renewed_holder_is_not_swept() {
         let handoff = Handoff::default();
         handoff.holds(ClaimId(1), token(10), NOW);
