@@ -1,4 +1,4 @@
-//! `leasehold bench`: what an engine does for this user, on this machine.
+//! `leasehold bench`: measures an engine's performance from this machine.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -50,27 +50,27 @@ pub(crate) struct BenchArgs {
     json: bool,
 }
 
-/// Measures. There is nobody to take turns with, so each row is run in one go.
+/// Runs the benchmark. Each row is measured in one run, because there is no other implementation to alternate with.
 pub(crate) fn bench(source: &Source, args: &BenchArgs) -> Result<End, Failure> {
     let choice =
         Choice { case: args.case, tasks: args.tasks, hold: args.hold, span: args.seconds, ttl: None };
     let loads = choice.loads()?;
     let blocked = Blocked::new().map_err(Failure::internal("signals"))?;
-    // Not the runtime of the other commands: here many tasks are to run at once.
+    // Unlike the other subcommands, the benchmark needs a runtime that runs many tasks in parallel.
     let runtime = runtime()?;
     let measured = runtime.block_on(async {
         let signals = blocked.listen().map_err(Failure::internal("signals"))?;
         let running = Running::default();
         let work = measure(source, loads, args.case.is_some(), &running);
         let measured = signals.or(work).await.map_err(Failure::internal("signals"))?;
-        // Broken off, by a signal or an error, it would leave thousands of locks to end with their TTL.
+        // Shut the client down. Otherwise a signal or an error would leave thousands of locks held until their TTL ends.
         let client = running.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(client) = client {
             leave(&client, &signals, LEAVE_PATIENCE).await;
         }
         Ok::<_, Failure>(measured)
     });
-    // The system may still look for the address of an engine, and cannot be told to stop.
+    // A DNS lookup may still be running, and cannot be cancelled.
     runtime.shutdown_background();
     let rows = match measured? {
         Either::Done(rows) => rows?,
@@ -102,7 +102,7 @@ async fn measure(
             "skipping `renew`, because each of its locks would leave a record in the engine; run it with `--case renew`",
         );
     }
-    // The bearer token of a lock service may allow less than the default.
+    // The bearer token of a lock service may limit the TTL to less than the default.
     loads.iter_mut().for_each(|load| load.ttl = load.ttl.min(engine.info().ttl_max));
     let us = [Ours::entrant_with(Arc::clone(&engine), &env, running)];
     let progress = Progress::new(loads.len());

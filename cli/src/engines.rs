@@ -42,7 +42,7 @@ const SERVICE: &str = "
 `leasehold` is the lock service. Its rows are placeholders: a service has the features and
 guarantees of the engine behind it, which `leasehold --engine URL doctor` names.";
 
-/// An engine with what follows from its capabilities.
+/// An engine, with the properties that are derived from its capabilities.
 #[derive(serde::Serialize)]
 struct Row<'a> {
     #[serde(flatten)]

@@ -1,4 +1,4 @@
-//! With which code `leasehold` ends, and why. The codes are those of `sysexits.h` where it has one.
+//! The exit codes of `leasehold`, and the failures behind them. The codes follow `sysexits.h` where it has a suitable one.
 
 use std::process::ExitCode;
 
@@ -15,29 +15,29 @@ pub(crate) const OVERDUE: u8 = 1;
 pub(crate) const UNSAFE: u8 = 2;
 /// Bad usage; nothing was sent.
 pub(crate) const USAGE: u8 = 64;
-/// The engine is not available, does not let this user in, or its data is damaged.
+/// The engine is unavailable, denies access to this user, or has corrupt data.
 pub(crate) const UNAVAILABLE: u8 = 69;
-/// A defect, or the system refuses something that is always there.
+/// A bug, or the failure of a system call that should always succeed.
 pub(crate) const INTERNAL: u8 = 70;
 /// A file cannot be written.
 pub(crate) const CANNOT_CREATE: u8 = 73;
 /// The lock is busy.
 pub(crate) const BUSY: u8 = 75;
-/// The lock was lost, or its time was over, before the command had ended.
+/// The lock was lost, or reached its time limit, before the command ended.
 pub(crate) const LOST: u8 = 76;
 /// The command cannot be executed.
 pub(crate) const NOT_EXECUTABLE: u8 = 126;
 /// The command was not found.
 pub(crate) const NOT_FOUND: u8 = 127;
 
-/// How `leasehold` ends if nothing went wrong.
+/// How `leasehold` exits if it has not failed itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum End {
-    /// With this code.
+    /// Exit with this code.
     Code(u8),
-    /// As whatever it ran, by this signal.
+    /// Exit as if killed by this signal, which ended the command or interrupted `leasehold` itself.
     Signal(u8),
-    /// With this code, and without starting the command, because the lock was busy or the job was done.
+    /// Exit with this code. The command was not started, because the lock was busy or the job was already done.
     Skipped(u8),
 }
 
@@ -64,30 +64,30 @@ impl From<End> for ExitCode {
     }
 }
 
-/// Ends us by SIGINT. A shell script stops at Ctrl-C only if what it ran was ended by it; a code is not
-/// enough.
+/// Kills this process with SIGINT. On Ctrl-C, a shell script stops only if its child died of that signal; an exit code is
+/// not enough.
 fn interrupt_us() {
-    // If either fails, or we were told to ignore it, the code says as much as it can.
+    // If either call fails, or this process ignores SIGINT, the exit code reports the signal instead.
     let _ = SigSet::from_iter([Signal::SIGINT]).thread_unblock();
     let _ = raise(Signal::SIGINT);
 }
 
-/// Why `leasehold` ends early, in words and as a code.
+/// Why `leasehold` exits early: a message and an exit code.
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) code: u8,
     pub(crate) message: String,
-    /// Whether the same may succeed later.
+    /// Whether the failure is transient, so that a retry may succeed.
     pub(crate) is_passing: bool,
 }
 
 impl Failure {
-    /// With this code, for this reason.
+    /// Creates a failure with this exit code and message.
     pub(crate) fn new(code: u8, message: impl Into<String>) -> Self {
         Self { code, message: message.into(), is_passing: false }
     }
 
-    /// Makes a failure of a system call that ought to work.
+    /// Returns a function that converts the error of a system call that should always succeed into a failure.
     pub(crate) fn internal<E: std::fmt::Display>(what: &'static str) -> impl FnOnce(E) -> Self {
         move |error| Self::new(INTERNAL, format!("{what}: {error}"))
     }

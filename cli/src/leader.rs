@@ -54,7 +54,8 @@ pub(crate) fn leader(source: &Source, args: &LeaderArgs) -> Result<End, Failure>
     Ok(End::Code(if leader.is_some() { 0 } else { NO_LEADER }))
 }
 
-/// A follower has a claim at the engine, so it handles signals in order to withdraw that.
+/// Prints the leader at each change. A follower has a claim in the engine, so it handles signals in order to withdraw that
+/// claim.
 fn follow(source: &Source, name: &Name, args: &LeaderArgs) -> Result<End, Failure> {
     let blocked = Blocked::new().map_err(Failure::internal("signals"))?;
     let runtime = runtime()?;

@@ -58,9 +58,9 @@ fn main() -> ExitCode {
     let cli = match Cli::read(&std::env::args_os().collect::<Vec<_>>()) {
         Ok(cli) => cli,
         Err(error) => {
-            // Help and version come this way too, and are no errors.
+            // clap also returns `--help` and `--version` as errors, but they exit with 0.
             let code = if error.use_stderr() { USAGE } else { 0 };
-            // If the terminal is gone there is nobody to tell.
+            // If the terminal is gone, the message cannot be shown anywhere.
             let _ = error.print();
             return code.into();
         }
@@ -71,7 +71,8 @@ fn main() -> ExitCode {
         verbose::init(cli.verbose);
     }
     leasehold::warnings::set_handler(|warning| output::warning(warning));
-    // These renew locks, serve requests or read signals from a descriptor.
+    // These subcommands must not block on stderr, because they renew locks, serve requests or read signals from a
+    // descriptor.
     if matches!(
         cli.command,
         Command::Run(_) | Command::Elect(_) | Command::Leader(_) | Command::Serve(_) | Command::Guardian(_)

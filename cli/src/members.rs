@@ -1,4 +1,4 @@
-//! What is in use under a pool's name. Engines store no pools, so every lock `NAME/MEMBER` counts as a member.
+//! Shows which members of a pool are in use. Engines store no pools, so every lock `NAME/MEMBER` counts as a member.
 
 use std::time::Duration;
 
@@ -19,8 +19,9 @@ pub(crate) struct PoolView {
     pub(crate) pool_waiting: Vec<ClaimView>,
 }
 
-/// Lists the pool `name`, given the result for the lock `name`, which is `None` if that lock is free. A listing can scan the engine,
-/// so a lock in use gets none. A refused name gets one, because routes and access rights may cover only the members.
+/// Lists the pool `name`. `own` is the result of inspecting the lock `name`, which is `None` if that lock is free. If that
+/// lock is in use, the pool is not listed, because a listing can scan the whole engine. If the name was refused, the pool is
+/// still listed, because routes and access rights may cover only the members.
 pub(crate) async fn look_pool<T>(client: &Client, name: &Name, own: &Result<Option<T>, Failure>) -> PoolView {
     if own.as_ref().map_or_else(|failure| failure.is_passing, Option::is_some) {
         return PoolView::default();
@@ -46,7 +47,8 @@ async fn list(client: &Client, name: &Name) -> Option<PoolView> {
         for queue in page.queues {
             match &queue.name.as_str()[queue.name.primary().len()..] {
                 "" => pool.members.push(View::listed(client, queue)),
-                // The holder of a turnstile waits too.
+                // These are the pool's turnstile locks. Their holder is waiting for a member too, so every claim counts as a
+                // waiter.
                 kind if kind.starts_with("#leasehold-pool-") => pool.pool_waiting.extend(queue.claims),
                 _ => {}
             }

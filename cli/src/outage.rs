@@ -16,7 +16,7 @@ use crate::output::{note, one_line, span};
 /// The delay between two attempts to connect, and between two checks of a lease.
 const INTERVAL: Duration = Duration::from_secs(1);
 const RECOVERED: &str = "the engine is reachable again";
-/// How long the request may take that finds the cause of an outage.
+/// The timeout of the request that finds the cause of an outage.
 const CAUSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Since when every join and renewal of this process has failed.
@@ -77,7 +77,8 @@ impl Observer for Requests {
     }
 
     fn request_ended(&self, request: &EngineRequest) {
-        // An engine can end a claim of a lost session without its server.
+        // Ignore `leave`: an engine can end a claim of a lost session without contacting its server, so a success proves
+        // nothing.
         if request.verb != "leave" {
             let mut since = FAILING_SINCE.lock().unwrap_or_else(PoisonError::into_inner);
             *since = request.error.map(|_| since.unwrap_or_else(|| BootClock.now()));
@@ -118,7 +119,7 @@ impl Outages {
         }
     }
 
-    /// Reports the outages that a lease's renewals meet.
+    /// Reports the outages that affect a lease's renewals.
     pub(crate) async fn monitor(&mut self, lease: &Lease) -> Infallible {
         loop {
             BootClock.sleep_until(BootClock.now() + INTERVAL).await;

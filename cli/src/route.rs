@@ -1,4 +1,4 @@
-//! `leasehold route`: where a name goes, and why.
+//! `leasehold route`: shows which engine a lock name is routed to, and why.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub(crate) struct RouteArgs {
     json: bool,
 }
 
-/// Where a name goes.
+/// The routing result for one name.
 #[derive(serde::Serialize)]
 struct Answer<'a> {
     name: &'a Name,

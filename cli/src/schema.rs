@@ -1,4 +1,4 @@
-//! `leasehold schema`: what to give to a database before it is used.
+//! `leasehold schema`: the setup that a database needs before it is used.
 
 use leasehold_fence::sql::{Dialect, Table, schema};
 
@@ -68,7 +68,7 @@ struct SchemaFenceArgs {
     marks: String,
 }
 
-/// Prints it, or does it.
+/// Prints the schema, or applies it.
 #[cfg_attr(
     not(feature = "dynamodb"),
     expect(unused_variables, reason = "only a DynamoDB table is that of an engine")

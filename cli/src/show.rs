@@ -1,4 +1,4 @@
-//! `leasehold show`: one lock, with everybody in its queue.
+//! `leasehold show`: one lock, with all its holders and waiters.
 
 use std::collections::HashMap;
 
@@ -75,7 +75,8 @@ pub(crate) fn show(source: &Source, args: &ShowArgs) -> Result<End, Failure> {
     Ok(End::Code(0))
 }
 
-/// Replaces the upper bounds by the server's times. If it cannot tell, the bounds are still true.
+/// Replaces the upper bounds on the time left with the server's exact times. If the server cannot supply them, the bounds
+/// are still correct.
 async fn ask_times_left(client: &Client, view: &mut View) {
     let times: HashMap<_, _> = client.engine().times_left(&view.name).await.into_iter().flatten().collect();
     view.ttl_left_at_most = false;

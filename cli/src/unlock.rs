@@ -1,4 +1,4 @@
-//! `leasehold unlock`: ends a hold by hand, at the end of its lease or at once.
+//! `leasehold unlock`: ends a hold manually, at the end of its lease or at once.
 
 use std::time::Duration;
 
@@ -46,13 +46,14 @@ struct Ended {
     id: ClaimId,
     owner: String,
     token: Option<Token>,
-    /// Until when, at the most, the holder may believe that it holds. After that it is out either way. `null` if the server
-    /// does not know.
+    /// The longest time for which the holder may still consider its lease valid. After that it has stopped in any case.
+    /// `null` if the server does not know.
     believes_ms: Option<u64>,
-    /// The token to raise at the storage, which then refuses the old holder.
+    /// The token to which the storage's fence should be raised, so that the storage refuses the old holder.
     #[serde(skip_serializing_if = "Option::is_none")]
     raise_to: Option<u64>,
-    /// Whether the claim was no longer renewed even before: it was revoked, or released with a minimum hold.
+    /// Whether renewals had already stopped before this call, because the claim was revoked, or released with a minimum
+    /// hold.
     #[serde(skip)]
     was_ending: bool,
 }
@@ -65,7 +66,7 @@ struct Unlocked {
     ended: Vec<Ended>,
 }
 
-/// Ends the holds of a lock. Who waits for it is not touched.
+/// Ends the holds of a lock. Its waiters are not affected.
 pub(crate) fn unlock(source: &Source, args: &UnlockArgs) -> Result<End, Failure> {
     let name = Name::new(&args.name)?;
     let (pool, own, engine) = runtime()?.block_on(async {
@@ -102,8 +103,8 @@ pub(crate) fn unlock(source: &Source, args: &UnlockArgs) -> Result<End, Failure>
     Ok(End::Code(0))
 }
 
-/// Revokes first, also before evicting: from then on no renewal moves the deadline that we tell of. Whose session is ended cannot be
-/// asked before.
+/// Revokes each hold first, even before an eviction, so that no renewal can extend the deadline that is reported. A holder
+/// whose database session is terminated cannot be revoked first.
 async fn end(
     client: &Client,
     name: &Name,
@@ -131,7 +132,8 @@ async fn end(
             for holder in &holders {
                 client.unlock(claim(name, holder), Manner::Revoke).await?;
             }
-            // Who has heard of it at once may have let go already. Its hold was ended all the same, and that is told.
+            // A holder that learned of the revocation at once may already have released the lock. It stays in the report,
+            // because this call ended its hold.
             for now in look(client, name).await?.holders {
                 if let Some(holder) = holders.iter_mut().find(|holder| holder.id == now.id) {
                     *holder = ClaimView { revoked: holder.revoked, ..now };

@@ -1,4 +1,4 @@
-//! A queue as people and scripts look at it: who holds, and who waits.
+//! A lock's queue as it is shown to people and scripts: its holders and its waiters.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ const NAMED_MAX: usize = 3;
 /// How long a tier may take to connect and return one page. A tier that hangs must not hide the locks of the others.
 const TIER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a name is used as now.
+/// The kind of lock that a name is currently used as.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Kind {
@@ -39,7 +39,7 @@ impl Kind {
     }
 }
 
-/// Whether a claim holds. The lock of another client does, and has no token.
+/// Whether a claim holds the lock. A lock that another program's client has taken counts as held, although it has no token.
 pub(crate) fn holds(claim: &ClaimView) -> bool {
     claim.token.is_some() || claim.is_foreign()
 }
@@ -58,13 +58,13 @@ pub(crate) struct View {
     /// The configured engine that listed it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) tier: Option<Arc<str>>,
-    /// What it is used as; `null` if nobody stands there.
+    /// The kind of lock; `null` if the queue is empty.
     pub(crate) kind: Option<Kind>,
-    /// Its capacity; `null` if nobody stands there.
+    /// The lock's capacity; `null` if the queue is empty.
     pub(crate) capacity: Option<u32>,
-    /// Who holds it.
+    /// The holders.
     pub(crate) holders: Vec<ClaimView>,
-    /// Who waits, in order.
+    /// The waiters, in queue order.
     pub(crate) waiting: Vec<ClaimView>,
     /// Whether the times left are only upper bounds, which need not count down.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -144,7 +144,7 @@ impl View {
         }
     }
 
-    /// The holders, in a few words. An age includes the wait, so it is not the length of the hold.
+    /// A short description of the holders. A claim's age includes its wait, so it is not the length of the hold.
     pub(crate) fn holders(&self) -> String {
         let named = self.holders.iter().take(NAMED_MAX);
         let mut said = named
@@ -173,17 +173,17 @@ pub(crate) fn nothing_found(prefix: &str, engine: &str, own_queues: bool) -> Str
     if own_queues { found + caveat } else { found }
 }
 
-/// A time of a claim; nothing where the engine does not know it, and says zero.
+/// Formats a claim's duration. Zero means that the engine does not know the duration, so no time is shown.
 pub(crate) fn span_if_known(time: Duration) -> String {
     if time.is_zero() { String::new() } else { span(time) }
 }
 
-/// How long the engine may keep a lock for a holder that is not heard of again, which may believe in it for a shorter time.
+/// How long the engine may keep a lock for a holder that stops renewing. The holder's own lease may end sooner.
 pub(crate) fn kept_for(ttl_left: Duration, dead_ttls: u32) -> Duration {
     ttl_left.saturating_mul(dead_ttls)
 }
 
-/// One resource; with nobody in it if it is free.
+/// Inspects one lock. If the lock is free, the view has no claims.
 pub(crate) async fn look(client: &Client, name: &Name) -> Result<View, Failure> {
     let found = client.inspect(Query::exactly(name)).await?.queue(name);
     Ok(found.map_or_else(|| View::free(name), |queue| View::listed(client, queue)))
@@ -225,13 +225,14 @@ pub(crate) async fn look_tiers(client: &Client, prefix: &str) -> Listing {
     listing
 }
 
-/// Lists the locks of one of the [`tiers`] whose names start with `prefix`, without companions.
+/// Lists the locks of one of the [`tiers`] whose names start with `prefix`. Internal companion locks are left out.
 pub(crate) async fn look_tier(
     client: &Client,
     tier: Option<&Tier>,
     prefix: &str,
 ) -> Result<Vec<View>, Failure> {
-    // Many engines scan all their data for each page; the others shorten the page themselves.
+    // Ask for everything in one page, because many engines scan all their data for each page. The others shorten the page
+    // themselves.
     let mut query = Query { prefix: prefix.to_owned(), after: None, limit: usize::MAX };
     let mut all = Vec::new();
     loop {

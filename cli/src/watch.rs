@@ -39,26 +39,26 @@ pub(crate) struct WatchArgs {
     json: bool,
 }
 
-/// The shortest time between two looks: an onlooker must not be the busiest client of an engine.
+/// The shortest poll interval, so that `watch` does not become an engine's busiest client.
 const EVERY_MIN: Duration = Duration::from_millis(50);
 
-/// What became of a claim between two looks.
+/// How a claim changed between two polls.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 enum What {
-    /// It holds now.
+    /// The claim now holds the lock.
     Holds,
-    /// It waits now.
+    /// The claim now waits.
     Waits,
-    /// It still holds, and will not be renewed any more.
+    /// The claim still holds the lock, but can no longer be renewed.
     Revoked,
-    /// It held and is over: released, expired or evicted.
+    /// The claim held the lock and has ended: it was released, expired or was evicted.
     Ended,
-    /// It waited and has gone without having been seen to hold.
+    /// The claim was waiting and has left the queue. No poll saw it hold the lock.
     Left,
 }
 
-/// A change, as scripts read it: one object a line.
+/// A change in its JSON form, which is printed as one object per line.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
 struct Change<'a> {
     event: What,
@@ -73,7 +73,7 @@ struct Change<'a> {
     claim: &'a ClaimView,
 }
 
-/// Tells of every change until it is stopped.
+/// Prints every change until the process is stopped.
 pub(crate) fn watch(source: &Source, args: &WatchArgs) -> Result<End, Failure> {
     if args.every < EVERY_MIN {
         let message = format!(
@@ -129,8 +129,8 @@ async fn follow(
                 }
                 before = after;
             }
-            // The locks may still be held, so `before` is kept until the engine answers again. A single engine's outage may
-            // have begun before the first poll: connecting has shown that there is a server.
+            // The locks may still be held, so `before` is kept until the engine answers again. A single engine is retried
+            // even if its first poll fails, because connecting has shown that there is a server.
             Err(failure) if tier.is_some() || failure.is_passing || reached => {
                 if !std::mem::replace(&mut out_of_reach, true) {
                     let down = tier.map(|_| format!("{subject} is down: ")).unwrap_or_default();
@@ -161,7 +161,7 @@ fn tell(change: &Change<'_>, json: bool) -> Result<ControlFlow<()>, Failure> {
     line(format_args!("{name}  {tier}{owner} {said}"))
 }
 
-/// What differs, lock by lock: first who has gone, then who is there, in the order of the queue.
+/// The differences, lock by lock: first the claims that have left, then the current claims in queue order.
 fn changes<'a>(before: &'a [View], after: &'a [View]) -> Vec<Change<'a>> {
     let claims = |view: &'a View| view.holders.iter().chain(&view.waiting);
     let mut looks: BTreeMap<&str, (Option<&'a View>, Option<&'a View>)> = BTreeMap::new();
@@ -200,7 +200,8 @@ fn changes<'a>(before: &'a [View], after: &'a [View]) -> Vec<Change<'a>> {
     changes
 }
 
-/// Locks of other clients have no id of ours; they are told apart by what they say of themselves.
+/// Whether two views show the same claim. Locks that other programs have taken have no leasehold id, so they are compared by
+/// their metadata.
 fn is_same(one: &ClaimView, two: &ClaimView) -> bool {
     one.id == two.id && (!one.is_foreign() || one.meta.owner == two.meta.owner)
 }

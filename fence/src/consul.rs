@@ -371,7 +371,8 @@ async fn find(api: &Api, lock: &str, line: &str, token: Token) -> Result<Option<
         verb = match verb {
             "get" if all_end_with(ABSENT) => "check-not-exists",
             "check-not-exists" if all_end_with(PRESENT) => "get",
-            // That check needs write access. This needs none, but also returns unrelated keys that begin the same.
+            // `check-not-exists` needs write access. `get-tree` does not, but also returns unrelated keys with the same
+            // prefix.
             "check-not-exists" if failed.iter().all(Failed::is_denied) => "get-tree",
             _ => return Err(refused(&failed)),
         };

@@ -10,8 +10,8 @@ use crate::{Marks, Sequencer, Stale};
 
 /// A fence in memory. Cheap to clone; clones share the marks.
 ///
-/// A holder stays inside until its [`Entered`] is dropped, and conflicting holders wait, so no access can come between
-/// the check and the work. A waiter's token is checked when its turn comes.
+/// A holder stays inside the fence until its [`Entered`] is dropped, and conflicting holders wait, so no access can come
+/// between the check and the work. A waiter's token is checked when its turn comes.
 ///
 /// # Cost
 /// A map lookup and a few allocations, and about 200 bytes for each lock name until the process ends.

@@ -162,7 +162,7 @@ impl Entered {
             let version = self.seen.version.clone();
             marks = self.look().await?;
             if new.is_none() && marks == self.seen.marks && self.seen.version != version {
-                // Another reader has raised the mark far enough.
+                // Another reader has already raised the mark to this token or higher.
                 return Ok(());
             }
             attempts += 1;

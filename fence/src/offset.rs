@@ -9,7 +9,7 @@ use serde::Deserialize;
 use crate::{Error, Sequencer};
 
 const FORMAT: u32 = 1;
-/// A cut-over adds a margin that lifts every token above this.
+/// Every token on a moved route is above this value, because a cut-over adds a margin to the offset.
 const MOVED_TOKEN_MIN: u64 = 1 << 32;
 
 #[derive(Deserialize)]
@@ -28,8 +28,9 @@ struct Move {
     previous: u64,
 }
 
-/// The revision of a hold whose token is not itself the revision of an entry. `setting` is the result of reading the engine's setting.
-/// Returns `None` if the token has no offset, so that the hold has ended.
+/// Converts a token with an offset back to the revision of the holder's entry. The caller has found no entry whose revision
+/// is the token itself. `setting` is the result of reading the engine's setting. Returns `None` if the token has no offset,
+/// which means that the hold has ended.
 pub(crate) fn revision<E>(
     hold: &Sequencer,
     setting: Result<Option<Vec<u8>>, Error<E>>,

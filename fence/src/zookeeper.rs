@@ -121,21 +121,21 @@ impl Locks {
     /// Finds the node in this lock's queue that was created with this zxid.
     async fn find(&self, client: &Client, name: &Name, zxid: Token) -> Result<Option<String>, ZooError> {
         let line = self.line(client, name);
-        // Both are sent now. The sync is needed because this server may not have seen the holder's node yet.
+        // Both requests are sent at once. The sync is needed because this server may not have seen the holder's node yet.
         let (synced, children) = (client.sync(&line), client.list_children(&line));
         let mut children = match (synced.await, children.await) {
             (Err(ZooError::NoNode), _) | (_, Err(ZooError::NoNode)) => return Ok(None),
             (Err(error), _) | (_, Err(error)) => return Err(error),
             (Ok(()), Ok(children)) => children,
         };
-        // By sequence number, because holders are at the front.
+        // Sort by sequence number, because holders are at the front of the queue.
         children.sort_unstable_by(|a, b| number(a).cmp(number(b)));
         for children in children.chunks(AT_A_TIME) {
             let ask = |child| {
                 let node = format!("{line}/{child}");
                 (client.check_stat(&node), node)
             };
-            // All are sent now.
+            // All requests of this chunk are sent at once, before any reply is awaited.
             let asked: Vec<_> = children.iter().map(ask).collect();
             for (stat, node) in asked {
                 if stat.await?.is_some_and(|stat| u64::try_from(stat.czxid) == Ok(zxid.get())) {
@@ -192,7 +192,8 @@ impl Entered {
     /// # Cancel safety
     /// This method only reads, so it is safe to cancel.
     pub async fn get(&self, path: &str) -> Result<Option<(Vec<u8>, Stat)>, Error<CheckWriteError>> {
-        // All are sent now and run in this order. If the holder's nodes exist after the read, they existed during it.
+        // All requests are sent at once and run in this order. If the holder's nodes exist after the read, they existed
+        // during it.
         let data = self.client.get_data(path);
         let mut checks = Vec::new();
         for contender in &self.contenders {
@@ -233,7 +234,7 @@ impl Entered {
     /// # Errors
     /// If the client rejects the path of the holder's node.
     pub fn writer(&self) -> Result<CheckWriter<'_>, Error<CheckWriteError>> {
-        // Any version, because revoking a lock writes to its node while it is still held.
+        // Accept any version, because revoking a lock writes to its node while the lock is still held.
         let mut writer = self.client.new_check_writer(&self.contenders[0], None).map_err(storage)?;
         for contender in &self.contenders[1..] {
             writer.add_check_version(contender, ANY_VERSION).map_err(storage)?;

@@ -74,7 +74,7 @@ enum Opening {
 }
 
 impl Url {
-    /// Stands for an engine in memory that is already open.
+    /// Wraps an in-memory engine that is already open, in place of a URL.
     pub(crate) fn of(engine: impl Engine) -> Self {
         Self("memory:".into(), Credentials::default(), Opening::Done(Arc::new(engine)))
     }
@@ -149,7 +149,7 @@ pub async fn open_with(url: &str, credentials: Credentials, env: Env) -> Result<
     }
 }
 
-/// Opens an engine, and adds the URL's option for the client to its info.
+/// Opens an engine, and copies the URL's `min_in_flight` option, which is meant for the client, into the engine's info.
 pub(crate) async fn open_engine(factory: &Factory, url: EngineUrl, env: Env) -> Result<Arc<dyn Engine>> {
     let min_in_flight = url.min_in_flight();
     let engine = (factory.open)(url, env).await?;

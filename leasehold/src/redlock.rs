@@ -44,7 +44,7 @@ pub(crate) async fn open(config: Config, env: Env) -> Result<Quorum> {
     let opened = nodes.into_iter().map(|node| Redis::open_node(node, env.clone()));
     let opened = try_join_all(opened).await?;
     config.findings.push(one_vote_each(&labels, &opened)?);
-    // The warning of a node that is down says why it is.
+    // For a node that is down, its warnings give the cause.
     let down = opened.iter().filter(|node| !node.is_connected());
     let down: Vec<String> = down.map(|node| node.info().warnings.join("; ")).collect();
     let (there, all) = (opened.len() - down.len(), opened.len());
@@ -59,7 +59,7 @@ pub(crate) async fn open(config: Config, env: Env) -> Result<Quorum> {
     Ok(quorum)
 }
 
-/// Two names of one server would give it two votes.
+/// Checks that the nodes are distinct servers. A server that is listed under two names would have two votes.
 fn one_vote_each(labels: &[String], nodes: &[Redis]) -> Result<Finding> {
     for (at, node) in nodes.iter().enumerate() {
         let same =

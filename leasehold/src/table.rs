@@ -20,7 +20,7 @@ pub(crate) struct Row {
     pub(crate) uses_http: bool,
     /// The environment variables that hold its credentials or point at them.
     pub(crate) secret_variables: &'static [&'static str],
-    /// The remedy for a credential callback, if the engine takes none.
+    /// What to advise if the user passes a credential callback and the engine does not support one.
     pub(crate) instead_of_callback: Option<&'static str>,
     pub(crate) build: Build,
     /// Replaces `build` behind a lock service.

@@ -110,7 +110,8 @@ impl Clock for TokioClock {
 
     #[expect(clippy::disallowed_methods, reason = "this clock is injected")]
     fn sleep_until(&self, at: Moment) -> Sleep {
-        // Paused time would jump to any timer, however far away it is.
+        // Set no timer for a deadline that never comes, because tokio's paused clock would jump to any timer, however far
+        // away it is.
         match self.start.checked_add(at.since(self.uptime)).filter(|_| at != Moment::NEVER) {
             Some(at) => Box::pin(async move { tokio::time::sleep_until(at).await }),
             None => Box::pin(std::future::pending()),

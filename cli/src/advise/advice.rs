@@ -22,14 +22,14 @@ pub(super) struct Advice {
     pub(super) ttl_ms: Option<u128>,
     pub(super) fence: bool,
     pub(super) reasons: Vec<String>,
-    /// Lines for a shell.
+    /// Example shell commands.
     pub(super) commands: Vec<String>,
-    /// Lines for a program.
+    /// Example Rust code.
     pub(super) rust: Vec<String>,
 }
 
 impl Advice {
-    /// The advice for an alternative; `None` if there is none, and a lock is needed.
+    /// The advice for an alternative to locking. Returns `None` if the user has no alternative and needs a lock.
     pub(super) fn without_lock(alternative: Alternative) -> Option<Self> {
         let (title, reason) = match alternative {
             Alternative::Idempotence => (

@@ -1,4 +1,4 @@
-//! The questions. Each is an enum, whose values and their comments serve both the option and the prompt.
+//! The questions. Each is an enum, whose variants and doc comments supply the text of both the option and the prompt.
 
 use std::io::{BufRead, Read, Write};
 
@@ -7,7 +7,7 @@ use clap::ValueEnum;
 use crate::exit::{Failure, USAGE};
 use crate::output::printable;
 
-/// The longest answer, which bounds the read of an input that was redirected by mistake.
+/// The maximum length of an answer. It limits how much is read if stdin was redirected by mistake.
 const ANSWER_BYTES_MAX: u64 = 256;
 
 /// A question whose answers are the values of this type.
@@ -124,17 +124,18 @@ impl Question for Server {
 pub(super) struct Dialog<R, W> {
     pub(super) input: R,
     pub(super) prompts: W,
-    /// Whether to ask again after an invalid answer. A script's next line is meant for the next question.
+    /// Whether to ask again after an invalid answer. A script is not asked again, because its next line is meant for the
+    /// next question.
     pub(super) is_interactive: bool,
 }
 
 impl<R: BufRead, W: Write> Dialog<R, W> {
-    /// The given answer, or else the user's.
+    /// Returns the answer from the command line if there is one, and otherwise asks the user.
     pub(super) fn one<Q: Question>(&mut self, given: Option<Q>) -> Result<Q, Failure> {
         given.map_or_else(|| self.ask::<Q, _>(parse), Ok)
     }
 
-    /// The given answers, or else the user's.
+    /// Returns the answers from the command line if there are any, and otherwise asks the user.
     pub(super) fn many<Q: Question>(&mut self, given: &[Q]) -> Result<Vec<Q>, Failure> {
         if !given.is_empty() {
             return Ok(given.to_vec());

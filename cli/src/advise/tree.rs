@@ -31,7 +31,8 @@ pub(super) struct Choice<'a> {
     pub(super) is_new: bool,
     /// The engines of running servers that were not considered, because this build lacks them.
     pub(super) missing: Vec<String>,
-    /// The running engines that were rejected, because they are for efficiency only.
+    /// The running engines that were rejected because they can lose locks, so they suit only locks that are used for
+    /// efficiency.
     pub(super) rejected: Vec<&'a EngineInfo>,
 }
 
@@ -45,7 +46,7 @@ pub(super) fn choose<'a>(needs: &Needs, engines: &'a [Engine]) -> Result<Choice<
     };
     let (rejected, usable): (Vec<_>, Vec<_>) =
         servers().filter_map(find).partition(|(info, _)| is_too_weak(info));
-    // Among equals, the one that the user named first.
+    // Among equally good engines, prefer the one that the user named first.
     let usable = usable.into_iter();
     let is_limited = |info: &EngineInfo| Server::is_for_few_locks(info.engine);
     let (running, default) = match (needs.second_holder, needs.speed) {

@@ -34,7 +34,7 @@ pub(crate) struct CheckArgs {
     json: bool,
 }
 
-/// The result, as scripts read it.
+/// The result in its JSON form, for scripts.
 #[derive(serde::Serialize)]
 struct Checked {
     ok: bool,
@@ -54,7 +54,7 @@ pub(crate) fn check(engine: &EngineArgs, args: &CheckArgs) -> Result<End, Failur
         Ok(file) => {
             let connections = open(&source, &file, args.connect)?;
             let summary = summary(&path, &file);
-            // The servers' answers replace the engines' defaults.
+            // With `--connect`, what the servers report replaces the checks against the engines' default guarantees.
             (if args.connect { Vec::new() } else { file.unmet }, file.warnings, connections, summary)
         }
     };

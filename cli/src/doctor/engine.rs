@@ -30,7 +30,7 @@ pub(super) async fn examine(
     let open = || despite_slow_dns(|| leasehold::open_with(url, credentials.clone(), Env::system()));
     let engine = match checkup.step(open()).await {
         Ok(engine) => engine,
-        // A URL that names a replica, for example, is valid input to the doctor.
+        // Failures at connect become findings: a URL that names a replica, for example, is valid input to the doctor.
         Err(error) if error.kind() == ErrorKind::InvalidInput && error.operation() != "connect" => {
             return Err(error);
         }
@@ -59,7 +59,7 @@ pub(super) async fn examine(
             section.findings.extend(times.map(|(time, &ttl)| round_trip(time, ttl)));
             section.findings.extend(trial.findings);
         }
-        // A lock service may allow the user's own names, and refuse the trial's.
+        // A lock service may allow the user's own lock names but deny the name of the trial lock.
         Err(error)
             if info.is_service && matches!(error.kind(), ErrorKind::Denied | ErrorKind::InvalidInput) =>
         {

@@ -22,7 +22,7 @@ pub(super) struct Section {
     pub(super) route: Option<String>,
     #[serde(skip)]
     pub(super) findings: Vec<Finding>,
-    /// The warnings at connect, which are printed only through [`add_warnings`](Self::add_warnings).
+    /// The warnings from connecting, which are printed only through [`add_warnings`](Self::add_warnings).
     #[serde(skip)]
     pub(super) warnings: Vec<String>,
     /// Whether a whole step failed, and not only one check of the settings.
@@ -53,7 +53,7 @@ impl Section {
         self.is_incomplete = true;
     }
 
-    /// Turns the warnings at connect into findings. Their texts include the remedy.
+    /// Turns the warnings from connecting into findings. Their texts include the remedy.
     pub(super) fn add_warnings(&mut self, check: &'static str) {
         for warning in &self.warnings {
             let finding = Finding::new(check, Severity::Warning, warning, "follow the message's advice");

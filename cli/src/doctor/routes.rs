@@ -55,7 +55,8 @@ pub(super) async fn examine(checkup: &Checkup, router: &Client, config: &Config)
     .await
 }
 
-/// One name of the route for each engine that this client reaches through it, by a description of that engine.
+/// For each engine that this client reaches through the route, one lock name that is routed to it. The key is a description
+/// of the engine.
 fn by_engine(config: &Config, index: usize) -> BTreeMap<String, Name> {
     let describe = |at: Location<'_>| match at.target.filter(|&target| target != at.engine) {
         Some(target) => format!("`{}`, moving to `{target}`", at.engine),

@@ -15,15 +15,16 @@ use super::checkup::Checkup;
 
 /// The start of every name that the doctor uses.
 pub(super) const NAME: &str = "leasehold-doctor";
-/// Less than the default timeout, so that the next doctor outwaits the lock of one that was killed.
+/// Shorter than the default timeout, so that if a `doctor` process is killed, its lock expires before the next one times
+/// out.
 const TTL: Duration = Duration::from_secs(20);
 
 /// The result of a trial.
 #[derive(Debug)]
 pub(super) struct Trial {
     pub(super) findings: Vec<Finding>,
-    /// The median time of a release: like a renewal it writes, and it never waits for another holder. `None` if the trial
-    /// ended early.
+    /// The median time of a release. A release is measured because it writes, as a renewal does, and never waits for another
+    /// holder. `None` if the trial ended early.
     pub(super) round_trip: Option<Duration>,
 }
 
@@ -43,7 +44,8 @@ impl Observer for Queued {
 pub(super) async fn run(checkup: &Checkup, [first, second]: [Arc<dyn Engine>; 2]) -> Result<Trial> {
     let (env, info) = (&checkup.env, first.info());
     let ttl = TTL.max(info.ttl_min).min(info.ttl_max);
-    // Where each name leaves a record, all doctors share one name. A service's bearer token may allow only `NAME-*`.
+    // If the engine keeps a record for each name, all `doctor` runs share one name. A service's bearer token may allow only
+    // `NAME-*`.
     let name = match (info.keeps_records, info.is_service) {
         (true, false) => NAME.to_owned(),
         (true, true) => format!("{NAME}-shared"),
@@ -75,7 +77,8 @@ pub(super) async fn run(checkup: &Checkup, [first, second]: [Arc<dyn Engine>; 2]
     Ok(Trial { findings, round_trip: Some(times[1]) })
 }
 
-/// Tries first, because a try returns the engine's error at once, whereas `lock` retries for a TTL.
+/// Starts with a non-blocking attempt, because that returns the engine's error at once, whereas `lock` retries for a whole
+/// TTL.
 async fn acquire(mutex: &Mutex) -> Result<Guard> {
     match mutex.try_lock().await? {
         Some(guard) => Ok(guard),

@@ -20,10 +20,10 @@ const HEADING: &str = "Health check";
 /// The leader resigns after this many failures in a row.
 const FAILURES_MAX: u32 = 3;
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// How long after its timeout a check is killed if this process is stopped, and cannot order that.
+/// How long after a check's timeout its guardian kills it, in case this process is suspended and cannot request the kill.
 const BACKSTOP: Duration = Duration::from_secs(1);
 
-// Not a doc comment, which clap would take for the description of the subcommand.
+// This is not a doc comment, because clap would use a doc comment as the description of the subcommand.
 #[derive(Debug, clap::Args)]
 pub(super) struct Check {
     /// Run this string with `/bin/sh -c` while CMD runs; after 3 failures in a row, stop CMD and resign
@@ -94,7 +94,7 @@ impl Check {
     }
 }
 
-/// The failures in a row.
+/// Counts consecutive failures of the check.
 struct Failures {
     count: u32,
     /// The end of the start period.
@@ -102,26 +102,28 @@ struct Failures {
 }
 
 impl Failures {
-    /// Returns the count that this pass has reset.
+    /// Records a successful check, and returns the number of failures before it.
     fn pass(&mut self) -> u32 {
         self.counted_from = Moment::BOOT;
         std::mem::take(&mut self.count)
     }
 
-    /// Returns the new count.
+    /// Records a failed check, and returns the new number of failures.
     fn fail(&mut self, began: Moment) -> u32 {
         self.count += u32::from(began >= self.counted_from);
         self.count
     }
 }
 
-/// Whether the command is expected to be healthy. One that has been asked to stop may take its time.
+/// Whether the command is expected to be healthy. A command that has been asked to stop is not, because it may take a while
+/// to exit.
 fn must_be_healthy(session: &Session) -> bool {
     let received = session.signals.received();
     session.running.load(Relaxed) && !received.contains(Signal::SIGTERM) && !received.contains(Signal::SIGINT)
 }
 
-/// Runs the check once. Its own guardian kills and reaps whatever it starts. The error completes "the check ...".
+/// Runs the check once. The check has its own guardian, which kills and reaps whatever it starts. The error text completes
+/// the sentence "the check ...".
 async fn run(script: &str, session: &Session, term: &Lease, deadline: Moment) -> Result<(), String> {
     let words = ["/bin/sh", "-c", script].map(OsString::from);
     let launch = Launch {

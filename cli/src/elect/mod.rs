@@ -22,16 +22,16 @@ use crate::signals::{Either, Signals};
 pub(crate) use args::ElectArgs;
 use check::Check;
 
-/// The longest delay before standing again. A command that has run this long resets the backoff.
+/// The longest delay before this process becomes a candidate again. A command that has run this long resets the backoff.
 const RESTART_MAX: Duration = Duration::from_secs(10);
-/// The delay before standing again after the command has ended.
+/// The delay before this process becomes a candidate again after the command has ended.
 const RESTART: Backoff = Backoff::new(Duration::from_millis(250), RESTART_MAX);
-/// How often a standby looks its command up.
+/// How often a standby checks that its command can still be found.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
-/// How many seconds after a stop signal a running command is reported, and then how often.
+/// If the command keeps running after a stop signal: the seconds until the first report of that, and between later reports.
 const DRAIN_SECONDS: (u64, u64) = (5, 60);
 
-/// Stands for election until a signal arrives or an error cannot be retried.
+/// Campaigns for leadership until a signal arrives or an error cannot be retried.
 pub(crate) fn elect(source: Source, args: &ElectArgs) -> Result<End, Failure> {
     args.command.check_name_is_present(&args.name, &std::env::args_os().collect::<Vec<_>>()).map_err(
         |why| Failure::new(USAGE, format!("{why}; write `leasehold elect NAME --address ADDRESS -- CMD`")),
@@ -87,7 +87,7 @@ async fn serve(session: &Session, campaign: &Campaign, check: &Check) -> Result<
         };
         leader::publish(None);
         if is_final(&end, &session.signals) {
-            // Shutting the client down releases the lead.
+            // Shutting the client down gives up the leadership.
             return end;
         }
         if clock.now().since(began) >= RESTART_MAX {
@@ -132,7 +132,7 @@ async fn watch_command(session: &Session) -> Infallible {
     }
 }
 
-/// Reports a command that outlasts a stop signal. It may be draining, so it keeps the lead.
+/// Reports a command that keeps running after a stop signal. The command may be draining, so this process stays the leader.
 async fn report_drain(session: &Session) -> Infallible {
     let (clock, (first, interval), mut seconds) = (session.client.clock(), DRAIN_SECONDS, 0);
     loop {

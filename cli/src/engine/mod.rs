@@ -35,7 +35,7 @@ pub(crate) async fn connect(source: &Source) -> Result<Client, Failure> {
 }
 
 pub(crate) async fn connect_once(source: &Source) -> Result<Client, Failure> {
-    // Read now, so that `withhold` knows the file's secrets whatever happens to the file later.
+    // Read the file now, so that `withhold` knows its secrets even if the file changes later.
     source.config_file()?;
     let client =
         observers::observed(leasehold::connect_once(source.url()).credentials(source.credentials())).await?;
@@ -60,7 +60,7 @@ pub(crate) async fn connect_for(source: &Source, name: &Name) -> Result<(Client,
     Ok((client, info))
 }
 
-/// Like [`connect_for`], with a client that exists.
+/// Like [`connect_for`], but uses an existing client.
 pub(crate) async fn connect_route(client: &Client, name: &Name) -> Result<EngineInfo, Failure> {
     despite_slow_dns(|| connect_route_once(client, name)).await
 }

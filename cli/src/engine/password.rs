@@ -40,7 +40,7 @@ impl Drop for Group {
 /// The command's standard output. Its standard error is this process's. Errors quote neither the command nor its output.
 async fn run(command: OsString) -> Result<Vec<u8>, String> {
     let mut shell = Command::new("/bin/sh");
-    // Without the variable, a `leasehold` inside the command does not run the command again.
+    // Remove the variable, so that a `leasehold` inside the password command does not run that command again.
     shell
         .arg("-c")
         .arg(command)

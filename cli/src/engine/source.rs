@@ -26,7 +26,7 @@ const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// An engine URL and its origin. It does not implement `Debug`, because the URL can hold a password.
 pub(crate) struct Source {
-    /// As it was given: only `sqlite:` without a path creates the default directory.
+    /// The URL as the user gave it, because only `sqlite:` without a path creates the default directory.
     url: String,
     /// The absolute path of the file that the URL was read from.
     file: Option<PathBuf>,
@@ -68,7 +68,8 @@ impl Source {
         Ok(source)
     }
 
-    /// Whether an option has named another engine than the environment does. The environment's password is not for that one.
+    /// Whether an option names a different engine than the environment does. The environment's password is then not meant
+    /// for this engine.
     fn overrides_environment(&self) -> bool {
         let is_set = |name| env::var_os(name).is_some_and(|value| !value.is_empty());
         self.origin.starts_with("`--")
@@ -126,7 +127,8 @@ impl Source {
 
     fn of_url(url: &str, origin: &'static str) -> Result<Self, Failure> {
         if url.trim().is_empty() {
-            // Usually a secret that was not filled in. The default engine would not exclude the other machines.
+            // An empty value is usually a secret that was not filled in. Falling back to the default engine would not
+            // exclude other machines.
             return refuse(format!(
                 "{origin} is empty; set it to an engine URL, or to `sqlite:` for locks of this user on this machine"
             ));
@@ -183,7 +185,7 @@ impl Source {
         Ok(self.config_file()?.map(|file| file.config.clone()))
     }
 
-    /// The same with the origins of its values.
+    /// The routing configuration together with the origins of its values.
     pub(crate) fn config_file(&self) -> Result<Option<&ConfigFile>, Failure> {
         self.configured.as_ref().map(Configured::file).transpose()
     }
@@ -206,7 +208,8 @@ impl Source {
         }
     }
 
-    /// The variable that leads to this engine from any directory, and its value. A URL from a file stays in the file.
+    /// The environment variable, with its value, that selects this engine from any working directory. If the URL came from a
+    /// file, the variable names the file and does not contain the URL.
     fn variable(&self) -> (&'static str, OsString) {
         match (&self.file, &self.configured) {
             (Some(file), _) => (ENGINE_FILE, file.into()),
@@ -224,7 +227,7 @@ impl Source {
             None => command.env_remove(password::VARIABLE),
         };
         if name == CONFIG {
-            // A release that does not know configuration files must fail instead of using the default engine.
+            // An older `leasehold` without support for configuration files must fail instead of using the default engine.
             command.env(ENGINE, "");
         }
     }
@@ -302,7 +305,8 @@ fn sqlite_path(url: &str) -> Option<PathBuf> {
     Some(Config::from_url(parts).ok()?.path)
 }
 
-/// The same engine for a process with another working directory or home directory.
+/// Makes the URL's path absolute, so that it names the same engine in a process with another working directory or home
+/// directory.
 fn absolute(url: &str) -> String {
     match sqlite_path(url).and_then(|path| std::path::absolute(path).ok()) {
         Some(path) => {

@@ -18,7 +18,7 @@ pub(crate) enum Reaped {
     NoneLeft,
 }
 
-/// Takes the exit status of one child that has ended. Does not wait.
+/// Collects the exit status of one child that has exited. Does not block.
 pub(crate) fn reap() -> io::Result<Reaped> {
     loop {
         return match rustix::process::wait(WaitOptions::NOHANG) {

@@ -1,35 +1,35 @@
-//! Pipe ends that a process leaves open for the one it starts.
+//! Pipe ends that a process passes to its child by inheritance.
 //!
-//! The command, which the guardian starts in turn, must not get them; and a number is not a descriptor that
-//! one owns. So the guardian opens the pipe anew through its path, which gives it an end of its own that
-//! closes on exec, and closes the number.
+//! The guardian's own child, the command, must not inherit these pipes, and a raw descriptor number is not an owned
+//! descriptor. So the guardian reopens each pipe through its path, which gives it an owned descriptor that closes on exec,
+//! and then closes the inherited one.
 
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 
-/// A copy of a descriptor that stays open in the programs that are started while it lives.
+/// A duplicate of a descriptor. Child processes that are started while this value exists inherit it.
 #[derive(Debug)]
 pub(crate) struct LeftOpen(OwnedFd);
 
 impl LeftOpen {
-    /// Copies it.
+    /// Duplicates the descriptor.
     pub(crate) fn copy(of: impl AsFd) -> io::Result<Self> {
         Ok(Self(nix::unistd::dup(of)?))
     }
 
-    /// The number under which the started program finds it.
+    /// The descriptor's number in the child process.
     pub(crate) fn number(&self) -> RawFd {
         self.0.as_raw_fd()
     }
 }
 
-/// The reading end of the pipe that was left open under this number, which is closed.
+/// Reopens the read end of the pipe that was inherited as descriptor `number`, and closes that descriptor.
 pub(crate) fn reader(number: RawFd) -> io::Result<File> {
     taken(number, OpenOptions::new().read(true))
 }
 
-/// The writing end of the pipe that was left open under this number, which is closed.
+/// Reopens the write end of the pipe that was inherited as descriptor `number`, and closes that descriptor.
 pub(crate) fn writer(number: RawFd) -> io::Result<File> {
     taken(number, OpenOptions::new().write(true))
 }
@@ -53,7 +53,7 @@ mod tests {
         let (read_copy, write_copy) = (LeftOpen::copy(&read).unwrap(), LeftOpen::copy(&write).unwrap());
         let (read_number, write_number) = (read_copy.number(), write_copy.number());
         drop((read, write));
-        // As if in the started program, where nobody owns the numbers.
+        // Simulate the child process, where no Rust value owns the inherited descriptors.
         std::mem::forget((read_copy, write_copy));
         let (mut reader, mut writer) = (reader(read_number).unwrap(), writer(write_number).unwrap());
         writer.write_all(b"hello").unwrap();

@@ -1,19 +1,19 @@
 //! The guardian: the parent of the command that runs under a lock.
 //!
-//! A small process with one thread, no runtime and no engine, so that little can hold it up. `leasehold run`
-//! tells it each new deadline; it ends the command before the last one that it heard of. It knows no locks:
-//! if `leasehold` is stopped it hears of no new deadline, if `leasehold` is killed its pipe closes, and
-//! either way it does what it always does.
+//! The guardian is a small process with one thread, no async runtime and no engine, so that little can delay it.
+//! `leasehold run` sends it each new deadline, and it ends the command before the latest deadline that it has received. It
+//! knows nothing about locks. If `leasehold` is suspended, no new deadline arrives, so the guardian ends the command before
+//! the last one. If `leasehold` is killed, the pipe closes, and the guardian kills the command at once.
 //!
-//! It is in a process group of its own and blocks every signal that can be blocked, so what is meant for
-//! the command (a key press, a `kill` of the whole group) cannot take its guardian away.
+//! The guardian has its own process group and blocks every signal that can be blocked, so a signal that is meant for the
+//! command (from a key press, or a `kill` of the whole group) cannot kill the guardian.
 
 mod children;
 #[cfg_attr(target_os = "linux", path = "linux/events.rs")]
 #[cfg_attr(target_os = "macos", path = "macos/events.rs")]
 mod events;
 mod inherited;
-// It uses only `ps`, so its tests run on Linux too.
+// The macOS module uses only `ps`, so its tests run on Linux too.
 #[cfg(all(test, target_os = "linux"))]
 #[path = "macos/tree.rs"]
 #[expect(dead_code)]
@@ -48,7 +48,7 @@ pub(crate) use wire::{Ending, Incoming, Message, News, Report};
 use events::Events;
 use schedule::{Order, Schedule};
 
-/// How soon to look for survivors again while killing; a child's end is told at once.
+/// How often to rescan for surviving processes while killing. The exit of a direct child wakes the guardian at once.
 pub(crate) const RESCAN: Duration = Duration::from_millis(10);
 /// How long the processes that the command leaves running get to finish, such as a logger with lines in its pipe.
 const LINGER: Duration = Duration::from_secs(1);
@@ -79,7 +79,7 @@ pub(crate) struct Task {
     pub(crate) command: Vec<OsString>,
 }
 
-/// Starts the command and sees it to its end.
+/// Starts the command and supervises it until it and all its descendants have exited.
 pub(crate) fn guard(task: &Task) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     nix::sys::prctl::set_name(c"leasehold-guard")?;
@@ -108,7 +108,7 @@ pub(crate) fn guard(task: &Task) -> io::Result<()> {
     }
     .watch();
     if watched.is_err() {
-        // Whatever failed, the command must not outlive the watch over it.
+        // After any failure, kill the command, because it must not keep running unsupervised.
         while !Bystanders::default().kill_others()? {
             std::thread::sleep(RESCAN);
         }
@@ -116,8 +116,8 @@ pub(crate) fn guard(task: &Task) -> io::Result<()> {
     watched
 }
 
-/// Blocks every signal; says which the command shall have blocked: what `leasehold` has not blocked for
-/// itself.
+/// Blocks every signal, and returns the signal mask for the command: the inherited mask, without the signals that
+/// `leasehold` blocked for its own use.
 fn block_signals() -> io::Result<SigSet> {
     let mut mask = SigSet::all().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
     for signal in crate::signals::FORWARDED {
@@ -139,8 +139,8 @@ fn start(task: &Task, mask: SigSet) -> io::Result<Pid> {
         }
         command.spawn()
     };
-    // The mask is inherited, so it is set for this moment. A signal that now takes us away is safe: `leasehold`
-    // sees us die and kills whatever we leave.
+    // The child inherits the signal mask, so set the command's mask during the spawn. It is safe if a signal kills the
+    // guardian meanwhile: `leasehold` notices that, and kills the remaining processes.
     mask.thread_set_mask()?;
     let child = match spawn(Command::new(program)) {
         Err(e) if e.raw_os_error() == Some(Errno::NOEXEC.raw_os_error()) => {
@@ -152,7 +152,7 @@ fn start(task: &Task, mask: SigSet) -> io::Result<Pid> {
     Ok(Pid::from_child(&child?))
 }
 
-/// A script without a `#!` line is the shell's, as for `flock`, `timeout` and the shell itself.
+/// Runs a script without a `#!` line through the shell, as `flock`, `timeout` and the shell itself do.
 fn by_shell(program: &OsStr) -> Option<Command> {
     let path =
         if program.as_bytes().contains(&b'/') { program.into() } else { which::which(program).ok()? };
@@ -160,17 +160,17 @@ fn by_shell(program: &OsStr) -> Option<Command> {
     let count = File::open(&path).and_then(|mut file| file.read(&mut start)).ok()?;
     let mut shell = Command::new("/bin/sh");
     shell.arg(path);
-    // A program for another machine is no text.
+    // A NUL byte means that the file is not a script, but for example a binary for another architecture.
     (!start[..count].contains(&0)).then_some(shell)
 }
 
-/// The watch over one command.
+/// The state of the supervision of one command.
 struct Guardian {
-    /// The command until it has been reaped: only so long is its number its own.
+    /// The command's process id. It is `None` once the command has been reaped, because the id may then be reused.
     command: Option<Pid>,
     ending: Option<Ending>,
     schedule: Schedule,
-    /// Closed when `leasehold` is gone.
+    /// The pipe from `leasehold`; `None` once `leasehold` has closed it.
     news: Option<File>,
     incoming: Incoming,
     reports: File,
@@ -191,7 +191,7 @@ impl Guardian {
         }
     }
 
-    /// Takes in what has ended; `true` if nothing of the tree is left.
+    /// Reaps the children that have exited. Returns `true` if no process of the tree is left.
     fn reap(&mut self) -> io::Result<bool> {
         loop {
             match reap()? {
@@ -208,12 +208,12 @@ impl Guardian {
         }
     }
 
-    /// Does what is due.
+    /// Sends the signals that the schedule requires now.
     fn act(&mut self) -> io::Result<()> {
         if self.schedule.due(BootClock.now()) == Some(Order::Terminate) {
             self.report(if self.command.is_some() { Report::Stopping } else { Report::LeftBehind });
             tree::signal_all(Signal::TERM)?;
-            // A stopped process would see it only when somebody continues it.
+            // A suspended process would not handle SIGTERM until it is resumed.
             tree::signal_all(Signal::CONT)?;
         }
         if self.schedule.killing() {
@@ -222,7 +222,7 @@ impl Guardian {
         Ok(())
     }
 
-    /// Waits for the next event and takes it in.
+    /// Waits for the next event and handles it.
     fn wait(&mut self) -> io::Result<()> {
         let wake = self.schedule.next().unwrap_or_else(|| BootClock.now() + RESCAN);
         if self.events.wait(wake, self.news.as_ref())? {
@@ -250,13 +250,13 @@ impl Guardian {
 
     fn pass_on(&self, number: u8) {
         if let (Some(command), Some(signal)) = (self.command, Signal::from_named_raw(number.into())) {
-            // It may have ended, or belong to another user by now: then there is nobody to tell.
+            // This fails if the command has exited or now belongs to another user, and then nothing more can be done.
             let _ = kill_process(command, signal);
         }
     }
 
     fn report(&mut self, report: Report) {
-        // With `leasehold` gone there is nobody to read it, and the work is the same.
+        // If `leasehold` has exited, the report has no reader. The guardian's work does not depend on that.
         let _ = report.send(&mut self.reports);
     }
 }

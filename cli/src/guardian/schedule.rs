@@ -1,25 +1,26 @@
-//! When a command is asked to end and when it is killed, as a pure state machine: it is told the time.
+//! Decides when a command is asked to exit and when it is killed. This is a pure state machine: the caller passes in the
+//! time.
 //!
-//! It knows deadlines, not processes. Once it has asked for the end there is no way back: a command that was
-//! told to stop is not one that still works under the lock, however late the good news comes.
+//! It deals with deadlines, not with processes. Termination is irreversible: a command that was asked to stop no longer
+//! counts as working under the lock, even if a renewal succeeds afterwards.
 
 use std::time::Duration;
 
 use leasehold_core::Moment;
 
-/// How long before the deadline the grace is over, so that there is time to kill the whole tree. A short TTL
-/// has a shorter margin.
+/// How long before the deadline the grace period ends, so that there is time to kill the whole tree. A short TTL has a
+/// shorter margin.
 pub(crate) const MARGIN: Duration = Duration::from_millis(500);
 
-/// How long before the deadline killing starts at the latest, also if asking came late.
+/// Killing starts at least this long before the deadline, even if SIGTERM was sent late.
 pub(crate) const KILL_LEAD: Duration = Duration::from_millis(50);
 
 /// What has to be done to the command now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Order {
-    /// Ask all of it to end.
+    /// Ask the command and its descendants to exit.
     Terminate,
-    /// Kill all of it, until nothing is left.
+    /// Kill the command and its descendants, until none is left.
     Kill,
 }
 
@@ -30,24 +31,24 @@ enum Stage {
     Killing,
 }
 
-/// The life of a command under a hold with a deadline.
+/// The termination schedule of a command that runs under a lock with a deadline.
 #[derive(Clone, Debug)]
 pub(crate) struct Schedule {
     deadline: Moment,
     grace: Duration,
     margin: Duration,
-    /// When to stop it, even if the deadline is later.
+    /// When to stop the command, even if the deadline is later.
     stop_by: Moment,
     stage: Stage,
 }
 
 impl Schedule {
-    /// For a command that needs `grace` to end in order.
+    /// Creates the schedule for a command that needs `grace` to shut down cleanly.
     pub(crate) fn new(deadline: Moment, grace: Duration, margin: Duration) -> Self {
         Self { deadline, grace, margin, stop_by: Moment::NEVER, stage: Stage::Running }
     }
 
-    /// The hold lasts longer. Deadlines never move back.
+    /// Extends the deadline after a renewal. The deadline never moves earlier.
     pub(crate) fn renew(&mut self, deadline: Moment) {
         self.deadline = self.deadline.max(deadline);
     }
@@ -57,17 +58,17 @@ impl Schedule {
         self.stop_by = self.stop_by.min(latest);
     }
 
-    /// Ends the command now, with no grace.
+    /// Kills the command now, without a grace period.
     pub(crate) fn kill(&mut self) {
         self.stage = Stage::Killing;
     }
 
-    /// Whether nothing but killing is left to do.
+    /// Whether the schedule has reached its last phase, in which the command is killed.
     pub(crate) fn killing(&self) -> bool {
         self.stage == Stage::Killing
     }
 
-    /// What has to be done now, each thing once.
+    /// Returns the action that is due now. Each action is returned only once.
     pub(crate) fn due(&mut self, now: Moment) -> Option<Order> {
         match self.stage {
             Stage::Running if now >= self.kill_at_the_latest() => self.order_kill(),
@@ -80,7 +81,7 @@ impl Schedule {
         }
     }
 
-    /// When to look next; `None` if time changes nothing any more.
+    /// When the next action is due; `None` if no further action depends on the time.
     pub(crate) fn next(&self) -> Option<Moment> {
         match self.stage {
             Stage::Running => Some(self.soft()),

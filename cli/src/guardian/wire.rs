@@ -1,7 +1,7 @@
-//! What `leasehold run` and its guardian tell each other, over one pipe each way.
+//! The messages between `leasehold run` and its guardian, over one pipe in each direction.
 //!
-//! A message is nine bytes: what it is, and a number. That is far below what a pipe takes in one piece, so a
-//! reader never sees half a message unless the writer's system is broken.
+//! A message is nine bytes: a tag and a number. That is far below the size that a pipe writes atomically, so a reader never
+//! sees half a message unless the writer's system is broken.
 
 use std::io::{self, ErrorKind, Read, Write};
 
@@ -12,7 +12,7 @@ const BYTES: usize = 9;
 /// From `leasehold run` to the guardian.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum News {
-    /// The hold lasts until then.
+    /// The lock is held until this time.
     Deadline(Moment),
     /// Pass this signal on to the command.
     Signal(u8),
@@ -31,11 +31,11 @@ pub(crate) enum Report {
     TooLate,
     /// The command runs.
     Started,
-    /// The command itself has ended. What it started may still run.
+    /// The command itself has exited. Its descendants may still be running.
     Exited,
-    /// The command has been asked to end before its time.
+    /// The command has been asked to exit before it finished.
     Stopping,
-    /// The command has ended, but not all that it started; the rest has been asked to end.
+    /// The command has exited, but some of its descendants have not. They have been asked to exit.
     LeftBehind,
     /// The command and all that it started are gone.
     Ended(Ending),
@@ -44,20 +44,20 @@ pub(crate) enum Report {
 /// How the command ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Ending {
-    /// By itself, with this exit code.
+    /// The command exited with this code.
     Exited(u8),
-    /// By this signal.
+    /// The command was killed by this signal.
     Killed(u8),
 }
 
 /// A message that fits into nine bytes.
 pub(crate) trait Message: Sized {
-    /// What it is, and its number.
+    /// The message's tag and number.
     fn parts(self) -> (u8, u64);
-    /// The message of these parts, if there is one.
+    /// Decodes a tag and a number. Returns `None` if they are not a valid message.
     fn from_parts(tag: u8, number: u64) -> Option<Self>;
 
-    /// Its bytes.
+    /// Encodes the message.
     fn bytes(self) -> [u8; BYTES] {
         let (tag, number) = self.parts();
         let mut bytes = [tag; BYTES];
@@ -65,7 +65,7 @@ pub(crate) trait Message: Sized {
         bytes
     }
 
-    /// Writes it in one piece.
+    /// Sends the message in a single write.
     fn send(self, to: &mut impl Write) -> io::Result<()> {
         to.write_all(&self.bytes())
     }
@@ -121,14 +121,14 @@ impl Message for Report {
     }
 }
 
-/// The bytes of messages as they come in.
+/// Buffers received bytes until they form a whole message.
 #[derive(Debug, Default)]
 pub(crate) struct Incoming {
     bytes: Vec<u8>,
 }
 
 impl Incoming {
-    /// Reads what is there; `false` if the other side is gone for good.
+    /// Reads the available bytes. Returns `false` if the other side has closed the pipe.
     pub(crate) fn fill(&mut self, from: &mut impl Read) -> io::Result<bool> {
         let mut buffer = [0; BYTES * 64];
         match from.read(&mut buffer) {
@@ -142,7 +142,7 @@ impl Incoming {
         }
     }
 
-    /// The next message that has come in whole.
+    /// Returns the next complete message.
     pub(crate) fn next<M: Message>(&mut self) -> io::Result<Option<M>> {
         let Some((message, _)) = self.bytes.split_first_chunk::<BYTES>() else { return Ok(None) };
         let [tag, number @ ..] = *message;
@@ -163,7 +163,7 @@ mod tests {
 
     fn round_trip<M: Message + Copy + PartialEq + std::fmt::Debug>(messages: &[M]) {
         let bytes: Vec<u8> = messages.iter().flat_map(|m| m.bytes()).collect();
-        // One byte at a time: no message may depend on how the bytes are cut.
+        // Feed one byte at a time, because decoding must not depend on how the bytes are split between reads.
         let (mut incoming, mut seen) = (Incoming::default(), Vec::new());
         for byte in &bytes {
             assert!(incoming.fill(&mut &[*byte][..]).unwrap());

@@ -75,7 +75,7 @@ pub(crate) fn history(source: &Source, args: &HistoryArgs) -> Result<End, Failur
     code.map(End::Code)
 }
 
-/// It uses a listing, because a prefix may have no route.
+/// Whether `name` is a job. This uses a listing, because `name` may be only a prefix, which may have no route.
 async fn is_job(source: &Source, name: &Name) -> Result<bool, Failure> {
     let page = connect(source).await?.jobs(Query::exactly(name)).await.map_err(failure)?;
     Ok(page.jobs.iter().any(|(listed, _)| listed == name))

@@ -84,7 +84,7 @@ enum Outcome {
 }
 
 impl JobReport {
-    /// `is_running` applies to the last run.
+    /// `is_running` says whether the job's last run is still running.
     pub(super) fn new(name: Name, history: &History, is_running: bool, max_age: Option<Duration>) -> Self {
         let (newest_first, success) = (history.runs().iter().rev().enumerate(), history.last_success());
         Self {
@@ -97,7 +97,8 @@ impl JobReport {
     }
 }
 
-/// The time between the run's end and now, in either direction: a success that a wrong clock has dated far ahead is not recent.
+/// The absolute difference between the run's end and now, so that a success that a wrong clock has dated far in the future
+/// does not count as recent.
 fn age(run: &Run) -> Duration {
     let ended = run.started() + run.duration().unwrap_or_default();
     now().duration_since(ended).unwrap_or_else(|ahead| ahead.duration())

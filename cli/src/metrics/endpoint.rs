@@ -29,7 +29,7 @@ const CONNECTIONS_MAX: usize = 128;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after `accept` has failed, as when the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// The bounds of the scrape interval that is assumed: Prometheus's usual setting, and its default.
+/// The bounds on the estimated scrape interval: Prometheus's usual setting, and its default.
 const SCRAPE_INTERVALS: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(60));
 /// How late a scrape may be.
 const SCRAPE_SLACK: Duration = Duration::from_secs(5);
@@ -37,11 +37,11 @@ const SCRAPE_SLACK: Duration = Duration::from_secs(5);
 /// What the scrapes so far have seen.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Scrapes {
-    /// The time of the latest one, or of the endpoint's start.
+    /// The time of the latest scrape, or of the endpoint's start if there was none.
     last: Moment,
-    /// The longest time without one.
+    /// The longest time without a scrape.
     interval: Duration,
-    /// The most lost locks that one has shown.
+    /// The highest number of lost locks that a scrape has returned.
     pub(super) losses: u64,
 }
 
@@ -55,7 +55,7 @@ impl Scrapes {
         (self.last, self.losses) = (now, self.losses.max(losses));
     }
 
-    /// When the next scrape has come, unless the scraper has stopped.
+    /// The time by which the next scrape should arrive, unless the scraper has stopped.
     pub(super) fn next_by(&self) -> Moment {
         self.last + self.interval.clamp(SCRAPE_INTERVALS.0, SCRAPE_INTERVALS.1) + SCRAPE_SLACK
     }
@@ -67,7 +67,7 @@ pub(super) struct Endpoint {
     pub(super) scrapes: watch::Sender<Scrapes>,
 }
 
-/// Binds the address, inside a runtime.
+/// Binds the address. Call it inside a runtime.
 pub(super) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let listener = std::net::TcpListener::bind(address)?;
     listener.set_nonblocking(true)?;

@@ -48,14 +48,16 @@ pub(super) fn exported(
         subcommand(source)
     });
     let samples = recorder.as_ref().map(PrometheusHandle::render).unwrap_or_default();
-    // Every hold and wait is over, but their ages are only sampled once a second.
+    // Leave out the age gauges. Every hold and wait is over, but ages are sampled only once a second, so they may be out of
+    // date.
     let samples: String =
         samples.split_inclusive('\n').filter(|line| !line.contains("leasehold_oldest_")).collect();
-    // The exit code stays that of CMD, which has run.
+    // CMD has run, so a failure to write the file does not replace its exit code.
     if let Some(Err(message)) = file.map(|file| file.finish(&samples, &end)) {
         output::warning(message);
     }
-    // After a loss, `elect` ends without a failure only if a signal has asked it to.
+    // Wait for a scrape only after a failure. If `elect` has lost a lock and still ends without a failure, a signal has
+    // asked it to exit.
     if let Some(scrapes) = scrapes.filter(|_| end.is_err()) {
         await_scrape(scrapes, losses(&samples).map(|(_, count)| count).sum());
     }
@@ -96,7 +98,7 @@ fn install(file: Option<&Textfile>) -> Result<PrometheusHandle, Failure> {
     Ok(handle)
 }
 
-/// Starts the endpoint. It has a thread of its own, so that a scrape delays no renewal, and a slow disk no probe.
+/// Starts the endpoint. It has its own thread, so that a scrape cannot delay a renewal and a slow disk cannot delay a probe.
 fn serve(address: SocketAddr, recorder: PrometheusHandle) -> Result<watch::Receiver<Scrapes>, Failure> {
     let runtime = runtime()?;
     let listener = runtime.block_on(async { listen(address) }).map_err(|error| {
@@ -136,8 +138,8 @@ fn keep_updated(file: &Textfile, recorder: &PrometheusHandle) -> Infallible {
     }
 }
 
-/// Keeps the process alive until a scrape has shown these losses, is overdue, or a signal arrives. The command has ended and the
-/// lock is released by now.
+/// Keeps the process alive until a scrape has returned these losses, the next scrape is overdue, or a signal arrives. The
+/// command has ended and the lock is released by now.
 fn await_scrape(mut scrapes: watch::Receiver<Scrapes>, losses: u64) -> Option<()> {
     let (clock, seen): (&dyn Clock, _) = (&BootClock, *scrapes.borrow());
     let left = seen.next_by().since(clock.now());

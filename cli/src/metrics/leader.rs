@@ -18,7 +18,8 @@ pub(crate) fn publish(new: Lead) {
     *lead() = new;
 }
 
-/// Whether this process leads and its command runs. It reads the clock, so it is right after a pause, before any task has run.
+/// Whether this process is the leader and its command is running. This reads the clock, so the answer is correct immediately
+/// after the process was suspended, before any task has run.
 #[cfg(feature = "metrics")]
 pub(super) fn is_leading() -> bool {
     let lead = lead();

@@ -81,22 +81,23 @@ pub(crate) fn exported(
     }
 }
 
-/// Says whether this process may still end without running its command. Meanwhile it leaves another run's textfile alone.
+/// Records whether this process may still exit without running its command. While it may, it does not overwrite another
+/// run's textfile.
 pub(crate) fn set_may_be_skipped(may_be_skipped: bool) {
     MAY_BE_SKIPPED.store(may_be_skipped, Ordering::Relaxed);
 }
 
-/// Says that the job was stopped, so that the textfile gets no success whatever the exit code.
+/// Records that the job was stopped, so that the textfile reports no success, whatever the exit code.
 pub(crate) fn note_stop() {
     IS_STOPPED.store(true, Ordering::Relaxed);
 }
 
-/// Says by when the job should succeed again. The textfile gets that if this run succeeds.
+/// Records by when the job should succeed again. That time is written to the textfile if this run succeeds.
 pub(crate) fn expect_next_success(time: SystemTime) {
     NEXT_SUCCESS.get_or_init(|| time);
 }
 
-/// Exports the declaration of `run --daemon`.
+/// Exports the metric that marks this process as started with `run --daemon`.
 pub(crate) fn declare_daemon() {
     #[cfg(feature = "metrics")]
     {
@@ -106,7 +107,8 @@ pub(crate) fn declare_daemon() {
     }
 }
 
-/// Exports the series of an election before its engine is reached. If that cannot be named, connecting reports why.
+/// Exports the series of an election before its engine is reached. If the engine's name cannot be determined, connecting
+/// reports why.
 pub(crate) fn register_election(source: &Source, name: &Name) {
     #[cfg(feature = "metrics")]
     export::register_election(source, name);

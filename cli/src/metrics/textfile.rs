@@ -27,7 +27,7 @@ const LAST_RUN: [(&str, &str); 4] = [
     ("leasehold_run_last_success_timestamp_seconds", "When CMD last ran under the lock and exited with 0."),
     ("leasehold_run_next_success_timestamp_seconds", "By when the schedule expects the next success."),
 ];
-/// They and the losses are at the start of the file, within this many bytes.
+/// These gauges and the loss counters are at the start of the file, within this many bytes.
 const HEAD_BYTES: u64 = 1 << 20;
 /// How often, and at which interval, a write tries to lock the directory.
 const LOCK_TRIES: (u32, Duration) = (200, Duration::from_millis(5));
@@ -53,8 +53,8 @@ struct Written {
 }
 
 impl Textfile {
-    /// Tries a write, so that a bad path is an error before the lock is taken. A full disk is not: the job may be the one that
-    /// frees space.
+    /// Tries a write, so that a bad path is an error before the lock is taken. A full disk is not an error, because the job
+    /// may be the one that frees space.
     pub(super) fn create(path: &Path) -> Result<Self, Failure> {
         let file = Self { path: path.into(), written: Mutex::default() };
         match file.write(&mut Written::default(), "", LastRun::default(), true) {
@@ -96,7 +96,8 @@ impl Textfile {
         self.write(&mut written, samples, last_run, is_skipped).map_err(|error| self.explain(&error))
     }
 
-    /// With `only_own`, it replaces no other process's content, and only checks that it could.
+    /// Writes the file. With `only_own`, it does not replace content that another process wrote, and only checks that it
+    /// could.
     fn write(
         &self,
         written: &mut Written,
@@ -126,7 +127,8 @@ impl Textfile {
         format!("cannot write metrics to `{}`: {error}; {remedy}", printable(&self.path.to_string_lossy()))
     }
 
-    /// Keeps other runs from writing between this one's read and its rename. The wait is limited, because they may be stopped.
+    /// Keeps other runs from writing between this run's read and its rename. The wait is limited, because another run may be
+    /// suspended.
     fn lock_directory(&self) -> Option<File> {
         let directory = File::open(self.path.with_file_name(".")).ok()?;
         for _ in 0..LOCK_TRIES.0 {
@@ -176,7 +178,8 @@ impl Textfile {
         }
         let mut text = String::new();
         if !totals.is_empty() {
-            // node_exporter requires the same description in all files, which older releases write too.
+            // Do not change this description: node_exporter requires the same one in all files, including those that older
+            // releases write.
             let _ =
                 writeln!(text, "# HELP {LOST} Locks that ended before their release.\n# TYPE {LOST} counter");
         }

@@ -46,22 +46,23 @@ pub(crate) fn redacted(text: impl Display) -> String {
     }
 }
 
-/// From now on only errors are said.
+/// From now on, only errors are printed.
 pub(crate) fn be_quiet() {
     QUIET.store(true, Ordering::Relaxed);
 }
 
-/// Whether only errors are to be said.
+/// Whether only errors are printed.
 pub(crate) fn is_quiet() -> bool {
     QUIET.load(Ordering::Relaxed)
 }
 
-/// Says why we end, or why we cannot.
+/// Prints an error, even with `--quiet`.
 pub(crate) fn error(text: impl Display) {
     tell(format_args!("{ERROR}error:{ERROR:#} {text}"));
 }
 
-/// Whether a warning is printed. `--quiet` hides none that can mean two holders, or a lock that stays busy after a crash.
+/// Whether a warning is printed. `--quiet` never hides a warning that can mean two holders, or a lock that stays busy after
+/// a crash.
 pub(crate) fn is_shown(warning: &str) -> bool {
     !is_quiet() || is_exclusion_at_risk(warning) || warning.contains(" looks dead;")
 }
@@ -78,7 +79,7 @@ pub(crate) fn warning_even_if_quiet(text: impl Display) {
     tell(format_args!("{WARNING}warning:{WARNING:#} {text}"));
 }
 
-/// Says what goes on, among whatever the command itself says.
+/// Prints a status message, which may appear among the command's own output.
 pub(crate) fn note(text: impl Display) {
     if !is_quiet() {
         tell(format_args!("{NOTE}leasehold:{NOTE:#} {text}"));
@@ -98,12 +99,12 @@ pub(crate) async fn stdout_ready() {
     }
 }
 
-/// Writes data. Whoever closes the pipe has seen enough.
+/// Writes data to stdout. A closed pipe is not an error, because it means that the reader needs no more.
 pub(crate) fn data(text: impl Display) -> Result<(), Failure> {
     line(text).map(drop)
 }
 
-/// Writes one line of many, and says whether anybody still reads them.
+/// Writes one line of a stream to stdout. Returns `Break` if the reader has closed the pipe.
 pub(crate) fn line(line: impl Display) -> Result<ControlFlow<()>, Failure> {
     match writeln!(anstream::stdout(), "{}", redacted(line)) {
         Ok(()) => Ok(ControlFlow::Continue(())),
@@ -112,7 +113,7 @@ pub(crate) fn line(line: impl Display) -> Result<ControlFlow<()>, Failure> {
     }
 }
 
-/// Writes data for programs.
+/// Writes a value to stdout as JSON.
 pub(crate) fn json(value: &impl serde::Serialize) -> Result<(), Failure> {
     let text = serde_json::to_string_pretty(value).map_err(Failure::internal("JSON"))?;
     // serde_json escapes only the ASCII controls below the space.
@@ -121,7 +122,7 @@ pub(crate) fn json(value: &impl serde::Serialize) -> Result<(), Failure> {
     data(text.chars().map(escape).collect::<String>())
 }
 
-/// Writes data for people, in columns; those in `right` hold numbers.
+/// Writes a table to stdout. The columns in `right` hold numbers and are aligned right.
 pub(crate) fn table<const N: usize>(
     header: [&str; N],
     right: &[usize],
@@ -165,7 +166,7 @@ pub(crate) fn one_line(message: &str) -> String {
     message.lines().map(str::trim).collect::<Vec<_>>().join("; ")
 }
 
-/// A span as people say it.
+/// Formats a duration for people to read.
 pub(crate) fn span(span: Duration) -> String {
     let (seconds, millis) = (span.as_secs(), span.as_millis());
     match seconds {
@@ -179,7 +180,7 @@ pub(crate) fn span(span: Duration) -> String {
     }
 }
 
-/// Like [`span`], for an upper bound.
+/// Like [`span`], but rounds up, for a duration that is an upper bound.
 pub(crate) fn span_rounded_up(bound: Duration) -> String {
     let step = match bound.as_secs() {
         0 => 1,

@@ -1,7 +1,7 @@
 //! Writes lines to stderr, which may be a full pipe or a stopped terminal.
 //!
-//! A process that renews locks or reads signals from a descriptor must not wait for it, so after [`never_block`] a thread does the
-//! writing. `O_NONBLOCK` cannot be used, because CMD shares the file description.
+//! A process that renews locks or reads signals from a descriptor must not block on stderr, so after [`never_block`] a
+//! thread does the writing. `O_NONBLOCK` cannot be used, because CMD shares the file description.
 
 use std::collections::VecDeque;
 use std::io;
@@ -66,7 +66,8 @@ impl Queue {
         self.is_writing || !self.lines.is_empty()
     }
 
-    /// Writes on the calling thread. Unless that may block, the lines stay queued while stderr is full.
+    /// Writes the queued lines on the calling thread. If that thread must not block, the lines stay queued while stderr is
+    /// full.
     fn write_here(&mut self) {
         let timeout = if self.may_block { PollTimeout::NONE } else { PollTimeout::ZERO };
         while is_writable(io::stderr(), timeout)

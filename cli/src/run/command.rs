@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::{Args, ValueHint};
 
-// Not a doc comment, which clap would take for the description of the subcommand.
+// This is not a doc comment, because clap would use a doc comment as the description of the subcommand.
 #[derive(Debug, Args)]
 pub(crate) struct CommandArgs {
     /// Declare that CMD has its storage check LEASEHOLD_TOKEN; a route with mandatory fencing requires this

@@ -1,8 +1,8 @@
-//! `leasehold run`'s side of the guardian: starts it, tells it each new deadline and each signal, and learns
-//! how the command ended.
+//! `leasehold run`'s side of the guardian: starts it, sends it each new deadline and each signal, and learns how the command
+//! ended.
 //!
-//! The guardian ends the command without our help. What is left to us is the case that the guardian itself is
-//! killed or stopped: then we do its work.
+//! The guardian ends the command without help from this process. This process steps in only if the guardian itself is killed
+//! or suspended, and then kills the command itself.
 
 use std::future::pending;
 use std::io;
@@ -29,9 +29,9 @@ use crate::guardian::{Bystanders, Ending, Incoming, LeftOpen, MARGIN, Message, N
 use crate::output::{error, note, span};
 use crate::signals::Signals;
 
-/// How long before the deadline we do what the guardian should have done.
+/// How long before the deadline this process kills the command if the guardian has not done so.
 const TAKE_OVER: Duration = Duration::from_millis(25);
-/// How often the bystanders are listed again, if there are any.
+/// How often the list of bystanders (descendants that the command did not start) is refreshed, if there are any.
 const RELIST: Duration = Duration::from_millis(200);
 
 /// A command under a lock, and its guardian.
@@ -48,24 +48,24 @@ pub(super) struct Guarded<'a> {
     news_end: io::PipeReader,
     reports: Receiver,
     incoming: Incoming,
-    /// The deadline that the guardian was told last.
+    /// The latest deadline that was sent to the guardian.
     told: Moment,
-    /// One that it surely knows of: what it does not read, it has not heard.
+    /// The latest deadline that the guardian has certainly read from its pipe.
     known: Moment,
     lost: bool,
     /// Whether the caller has asked for the command to be stopped.
     dismissed: bool,
     /// See [`Session::running`].
     running: &'a AtomicBool,
-    /// The command was ended before its time.
+    /// Whether the command was stopped before it finished.
     stopped: bool,
     /// Why renewals failed when the command was told to stop. A renewal in the grace period clears the lease's own error.
     stop_cause: Option<String>,
     /// Whether a failure to kill the command has been reported.
     kill_failed: bool,
-    /// Whether the command was ever there, as far as we know.
+    /// Whether the command was ever started, as far as this process knows.
     pub(super) ran: bool,
-    /// Nothing of the command is left, or it was never there.
+    /// Whether all of the command's processes have exited, or the command never started.
     over: bool,
 }
 
@@ -112,14 +112,16 @@ impl<'a> Guarded<'a> {
         })
     }
 
-    /// Waits until nothing of the command is left, and returns how it ended. It is stopped when `stop` resolves.
+    /// Waits until all of the command's processes have exited, and returns how the command ended. The command is stopped
+    /// when `stop` resolves.
     pub(super) async fn see_to_its_end(
         &mut self,
         session: &Session,
         stop: impl Future<Output = ()>,
     ) -> Result<End, Failure> {
         let lease = self.lease;
-        // A revoked claim may expire during the grace period, so this runs while the command is being stopped.
+        // Ask the engine about a revocation while the command is being stopped, because a revoked claim may expire during
+        // the grace period.
         let is_revoked = lease.lost().then(|()| loss::is_revoked(session, lease)).shared();
         let outcome = tokio::select! {
             biased;
@@ -153,7 +155,7 @@ impl<'a> Guarded<'a> {
         Err(loss::lost(lease, when, is_revoked.then_some(loss::REVOKED).or(cleared)))
     }
 
-    /// Passes deadlines and signals on to the guardian until nothing of the command is left.
+    /// Passes deadlines and signals on to the guardian until all of the command's processes have exited.
     async fn watch(&mut self, signals: &Signals, stop: impl Future<Output = ()>) -> Result<Outcome, Failure> {
         let mut stop = pin!(stop);
         loop {
@@ -169,7 +171,8 @@ impl<'a> Guarded<'a> {
                     }
                 }
                 () = self.clock.sleep_until(self.known - TAKE_OVER) => {
-                    // If we were stopped, the guardian's reports have come as well: this lets them in.
+                    // If this process was suspended, reports from the guardian may be waiting too. Yield, so that the
+                    // runtime sees them.
                     tokio::task::yield_now().await;
                     match self.read_reports()? {
                         Heard::End(outcome) => return Ok(outcome),
@@ -199,11 +202,13 @@ impl<'a> Guarded<'a> {
     }
 
     fn tell(&self, news: News) {
-        // A guardian that does not read is stopped: it needs no news, and at the deadline that it knows of we take over.
+        // The pipe is full only if the guardian is suspended. It then needs no messages, and this process takes over at the
+        // last deadline that the guardian has read.
         let _ = self.news.try_write(&news.bytes());
     }
 
-    /// Looks whether the guardian has read all that it was told; `true` if it so knows of a later deadline.
+    /// Checks whether the guardian has read every message. Returns `true` if it has, and has thereby learned of a later
+    /// deadline.
     fn knows_more(&mut self) -> bool {
         let has_read = rustix::io::ioctl_fionread(&self.news_end).is_ok_and(|unread| unread == 0);
         has_read && std::mem::replace(&mut self.known, self.told) < self.told
@@ -214,7 +219,7 @@ impl<'a> Guarded<'a> {
         self.tell(if self.plan.kill_on_loss { News::Kill } else { News::Stop });
     }
 
-    /// Takes in what the guardian says.
+    /// Reads and handles the guardian's reports.
     fn read_reports(&mut self) -> Result<Heard, Failure> {
         let open = self.incoming.fill(&mut NoWait(&self.reports)).map_err(Failure::internal("guardian"))?;
         while let Some(report) = self.incoming.next().map_err(Failure::internal("guardian"))? {
@@ -257,7 +262,7 @@ impl<'a> Guarded<'a> {
         note(format_args!("{why}; sending SIGTERM to the command, and SIGKILL within {grace}"));
     }
 
-    /// Whether the hold's own end is why it cannot be renewed.
+    /// Whether the lock cannot be renewed any further because it has reached its `--at-most` limit.
     fn at_most_is_over(&self) -> bool {
         let end = |most| self.began + most;
         self.plan.at_most.is_some_and(|most| self.told + MARGIN >= end(most))
@@ -268,7 +273,8 @@ impl<'a> Guarded<'a> {
         self.lease.is_valid() && self.clock.now() + TAKE_OVER + self.plan.timing.grace < self.told
     }
 
-    /// Kills the command in place of a guardian that is dead or stopped. The lock is renewed while a process cannot be killed.
+    /// Kills the command in place of a guardian that is dead or suspended. As long as a process cannot be killed, the lock
+    /// is still renewed.
     async fn take_over(&mut self) -> Outcome {
         self.bystanders.update(Pid::from_child(&self.guardian));
         while !self.kill_all() {
@@ -292,14 +298,14 @@ impl<'a> Guarded<'a> {
     }
 }
 
-/// Why nothing of the command is left.
+/// How it came about that none of the command's processes is left.
 enum Outcome {
-    /// It could not be started, for this reason (`errno`).
+    /// The command could not be started, for this reason (`errno`).
     NotStarted(i32),
-    /// The deadline came before it could be started.
+    /// The deadline came before the command could be started.
     TooLate,
     Ended(Ending),
-    /// This process killed it, because the guardian was dead or stopped.
+    /// This process killed the command, because the guardian was dead or suspended.
     TakenOver,
 }
 
@@ -312,7 +318,7 @@ enum Heard {
 }
 
 impl Drop for Guarded<'_> {
-    /// After any failure, the lock is released only when nothing of the command is left.
+    /// Ensures that, after any failure, the lock is released only when all of the command's processes have exited.
     fn drop(&mut self) {
         while !self.over && !self.kill_all() {
             std::thread::sleep(RESCAN);

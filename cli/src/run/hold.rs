@@ -22,7 +22,7 @@ pub(super) enum Hold {
 }
 
 impl Hold {
-    /// Until when it holds, and with which token.
+    /// The lease, which has the lock's deadline and token.
     pub(super) fn lease(&self) -> &Lease {
         match self {
             Self::Guard(guard) => guard,
@@ -85,7 +85,8 @@ pub(super) async fn release(
 ) -> Result<End, Failure> {
     let lease = hold.lease().clone();
     if !session.ran.get() {
-        // A minimum hold is for work that was done, and another machine may have the program that this one lacks.
+        // Drop the minimum hold. It is meant for work that was done, and another machine may have the program that this one
+        // lacks.
         lease.disown();
     }
     // The release's result no longer matters. Dropping the hold sends it, and the shutdown waits for it.
@@ -104,7 +105,7 @@ pub(super) async fn release(
     }
 }
 
-/// Sets the terms that every kind of lock has.
+/// Sets the options that every kind of lock has.
 macro_rules! on_terms {
     ($lock:expr, $plan:expr) => {{
         let mut lock = $lock.ttl($plan.timing.ttl).take_over_dead();
@@ -124,7 +125,7 @@ macro_rules! on_terms {
     }};
 }
 
-/// Asks for the lock. With a time, however long, an engine that does not answer is waited for all that time.
+/// Requests the lock. If there is a timeout, however long, an engine that does not answer is retried until it ends.
 async fn ask(session: &Session) -> Result<Option<Hold>> {
     let Session { client, info, plan, .. } = session;
     let (name, wait) = (plan.name.as_str(), session.wait);
@@ -139,7 +140,7 @@ async fn ask(session: &Session) -> Result<Option<Hold>> {
             return Ok(semaphore.acquire_many_timeout(permits.wanted, wait).await?.map(Hold::Permit));
         }
         Mode::Shared => on_terms!(client.rwlock(name)?, plan).read_timeout(wait).await?,
-        // The writer of a reader/writer lock, so that those who run with `--shared` are its readers.
+        // Take the write side of a reader/writer lock, so that runs with `--shared` can be its readers.
         Mode::Exclusive if info.shared => on_terms!(client.rwlock(name)?, plan).write_timeout(wait).await?,
         Mode::Exclusive => on_terms!(client.mutex(name)?, plan).lock_timeout(wait).await?,
     };

@@ -1,7 +1,7 @@
 //! `leasehold run` as process 1 of a container, which inherits every orphan there and must reap it.
 //!
-//! Process 1 does only that, and starts a second `leasehold` for the work. If it reaped beside the work, it could take the exit
-//! status of the guardian or of a credential helper from the code that waits for it.
+//! Process 1 only reaps, and starts a second `leasehold` for the work. If one process did both, the reaper could take the
+//! exit status of the guardian or of a credential helper away from the code that waits for it.
 
 use std::io;
 use std::process::Command;

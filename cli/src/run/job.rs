@@ -1,4 +1,5 @@
-//! `leasehold run` as a job: it skips an occurrence that is settled, and records the start and the end of its own run.
+//! `leasehold run` as a job: it skips an occurrence that is settled (needs no further run), and records the start and the
+//! end of its own run.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::pin::pin;
@@ -17,7 +18,7 @@ use crate::history::{failure, now, timestamp};
 use crate::output::{is_quiet, note, one_line, printable, warning, warning_even_if_quiet};
 use crate::signals::Either;
 
-/// How long a request may take that only serves a message.
+/// The timeout of a request that only supplies details for a message.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a change of the record may still take after a signal.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -61,7 +62,8 @@ pub(super) async fn run(session: &Session, plan: &JobPlan) -> Result<End, Failur
     hold::release(session, hold, end).await
 }
 
-/// By when the next run should have succeeded, if this one `took` so long. `None` leaves that to the alert's default of a day.
+/// By when the next run should have succeeded, given how long this run `took`. With `None`, the alert uses its default of
+/// one day.
 fn next_success(plan: &JobPlan, took: Duration) -> Option<SystemTime> {
     match &plan.calendar {
         Some(calendar) => Some(calendar.next_after(plan.scheduled()?.max(now()))? + took),
@@ -111,7 +113,8 @@ impl<'a> Call<'a> {
         match self.attempt.unless_settled(hold::acquire(self.session, on_busy)).await.map_err(failure)? {
             Continue(acquired) => acquired,
             Break(run) => {
-                // A run that is started at most once may be the very one that this call is part of.
+                // With at-most-once, the unfinished run may be an ancestor of this process. Report that as a nested run
+                // instead of skipping.
                 if run.end().is_none()
                     && let Some(end) = nested::refuse(self.session).await
                 {
@@ -122,7 +125,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Says whose run makes this call unnecessary.
+    /// Reports the earlier run that makes this call unnecessary.
     async fn skip(&self, run: &Run) -> End {
         let clock = self.session.client.clock();
         let is_running = !is_quiet()
@@ -149,8 +152,8 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Records the start. A command that cannot be started must not use up an occurrence with limited starts; otherwise that
-    /// failure belongs in the history.
+    /// Records the start. If the number of attempts is limited, a command that cannot be started must not use one up. If it
+    /// is not limited, that failure is recorded in the history.
     async fn begin(&self, lease: &Lease) -> Result<Begin, Failure> {
         let args = &self.plan.args;
         if (args.at_most_once || args.attempts.is_some())
@@ -159,7 +162,7 @@ impl<'a> Call<'a> {
             return self.attempt.settled_by().await.ok().flatten().map(Begin::Skipped).ok_or(not_started);
         }
         self.attempt.begin(lease).await.map_err(|error| {
-            // The same refusal can come before the lock, and should read the same.
+            // The same refusal can also occur before the lock is acquired, and should have the same message in both cases.
             if error.kind() == ErrorKind::Refused && (args.attempts.is_some() || args.schedule.is_some()) {
                 return failure(error);
             }
@@ -171,7 +174,7 @@ impl<'a> Call<'a> {
         })
     }
 
-    /// Warns if the server can lose the record. A server that does not say is no reason to stop the job.
+    /// Warns if the server can lose the job's record. If the server does not answer that question, the job still runs.
     async fn warn(&self) {
         let clock = self.session.client.clock();
         if let Some(Ok(Some(text))) = clock.in_time(clock.now() + LOOKUP_TIMEOUT, self.job.warning()).await {
@@ -215,8 +218,9 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Awaits a change of the record. After a signal that ends the process, it waits for [`SIGNAL_TIMEOUT`] at most, and also returns
-/// that signal. Giving up at once would lose the end of a run after Ctrl-C, which may be read after the command has died of it.
+/// Awaits a change of the record. After a signal that ends the process, it waits for [`SIGNAL_TIMEOUT`] at most, and also
+/// returns that signal. Giving up at once would leave the run's end unrecorded after Ctrl-C, because this process may read
+/// the signal only after the command has died of it.
 async fn despite_signal<T>(
     session: &Session,
     change: impl Future<Output = Result<T, Failure>>,

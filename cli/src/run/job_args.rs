@@ -8,7 +8,7 @@ use crate::duration::parse_long_duration;
 
 const HEADING: &str = "Scheduled jobs";
 
-// Not a doc comment, which clap would take for the description of the subcommand.
+// This is not a doc comment, because clap would use a doc comment as the description of the subcommand.
 #[derive(Debug, clap::Args)]
 pub(crate) struct JobArgs {
     /// Run CMD once for each time of this cron expression, such as '0 20 * * 1-5' or @daily

@@ -48,7 +48,7 @@ impl Launch<'_> {
         let (reports, reports_end) = io::pipe().map_err(failed("pipe"))?;
         let news_copy = LeftOpen::copy(&news_end).map_err(failed("pipe"))?;
         let reports_copy = LeftOpen::copy(&reports_end).map_err(failed("pipe"))?;
-        // Whatever may fail does so before there is a guardian, and with it the command.
+        // Do every fallible step before spawning the guardian, because the guardian starts the command.
         let news = Sender::from_owned_fd(OwnedFd::from(news)).map_err(failed("pipe"))?;
         let reports = Receiver::from_owned_fd(OwnedFd::from(reports)).map_err(failed("pipe"))?;
         // On Linux this still names the running program after an upgrade has replaced its file.
@@ -91,8 +91,8 @@ impl Launch<'_> {
 }
 
 impl Launched {
-    /// Returns the pipe whose closing kills the command, and a future that reaps the guardian. That yields how the command ended,
-    /// or `None` if it did not start or its guardian died.
+    /// Returns the pipe whose closing kills the command, and a future that reaps the guardian. The future yields how the
+    /// command ended, or `None` if the command did not start or its guardian died.
     pub(crate) fn split(self) -> (Sender, impl Future<Output = Option<Ending>>) {
         let Self { mut guardian, news, reports, .. } = self;
         (news, async move {
@@ -120,7 +120,7 @@ async fn ending(reports: &Receiver) -> Option<Ending> {
     }
 }
 
-/// Reads what a pipe has, without waiting.
+/// Reads the available bytes of a pipe without blocking.
 pub(super) struct NoWait<'a>(pub(super) &'a Receiver);
 
 impl Read for NoWait<'_> {

@@ -45,13 +45,14 @@ pub(super) async fn is_revoked(session: &Session, lease: &Lease) -> bool {
 /// The lease's claim, if the engine lists it. The outer `None` means that this is unknown.
 async fn own_claim(session: &Session, lease: &Lease, timeout: Duration) -> Option<Option<ClaimView>> {
     let Session { client, info, .. } = session;
-    // The server does not know claims, and a release reports a lost session.
+    // With session locks, the server does not track claims, and the release itself reports a lost session.
     if info.own_queues {
         return None;
     }
     let (name, clock) = (lease.name(), client.clock());
     let page = clock.in_time(clock.now() + timeout, client.inspect(Query::exactly(name))).await?.ok()?;
-    // A quorum gives each attempt of a claim an id of its own, and a service may be in front of one.
+    // Match by token if the id may differ: a quorum gives each attempt of a claim its own id, and a lock service may run on
+    // a quorum.
     let by_token = info.majority || info.is_service;
     let is_own = |claim: &ClaimView| claim.id == lease.id() || by_token && claim.token == Some(lease.token());
     Some(page.queue(name).and_then(|queue| queue.claims.into_iter().find(is_own)))

@@ -24,7 +24,8 @@ const VARIABLE: &str = "LEASEHOLD_ANCESTORS";
 pub(super) const REMEDY: &str = "remove one of the two calls, or give the inner one another name";
 /// How often a nested run checks the waiters ahead of it.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// How long it stays behind a waiter that its ancestor blocks. That waiter may have a timeout.
+/// How long a nested run stays queued behind a waiter that the run's ancestor blocks. That waiter may have a timeout and
+/// leave.
 const BLOCKED_MAX: Duration = Duration::from_secs(60);
 /// How many parent processes are searched for the variable.
 const PARENTS_MAX: usize = 64;
@@ -58,7 +59,7 @@ pub(super) fn export(plan: &Plan, lease: &Lease, command: &mut Command) {
     command.env(VARIABLE, serde_json::to_string(&all).expect("texts and numbers can always be serialized"));
 }
 
-/// If the ancestors' holds leave no room for this run, prints that and returns how the process ends.
+/// If this run cannot get the lock while its ancestors hold it, prints that and returns how the process ends.
 pub(super) async fn refuse(session: &Session) -> Option<End> {
     let plan = &session.plan;
     let ((weight, capacity), mut pid) = (share(plan.mode), 0);
@@ -76,7 +77,7 @@ pub(super) async fn refuse(session: &Session) -> Option<End> {
     let is_job = plan.job.is_some() || ancestors().iter().any(|ancestor| ancestor.is_job);
     Some(match plan.conflict_exit_code {
         _ if plan.wait == Duration::MAX => End::Code(USAGE),
-        // A job would record the skipped work as a success.
+        // Do not exit with 0 here, because a job would record the skipped work as a success.
         0 if is_job => End::Code(BUSY),
         code => End::Skipped(code),
     })
@@ -119,7 +120,8 @@ pub(super) async fn deadlock(session: &Session) -> Failure {
     std::future::pending().await
 }
 
-/// Whether the other members' holders wait too cannot be seen, so this only warns.
+/// Warns if an ancestor holds a member of this pool. It is only a warning, because a deadlock also needs the other members'
+/// holders to be waiting, and this process cannot see that.
 async fn warn_of_held_member(session: &Session) {
     let held = ancestors();
     for name in session.plan.members.iter().filter(|name| held.iter().any(|one| one.name == name.as_str())) {
@@ -146,7 +148,8 @@ async fn holding(
     holding.retain(|ancestor| match &view {
         Some(view) if !info.own_queues => view.holders.iter().any(|claim| ancestor.owns(claim)),
         Some(view) if view.holders.is_empty() => false,
-        // Session locks show no tokens, and a listing can fail.
+        // Session locks show no tokens, and a listing can fail. Then check that the ancestor uses the same engine and is
+        // still alive.
         _ => {
             ancestor.engine == engine_hash(plan)
                 && kill(Pid::from_raw(ancestor.pid), None) != Err(Errno::ESRCH)
@@ -156,7 +159,8 @@ async fn holding(
 }
 
 impl Ancestor {
-    /// Two engines can issue the same token, so the owner must match too. A revoked claim ends whatever its command does.
+    /// Whether this claim is the ancestor's. Two engines can issue the same token, so the owner must match too. A revoked
+    /// claim does not count, because it ends whatever its command does.
     fn owns(&self, claim: &ClaimView) -> bool {
         claim.token == Token::new(self.token)
             && claim.meta.owner.ends_with(&format!(":{}", self.pid))

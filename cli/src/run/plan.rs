@@ -144,7 +144,7 @@ impl Plan {
         })
     }
 
-    /// The locks of which the run takes one. The first decides the route.
+    /// The candidate locks, of which the run acquires one. The first decides the route.
     pub(super) fn locks(&self) -> &[Name] {
         if self.members.is_empty() { std::slice::from_ref(&self.name) } else { &self.members }
     }

@@ -8,7 +8,7 @@ use crate::output::warning;
 #[derive(Clone, Debug)]
 pub(crate) struct Members {
     list: Vec<String>,
-    /// The number, if the whole value is one that could be a pool's size.
+    /// The value as a number, if the whole value is a number that could be a pool's size.
     count: Option<usize>,
 }
 

@@ -29,7 +29,8 @@ pub(super) async fn busy(Session { client, plan, .. }: &Session, busy: Busy) -> 
     };
     if plan.conflict_exit_code == 0 {
         verbose::info(message);
-        // `nested` knows only enclosing commands, and not a program that holds the lock itself. A job has its own warnings.
+        // `nested` detects only enclosing `leasehold` commands, not an ancestor program that holds the lock itself. A job
+        // has its own warnings.
         if plan.job.is_none() && client.is_held_by_ancestor(&plan.name).await {
             warning_even_if_quiet(format_args!(
                 "the command was skipped, because an ancestor of this process holds `{}`; {REMEDY}",
@@ -56,7 +57,7 @@ async fn held(client: &Client, plan: &Plan) -> String {
     format!("`{name}` is busy{waited}{held}")
 }
 
-/// The request failed. Adds the option to change, which the library cannot know.
+/// Converts a failed request. Adds the command-line option to change, which the library cannot know.
 pub(crate) async fn failed(session: &Session, error: Error) -> Failure {
     let Session { client, info, plan, .. } = session;
     match error.kind() {

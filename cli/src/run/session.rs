@@ -29,7 +29,7 @@ pub(crate) struct Session {
     /// The features of the engine that has the plan's lock.
     pub(super) info: EngineInfo,
     pub(crate) signals: Signals,
-    /// What connecting has left of the time to wait for the lock.
+    /// The time left to wait for the lock, after the time that connecting took.
     pub(super) wait: Duration,
     /// Whether the command was started under the latest lease.
     pub(super) ran: Cell<bool>,
@@ -63,8 +63,9 @@ impl Session {
             let session =
                 Self { plan, client, info, signals, wait, ran: Cell::new(false), running: Arc::default() };
             let end = work(&session).await;
-            // A supervisor waits for this process before it restarts the command, and a lost lock expires soon anyway. That is not
-            // so for the minimum hold of a command that never started.
+            // Wait less for the release of a lost lock: a supervisor waits for this process before it restarts the command,
+            // and a lost lock expires soon anyway. The exception is a command that never started, whose minimum hold would
+            // not expire soon.
             if session.ran.get() && end.as_ref().is_err_and(|failure| failure.code == LOST) {
                 patience = LOST_PATIENCE;
             }
@@ -76,7 +77,8 @@ impl Session {
         end
     }
 
-    /// Warns if a loss usually frees the lock before the command's grace period starts.
+    /// Warns if a lost connection frees the lock at once on this engine, so that the command's grace period can overlap with
+    /// the next leader's term.
     pub(crate) fn warn_of_overlap(&self) {
         let Self { plan, info, .. } = self;
         if info.own_queues && !plan.kill_on_loss && !plan.timing.grace.is_zero() {
@@ -94,8 +96,9 @@ impl Session {
         self.signals.or(work).await.map_err(Failure::internal("signals"))
     }
 
-    /// Runs the command under a lease, and returns when none of its processes is left. When `stop` resolves, the command gets
-    /// SIGTERM and its grace period, and the result is its own. `began` is when the lock was acquired.
+    /// Runs the command under a lease, and returns when none of its processes is left. When `stop` resolves, the command
+    /// gets SIGTERM and its grace period, and the result is the command's own exit status. `began` is when the lock was
+    /// acquired.
     pub(crate) async fn supervise(
         &self,
         lease: &Lease,
@@ -104,7 +107,8 @@ impl Session {
     ) -> Result<End, Failure> {
         self.ran.set(false);
         let timing = self.plan.timing;
-        // A handoff comes with the rest of a waiter's short lease. The renewal to the full TTL follows at once.
+        // After a handoff, the holder has only the rest of its short waiter's lease. Wait for the renewal to the full TTL,
+        // which follows at once.
         let full = async {
             while lease.remaining() < timing.lead() + timing.margin && lease.is_valid() {
                 lease.renewed(lease.deadline()).await;
@@ -128,7 +132,8 @@ impl Session {
             // A signal to the whole process group can end the command before this process has read it.
             self.signals.read_pending().await;
         }
-        // The command is stopped before the deadline, so the release would look like any other.
+        // Report the loss explicitly. The command is stopped before the deadline, so observers would otherwise see an
+        // ordinary release.
         if end.as_ref().is_err_and(|failure| failure.code == LOST) {
             lease.report_lost();
         }

@@ -34,7 +34,7 @@ impl Timing {
     ) -> Result<Self, String> {
         let ttl = ttl.unwrap_or(TTL_DEFAULT);
         let mut timing = Self { ttl, grace: grace.unwrap_or(GRACE), margin: MARGIN };
-        // A TTL must fit the grace period twice, so that a renewal is due well before SIGTERM is.
+        // The TTL must be long enough for two grace periods, so that a renewal is due well before SIGTERM is.
         let limits = [Some(("--ttl", ttl, 2)), at_most.map(|most| ("--at-most", most, 1))];
         for (option, limit, times) in limits.into_iter().flatten() {
             if limit < LIMIT_MIN {

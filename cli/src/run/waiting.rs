@@ -14,14 +14,14 @@ use crate::output::{is_quiet, note, redacted, span_rounded_up};
 use crate::verbose;
 use crate::view::{View, kept_for, look};
 
-/// How long to be silent: most waits are shorter.
+/// How long to wait before showing progress. Most waits are shorter.
 const SILENT: Duration = Duration::from_secs(1);
-/// How often a terminal is told anew.
+/// How often the status on a terminal is refreshed.
 const LOOK: Duration = Duration::from_secs(2);
 /// How often the spinner turns.
 const TURN: Duration = Duration::from_millis(100);
 
-/// Tells, for as long as it is polled. It never ends by itself.
+/// Reports progress for as long as this future is polled. It never completes.
 pub(super) async fn tell(session: &Session) -> Infallible {
     let Session { client, plan, .. } = session;
     if is_quiet() {
@@ -44,7 +44,7 @@ pub(super) async fn tell(session: &Session) -> Infallible {
     }
 }
 
-/// Whether anything that moves or has colour is welcome.
+/// Whether the environment allows animation and colour.
 fn motion_wanted() -> bool {
     anstream::AutoStream::choice(&std::io::stderr()) != anstream::ColorChoice::Never
 }
@@ -57,7 +57,7 @@ async fn sentence(session: &Session) -> String {
     }
     match look(client, name).await {
         Ok(view) => described(&view, verbose::queued(), client.owner(), info.dead_ttls),
-        // The wait goes on as long as the client has hope; only we do not know more.
+        // Only the status is unavailable. The wait continues for as long as the client keeps retrying.
         Err(failure) => format!("waiting for `{name}`; cannot read its queue: {}", failure.message),
     }
 }
@@ -70,7 +70,7 @@ fn described(view: &View, id: Option<ClaimId>, owner: &str, dead_ttls: u32) -> S
     let ahead = position.unwrap_or(view.waiting.len());
     let holders = view.holders();
     let held = if holders.is_empty() { String::new() } else { format!(", held by {holders}") };
-    // A crash looks like a long hold until then.
+    // Show when the lock expires, because until then a crashed holder looks the same as a long hold.
     let dead = match view.holders.iter().map(|claim| kept_for(claim.ttl_left, dead_ttls)).max() {
         Some(left) if !left.is_zero() => format!("; expires within {} unless renewed", span_rounded_up(left)),
         _ => String::new(),
@@ -78,9 +78,10 @@ fn described(view: &View, id: Option<ClaimId>, owner: &str, dead_ttls: u32) -> S
     format!("waiting for `{name}`{held}{dead}; {ahead} ahead in the queue")
 }
 
-/// Turns in a thread of its own: a terminal that is stopped, as by Ctrl-S, stops whoever writes to it, and ours renews the lock.
+/// A spinner that runs on its own thread. A terminal that is paused, as by Ctrl-S, blocks any thread that writes to it, and
+/// the main thread must keep renewing the lock.
 struct Spinner {
-    /// `None` once it is to go.
+    /// Sends new text to the spinner's thread. Setting it to `None` stops that thread.
     says: Option<SyncSender<String>>,
     gone: Receiver<Infallible>,
 }
@@ -98,7 +99,8 @@ impl Spinner {
     }
 
     fn say(&self, text: String) {
-        // Where the last text is not shown yet, this one would be old when it is.
+        // If the previous text has not been shown yet, drop this one, because it would be out of date by the time it is
+        // shown.
         let _ = self.says.as_ref().map(|says| says.try_send(text));
     }
 }
@@ -118,7 +120,7 @@ fn turn(said: &Receiver<String>) {
 }
 
 impl Drop for Spinner {
-    /// Cleans up after itself, if it can before the command writes there.
+    /// Waits briefly for the spinner to erase itself before the command writes to the terminal.
     fn drop(&mut self) {
         self.says = None;
         let _ = self.gone.recv_timeout(TURN);

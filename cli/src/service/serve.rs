@@ -30,7 +30,7 @@ pub(crate) fn serve(engine: &EngineArgs, args: &ServeArgs) -> Result<End, Failur
     if let Some(routing) = source.config()?.filter(|_| args.groups.is_empty()) {
         config.metric_groups = routing.metric_groups;
     }
-    // Before the engine is opened, which can create a file or tables.
+    // Validate the configuration before opening the engine, because opening can create a file or tables.
     config.check()?;
     // Blocked signals reach process 1 too, which needs no handler for them.
     let blocked = Blocked::new().map_err(Failure::internal("signals"))?;
@@ -90,7 +90,7 @@ fn sqlite_config(source: &Source) -> Option<sqlite::Config> {
     Some(sqlite::Config::from_url(url).ok()?.for_service())
 }
 
-/// Says which claims only this process can renew.
+/// Describes which claims can be renewed only through this process.
 fn binding(engine: &dyn Engine) -> String {
     let routes = engine.router().map(|router| router.routes()).unwrap_or_default();
     let bound = routes.iter().filter(|route| !route.info.portable_claims);
@@ -107,7 +107,7 @@ fn binding(engine: &dyn Engine) -> String {
     )
 }
 
-/// Serves until the first signal, and then answers the open requests until the second.
+/// Serves until the first signal. Then finishes the requests in flight, unless a second signal arrives.
 async fn run(server: Server, signals: &Signals) -> io::Result<End> {
     let (stop, stopped) = oneshot::channel::<()>();
     let second_signal = async {
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
     use crate::args::{Cli, Command};
 
-    /// The help states the defaults itself, because a build without the service has it too.
+    /// The help text repeats the library's defaults, because a build without the service has that help too.
     #[test]
     fn the_defaults_are_those_of_the_library() {
         let Command::Serve(args) = Cli::parse_from(["leasehold", "serve"]).command else { panic!() };

@@ -17,7 +17,7 @@ pub(super) fn not_ignored(signals: &[Signal]) -> io::Result<SigSet> {
     Ok(signals.iter().copied().filter(|&signal| ignored & (1 << (signal as u32 - 1)) == 0).collect())
 }
 
-/// The mask of ignored signals in the words of `/proc/PID/status`.
+/// Parses the mask of ignored signals from the text of `/proc/PID/status`.
 fn ignored(status: &str) -> u64 {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)

@@ -10,7 +10,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 use super::{BY_TERMINALS, Came, spawn_thread};
 
-/// Keeps all, because macOS discards an ignored signal even while it is blocked.
+/// Keeps all signals, because macOS discards an ignored signal even while it is blocked.
 #[expect(clippy::unnecessary_wraps, reason = "it can fail on Linux")]
 pub(super) fn not_ignored(signals: &[Signal]) -> io::Result<SigSet> {
     Ok(signals.iter().copied().collect())

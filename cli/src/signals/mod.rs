@@ -13,8 +13,8 @@ use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 
 use source::Source;
 
-/// What is passed on to the command. What stops and continues a job works by itself, and the rest is about
-/// us.
+/// The signals that are forwarded to the command. Job control signals reach it without help, and the others concern only
+/// this process.
 pub(crate) const FORWARDED: [Signal; 8] = [
     Signal::SIGHUP,
     Signal::SIGINT,
@@ -29,15 +29,16 @@ pub(crate) const FORWARDED: [Signal; 8] = [
 /// The signals that usually ask a program to reload its configuration or reopen its logs.
 const RELOAD: [Signal; 3] = [Signal::SIGHUP, Signal::SIGUSR1, Signal::SIGUSR2];
 
-/// What a terminal sends to all of its foreground processes. That it is gone, it tells the leader of the session alone.
+/// The signals that a terminal sends to all of its foreground processes. SIGHUP is not among them, because a terminal that
+/// closes sends it only to the session leader.
 const BY_TERMINALS: [i32; 3] = [Signal::SIGINT as i32, Signal::SIGQUIT as i32, Signal::SIGWINCH as i32];
 
-/// A signal that came.
+/// A received signal.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Came {
-    /// Which.
+    /// The signal's number.
     pub(crate) number: u8,
-    /// Whether a terminal sent it: then all of its foreground processes have got it, the command among them.
+    /// Whether a terminal sent it. If so, all foreground processes have received it, including the command.
     pub(crate) from_terminal: bool,
 }
 
@@ -46,7 +47,7 @@ pub(crate) struct Came {
 pub(crate) struct Blocked(SigSet);
 
 impl Blocked {
-    /// Blocks what is forwarded, except what we were told to ignore, as `nohup` does.
+    /// Blocks the forwarded signals, except those that this process was started to ignore, for example by `nohup`.
     pub(crate) fn new() -> io::Result<Self> {
         let set = source::not_ignored(&FORWARDED)?;
         set.thread_block()?;
@@ -75,7 +76,7 @@ pub(crate) fn spawn_thread<T: Send + 'static>(
     spawned.map(drop)
 }
 
-/// The stream of signals that come.
+/// The stream of received signals.
 #[derive(Debug)]
 pub(crate) struct Signals {
     source: Source,
@@ -85,7 +86,7 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
-    /// The next one. May be dropped at any time.
+    /// Waits for the next signal. This method is cancel safe.
     pub(crate) async fn next(&self) -> io::Result<Came> {
         let came = self.source.next().await?;
         if let Some(signal) = self.fatal(came.number) {
@@ -114,14 +115,14 @@ impl Signals {
     }
 }
 
-/// What came first: an end, or a signal that asks for one.
+/// Which came first: the result of the work, or a signal that ends the process.
 pub(crate) enum Either<T> {
     Done(T),
     Interrupted(u8),
 }
 
 impl Signals {
-    /// Goes on with the work until it is done or a [fatal](Self::fatal) signal arrives.
+    /// Runs `work` until it completes or a [fatal](Self::fatal) signal arrives.
     pub(crate) async fn or<T>(&self, work: impl Future<Output = T>) -> io::Result<Either<T>> {
         let mut work = pin!(work);
         loop {

@@ -46,7 +46,7 @@ pub(crate) struct SimulateArgs {
     json: bool,
 }
 
-/// Plays it, and shows what came of it.
+/// Runs the simulation and prints the result.
 pub(crate) fn simulate(args: &SimulateArgs) -> Result<End, Failure> {
     let terms = Terms { ttl: args.ttl, nodes: args.nodes, latency: args.latency };
     let story = play(args.walk, &terms).map_err(|why| Failure::new(USAGE, why))?;

@@ -1,7 +1,7 @@
-//! A walk-through to be looked at: a lane for each client, each node and the storage, and time from left to right.
+//! Draws a walk-through as a picture, with a lane for each client, each node and the storage. Time runs from left to right.
 //!
-//! Between milliseconds and seconds lie three powers of ten, so the axis is not to scale: each span between two things that
-//! happen is as wide as its logarithm.
+//! Intervals range from milliseconds to seconds, so the axis is not linear: the width of each interval between two events
+//! grows with the logarithm of its length.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,20 +10,20 @@ use leasehold_sim::walk::story::{Lasts, Message, Story, Who, span};
 use super::svg::Svg;
 
 const MARGIN: f64 = 24.0;
-/// Where the time begins: left of it are the names of the lanes.
+/// The x coordinate at which the time axis starts. The names of the lanes are to its left.
 const LEFT: f64 = 96.0;
-/// Below the title.
+/// The y coordinate at which the lanes start, below the title.
 const TOP: f64 = 84.0;
 /// The height of a lane.
 const LANE: f64 = 46.0;
-/// The height of a line of text below.
+/// The height of a line of text below the lanes.
 const ROW: f64 = 19.0;
-/// How wide a picture may be, and how wide a power of ten is in it if it can.
+/// The minimum and maximum width of a picture. `POWER` is the preferred width of one power of ten.
 const WIDTH: (f64, f64) = (980.0, 1700.0);
 const POWER: f64 = 34.0;
-/// What every span between two things gets besides.
+/// Extra width that is added to every interval between two events.
 const LEAST: f64 = 0.3;
-/// The least space between two times on the axis.
+/// The minimum distance between two labels on the axis.
 const TICK: f64 = 17.0;
 
 const STYLE: &str = r##"<style>
@@ -55,14 +55,14 @@ text { font: 13px system-ui, "DejaVu Sans", sans-serif; fill: #1f2430; }
 </defs>
 "##;
 
-/// The axis: where a time is.
+/// Maps times to x coordinates.
 struct Axis {
-    /// Times at which something happens, and where they are.
+    /// The time and the x coordinate of each event.
     points: Vec<(u64, f64)>,
 }
 
 impl Axis {
-    /// From the times at which something happens.
+    /// Builds the axis from the times of the events.
     fn new(times: &BTreeSet<u64>, unit: u64) -> Self {
         let mut at = 0.0;
         let mut last = None;
@@ -86,7 +86,7 @@ impl Axis {
             (Some((from, left)), Some(&(to, right))) => {
                 left + (right - left) * (time - from) as f64 / (to - from) as f64
             }
-            // Before the first, or after the last.
+            // The time is before the first event or after the last.
             (None, Some(&(_, x))) | (Some((_, x)), None) => x,
             (None, None) => MARGIN + LEFT,
         }
@@ -121,7 +121,7 @@ impl Lanes {
     }
 }
 
-/// Draws it.
+/// Draws the story as an SVG document.
 pub(super) fn of(story: &Story) -> String {
     let told: BTreeSet<u64> = story.lines.iter().map(|line| line.at).collect();
     let shown = |message: &&Message| is_told(message, &told);
@@ -149,7 +149,7 @@ pub(super) fn of(story: &Story) -> String {
     page.document((width, height), story.title, STYLE)
 }
 
-/// Whether a message is one of those that the lines are about; the others renew, or repeat.
+/// Whether a message belongs to an event that the story's text describes. The other messages are renewals or retries.
 fn is_told(message: &Message, told: &BTreeSet<u64>) -> bool {
     let about = |at: Option<u64>| at.is_some_and(|at| told.contains(&at));
     about(Some(message.sent)) || about(message.applied) || about(message.answered)
@@ -184,7 +184,7 @@ fn spans(svg: &mut Svg, story: &Story, axis: &Axis, lanes: &Lanes) {
     }
 }
 
-/// A request and its answer; one that never arrives ends half-way.
+/// Draws a request and its reply. The arrow of a message that never arrives ends half-way.
 fn arrows(svg: &mut Svg, message: &Message, aside: &str, axis: &Axis, lanes: &Lanes) {
     let from = if message.from == Who::Client(0) { "from-a" } else { "from-b" };
     let (client, node) = (lanes.y(message.from), lanes.y(message.to));
@@ -202,7 +202,7 @@ fn arrows(svg: &mut Svg, message: &Message, aside: &str, axis: &Axis, lanes: &La
     }
 }
 
-/// The numbers of the lines, where they happen. Those of one place and time share a mark.
+/// Marks each event with the number of its line in the text. Events in the same lane at the same time share a mark.
 fn marks(svg: &mut Svg, story: &Story, axis: &Axis, lanes: &Lanes) {
     let mut places: BTreeMap<(u64, Who), Vec<usize>> = BTreeMap::new();
     for (nth, line) in story.lines.iter().enumerate() {
@@ -222,7 +222,7 @@ fn marks(svg: &mut Svg, story: &Story, axis: &Axis, lanes: &Lanes) {
     }
 }
 
-/// Numbers that rise, those in a row together.
+/// Formats ascending numbers, and joins consecutive ones into ranges.
 fn ranges(numbers: &[usize]) -> String {
     let rows = numbers.chunk_by(|one, next| one + 1 == *next).map(|row| match row {
         [first, .., last] => format!("{first}-{last}"),
@@ -241,7 +241,7 @@ fn class_of(who: Who) -> &'static str {
     }
 }
 
-/// The times below the lanes, as many as have room; where they end.
+/// Draws as many time labels below the lanes as fit. Returns the y coordinate below them.
 fn ticks(svg: &mut Svg, told: &BTreeSet<u64>, axis: &Axis, lanes: &Lanes) -> f64 {
     let bottom = lanes.bottom();
     let mut free = f64::MIN;
@@ -257,7 +257,7 @@ fn ticks(svg: &mut Svg, told: &BTreeSet<u64>, axis: &Axis, lanes: &Lanes) -> f64
     bottom + 78.0
 }
 
-/// What the bars mean, of those that there are; where it ends.
+/// Draws the legend for the kinds of bars that occur. Returns the y coordinate below it.
 fn legend(svg: &mut Svg, story: &Story, mut top: f64) -> f64 {
     let all = [
         (Lasts::Waits, "waits-a", "waits"),
@@ -299,7 +299,7 @@ fn figures(svg: &mut Svg, story: &Story, top: f64) -> f64 {
     y
 }
 
-/// The lines in words.
+/// Draws the story's lines as text.
 fn words(svg: &mut Svg, story: &Story, top: f64) -> f64 {
     let mut y = top + ROW;
     for (nth, line) in story.lines.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! As much of SVG as a picture of lanes needs.
+//! The subset of SVG that the picture of lanes needs.
 
 use std::fmt::{Display, Write};
 
@@ -34,7 +34,7 @@ impl Svg {
         );
     }
 
-    /// A text that leans, and ends at a point.
+    /// Adds slanted text that ends at this point.
     pub(super) fn leaning(&mut self, class: &str, (x, y): (f64, f64), text: impl Display) {
         let (x, y) = (rounded(x), rounded(y));
         let _ = writeln!(
@@ -62,12 +62,12 @@ impl Svg {
     }
 }
 
-/// A tenth of a pixel is more than anybody sees.
+/// Rounds to a tenth of a pixel, because finer differences are invisible.
 fn rounded(number: f64) -> f64 {
     (number * 10.0).round() / 10.0
 }
 
-/// Text that is no markup, in an element or an attribute.
+/// Escapes text for use in an element or an attribute.
 fn escaped(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for c in text.chars() {
@@ -76,7 +76,7 @@ fn escaped(text: &str) -> String {
             '<' => safe.push_str("&lt;"),
             '>' => safe.push_str("&gt;"),
             '"' => safe.push_str("&quot;"),
-            // No document may hold these, however they are written.
+            // XML does not allow these control characters, even when they are escaped.
             c if c.is_control() && !matches!(c, '\t' | '\n' | '\r') => safe.push('\u{fffd}'),
             c => safe.push(c),
         }

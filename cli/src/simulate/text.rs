@@ -1,4 +1,4 @@
-//! A walk-through to be read.
+//! Formats a walk-through as text.
 
 use std::fmt::Write;
 
@@ -8,7 +8,7 @@ use leasehold_sim::walk::story::{Line, Story, Who, span};
 const BOLD: Style = Style::new().bold();
 const DIM: Style = Style::new().dimmed();
 
-/// In which colour a line is; what is refused or lost stands out.
+/// The colour of a line. Refusals and losses are highlighted.
 fn style(line: &Line) -> Style {
     match line.who {
         Who::Storage if line.what.starts_with("refuses") => AnsiColor::Green.on_default().bold(),
@@ -20,10 +20,10 @@ fn style(line: &Line) -> Style {
     }
 }
 
-/// The time line, and the figures.
+/// Formats the timeline and the statistics.
 pub(super) fn of(story: &Story) -> String {
     let mut text = String::new();
-    // Nothing that is written into a string fails.
+    // Writing to a `String` cannot fail.
     let _ = writeln!(text, "{BOLD}{}{BOLD:#}\n{}\n", story.title, story.setting);
     for line in &story.lines {
         let (style, time) = (style(line), span(line.at));

@@ -21,12 +21,12 @@ pub struct Call<T> {
     process: &'static Process,
     /// `None` for a task that finishes even if its caller is gone.
     abort: Option<AbortHandle>,
-    /// `None` while a thread waits for it, and once the output is taken or the call is cancelled.
+    /// `None` while a thread is waiting for the call, and once the output is taken or the call is cancelled.
     state: Mutex<Option<State<T>>>,
 }
 
 impl<T> Call<T> {
-    /// Starts a task. `convert` is run or dropped by the caller's thread, so it may own objects of the language.
+    /// Starts a task. `convert` is run or dropped by the caller's thread, so it may own objects of the host language.
     pub fn start<U: Send + 'static>(
         process: &'static Process,
         task: impl Future<Output = Result<U>> + Send + 'static,

@@ -30,7 +30,7 @@ pub struct Connection {
     pub(crate) failed_holds: FailedHolds,
     settings: Settings,
     attempt: Mutex<Attempt>,
-    /// Has a clone for each campaign that waits for the engine.
+    /// Each campaign that is waiting for the engine holds a clone of this `Arc`.
     waiters: Arc<()>,
     /// Its channel closes once the connection has been dropped and has shut down.
     alive: watch::Sender<()>,
@@ -68,12 +68,13 @@ impl Connection {
         Arc::new(Self { process, log, test_engine, failed_holds, settings, attempt, waiters, alive, warned })
     }
 
-    /// Whether it belongs to this process, and has not failed for good. If not, the client opens another.
+    /// Whether the connection belongs to this process and has not failed permanently. If not, the client opens another.
     pub fn is_usable(&self) -> bool {
         self.process.is_current() && (self.has_waiters() || !lock(&self.attempt).has_failed())
     }
 
-    /// Until the result is dropped, each call repeats a failed attempt. The client then keeps this connection, and so can close it.
+    /// Registers a waiter. Until the result is dropped, each call retries a failed attempt to connect. The client therefore
+    /// keeps this connection instead of replacing it, and can still close it.
     pub(crate) fn add_waiter(&self) -> Arc<()> {
         Arc::clone(&self.waiters)
     }
@@ -82,7 +83,8 @@ impl Connection {
         Arc::strong_count(&self.waiters) > 1
     }
 
-    /// Waits for the client. `timeout` is the caller's wait for the lock `name`; a try waits for the engine's answer.
+    /// Waits until the client is connected. `timeout` is how long the caller is willing to wait for the lock `name`. A
+    /// non-blocking attempt still waits for the engine's answer.
     pub(crate) async fn client(&self, name: &str, timeout: Option<Duration>) -> Result<Client> {
         self.test_engine.iter().try_for_each(|engine| engine.0.reach(name))?;
         if self.has_waiters() {
@@ -111,7 +113,8 @@ impl Connection {
         }
     }
 
-    /// Whether this connection's engine has a lease that `other` has acquired. URLs alone can neither prove that nor rule it out.
+    /// Whether this connection's engine lists a lease that `other` has acquired, which means that both use the same locks.
+    /// Comparing URLs can neither prove that nor rule it out.
     pub(crate) async fn sees(&self, other: &Self, lease: &Lease) -> bool {
         let Ok(client) = self.connected().await else { return false };
         let page = client.inspect(Query::exactly(lease.name())).await;
@@ -170,7 +173,8 @@ impl Connection {
         }
     }
 
-    /// Reports a fenced lock whose token the application has not read. The core cannot, because a hold reads every token.
+    /// Reports a fenced lock whose token the application has not read. The core cannot detect that, because this binding
+    /// reads every token when it creates a hold.
     pub(crate) fn report_unread_token(&self, lease: &Lease) {
         let name = lease.name();
         self.warn_once(&format!("the lock `{name}` is declared as fenced, but its token was not read"));

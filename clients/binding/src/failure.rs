@@ -1,4 +1,4 @@
-//! An error in the form from which a language builds its exception.
+//! An error in the form from which the host language builds its exception.
 
 use leasehold::{Error, ErrorKind, Outcome};
 use serde::Serialize;
@@ -6,7 +6,7 @@ use serde::Serialize;
 /// The result of an operation.
 pub type Result<T, E = Failure> = std::result::Result<T, E>;
 
-/// An error of the library or of a fence, or a refused wait for oneself.
+/// An error of the library or of a fence, or a request that was refused because it would deadlock with its own caller.
 #[derive(Clone, Debug, Serialize)]
 pub struct Failure {
     /// The name of an [`ErrorKind`], `Stale` or `Deadlock`.
@@ -30,7 +30,7 @@ impl Failure {
         Self { kind, message, outcome: "not-applied", committed: false, token: None, seen: None }
     }
 
-    /// The use of a client that has been closed.
+    /// The failure for using a client that has been closed.
     pub fn closed() -> Self {
         Self::new("Closed", "the client has been closed; connect again")
     }

@@ -1,4 +1,4 @@
-//! The statements and scripts of `leasehold-fence`, which a language runs through the application's own connections.
+//! The statements and scripts of `leasehold-fence`, which the host language runs through the application's own connections.
 
 use leasehold::Mode;
 use leasehold_fence::Sequencer;
@@ -21,16 +21,18 @@ pub fn schema(dialect: &str, table: &str) -> Result<String> {
 
 /// What a fenced transaction runs.
 pub struct SqlFence {
-    /// For each, run both statements and [`check`] the row.
+    /// For each step, run both statements and [`check`] the row.
     pub steps: Vec<Step>,
-    /// The token for the triggers. They take one for all rows, so it is the highest of the exclusive holders.
+    /// The token for the triggers. They use one token for all rows, so this is the highest token of the exclusive holders.
     pub token: Option<u64>,
-    /// The statement that declares it, after the steps. On SQLite, define the function `leasehold_token` instead.
+    /// The statement that declares that token, to run after the steps. On SQLite, define the function `leasehold_token`
+    /// instead.
     pub declare: Option<String>,
-    /// The statement that withdraws it, before the commit or the rollback.
+    /// The statement that clears the declared token, to run before the commit or the rollback.
     pub reset: Option<&'static str>,
-    /// Statements to run last before the commit, each with a name as its parameter. The triggers may have raised the other holders'
-    /// marks to the declared token, which would refuse their successors. No other transaction can see that, because of the row locks.
+    /// Statements to run last before the commit, each with a lock name as its parameter. They restore the other holders'
+    /// marks, which the triggers may have raised to the declared token; such a mark would refuse those holders' successors.
+    /// No other transaction can see the raised marks, because the rows are locked.
     pub restore: Vec<(String, String)>,
 }
 

@@ -1,4 +1,4 @@
-//! What a guard, a term or a campaign of the application owns.
+//! The native state behind the application's guards, terms and campaigns.
 
 use std::future::pending;
 use std::sync::atomic::AtomicBool;
@@ -49,21 +49,21 @@ impl Held {
 pub(crate) struct Work {
     /// See [`Spec::skips`](crate::Spec::skips).
     pub(crate) name: Option<String>,
-    /// The end of its minimum hold.
+    /// When the minimum hold ends.
     pub(crate) held_until: Option<Moment>,
-    /// Its minimum and maximum hold.
+    /// The minimum and the maximum hold time.
     pub(crate) limits: (Duration, Option<Duration>),
     pub(crate) is_fenced: bool,
     pub(crate) finishes_on_stop: bool,
 }
 
-/// What a [`State`] lets go of at the release.
+/// The resources that a [`State`] gives up when it is released.
 pub(crate) struct Owned {
     pub(crate) held: Held,
     pub(crate) connection: Arc<Connection>,
-    /// How many unreleased [`Hold`]s share it.
+    /// How many unreleased [`Hold`]s share this acquisition.
     entries: usize,
-    /// How the first of them ended. A job whose function has not returned has not succeeded.
+    /// How the work under the first hold ended. A job whose function has not returned has not succeeded.
     end: End,
     is_stopped: bool,
     pub(crate) work: Work,
@@ -81,9 +81,10 @@ impl Owned {
                 if let Some(started) = run {
                     Box::pin(job::finish(started, &guards[0], end, &self.connection.log)).await;
                 }
-                // As in `Guards::release`, tokio's budget would make a large set take quadratic time.
+                // Turn off tokio's cooperative budget, as `Guards::release` does, because it would make a large set take
+                // quadratic time.
                 let results = unconstrained(join_all(guards.into_iter().map(Guard::release))).await;
-                // A loss comes first, because the work may have overlapped with another holder's.
+                // Report a loss in preference to other errors, because the work may have overlapped with another holder's.
                 let errors = results.into_iter().filter_map(Result::err);
                 errors.min_by_key(|error| error.kind() != ErrorKind::Lost).map_or(Ok(()), Err)
             }
@@ -117,7 +118,7 @@ impl Grant {
         }
     }
 
-    /// What a fence takes; `None` for a permit.
+    /// The sequencer to pass to a fence; `None` for a permit.
     pub fn sequencer(&self) -> Option<String> {
         self.mode.map(|mode| Sequencer::new(self.name.clone(), self.token, mode).to_string())
     }
@@ -130,19 +131,20 @@ pub(crate) struct State {
     pub(crate) owner: Owner,
     /// In the order of their names.
     pub(crate) grants: Vec<Grant>,
-    /// Its names in the registry. A term has none, because its campaign releases it.
+    /// The names under which this acquisition is in the registry of holds. A term has none, because its campaign releases
+    /// it.
     pub(crate) names: Vec<Name>,
     /// `None` once it is released.
     owned: Mutex<Option<Owned>>,
     pub(crate) is_delivered: AtomicBool,
-    /// Whether a long wait behind it has been reported.
+    /// Whether a long wait for this hold has already been reported.
     pub(crate) has_stalled: AtomicBool,
     has_committed: AtomicBool,
     must_read_token: AtomicBool,
 }
 
 impl State {
-    /// Uses what is held; `None` after the release, and in a forked child.
+    /// Calls `work` with the held resources. Returns `None` after the release, and in a forked child.
     pub(crate) fn with<T>(&self, work: impl FnOnce(&mut Owned) -> Option<T>) -> Option<T> {
         self.process.is_current().then(|| lock(&self.owned))?.as_mut().and_then(work)
     }
@@ -153,7 +155,7 @@ impl State {
         Some(owned)
     }
 
-    /// Releases it, however many holds share it, because the process or the session ends.
+    /// Releases the locks, however many holds share them, because the process or the session is ending.
     pub(crate) fn release_in_background(&self) {
         if let Some(owned) = self.take_if(|_| true) {
             self.process.spawn_cleanup(
@@ -162,7 +164,7 @@ impl State {
         }
     }
 
-    /// Another hold on some of its grants; `None` after the release.
+    /// Creates a re-entrant hold on some of these grants. Returns `None` after the release.
     pub(crate) fn reenter(self: &Arc<Self>, grants: Vec<Grant>) -> Option<Result<Undelivered>> {
         let hold = self.with(|owned| {
             owned.entries += 1;
@@ -171,7 +173,8 @@ impl State {
         Some(hold.check(None).map(|()| Undelivered(hold)))
     }
 
-    /// Adds to a loss that work has committed, because the caller might otherwise repeat it.
+    /// Converts an error. If the lock was lost after a transaction had committed under it, the failure says so, because the
+    /// caller might otherwise repeat the work.
     fn explain(&self, error: Error) -> Failure {
         let mut failure = Failure::from(error);
         if failure.is_loss() && self.has_committed.load(Relaxed) {
@@ -235,7 +238,7 @@ impl Undelivered {
         self
     }
 
-    /// Call this in the caller's thread, once it can no longer be cancelled.
+    /// Hands the lock to the caller. Call this in the caller's thread, once the call can no longer be cancelled.
     pub fn deliver(self) -> Hold {
         self.0.state.is_delivered.store(true, Relaxed);
         self.0
@@ -269,7 +272,7 @@ impl Hold {
         &self.grants
     }
 
-    /// The time that the job's run is for, since 1970.
+    /// The scheduled time of the job's run, as the time since the Unix epoch.
     pub fn scheduled(&self) -> Option<Duration> {
         self.with(|owned| match &owned.held {
             Held::Guards(_, Some(started)) => {
@@ -290,7 +293,7 @@ impl Hold {
         self.with(|owned| (!self.is_reentry).then(|| owned.is_stopped = true));
     }
 
-    /// Notes that a transaction has committed under it. A later loss says so.
+    /// Notes that a transaction has committed under this hold. The error for a later loss then mentions the commit.
     pub fn note_commit(&self) {
         self.state.has_committed.store(true, Relaxed);
     }
@@ -338,12 +341,13 @@ impl Hold {
         self.with(|_| Some(())).is_none()
     }
 
-    /// A view of it that does not keep the lock held.
+    /// A handle that observes this hold without keeping the lock held.
     pub fn probe(&self) -> Probe {
         Probe(Arc::clone(&self.state))
     }
 
-    /// Waits until a lease or the term has ended. The result is false after `timeout`. There is no task after the release.
+    /// Returns a task that waits until a lease or the term has ended, and yields false after `timeout`. Returns `None` after
+    /// the release.
     pub fn ended(&self, timeout: Option<Duration>) -> Option<impl Future<Output = Result<bool>> + use<>> {
         let (leases, term) = (self.leases(None)?, self.as_term());
         let ended = async move {
@@ -361,7 +365,7 @@ impl Hold {
         Some(async move { Ok(within(timeout, ended).await.is_some()) })
     }
 
-    /// Ends this entry, and returns what is held if it was the last.
+    /// Ends this hold's share of the acquisition. If it was the last share, returns the resources to release.
     fn leave(&self, end: End) -> Option<Owned> {
         if self.is_released.swap(true, Relaxed) {
             return None;
@@ -375,9 +379,11 @@ impl Hold {
         })
     }
 
-    /// Returns the release, for [`Call::cleanup`](crate::Call::cleanup); `None` if it has begun before. A job records `end`.
+    /// Returns the task that releases the lock, for [`Call::cleanup`](crate::Call::cleanup), or `None` if the release has
+    /// already begun. A job records `end`.
     ///
-    /// With `only_loss`, a release that the engine has not confirmed is logged and succeeds, as suits the end of a block.
+    /// With `only_loss`, only a lost lock is an error. A release that the engine has not confirmed is logged and succeeds,
+    /// which suits the end of a scoped block such as Python's `with`.
     pub fn release(&self, end: End, only_loss: bool) -> Option<impl Future<Output = Result<()>> + use<>> {
         let is_shared = self.with(|owned| Some(owned.entries > 1))?;
         let validity = if is_shared { self.check(None) } else { Ok(()) };
@@ -398,7 +404,7 @@ impl Hold {
         })
     }
 
-    /// Releases it in the background. Returns whether that has ended a valid lock.
+    /// Releases the hold in the background. Returns whether that has ended a valid lock.
     pub fn discard(&self) -> bool {
         let Some(Owned { held, connection: _connection, .. }) = &self.leave(End::Failed) else {
             return false;
@@ -410,7 +416,7 @@ impl Hold {
         !matches!(held, Held::Term(_)) && leases.iter().any(|(lease, _)| lease.is_valid())
     }
 
-    /// Releases it as if it had never been delivered, because the language could not hand it to its caller.
+    /// Releases the hold as if it had never been delivered, because the host language could not hand it to its caller.
     pub(crate) fn return_unused(&self) {
         let is_sole = self.with(|owned| Some(owned.entries == 1 && !matches!(owned.held, Held::Term(_))));
         if is_sole == Some(true) && !self.is_reentry {
@@ -469,12 +475,12 @@ impl Hold {
         self.with(|owned| Some(matches!(&owned.held, Held::Term(term) if term.is_current()))) == Some(true)
     }
 
-    /// Gives up the lead or the place in the queue.
+    /// Gives up the leadership, or the position in the queue.
     pub fn resign(&self) -> Result<impl Future<Output = Result<()>> + use<>> {
         self.with_campaign(|campaign, _| campaign.resign())
     }
 
-    /// Stands again after [`resign`](Self::resign).
+    /// Becomes a candidate again after [`resign`](Self::resign).
     pub fn stand(&self) -> Result<()> {
         self.with_campaign(|campaign, _| campaign.stand())
     }
@@ -489,11 +495,11 @@ impl Drop for Hold {
     }
 }
 
-/// Follows a lock and all of its re-entries.
+/// Observes a lock and all of its re-entries.
 pub struct Probe(Arc<State>);
 
 impl Probe {
-    /// Whether all of them have released it.
+    /// Whether the first hold and all re-entries have released the lock.
     pub fn is_released(&self) -> bool {
         self.0.with(|_| Some(())).is_none()
     }

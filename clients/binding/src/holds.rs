@@ -1,4 +1,5 @@
-//! The registry of a process's holds, and what follows from their owners: re-entry, and waits for oneself.
+//! The registry of a process's holds. It uses their owners to implement re-entry, and to detect an owner that would wait for
+//! itself.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -13,18 +14,19 @@ use crate::{Connection, Failure, Kind, Request, Result, Undelivered, lock};
 
 const ANY_OWNER: RangeInclusive<u64> = 0..=u64::MAX;
 
-/// The sequence of work that asks for a lock, as the language numbers it.
+/// The thread, task or other sequence of work that requests a lock, as the host language identifies it.
 #[derive(Clone, Copy, Default)]
 pub struct Owner {
     /// Must not be reused while it holds a lock. With 0, a request never re-enters, and is never refused as a deadlock.
     pub id: u64,
     /// The thread on which it runs.
     pub thread: u64,
-    /// Whether its wait stops the other owners on that thread, as a blocking call in an event loop does.
+    /// Whether the other owners on that thread cannot run while this owner waits, as with a blocking call in an event loop.
     pub blocks_thread: bool,
-    /// Whether it is a whole thread. A holder waits for that less often than for a task or for a call in a pool.
+    /// Whether the owner is a whole thread. A holder waits for another thread less often than for a task or for a call in a
+    /// pool, so a thread's long wait is reported later as a possible deadlock.
     pub is_thread: bool,
-    /// Whether it gets a guard without a block, which it may give to another thread.
+    /// Whether the owner gets a guard that is not tied to a scoped block, and so may pass it to another thread.
     pub may_pass_guard: bool,
     /// The coroutine in which it runs, if an unknown scheduler may run others under the same id.
     pub coroutine: Option<u64>,
@@ -63,7 +65,7 @@ impl State {
         lease.filter(Lease::is_valid)
     }
 
-    /// How much of `request`'s capacity it takes up on this lock.
+    /// How much of `request`'s capacity this hold occupies on the lock `name`.
     fn weight_against(&self, request: &Request, name: &Name) -> Option<u64> {
         self.lease(name)?;
         self.with(|owned| match (&owned.held, request.spec.kind) {
@@ -78,7 +80,7 @@ impl State {
 }
 
 impl Holds {
-    /// A number above all earlier ones.
+    /// Returns a serial number that is higher than all earlier ones.
     pub(crate) fn serial(&self) -> u64 {
         self.serial.fetch_add(1, Relaxed)
     }
@@ -114,7 +116,7 @@ impl Holds {
         states
     }
 
-    /// Whether this connection holds the lock for anything but the work of this name.
+    /// Whether this connection holds the lock `name` for any purpose other than the work that is called `work`.
     pub(crate) fn has_other_work(&self, name: &Name, connection: &Connection, work: &str) -> bool {
         self.on(name, ANY_OWNER).iter().any(|state| {
             state.is_on(|other| std::ptr::eq(other, connection))
@@ -162,7 +164,8 @@ impl Holds {
             .transpose()
     }
 
-    /// The lock for which `request` would wait until its own owner has released some of the holds that `count`.
+    /// The lock that `request` cannot get until its own owner releases a hold. Only the holds for which `count` returns true
+    /// are considered.
     fn own_blocker<'a>(
         &self,
         request: &'a Request,
@@ -176,7 +179,8 @@ impl Holds {
         })
     }
 
-    /// Refuses a request that can be granted only after its own owner has released a lock. Renewal would make that wait endless.
+    /// Refuses a request that can be granted only after its own owner has released a lock. That wait would never end,
+    /// because the held lock keeps being renewed.
     ///
     /// Returns true if that depends on holds of other clients, for [`refuse_deadlock_across`](Self::refuse_deadlock_across).
     pub(crate) fn refuse_deadlock(
@@ -203,7 +207,8 @@ impl Holds {
         Err(deadlock(name, remedy))
     }
 
-    /// The same for the owner's holds through all clients of this connection's engine. It asks the engine which those are.
+    /// The same check for the holds that the owner has through other clients of this connection's engine. It asks the engine
+    /// which holds those are.
     pub(crate) async fn refuse_deadlock_across(
         &self,
         request: &Request,
@@ -213,7 +218,8 @@ impl Holds {
         let mut seen = Vec::new();
         for name in &request.locks {
             for state in self.own(name, owner) {
-                // Another thread's release or a maximum hold can end the wait.
+                // Skip a hold that another thread can release or that has a maximum hold time, because the wait for it can
+                // end.
                 if state.owner.thread == owner.thread
                     && !state.owner.may_pass_guard
                     && state.with(|owned| owned.work.limits.1).is_none()
@@ -230,7 +236,8 @@ impl Holds {
             .map_or(Ok(()), |name| Err(deadlock(name, remedy)))
     }
 
-    /// Whether the latest hold on these locks is suspected of blocking its own owner. It is true once for each hold.
+    /// Whether `is_suspect` says that the latest hold on these locks may be part of a deadlock. Returns true at most once
+    /// for each hold.
     pub(crate) fn is_new_stall(&self, locks: &[Name], is_suspect: impl Fn(&State) -> bool) -> bool {
         let valid =
             |name| self.on(name, ANY_OWNER).into_iter().filter(move |state| state.lease(name).is_some());

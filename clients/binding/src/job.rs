@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::spec::{count, duration};
 use crate::{Acquired, Connection, Failure, Log, Result, Undelivered};
 
-/// What makes two calls the same occurrence. With none of it, every call runs and is recorded.
+/// The options that decide whether two calls are the same occurrence. If none is set, every call runs and is recorded.
 #[derive(Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct JobSpec {
@@ -29,11 +29,11 @@ pub struct JobSpec {
     pub attempts: Option<i64>,
     /// Calls come between the scheduled times on purpose.
     pub polling: bool,
-    /// Work that returns normally is finished, even after a stop.
+    /// Work that returns normally counts as finished, even if it was asked to stop.
     pub finishes_on_stop: bool,
 }
 
-/// The state of an occurrence that a call has not run.
+/// Why a call skipped its occurrence: the state of the earlier run.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Skip {
@@ -43,7 +43,7 @@ pub enum Skip {
     Unfinished,
     /// The only start that the job allows has failed.
     Failed,
-    /// The only start that the job allows has no end, and no longer has the lock.
+    /// The only run that the job allows has recorded no end, and no longer holds the lock.
     Died,
 }
 
@@ -54,7 +54,8 @@ pub(crate) struct Schedule {
     at_most_once: bool,
     attempts: Option<u32>,
     polling: bool,
-    /// Taken before the client connects, so that a slow connection does not change the occurrence.
+    /// The time of the call. It is read before the client connects, so that a slow connection does not change the
+    /// occurrence.
     called: SystemTime,
 }
 
@@ -112,7 +113,8 @@ impl Schedule {
         if self.at_most_once { job.at_most_once() } else { job }
     }
 
-    /// Awaits `lock` and records the start, unless another run has the occurrence. `skips` says that a busy lock is no error.
+    /// Awaits `lock` and records the start, unless another run has already started the occurrence. `skips` says that a busy
+    /// lock is not an error.
     pub(crate) async fn begin(
         &self,
         connection: &Connection,

@@ -4,7 +4,8 @@
 //! as a [`Call`] on the runtime of the [`Process`]. Java and Node use a [`Session`], which offers the same through JSON messages and
 //! integer handles; `README.md` lists them.
 //!
-//! No task calls the language, so nothing that stops the language can stop a renewal. Every future here is cancel safe.
+//! No task calls into the host language (Python, Java or JavaScript), so a pause there cannot stop a renewal. Every future
+//! here is cancel safe.
 
 mod call;
 mod connection;
@@ -46,7 +47,7 @@ pub use settings::{LoginRequest, Settings, check_url, credentials};
 pub use spec::{Kind, Spec};
 pub use testing::{Fault, TestEngine};
 
-/// Locks a mutex. None of them guards a state that a panic could leave half changed.
+/// Locks a mutex and ignores poisoning, because no mutex in this crate guards state that a panic could leave half changed.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -16,7 +16,7 @@ pub fn location(text: &str) -> String {
         let path = leasehold_core::system::drive_path(path).unwrap_or(path);
         return format!("sqlite:{}", std::fs::canonicalize(path).unwrap_or_else(|_| path.into()).display());
     }
-    // A failover mode of JDBC, as in `mariadb:sequential://`, does not move the locks.
+    // A JDBC failover mode, as in `mariadb:sequential://`, does not change where the locks are stored.
     if let Some((mode, _)) = url.rest().split_once("://").filter(|(mode, _)| !mode.contains('/'))
         && let Ok(plain) = EngineUrl::parse(&text.replacen(&format!("{mode}://"), "//", 1))
     {
@@ -58,7 +58,8 @@ pub fn location(text: &str) -> String {
         .to_owned()
 }
 
-/// Warns if the command's variables name other locks than `url`, which a default has chosen. The caller appends its remedy.
+/// Returns a warning if `url`, which was chosen by default, names a different lock space than the environment variables of
+/// the `leasehold` command do. The caller appends the remedy.
 pub fn other_engine_warning(url: &str, variables: Option<&BTreeMap<String, String>>) -> Option<String> {
     let read = |name: &'static str| {
         let value = variables.map_or_else(|| std::env::var(name).ok(), |all| all.get(name).cloned());
@@ -69,7 +70,7 @@ pub fn other_engine_warning(url: &str, variables: Option<&BTreeMap<String, Strin
     let named = match name {
         "LEASEHOLD_ENGINE" => location(&value),
         "LEASEHOLD_CONFIG" => "a configuration file".into(),
-        // Reading a pipe could block, or take the URL from its reader.
+        // Read only a regular file. Reading a pipe could block, or consume the URL that another reader needs.
         _ => match std::path::Path::new(&value).is_file().then(|| std::fs::read_to_string(&value)) {
             Some(Ok(url)) => location(&url),
             _ => "a file that cannot be read".into(),

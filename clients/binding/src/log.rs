@@ -1,4 +1,4 @@
-//! Messages for the language's logger.
+//! Messages for the host language's logger.
 
 use std::fmt;
 use std::sync::Arc;

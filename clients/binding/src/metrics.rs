@@ -1,4 +1,4 @@
-//! Records the metrics of `leasehold-metrics` for this process, so that the language can export them.
+//! Records the metrics of `leasehold-metrics` for this process, so that the host language can export them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};

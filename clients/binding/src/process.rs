@@ -21,16 +21,17 @@ pub fn note_fork() {
     GENERATION.fetch_add(1, Relaxed);
 }
 
-/// How many forks have led to this process.
+/// How many forks lie between the original process and this one.
 pub fn generation() -> u32 {
     GENERATION.load(Relaxed)
 }
 
-/// A value of which a forked child has its own. It is a list that only grows, which unlike a mutex is safe to read after a fork.
+/// A value that each forked child creates anew. It is stored in an append-only list, which unlike a mutex is safe to read
+/// after a fork.
 pub struct PerProcess<T>(OnceLock<Box<(u32, T, PerProcess<T>)>>);
 
 impl<T> PerProcess<T> {
-    /// No process has a value yet.
+    /// Creates a cell in which no process has a value yet.
     pub const fn empty() -> Self {
         Self(OnceLock::new())
     }
@@ -79,7 +80,8 @@ impl Process {
         Ok(PROCESS.get_or_init(|| Self { runtime, holds, unfinished, generation: generation() }))
     }
 
-    /// False in a forked child. It must then neither use nor drop anything that belongs to this state.
+    /// Whether this state belongs to the current process. It is false in a forked child, which must then neither use nor
+    /// drop anything that belongs to this state.
     pub(crate) fn is_current(&self) -> bool {
         self.generation == generation()
     }
@@ -115,7 +117,7 @@ impl Process {
 
     /// Blocks until the releases and shutdowns that have started are complete, or `timeout` has passed.
     pub fn flush(&'static self, timeout: Duration) {
-        // As a task it runs after the calls that have been aborted, which drop their connections.
+        // Wait in a spawned task, so that the wait starts after the aborted calls have dropped their connections.
         drop(self.runtime.block_on(timeout, self.runtime.spawn(self.unfinished.closed())));
     }
 }

@@ -43,7 +43,7 @@ impl QueryResult {
     }
 }
 
-/// Answers the `query` of the message with that name, which is JSON.
+/// Runs the `query` field of a `query` message. Both the argument and the result are JSON.
 pub async fn answer(connection: Arc<Connection>, query: String) -> Result<QueryResult> {
     let question: Question =
         serde_json::from_str(&query).map_err(|error| Failure::invalid(error.to_string()))?;
@@ -57,7 +57,8 @@ impl Question {
             Self::Ping {} => {
                 let client = client("").await?;
                 match client.inspect(Query::exactly(&Name::new("leasehold/ping")?)).await {
-                    // A user may be limited to other names. A listing shows only those, but can cost more.
+                    // The user may have access only to other names. Fall back to a listing, which shows only the permitted
+                    // names but can cost more.
                     Err(error) if error.kind() == ErrorKind::Denied => {
                         client.inspect(Query { limit: 1, ..Query::default() }).await?
                     }

@@ -1,4 +1,4 @@
-//! The queue through which tasks reach the language.
+//! The queue through which tasks send events to the host language.
 
 use std::mem::take;
 use std::sync::{Condvar, Mutex, PoisonError};
@@ -8,11 +8,12 @@ use crate::lock;
 
 pub(crate) type Wake = Box<dyn Fn() + Send + Sync>;
 
-/// Events that the language drains: in a thread that blocks, or after a callback has woken its event loop.
+/// Events that the host language drains: in a thread that blocks, or after a callback has woken its event loop.
 pub struct Queue<T> {
     /// `None` once it is closed.
     events: Mutex<Option<Vec<T>>>,
-    /// Its mutex ensures that no call follows `close`. It is not that of the events, which the woken thread needs at once.
+    /// The mutex ensures that the callback is never called after `close`. It is separate from the mutex of `events`, which
+    /// the woken thread needs at once.
     wake: Mutex<Option<Wake>>,
     changed: Condvar,
 }

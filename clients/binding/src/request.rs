@@ -17,12 +17,13 @@ use crate::runtime::within;
 use crate::spec::{duration, positive_duration};
 use crate::{Connection, Kind, Owner, Result, Skip, Spec, Undelivered};
 
-/// A wait behind the same holds of its own process is reported after this long; that of one thread for another, after thrice that.
+/// A wait behind the same holds of the waiter's own process is reported after this long. If one thread waits for another, it
+/// is reported after three times as long.
 const STALL_AFTER: Duration = Duration::from_secs(3);
 /// A wait with a timeout of up to this long is not reported, because it fails soon enough.
 const QUIET_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
-/// A request whose arguments are valid. One for a job belongs to the occurrence in which it was created.
+/// A request whose arguments are valid. A job's request belongs to the occurrence in which the request was created.
 pub struct Request {
     pub(crate) spec: Spec,
     /// The locks that it may take; not empty.
@@ -35,7 +36,7 @@ pub struct Request {
     pub(crate) at_most: Option<Duration>,
     pub(crate) grace: Option<Duration>,
     schedule: Option<Schedule>,
-    /// Whether a warning has reported its skip, so that the language need not log it.
+    /// Whether a warning has already reported that this request was skipped, so that the host language need not log it.
     pub has_warned: AtomicBool,
 }
 
@@ -150,7 +151,8 @@ impl Request {
         Ok(acquired)
     }
 
-    /// Warns of what may be a wait for oneself through another thread or task, which no owner reveals.
+    /// Acquires the lock, and warns if the wait may be a deadlock through another thread or task of this process. Comparing
+    /// owners cannot detect such a deadlock.
     async fn acquire_or_warn(
         self: &Arc<Self>,
         connection: &Arc<Connection>,
@@ -179,7 +181,8 @@ impl Request {
     }
 
     async fn acquire(self: &Arc<Self>, connection: &Arc<Connection>, owner: Owner) -> Result<Acquired> {
-        /// Awaits the first method without a timeout, and the second with one. They are boxed so that a task has room for only one.
+        /// Awaits the first method if there is no timeout, and otherwise the second. The futures are boxed so that a task
+        /// needs memory for only one.
         macro_rules! acquire {
             ($lock:expr, $forever:ident / $timed:ident ($($argument:expr)?)) => {{
                 let lock = with_terms!(self, $lock);

@@ -1,7 +1,8 @@
 //! The tokio runtime of a process, which is driven by a caller that waits for it, or else by a background thread.
 //!
-//! A caller that drives the runtime writes its own request and reads its own reply, which saves two thread switches. No task calls the
-//! language, and a caller leaves the runtime before it returns there, so a held GIL or a garbage collection cannot stop renewals.
+//! A caller that drives the runtime writes its own request and reads its own reply, which saves two thread switches. No task
+//! calls into the host language, and a caller leaves the runtime before it returns to that language, so a held GIL or a
+//! garbage collection cannot stop renewals.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -17,7 +18,7 @@ use tokio::task::JoinHandle;
 
 use crate::lock;
 
-/// The background thread takes over when no caller has come for this long. Tasks can stall for twice as long.
+/// The background thread takes over when no caller has driven the runtime for this long. Tasks can stall for twice as long.
 const TAKE_OVER_AFTER: Duration = Duration::from_millis(4);
 /// How long [`Runtime::pause`] waits for the running task.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -28,9 +29,10 @@ pub(crate) struct Runtime {
 }
 
 struct Shared {
-    /// Of the threads in its `block_on`, one runs the tasks. When that one returns, another continues.
+    /// If several threads are in this runtime's `block_on`, one of them runs the tasks. When that thread returns, another
+    /// takes over.
     tokio: tokio::runtime::Runtime,
-    /// How many times a caller has come.
+    /// How many times a caller has entered the runtime.
     callers: AtomicUsize,
     /// Whether the background thread is in `block_on` and has not been asked to leave it.
     is_driving: AtomicBool,
@@ -73,7 +75,8 @@ impl Runtime {
             self.shared.step_aside.notify_one();
         }
         let drive = || self.shared.tokio.block_on(within(Some(timeout), future));
-        // C's `exit` destroys this thread's locals before it runs its handlers, in which hosts such as uWSGI shut the language down.
+        // C's `exit` destroys this thread's thread-locals before it runs the exit handlers, in which hosts such as uWSGI
+        // shut the interpreter down.
         if Handle::try_current().is_err_and(|error| error.is_thread_local_destroyed()) {
             return thread::scope(|scope| {
                 thread::Builder::new().spawn_scoped(scope, drive).ok()?.join().ok()?
@@ -113,7 +116,8 @@ impl Drop for Pause {
     }
 }
 
-/// A channel would park the thread. On macOS that uses a semaphore of the thread, which is invalid in a forked child.
+/// Used instead of a channel, which would park the thread. On macOS, parking uses a per-thread semaphore that is invalid in
+/// a forked child.
 #[derive(Default)]
 struct Latch {
     is_set: Mutex<bool>,

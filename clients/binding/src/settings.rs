@@ -15,7 +15,7 @@ use crate::{Result, TestEngine};
 pub struct Settings {
     /// The engine's URL.
     pub url: String,
-    /// Replaces the URL's engine, and whatever is required of it.
+    /// Replaces the URL's engine. The requirements on that engine then do not apply.
     pub test_engine: Option<TestEngine>,
     /// The TTL of locks that do not set their own.
     pub ttl: Option<Duration>,
@@ -38,7 +38,8 @@ pub fn check_url(url: &str, has_credentials: bool) -> Result<String> {
     }
     match UrlConnector::new(Env::system()).describe(url) {
         Ok(info) => Ok(info.engine.to_owned()),
-        // The connector does not know of the callback, so these wait until the client connects.
+        // The connector does not know about the credential callback, so a missing user or password is checked only when the
+        // client connects.
         Err(error)
             if has_credentials
                 && ["no user", "no password"].iter().any(|words| error.report().contains(words)) =>
@@ -60,7 +61,7 @@ impl LoginRequest {
     }
 }
 
-/// Credentials that come from the language. `push` is called from any thread, and must only queue the request.
+/// Credentials that come from the host language. `push` is called from any thread, and must only queue the request.
 pub fn credentials(push: impl Fn(LoginRequest) + Send + Sync + 'static) -> Credentials {
     Credentials::callback(move || {
         let (reply, result) = oneshot::channel();

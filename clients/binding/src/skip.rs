@@ -1,4 +1,5 @@
-//! Warns of work that is dropped because of a hold of the caller's own process or of an ancestor. The core checks a job's record.
+//! Warns if work is skipped because the caller's own process or one of its ancestors holds the lock. The core does the
+//! checks that depend on a job's record.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -54,7 +55,7 @@ impl Request {
         Ok(())
     }
 
-    /// Warns if this result drops work that the lock's holder does not do.
+    /// Warns if this result makes the caller skip work that the lock's current holder is not doing either.
     pub(crate) async fn report_skip(
         &self,
         acquired: &Acquired,

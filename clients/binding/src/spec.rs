@@ -55,7 +55,8 @@ pub struct Spec {
     pub fenced: bool,
     /// Shares the hold that the same owner already has, instead of waiting for it.
     pub reentrant: bool,
-    /// Names the work that the caller drops if the lock is busy. That warns if the holder does not do the same work.
+    /// Names the work that the caller skips if the lock is busy. A skip logs a warning if the holder is not doing the same
+    /// work.
     pub skips: Option<String>,
     /// How many permits the semaphore has.
     pub capacity: i64,
@@ -67,7 +68,7 @@ pub struct Spec {
     pub job: JobSpec,
     /// How long before the end of its lease a leader steps down.
     pub grace_ms: Option<f64>,
-    /// Makes a campaign wait for an engine that is unreachable at its start, and retry every error once it has worked.
+    /// Makes a campaign wait for an engine that is unreachable at its start, and retry every error after its first success.
     pub keep_trying: bool,
     /// Makes such a campaign fail if it cannot connect at its start.
     pub must_connect: bool,

@@ -17,7 +17,8 @@ impl Default for TestEngine {
 }
 
 impl TestEngine {
-    /// Replaces the fault of one lock, or without a name that of the whole engine. When it returns, the guards know of their loss.
+    /// Replaces the fault of one lock, or that of the whole engine if there is no name. When this returns, the affected
+    /// guards know that they are lost.
     pub async fn set(self, _: &'static Process, name: Option<String>, fault: Option<Fault>) -> Result<()> {
         let name = name.as_deref().map(Name::new).transpose()?;
         if name.is_none() && matches!(fault, Some(Fault::Busy | Fault::Lost)) {

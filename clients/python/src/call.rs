@@ -137,7 +137,8 @@ impl Port {
         if self.inherited() {
             return Vec::new();
         }
-        // In this order, a key that is added meanwhile is either taken or announced by a new byte.
+        // Empty the socket before taking the keys, so that a key that is added meanwhile is either taken or announced by a
+        // new byte.
         drop((&self.shared.reader).read(&mut [0; 16]));
         take(&mut lock(&self.shared.finished))
     }

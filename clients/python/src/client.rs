@@ -57,7 +57,7 @@ impl Client {
             return Ok(connection);
         }
         let url = if isolation == 0 { self.url(py)? } else { String::new() };
-        // That can run Python code, and so let another thread connect.
+        // Check again, because `self.url` can run Python code and so let another thread connect.
         if let Some(connection) = usable()? {
             return Ok(connection);
         }

@@ -18,7 +18,7 @@ pub(crate) fn import(py: Python<'_>) -> PyResult<()> {
 /// The exception for a failure, whose kind is the name of the class.
 pub(crate) fn raise(failure: impl Into<Failure>) -> PyErr {
     let Failure { kind, message, outcome, committed, token, seen } = failure.into();
-    // The remedies name options in general words, or as Rust's methods.
+    // The shared messages name options in general words or as Rust methods. Replace those with Python's keyword arguments.
     let message =
         message.replace("`.fenced()`", "`fenced=True`").replace("make it reentrant", "pass reentrant=True");
     if kind == "Deadlock" {

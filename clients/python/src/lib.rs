@@ -4,8 +4,9 @@
 //! [`call::Call`]: a task of the runtime of `leasehold-binding`, which a thread waits for or an event loop is notified of.
 //!
 //! Two rules keep forks and the interpreter's shutdown safe:
-//! - A mutex that a forked child can reach is locked only while the GIL is held, because `os.fork` holds the GIL too. Imports and
-//!   PyO3's lazy values release the GIL under their own locks, so taking a lock uses neither.
+//! - A mutex that a forked child can reach is locked only while the GIL is held, because `os.fork` holds the GIL too.
+//!   Imports and PyO3's lazy values release the GIL while they hold their own locks, so the code that acquires a lock uses
+//!   neither.
 //! - Taking and releasing a lock runs no Python bytecode under a Rust frame. At shutdown, CPython ends a daemon thread in the middle
 //!   of bytecode by `pthread_exit`, which would abort the process there. The exit handler waits for the metrics' writer.
 

@@ -11,7 +11,8 @@ use leasehold_binding::{Owner, Request, lock};
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyString, PyWeakrefReference};
 
-/// Like PyO3's `intern!`, but keeps the GIL at its first use. A child that was forked during PyO3's would wait for it forever.
+/// Like PyO3's `intern!`, but does not release the GIL at its first use. A child that is forked while PyO3's macro
+/// initializes its value would wait for that value forever.
 macro_rules! intern {
     ($py:expr, $text:literal) => {{
         static TEXT: OnceLock<Py<PyString>> = OnceLock::new();
@@ -26,12 +27,13 @@ struct Imports {
     get_frame: Py<PyAny>,
     /// `gc.get_referents`.
     get_referents: Py<PyAny>,
-    /// A context variable, which is set only for its token.
+    /// A context variable that is set only to obtain a `Token`, which refers to the current context.
     variable: Py<PyAny>,
 }
 
 static IMPORTS: OnceLock<Imports> = OnceLock::new();
-/// The number of each thread that has asked for a lock, by Python's identifier. It dies before another thread can get that.
+/// The number of each thread that has asked for a lock, by Python's thread identifier. The number is dropped before another
+/// thread can reuse the identifier.
 static THREADS: Mutex<BTreeMap<c_ulong, Weak<u64>>> = Mutex::new(BTreeMap::new());
 
 thread_local! {
@@ -59,7 +61,7 @@ type Anchor = Option<Py<PyWeakrefReference>>;
 /// The origin of a request.
 pub(crate) struct Caller {
     pub(crate) owner: Owner,
-    /// Differs from the owner's id if this caller acts for one further up its stack.
+    /// The caller's id. It differs from the owner's id if this caller acts for another caller further up its stack.
     id: u64,
     request: Arc<Request>,
     is_released: AtomicBool,
@@ -93,7 +95,8 @@ impl Caller {
     }
 }
 
-/// The caller of a request that this asyncio task awaits, or else of one that blocks.
+/// Identifies the caller of a request: the asyncio task that awaits it if one is given, and otherwise the code that blocks
+/// on it.
 pub(crate) fn current<'py>(
     py: Python<'py>,
     task: Option<Bound<'py, PyAny>>,
@@ -101,7 +104,8 @@ pub(crate) fn current<'py>(
 ) -> PyResult<Arc<Caller>> {
     let mut owner = Owner { thread: thread_number(), ..Owner::default() };
     let greenlet = if task.is_none() { greenlet(py)? } else { None };
-    // A blocking wait lets only gevent's greenlets run, and all of those would see one event loop as theirs.
+    // During a blocking wait only gevent's greenlets can run. The event loop check is skipped for them, because all of them
+    // would see the same event loop as their own.
     let yields = task.is_some() || greenlet.is_some() && has_gevent_hub(py)?;
     let in_loop =
         !yields && call_if_imported(intern!(py, "_asyncio"), intern!(py, "_get_running_loop"))?.is_some();
@@ -119,7 +123,8 @@ pub(crate) fn current<'py>(
             let contexts = contexts(py)?;
             owner.blocks_thread |= contexts.len() > 1 && !stack.is_pool;
             owner.is_thread = !owner.blocks_thread && !stack.is_pool;
-            // A callback is nested in the caller of `async_to_sync`. Another task's callback that has kept its guard is not.
+            // An asgiref callback is nested in the caller of `async_to_sync`, and may re-enter that caller's lock. It is not
+            // nested in another task's callback that has kept its guard.
             if stack.callbacks > 0 && request.spec().reentrant {
                 let nested = contexts.iter().take(stack.callbacks + usize::from(pool_call.is_none()));
                 let callers = nested.map(anchored).chain(pool_call.map(Ok)).collect::<PyResult<Vec<_>>>()?;
@@ -147,7 +152,8 @@ fn new_number() -> u64 {
     NEXT.fetch_add(1, Relaxed)
 }
 
-/// The main greenlet counts as its thread, because it may have taken a lock before there was a hub. So does a thread pool's.
+/// The current greenlet, or `None` if it counts as its thread. The main greenlet does, because it may have taken a lock
+/// before there was a gevent hub. A thread pool's worker greenlet does too.
 fn greenlet(py: Python<'_>) -> PyResult<Option<Bound<'_, PyAny>>> {
     let Some(greenlet) = call_if_imported(intern!(py, "greenlet"), intern!(py, "getcurrent"))? else {
         return Ok(None);
@@ -160,9 +166,10 @@ fn greenlet(py: Python<'_>) -> PyResult<Option<Bound<'_, PyAny>>> {
 #[derive(Default)]
 struct Stack {
     is_pool: bool,
-    /// The call that this thread runs for a pool of the standard library or of gevent. Those keep one context for all calls.
+    /// The call that this thread runs for a pool of the standard library or of gevent. Those pools use one context for all
+    /// calls.
     pool_call: Option<(u64, Anchor)>,
-    /// The address of the outermost such frame.
+    /// The address of the outermost coroutine frame.
     coroutine: Option<u64>,
     /// How many calls of asgiref's `sync_to_async` run inside an `async_to_sync` of this thread. Each has its own context.
     callbacks: usize,
@@ -212,7 +219,8 @@ impl Stack {
 fn contexts(py: Python<'_>) -> PyResult<Vec<Bound<'_, PyAny>>> {
     let imports = IMPORTS.wait();
     let first_referent = |object| imports.get_referents.bind(py).call1((object,))?.get_item(0);
-    // No function returns the context itself. A token refers to it, and it refers to the previous one.
+    // No Python function returns the current context itself. But a `Token` refers to the context, and each context refers to
+    // the previous one.
     let mut context = first_referent(imports.variable.bind(py).call_method1(intern!(py, "set"), (true,))?)?;
     let (class, mut contexts) = (context.get_type(), Vec::new());
     while context.get_type().is(&class) {

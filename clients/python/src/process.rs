@@ -23,9 +23,10 @@ static PROCESS: PerProcess<Process> = PerProcess::empty();
 pub(crate) struct Process {
     pub(crate) shared: &'static leasehold_binding::Process,
     pub(crate) events: Queue<Event>,
-    /// By [isolation](crate::testing::isolation) and the client's address. They are here so that a forked child leaks them.
+    /// The connections, by [isolation](crate::testing::isolation) and the client's address. They are stored here so that a
+    /// forked child leaks them.
     pub(crate) connections: Mutex<HashMap<(u64, usize), Arc<Connection>>>,
-    /// By isolation.
+    /// The test engines, by isolation number.
     pub(crate) test_engines: Mutex<HashMap<u64, TestEngine>>,
     has_service_thread: AtomicBool,
     is_exiting: AtomicBool,

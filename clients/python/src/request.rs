@@ -26,12 +26,12 @@ enum OnBusy {
     /// Raises also while another run of the same occurrence of a job is unfinished.
     RaiseUnlessFinished,
     ReturnNone,
-    /// Logs that, and returns `None`.
+    /// Logs that the lock is busy, and returns `None`.
     Skip,
 }
 
 impl OnBusy {
-    /// Reports that a request has got no lock. Success stands for `None`.
+    /// Reports that a request has not acquired its lock. `Ok` means that the Python call returns `None`.
     fn report(self, wanted: &leasehold_binding::Request, acquired: &Acquired) -> Result<(), Failure> {
         let name = &wanted.spec().names[0];
         match (self, acquired) {
@@ -207,7 +207,8 @@ impl Request {
 
 impl Drop for Request {
     fn drop(&mut self) {
-        // A signal handler can raise an exception just before `with` or `start` would have used it.
+        // Do not warn while an exception is propagating: a signal handler can raise one just before `with` or `start` would
+        // have used the request.
         if !self.is_used.load(Relaxed) && Python::try_attach(PyErr::occurred) == Some(false) {
             warn_from_destructor(format!(
                 "{} was never taken, because lock(), read(), write() and campaign() only return a context manager; use `with`",

@@ -66,7 +66,9 @@ export async function release(
   verdict = (error: LeaseholdError): Verdict => judge(error, service, claim.isAccepted),
 ): Promise<"released" | "missing" | "failed"> {
   const route = { purpose: "handoff", address: addressOf(claim) } as const;
-  // Only a batch reports a missing claim. Only a single release ends a wait, and is passed on by a proxy to the claim's home.
+  // A lock that was used is first released in a batch, because only a batch reply says whether the claim was missing.
+  // Otherwise, or if the batch does not confirm the release, a single request is sent: only that request ends a pending
+  // wait, and only that request is forwarded by a proxy to the claim's home (the replica that the claim is bound to).
   if (claim.isUsed) {
     const reply = await inBatch(
       service,

@@ -13,7 +13,7 @@ use crate::suite;
 use crate::verdict::note;
 use crate::worker::{self, Task};
 
-/// Most tests wait most of the time.
+/// How many tests run at once. The number is high because most tests spend most of their time waiting.
 const TEST_THREADS: usize = 12;
 
 /// Runs the conformance suite of leasehold.
@@ -101,7 +101,7 @@ pub fn main(default: &[&str]) -> ExitCode {
     libtest_mimic::run(&args.harness, trials).exit_code()
 }
 
-/// What the engines say that they can do. All are asked at once: most of the time their servers are waited for.
+/// The `info()` of each engine. All are queried concurrently, because most of the time goes into waiting for their servers.
 fn all_info(stacks: &[Stack]) -> Vec<Result<EngineInfo, Failed>> {
     std::thread::scope(|scope| {
         let asked: Vec<_> = stacks.iter().map(|stack| scope.spawn(|| suite::info(stack))).collect();
@@ -109,7 +109,7 @@ fn all_info(stacks: &[Stack]) -> Vec<Result<EngineInfo, Failed>> {
     })
 }
 
-/// Says what is tested and what is not.
+/// Prints what is tested and what is not.
 fn introduce(stack: &Stack, info: &EngineInfo, seed: u64) {
     let layers: Vec<String> = stack.layers.iter().map(Layer::to_string).collect();
     let layers = if layers.is_empty() { "none".to_owned() } else { layers.join(", ") };

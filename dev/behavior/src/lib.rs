@@ -3,9 +3,9 @@
 //! ```text
 //! cargo run -p leasehold-behavior -- --engine memory: --engine sqlite:temp [--layer chaos=7] [filter]
 //! ```
-//! A test selects itself by [`EngineInfo`](leasehold::EngineInfo): what `info()` excludes is printed and pinned
-//! in `pinned/`. Every test of the contract runs again over deliberately broken engines ([`broken`]), and must
-//! fail there: a suite that cannot fail says nothing.
+//! Each test decides from the [`EngineInfo`](leasehold::EngineInfo) whether it applies. The tests that `info()` excludes are
+//! printed, and compared with the lists in `pinned/`. Every contract test also runs on deliberately broken engines
+//! ([`broken`]) and must fail there, because a suite that cannot fail proves nothing.
 //!
 //! Nothing here asserts that something happens *fast*. What must not happen too early is checked against clock
 //! readings that bound it soundly, however slow the machine is; what must happen is awaited, with a generous

@@ -1,4 +1,4 @@
-//! Speaks with an engine directly, as a client's innermost part does, and notes when.
+//! Sends requests directly to an engine, as a client's driver does, and records their times.
 
 use std::slice;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ pub(crate) const LONG: Duration = Duration::from_secs(120);
 /// The event that [`Probe::until_held`] waits for.
 pub(crate) const NEXT_IS_HELD: &str = "the next in the queue is held";
 
-/// Between two looks at something that tells nobody of its changes.
+/// The poll interval for state that sends no notification when it changes.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// An answer, and two readings of the clock with the engine's receipt of the request between them.
+/// A reply, with the times at which the request was sent and answered. The engine received the request between the two.
 #[derive(Clone, Debug)]
 pub(crate) struct Told {
     pub(crate) standing: Standing,
@@ -30,7 +30,7 @@ pub(crate) struct Told {
 }
 
 impl Told {
-    /// The token, if it is held.
+    /// The token, if the claim is held.
     pub(crate) fn token(&self) -> Option<Token> {
         match self.standing {
             Standing::Held { token, .. } => Some(token),
@@ -42,7 +42,7 @@ impl Told {
         self.token().ok_or_else(|| Failure::Violation(format!("it must be held, but is {:?}", self.standing)))
     }
 
-    /// How many are ahead of it; it must be waiting.
+    /// How many claims are ahead of this one. Fails unless the claim is waiting.
     pub(crate) fn ahead(&self) -> Verdict<u32> {
         match self.standing {
             Standing::Queued { ahead, .. } => Ok(ahead),
@@ -62,7 +62,7 @@ impl Told {
     }
 }
 
-/// One engine and the clock beside it.
+/// An engine, and the clock that times its requests.
 #[derive(Clone)]
 pub(crate) struct Probe {
     pub(crate) engine: Arc<dyn Engine>,
@@ -76,7 +76,7 @@ impl Probe {
         Self { engine, env, prefix: prefix.to_owned(), waits }
     }
 
-    /// A new claim to all of a mutex.
+    /// A new claim on a mutex.
     pub(crate) fn claim(&self, name: &str, ttl: Duration) -> Claim {
         Claim {
             name: Name::new(&format!("{}{name}", self.prefix)).expect("the tests' names are good"),
@@ -90,7 +90,7 @@ impl Probe {
         }
     }
 
-    /// A new claim to a part of a resource.
+    /// A new claim on `weight` of a lock's `capacity`.
     pub(crate) fn part(&self, name: &str, weight: u32, capacity: u32) -> Claim {
         Claim { weight, capacity, ..self.claim(name, LONG) }
     }
@@ -103,7 +103,7 @@ impl Probe {
         self.part(name, CAPACITY_MAX, CAPACITY_MAX)
     }
 
-    /// One answer, with the last request's times: the one that was answered.
+    /// Makes a request, with retries. The times in the result are those of the attempt that was answered.
     async fn told(&self, call: impl AsyncFn() -> Result<Standing>) -> Verdict<Told> {
         let (sent, standing) = self
             .waits
@@ -167,7 +167,7 @@ impl Probe {
         self.end(claim, Manner::Release).await
     }
 
-    /// Several claims in one request; asked for again until each is answered.
+    /// Joins several claims in one request, and retries until each has a reply.
     pub(crate) async fn join_all(&self, claims: &[Claim]) -> Verdict<Vec<Standing>> {
         self.waits.ask(async || self.engine.join(claims).await.into_iter().collect()).await
     }
@@ -187,7 +187,7 @@ impl Probe {
         self.engine.watch(&claim.key())
     }
 
-    /// The queues of this test that somebody stands in.
+    /// This test's queues that are not empty.
     pub(crate) async fn queues(&self) -> Verdict<Vec<QueueView>> {
         self.list(&self.prefix, 100).await
     }
@@ -207,23 +207,23 @@ impl Probe {
         }
     }
 
-    /// How many claims stand in this queue.
+    /// How many claims are in this claim's queue.
     pub(crate) async fn standing_in(&self, claim: &Claim) -> Verdict<usize> {
         let queues = self.queues().await?;
         Ok(queues.iter().find(|q| q.name == claim.name).map_or(0, |q| q.claims.len()))
     }
 
-    /// A moment, where nothing tells that something has changed.
+    /// Sleeps for one poll interval.
     pub(crate) async fn pause(&self) {
         self.until(self.env.now() + LOOK).await;
     }
 
-    /// Lets time pass.
+    /// Sleeps until `at`.
     pub(crate) async fn until(&self, at: Moment) {
         self.env.clock.sleep_until(at).await;
     }
 
-    /// Lets time pass, and keeps a claim alive that waits meanwhile.
+    /// Waits until `until`, and keeps refreshing a waiting claim meanwhile.
     pub(crate) async fn keep(&self, waiter: &Claim, until: Moment) -> Verdict {
         loop {
             self.until(until.min(self.env.now() + WAITING_TTL_MAX / 5)).await;

@@ -3,7 +3,7 @@
 use leasehold::observe::{Event, Observer, What};
 use tokio::sync::watch;
 
-/// How often what has happened.
+/// How often each kind of event has happened.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) queued: usize,
@@ -27,11 +27,11 @@ impl Observer for Seen {
 impl Seen {
     /// Resolves when the counts are as wanted.
     pub(crate) async fn until(&self, so: impl FnMut(&Counts) -> bool) {
-        // The sender is this very object, so the wait cannot end without it.
+        // The wait cannot fail, because `self` owns the sender.
         drop(self.0.subscribe().wait_for(so).await);
     }
 
-    /// Resolves when so many claims have been answered that they wait.
+    /// Resolves once `n` claims have been reported as queued.
     pub(crate) async fn queued(&self, n: usize) {
         self.until(move |counts| counts.queued >= n).await;
     }

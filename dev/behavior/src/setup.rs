@@ -1,4 +1,4 @@
-//! What each test gets: an engine with nothing in it, and further engines on the same data.
+//! What each test gets: an empty engine, and further engines on the same data.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -18,14 +18,14 @@ use crate::stack::{Stack, Weather};
 use crate::verdict::{Failure, Verdict};
 use crate::wait::Waits;
 
-/// The ground that one test stands on.
+/// The fixture of one test.
 pub(crate) struct Setup {
     pub(crate) stack: Stack,
     /// The engine's own URL, with this test's database in it.
     pub(crate) url: String,
     pub(crate) env: Env,
     pub(crate) info: EngineInfo,
-    /// Where the random operations start.
+    /// The seed of the random operations.
     pub(crate) seed: u64,
     broken: Option<Break>,
     /// How long the test waits for an event.
@@ -37,12 +37,12 @@ pub(crate) struct Setup {
     opened: AtomicU64,
     /// The number of the next client, which selects its replica of the service.
     clients: AtomicUsize,
-    /// The one engine, without layers, of those that are not shared by opening them again.
+    /// The single engine instance, without layers, for engines whose data cannot be shared by opening them again.
     only: Mutex<Option<Arc<dyn Engine>>>,
     /// The data of the stack `record:`.
     table: Option<RecordTable>,
     dir: TempDir,
-    /// What was started for this test, or for all that run now.
+    /// The servers that were started for this test, or that it shares with the other running tests.
     servers: Option<Arc<dyn Servers>>,
     /// The servers are this test's alone.
     alone: bool,
@@ -50,7 +50,7 @@ pub(crate) struct Setup {
 }
 
 impl Setup {
-    /// `info` is what the engine says that it can do; it is asked if that is not known. `alone` is for tests that restart servers
+    /// `info` is the engine's `info()`; if it is not given, the engine is asked. `alone` is for tests that restart servers
     /// or set their clocks.
     pub(crate) async fn new(
         stack: &Stack,
@@ -106,7 +106,8 @@ impl Setup {
         Ok(setup)
     }
 
-    /// An engine on this test's data: each one as another process would open it, where the reach allows it.
+    /// Opens an engine on this test's data. If the engine's reach allows it, each call opens a separate instance, as another
+    /// process would.
     pub(crate) async fn engine(&self) -> Verdict<Arc<dyn Engine>> {
         Ok(self.dress(self.bare().await?, &self.env, Weather::Any))
     }
@@ -133,17 +134,18 @@ impl Setup {
 
     /// An engine on this test's data with another clock.
     pub(crate) async fn engine_on(&self, env: &Env) -> Verdict<Arc<dyn Engine>> {
-        // The servers of a majority have their own clocks, and its timeouts must run even if the test stops this one.
+        // The servers of a quorum have their own clocks, and the quorum's timeouts must still fire if the test stops the
+        // clock of `env`.
         let own = if self.info.majority && self.info.reach == Reach::Network { &self.env } else { env };
         let url = self.next_url();
         let engine = self.ask(async || open(&url, self.table.as_ref(), own).await).await?;
         Ok(self.dress(engine, env, Weather::NoLateCopies))
     }
 
-    /// The layers, and then the fault.
+    /// Wraps an engine in the stack's layers, and then in the deliberate fault, if there is one.
     fn dress(&self, engine: Arc<dyn Engine>, env: &Env, weather: Weather) -> Arc<dyn Engine> {
         let nth = self.opened.fetch_add(1, Ordering::Relaxed);
-        // The weather goes by real time, whatever the engine's clock says.
+        // The chaos layer uses real time, whatever the engine's clock says.
         let engine = self.stack.wrap(engine, &self.env, nth, weather);
         match self.broken {
             Some(broken) => broken(engine, env),
@@ -165,8 +167,8 @@ impl Setup {
         Ok(self.own_servers().iter().try_for_each(|server| server.shift_clock(seconds as f64))?)
     }
 
-    /// The engine's process is gone: what it keeps in memory is lost, what it keeps on disk is not. All engines
-    /// must have been dropped before.
+    /// Simulates a restart of the engine's process: data in memory is lost, and data on disk is kept. All engines must have
+    /// been dropped before.
     pub(crate) async fn restart(&self) -> Verdict {
         *self.only.lock().await = None;
         self.expect_faults();
@@ -184,18 +186,18 @@ impl Setup {
         Ok(())
     }
 
-    /// To speak with an engine directly.
+    /// Creates a probe, which sends requests directly to an engine.
     pub(crate) async fn probe(&self) -> Verdict<Probe> {
         let engine = self.dress(self.bare().await?, &self.env, Weather::NoLateCopies);
         Ok(self.probe_of(engine, self.env.clone()))
     }
 
-    /// The same on another clock.
+    /// Creates a probe whose engine uses another clock.
     pub(crate) async fn probe_on(&self, env: &Env) -> Verdict<Probe> {
         Ok(self.probe_of(self.engine_on(env).await?, env.clone()))
     }
 
-    /// To speak with this engine directly.
+    /// Creates a probe for this engine.
     pub(crate) fn probe_of(&self, engine: Arc<dyn Engine>, env: Env) -> Probe {
         Probe::new(engine, env, &self.prefix, self.waits())
     }
@@ -204,7 +206,7 @@ impl Setup {
         Waits { bound: self.bound, faults: self.stack.has_faults() || self.disturbed.load(Ordering::Relaxed) }
     }
 
-    /// A client of an engine of its own.
+    /// A client with its own engine instance.
     pub(crate) async fn client(&self) -> Verdict<Client> {
         Ok(Client::builder_dyn(self.engine().await?).ttl(self.ttl()).spawn()?)
     }
@@ -240,16 +242,16 @@ impl Setup {
         .await?
     }
 
-    /// A client, and what happens to its claims.
+    /// A client, and an observer that counts the events of its claims.
     pub(crate) async fn watched(&self) -> Verdict<(Client, Arc<Seen>)> {
         let seen = Arc::new(Seen::default());
         let observer: Arc<dyn Observer> = seen.clone();
         Ok((Client::builder_dyn(self.engine().await?).ttl(self.ttl()).observer(observer).spawn()?, seen))
     }
 
-    /// The TTL of the tests' clients. Long, so that whatever is left behind hangs its test, except in chaos and under fault injection,
-    /// where some things do end only with their TTL. There it is longer than servers stand still while many tests wait for
-    /// one disk, and than they do without a leader.
+    /// The TTL of the tests' clients. It is long, so that a leaked claim makes its test hang. Under chaos and fault
+    /// injection it is shorter, because some claims there end only by expiring. It is then still longer than a server stalls
+    /// while many tests wait for one disk, and longer than a cluster is without a leader.
     pub(crate) fn ttl(&self) -> Duration {
         self.offered(Duration::from_secs(match &self.stack.layers[..] {
             [] => 30,
@@ -258,12 +260,13 @@ impl Setup {
         }))
     }
 
-    /// A TTL that no test outlives; in chaos that of the others, for a late copy of a `join` lives as long.
+    /// A TTL that no test outlives. Under chaos it is the clients' usual TTL, because a late duplicate of a `join` stays
+    /// queued for this long.
     pub(crate) fn endless(&self) -> Duration {
         if self.stack.has_faults() { self.ttl() } else { self.info.ttl_max }
     }
 
-    /// A TTL that a test can wait for.
+    /// A TTL that is short enough for a test to wait until it expires.
     pub(crate) fn short(&self) -> Duration {
         self.offered(Duration::from_millis(400))
     }
@@ -275,12 +278,12 @@ impl Setup {
         Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX))
     }
 
-    /// A lock's name of this test's own.
+    /// A lock name that is unique to this test.
     pub(crate) fn name(&self, name: &str) -> String {
         format!("{}{name}", self.prefix)
     }
 
-    /// A file of this test's own.
+    /// A file path that is unique to this test.
     pub(crate) fn file(&self, name: &str) -> Verdict<std::path::PathBuf> {
         let dir = self.dir.path().join("files");
         std::fs::create_dir_all(&dir)?;
@@ -295,7 +298,7 @@ impl Setup {
         Ok(Worker::reexec(fixed.into_iter().chain([nth.to_string()]).chain(arguments.iter().cloned()))?)
     }
 
-    /// Awaits what must happen.
+    /// Awaits an event that must happen, and fails after the test's time limit.
     pub(crate) async fn within<T>(&self, what: &str, event: impl Future<Output = T>) -> Verdict<T> {
         self.waits().within(what, event).await
     }
@@ -305,12 +308,12 @@ impl Setup {
         self.waits().ask(call).await
     }
 
-    /// Waits until nobody stands in any of this test's queues.
+    /// Waits until all of this test's queues are empty.
     pub(crate) async fn emptied(&self, client: &Client) -> Verdict {
         self.thinned(client, 0).await
     }
 
-    /// Waits until no more than so many claims stand in this test's queues.
+    /// Waits until this test's queues contain at most `most` claims.
     pub(crate) async fn thinned(&self, client: &Client, most: usize) -> Verdict {
         let probe = self.probe_of(Arc::clone(client.engine()), self.env.clone());
         self.within(&format!("no more than {most} claims stand in all queues"), async {

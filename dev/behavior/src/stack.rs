@@ -13,8 +13,8 @@ use leasehold_chaos::{Chaos, Plan};
 pub(crate) enum Layer {
     /// `chaos=SEED`
     Chaos(u64),
-    /// `fault-injection`: not around the engine but around its servers, three that agree. One after the other is killed, paused or
-    /// cut off.
+    /// `fault-injection`: this applies to the engine's servers, a cluster of three, and does not wrap the engine. One server
+    /// after the other is killed, paused or partitioned.
     FaultInjection,
 }
 
@@ -41,22 +41,22 @@ impl fmt::Display for Layer {
     }
 }
 
-/// Which weather a layer of chaos may bring.
+/// Which faults a chaos layer may inject.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Weather {
-    /// Any that a client must stand.
+    /// Every fault that a client must tolerate.
     Any,
-    /// No copies of a request after its reply. A copy of a `join` after its `leave` lives for its TTL, which is
-    /// what line 3 of the contract allows, and more than a test of the other lines can wait for.
+    /// No duplicates of a request after its reply. A duplicate `join` that arrives after its `leave` stays queued for its
+    /// TTL. Rule 3 of the contract allows that, but the tests of the other rules cannot wait so long.
     NoLateCopies,
 }
 
-/// An engine and the layers around it, the outermost last: `sqlite:temp+chaos=7`. `quorum:5` is a quorum over so many
-/// memory engines.
+/// An engine and the layers around it, the outermost last: `sqlite:temp+chaos=7`. `quorum:5` is a quorum of five memory
+/// engines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Stack {
-    /// An engine URL, except that `sqlite:` is followed by the directory for the tests' databases, or by `temp`. The
-    /// servers of what is called `redis:temp`, `redlock:temp` and so on are started for the tests.
+    /// An engine URL, except that `sqlite:` is followed by the directory for the tests' databases, or by `temp`. For
+    /// `redis:temp`, `redlock:temp` and so on, the suite starts the servers.
     pub(crate) engine: String,
     pub(crate) layers: Vec<Layer>,
 }
@@ -117,7 +117,8 @@ impl Stack {
         self.layers.contains(&Layer::FaultInjection)
     }
 
-    /// A short name for tests and files: `sqlite+chaos`. Of servers that others have started less can be tested.
+    /// A short name for tests and files, such as `sqlite+chaos`. It tells external servers apart, because fewer tests can
+    /// run on servers that the suite has not started.
     pub(crate) fn label(&self) -> String {
         let url = if self.engine.contains("://") { "-url" } else { "" };
         let layers = self.layers.iter().map(|layer| match layer {
@@ -127,7 +128,7 @@ impl Stack {
         [self.scheme(), url].into_iter().chain(layers).collect()
     }
 
-    /// Puts the layers around an engine. `nth` of those of a test: each gets a seed of its own.
+    /// Wraps an engine in the layers. `nth` is the engine's number within its test, so that each engine gets its own seed.
     pub(crate) fn wrap(
         &self,
         engine: Arc<dyn Engine>,

@@ -1,4 +1,4 @@
-//! From tests and stacks to trials.
+//! Combines tests and stacks into the trials that the test harness runs.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ use crate::verdict::{Failure, Verdict};
 use crate::wait::{BOUND, BOUND_BROKEN, within};
 use crate::{contract, differential, families, primitives};
 
-/// No test takes longer.
+/// The time limit of one test.
 const TEST_MAX: Duration = Duration::from_secs(300);
 
 /// The tests for a stack.
@@ -24,7 +24,7 @@ fn all(stack: &Stack) -> Vec<Test> {
     all.into_iter().filter(|test| test.is_for(stack)).collect()
 }
 
-/// What an engine's `info()` excludes, and why.
+/// The tests that an engine's `info()` excludes, each with the reason.
 pub(crate) fn excluded(stack: &Stack, info: &EngineInfo) -> BTreeMap<String, String> {
     all(stack)
         .into_iter()
@@ -34,7 +34,7 @@ pub(crate) fn excluded(stack: &Stack, info: &EngineInfo) -> BTreeMap<String, Str
         .collect()
 }
 
-/// What the engine of this stack says that it can do.
+/// The `info()` of this stack's engine.
 pub(crate) fn info(stack: &Stack) -> Result<EngineInfo, Failed> {
     on_runtime(async { Ok(Setup::new(stack, None, 0, None, BOUND, false).await?.info) }).map_err(Failed::from)
 }
@@ -77,7 +77,8 @@ fn run(
     })
 }
 
-/// How often a broken engine is tried: if the machine stands still at the wrong moment, there may be nothing to notice.
+/// How many times a test is tried on a broken engine. If the machine stalls at the wrong moment, the fault may have no
+/// visible effect.
 const TRIES: usize = 3;
 
 /// Checks that a test catches a broken engine: by a failed assertion, or by a timeout on the one event that the case names. A timeout
@@ -98,16 +99,16 @@ fn caught(case: Case, run: impl Fn(Option<Break>) -> Verdict) -> Result<(), Fail
     Err(format!("the test did not notice an engine that {}", case.what).into())
 }
 
-/// Every test has a runtime of its own, so that nothing of one runs on into the next.
+/// Every test has its own runtime, so that none of its tasks keeps running during the next test.
 fn on_runtime<T>(test: impl Future<Output = Verdict<T>>) -> Verdict<T> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let verdict = runtime.block_on(test);
-    // A task that blocks for ever must not keep the suite.
+    // A task that blocks forever must not keep the suite from finishing.
     runtime.shutdown_timeout(Duration::from_secs(5));
     verdict
 }
 
-/// Compares what is excluded with what was: an engine that comes to promise less must not pass unnoticed.
+/// Compares the excluded tests with the recorded list, so that an engine cannot weaken its guarantees unnoticed.
 fn pinned(stack: &Stack, info: &EngineInfo, pin: bool) -> Trial {
     let label = stack.label();
     let now: String =

@@ -12,7 +12,7 @@ use crate::setup::Setup;
 use crate::stack::Stack;
 use crate::verdict::Verdict;
 
-/// A test on its way. It need not be `Send`: each runs on a thread and a runtime of its own.
+/// A function that starts a test. Its future need not be `Send`, because each test has its own thread and runtime.
 pub(crate) type Run = fn(Setup) -> Pin<Box<dyn Future<Output = Verdict>>>;
 
 /// Something that a test needs of an engine, as its `info()` says it.
@@ -31,7 +31,8 @@ pub(crate) const AT_LEAST: Need = Need { what: "at-least holds", met: |i, _| i.a
 pub(crate) const RAISE: Need = Need { what: "tokens that can be raised", met: |i, _| i.raise };
 pub(crate) const NOTICES_DEATH: Need = Need { what: "notice of death", met: |i, _| i.notices_death };
 pub(crate) const BATCHES: Need = Need { what: "batches", met: |i, _| i.batch_max >= 4 };
-/// Sessions may outlive a TTL, and an observer starts to count late.
+/// Excludes engines whose expiry is imprecise: a session may outlive a TTL, and a waiter that times the holder itself starts
+/// to count late.
 pub(crate) const OWN_CLOCK: Need = Need {
     what: "an engine that measures TTLs by its own clock",
     met: |i, _| matches!(i.clock, ClockKind::ServerBoot | ClockKind::ServerWall),
@@ -47,7 +48,7 @@ pub(crate) const DEATHS_END: Need = Need {
     what: "sessions that end though leaders change",
     met: |i, stack| !stack.has_server_faults() || i.ttl_min * i.dead_ttls < FAULT_INTERVAL_MAX,
 };
-/// A `join` that comes once more after its `leave` is in the way until it dies.
+/// A duplicate `join` that arrives after its `leave` blocks the lock until it expires.
 pub(crate) const CALM: Need = Need { what: "requests that arrive once", met: |_, stack| !stack.has_faults() };
 /// The engine is embedded, or its servers are started for this test alone, so the test may delete the data and set the clock.
 pub(crate) const ALONE: Need = Need {
@@ -59,7 +60,8 @@ pub(crate) const STOPPED_CLOCK: Need = Need {
     what: "a clock that the test can stop",
     met: |i, stack| !stack.is_service() || !servers::can_be_reset(stack) || i.clock == ClockKind::ServerWall,
 };
-/// The library never uses the id of an ended claim again. The service cannot tell a late request from a first one.
+/// The library never reuses the id of an ended claim. The service can, because it cannot tell a late request from a first
+/// one.
 pub(crate) const REJOINS: Need =
     Need { what: "callers that may join an ended claim again", met: |_, stack| stack.is_service() };
 pub(crate) const URL: Need = Need { what: "an engine that a URL opens", met: |_, stack| !stack.is_record() };
@@ -75,7 +77,7 @@ pub(crate) struct Case {
     /// What is wrong with it.
     pub(crate) what: &'static str,
     pub(crate) broken: Break,
-    /// The event that it never lets happen, if that is how the test catches it. No other timeout counts.
+    /// The event that the broken engine prevents, if the test catches it by waiting for that event. No other timeout counts.
     pub(crate) prevents: Option<&'static str>,
 }
 
@@ -86,13 +88,13 @@ pub(crate) struct Test {
     pub(crate) name: String,
     pub(crate) run: Run,
     pub(crate) needs: Vec<Need>,
-    /// It restarts servers, so it has its own, where the suite can start them.
+    /// Whether the test restarts servers. It then gets its own, if the suite can start them.
     pub(crate) restarts: bool,
-    /// It checks another test, not the engine, so it runs only where the broken engines do.
+    /// Whether the test checks another test instead of the engine. It then runs only where the broken engines do.
     pub(crate) control: bool,
     /// The schemes of the only stacks that it runs on; `None` for all.
     schemes: Option<&'static [&'static str]>,
-    /// It runs only with `--long`.
+    /// Whether the test runs only with `--long`.
     pub(crate) long: bool,
     /// The broken engines that it must catch.
     pub(crate) broken: Vec<Case>,
@@ -117,13 +119,13 @@ impl Test {
         self
     }
 
-    /// It restarts servers.
+    /// Declares that the test restarts servers.
     pub(crate) fn restarts(mut self) -> Self {
         self.restarts = true;
         self
     }
 
-    /// It checks another test, not the engine.
+    /// Declares that the test checks another test, not the engine.
     pub(crate) fn control(mut self) -> Self {
         self.control = true;
         self
@@ -135,7 +137,7 @@ impl Test {
         self
     }
 
-    /// It needs a cluster or more than 10 s.
+    /// Declares that the test needs a cluster or more than 10 s.
     pub(crate) fn long(mut self) -> Self {
         self.long = true;
         self
@@ -167,7 +169,7 @@ impl Test {
         self.restarts || self.needs.iter().any(|need| need.what == ALONE.what)
     }
 
-    /// What of its needs an engine lacks.
+    /// The test's requirements that an engine does not meet.
     pub(crate) fn lacks(&self, info: &EngineInfo, stack: &Stack) -> Vec<&'static str> {
         self.needs.iter().filter(|n| !(n.met)(info, stack)).map(|n| n.what).collect()
     }

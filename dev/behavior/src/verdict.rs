@@ -9,7 +9,7 @@ use leasehold_testkit::Ended;
 /// Why a test failed.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// What the test is about does not hold.
+    /// The property under test is violated.
     Violation(String),
     /// An event that the test waited for did not happen within the bound.
     Timeout { event: String, bound: Duration },
@@ -36,7 +36,7 @@ pub(crate) fn note(text: &str) {
     drop(writeln!(std::io::stderr(), "{text}"));
 }
 
-/// Whatever a step of a test stumbles over.
+/// Implements `From` for these error types, so that `?` turns an unexpected error in a test step into `Failure::Trouble`.
 macro_rules! trouble {
     ($($error:ty),*) => {$(
         impl From<$error> for Failure {

@@ -7,7 +7,7 @@ use leasehold::{Clock, Error, ErrorKind};
 
 use crate::verdict::{Failure, Verdict, note};
 
-/// How long a test waits for an event. A hundred hand-overs under chaos, on two busy cores, may take half of it.
+/// How long a test waits for an event. A hundred handoffs under chaos, on two busy cores, may take half of this time.
 pub(crate) const BOUND: Duration = Duration::from_secs(60);
 
 /// The same over a broken engine, where some events never happen.

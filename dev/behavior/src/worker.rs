@@ -1,7 +1,7 @@
 //! The other processes of the tests: this program again, with a role.
 //!
-//! They are told what to do by lines on stdin, say what has happened by lines on stdout, and end with their
-//! stdin, so they do not outlive a suite that was killed.
+//! A worker reads commands as lines on stdin, and reports events as lines on stdout. It exits when its stdin closes, so it
+//! does not outlive a suite that was killed.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -19,7 +19,8 @@ use crate::stack::{Stack, Weather};
 use crate::verdict::{Failure, Verdict};
 use crate::wait::{BOUND, Waits};
 
-/// A worker with much to do says after each so many turns that it goes on, however slow the machine is.
+/// A worker with a long task reports progress after this many iterations, so that the test does not time out on a slow
+/// machine.
 const PROGRESS: u64 = 10;
 
 /// What a worker is to do.
@@ -77,13 +78,13 @@ pub(crate) fn main(task: &Task) -> ExitCode {
 }
 
 fn failed(failure: &Failure) -> ExitCode {
-    // Without a stderr the exit code must do.
+    // If stderr is closed, the exit code alone reports the failure.
     drop(writeln!(std::io::stderr(), "worker {}: {failure}", std::process::id()));
     ExitCode::FAILURE
 }
 
 fn say(line: &str) {
-    // If nobody reads any more, stdin has closed too, and that is the end of this process.
+    // If stdout has no reader, stdin has closed too, which ends this process.
     drop(writeln!(std::io::stdout().lock(), "{line}"));
 }
 

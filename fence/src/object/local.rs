@@ -61,7 +61,7 @@ impl Local {
         Ok(path.into())
     }
 
-    /// Waits until no put is running. Returns `None` for an object that was never put.
+    /// Waits until no put is running, and locks the object's counter. Returns `None` for an object that was never put.
     fn turn_to_get(&self, location: &Path) -> Result<Option<Turn>> {
         let path = self.counter(location)?;
         let counter = match File::open(&path) {
@@ -109,7 +109,8 @@ impl Local {
             PutMode::Update(_) => options.mode = PutMode::Overwrite,
             PutMode::Create | PutMode::Overwrite => {}
         }
-        // Count before the put. A crash in between changes the version but not the object, which is harmless.
+        // Increment the counter before the put. A crash in between changes the version but not the object, which is
+        // harmless.
         turn.count().map_err(failed)?;
         let put = at_once(self.files.put_opts(location, payload, options))?;
         Ok(PutResult { version: Some(turn.version()), ..put })

@@ -86,7 +86,7 @@ mod tests {
             } else {
                 drop(reader);
             }
-            // It wakes up late, and would change what has been read.
+            // The earlier holder resumes late, and tries to change what the later holder has read.
             let late = fence.enter_blocking(who(33), db.transaction().unwrap());
             assert_eq!(late.is_err(), commits);
             drop(late);

@@ -177,7 +177,7 @@ pub(super) fn number(who: &Sequencer) -> i64 {
     who.token().get().cast_signed()
 }
 
-/// The mark in this row that refused a token.
+/// Returns the mark in this row that caused a token to be refused.
 pub(super) fn seen(row: Option<(i64, i64)>, mode: Mode) -> u64 {
     let (exclusive, shared) = row.unwrap_or_default();
     Marks::new(exclusive.cast_unsigned(), shared.cast_unsigned()).barrier(mode)

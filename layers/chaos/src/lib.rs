@@ -88,13 +88,13 @@ where
             let (call, env) = (Arc::clone(&call), env.clone());
             tokio::spawn(async move {
                 pause(&env, later).await;
-                // The sender takes the first answer.
+                // The reply to the late duplicate is discarded, because the sender uses the first reply.
                 drop(call().await);
             });
         }
         let mut answer = call().await;
         if fate.doubled {
-            // The sender cannot tell which of the two is answered.
+            // Use the second reply, because the sender cannot tell which of the two copies was answered.
             answer = call().await;
         }
         pause(&env, fate.after).await;

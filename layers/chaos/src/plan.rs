@@ -98,7 +98,8 @@ impl Dice {
         self.rng.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Every fate takes the same draws, so one setting changed leaves the rest of the sequence alone.
+    /// Always draws the same number of random values, so that changing one probability does not change the rest of the
+    /// sequence.
     pub(crate) fn fate(&self) -> Fate {
         let plan = &self.plan;
         let mut rng = self.rng();

@@ -17,7 +17,8 @@ use metrics::{Gauge, Label, gauge};
 const INTERVAL: Duration = Duration::from_secs(1);
 const SLOTS: usize = 32;
 
-/// One client's holds, or its waits, in one group. Most end before the next sample, and need neither the clock nor the mutex.
+/// One client's holds, or its waits, in one group. Most of them end before the next sample, and so need neither the clock
+/// nor the mutex.
 #[derive(Debug)]
 pub(crate) struct Ages {
     series: (&'static str, Vec<Label>),
@@ -71,7 +72,7 @@ impl Ages {
     }
 
     fn sample(&self, now: Moment) -> Duration {
-        // Locked first, so that `end` finds an id that has left its slot.
+        // Lock the map first, so that `end` finds an id that has been moved out of its slot.
         let mut others = lock(&self.others);
         let recent = self.recent.iter().map(|slot| slot.swap(0, SeqCst));
         others.extend(recent.filter(|id| *id != 0).map(|id| (id, None)));
@@ -84,7 +85,7 @@ fn keep_sampling(added: &Receiver<Arc<Ages>>) {
     loop {
         std::thread::sleep(INTERVAL);
         all.extend(added.try_iter());
-        // Several clients can share a series. One that has been dropped sets its gauge a last time.
+        // Several clients can share a series. The gauge of a client that has been dropped is set one last time.
         let dropped: Vec<_> = all.extract_if(.., |ages| Arc::strong_count(ages) == 1).collect();
         let (now, mut oldest) = (BootClock.now(), HashMap::new());
         for ages in &all {
@@ -112,7 +113,7 @@ mod tests {
         let at = |seconds| ages.sample(Moment::BOOT + Duration::from_secs(seconds)).as_secs();
         ages.begin(1);
         assert_eq!(at(10), 0);
-        // More than there are slots.
+        // Use more ids than there are slots.
         (2..100).for_each(|id| ages.begin(id));
         (2..99).for_each(|id| ages.end(id));
         assert_eq!(at(30), 20);

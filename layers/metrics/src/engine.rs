@@ -24,8 +24,8 @@ pub(crate) struct EngineMetrics {
 }
 
 impl EngineMetrics {
-    /// Registers the series at once, because a rate misses the event that creates one. If only one lock is ever used, the
-    /// histograms of the other groups are left out.
+    /// Registers the series at once, because Prometheus's `rate` misses the event that creates a series. If only one lock is
+    /// ever used, the histograms of the other groups are left out.
     pub(crate) fn new(engine: &str, groups: &Groups, only: Option<&str>) -> Self {
         let series: Box<[_]> = groups.labels().map(|group| GroupSeries::new(engine, group)).collect();
         for group in only.map_or(0..series.len(), |name| groups.index(name)..groups.index(name) + 1) {
@@ -48,7 +48,7 @@ impl EngineMetrics {
         if elections.len() < ELECTIONS_MAX || elections.contains_key(election) {
             let led = elections.insert(election.clone(), leader).unwrap_or(false);
             let (leads, changes, began) = self.series(election).election(election.as_str());
-            // A difference, because another client in this process may campaign too.
+            // Add the difference instead of setting the gauge, because another client in this process may campaign too.
             leads.increment(f64::from(leader) - f64::from(led));
             if leader && !led {
                 changes.increment(1);
@@ -87,7 +87,8 @@ impl Observer for EngineMetrics {
             What::AtRisk { .. } => series().at_risk.increment(1),
             What::TokenUnread => series().token_unread.increment(1),
             What::Role { leader } => {
-                // A healthy term can last without end, and would hide the other holds of its group.
+                // Leave terms out of the hold ages. A healthy term can last indefinitely, and would hide the other holds of
+                // its group.
                 series().durations().hold_ages.end(id);
                 self.record_role(event.name, leader);
             }

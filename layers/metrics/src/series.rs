@@ -1,4 +1,4 @@
-//! The recorder's handles, which are registered once so that an event looks nothing up.
+//! The recorder's handles, which are registered once so that recording an event needs no lookup.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

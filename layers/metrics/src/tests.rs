@@ -294,7 +294,7 @@ fn invalid_groups_are_refused() {
     assert_eq!(Metrics::with_groups(["a/**/b"]).unwrap_err().kind(), ErrorKind::InvalidInput);
 }
 
-/// The memory engine with a window, so that its client has limits.
+/// The memory engine with a `window` in its info, so that its client limits the joins in flight.
 #[derive(Debug)]
 struct Limited(Memory, leasehold_core::EngineInfo);
 

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use leasehold_core::ClaimId;
 use tracing::Span;
 
-/// Unset until the first span is enabled, so that filtered spans take no mutex.
+/// Unset until the first span is enabled, so that no mutex is locked while all spans are filtered out.
 #[derive(Debug, Default)]
 pub(crate) struct HoldSpans(OnceLock<Mutex<HashMap<ClaimId, Span>>>);
 

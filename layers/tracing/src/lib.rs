@@ -33,7 +33,7 @@ const TARGET: &str = "leasehold";
 /// [`Builder::add_observer`](leasehold_core::Builder::add_observer). It also logs the process's [`warnings`], unless they have a handler.
 #[derive(Debug, Default)]
 pub struct Tracing {
-    /// `None` until a client names it.
+    /// The engine's name; `None` until a client supplies it.
     engine: Option<Box<str>>,
     holds: HoldSpans,
 }

@@ -79,7 +79,7 @@ struct Background {
     runtime: Handle,
     /// The thread that drives the runtime, and the sender that stops it when dropped. `None` only during `drop`.
     thread: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
-    /// The process that has the thread. A forked child does not.
+    /// The process in which the thread runs. A forked child does not have the thread.
     pid: u32,
 }
 
@@ -93,7 +93,7 @@ impl Drop for Background {
     fn drop(&mut self) {
         let Some((stop, thread)) = self.thread.take() else { return };
         if self.pid != std::process::id() {
-            // The thread does not exist here, and waking it would write to the parent's event descriptor.
+            // In a forked child the thread does not exist, and waking it would write to the parent's event descriptor.
             return std::mem::forget((stop, thread));
         }
         drop(stop);

@@ -1,8 +1,8 @@
-//! A process and all that it started: found through `/proc`, signalled one by one, reaped.
+//! Finds a process and its descendants through `/proc`, signals them one by one, and reaps them.
 //!
-//! Whoever uses this is a *subreaper*: a descendant whose parent dies becomes its child. So whatever a
-//! process does (`setsid`, a double fork, closing every file), it stays below us, and when we have no child
-//! left, nothing of the tree is left either. That, not any list, is the proof.
+//! The process that uses this module is a *subreaper*: a descendant whose parent dies becomes its child. So whatever a
+//! descendant does (`setsid`, a double fork, closing every file), it stays in this process's tree. When this process has no
+//! child left, the whole tree has exited. That fact, and not a list of processes, proves that the command is gone.
 
 use std::collections::HashSet;
 use std::fs;
@@ -18,9 +18,9 @@ use rustix::process::{
 /// The kernel's flag for a process that has begun to exit.
 const PF_EXITING: u64 = 4;
 
-/// Makes orphaned descendants ours.
+/// Makes this process a subreaper, so that orphaned descendants become its children.
 pub(crate) fn adopt_orphans() -> io::Result<()> {
-    // The argument only says on or off.
+    // The argument is only an on/off flag; the process id has no other meaning.
     set_child_subreaper(Some(rustix::process::getpid()))?;
     Ok(())
 }
@@ -32,14 +32,14 @@ struct Found {
     parent: Pid,
 }
 
-/// Sends a signal to every descendant, parents before their children. Who is born meanwhile may be missed:
-/// whoever must have all of them repeats this until [`reap`](super::reap) says that none is left.
+/// Sends a signal to every descendant, parents before their children. A process that is created during the scan may be
+/// missed, so a caller that must reach all of them repeats this until [`reap`](super::reap) reports that no child is left.
 pub(crate) fn signal_all(signal: Signal) -> io::Result<()> {
     let me = rustix::process::getpid();
     walk(children(me)?, |found| send(me, found, signal))
 }
 
-/// Whether a descendant lives on although this process has no child. A subreaper has none such.
+/// Whether a descendant is still running although this process has no child. That cannot happen to a subreaper.
 #[expect(clippy::unnecessary_wraps, reason = "it can fail on macOS")]
 pub(crate) fn has_orphans() -> io::Result<bool> {
     Ok(false)
@@ -77,8 +77,8 @@ impl Bystanders {
         Ok(Self(all))
     }
 
-    /// Lists them again. Keeps the old list if that fails, or if the guardian has begun to exit, because the new one may then
-    /// contain the command.
+    /// Refreshes the list. Keeps the old list if that fails, or if the guardian has begun to exit, because the new list may
+    /// then contain the command.
     pub(crate) fn update(&mut self, guardian: Pid) {
         if let Ok(new) = Self::list(Some(guardian))
             && stat(guardian).is_ok_and(|stat| stat.is_some_and(|stat| stat.flags & PF_EXITING == 0))
@@ -114,15 +114,15 @@ fn identity(pid: Pid) -> io::Result<(Pid, Option<u64>)> {
     Ok((pid, stat(pid)?.map(|stat| stat.started)))
 }
 
-/// Signals exactly the process that was found, never another that got its number since.
+/// Signals exactly the process that was found, and never another process that has reused its id since.
 fn send(me: Pid, found: Found, signal: Signal) -> io::Result<()> {
     let sent = if found.parent == me {
-        // The number of a child is its own until we reap it.
+        // A child's process id cannot be reused until we reap that child.
         kill_process(found.pid, signal)
     } else {
         match pidfd_open(found.pid, PidfdFlags::empty()) {
-            // The handle is opened first: if the process behind the number is in our tree after that, the
-            // handle's is.
+            // Open the pidfd first and check the parent afterwards. If the process with this id is still in our tree then,
+            // the pidfd refers to a process in our tree.
             Ok(handle) => match parent_of(found.pid)? {
                 Some(parent) if parent == found.parent || parent == me => pidfd_send_signal(handle, signal),
                 _ => Ok(()),
@@ -132,7 +132,7 @@ fn send(me: Pid, found: Found, signal: Signal) -> io::Result<()> {
         }
     };
     match sent {
-        // Gone already, or of another user: what we cannot signal we can only wait for.
+        // The process has already exited, or belongs to another user. In the latter case we can only wait for it.
         Ok(()) | Err(Errno::SRCH | Errno::PERM) => Ok(()),
         Err(e) => Err(e.into()),
     }
@@ -147,7 +147,7 @@ fn children(parent: Pid) -> io::Result<Vec<Found>> {
         let Some(task) = there(task)? else { continue };
         let list = match fs::read_to_string(task.path().join("children")) {
             Ok(list) => list,
-            // A kernel without these files, unless it is only the thread that is gone.
+            // If the thread still exists, the file is missing because this kernel does not provide `children` files.
             Err(e) if e.kind() == ErrorKind::NotFound && task.path().exists() => {
                 return children_by_scan(parent);
             }
@@ -159,7 +159,7 @@ fn children(parent: Pid) -> io::Result<Vec<Found>> {
     Ok(found)
 }
 
-/// The same from the list of all processes.
+/// Finds the children by scanning the list of all processes.
 fn children_by_scan(parent: Pid) -> io::Result<Vec<Found>> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")? {
@@ -203,7 +203,7 @@ fn pid(text: &str) -> Option<Pid> {
     i32::from_str(text).ok().and_then(Pid::from_raw)
 }
 
-/// `None` if the process behind the file ended.
+/// Returns `None` if reading a `/proc` file failed because its process has exited.
 fn there<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),
@@ -227,7 +227,7 @@ mod tests {
 
     #[test]
     fn children_are_found_both_ways() {
-        // The shell says when it has its child, and is then waiting for it.
+        // The shell prints a line once it has started its child, and then waits for that child.
         let mut shell = Command::new("sh")
             .args(["-c", "sleep 600 & echo $!; wait"])
             .stdout(Stdio::piped())

@@ -42,7 +42,7 @@ fn processes() -> io::Result<Vec<Process>> {
 }
 
 impl Seen {
-    /// Forgets the processes that have ended, and adds the descendants of `root` and of the others.
+    /// Forgets the processes that have exited, and adds the descendants of `root` and of the remembered processes.
     fn update(&mut self, root: Pid) -> io::Result<()> {
         let all = processes()?;
         self.0.retain(|&pid, started| {
@@ -57,11 +57,11 @@ impl Seen {
         Ok(())
     }
 
-    /// Sends the signal, if any, to every descendant of `root`. Returns whether there was one.
+    /// Sends the signal, if any, to every descendant of `root`. Returns whether there was any descendant.
     fn signal(&mut self, root: Pid, signal: Option<Signal>) -> io::Result<bool> {
         self.update(root)?;
         for (pid, signal) in self.0.keys().filter_map(|&pid| Pid::from_raw(pid).zip(signal)) {
-            // It has ended, or belongs to another user and can only be waited for.
+            // This fails if the process has exited, or belongs to another user and can only be waited for.
             let _ = kill_process(pid, signal);
         }
         Ok(!self.0.is_empty())

@@ -80,7 +80,7 @@ impl Session {
         if !is_done {
             return Ok(Response::Pending(id));
         }
-        // Of a `take` and a `cancel` in two threads, the one that removes the call wins.
+        // If one thread calls `take` and another `cancel`, the one that removes the call wins.
         self.calls.remove(id).ok_or_else(Failure::cancelled)?.take()?(self).map(Response::Ok)
     }
 
@@ -89,8 +89,9 @@ impl Session {
         self.events.drain(timeout).map(|events| to_json(&events))
     }
 
-    /// Takes all events without waiting, and the response of each call that is done: `[[[CALL, RESPONSE], ...], [OTHER EVENT, ...]]`.
-    /// It delivers locks, so it suits a language whose calls can be cancelled only by this thread.
+    /// Takes all events without waiting, and the response of each call that is done:
+    /// `[[[CALL, RESPONSE], ...], [OTHER EVENT, ...]]`. This delivers the acquired locks, so it suits only a host language
+    /// in which no other thread can cancel a call.
     pub fn responses_and_events(&self) -> String {
         let (mut responses, mut events) = (Vec::new(), Vec::new());
         for event in self.events.drain(Duration::ZERO).unwrap_or_default() {

@@ -46,7 +46,7 @@ extern "C" fn before_fork() {
     if tokio::runtime::Handle::try_current().is_err() {
         let _ = PAUSE.try_with(|pause| pause.set(Process::current().map(Process::pause)));
     }
-    // All or none, because SQLite does not define an order among them.
+    // Take all of the mutexes or none, because SQLite does not define a lock order among them.
     loop {
         // SAFETY: static mutexes are always valid.
         let is_taken = |mutex: &_| unsafe { sqlite::sqlite3_mutex_try(*mutex) } == sqlite::SQLITE_OK;

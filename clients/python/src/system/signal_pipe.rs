@@ -32,7 +32,8 @@ pub(crate) fn prepare_signal_pipe() -> Result<()> {
     Ok(())
 }
 
-/// Has tokio open its pair while the lower numbers are taken. The pair is what a runtime leaves open.
+/// Makes tokio open its socket pair while the lower descriptor numbers are occupied. The pair is found as the descriptors
+/// that stay open after a runtime is dropped.
 fn open() -> Result<Pair> {
     let (socket, _peer) = UnixStream::pair()?;
     let has_room = duplicate(&socket, FIRST_NUMBER + 2 * RUNTIME_DESCRIPTORS).is_some();

@@ -1,6 +1,7 @@
 //! Counts the signals that ask this process to stop, so that a job can tell whether one arrived while it ran.
 //!
-//! It wraps the handlers below Python, which works from any thread and leaves `signal.getsignal` as it is.
+//! It wraps the operating system's handlers instead of Python's, which works from any thread and leaves `signal.getsignal`
+//! as it is.
 
 #![expect(unsafe_code, reason = "signal handlers have only a C interface")]
 

@@ -1,6 +1,6 @@
-//! Engines that are broken on purpose, each in one way: the tests of the contract must catch them.
+//! Engines that are broken on purpose, each in one way. The contract tests must detect every one.
 //!
-//! A fault sits around the engine under test and changes what goes in or what comes out, one item at a time.
+//! A fault wraps the engine under test and changes its requests or replies, one item at a time.
 
 pub(crate) mod jobs;
 pub(crate) mod queue;
@@ -27,13 +27,13 @@ const BUSY: Standing = Standing::Refused(Refusal::Busy);
 /// Breaks an engine in one way.
 pub(crate) type Break = fn(Arc<dyn Engine>, &Env) -> Arc<dyn Engine>;
 
-/// What is broken. Whatever a fault does not say goes through.
+/// One way of being broken. The methods that a fault does not override forward to the inner engine.
 pub(crate) trait Fault: fmt::Debug + Send + Sync + 'static {
     fn join(&self, to: &Inner, claim: Claim) -> impl Future<Output = Result<Standing>> + Send {
         to.join(claim)
     }
 
-    /// By default a try has the faults of `join`.
+    /// By default, `try_claim` has the same faults as `join`.
     fn try_claim(&self, to: &Inner, claim: Claim) -> impl Future<Output = Result<Standing>> + Send {
         async move {
             let leave = Leave { claim: claim.key(), manner: Manner::Evict };
@@ -52,7 +52,7 @@ pub(crate) trait Fault: fmt::Debug + Send + Sync + 'static {
         to.leave(ask)
     }
 
-    /// By default it has the faults of `leave`, and finds no claim missing.
+    /// By default, this has the same faults as `leave`, and never reports a claim as missing.
     fn leave_checked(&self, to: &Inner, ask: Leave) -> impl Future<Output = Result<Left>> + Send {
         async move { self.leave(to, ask).await.map(|()| Left::Done) }
     }
@@ -91,7 +91,7 @@ pub(crate) trait Fault: fmt::Debug + Send + Sync + 'static {
         async move { to.jobs().list(query).await }
     }
 
-    /// What becomes of the answers to a batch.
+    /// Alters the replies to a batch.
     fn answers(&self, _answers: &mut Batch<Result<Standing>>) {}
 
     /// In which order the items of a batch take effect.
@@ -100,7 +100,7 @@ pub(crate) trait Fault: fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// The engine inside, asked for one thing at a time.
+/// The wrapped engine, with methods that send one item at a time.
 #[derive(Clone, Debug)]
 pub(crate) struct Inner(Arc<dyn Engine>);
 
@@ -150,7 +150,7 @@ pub(crate) fn broken(fault: impl Fault, engine: Arc<dyn Engine>) -> Arc<dyn Engi
     Arc::new(Broken { fault: Arc::new(fault), inner: Inner(engine) })
 }
 
-/// The usual way to break an engine: with a fault that knows nothing yet.
+/// The usual way to break an engine: wraps it in a fault that has its default state.
 pub(crate) fn with<F: Fault + Default>(engine: Arc<dyn Engine>, _env: &Env) -> Arc<dyn Engine> {
     broken(F::default(), engine)
 }
@@ -267,7 +267,7 @@ impl<T: Clone> Memo<T> {
         self.lock().values().cloned().collect()
     }
 
-    /// What was remembered first stays.
+    /// Returns the value stored for this claim. If there is none, stores `value` first.
     pub(crate) fn first(&self, id: ClaimId, value: impl FnOnce() -> T) -> T {
         self.lock().entry(id).or_insert_with(value).clone()
     }

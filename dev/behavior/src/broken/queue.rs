@@ -1,4 +1,4 @@
-//! Faults of the queue: who stands where, who is told what.
+//! Faults of the queue: wrong positions, wrong replies and wrong hints.
 
 use futures_util::{StreamExt, stream};
 use leasehold::claim::{Claim, ClaimId, ClaimRef, Leave, Manner, Refresh};
@@ -11,7 +11,7 @@ fn release(claim: ClaimRef) -> Leave {
     Leave { claim, manner: Manner::Release }
 }
 
-/// Whether to ask again: whoever is moved must not be lost on the way because a request was.
+/// Whether the request must be retried. A claim that a fault moves must not disappear just because one request was lost.
 fn unanswered<T>(answer: Result<T>) -> Result<bool> {
     match answer {
         Err(error) if error.kind() == ErrorKind::Unavailable => Ok(true),
@@ -19,7 +19,7 @@ fn unanswered<T>(answer: Result<T>) -> Result<bool> {
     }
 }
 
-/// A `join` that is repeated stands in the queue once more.
+/// A repeated `join` queues the claim a second time.
 #[derive(Debug, Default)]
 pub(crate) struct JoinQueuesTwice(Memo<()>);
 
@@ -45,7 +45,7 @@ impl Fault for JoinLosesPlace {
     }
 }
 
-/// Who refreshes goes to the end of the queue.
+/// A `refresh` moves the claim to the end of the queue.
 #[derive(Debug, Default)]
 pub(crate) struct RefreshLosesPlace(Memo<Claim>);
 
@@ -88,7 +88,7 @@ impl Fault for RevivesTheDead {
     }
 }
 
-/// One claim that is refused or gone makes the whole batch so.
+/// If one claim of a batch is refused or gone, every claim of the batch gets that reply.
 #[derive(Debug, Default)]
 pub(crate) struct OneFailsAll;
 
@@ -121,7 +121,7 @@ impl Fault for BatchReversed {
     }
 }
 
-/// `leave` is not heard from those who hold, or not from those who wait.
+/// Ignores `leave`, either from holders or from waiters.
 #[derive(Debug)]
 pub(crate) struct LeaveUnheard {
     pub(crate) while_held: bool,
@@ -138,7 +138,7 @@ impl Fault for LeaveUnheard {
     }
 }
 
-/// To leave without being there is an error.
+/// A `leave` for a claim that is not in the queue is an error.
 #[derive(Debug, Default)]
 pub(crate) struct LeaveMustBeThere;
 
@@ -169,7 +169,7 @@ pub(crate) struct HidesMissing;
 
 impl Fault for HidesMissing {}
 
-/// Who has waited is told of its turn by a hint only.
+/// A waiter learns of its grant only through a hint; `refresh` keeps reporting that it waits.
 #[derive(Debug, Default)]
 pub(crate) struct OnlyHintsTell(Memo<Standing>);
 
@@ -193,7 +193,7 @@ impl Fault for OnlyHintsTell {
     }
 }
 
-/// Hints of a hand-over that never was.
+/// Sends hints for a handoff that has not happened.
 #[derive(Debug, Default)]
 pub(crate) struct HintsTooEarly;
 
@@ -212,7 +212,7 @@ impl Fault for HintsWrongToken {
     fn watch(&self, to: &Inner, claim: &ClaimRef) -> Hints {
         Box::pin(to.0.watch(claim).map(|hint| match hint {
             Hint::Held(token) => Hint::Held(Token::new(token.get() - 1).expect("the one before is a token")),
-            // An engine that pushes nothing but looks is broken by hinting too early.
+            // If the engine sends only `Look` hints, break it by turning them into premature grants.
             Hint::Look => Hint::Held(Token::new(1).expect("1 is a token")),
         }))
     }
@@ -228,7 +228,7 @@ impl Fault for NoHints {
     }
 }
 
-/// Who holds a lock gets it once more, as with a native lock that is re-entrant for its session.
+/// Grants a lock again to a client that already holds it, like a native lock that is re-entrant for its session.
 #[derive(Debug, Default)]
 pub(crate) struct ReentrantForSession(Memo<()>);
 
@@ -246,11 +246,12 @@ impl Fault for ReentrantForSession {
     }
 }
 
-/// Whoever comes goes to the head of those who wait.
+/// A new claim goes ahead of all other waiters.
 #[derive(Debug, Default)]
 pub(crate) struct LastComesFirst {
     waiting: Memo<(Claim, usize)>,
-    /// Whoever is moved is nowhere for a moment; it must not ask then, and hear that it is gone.
+    /// A claim that is being moved is briefly absent from the queue. This mutex keeps it from being refreshed then and
+    /// getting `Gone`.
     moving: tokio::sync::Mutex<()>,
 }
 
@@ -282,7 +283,7 @@ impl Fault for LastComesFirst {
     }
 }
 
-/// Every page is the first.
+/// Every listing returns its first page, whichever page was requested.
 #[derive(Debug, Default)]
 pub(crate) struct FirstPageForEver;
 
@@ -292,7 +293,7 @@ impl Fault for FirstPageForEver {
     }
 }
 
-/// Names are shown whatever they start with.
+/// A listing ignores the prefix.
 #[derive(Debug, Default)]
 pub(crate) struct PrefixUnheard;
 

@@ -1,4 +1,4 @@
-//! Faults of time: deadlines that are set by the wrong one, to the wrong time, or on the wrong clock.
+//! Faults of time: deadlines that are set by the wrong claim's request, to the wrong time, or on the wrong clock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ fn renewal(claim: &Claim) -> Refresh {
     Refresh { claim: claim.key(), ttl: claim.ttl, raise: claim.raise }
 }
 
-/// A `join` that is repeated says how the claim stood, and does not renew it.
+/// A repeated `join` returns the claim's earlier standing, and does not renew it.
 #[derive(Debug, Default)]
 pub(crate) struct JoinDoesNotRenew(Memo<Standing>);
 
@@ -30,7 +30,7 @@ impl Fault for JoinDoesNotRenew {
     }
 }
 
-/// A `refresh` of what is held says so, and does not renew it.
+/// A `refresh` of a held claim reports that it is held, but does not renew it.
 #[derive(Debug, Default)]
 pub(crate) struct RefreshDoesNotRenew(Memo<Standing>);
 
@@ -52,7 +52,7 @@ impl Fault for RefreshDoesNotRenew {
     }
 }
 
-/// Any request renews whatever the engine has seen, for minutes: nobody dies while somebody asks.
+/// Every request renews all known claims for two minutes, so no claim expires while any client sends requests.
 #[derive(Debug, Default)]
 pub(crate) struct AnyoneRenewsAll(Memo<Claim>);
 
@@ -78,7 +78,7 @@ impl Fault for AnyoneRenewsAll {
     }
 }
 
-/// Whoever comes next to a held lock cuts the holder's time.
+/// A claim that joins a held lock shortens the holder's lease.
 #[derive(Debug, Default)]
 pub(crate) struct NewcomerCutsHolder(Memo<Claim>);
 
@@ -100,7 +100,7 @@ impl Fault for NewcomerCutsHolder {
     }
 }
 
-/// A hand-over sets the next one's deadline, as if it had asked.
+/// A handoff renews the successor's deadline, as if the successor had sent a request.
 #[derive(Debug, Default)]
 pub(crate) struct HandOverRenews(Memo<Claim>);
 
@@ -121,7 +121,7 @@ impl Fault for HandOverRenews {
     }
 }
 
-/// Standings promise more time than the engine keeps.
+/// Replies promise a longer TTL than the engine honours.
 #[derive(Debug, Default)]
 pub(crate) struct BoastsOfTtl;
 
@@ -143,7 +143,7 @@ impl Fault for BoastsOfTtl {
     }
 }
 
-/// Waiters are sent to look when it is long too late.
+/// Waiters are told to poll again far too late.
 #[derive(Debug, Default)]
 pub(crate) struct LooksTooLate;
 
@@ -193,7 +193,8 @@ impl Fault for ForgetsHolders {
 pub(crate) struct ForgetsWaiters;
 
 impl ForgetsWaiters {
-    /// For an engine that has no TTL so short.
+    /// Joins, and evicts a waiting claim after a quarter of its TTL. This is for an engine that does not offer so short a
+    /// TTL.
     async fn join_by_hand(to: &Inner, claim: Claim) -> Result<Standing> {
         let leave = Leave { claim: claim.key(), manner: Manner::Evict };
         let forgotten = BootClock.now() + claim.waiting_ttl() / 4;
@@ -235,7 +236,7 @@ impl Fault for ForgetsWaiters {
     }
 }
 
-/// Deadlines are wall-clock readings of whoever asks, compared with those of whoever waits.
+/// Each deadline is computed on its owner's wall clock, and compared with the wall clock of a waiter.
 #[derive(Debug)]
 pub(crate) struct ComparesWallClocks(Env);
 

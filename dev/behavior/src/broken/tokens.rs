@@ -81,7 +81,7 @@ impl Mints for TokensRepeat {
     }
 }
 
-/// Who follows a dead holder has its token.
+/// The successor of an expired holder gets that holder's token.
 #[derive(Debug, Default)]
 pub(crate) struct TokenOfTheDead(Mutex<Graves>);
 
@@ -107,7 +107,7 @@ impl Mints for TokenOfTheDead {
     }
 }
 
-/// Tokens start again at one with the engine.
+/// Tokens start again at 1 when the engine restarts.
 #[derive(Debug, Default)]
 pub(crate) struct TokensRestart(OnceLock<u64>);
 
@@ -136,7 +136,7 @@ impl Mints for TokensFromWallClock {
     }
 }
 
-/// Proposals fall on deaf ears.
+/// Ignores proposed tokens.
 #[derive(Debug, Default)]
 pub(crate) struct NeverRaises;
 
@@ -168,7 +168,7 @@ impl Fault for RaiseForgotten {
     }
 }
 
-/// Accepts what is not above all before.
+/// Accepts a proposed token even if it is not above all earlier tokens.
 #[derive(Debug, Default)]
 pub(crate) struct TakesAnyProposal;
 
@@ -184,7 +184,7 @@ impl Fault for TakesAnyProposal {
     }
 }
 
-/// Takes a proposal before it looks whether the claim is there.
+/// Accepts a proposed token before checking that the claim still exists.
 #[derive(Debug, Default)]
 pub(crate) struct RaisesForTheDead(Memo<Claim>);
 

@@ -29,7 +29,7 @@ impl Fault for KeepsRefused {
     }
 }
 
-/// A try of a known claim is refused, also if the claim is held.
+/// A try of a known claim is refused, even if the claim is held.
 #[derive(Debug, Default)]
 pub(crate) struct RefusesRepeats(Memo<()>);
 

@@ -1,4 +1,5 @@
-//! Line 2, third clause, and the trait's own words on batches: results are per claim, in the order of the items.
+//! Rule 2 of the engine contract, third clause, and the trait's documentation of batches: results are per claim, in the
+//! order of the items.
 
 use leasehold::claim::Claim;
 use leasehold::engine::{Refusal, Standing};
@@ -39,7 +40,7 @@ async fn results_are_per_claim(setup: Setup) -> Verdict {
     );
     ensure!(matches!(told[2], Standing::Held { .. }), "the third is held, not {:?}", told[2]);
     ensure!(matches!(told[3], Standing::Queued { .. }), "the fourth waits, and is not {:?}", told[3]);
-    // Refused is not queued.
+    // The refused claim must not be in the queue.
     ensure!(probe.standing_in(&claims[1]).await? == 3, "three claims stand in the semaphore's queue");
     probe.refresh(&claims[1]).await?.gone()
 }

@@ -1,4 +1,5 @@
-//! Lines 4 and 6, and the deadline of line 5: who sets how long a claim lives, and from when.
+//! Rules 4 and 6 of the engine contract, and the deadline of rule 5: which requests set a claim's deadline, and from when
+//! its TTL counts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +48,7 @@ pub(crate) fn tests() -> Vec<Test> {
     ]
 }
 
-/// The waiter asks all the time, others come, look and go, and still the holder dies.
+/// The waiter refreshes constantly, and other claims join, inspect and leave. The holder must still expire.
 async fn others_do_not_prolong_a_hold(setup: Setup) -> Verdict {
     let probe = setup.probe().await?;
     patiently(setup.short(), async |ttl| {
@@ -106,7 +107,8 @@ async fn a_later_request_does_not_shorten_a_hold(setup: Setup) -> Verdict {
     other.refresh(&next).await?.ahead().map(drop)
 }
 
-/// What a standing says is kept: nobody else is let in before the request's sending + the standing's ttl.
+/// The engine honours the TTL in its reply: it grants the lock to no other claim until that TTL has passed since the request
+/// was sent.
 async fn a_standings_ttl_counts_from_the_request(setup: Setup) -> Verdict {
     let probe = setup.probe().await?;
     let other = setup.probe().await?;
@@ -128,7 +130,7 @@ async fn a_standings_ttl_counts_from_the_request(setup: Setup) -> Verdict {
     Ok(())
 }
 
-/// Who looks only when it is told to look gets in, too.
+/// A waiter that polls only at the `look_again` times still gets the lock.
 async fn look_again_is_when_the_one_ahead_can_die(setup: Setup) -> Verdict {
     let probe = setup.probe().await?;
     patiently(setup.short(), async |ttl| {
@@ -152,8 +154,8 @@ async fn look_again_is_when_the_one_ahead_can_die(setup: Setup) -> Verdict {
     .await
 }
 
-/// A waiter asks for the last time, is handed the lock, and is never heard of again: it dies by what it asked
-/// for while it waited, although it would have a long life as a holder.
+/// A waiter sends its last refresh, is handed the lock, and sends nothing more. It must expire by the short TTL that it
+/// requested as a waiter, although its TTL as a holder would be long.
 async fn a_hand_over_is_under_the_deadline_of_the_last_refresh(setup: Setup) -> Verdict {
     let probe = setup.probe().await?;
     let [holder, silent, last] = [0; 3].map(|_| probe.claim("m", LONG));
@@ -173,7 +175,7 @@ async fn a_holder_is_not_forgotten_early(setup: Setup) -> Verdict {
     let (mut holder, next) = (probe.claim("m", setup.short()), other.claim("m", LONG));
     let mut last = probe.join_short(&mut holder).await?;
     other.join(&next).await?;
-    // It renews a few times, and then no more.
+    // The holder renews a few times, and then stops.
     for _ in 0..3 {
         other.keep(&next, last.sent + holder.ttl / 3).await?;
         let told = probe.refresh(&holder).await?;
@@ -223,7 +225,7 @@ async fn no_two_wall_clocks_are_compared(setup: Setup) -> Verdict {
     let wrong = |by| Env { clock: Arc::new(SkewedClock::with_wall_offset(by)), ..setup.env.clone() };
     let behind = setup.probe_on(&wrong(-HOUR)).await?;
     let ahead = setup.probe_on(&wrong(HOUR)).await?;
-    // Whoever of the two holds, the other is neither too early nor kept out for an hour.
+    // Whichever of the two clients holds the lock, the other gets it neither too early nor an hour late.
     for (holds, waits, name) in [(&behind, &ahead, "m1"), (&ahead, &behind, "m2")] {
         let (mut holder, next) = (holds.claim(name, setup.short()), waits.claim(name, LONG));
         let joined = holds.join_short(&mut holder).await?;

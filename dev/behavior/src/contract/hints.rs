@@ -1,4 +1,4 @@
-//! Line 5: hints, and what they are worth.
+//! Rule 5 of the engine contract: hints, and what they guarantee.
 
 use futures_util::StreamExt;
 use leasehold::engine::{Hint, Standing};
@@ -59,7 +59,7 @@ async fn without_any_hint_the_next_one_holds(setup: Setup) -> Verdict {
     Ok(())
 }
 
-/// While one lock changes hands, who waits for another is never told that it holds.
+/// While one lock is handed off, a waiter for another lock never gets a hint that it holds.
 async fn hints_are_for_their_claim_alone(setup: Setup) -> Verdict {
     let probe = setup.probe().await?;
     let (holder, waiter) = (probe.claim("kept", LONG), probe.claim("kept", LONG));

@@ -1,4 +1,4 @@
-//! Line 3: `leave`, whatever is known of the claim.
+//! Rule 3 of the engine contract: `leave` works whatever the client knows about the claim.
 
 use leasehold::claim::Manner;
 
@@ -62,7 +62,7 @@ async fn leave_works_after_a_join_of_unknown_outcome(setup: Setup) -> Verdict {
     let probe = setup.probe().await?;
     let [holder, waiter, last] = [0; 3].map(|_| probe.claim("m", LONG));
     for claim in [&holder, &waiter] {
-        // The answer comes, and nobody reads it: for the client its outcome is unknown.
+        // The reply is ignored, so for the client the outcome of this `join` is unknown.
         probe.join(claim).await?;
         probe.leave(claim).await?;
     }
@@ -99,7 +99,7 @@ async fn a_join_after_its_own_leave_dies_by_its_ttl(setup: Setup) -> Verdict {
     probe.until_held(&next).await?;
     setup
         .within("the late claim dies", async {
-            // It may have been so late that it came after the other.
+            // The late `join` may have arrived after that of `next`. Its claim then waits in the queue until it expires.
             while probe.standing_in(&next).await? > 1 {
                 probe.refresh(&next).await?.held()?;
                 probe.pause().await;

@@ -1,4 +1,4 @@
-//! `inspect`: what onlookers are shown, a page at a time.
+//! `inspect`: what it lists, one page at a time.
 
 use leasehold::Query;
 
@@ -8,7 +8,7 @@ use crate::setup::Setup;
 use crate::test::{Test, test};
 use crate::verdict::{Verdict, ensure};
 
-/// In the order of their bytes, which is not that of any alphabet.
+/// Sorted by their bytes, which differs from any alphabetical order.
 const NAMES: &[&str] =
     &["page/", "page/ ", "page/10", "page/9", "page/B", "page/_", "page/a", "page/ä", "page/🔒"];
 

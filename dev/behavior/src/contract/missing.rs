@@ -1,4 +1,4 @@
-//! Line 11: `leave_checked` finds a removed claim missing, and no other.
+//! Rule 11 of the engine contract: `leave_checked` reports a removed claim as missing, and no other claim.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! A test for every line and clause of the contract (the module docs of `leasehold::engine`), through the trait
-//! itself, each with the broken engines that it must catch.
+//! A test for every rule and clause of the contract (the module docs of `leasehold::engine`). The tests call the trait
+//! directly, and each lists the broken engines that it must catch.
 
 mod batches;
 mod deadlines;

@@ -60,7 +60,7 @@ async fn a_waiter_is_refreshed_and_withdrawn_elsewhere(setup: Setup) -> Verdict 
     ensure!(b.refresh(&waiter).await?.ahead()? == 1, "a refresh through another engine moved the waiter");
     ensure!(b.join(&waiter).await?.ahead()? == 1, "a join through another engine moved the waiter");
     b.leave(&waiter).await?;
-    // As a client does that has not received the first answer.
+    // Act like a client that has not received the first reply.
     a.leave(&waiter).await?;
     ensure!(a.refresh(&last).await?.ahead()? == 1, "the withdrawn waiter is still counted");
 

@@ -1,4 +1,4 @@
-//! Line 9: a proposed token is accepted if and only if it is above all before it.
+//! Rule 9 of the engine contract: a proposed token is accepted if and only if it is above all earlier tokens.
 
 use leasehold::engine::Standing;
 use leasehold::{Claim, Token};
@@ -9,7 +9,7 @@ use crate::setup::Setup;
 use crate::test::{RAISE, Test, test};
 use crate::verdict::{Verdict, ensure};
 
-/// How far above a proposal is: more than others on the same engine are given meanwhile.
+/// How far a proposal is above the last token: more than the engine issues to other tests in the meantime.
 const FAR: u64 = 1_000_000;
 
 pub(crate) fn tests() -> Vec<Test> {

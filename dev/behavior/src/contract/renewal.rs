@@ -1,4 +1,4 @@
-//! Lines 1, 2 and 8: repeated joins, refreshes, the finality of `Gone`, and claims of one client.
+//! Rules 1, 2 and 8 of the engine contract: repeated joins, refreshes, the finality of `Gone`, and claims of one client.
 
 use futures_util::future::try_join;
 use leasehold::claim::{Claim, Manner};
@@ -51,7 +51,7 @@ async fn a_refresh_renews(setup: Setup) -> Verdict {
     renews(&setup, &probe, async |claim| probe.refresh(claim).await).await
 }
 
-/// After a renewal at half of its time, a claim keeps others out for its whole time again.
+/// Checks that a claim that is renewed halfway through its TTL excludes others for another full TTL.
 async fn renews(setup: &Setup, probe: &Probe, renew: impl AsyncFn(&Claim) -> Verdict<Told>) -> Verdict {
     patiently(setup.short(), async |ttl| {
         let name = format!("m {ttl:?}");
@@ -92,7 +92,8 @@ async fn a_repeated_join_does_not_queue_twice(setup: Setup) -> Verdict {
     Ok(())
 }
 
-/// As networks may have it: in one request, and in two that are under way at the same time.
+/// Covers both kinds of duplicate that a network can cause: within one request, and in two requests that are in flight
+/// together.
 async fn what_comes_twice_at_once_is_done_once(setup: Setup) -> Verdict {
     let probe = setup.probe().await?;
     for (name, together) in [("one request", true), ("two requests", false)] {
@@ -187,15 +188,15 @@ async fn a_dead_claim_stays_gone(setup: Setup) -> Verdict {
     probe.refresh(&dying).await?.gone()
 }
 
-/// Nobody has passed the dead claim over, so its record may well still be there.
+/// No other claim has caused the expired claim to be removed, so its record may still be stored.
 async fn a_dead_claim_is_gone_even_if_nobody_else_came(setup: Setup) -> Verdict {
     let probe = setup.probe().await?;
     let mut dying = probe.claim("m", setup.short());
     let other = probe.claim("another", LONG);
     let joined = probe.join_short(&mut dying).await?;
     joined.held()?;
-    // Others are busy meanwhile, elsewhere.
-    // Twice its time, for a second copy of the request may have arrived a little later.
+    // Keep the engine busy with another claim meanwhile. Wait for twice the TTL, because a duplicate of the request may have
+    // arrived a little later.
     while probe.env.now() < joined.answered + dying.ttl * 2 {
         probe.pause().await;
         probe.join(&other).await?;
@@ -215,7 +216,7 @@ async fn a_revoked_claim_is_gone(setup: Setup) -> Verdict {
     for _ in 0..3 {
         probe.refresh(&revoked).await?.gone()?;
     }
-    // It is passed over when its time ends: not before, when its holder may still believe, and not never.
+    // The revoked claim must expire when its TTL ends, and not earlier, while its holder may still consider its lease valid.
     probe.join(&next).await?;
     let held = probe.until_held(&next).await?;
     ensure!(held.answered >= joined.sent + revoked.ttl, "a revoked holder was passed over too early");

@@ -1,4 +1,5 @@
-//! Line 7: tokens of conflicting holds strictly increase, through whatever `info()` promises.
+//! Rule 7 of the engine contract: tokens of conflicting holds strictly increase, across every event for which `info()`
+//! promises that.
 
 use std::sync::Arc;
 
@@ -84,7 +85,7 @@ async fn tokens_rise_through_expiry(setup: Setup) -> Verdict {
     let probe = setup.probe().await?;
     let mut last = None;
     for _ in 0..3 {
-        // The next one lives long: it has to see the end of this one, however long the machine stands still.
+        // The successor has a long TTL, so that it outlives the expiring holder however long the machine stalls.
         let (mut dying, next) = (probe.claim("m", setup.short()), probe.claim("m", LONG));
         last = above(probe.join_short(&mut dying).await?.held()?, last, "after a release")?;
         probe.join(&next).await?;
@@ -116,7 +117,7 @@ async fn tokens_of_readers_and_writers_rise(setup: Setup) -> Verdict {
     Ok(())
 }
 
-/// Holds and lets go once.
+/// Acquires and releases the lock once, and returns the token.
 async fn once(probe: &Probe) -> Verdict<Token> {
     let claim = probe.claim("m", LONG);
     let token = probe.join(&claim).await?.held()?;

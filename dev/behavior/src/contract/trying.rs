@@ -1,4 +1,4 @@
-//! Line 10: after a try, the claim is held or does not exist.
+//! Rule 10 of the engine contract: after a try, the claim is held or does not exist.
 
 use futures_util::future::try_join_all;
 use leasehold::claim::Claim;

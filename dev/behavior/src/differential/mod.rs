@@ -110,7 +110,7 @@ async fn compare(
 async fn concurrent_callers_are_answered_as_by_the_ledger(setup: Setup) -> Verdict {
     let logging = LoggingServer::start(setup.stack.scheme())?;
     let url = format!("{}?timeout=10m", logging.url());
-    // Pauses before retries end, and timeouts do not.
+    // Short timers fire, so that the backoff before a retry ends. Longer timers never fire, so that nothing times out.
     let env = || Timers::UpTo(Duration::from_millis(100)).on(BootClock);
     let open = async || leasehold::open_on(&url, env()).await.expect("the server is up");
     let set_clock = clock_of(logging.server());

@@ -37,7 +37,8 @@ async fn clients_that_connected_with_the_same_ids_exclude_each_other(setup: Setu
     let (one, two) = (setup.probe_on(&env).await?, setup.probe_on(&env).await?);
     rng.is_restored.store(true, Relaxed);
 
-    // The server takes all three for one client's, so a local handoff could pass the second.
+    // If the copies kept the same id, the server would take all three claims for one client's, and a local handoff could
+    // skip the second.
     let (first, second, third) = (one.claim("m", TTL), two.claim("m", TTL), one.claim("m", TTL));
     let held = one.join(&first).await?.token();
     two.join(&second).await?.ahead()?;

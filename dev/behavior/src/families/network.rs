@@ -26,7 +26,7 @@ pub(super) fn tests() -> Vec<Test> {
     ]
 }
 
-/// A proxy before the stack's server, and the URL through it.
+/// A proxy in front of the stack's server, and the URL that goes through it.
 fn proxy(setup: &Setup) -> Verdict<(Proxy, String)> {
     let address = setup.url.split(['/', '@', '?']).find_map(|part| part.parse().ok());
     let address = address.ok_or_else(|| io::Error::other("the URL has no single address"))?;

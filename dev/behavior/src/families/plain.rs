@@ -193,7 +193,7 @@ async fn uncommitted_rows_block_no_other_locks(setup: Setup) -> Verdict {
         let mutex = client.mutex(name)?;
         waiters.push(tokio::spawn(async move { mutex.lock().await?.release().await }));
     }
-    // Repeated, because the first may be sent before the waiters' joins.
+    // Repeat this, because the first request may be sent before the waiters' joins.
     for nth in 0..12 {
         let free = client.mutex(&format!("free {}", nth % 10))?;
         setup.within("a free lock is acquired", free.lock()).await??.release().await?;
@@ -211,7 +211,7 @@ async fn uncommitted_rows_block_no_other_locks(setup: Setup) -> Verdict {
     Ok(())
 }
 
-/// Critical sections that detect a second entrant. Turns rotate over them.
+/// Critical sections that detect a second entrant. Successive acquisitions use them in rotation.
 #[derive(Default)]
 struct Sections([AtomicU32; 3]);
 
@@ -229,7 +229,7 @@ impl Sections {
     }
 }
 
-/// Four leasehold clients and three plain clients contend, and no deadlock reaches the former.
+/// Four leasehold clients and three plain clients contend, and no leasehold client sees a deadlock error.
 async fn mixed_clients_exclude_each_other(setup: Setup) -> Verdict {
     // A commit keeps its row locked until it is flushed, and a release that waits 500 ms for the row fails.
     let db = Arc::new(Database::start(&setup, Own::NoFsync)?);

@@ -1,4 +1,4 @@
-//! A client under fault injection: a process with an engine of its own, some tasks, and what they held.
+//! A client under fault injection. It simulates a process with its own engine and several tasks, and records their holds.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -44,7 +44,7 @@ impl Workload {
     }
 }
 
-/// What all tasks of all clients come to.
+/// The combined results of all tasks of all clients.
 #[derive(Debug, Default)]
 pub(crate) struct Record {
     holds: Mutex<Vec<Hold>>,
@@ -65,15 +65,16 @@ impl Record {
 pub(crate) struct Tally {
     /// Holds through the service's plain routes.
     pub(crate) plain: usize,
-    /// Holds that ended before they were let go.
+    /// Holds that were lost before they were released.
     pub(crate) lost: usize,
     /// Tries that ended in an error.
     pub(crate) errors: usize,
-    /// Tries that were given up: out of patience, or dropped on the way.
+    /// Attempts that were abandoned: they timed out, or their future was dropped.
     pub(crate) given_up: usize,
 }
 
-/// What one task does until the fault injection is over: waits, tries, gives up, holds, reads and writes, by a seed.
+/// Runs one task until the fault injection is over. A seed decides when the task waits, tries, gives up, holds, reads and
+/// writes.
 pub(crate) async fn live(client: Client, workload: Workload, record: Arc<Record>) -> Verdict {
     let mut rng = StdRng::seed_from_u64(workload.seed);
     while !workload.is_over() {
@@ -84,7 +85,7 @@ pub(crate) async fn live(client: Client, workload: Workload, record: Arc<Record>
             Ok(None) => record.tally().given_up += 1,
             Err(_) => {
                 record.tally().errors += 1;
-                // An engine that is down answers fast: let others have the processor.
+                // An engine that is down fails at once, so pause to let other tasks run.
                 pause(&client, Duration::from_millis(20)).await;
             }
         }
@@ -96,7 +97,7 @@ async fn pause(client: &Client, span: Duration) {
     client.clock().sleep_until(client.clock().now() + span).await;
 }
 
-/// One of the ways to come by a lock.
+/// Acquires the lock in a randomly chosen way.
 async fn acquire(client: &Client, lock: &RwLock, rng: &mut StdRng) -> leasehold::Result<Option<Guard>> {
     let patience = Duration::from_millis(rng.random_range(1..5_000));
     match rng.random_range(0..10) {
@@ -104,7 +105,7 @@ async fn acquire(client: &Client, lock: &RwLock, rng: &mut StdRng) -> leasehold:
         4..6 => lock.write_timeout(patience).await,
         6..8 => lock.read_timeout(patience).await,
         8 => lock.try_write().await,
-        // Dropped on the way.
+        // Drop the future before it completes.
         _ => tokio::select! {
             biased;
             guard = lock.write() => guard.map(Some),
@@ -113,10 +114,10 @@ async fn acquire(client: &Client, lock: &RwLock, rng: &mut StdRng) -> leasehold:
     }
 }
 
-/// Holds for a while, or until it is lost, and writes down what was believed.
+/// Holds the lock for `span` or until it is lost, and records the interval in which the holder considered its lease valid.
 async fn hold(client: &Client, guard: Guard, lock: usize, span: Duration, record: &Record) {
     let clock = client.clock();
-    // Read first, then asked: whoever is paused between the two believes in nothing.
+    // Read the clock before checking the lease, so that a task that is paused between the two records no hold.
     let from = clock.now();
     if !guard.is_valid() {
         return;
@@ -136,11 +137,11 @@ async fn hold(client: &Client, guard: Guard, lock: usize, span: Duration, record
     let held = Hold { lock, mode: guard.mode(), token: guard.token().get(), from, until };
     record.holds().push(held);
     record.tally().lost += usize::from(lost);
-    // What could not be let go now is let go by the driver.
+    // If the release fails now, the client's driver retries it.
     drop(guard.release().await);
 }
 
-/// The longest time in which nobody came to hold anything, in a history.
+/// The longest interval of a history in which no lock was acquired.
 pub(crate) fn longest_gap(holds: &[Hold]) -> Duration {
     let mut from: Vec<Moment> = holds.iter().map(|hold| hold.from).collect();
     from.sort_unstable();

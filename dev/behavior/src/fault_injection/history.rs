@@ -1,4 +1,4 @@
-//! What must be true of a history of holds. All times are of one clock, for all clients are tasks of one process.
+//! The invariants of a history of holds. All times are from one clock, because all clients are tasks of one process.
 
 use std::fmt;
 
@@ -11,16 +11,16 @@ pub(crate) struct Hold {
     pub(crate) lock: usize,
     pub(crate) mode: Mode,
     pub(crate) token: u64,
-    /// When its holder had it.
+    /// When the holder acquired the lock.
     pub(crate) from: Moment,
-    /// When its holder began to let go of it, or could no longer believe in it: the earlier of the two.
+    /// When the holder began the release, or when its lease ended, whichever was earlier.
     pub(crate) until: Moment,
 }
 
-/// Something that must not be.
+/// A violated invariant.
 #[derive(Debug)]
 pub(crate) enum Violation {
-    /// Both were believed in at the same time.
+    /// Two conflicting holders considered their leases valid at the same time.
     Overlap(Hold, Hold),
     /// The later one does not have the higher token.
     Order(Hold, Hold),
@@ -36,10 +36,10 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Holds of one lock so far that could be in the way of a later one.
+/// The earlier holds of one lock that could conflict with a later hold.
 #[derive(Default)]
 struct Past {
-    /// The one that was believed in longest, and the one with the highest token.
+    /// The hold that ended last, and the hold with the highest token.
     latest: Option<Hold>,
     highest: Option<Hold>,
 }
@@ -60,8 +60,9 @@ impl Past {
     }
 }
 
-/// Every violation in a history; exact, for exclusion is about pairs, and of all earlier holds only the one that lasted
-/// longest and the one with the highest token can be in the way of a later one.
+/// Returns every violation in a history. The check is exact although it compares each hold with only two earlier ones:
+/// exclusion is a property of pairs, and a hold that conflicts with any earlier hold also conflicts with the one that ended
+/// last or the one with the highest token.
 pub(crate) fn check(mut holds: Vec<Hold>) -> Vec<Violation> {
     holds.sort_by_key(|hold| (hold.lock, hold.from));
     let mut found = Vec::new();

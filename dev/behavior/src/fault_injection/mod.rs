@@ -21,9 +21,9 @@ use crate::wait::{Waits, within};
 use client::{Record, SHORT_HOLDS, Workload};
 use plain::Plain;
 
-/// What everybody locks begins so.
+/// The prefix of all lock names in this test.
 const PREFIX: &str = "faults/";
-/// After the last fault, everything that waits must get in within this time.
+/// After the last fault, every waiter must get its lock within this time.
 const PEACE: Duration = Duration::from_secs(60);
 /// The default TTL, unless the engine's shortest is longer.
 const TTL_MS: u64 = 2_000;
@@ -57,7 +57,8 @@ pub(crate) struct FaultInjection {
     faults: Vec<Fault>,
 }
 
-/// Injects the faults, prints a line of figures, and says by its exit code how it went: 0 well, 1 violated, 2 not carried out.
+/// Injects the faults and prints a line of statistics. The exit code is 0 for a pass, 1 for a violation, and 2 if the test
+/// could not be carried out.
 pub(crate) fn main(options: &FaultInjection) -> ExitCode {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime can be made");
     let (text, code) = match runtime.block_on(run(options)) {
@@ -65,7 +66,7 @@ pub(crate) fn main(options: &FaultInjection) -> ExitCode {
         Err(failure @ (Failure::Violation(_) | Failure::Timeout { .. })) => (failure.to_string(), 1),
         Err(failure @ Failure::Trouble(_)) => (failure.to_string(), 2),
     };
-    // A closed stdout changes nothing about how it went.
+    // A closed stdout does not change the result.
     drop(writeln!(std::io::stdout(), "{text}"));
     ExitCode::from(code)
 }
@@ -95,8 +96,8 @@ impl FaultInjection {
         self.locks + if self.kind.is_service() { self.clients } else { 0 }
     }
 
-    /// The work of a task. On the service, the first task of each client holds for long enough to renew, and to hold while a replica
-    /// ends.
+    /// The workload of one task. On the service, the first task of each client holds its lock for long enough to renew it,
+    /// and to be holding it when a replica fails.
     fn workload(&self, task: usize, ttl: Duration, over: &watch::Sender<bool>) -> Workload {
         let (locks, holds) = if self.kind.is_service() && task % (self.clients * self.tasks) < self.clients {
             (self.locks..self.all_locks(), ttl / 4..ttl * 5 / 4)
@@ -131,7 +132,7 @@ fn judge(figures: String, holds: Vec<history::Hold>, was_hit: bool) -> Verdict<S
         let message = format!("{figures}, {} violations; the first: {first}", violations.len());
         return Err(Failure::Violation(message));
     }
-    // Where nothing happens, nothing can go wrong.
+    // A run without holds or without enough faults proves nothing.
     if !is_conclusive {
         return Err(Failure::Trouble(format!(
             "{figures}; no lock was held or too few faults hit; raise --seconds"
@@ -186,7 +187,7 @@ async fn run_clients(
         }
     }
     let counts = tokio::task::block_in_place(|| injector.peace())?;
-    // Nobody is in the way any more: whoever waits gets in, and then all are done.
+    // The faults are over. Every waiter now gets its lock, and then all tasks finish.
     over.send_replace(true);
     within(PEACE, "everybody gets in once there is peace", async {
         for task in tasks {
@@ -197,7 +198,7 @@ async fn run_clients(
     .await?
 }
 
-/// Peace: every lock can be had by every client, and after that nothing is left.
+/// Checks that after the faults every client can acquire every lock, and that no claim is left afterwards.
 async fn aftermath(options: &FaultInjection, url: &str, clients: &[Client]) -> Verdict {
     let clock = Env::system().clock;
     within(PEACE, "every client gets every lock", async {
@@ -259,7 +260,7 @@ mod tests {
     use crate::broken::{queue, with};
     use history::Violation;
 
-    /// What is found after so many holds on this engine.
+    /// The violations that are found after this many holds on this engine.
     async fn history_of(engine: Arc<dyn Engine>, holds: usize) -> Vec<Violation> {
         let record = Arc::new(Record::default());
         let (over, watching) = watch::channel(false);

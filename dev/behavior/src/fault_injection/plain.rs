@@ -32,7 +32,7 @@ pub(super) struct Plain {
 struct Attempt {
     lock: usize,
     mode: Mode,
-    /// The members that every request has: `name`, `key`, and `home` once it is known.
+    /// The JSON fields that every request has: `name`, `key`, and `home` once it is known.
     claim: Value,
 }
 
@@ -122,7 +122,7 @@ impl Plain {
             attempt.claim["home"] = answer.body["home"].clone();
             match answer.status {
                 200 => return Ok(Some(answer)),
-                // Now and then the client stalls for longer than its place is kept.
+                // Now and then, the client stalls for longer than the service keeps its position in the queue.
                 202 if self.rng.random_bool(0.05) => {
                     self.sleep_until(self.env.now() + answer.span("place_ms")? + TIMEOUT).await;
                 }
@@ -148,7 +148,7 @@ impl Plain {
             let body = attempt.request(json!({"token": token, "ttl_ms": self.ttl.as_millis()}));
             match self.send("/v1/renew", &body, Duration::ZERO).await? {
                 Some(answer) if answer.status == 200 => lease = Lease::new(&answer, Duration::ZERO)?,
-                // No lock is revoked here, so the old deadline stands even then.
+                // No lock is revoked in this test, so the previous deadline still applies after a 410.
                 Some(answer) if answer.status == 410 => break,
                 Some(answer) => return Err(answer.unexpected()),
                 None => {}

@@ -1,4 +1,4 @@
-//! Futures that are dropped on the way: at every await point, and nothing is left behind.
+//! Cancellation: futures are dropped at every await point, and must leave no claim behind.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -17,7 +17,7 @@ use crate::wait::patiently;
 /// No acquisition takes more polls than this.
 const POLLS_MAX: u32 = 60;
 
-/// How long a client may take to let go of everything.
+/// How long a client may take to release everything.
 const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(20);
 
 pub(crate) fn tests() -> Vec<Test> {
@@ -42,8 +42,8 @@ pub(crate) fn tests() -> Vec<Test> {
     ]
 }
 
-/// Not a fault: an engine whose every verb takes a few polls before and after its effect, so that there are
-/// await points on engines that answer at once.
+/// Not a real fault: every request takes a few extra polls before and after its effect, so that there are await points even
+/// on engines that answer at once.
 #[derive(Debug)]
 struct Stutters;
 
@@ -76,7 +76,7 @@ impl Fault for Stutters {
     }
 }
 
-/// A future that is dropped at its `left`th poll; `None` if that came before its end.
+/// Drops the inner future after `left` polls. The output is `None` if the inner future had not completed by then.
 struct Polls<F> {
     inner: Pin<Box<F>>,
     left: u32,
@@ -100,8 +100,8 @@ fn polled<F: Future>(polls: u32, inner: F) -> Polls<F> {
     Polls { inner: Box::pin(inner), left: polls }
 }
 
-/// Drops what `attempt` makes at its first poll, at its second and so on, until it comes to its end. Each time,
-/// when the client has been shut down, nothing of it is left.
+/// Drops the future of `attempt` after one poll, then after two, and so on until it completes. After each round, shuts the
+/// client down and checks that no claim is left.
 async fn at_every_point(
     setup: &Setup,
     attempt: impl AsyncFn(&Mutex, &Mutex, u32) -> Verdict<bool>,
@@ -115,7 +115,7 @@ async fn at_every_point(
         let ended = attempt(&client.mutex(&name)?, &theirs, polls).await?;
         client.shutdown(SHUTDOWN_PATIENCE).await?;
         let probe = setup.probe_of(other.engine().clone(), setup.env.clone());
-        // In chaos, a second copy of a `join` may come after the `leave`: it dies by its TTL.
+        // Under chaos, a duplicate `join` may arrive after the `leave`. That claim stays until its TTL ends.
         let left = if setup.stack.has_faults() { Vec::new() } else { probe.queues().await? };
         ensure!(left.is_empty(), "dropped at poll {polls}, it left {left:?}");
         let next = setup.within("the lock can be had", theirs.lock()).await??;
@@ -136,7 +136,7 @@ async fn lock_dropped_at_every_await_point_leaks_nothing(setup: Setup) -> Verdic
             let lock = lock.clone();
             async move { polled(polls, lock.lock()).await.transpose() }
         });
-        // It may be let go before, while or after the other waits: all orders come up.
+        // Vary the delay, so that the holder releases before, while or after the other client joins the queue.
         for _ in 0..polls % 7 {
             tokio::task::yield_now().await;
         }
@@ -146,7 +146,7 @@ async fn lock_dropped_at_every_await_point_leaks_nothing(setup: Setup) -> Verdic
     .await
 }
 
-/// Dropped when the engine has said that it waits, and some polls after that.
+/// The future is dropped once the engine has queued the claim, and at several polls after that.
 async fn lock_dropped_while_it_waits_leaks_nothing(setup: Setup) -> Verdict {
     let other = setup.client().await?;
     patiently(setup.offered(Duration::from_secs(4)), async |ttl| {
@@ -204,7 +204,7 @@ async fn try_lock_dropped_at_every_await_point_leaks_nothing(setup: Setup) -> Ve
     .await
 }
 
-/// An engine that a `leave` reaches later than the requests which follow it.
+/// Delays each `leave`, so that later requests overtake it.
 #[derive(Debug)]
 struct SlowLeaves;
 

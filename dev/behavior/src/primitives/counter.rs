@@ -1,4 +1,4 @@
-//! A number in a file that is incremented in three steps, so that two at a time lose one.
+//! A counter in a file. An increment takes three steps, so two concurrent increments lose an update.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -7,7 +7,7 @@ use leasehold::Mutex;
 
 use crate::verdict::{Failure, Verdict, ensure};
 
-/// Who has not been answered for so many times to live gives up.
+/// A caller gives up after this many transient errors, each of which takes about one TTL.
 const UNANSWERED_MAX: u32 = 20;
 
 /// A fresh counter.
@@ -36,13 +36,13 @@ pub(crate) async fn increment(file: &Path, token: u64) -> Verdict {
     Ok(std::fs::write(file, format!("{} {token}", count + 1))?)
 }
 
-/// One increment under a lock. `false` if the hold was over when it was done, as for one who stands still for a time to live:
-/// then it may have broken the number for everybody.
+/// One increment under a lock. Returns `false` if the lease had expired by the end, for example because the process stalled
+/// for a whole TTL. The increment may then have corrupted the counter for the other callers too.
 pub(crate) async fn increment_locked(file: &Path, lock: &Mutex, in_chaos: bool) -> Verdict<bool> {
     let mut unanswered = 0;
     let guard = loop {
         match lock.lock().await {
-            // Times to live are short there: on a busy machine an answer may take longer than one.
+            // TTLs are short under chaos, and on a busy machine a reply may take longer than one TTL.
             Err(error) if in_chaos && error.is_transient() && unanswered < UNANSWERED_MAX => unanswered += 1,
             got => break got?,
         }
@@ -52,12 +52,13 @@ pub(crate) async fn increment_locked(file: &Path, lock: &Mutex, in_chaos: bool) 
         return Ok(false);
     }
     done?;
-    // Unconfirmed, it is repeated; what it covered was done while it was held.
+    // An unconfirmed release is retried in the background. The increment was complete while the lock was held.
     drop(guard.release().await);
     Ok(true)
 }
 
-/// Whether a round counts in which these took part. If one was late, what the others met may be its doing.
+/// Whether a round with these results is valid. If one participant's lease expired, that may have caused the errors of the
+/// others.
 pub(crate) fn counts(parts: impl IntoIterator<Item = Verdict<bool>>) -> Verdict<bool> {
     let parts: Vec<_> = parts.into_iter().collect();
     if parts.iter().any(|part| matches!(part, Ok(false))) {
@@ -66,7 +67,7 @@ pub(crate) fn counts(parts: impl IntoIterator<Item = Verdict<bool>>) -> Verdict<
     parts.into_iter().try_fold(true, |_, part| part)
 }
 
-/// The same by one who has no token and does not care what it destroys.
+/// One increment without a lock or a token, which may overwrite other increments.
 pub(crate) async fn increment_unlocked(file: &Path) -> Verdict {
     let count = read(file).map_or(0, |(count, _)| count);
     tokio::task::yield_now().await;

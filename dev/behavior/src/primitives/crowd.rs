@@ -1,4 +1,5 @@
-//! A crowd on one lock costs the engine no more than a few waiters do. These tests count requests and rows, not time.
+//! High contention on one lock costs the engine no more than a few waiters do. These tests count requests and rows, not
+//! time.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,4 +1,4 @@
-//! How holds end: by hand, by dropping, by shutting down, by loss; and the same without async.
+//! How holds end: by a manual unlock, a drop, a shutdown or a loss. Also covers the blocking API.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -39,7 +39,7 @@ async fn a_dropped_guard_lets_go(setup: Setup) -> Verdict {
     setup.emptied(&two).await
 }
 
-/// Many at a time, for engines send the requests of a crowd otherwise.
+/// Many tasks run at once, because engines send requests differently under high contention.
 async fn who_drops_a_guard_is_not_in_its_own_way(setup: Setup) -> Verdict {
     let client = setup.client().await?;
     let one = async |nth: usize| -> Verdict {
@@ -57,7 +57,7 @@ async fn who_drops_a_guard_is_not_in_its_own_way(setup: Setup) -> Verdict {
     setup.emptied(&client).await
 }
 
-/// A guard keeps its client's keeper alive; when both are gone, so is the claim.
+/// A guard keeps its client's driver alive. Once both the guard and the client are dropped, the claim is released.
 async fn a_dropped_client_lets_go(setup: Setup) -> Verdict {
     let (one, two) = (setup.client().await?, setup.client().await?);
     let name = setup.name("m");
@@ -115,7 +115,7 @@ async fn claim_of(setup: &Setup, guard: &Guard, other: &Client) -> Verdict<Claim
     }
 }
 
-/// Revoking is safe: when the next one holds, the old one no longer believes that it does.
+/// Revoking is safe: by the time the successor holds the lock, the old holder no longer considers its lease valid.
 async fn a_revoked_holder_is_past_its_deadline_before_the_next_one_holds(setup: Setup) -> Verdict {
     let (one, two) = (setup.client().await?, setup.client().await?);
     let name = setup.name("m");
@@ -131,8 +131,8 @@ async fn a_revoked_holder_is_past_its_deadline_before_the_next_one_holds(setup: 
     setup.emptied(&two).await
 }
 
-/// So it is for one that waits, if it is told that it holds just then: the engine that it waits in may pass the lock on before
-/// the server hears of it.
+/// The same is true for a revoked waiter that is granted the lock at that moment: its engine may hand it the lock locally
+/// before the server knows of the handoff.
 async fn a_revoked_waiter_is_past_its_deadline_before_the_next_one_holds(setup: Setup) -> Verdict {
     patiently(setup.offered(Duration::from_secs(1)), async |ttl| {
         let ((one, seen), two) = (setup.watched().await?, setup.client().await?);
@@ -161,7 +161,7 @@ async fn a_revoked_waiter_is_past_its_deadline_before_the_next_one_holds(setup: 
         let waiter = ClaimRef { name: guard.name().clone(), id: waiter.id };
         setup.ask(async || two.unlock(waiter.clone(), Manner::Revoke).await).await?;
         drop(guard.release().await);
-        // It may have come again meanwhile, by a claim that nobody has revoked.
+        // The waiter may have joined again meanwhile, with a new claim that was not revoked.
         let revoked = setup.within("the waiter gets it", waiting).await??;
         let revoked = revoked.ok().filter(|guard| guard.id() == own.id);
         let next = setup.within("the next one gets it", two.mutex(&name)?.lock()).await??;
@@ -181,7 +181,7 @@ async fn an_evicted_holder_is_followed_at_once(setup: Setup) -> Verdict {
     let guard = lock.lock().await?;
     let key = claim_of(&setup, &guard, &two).await?;
     setup.ask(async || two.unlock(key.clone(), Manner::Evict).await).await?;
-    // Long before the TTL, which no test outlives.
+    // The successor must get the lock long before the TTL ends, because the TTL is longer than any test.
     let next = setup.within("the next one gets it", two.mutex(&setup.name("m"))?.lock()).await??;
     ensure!(next.token() > guard.token(), "only the token tells the two apart, and it is not above");
     drop((guard, next));
@@ -233,7 +233,7 @@ async fn run_cancels_the_work_when_the_lock_is_lost(setup: Setup) -> Verdict {
     setup.emptied(&client).await
 }
 
-/// On a thread of its own, as blocking code is; it opens the engine by its URL, without layers.
+/// The blocking code runs on its own thread. It opens the engine by its URL, without layers.
 async fn the_blocking_api_does_the_same(setup: Setup) -> Verdict {
     let (url, name) = (setup.url.clone(), setup.name("m"));
     let (done, ended) = oneshot::channel();

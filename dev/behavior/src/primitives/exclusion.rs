@@ -1,4 +1,4 @@
-//! Exclusion between tasks and between processes, by what it protects.
+//! Mutual exclusion between tasks and between processes, checked through the data that the lock protects.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -129,7 +129,7 @@ fn lost_some(file: &Path, total: u64) -> bool {
     counter::read(file).map_or(true, |(count, _)| count < total)
 }
 
-/// Has eight processes increment the counter; whether that counts.
+/// Makes eight processes increment the counter. Returns whether the round is valid, which means that no lease expired.
 async fn increment_by_processes(setup: &Setup, role: &str, file: &Path, total: u64) -> Verdict<bool> {
     let arguments = [
         "--name".into(),
@@ -195,7 +195,7 @@ async fn a_hundred_waiters_all_get_it(setup: Setup) -> Verdict {
             tokio::spawn(async move {
                 loop {
                     match lock.lock().await {
-                        // TTLs are short there: a machine that is busy may not answer within one.
+                        // TTLs are short under chaos, and a busy machine may not answer within one TTL.
                         Err(error) if in_chaos && error.is_transient() => {}
                         got => return got?.release().await,
                     }
@@ -206,7 +206,7 @@ async fn a_hundred_waiters_all_get_it(setup: Setup) -> Verdict {
     setup.within("a hundred wait", seen.queued(100)).await?;
     drop(first);
     for got in setup.within("a hundred waiters all get it", try_join_all(waiters)).await?? {
-        // In chaos a release may go unconfirmed; it was held all the same.
+        // Under chaos a release may go unconfirmed, although the lock was held throughout.
         if !in_chaos {
             got?;
         }

@@ -1,4 +1,4 @@
-//! Names: what looks alike is another lock, and what is no name is refused.
+//! Names: similar names are different locks, and invalid names are refused.
 
 use leasehold::{ErrorKind, NAME_BYTES_MAX};
 

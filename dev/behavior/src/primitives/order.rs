@@ -25,7 +25,7 @@ async fn waiters_get_it_in_the_order_in_which_they_came(setup: Setup) -> Verdict
     let order = Arc::new(Mutex::new(Vec::new()));
     let mut waiters = Vec::new();
     for at in 0..20 {
-        // In turns by two clients, as two processes would have them.
+        // Alternate between two clients, to simulate two processes.
         let (client, seen) = if at % 2 == 0 { (&one, &seen_one) } else { (&two, &seen_two) };
         let (lock, order) = (client.mutex(&name)?, Arc::clone(&order));
         waiters.push(tokio::spawn(async move {

@@ -38,7 +38,7 @@ pub(super) fn holder(setup: &Setup, ttl: Duration, at_least: Duration) -> Verdic
     setup.worker("hold", &arguments)
 }
 
-/// The token that the worker says it holds by.
+/// Waits until the worker reports that it holds the lock, and returns its token.
 pub(super) async fn held(worker: &mut Worker) -> Verdict<Token> {
     loop {
         let line = worker.line().await?;
@@ -68,7 +68,7 @@ async fn a_killed_holder_is_followed(setup: Setup) -> Verdict {
     setup.emptied(&client).await
 }
 
-/// With a TTL that no test outlives: only by noticing the death can anybody get in.
+/// The TTL is longer than any test, so the next client gets the lock only if the engine notices the holder's death.
 async fn a_killed_holder_is_followed_before_its_ttl_ends(setup: Setup) -> Verdict {
     let (client, seen) = setup.watched().await?;
     let mut worker = holder(&setup, setup.info.ttl_max, Duration::ZERO)?;
@@ -87,7 +87,8 @@ async fn a_killed_waiter_is_passed_over(setup: Setup) -> Verdict {
     let (client, seen) = setup.watched().await?;
     let lock = client.mutex(&setup.name("m"))?;
     let guard = lock.lock().await?;
-    // A waiter that is dead lives on for a few seconds, whatever its TTL, but for one whose place ends with its session.
+    // A dead waiter expires after a few seconds whatever its TTL, except on engines where its queue entry lasts as long as
+    // its session.
     let session = setup.info.clock == ClockKind::Session;
     let ttl = Duration::from_secs(if session { 1 } else { 60 });
     let mut worker = holder(&setup, ttl, Duration::ZERO)?;
@@ -98,7 +99,8 @@ async fn a_killed_waiter_is_passed_over(setup: Setup) -> Verdict {
     });
     setup.within("another waits behind it", seen.queued(1)).await?;
     worker.kill()?;
-    // Not sooner: a last renewal of the dead may still be on its way, and from a holder it would count for the whole TTL.
+    // Release only after the dead waiter has expired. Its last renewal may still be in flight, and would count for the full
+    // TTL if the claim were the holder by then.
     setup.thinned(&client, 2).await?;
     drop(guard);
     drop(setup.within("the dead waiter is passed over", last).await???);
@@ -126,10 +128,11 @@ async fn a_paused_holder_knows_that_it_lost_and_is_fenced_off(setup: Setup) -> V
     let old = held(&mut worker).await?;
     ensure!(fence.admit(Mode::Exclusive, old).is_ok(), "the storage refuses its only holder");
     worker.pause()?;
-    // Paused, not dead: it is followed when its TTL has passed, and not for being silent.
+    // The holder is paused, not dead. It loses the lock when its TTL has passed, and not earlier just because it is silent.
     let next = setup.within("the next one gets it", client.mutex(&setup.name("m"))?.lock()).await??;
     ensure!(fence.admit(Mode::Exclusive, next.token()).is_ok(), "the storage refuses its new holder");
-    // The question lies there when it goes on: nothing that it knows from before may make it say yes.
+    // Send the question before resuming the worker, so that it answers at once. It must not report a valid lease based on
+    // its state from before the pause.
     worker.say("report")?;
     worker.resume()?;
     let line = worker.line().await?;

@@ -1,4 +1,4 @@
-//! A lock that is wanted gets used, however its callers give up.
+//! Progress: as long as some caller wants a lock, the lock is granted, however other callers give up.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -66,7 +66,8 @@ async fn a_released_lock_goes_to_the_next_try_while_others_keep_trying(setup: Se
     Ok(guard.release().await?)
 }
 
-/// The first callers to time out have few claims ahead and withdraw. The later ones are in a crowd, and end with a try.
+/// The first callers to time out have few claims ahead, and withdraw. The later ones see high contention, and end with a
+/// try.
 async fn callers_that_have_timed_out_leave_the_lock_to_one_that_stays(setup: Setup) -> Verdict {
     let (clients, mutexes) = mutexes(&setup).await?;
     let (staying, seen) = setup.watched().await?;

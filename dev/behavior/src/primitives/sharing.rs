@@ -29,7 +29,7 @@ async fn readers_share(setup: Setup) -> Verdict {
         let (lock, all_inside) = (lock.clone(), Arc::clone(&all_inside));
         tokio::spawn(async move {
             let guard = lock.read().await?;
-            // Nobody passes before all eight are inside.
+            // No reader continues until all eight hold the lock.
             all_inside.wait().await;
             Ok::<_, Failure>((guard.mode(), guard.is_valid()))
         })
@@ -40,7 +40,7 @@ async fn readers_share(setup: Setup) -> Verdict {
     setup.emptied(&client).await
 }
 
-/// How many are inside, readers in the low half and writers in the high half.
+/// One writer in the count of current holders, which has readers in its low half and writers in its high half.
 const WRITER: u32 = 1 << 16;
 
 async fn a_writer_excludes_everybody(setup: Setup) -> Verdict {
@@ -74,7 +74,7 @@ async fn a_writer_excludes_everybody(setup: Setup) -> Verdict {
     setup.emptied(&client).await
 }
 
-/// Readers come all the time, and never a moment without one; the writer gets in between.
+/// Readers keep arriving, so that there is always at least one. The writer must still get the lock.
 async fn a_writer_is_not_starved_by_readers(setup: Setup) -> Verdict {
     let (client, seen) = setup.watched().await?;
     let lock = client.rwlock(&setup.name("rw"))?;
@@ -128,7 +128,7 @@ async fn a_semaphore_is_never_above_its_size(setup: Setup) -> Verdict {
     for task in try_join_all(tasks).await? {
         task?;
     }
-    // All permits at once, so it is not just never above, but as far as.
+    // Take all permits at once, to show that the capacity can be reached and not only that it is never exceeded.
     let all = try_join_all((0..SIZE).map(|_| semaphore.acquire())).await?;
     ensure!(all.len() == SIZE as usize, "not all permits can be had");
     drop(all);

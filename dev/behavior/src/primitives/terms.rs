@@ -1,4 +1,4 @@
-//! TTL, at-least, at-most, payload, patience.
+//! The options of a lock: TTL, minimum and maximum hold, payload and timeout.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ pub(crate) fn tests() -> Vec<Test> {
     ]
 }
 
-/// Whoever waits while a hold is renewed does not get in before it is let go.
+/// While a hold is being renewed, a waiter does not get the lock until the release.
 async fn a_hold_outlives_its_ttl_by_renewal(setup: Setup) -> Verdict {
     patiently(setup.offered(Duration::from_secs(1)), async |ttl| {
         let (client, seen) = setup.watched().await?;
@@ -167,7 +167,7 @@ async fn a_mutex_and_a_writer_wait_for_each_other(setup: Setup) -> Verdict {
             );
         } else {
             ensure!(matches!(tried, Ok(None)), "trying the other kind gives {tried:?}");
-            // With own queues, the try has queued too.
+            // On an engine with `own_queues`, the earlier try was counted as queued too.
             let queued = 1 + usize::from(setup.info.own_queues);
             let waiter =
                 tokio::spawn(
@@ -200,7 +200,7 @@ async fn another_capacity_is_refused(setup: Setup) -> Verdict {
     ensure!(permit.is_valid(), "the holder was disturbed");
     drop(permit);
     setup.emptied(&client).await?;
-    // With nobody there, the name is free for another use.
+    // Once its queue is empty, the name can be used for another kind of lock.
     drop(client.mutex(&name)?.lock().await?);
     setup.emptied(&client).await
 }

@@ -36,7 +36,7 @@ async fn nobody_is_caught_between_two_locks(setup: Setup) -> Verdict {
             for _ in 0..TURNS {
                 let guards = loop {
                     match both.lock().await {
-                        // Times to live are short in chaos: a machine that is busy may not answer within one.
+                        // TTLs are short under chaos, and a busy machine may not answer within one TTL.
                         Err(error) if in_chaos && error.is_transient() => {}
                         got => break got?,
                     }

@@ -47,12 +47,12 @@ macro_rules! signals {
 }
 
 impl Database {
-    /// Creates it on the stack's shared server.
+    /// Creates a database on the stack's shared server.
     pub(crate) fn create(setup: &Setup) -> Verdict<Self> {
         Self::create_on(setup, Arc::clone(setup.servers()?))
     }
 
-    /// Creates it on a server of its own, which the test may signal.
+    /// Creates a database on a server of its own, which the test may signal.
     pub(crate) fn start(setup: &Setup, own: Own) -> Verdict<Self> {
         let (mut postgres, mut mariadb) = (Postgres::builder(), MariaDb::builder().flavour(Flavour::MariaDb));
         match own {

@@ -18,10 +18,10 @@ pub(crate) trait Ensemble: Servers {
     /// Which of the members leads, once one does.
     fn leader(&self) -> io::Result<usize>;
 
-    /// Takes a member away from the others.
+    /// Partitions a member from the others.
     fn cut_off(&self, member: usize) -> io::Result<()>;
 
-    /// Brings it together with the others again.
+    /// Ends the partition of a member.
     fn join_again(&self, member: usize) -> io::Result<()>;
 }
 
@@ -55,7 +55,7 @@ impl Kind {
         matches!(self, Self::ServiceRedis | Self::ServicePostgres | Self::ServiceEtcd)
     }
 
-    /// Starts one.
+    /// Starts an ensemble of this kind.
     pub(crate) fn start(self) -> io::Result<Arc<dyn Ensemble>> {
         Ok(match self {
             Self::Consul => Arc::new(consul::Consul::builder().divisible().start_cluster()?),

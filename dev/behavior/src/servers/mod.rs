@@ -33,21 +33,21 @@ use service::{Service, Wall};
 
 type Start = fn() -> io::Result<Arc<dyn Servers>>;
 
-/// Something that can be started.
+/// A kind of server that the suite can start.
 struct Startable {
     /// The scheme of its URL.
     scheme: &'static str,
-    /// Whether they are under fault injection.
+    /// Whether these servers run under fault injection.
     takes_faults: bool,
     start: Start,
-    /// The same for one test that restarts them, where that can be done.
+    /// Starts servers for a single test that restarts them, if that is supported.
     alone: Option<Start>,
     /// Whether that test can also delete their data and set their clocks.
     resets: bool,
-    /// What of it is running: until the last test that uses it has ended. Tests have names of their own for their
-    /// locks, so most share it.
+    /// The running servers, which stop when the last test that uses them has ended. Most tests share them, because each test
+    /// has its own lock names.
     running: Mutex<Option<Weak<dyn Servers>>>,
-    /// How many tests may do so at a time.
+    /// Limits how many tests use the servers at a time.
     seats: Semaphore,
 }
 
@@ -103,7 +103,7 @@ static ALL: [Startable; 30] = [
     Startable::new("redis+cluster", || redis(Kind::Cluster, Redis::builder()), Some(cluster_alone)),
     Startable::new("consul", || Ok(Arc::new(Consul::builder().durable().start()?)), None),
     Startable::new("consul+cluster", || Ok(Arc::new(consul::Cluster::start()?)), None),
-    // The stand-in has one thread, and is slow.
+    // The DynamoDB emulator has one thread, and is slow.
     Startable::for_tests(3, "dynamodb", || Ok(Arc::new(DynamoDb::start()?)), None),
     Startable::new("etcd", || Ok(Arc::new(Etcd::start()?)), None),
     Startable::new(
@@ -112,12 +112,12 @@ static ALL: [Startable; 30] = [
         None,
     ),
     Startable::new("kubernetes", || Ok(Arc::new(Kubernetes::start()?)), None),
-    // A test may have a hundred clients with connections of their own, and waits for them half a minute at the most.
+    // A test may have a hundred clients with their own connections, and waits at most 30 s for those connections.
     Startable::for_tests(3, "mariadb", || table(mariadb::Flavour::MariaDb), None),
     Startable::new("mariadb+getlock", || get_locks(mariadb::Flavour::MariaDb), None),
     Startable::for_tests(3, "mysql", || table(mariadb::Flavour::MySql), None),
     Startable::new("mysql+getlock", || get_locks(mariadb::Flavour::MySql), None),
-    // Every engine of every test has two connections, and each of many processes an engine.
+    // Every engine of every test has two connections, and some tests start many processes with one engine each.
     Startable::new(
         "postgres",
         || Ok(Arc::new(Postgres::builder().option("max_connections", "400").start()?)),
@@ -129,7 +129,7 @@ static ALL: [Startable; 30] = [
         None,
     ),
     Startable::for_tests(3, "s3", || Ok(Arc::new(S3::start_kind(Store::Minio)?)), None),
-    // Long enough a session for the TTLs of the tests.
+    // The session timeout must be long enough for the TTLs of the tests.
     Startable::new(
         "zookeeper",
         || {
@@ -192,7 +192,7 @@ fn alone(each: Builder) -> Builder {
     if is_6 { each } else { each.option("shutdown-timeout", "0") }
 }
 
-/// The Sentinels take nobody for down, so the master stays who it is.
+/// The Sentinels never consider a server down, so there is no failover.
 fn sentinels_alone() -> io::Result<Arc<dyn Servers>> {
     let set = Sentinels::start_with(&alone(Redis::builder()))?;
     for sentinel in set.sentinels() {
@@ -204,7 +204,7 @@ fn sentinels_alone() -> io::Result<Arc<dyn Servers>> {
 fn cluster_alone() -> io::Result<Arc<dyn Servers>> {
     let cluster = redis::Servers::start(Kind::Cluster, &alone(Redis::builder()))?;
     for node in cluster.all() {
-        // They would take what their clocks show for what has become of the others.
+        // Otherwise the nodes would mistake a step of their own clocks for a timeout of the other nodes.
         node.command(["CONFIG", "SET", "cluster-node-timeout", "1000000000", "repl-timeout", "1000000000"])?;
     }
     Ok(Arc::new(cluster))
@@ -221,8 +221,8 @@ fn startable(stack: &Stack) -> Option<&'static Startable> {
         .find(|startable| startable.scheme == scheme && startable.takes_faults == stack.has_server_faults())
 }
 
-/// The servers of an engine that is called `SCHEME:temp`, started if they are not running; `None` if it is called
-/// otherwise, or is not one of these.
+/// The shared servers of an engine called `SCHEME:temp`, which are started if they are not running. Returns `None` for any
+/// other engine name, or for a scheme that the suite cannot start.
 pub(crate) fn shared(stack: &Stack) -> io::Result<Option<Arc<dyn Servers>>> {
     let startable = match startable(stack) {
         Some(startable) => startable,

@@ -1,4 +1,5 @@
-//! Fault injection: kills, stops, pauses or partitions one member at a time, by a seed, so that the others stay available.
+//! Fault injection: kills, stops, pauses or partitions one member at a time, so that the others stay available. A seed
+//! determines the faults.
 
 use std::io;
 use std::ops::Range;
@@ -51,7 +52,7 @@ impl Plan {
     }
 }
 
-/// What was done.
+/// How many faults were injected.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct FaultCounts {
     pub(crate) kills: usize,
@@ -82,7 +83,7 @@ pub(crate) struct FaultInjector {
 }
 
 impl FaultInjector {
-    /// Starts them, and the fault injection.
+    /// Starts the servers and the fault injection.
     pub(crate) fn start(kind: Kind, plan: Plan) -> io::Result<Self> {
         let ensemble = kind.start()?;
         let (stop, stopped) = mpsc::channel();
@@ -91,7 +92,8 @@ impl FaultInjector {
         Ok(Self { ensemble, nemesis: Some((stop, nemesis)) })
     }
 
-    /// Ends the fault injection, and tells what was done; from then on all are well. Blocks.
+    /// Ends the fault injection, and returns how many faults were injected. All members are healthy afterwards. This method
+    /// blocks.
     pub(crate) fn peace(&mut self) -> io::Result<FaultCounts> {
         let Some((stop, nemesis)) = self.nemesis.take() else { return Ok(FaultCounts::default()) };
         drop(stop);
@@ -113,7 +115,7 @@ impl Servers for FaultInjector {
     }
 }
 
-/// Makes trouble until it is told to stop, which is when the sender is dropped; then everybody is well again.
+/// Injects faults until the sender of `stop` is dropped. All members are healthy when this returns.
 fn inject_faults(ensemble: &Arc<dyn Ensemble>, plan: &Plan, stop: &Receiver<()>) -> io::Result<FaultCounts> {
     let mut rng = StdRng::seed_from_u64(plan.seed);
     let mut counts = FaultCounts::default();
@@ -125,7 +127,8 @@ fn inject_faults(ensemble: &Arc<dyn Ensemble>, plan: &Plan, stop: &Receiver<()>)
             round.shuffle(&mut rng);
         }
         let Some(fault) = round.pop() else { continue };
-        // Mostly the leader, if there is one, and certainly once: that is where it hurts.
+        // Target the leader, if there is one, most of the time and at least once, because its failure is the most
+        // disruptive.
         let anyone = rng.random_range(0..ensemble.members().len());
         let leader = ensemble.leader().ok();
         let victim = leader.filter(|_| counts.leaders == 0 || rng.random_bool(0.7)).unwrap_or(anyone);
@@ -137,7 +140,7 @@ fn inject_faults(ensemble: &Arc<dyn Ensemble>, plan: &Plan, stop: &Receiver<()>)
     Ok(counts)
 }
 
-/// One deed, and its end.
+/// Injects one fault, and then ends it.
 fn strike(
     ensemble: &dyn Ensemble,
     fault: Fault,

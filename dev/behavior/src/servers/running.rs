@@ -12,9 +12,9 @@ use leasehold_testkit::{Server, redis};
 
 use super::database::Sql;
 
-/// Servers of some kind, until they are dropped.
+/// Running servers of any kind. They stop when this value is dropped.
 pub(crate) trait Servers: Send + Sync {
-    /// The URL of the engine that they make.
+    /// The engine URL of these servers.
     fn url(&self) -> String;
 
     /// The URL for a test's client with this number.
@@ -22,12 +22,12 @@ pub(crate) trait Servers: Send + Sync {
         self.url()
     }
 
-    /// Those that can be restarted and whose clocks can be set, if they were started for one test alone.
+    /// The servers that a test can restart and whose clocks it can set. Empty unless they were started for that test alone.
     fn own(&self) -> Vec<&Server> {
         Vec::new()
     }
 
-    /// Deletes all that they keep, if they were.
+    /// Deletes all their data, if they were started for one test alone.
     fn wipe(&self) -> io::Result<()> {
         Err(io::Error::other("these servers are shared"))
     }
@@ -80,7 +80,7 @@ impl Servers for Ensemble {
 
 impl Servers for Consul {
     fn url(&self) -> String {
-        // The dead are followed as soon as their sessions have ended.
+        // Without a lock delay, a dead holder's successor gets the lock as soon as the holder's session has ended.
         format!("{}?lock_delay=0s", self.url())
     }
 
@@ -97,7 +97,7 @@ impl Servers for consul::Cluster {
 
 impl Servers for DynamoDb {
     fn url(&self) -> String {
-        // As those do who would rather pay than wait.
+        // Poll often, like users who accept more paid requests in exchange for shorter waits.
         format!("{}&poll=50ms", self.url())
     }
 }
@@ -138,7 +138,7 @@ impl Servers for MariaDb {
     }
 }
 
-/// The same server for locks of sessions.
+/// The same server, used for session locks.
 pub(super) struct GetLocks(pub(super) MariaDb);
 
 impl Servers for GetLocks {
@@ -151,7 +151,7 @@ impl Servers for GetLocks {
     }
 }
 
-/// The same server for locks of sessions.
+/// The same server, used for session locks.
 pub(super) struct Sessions(pub(super) Postgres);
 
 impl Servers for Sessions {

@@ -14,7 +14,7 @@ use super::ensemble::Ensemble;
 
 /// Replicas on one engine.
 pub(super) struct Service {
-    // First, so that they end before their storage does.
+    // Declared first, so that the replicas are dropped before their storage.
     replicas: Vec<Replica>,
     storage: Storage,
 }
@@ -70,7 +70,7 @@ impl Servers for Service {
         format!("leasehold://{}", addresses.join(","))
     }
 
-    /// One replica each, so that no failover hides an error and a test knows which replica it asks.
+    /// Each client gets one replica, so that no failover hides an error and a test knows which replica it asks.
     fn url_for(&self, client: usize) -> String {
         format!("leasehold://{}", self.replicas[client % self.replicas.len()].addr())
     }
