@@ -1,3 +1,3 @@
--- A full server refuses a script only if its first write may need memory. Renewals and releases overwrite or delete what is
--- there, so they begin with a write that needs none. No field has this name.
+-- A server that is out of memory refuses a script only if the script's first write may need memory. Renewals and releases
+-- overwrite or delete existing data, so they begin with a write that needs none: deleting a field that never exists.
 redis.call('HDEL', record, '')

@@ -1,7 +1,7 @@
--- What stands at a resource, for onlookers: the time, the plain key and how long it lives, and the queue, of which there is
--- none if a claim is alone.
--- KEYS: plain
--- ARGV: the slot's tag; if given, a size in bytes: the answer is false if the queue is larger
+-- Reads a lock's state for `inspect`. Returns the server's time, the plain key's value and remaining TTL, and the queue's hash,
+-- which is empty if the claim is uncontended.
+-- KEYS: the plain key
+-- ARGV: the slot's tag; optionally a size limit in bytes. If the queue exceeds the limit, the script returns false.
 local time = redis.call('TIME')
 local value, queue = redis.call('MGET', KEYS[1])[1], redis.call('HGETALL', 'leasehold:{' .. ARGV[1] .. '}:' .. KEYS[1])
 if ARGV[2] then
@@ -9,5 +9,5 @@ if ARGV[2] then
   for at = 1, #queue do bytes = bytes + #queue[at] end
   if bytes > tonumber(ARGV[2]) then return false end
 end
--- No value of ours is this long, but another program's may be.
+-- Truncates the value. leasehold never writes one this long, but another program may.
 return { time[1], time[2], value and string.sub(value, 1, 70000), redis.call('PTTL', KEYS[1]), queue }

@@ -1,4 +1,4 @@
--- Appends a claim to the queue, unless it is there already or is refused. For a try, SETTLE has run before.
+-- Appends a claim to the queue, unless it is there already or is refused. For a try, settle.lua has already run.
 local _, _, wanted, weight, at_least, _, inbox = struct.unpack(ALONE, arg)
 wanted, weight = tonumber(wanted), tonumber(weight)
 if mine then
@@ -18,9 +18,10 @@ else
 end
 -- A refused try writes nothing, unless it has removed a claim or granted the lock to a waiter.
 if tries and answer ~= 0 and not removed and #news == 0 then return answer end
--- The token is issued with the queue position, so that tokens rise in the order of the queue. A repeated request has one, but
--- must still raise the counter, because its connection assumes that after this reply.
+-- A claim's token is reserved when it joins, so that tokens rise in queue order. A retried join already has a token, but must
+-- still raise the counter to the clock, because after this reply its connection assumes that the counter has been raised.
 local draws = joins and proposed == 0 or mine and raised == '0'
+-- `place` is the token reserved for a new claim, or 0 if the claim gets its token only when it is granted.
 local place = draws and mint(0) or 0
 if joins then
   if weight ~= wanted or tonumber(at_least) > 0 then plain = 0 end

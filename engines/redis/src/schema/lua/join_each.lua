@@ -1,6 +1,6 @@
--- Joins claims, each its own queue; one that fails does not fail the others.
--- KEYS: plain of each
--- ARGV: the arguments of a single join, the same number for each claim
+-- Joins a batch of claims, each to its own lock's queue. An error for one claim does not fail the others.
+-- KEYS: the plain key of each claim
+-- ARGV: for each claim, the arguments of a single join (see join_args.lua). Every claim has the same number of them, `of`.
 local of, answers = #ARGV / #KEYS, {}
 -- The fast path, if none of the locks has a queue.
 do
@@ -17,7 +17,7 @@ do
     for at = 1, #KEYS do
       local from, base = (at - 1) * of, bases[at]
       local last, token = drawn[base] or counters[at], of > 2 and ARGV[from + 3] or '0'
-      -- Digits of the same length compare as their numbers do.
+      -- Compares the numbers as strings, which gives the numeric order because they have the same number of digits.
       if last and #last == 16 and last > '15' and last < '9' then
         if not (#token == 16 and token > last) then
           token = string.format('%d', math.max(last + 1, token == '0' and now or 0))

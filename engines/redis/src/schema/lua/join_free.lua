@@ -1,7 +1,7 @@
 -- The fast path: an exclusive claim without a minimum hold, on a lock without holders or waiters.
 if redis.call('EXISTS', key, record) == 0 then
   local token, digits = redis.call('INCR', base)
-  -- Not by `tonumber`, which reads the digits twice.
+  -- Converts with `+ 0`, because `tonumber` parses the digits twice.
   local proposed = proposal and proposal + 0 or 0
   if proposed == 0 or raised == '0' then
     local time = redis.call('TIME')

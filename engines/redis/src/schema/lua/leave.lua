@@ -1,10 +1,11 @@
--- Ends a claim and lets in whoever comes next.
+-- Ends a claim. settle.lua then grants the lock to the next waiters.
+-- `told` is the id of the successor that a local handoff has already notified, or '' if there is none.
 local joins, proposed, answer, told = false, 0, mine and 1 or 0, string.sub(arg, 48)
 if mine then
   local part, deadline, token, keep, joined, inbox, revoked, number = struct.unpack(ENTRY, mine)
   local kept = manner == 'r' and token > 0 and keep > now
   if kept then
-    -- The one deadline that moves back: to the end of what the owner itself asked for.
+    -- The only case in which a deadline moves earlier: to the end of the minimum hold, which the owner itself requested.
     deadline = keep
     soonest = math.min(soonest, deadline)
     if sole == id then until_ = deadline end

@@ -1,4 +1,4 @@
--- KEYS: plain
--- ARGV: the claim's id and the key of the slot's counter, and the id of who knows already that it holds by this; if it is no mere
--- release, r(elease), d(ismiss: revoke) or e(vict)
+-- KEYS: the plain key
+-- ARGV[1]: the claim's id, the key of the slot's counter and, after a local handoff, the successor's id, all concatenated
+-- ARGV[2], optional: 'r' to release (the default), 'd' to revoke, or 'e' to evict
 local key, arg, how = KEYS[1], ARGV[1], ARGV[2]

@@ -1,8 +1,8 @@
--- Ends claims, each in its own queue; one that fails does not fail the others.
--- KEYS: plain of each
--- ARGV: of each, as when there is one
+-- Ends a batch of claims, each in its own lock's queue. An error for one claim does not fail the others.
+-- KEYS: the plain key of each claim
+-- ARGV: for each claim, the arguments of a single leave (see leave_args.lua). Every claim has the same number of them, `of`.
 local of, answers = #ARGV / #KEYS, {}
--- The fast path, for each claim that is its lock's only one.
+-- The fast path, which releases all uncontended claims of the batch together.
 if of == 1 then
   local gone = {}
   for at, value in ipairs(redis.call('MGET', unpack(KEYS))) do

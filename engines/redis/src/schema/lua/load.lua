@@ -1,13 +1,23 @@
--- LOAD: reads the queue, whose plain `value` is known, and what is there of the claim `id`; removes from it who is dead, and whoever held
--- until another client's lock overrode it. Held claims are before all waiting ones.
+-- Loads the lock's queue and the entry of the requesting claim, `id`. An earlier fragment has read the plain key into `value`.
+-- Removes expired claims, and holders whose plain key another client has overwritten. In the queue, all holders precede all
+-- waiters.
 local time = redis.call('TIME')
 local now = time[1] * 1000000 + time[2]
+-- `claims` counts all claims, `held` counts the holders, and `taken` is the holders' total weight. `next_` is the sequence number
+-- of the first claim that may be waiting, and `last` is the highest sequence number assigned.
 local capacity, claims, held, taken, next_, last = 0, 0, 0, 0, 1, 0
+-- No claim expires before `soonest` or after `latest`, and no holder expires after `until_`.
+-- `sole` is the id of the claim that holds the whole capacity, or NOBODY.
 local soonest, latest, until_, sole = math.huge, 0, 0, NOBODY
+-- `top` is the highest token that a holder in this queue has had. `till` is the time at which the plain key expires.
+-- `plain` is 1 if every claim that has joined this queue was exclusive and had no minimum hold, which local handoff requires.
+-- Otherwise it is 0. Despite its name, it does not refer to the plain key.
 local top, till, plain = 0, 0, 1
+-- `mine` is the entry of the requesting claim, or nil if that claim is not in the queue. `changes` lists the fields and values
+-- that store.lua will write, and `news` the notifications that it will publish, as pairs of inbox and message.
 local mine, changes, news, expires, removed = nil, {}, {}, 0, false
 if alone then
-  -- The claim has no times of its own: they follow from when its key expires.
+  -- An uncontended claim stores no deadline, so its times are derived from the expiry of the plain key.
   local holder, _, of, _, _, joined, inbox = struct.unpack(ALONE, value)
   local token = string.sub(value, -16)
   of, joined = tonumber(of), tonumber(joined)
@@ -52,10 +62,10 @@ if soonest <= now or (held > 0 and not ours) then
   end
 end
 
--- Issues the next token, or the proposed one if that is higher. The counter is raised to the clock, because
--- the server may have changed behind the connection. A proposal carries the proposer's clock, so then the
--- counter is raised only if this connection has not yet done so, or if it is far behind any clock. When
--- tokens are exhausted, no claim is granted, and the requesting claim (`asks`) gets an error.
+-- Issues the next token, or the proposed one if that is higher. The counter is raised to the clock, because a proxy may have
+-- switched servers under the open connection. A proposal carries the proposer's clock, so with a proposal the counter is raised
+-- only if this connection has not yet raised it, or if it is far behind any real clock. When tokens are exhausted, no claim is
+-- granted: the function throws an error if `asks` is set (the token is for the requesting claim), and otherwise returns nil.
 local function mint(proposal, asks)
   local counted = redis.call('INCR', base)
   local token = counted

@@ -1,4 +1,4 @@
--- Runs a command that only reads, on the master that has the key.
+-- Runs a read-only command on the master that has the key.
 -- KEYS: the key
 -- ARGV: the command and its arguments
 return redis.call(unpack(ARGV))

@@ -1,5 +1,6 @@
--- A replica with `replica-read-only no` would grant locks that its master knows nothing of, and any replica may answer from
--- stale data. `INFO` is the only command that tells a script the role. A user without the right to it is warned on connecting.
+-- Refuses to run on a replica. A replica with `replica-read-only no` would grant locks without its master's knowledge, and any
+-- replica may reply from stale data. `INFO` is the only command that reports the role to a script. If the user may not run it,
+-- this check is skipped, and the engine warns of that when it connects.
 do
   local replication = redis.pcall('INFO', 'replication')
   if type(replication) == 'string' and string.find(replication, 'role:slave', 1, true) then

@@ -1,6 +1,7 @@
--- Sends a claim's notification to the caller's inbox from now on. Returns 1 if the claim is held and another inbox was notified.
--- KEYS: plain
--- ARGV: the key of the slot's counter, the claim's id, the inbox
+-- Redirects a claim's notification to the caller's inbox. Returns 1 if the claim is already held and its notification went to
+-- another inbox, and otherwise 0.
+-- KEYS: the plain key
+-- ARGV: the key of the slot's counter; the claim's id; the caller's inbox
 local record, id, inbox = ARGV[1] .. ':' .. KEYS[1], ARGV[2], ARGV[3]
 local head, entry = unpack(redis.call('HMGET', record, '^', id))
 if not entry or not head or string.byte(head) ~= 1 then return 0 end

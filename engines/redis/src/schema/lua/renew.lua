@@ -1,6 +1,10 @@
--- RENEW: renews the claim and says how it stands: a token, 0 if it is gone, or { 0, ahead, microseconds until the next
--- look, whether a lock of another client is ahead }. Where all take all, who waits is also told who is right before it, and
--- the token under which it will hold.
+-- Renews the requesting claim and builds the reply: its token if it is held, 0 if it is gone, and if it waits
+-- { 0, the number of claims ahead, microseconds until the next poll, 1 if another library's lock is ahead or else 0 }.
+-- If all claims are exclusive and have no minimum hold, a waiter also gets what a local handoff needs: the id of its predecessor,
+-- and the token that it will have as the holder.
+--
+-- These are set only if the claim waits: `before` is the number of waiters ahead of it, `place` is its reserved token (0 if it
+-- has none), and `nth` is its sequence number.
 local before, place, nth
 if joins and next_ <= last then
   changes[#changes + 1] = id
@@ -9,12 +13,12 @@ if joins and next_ <= last then
 elseif mine then
   local part, deadline, token, keep, joined, inbox, revoked, number = struct.unpack(ENTRY, mine)
   if revoked == 0 then
-    -- An old request that arrives once more proposes less than the hold has by now.
+    -- Only a higher proposal changes the token, because a duplicate of an old request may propose less than the current token.
     if token > 0 and proposed > token and not joins then
       token = mint(proposed, true)
       top = token
     elseif token > proposed and proposed > 0 and raised == '0' and not joins then
-      -- After this reply, the connection assumes that the counter is raised.
+      -- Raises the counter to the clock, because after this reply the connection assumes that it has been raised.
       mint(0, true)
     end
     deadline = math.max(deadline, now + (token > 0 and ttl * 1000 or math.min(ttl * 1000, WAITING_MAX)))
@@ -28,7 +32,7 @@ elseif mine then
     else
       before, place, nth = number - next_, -token, number
       if last - next_ + 1 > claims - held then
-        -- Some of the numbers before it have gone.
+        -- Some waiters have left gaps in the sequence numbers, so `before` may be too high.
         if before > 256 then
           before = math.min(before, claims - held - 1)
         else
@@ -43,6 +47,7 @@ elseif mine then
   end
 end
 if before then
+  -- `look` is the time until the waiter should poll again.
   local look = soonest - now
   if foreign then
     local left = redis.call('PTTL', key) * 1000

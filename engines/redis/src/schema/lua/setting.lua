@@ -1,6 +1,6 @@
--- Returns the previous value of a setting or a job record.
+-- Reads a setting or a job record, and optionally compares and swaps it. Returns the previous value.
 -- KEYS: the hash
--- ARGV: the field; '1' if `WAIT` follows; for a change the expected value and the new one, where '' stands for none
+-- ARGV: the field; '1' if `WAIT` follows; for a swap, the expected value and the new value, where '' means no value
 local value = redis.call('HGET', KEYS[1], ARGV[1])
 if ARGV[3] == (value or '') then
   if ARGV[4] == '' then redis.call('HDEL', KEYS[1], ARGV[1]) else redis.call('HSET', KEYS[1], ARGV[1], ARGV[4]) end

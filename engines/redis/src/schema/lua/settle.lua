@@ -1,5 +1,5 @@
--- SETTLE: grants the lock to the waiters that fit. The requesting claim (`id`) gets the reply, and STORE
--- notifies the others.
+-- Grants the lock, in queue order, to the waiters that fit the capacity. The requesting claim (`id`) learns of its grant from the
+-- reply, and store.lua notifies the others.
 local gaps, occupied = 0
 while next_ <= last and taken < capacity and not foreign do
   local number = string.format('%d', next_)
@@ -9,10 +9,12 @@ while next_ <= last and taken < capacity and not foreign do
     entry = first and (first == id and mine or redis.call('HGET', record, first))
   end
   if entry then
+    -- `place` is the waiter's token field: its reserved token negated, or 0 if it has none.
     local part, deadline, place, keep, joined, inbox, revoked, seq = struct.unpack(ENTRY, entry)
     if taken + part > capacity then break end
     local granted = -place
-    -- It needs a new token if an earlier claim has proposed a higher one, or if it proposes one itself.
+    -- The claim needs a new token if its reserved one is missing or too low (an earlier claim has proposed a higher one), or if
+    -- it proposes a token itself.
     if granted <= top or (first == id and proposed > 0) then
       granted = mint(first == id and proposed or 0, first == id)
       if not granted then break end
@@ -33,14 +35,15 @@ while next_ <= last and taken < capacity and not foreign do
       news[#news + 1] = inbox
       news[#news + 1] = first .. string.format('%.0f', granted)
     end
-    -- RENEW writes the requesting claim, unless that is revoked.
+    -- renew.lua writes the entry of the requesting claim, unless that claim is revoked.
     if first ~= id or revoked == 1 then
       changes[#changes + 1] = first
       changes[#changes + 1] = entry
     end
   end
   next_, gaps = next_ + 1, entry and gaps or gaps + 1
-  -- Each waiter that gave up has left a gap, millions behind a long hold. Skip them once that is cheaper than a read for each.
+  -- Each waiter that gives up leaves a gap in the sequence numbers, and a long hold can accumulate millions. Once reading the
+  -- whole hash is cheaper than one read for each gap, skip to the next number in use.
   if gaps > claims + 100 then
     if not occupied then
       occupied = { joins and last or last + 1 }

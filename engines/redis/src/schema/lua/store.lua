@@ -1,13 +1,13 @@
--- STORE: writes the queue, and only then notifies the new holders, because a full server can refuse the first
--- write.
+-- Writes the queue, and only then notifies the new holders, because a server that is out of memory can refuse the first write.
 if claims == 0 then
   if ours then redis.call('DEL', key, record) else redis.call('DEL', record) end
 else
   want = sole ~= NOBODY and sole or held > 0 and SHARED
-  -- The queue may outlive the last claim a little, so that it need not be told of each.
+  -- The hash may outlive its last claim by SLACK, so that its TTL need not be updated for every new deadline.
   if latest > expires then latest, expires = latest + SLACK, 0 end
-  -- Who waits may hold before we hear that the one before it has gone. Until we do, the key keeps other clients out: for as
-  -- long as any who waits now may live, and a little longer. But not longer than the queue, or we would take it for theirs.
+  -- A local handoff can make a waiter the holder before the server receives its predecessor's release. Until then, the plain key
+  -- must keep other clients out, so it lives as long as any current waiter may, and a little longer. It must not outlive the
+  -- hash, because the scripts would then mistake it for another library's lock.
   local least, most = until_, until_
   if next_ <= last then
     least = math.max(until_, math.min(latest, now + WAITING_MAX))
@@ -23,7 +23,7 @@ else
   changes[#changes + 1] =
     struct.pack(HEAD, 1, capacity, claims, held, taken, next_, last, soonest, latest, until_, sole,
       top, till, plain)
-  -- Thousands of readers may have been let in at once, and Lua unpacks no more than 8,000 values.
+  -- Writes in chunks, because thousands of readers may have been granted at once, and Lua unpacks at most 8,000 values.
   for at = 1, #changes, 4000 do
     redis.call('HSET', record, unpack(changes, at, math.min(at + 3999, #changes)))
   end
