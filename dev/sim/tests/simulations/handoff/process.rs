@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use leasehold_core::claim::{ClaimId, WAITING_TTL_MAX};
-pub use leasehold_core::kit::handoff::disable_local_handoff;
+pub(super) use leasehold_core::kit::handoff::disable_local_handoff;
 use leasehold_core::kit::handoff::{Handoff, QueuePosition, WaitRequest};
 use leasehold_core::{Moment, Token};
 use leasehold_sim::dice::Dice;
@@ -14,7 +14,7 @@ use leasehold_sim::dice::Dice;
 use super::server::{Reply, Request};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Phase {
+pub(super) enum Phase {
     Joining,
     Waiting,
     /// A waiter has sent its last try, and ignores notifications from then on.
@@ -28,48 +28,48 @@ pub enum Phase {
 
 /// A request, as its sender remembers it.
 #[derive(Clone, Copy, Debug)]
-pub struct Sent {
-    pub request: Request,
-    pub id: ClaimId,
-    pub at: Moment,
+pub(super) struct Sent {
+    pub(super) request: Request,
+    pub(super) id: ClaimId,
+    pub(super) at: Moment,
 }
 
 #[derive(Debug)]
-pub struct Claim {
-    pub id: ClaimId,
-    pub phase: Phase,
+pub(super) struct Claim {
+    pub(super) id: ClaimId,
+    pub(super) phase: Phase,
     began: Moment,
-    pub deadline: Moment,
+    pub(super) deadline: Moment,
     /// When the `join` or try was sent whose reply is awaited. The replies to earlier ones never reach the engine.
     awaited: Option<Moment>,
     releases_to_send: u64,
     /// The token of the latest grant that the engine has passed on, whether or not the client has accepted it.
     granted: Option<Token>,
     /// Whether the server has broken its promise to this claim, and the engine could not know that in time.
-    pub is_excused: bool,
+    pub(super) is_excused: bool,
 }
 
 impl Claim {
     /// Records that the engine has been told enough to keep this claim from holding. If that comes too late, the excuse stays.
-    pub fn end_excuse(&mut self) {
+    pub(super) fn end_excuse(&mut self) {
         self.is_excused &=
             self.phase != Phase::Joining && (self.phase != Phase::Waiting || self.granted.is_some());
     }
 }
 
-pub struct Process {
+pub(super) struct Process {
     handoff: Handoff,
-    pub claims: Vec<Claim>,
-    pub outbox: Vec<Sent>,
-    pub paused_until: Moment,
+    pub(super) claims: Vec<Claim>,
+    pub(super) outbox: Vec<Sent>,
+    pub(super) paused_until: Moment,
     ttl: Duration,
     is_redis: bool,
     /// The local handoffs so far, and those of them from a claim that had itself been handed the lock just before.
-    pub handoffs: (u64, u64),
+    pub(super) handoffs: (u64, u64),
 }
 
 impl Process {
-    pub fn new(ttl: Duration, is_redis: bool) -> Self {
+    pub(super) fn new(ttl: Duration, is_redis: bool) -> Self {
         let (claims, outbox) = Default::default();
         Self {
             handoff: Handoff::default(),
@@ -86,11 +86,11 @@ impl Process {
         self.ttl.min(WAITING_TTL_MAX)
     }
 
-    pub fn claim(&mut self, id: ClaimId) -> Option<&mut Claim> {
+    pub(super) fn claim(&mut self, id: ClaimId) -> Option<&mut Claim> {
         self.claims.iter_mut().find(|claim| claim.id == id)
     }
 
-    pub fn lock(&mut self, id: ClaimId, now: Moment) {
+    pub(super) fn lock(&mut self, id: ClaimId, now: Moment) {
         self.claims.push(Claim {
             id,
             phase: Phase::Joining,
@@ -105,7 +105,7 @@ impl Process {
     }
 
     /// Lets each claim take one random step. `hurry` is the chance, in thousandths, that a holder releases.
-    pub fn act(&mut self, dice: &mut Dice, hurry: u64, now: Moment) -> Result<(), String> {
+    pub(super) fn act(&mut self, dice: &mut Dice, hurry: u64, now: Moment) -> Result<(), String> {
         let waiting_ttl = self.waiting_ttl();
         for nth in 0..self.claims.len() {
             let claim = &mut self.claims[nth];
@@ -157,7 +157,7 @@ impl Process {
     }
 
     /// Receives the server's notification of a grant.
-    pub fn notified(&mut self, id: ClaimId, token: Token, now: Moment) {
+    pub(super) fn notified(&mut self, id: ClaimId, token: Token, now: Moment) {
         self.handoff.holds(id, token, now);
         self.hint(id, token, now);
     }
@@ -171,7 +171,7 @@ impl Process {
         }
     }
 
-    pub fn replied(&mut self, sent: Sent, reply: Reply, now: Moment) -> Result<(), String> {
+    pub(super) fn replied(&mut self, sent: Sent, reply: Reply, now: Moment) -> Result<(), String> {
         let Sent { request, id, at } = sent;
         if matches!(request, Request::Join | Request::Try)
             && self.claim(id).and_then(|claim| claim.awaited.take_if(|awaited| *awaited == at)).is_none()
@@ -220,7 +220,7 @@ impl Process {
     }
 
     /// Redis's engine forgets its successors when it reconnects.
-    pub fn reconnected(&mut self) {
+    pub(super) fn reconnected(&mut self) {
         if self.is_redis {
             self.handoff.forget();
         }

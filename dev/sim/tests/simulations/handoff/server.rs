@@ -12,7 +12,7 @@ use leasehold_core::{Mint, Moment, Name, Token};
 const FOREIGN: ClaimId = ClaimId(0);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Request {
+pub(super) enum Request {
     Join,
     Try,
     Refresh,
@@ -20,7 +20,7 @@ pub enum Request {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub enum Reply {
+pub(super) enum Reply {
     Held(Token),
     Queued { predecessor: ClaimId, is_next: bool, token: Token },
     BehindForeignLock,
@@ -33,18 +33,18 @@ struct Data {
     tokens: BTreeMap<ClaimId, Token>,
 }
 
-pub struct Server {
+pub(super) struct Server {
     ttl: Duration,
     data: Data,
     /// What survives a crash. Every request but a release flushes.
     flushed: Data,
     mint: Mint,
     /// The grants whose notifications have not been sent yet.
-    pub grants: Vec<(ClaimId, Token)>,
+    pub(super) grants: Vec<(ClaimId, Token)>,
 }
 
 impl Server {
-    pub fn new(ttl: Duration) -> Self {
+    pub(super) fn new(ttl: Duration) -> Self {
         Self {
             ttl,
             data: Data::default(),
@@ -54,7 +54,7 @@ impl Server {
         }
     }
 
-    pub fn apply(&mut self, request: Request, id: ClaimId, now: Moment) -> Reply {
+    pub(super) fn apply(&mut self, request: Request, id: ClaimId, now: Moment) -> Reply {
         let (claim, queue) = (claim(id, self.ttl), &mut self.data.queue);
         // The ledger issues its own tokens at the grant, and they are ignored.
         let (mint, grants) = (&mut Mint::above(0), &mut Vec::new());
@@ -91,24 +91,24 @@ impl Server {
     }
 
     /// The claims in queue order.
-    pub fn claims(&self) -> Vec<ClaimId> {
+    pub(super) fn claims(&self) -> Vec<ClaimId> {
         self.data.queue.entries().map(|entry| entry.id).collect()
     }
 
-    pub fn is_foreign_locked(&self, now: Moment) -> bool {
+    pub(super) fn is_foreign_locked(&self, now: Moment) -> bool {
         self.data.queue.entries().any(|entry| entry.id == FOREIGN && now < entry.deadline)
     }
 
-    pub fn forget_unflushed_releases(&mut self) {
+    pub(super) fn forget_unflushed_releases(&mut self) {
         self.data = self.flushed.clone();
     }
 
-    pub fn lose_all_data(&mut self) {
+    pub(super) fn lose_all_data(&mut self) {
         (self.data, self.flushed) = Default::default();
     }
 
     /// Deletes the holder's claim, and gives the lock to another program for one TTL.
-    pub fn replace_holder_with_foreign_lock(&mut self, now: Moment) {
+    pub(super) fn replace_holder_with_foreign_lock(&mut self, now: Moment) {
         let mut foreign = Queue::default();
         foreign.join(now, &claim(FOREIGN, self.ttl), &mut Mint::above(0), &mut Vec::new());
         self.data.queue =
