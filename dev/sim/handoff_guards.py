@@ -31,8 +31,9 @@ GUARDS = {
     ),
     "another_token_cancels_the_grant": ("position.token != *held", "false"),
     "grant_outlives_a_lost_release": ("        entry.held\n    }", "        None\n    }"),
-    "notified_grant_is_recorded": ("self.lock().of(id, now).held = Some(token);", ""),
-    "holder_is_not_swept": ("get_mut(&id)?;\n        entry.outdated_at = now + MEMORY;", "get_mut(&id)?;"),
+    "notified_grant_is_recorded": ("self.lock().grant(id, token, now);", ""),
+    "holder_is_not_swept": ("get_mut(&id)?;\n        entry.outdated_at = now + RETENTION;", "get_mut(&id)?;"),
+    "holder_is_still_first": ("predecessor.kept = None;", ""),
     "gone": ("self.lock().claims.remove(&id);", ""),
     "cut_off_unlinks": ("entry.next.take_if(|(next, _)| *next == id);", ""),
     "cut_off_ends_the_position": ("entry.kept.take_if(|_| *claim == id);", ""),
@@ -46,6 +47,7 @@ UNIT_TESTED = {
     "position_counts_from_the_request",
     "only_the_same_position_is_renewed",
     "holder_is_not_swept",
+    "holder_is_still_first",
     "cut_off_ends_the_position",
 }
 

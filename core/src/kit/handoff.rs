@@ -28,9 +28,11 @@ use crate::clock::Moment;
 use crate::token::Token;
 
 /// How long an entry is kept, at least, after its last update. This is the longest TTL that a waiter can have.
-const MEMORY: Duration = WAITING_TTL_MAX;
+const RETENTION: Duration = WAITING_TTL_MAX;
 /// The number of entries at which outdated ones are first removed.
 const SWEEP_MIN: usize = 64;
+/// For this long after a grant, a reply that does not show the new holder as first is assumed to predate the grant.
+const STALE_REPLY: Duration = Duration::from_millis(50);
 /// The shortest TTL that a claim can have.
 const TTL_MIN: Duration = Duration::from_millis(100);
 
@@ -100,6 +102,7 @@ struct Entry {
     kept: Option<(Token, Moment)>,
     /// The token with which this claim was granted the lock, by a local handoff or by a notification.
     held: Option<Token>,
+    granted_at: Moment,
     outdated_at: Moment,
 }
 
@@ -117,8 +120,13 @@ impl Entries {
             self.sweep_at = 2 * self.claims.len();
         }
         let entry = self.claims.entry(id).or_default();
-        entry.outdated_at = now + MEMORY;
+        entry.outdated_at = now + RETENTION;
         entry
+    }
+
+    fn grant(&mut self, id: ClaimId, token: Token, now: Moment) {
+        let entry = self.of(id, now);
+        (entry.held, entry.granted_at) = (Some(token), now);
     }
 }
 
@@ -142,7 +150,12 @@ impl Handoff {
     ) -> Option<Token> {
         let mut entries = self.lock();
         if let Some(position) = behind.filter(|_| is_enabled()) {
-            entries.of(position.before, now).next = Some((id, position));
+            let predecessor = entries.of(position.before, now);
+            predecessor.next = Some((id, position));
+            // A holder that is not first may have been evicted by an operator, and then queued again by a late `join`.
+            if !position.first && predecessor.held.is_some() && now >= predecessor.granted_at + STALE_REPLY {
+                predecessor.kept = None;
+            }
             // The last quarter of the TTL is a margin for clock drift.
             let until = request.sent + request.ttl * 3 / 4;
             if request.is_join {
@@ -154,7 +167,7 @@ impl Handoff {
             }
         }
         let entry = entries.claims.get_mut(&id)?;
-        entry.outdated_at = now + MEMORY;
+        entry.outdated_at = now + RETENTION;
         // With another token, the server has removed the claim, and has queued its id again because a `join` was repeated.
         entry.held.take_if(|held| behind.is_some_and(|position| position.token != *held));
         entry.held
@@ -169,7 +182,7 @@ impl Handoff {
     /// Records that the engine is notifying this claim of its grant.
     pub fn holds(&self, id: ClaimId, token: Token, now: Moment) {
         if is_enabled() {
-            self.lock().of(id, now).held = Some(token);
+            self.lock().grant(id, token, now);
         }
     }
 
@@ -182,7 +195,7 @@ impl Handoff {
         let (next, QueuePosition { first, token, .. }) = entry.next?;
         let is_first = first || entry.holds_its_position(now);
         (is_first && entry.held < Some(token)).then(|| {
-            entries.of(next, now).held = Some(token);
+            entries.grant(next, token, now);
             (next, token)
         })
     }
@@ -354,6 +367,13 @@ mod tests {
             handoff.waits_after(request(false, 2), ClaimId(2), behind(1, true, 20), at(2));
         };
         assert!(!hands_on(released, 20, 2));
+    }
+
+    #[test]
+    fn a_holder_that_is_not_first_long_after_its_grant_causes_no_handoff() {
+        let granted = |seconds| move |handoff: &Handoff| handoff.holds(ClaimId(2), token(20), at(seconds));
+        assert!(hands_on(granted(2), 20, 2));
+        assert!(!hands_on(granted(1), 20, 2));
     }
 
     #[test]
