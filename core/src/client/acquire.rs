@@ -58,7 +58,8 @@ struct Acquisition<'a> {
     request: Request<'a>,
     at_most: Option<Duration>,
     retry: RetryState,
-    // Dropped before `report`, so that the slot is free when observers learn that the call has ended.
+    // The call's position in the window, which limits this client's pending claims for each lock. It is dropped before
+    // `report`, so that its slot is free when observers learn that the call has ended.
     ticket: Ticket<'a>,
     report: WaitReport<'a>,
     on_progress: OnProgress<'a>,
@@ -102,7 +103,8 @@ impl Client {
         let call = shared.gate.begin_call(request.name, limits.began);
         let mut result = acquisition.contend().await;
         call.end(limits.until(), matches!(result, Ok(Some(_))));
-        // A refusal counts as blocked too, because dead claims with a different capacity can cause it.
+        // A `Refused` error counts as blocked too, because it can be caused by claims that crashed clients have left with a
+        // different capacity.
         let is_blocked =
             result.as_ref().map_or_else(|error| error.kind() == ErrorKind::Refused, Option::is_none);
         // Boxed, to keep the future of an uncontended call small.
@@ -176,8 +178,8 @@ impl<'a> Acquisition<'a> {
         }
     }
 
-    /// Frees the window slot, and [watches](Client::watch_dead) the claims that look dead. Returns whether the call should
-    /// continue, in which case it continues as a try.
+    /// Frees the window slot, and [watches](Client::watch_dead) the claims that look dead. Such claims seem to belong to
+    /// crashed clients. Returns whether the call should ask for the lock once more, which it then does with a try.
     async fn watch_dead(&mut self, request: Request<'a>) -> bool {
         let shared = self.client.shared();
         self.ticket = shared.window.ticket(request.name, true, Moment::NEVER).with_weight(request.weight);
@@ -190,8 +192,8 @@ impl<'a> Acquisition<'a> {
         true
     }
 
-    /// Gets a slot in the lock's window, and waits in the backlog if none is free. Returns `None` if the call ends there because the
-    /// lock is busy.
+    /// Gets a slot in the lock's window, which limits this client's pending claims for the lock. If no slot is free, waits in
+    /// the client's own queue, the backlog. Returns `None` if the call ends during that wait because the lock is busy.
     async fn admit(&mut self, id: ClaimId) -> Result<Option<Slot<'a>>> {
         let (shared, name) = (self.client.shared(), self.request.name);
         let ahead = match self.ticket.enter() {
@@ -333,7 +335,7 @@ impl<'a> Acquisition<'a> {
         }
     }
 
-    /// Frees the slot, and reports the result to the observers.
+    /// Frees the call's slot in the window, and reports the result to the observers.
     fn end(self, result: &Result<Option<Started>>) {
         let Self { client, retry: RetryState { limits, .. }, ticket, mut report, .. } = self;
         drop(ticket);

@@ -7,7 +7,7 @@ use crate::name::Name;
 /// How many parent processes are searched.
 const PARENTS_MAX: usize = 64;
 
-/// Whether this `host:pid` is an ancestor of this process.
+/// Whether the owner label `owner`, in the form `host:pid`, names an ancestor of this process.
 pub(crate) fn is_ancestor(owner: &str) -> bool {
     let Some((host, pid)) = owner.rsplit_once(':') else { return false };
     default_owner().rsplit_once(':').is_some_and(|(own, _)| own == host)

@@ -194,7 +194,8 @@ impl Builder {
     }
 
     fn client(&self, Lane { name, info }: Lane, owner: &Arc<str>, lanes: Box<[Client]>) -> Client {
-        // A client with lanes makes no claims itself, so only the lanes need per-engine observers.
+        // A client with routes has one inner client for each engine, called a lane. It makes no claims itself, so only the
+        // lanes need per-engine observers.
         let for_engine = |observer: &Arc<dyn Observer>| {
             lanes
                 .is_empty()

@@ -39,7 +39,8 @@ pub struct Driver {
     alarms: Alarms,
     /// Failed leaves, by when to retry them.
     retries: BTreeMap<(Moment, ClaimId), Leaving>,
-    /// The drivers of the client's lanes, which run in the same task.
+    /// The drivers of the client's lanes, which are its inner clients for the engines behind a router. They run in the same
+    /// task as this driver.
     lanes: Vec<Self>,
 }
 
@@ -54,12 +55,12 @@ impl std::fmt::Debug for Driver {
 
 /// The result of an operation that the driver had in flight.
 enum Done {
-    /// Joins or refreshes, whose answers have been applied.
+    /// Joins or refreshes have ended, and their answers have already been applied.
     Applied,
     Left(LeaveAnswers),
     /// The `join` of an abandoned claim has ended, so the claim can now be withdrawn.
     Joined(Leaving),
-    /// A [`Task::Run`].
+    /// The future of a [`Task::Run`] has finished.
     Ran,
 }
 
@@ -100,8 +101,9 @@ impl Driver {
         }
     }
 
-    /// Sleeps until a call ends, the driver is woken, an alarm arrives or `until` is reached. Returns how many [`Task`]s
-    /// have finished.
+    /// Sleeps until an operation in `calls` ends, the driver is woken, the engine raises an alarm or `until` is reached. An
+    /// alarm means that any claim may have been affected, so all claims are then refreshed. Returns how many [`Task`]s have
+    /// finished.
     async fn sleep(&mut self, until: Moment) -> usize {
         let shared = Arc::clone(&self.shared);
         tokio::select! {
@@ -120,7 +122,8 @@ impl Driver {
         }
     }
 
-    /// Submits the refreshes that are due, and reports the holds that are at risk or have expired.
+    /// Submits the refreshes that are due, and reports the holds that have expired or are at risk, which means that half of
+    /// their lease has passed without a renewal.
     fn renew(&self, now: Moment, due: Vec<Arc<Hold>>) {
         let shared = &self.shared;
         for hold in due {
@@ -141,8 +144,9 @@ impl Driver {
                 let kind = if due.held { Kind::Renewal } else { Kind::Refresh };
                 let is_provisional = hold.state().is_provisional;
                 let mut scheduler = shared.gate.lock();
-                // A provisional hold's short TTL is not recorded. On a slow link, lowering the budget to protect that lease
-                // would delay the joins that its own call still has to send.
+                // A hold is provisional while its call is still acquiring further locks, and has its TTL capped by a maximum
+                // hold. That short TTL is not recorded. On a slow link, lowering the budget to protect the lease would delay
+                // the joins that the same call still has to send.
                 if !is_provisional {
                     scheduler.budget.record_renewal(refresh.ttl, now);
                 }
@@ -175,7 +179,7 @@ impl Driver {
         }
     }
 
-    /// Sends the requests that the scheduler allows. Returns when to ask it again.
+    /// Sends the requests that the scheduler allows. Returns when to ask the scheduler again.
     fn send_allowed(&self, now: Moment) -> Moment {
         loop {
             let (permit, requests) = match self.shared.gate.next(now) {
@@ -189,7 +193,7 @@ impl Driver {
         }
     }
 
-    /// Handles a call that has ended. Returns how many tasks it has finished.
+    /// Handles the result of an operation in `calls`. Returns how many of the driver's tasks are finished as a result.
     fn finish(&mut self, done: Done) -> usize {
         let now = self.shared.env.now();
         match done {
@@ -229,7 +233,7 @@ impl Driver {
 }
 
 impl Shared {
-    /// Applies the answer to a refresh, or to a waiter's last try.
+    /// Applies the answer to a refresh, or to the try with which a waiter ends its wait just before its timeout.
     pub(crate) fn apply_answer(&self, hold: &Arc<Hold>, answer: Result<Standing>, sent: Moment, now: Moment) {
         if matches!(answer, Ok(Standing::Gone))
             && let Some(reason) = self.engine.gone_reason(hold.key())

@@ -39,8 +39,8 @@ pub(super) enum Joined<'a> {
     Queued(Waiting<'a>, Arrival),
     /// The engine has refused a try.
     Busy,
-    /// The claim asked for the whole lock, and was refused only because the lock's queue has a different capacity, given
-    /// here.
+    /// The claim asked for the whole lock, as a mutex or as a writer, and was refused only because the name is in use as the
+    /// other of these two kinds. The value is the capacity of the lock's current queue.
     OtherKind(u32),
     /// The claim is gone, or the answer came too late to be trusted.
     Expired,
@@ -52,8 +52,8 @@ pub(super) enum Joined<'a> {
 /// ended.
 pub(super) struct Load<'a> {
     shared: &'a Shared,
-    /// How long the scheduler held the claim's `join` back. A nonzero value at the drop is reported as a sign of overload,
-    /// so the owner must reset it unless the caller is giving up.
+    /// How long the scheduler held the claim's `join` back. A nonzero value at the drop is reported as a sign of overload, so
+    /// the code that owns this `Load` must reset it to zero unless the caller has timed out or been cancelled.
     pub(super) held_back: Duration,
     /// Whether the claim is counted as waiting in the engine.
     is_queued: bool,
@@ -103,8 +103,8 @@ pub(super) struct Joining<'a, 't> {
     /// A time just before the latest request was sent.
     sent: Moment,
     /// The time from which the claim may have expired at the engine. The claim's id is not used after this. A later answer
-    /// could come from a repeated request that has queued the id again, and the client might then trust a hint that was
-    /// meant for the expired claim.
+    /// could come from a repeated request that has queued the id again, and the client might then trust a notification of a
+    /// grant that was meant for the expired claim.
     expires: Moment,
     /// When the caller's timeout ends.
     until: Moment,
@@ -220,9 +220,9 @@ impl<'a, 't> Joining<'a, 't> {
         self.expires.min(self.until)
     }
 
-    /// Whether the `join` may be sent as a try instead. A repeated request may not, because the try would remove a claim
-    /// that an earlier request has queued. Nor may a join on an engine that keeps dead claims, because there only a waiter
-    /// takes over from a dead holder.
+    /// Whether the `join` may be sent as a try instead. A repeated request may not, because the try would remove a claim that
+    /// an earlier request has queued. Nor may a join on an engine that keeps the claims of crashed clients until another client
+    /// has watched them expire, because there only a waiter takes over from a dead holder.
     fn may_poll(&self) -> bool {
         !self.repeated && !self.client.shared().info.keeps_dead_claims
     }

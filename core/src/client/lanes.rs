@@ -52,7 +52,7 @@ impl Client {
         engine.router().map_or_else(|| engine.lifeline().into_iter().collect(), |router| router.lifelines())
     }
 
-    /// The client that owns the claims on this name.
+    /// The client that owns the claims on this name: the inner client for the name's engine, or `self` if there are no routes.
     pub(crate) fn lane(&self, name: &Name) -> Result<&Self> {
         if self.handle.lanes.is_empty() {
             return Ok(self);
@@ -66,7 +66,7 @@ impl Client {
         })
     }
 
-    /// This client and its lanes.
+    /// This client, followed by its lanes, which are the inner clients for the engines behind a router.
     pub(super) fn with_lanes(&self) -> impl Iterator<Item = &Self> {
         std::iter::once(self).chain(&self.handle.lanes)
     }

@@ -52,7 +52,8 @@ pub(crate) struct Leaving {
     pub(crate) leave: Leave,
     pub(crate) until: Moment,
     pub(crate) failures: u32,
-    /// Keeps a withdrawn claim counted in the window until the engine answers or fails.
+    /// Keeps a withdrawn claim counted in the window, the limit on this client's pending claims for the lock, until the engine
+    /// answers or fails.
     slot: Option<Withdrawal>,
     /// The caller that awaits this release.
     pub(super) caller: Option<oneshot::Sender<Result<Left>>>,
@@ -90,7 +91,7 @@ impl Leaving {
 }
 
 impl Shared {
-    /// Releases or withdraws a registered claim on behalf of its owner.
+    /// Releases or withdraws a claim that is in the registry, without waiting for the engine's answer.
     pub(crate) fn release_in_background(&self, hold: &Arc<Hold>, now: Moment) {
         if self.is_forked() {
             return;
@@ -146,7 +147,7 @@ impl Shared {
         }
         match answer {
             Poll::Pending => {
-                // Polling the call may have woken the driver, so let another worker run it.
+                // Polling the call may have woken the driver, so let another tokio worker run the driver.
                 let _worker = FreeWorker;
                 registry.push_polled(
                     Task::AwaitLeave { sent: now, call, permit, leaving: unconfirmed(leaving) },

@@ -119,7 +119,7 @@ pub(crate) struct Shared {
     gate: Arc<Gate<Unsent>>,
     pub(crate) lookahead: Lookahead,
     observers: Box<[Arc<dyn Observer>]>,
-    /// The latest warning about a claim that looks dead.
+    /// The latest warning about a claim that seems to belong to a crashed client. It is kept to suppress repeats.
     last_warning: Mutex<String>,
     /// The engine's warnings that the observers have received.
     warned: Mutex<HashSet<String>>,
@@ -320,7 +320,7 @@ impl Shared {
     /// Refuses new requests and releases every claim.
     fn close(&self, now: Moment) {
         let mut holds = self.registry.close();
-        // Dropping the joins that the gate has not yet sent makes their callers fail.
+        // Dropping the joins that the scheduler is still holding back makes their callers fail.
         let _unsent = self.gate.lock().cancel_from(Kind::Join);
         // Skip the holds that are already being released, because the task that began each release finishes and reports it.
         holds.retain(|hold| !matches!(hold.state().phase, Phase::Ended(End::Released)));
@@ -346,14 +346,14 @@ impl Shared {
         }
     }
 
-    /// Begins a request in the caller's task, and fails in a forked child. Keep the returned guard until the request has
-    /// ended.
+    /// Begins a request in the caller's task, and fails in a forked child. Keep the returned `FreeWorker` until the request has
+    /// ended. Dropping it lets other tokio workers run a task that the request has woken.
     fn request(&self, operation: &'static str) -> Result<Option<FreeWorker>> {
         if self.is_forked() {
             let message = "this client was connected before a fork and belongs to the parent; connect again in the child";
             return Err(Error::new(ErrorKind::Closed, operation, message));
         }
-        // An in-process engine needs no guard, because it has no tasks that a request could wake.
+        // An in-process engine needs no `FreeWorker`, because it has no tasks that a request could wake.
         Ok((self.info.reach != Reach::Process).then(|| FreeWorker))
     }
 

@@ -26,7 +26,8 @@ pub(super) const LEAVE_REPEAT: Duration = Duration::from_secs(2);
 pub(crate) enum Task {
     /// End a claim.
     Leave(Leaving),
-    /// Await an unanswered `join` or `try_claim`, and then withdraw its claim. The `leave` must not overtake it.
+    /// Await an unanswered `join` or `try_claim`, and then withdraw its claim. The withdrawal waits because its `leave` must
+    /// not overtake that request.
     AfterJoin { call: Reply<Standing>, permit: Option<Permit>, leaving: Leaving },
     /// Await a `leave` that the caller has sent at `sent`, with the [`Wakeup`] as its waker.
     AwaitLeave { sent: Moment, call: Reply<Left>, permit: Permit, leaving: Leaving },
@@ -55,7 +56,7 @@ impl Wakeup {
         Moment::from_nanos(self.due.load(Relaxed))
     }
 
-    /// How many times it has fired.
+    /// How many times the driver has been woken through this `Wakeup`.
     pub(crate) fn wake_count(&self) -> usize {
         self.wake_count.load(Acquire)
     }
@@ -81,7 +82,8 @@ impl Wake for Wakeup {
 #[derive(Debug, Default)]
 pub(crate) struct Registry {
     inner: Mutex<Inner>,
-    /// How many claims are joining. The highest bit is the flag [`CLOSED`], which is set under the lock.
+    /// How many claims are joining, which means that their `join` or `try_claim` has begun and its answer has not been handled
+    /// yet. The highest bit is the flag [`CLOSED`], which is set under the lock.
     joining: AtomicUsize,
     /// Fires when the driver has work before the end of its sleep.
     pub(crate) wakeup: Arc<Wakeup>,
@@ -211,7 +213,8 @@ impl Registry {
         self.wake_before(inner, next);
     }
 
-    /// Makes a refresh of every claim due now, after an alarm.
+    /// Makes a refresh of every claim due now. The driver calls this after an alarm, by which the engine signals that any claim
+    /// may have been affected.
     pub(crate) fn refresh_all(&self, now: Moment) {
         let mut inner = self.lock();
         inner.sort_fresh();
@@ -315,8 +318,8 @@ impl Registry {
         }
         inner.sort_fresh();
         let next = inner.due.first_key_value().map_or(Moment::NEVER, |((at, _), _)| *at).min(next_retry);
-        // Keep a planned wake-up time even if its claim has been removed. Otherwise each new claim would wake the driver to
-        // plan another, which costs more than one needless wake-up.
+        // Keep a planned wake-up time even if its claim has been removed. Otherwise each new claim would wake the driver just
+        // so that it can plan a new time, which costs more than one needless wake-up.
         let set = Some(self.wakeup.due()).filter(|at| *at > now);
         let wake_at = if has_work { Moment::BOOT } else { set.map_or(next, |set| set.min(next)) };
         self.wakeup.due.store(wake_at.as_nanos(), Relaxed);

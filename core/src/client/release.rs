@@ -20,7 +20,7 @@ impl Client {
         let shared = self.shared();
         let mut worker = shared.request("release")?;
         let now = shared.env.now();
-        // While its guard exists, a hold can only have been released already by a shutdown of the client.
+        // The hold's guard still exists. So if the hold has already been released, a shutdown of the client has released it.
         let Some(valid) = hold.release(now) else {
             shared.report_end(hold, now, false);
             return Err(hold.lost());

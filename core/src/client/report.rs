@@ -69,7 +69,8 @@ impl Shared {
         self.report_taken(hold, self.take_unreported(hold, now), released);
     }
 
-    /// Takes the phase whose end has not been reported, with its duration. After this, only the caller can report that end.
+    /// If the end of the claim's wait or hold has not been reported yet, returns which of the two it is and how long it has
+    /// lasted. This clears `reported`, so afterwards only the caller of this method can report that end.
     pub(super) fn take_unreported(&self, hold: &Hold, now: Moment) -> (Reported, Duration) {
         if !self.is_observed() {
             return (Reported::Nothing, Duration::ZERO);
@@ -123,7 +124,7 @@ impl Shared {
 /// withdrawn.
 pub(super) struct WaitReport<'a> {
     shared: &'a Shared,
-    /// Empty once the end is reported.
+    /// The observers to notify. Empty once the end of the call has been reported.
     observers: &'a [Arc<dyn Observer>],
     on_end: Vec<OnWaitEnd>,
     name: &'a Name,

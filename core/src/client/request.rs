@@ -20,8 +20,8 @@ pub(crate) const RESERVATION_MARK: &str = "#leasehold-reservation";
 pub(crate) enum Timeout {
     /// The caller does not wait in the queue. This is a try.
     Zero,
-    /// A try that waits at most this long for the engine's answer. If the lock is busy, the caller waits for it in a later
-    /// request, so no timeout is reported to the observers.
+    /// A try that waits at most this long for the engine's answer. A call for several locks uses this. If the lock is busy,
+    /// that call waits for it in a later request, so no timeout is reported to the observers.
     Probe(Duration),
     /// The caller waits for at most this long.
     After(Duration),

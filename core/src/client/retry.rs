@@ -23,8 +23,8 @@ const POLL_PAUSE_MIN: Duration = Duration::from_millis(100);
 /// A timeout below this counts as short: even a healthy engine can need longer for one answer.
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long before its timeout a caller in a long queue sends its last try, as a range. The minimum allows for the commits
-/// that a grant needs.
+/// A caller in a long queue ends its wait with a try, shortly before its timeout (see `Limits::last_try`). This is the range of
+/// how long before. The minimum leaves time for the engine's commits that a grant needs.
 const LAST_TRY_LEAD: Range<Duration> = Duration::from_millis(30)..Duration::from_millis(500);
 
 const HELD_BACK: &str = "the engine did not answer in time, and this call was held back behind others, so the lock is not known to be \
@@ -113,11 +113,12 @@ impl Limits {
 /// What a call remembers from one claim to the next.
 pub(super) struct RetryState {
     pub(super) limits: Limits,
-    /// When the current attempt began, plus the time for which it was throttled.
+    /// When the current attempt began, plus the time for which the scheduler held it back while the engine was answering other
+    /// requests.
     pub(super) attempt_began: Moment,
     /// Whether the lock has been found taken during this call. Only then does a timeout mean that it is busy.
     pub(super) found_taken: bool,
-    /// The error of the previous attempt, until the next one takes it.
+    /// The error of the previous attempt. The next attempt takes it, and reports it if that attempt gets no answer.
     pub(super) last_error: Option<Error>,
     /// When to stop retrying an unavailable engine.
     give_up: Moment,

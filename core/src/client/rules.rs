@@ -28,10 +28,11 @@ pub struct Rules {
     pub deadline: fn(sent: Moment, received: Moment, ttl: Duration) -> Moment,
     /// Whether a guard may be handed out, or a renewal counted, at `now`.
     pub in_time: fn(now: Moment, deadline: Moment) -> bool,
-    /// The deadline of a hold that starts on a `Held` hint, without a further round trip. `None` if the client must ask the
-    /// engine first.
+    /// The deadline of a hold that starts as soon as the engine notifies the waiter of its grant (a `Held` hint), without a
+    /// further round trip. `None` if the client must ask the engine first.
     pub hint_starts: fn(now: Moment, deadline: Moment, granted: Duration) -> Option<Moment>,
-    /// The delay until a waiter's next poll, given the engine's `look_again` and the waiter's renewal interval `pace`.
+    /// The delay until a waiter's next poll, given the waiter's renewal interval `pace`, and `look_again`, the time after which
+    /// the engine says that a claim ahead of it can expire.
     pub look: fn(look_again: Duration, pace: Duration) -> Duration,
     /// Whether a claim is withdrawn when its caller abandons it.
     pub leaves: fn() -> bool,
@@ -47,8 +48,8 @@ impl Default for Rules {
                 sent.plus(ttl.saturating_sub(drift_nanos(ttl)))
             },
             in_time: |now, deadline| now < deadline,
-            // A hint does not extend the lease, so the deadline is still that of the last answer. At least half of the
-            // granted TTL must be left.
+            // The notification of a grant does not extend the lease, so the deadline is still that of the last answer. The hold
+            // starts only if at least half of the granted TTL is left.
             hint_starts: |now, deadline, granted| {
                 (now < deadline && deadline.nanos_since(now).saturating_mul(2) >= nanos(granted))
                     .then_some(deadline)

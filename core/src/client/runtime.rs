@@ -29,13 +29,13 @@ fn has_other_workers(runtime: &Handle) -> bool {
     runtime.runtime_flavor() == RuntimeFlavor::MultiThread && runtime.metrics().num_workers() > 1
 }
 
-/// When dropped, lets other workers run the task that the current task woke last.
+/// When dropped, lets the other worker threads of the tokio runtime run the task that the current task woke last.
 pub(super) struct FreeWorker;
 
 impl FreeWorker {
-    /// Disarms the guard, for a request that has ended with a successful [passive](crate::Reply::passive) reply. Otherwise
-    /// the guard would spawn its empty task, and the caller's next request would push that task out of the LIFO slot, which
-    /// needlessly wakes another thread.
+    /// Keeps `worker` from spawning its empty task, after a request has ended with a successful
+    /// [passive](crate::Reply::passive) reply. Such a reply wakes no task that other requests depend on. If the empty task were
+    /// spawned, the caller's next request would push it out of the LIFO slot, which needlessly wakes another thread.
     pub(super) const fn dismiss(worker: &mut Option<Self>) {
         std::mem::forget(worker.take());
     }
@@ -61,7 +61,8 @@ pub(super) fn record_runtime(client: &Client, runtime: &Handle) {
     }
 }
 
-/// Starts a thread that wakes an idle worker whenever the driver of a lane is late. It ends with the client.
+/// Starts a thread that wakes an idle worker whenever one of the client's drivers has slept past its planned wake-up time. The
+/// thread ends with the client.
 pub(super) fn watch(runtime: Handle, wakeups: Vec<Weak<Wakeup>>, clock: Arc<dyn Clock>) -> Result<()> {
     if !has_other_workers(&runtime) {
         return Ok(());

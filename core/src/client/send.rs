@@ -38,7 +38,7 @@ pub(crate) struct UnsentJoin {
     pub(super) claim: Claim,
     pub(super) order: Order,
     pub(super) is_try: bool,
-    /// Whether it may be sent as a try instead.
+    /// Whether the join may be sent as a try instead, if the engine has no room for more waiters.
     pub(super) may_poll: bool,
     /// Receives the time at which the join is sent, and whether it is sent as a try. If the receiver has closed, the join is
     /// not sent.

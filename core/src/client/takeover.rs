@@ -19,14 +19,15 @@ use crate::warnings;
 
 /// The longest time by which watching dead claims may exceed the caller's timeout.
 const WATCH_MAX: Duration = Duration::from_secs(60);
-/// How often the lock is listed, and so how soon a renewal ends the watch.
+/// How often the lock is listed during the watch. This is also how soon the watch ends if a claim that looked dead is renewed.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a listing may take.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Client {
-    /// Called after a request has found its lock busy. If claims look dead, watches them until they expire, or only warns
-    /// about them if the request may not take over. Returns whether the caller should try once more.
+    /// Called after a request has found its lock busy. If claims look dead, as those of crashed clients do, watches them until
+    /// they expire. If the request lacks the option `take_over_dead`, only warns about them. Returns whether the caller should
+    /// try once more.
     pub(super) async fn watch_dead(&self, request: Request<'_>) -> bool {
         let (shared, name) = (self.shared(), request.name);
         let route = self.route(name).ok().flatten();
@@ -37,8 +38,8 @@ impl Client {
         }
         let advice = self.call("lock", async { Ok(shared.engine.explain_busy(name).await) });
         let advice = advice.now_or_never().and_then(|advice| advice.ok()?);
-        // The lock service's refusal does not say whether a claim looks dead, so there the lock is listed even without
-        // advice.
+        // The lock service's refusal does not say whether a claim looks dead, so behind the service the lock is listed even if
+        // `explain_busy` has returned no advice.
         if !request.terms.takes_over || advice.is_none() && !is_service {
             advice.inspect(|advice| self.warn(name, advice));
             return false;

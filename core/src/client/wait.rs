@@ -22,9 +22,10 @@ use crate::token::Token;
 /// A registered claim that has no guard yet. Dropping it withdraws the claim.
 pub(super) struct Waiting<'a> {
     client: &'a Client,
-    /// `None` once the hold has another owner.
+    /// `None` once the hold has been handed over to code that will end it, such as a guard.
     hold: Option<Arc<Hold>>,
-    /// The last try, until it is answered. The registry counts it as joining, so that `shutdown` waits for it.
+    /// The request that `last_try` has sent, until it is answered. The registry counts the claim as joining meanwhile, so that
+    /// `shutdown` waits for it.
     call: Option<Box<(Reply<Standing>, Permit)>>,
 }
 
@@ -45,7 +46,7 @@ impl<'a> Waiting<'a> {
         let mut timeout: Option<Sleep> = None;
         let mut polled = false;
         let token = poll_fn(|cx| {
-            // Hints come first, because a hint ends nearly every wait.
+            // Poll the engine's notifications (hints) first, because one of them ends nearly every wait.
             if let Some(token) = poll_hints(shared, hold, &mut hints, cx) {
                 return Poll::Ready(Ok(token));
             }
@@ -53,8 +54,8 @@ impl<'a> Waiting<'a> {
                 if let Poll::Ready(token) = poll_state(shared, hold, cx) {
                     return Poll::Ready(token);
                 }
-                // Each renewal wakes this task. Tell the window that the future is still being polled, so that it keeps its
-                // slot.
+                // Each renewal wakes this task. Tell the window that the future is still being polled, so that the caller keeps
+                // its slot there.
                 ticket.keep();
             }
             if until == Moment::NEVER {
@@ -162,13 +163,14 @@ impl<'a> Waiting<'a> {
         }
     }
 
-    /// Keeps the claim, because another owner will end it.
+    /// Drops this without withdrawing the claim, because other code has become responsible for ending it.
     pub(super) fn disarm(mut self) {
         self.hold = None;
     }
 }
 
-/// Applies the hints that have arrived. Returns the token if one of them has started the hold.
+/// Applies the hints that have arrived, which are the engine's notifications for a waiting claim. Returns the token if one of
+/// them has started the hold.
 fn poll_hints(
     shared: &Shared,
     hold: &Arc<Hold>,

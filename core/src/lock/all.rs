@@ -27,7 +27,7 @@ use crate::name::Name;
 #[derive(Clone, Debug)]
 pub struct All {
     client: Client,
-    /// In the caller's order.
+    /// The names of the mutexes, in the order in which the caller listed them.
     names: Vec<Name>,
     terms: Terms,
 }

@@ -26,7 +26,7 @@ pub(super) struct Cache {
 #[derive(Debug, Default)]
 struct State {
     entry: Option<Entry>,
-    /// How many writers are waiting through this cache. Nothing is cached meanwhile.
+    /// How many writers are waiting for the lock through a handle that shares this cache. Nothing is cached meanwhile.
     writers: usize,
 }
 
@@ -119,7 +119,7 @@ impl Cache {
         }))
     }
 
-    /// Caches a claim until the bound has passed, the claim ends or a shutdown waits for it.
+    /// Caches a claim until it has been held for `bound`, it ends, or `shutdown_when_idle` is called.
     fn insert(self: &Arc<Self>, client: &Client, claim: &Arc<Held>, fenced: bool) {
         let expires = claim.started() + self.bound;
         let mut state = self.state();

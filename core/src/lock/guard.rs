@@ -54,7 +54,8 @@ impl Held {
         Self { lease, skip_release: false }
     }
 
-    /// Takes over these holds, so that they are released with this one.
+    /// Takes over the holds on the ancestors of a hierarchy's node, so that they are released together with this hold on the
+    /// node.
     pub(super) fn with_ancestors(mut self, ancestors: Vec<Self>) -> Self {
         if !ancestors.is_empty() {
             let take_over = |mut ancestor: Self| {
@@ -90,7 +91,7 @@ impl Guard {
         Self { mode, held: Ownership::Sole(held) }
     }
 
-    /// One reader of a cached claim.
+    /// Creates the guard for one of the readers that share a cached claim.
     pub(super) fn joint(held: Arc<Held>) -> Self {
         Self { mode: Mode::Shared, held: Ownership::Joint(held) }
     }
@@ -169,7 +170,7 @@ impl_work_guard!(PoolGuard, (String, Lease), |held: &Self| (held.member().to_own
 
 /// A guard or a term, async or blocking, which converts into a fence's `Sequencer`. Not part of the stable API.
 pub trait AsHold {
-    /// Its lease, and how that is held.
+    /// Returns the lease, and whether the lock is held in exclusive or shared mode.
     fn as_hold(&self) -> (&Lease, Mode);
 }
 

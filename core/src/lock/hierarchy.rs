@@ -44,7 +44,7 @@ pub struct Hierarchy {
 #[derive(Clone, Debug)]
 pub struct Node {
     client: Client,
-    /// Root first.
+    /// The names above this node, root first.
     ancestors: Vec<Name>,
     name: Name,
     terms: Terms,
@@ -133,8 +133,8 @@ impl Node {
     /// Waits until the node is held. If an ancestor's hold is lost meanwhile, starts again.
     ///
     /// # Errors
-    /// As [`Mutex::lock`](super::Mutex::lock); [`Unsupported`](ErrorKind::Unsupported) if the engine has no readers. The holds
-    /// acquired so far are released.
+    /// As [`Mutex::lock`](super::Mutex::lock); [`Unsupported`](ErrorKind::Unsupported) if the engine has no read locks. The
+    /// holds acquired so far are released.
     ///
     /// # Cancel safety
     /// Dropping the future releases the holds acquired so far. A future that is kept but not polled keeps them.

@@ -55,8 +55,8 @@ impl Lease {
         Self { client: client.clone(), hold: started.hold, token: started.token, ancestors: None }
     }
 
-    /// Attaches the leases of a node's ancestors to this lease. From then on, only this lease's own token must be read to
-    /// avoid a `TokenUnread` event.
+    /// Attaches the leases of a node's ancestors to this lease. The ancestors' tokens then count as read, so only this lease's
+    /// own token can cause a `TokenUnread` event.
     pub(super) fn set_ancestors(&mut self, ancestors: Arc<[Self]>) {
         ancestors.iter().for_each(|ancestor| ancestor.hold.token_unread.store(false, Relaxed));
         self.ancestors = Some(ancestors);
@@ -147,7 +147,7 @@ impl Lease {
         self.holds().find_map(|hold| hold.state().renewal_error.clone())
     }
 
-    /// The error for the hold that has ended.
+    /// The `Lost` error for the first of this lease's holds, its own or an ancestor's, that is no longer valid.
     pub(super) fn lost_error(&self) -> Error {
         let now = self.client.shared().env.now();
         self.holds().find(|hold| !hold.is_valid(now)).unwrap_or(&self.hold).lost()
@@ -213,12 +213,12 @@ impl Lease {
         shared.report_end(&self.hold, shared.env.now(), false);
     }
 
-    /// Sets a maximum hold of `span` from now, followed by a leader's `grace`.
+    /// Makes the hold end `span` plus `grace` from now. The last `grace` of that time is a leader's grace period.
     pub(super) fn limit(&self, span: Duration, grace: Duration) {
         self.update(|hold, now| hold.state().limit(span, grace, now));
     }
 
-    /// Stops renewing the hold for good.
+    /// Stops renewing the hold permanently, so that it ends at its deadline.
     pub(super) fn let_expire(&self) {
         self.update(|hold, now| hold.state().let_expire(now));
     }

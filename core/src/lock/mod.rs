@@ -1,5 +1,6 @@
-//! The lock types and their guards: mutex, reader/writer lock, semaphore, several mutexes at once, hierarchy,
-//! pool, election and job. All of them use the same queue rule.
+//! The lock types and their guards: mutex, reader/writer lock, semaphore, several mutexes at once, hierarchy, pool, election
+//! and job. All of them are built on the same FIFO queue of claims, in which each claim has a weight and the holders' weights
+//! must fit the lock's capacity.
 
 mod all;
 mod cache;
@@ -154,7 +155,7 @@ async fn release_after_work(guard: impl WorkGuard) -> Result<()> {
     }
 }
 
-/// A zero duration is a try, which still waits for the engine's reply.
+/// Converts a caller's timeout. A zero duration means a try, which does not queue but still waits for the engine's reply.
 fn timeout(span: Duration) -> Timeout {
     if span.is_zero() { Timeout::Zero } else { Timeout::After(span) }
 }

@@ -1,4 +1,4 @@
-//! The mutex: capacity 1.
+//! The mutex: a lock with a capacity of 1, so that it has one holder at a time.
 
 use std::time::Duration;
 
@@ -70,7 +70,8 @@ impl Mutex {
     }
 
     /// Waits in the queue for at most `span`. Returns `None` if the lock is still busy. With a zero `span` this is
-    /// [`try_lock`](Self::try_lock). `?` alone does not stop at `None`; use [`lock_within`](Self::lock_within) for that.
+    /// [`try_lock`](Self::try_lock). A busy lock is `Ok(None)`, so `?` alone continues without the lock. To get an error
+    /// instead, use [`lock_within`](Self::lock_within).
     ///
     /// # Errors
     /// As [`lock`](Self::lock), but the engine must answer within `span`. If it does not, the error is

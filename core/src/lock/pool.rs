@@ -33,9 +33,10 @@ const FIRST_STAY: Duration = Duration::from_secs(1);
 const SEARCH_TARGET: Duration = Duration::from_secs(2);
 /// The shortest pause between two polls of the members in whose queues the caller does not wait permanently.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long the last search after a timeout may take.
+/// After its timeout, a caller tries all members once more. This is how long that may take.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest name of a member's mutex. It leaves room for the turnstile's suffix.
+/// The longest name of a member's mutex. It leaves room for the suffix that turns a member's name into the name of the
+/// turnstile, the extra mutex for which callers queue first.
 const MEMBER_BYTES_MAX: usize = NAME_BYTES_MAX - "#leasehold-pool-00000000".len();
 
 /// A lock on any one of several resources, such as GPUs or test accounts. Each member is the ordinary mutex
@@ -86,8 +87,8 @@ impl Client {
     }
 }
 
-/// The name of the turnstile. It is a companion name of one member, so that the members' route and access rights apply to
-/// it.
+/// The name of the turnstile, the extra mutex that orders the callers of a pool. It is the name of one member plus a suffix, so
+/// that the members' route and access rights apply to it.
 fn turnstile(members: &[Name]) -> Name {
     let mut sorted: Vec<_> = members.iter().map(Name::as_str).collect();
     sorted.sort_unstable();
@@ -142,7 +143,8 @@ impl Pool {
     /// Waits until a member is acquired. Of several free ones, it prefers the first in the list.
     ///
     /// # Errors
-    /// As [`Mutex::lock`](super::Mutex::lock). A member that is in use as another kind of lock counts as busy, unless all are.
+    /// As [`Mutex::lock`](super::Mutex::lock). A member that is in use as another kind of lock counts as busy. If all members
+    /// are in such use, the call is refused.
     ///
     /// # Cancel safety
     /// Dropping the future withdraws its claims, which loses its position in the queue.
@@ -198,7 +200,7 @@ impl Pool {
         {
             return Ok(None);
         }
-        // Search without takeover first, so that watching one member's dead claim cannot delay the caller while another
+        // Search without `take_over_dead` first, so that watching one member's dead claim cannot delay the caller while another
         // member is free.
         let terms = Terms { takes_over: false, is_part: true, ..self.terms.clone() };
         let search = Search { pool: self, info, terms, timeout, began: self.client.clock().now() };
@@ -232,7 +234,8 @@ impl Search<'_> {
         Box::pin(acquire(&self.pool.client, mutex(name, terms), timeout, Guard::new(Mode::Exclusive))).await
     }
 
-    /// Waits for the turnstile, and then for a member. `ttl` is that of a member.
+    /// Waits for the turnstile, the extra mutex that orders the pool's callers, and then for a member. `ttl` is the TTL of a
+    /// member's mutex.
     async fn wait(&self, ttl: Duration) -> Result<Option<Guard>> {
         // Use a short TTL, because a caller that dies while holding the turnstile delays the others for that long. But keep
         // the members' TTL on engines where each different TTL needs its own session.
@@ -261,7 +264,8 @@ impl Search<'_> {
 
     async fn wait_for_any(&self) -> Result<Option<Guard>> {
         let clock = self.pool.client.clock();
-        // With session locks, wait in only one queue, because each wait occupies a connection.
+        // On engines whose locks belong to a database session, such as PostgreSQL's advisory locks, wait in only one queue,
+        // because each wait occupies a connection.
         let queues = if self.info.own_queues { 1 } else { QUEUES_MAX };
         let (queued, polled) = self.pool.members.split_at(queues.min(self.pool.members.len()));
         // Try the members one by one first, because joining all queues at once would take every free member for a moment.
@@ -351,8 +355,8 @@ impl Search<'_> {
         }
     }
 
-    /// Tries the members in order, and counts the engine's `answers`. It does not list the members to find a free one,
-    /// because on most engines a listing is a scan.
+    /// Tries the members in order, and adds the number of tries that found no free member to `answers`. It does not list the
+    /// members to find a free one, because on most engines a listing is a scan.
     ///
     /// Concurrent tries can take several free members for a moment, so they are used only for a large pool on an engine with
     /// slow round trips.
@@ -375,7 +379,8 @@ impl Search<'_> {
         Ok(None)
     }
 
-    /// Keeps the first grant, and withdraws the other tries. `refused` counts the members that are in use as another kind of lock.
+    /// Tries all members of `group` concurrently, keeps the first grant, and withdraws the other tries. `refused` counts the
+    /// members that are in use as another kind of lock.
     async fn try_together(
         &self,
         group: &[Name],

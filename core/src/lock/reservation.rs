@@ -50,15 +50,16 @@ impl Mutex {
         let ends = self.client.clock().now() + span;
         let guard = acquire(&self.client, request, Timeout::Zero, Guard::new(Mode::Exclusive)).await?;
         let Some(guard) = guard else { return Ok(None) };
-        // Reading the token before the release keeps a fenced lock from being reported as unchecked.
+        // Reading the token before the release prevents a `TokenUnread` event for a lock that is declared as `fenced`.
         let reservation = UndeliveredReservation { token: guard.token(), lease: Some(Lease::clone(&guard)) };
         self.confirm_release(guard, ends).await?;
         Ok(Some(reservation))
     }
 
-    /// Releases the guard, and retries for as long as a try would. The retries cannot be left to the driver, because the
-    /// process may exit as soon as it has the token, and `end_reservation` works only once the engine has applied this
-    /// release. The retries stop at `ends`, when the reservation expires, because its token would then protect nothing.
+    /// Releases the guard, and retries a transient failure for up to 5 s, as a try does. The retries cannot be left to the
+    /// driver, because the process may exit as soon as it has the token, and `end_reservation` works only once the engine has
+    /// applied this release. The retries stop at `ends`, when the reservation expires, because its token would then protect
+    /// nothing.
     async fn confirm_release(&self, guard: Guard, ends: Moment) -> Result<()> {
         let (clock, claim) = (self.client.clock(), ClaimRef { name: self.name.clone(), id: guard.id() });
         let (mut result, mut backoff) = (guard.release().await, RELEASE_BACKOFF);

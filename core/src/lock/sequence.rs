@@ -83,7 +83,8 @@ impl Drop for Acquired {
 struct TtlCap {
     /// The shortest of the capped TTLs; `None` if the call uses the usual ones.
     ttl: Option<Duration>,
-    /// Until this time, the call can afford to start again with the cap still in place. It does so at most once.
+    /// Until this time, enough of the call's timeout is left to start again with the capped TTLs after a lease has expired. The
+    /// call does so at most once.
     retry_until: Moment,
 }
 
@@ -168,7 +169,8 @@ impl Sequence<'_> {
         }
     }
 
-    /// Waits until each lease that is at risk has been renewed or lost. It could otherwise end just after the caller's work has begun.
+    /// Waits until each lease that is at risk, because half of it has passed without a renewal, has been renewed or lost. Such
+    /// a lease could otherwise end just after the caller's work has begun.
     async fn await_overdue_renewals(&self, leases: Vec<&Held>) {
         let (clock, now) = (self.client.clock(), self.client.clock().now());
         let until = self.after_part_of_timeout(1);
@@ -176,7 +178,7 @@ impl Sequence<'_> {
         clock.in_time(until, join_all(at_risk.map(|held| held.renewed(held.deadline())))).await;
     }
 
-    /// When the timeout, divided by `divisor`, has passed; never if the call has none.
+    /// The time at which `1 / divisor` of the call's timeout has passed; `Moment::NEVER` if the call has no timeout.
     fn after_part_of_timeout(&self, divisor: u32) -> Moment {
         if let Timeout::After(span) = self.timeout { self.began + span / divisor } else { Moment::NEVER }
     }
@@ -211,9 +213,10 @@ impl Sequence<'_> {
         }
     }
 
-    /// Whether this lock may be tried before the earlier locks are held. That requires a claim that is cheap to withdraw,
-    /// which rules out a minimum hold, because it would outlast a crash, and a record engine, because it needs two writes.
-    /// The reader/writer locks of a hierarchy are excluded too, because they must never be held without their ancestors.
+    /// Whether this lock may be tried before the earlier locks are held. That requires a claim that is cheap to withdraw. It
+    /// rules out a claim with a minimum hold, because that would outlast a crash. It also rules out the engines that store each
+    /// lock as one record (DynamoDB, Kubernetes and S3), because taking and withdrawing a claim costs two writes there. The
+    /// reader/writer locks of a hierarchy are excluded too, because they must never be held without their ancestors.
     fn may_try_early(&self, request: &Request<'_>) -> bool {
         let route = self.client.route(request.name).ok().flatten();
         let info = route.as_ref().map_or(&self.client.shared().info, |route| &route.info);

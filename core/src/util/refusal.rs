@@ -4,8 +4,9 @@ use crate::claim::{CAPACITY_MAX, Claim};
 use crate::engine::Refusal;
 use crate::error::{Error, ErrorKind};
 
-/// Whether the claim is a mutex and the queue a reader/writer lock, or the claim a writer and the queue a mutex. Unless
-/// the engine has [`separate_kinds`](crate::EngineInfo::separate_kinds), such a claim may join again with the capacity `current`.
+/// Whether the claim asks for a mutex while the name is in use as a reader/writer lock, or for a write lock while the name is
+/// in use as a mutex. `current` is the capacity of the lock's queue. Unless the engine has
+/// [`separate_kinds`](crate::EngineInfo::separate_kinds), such a claim may join again with the capacity `current`.
 pub fn is_same_lock(claim: &Claim, current: u32) -> bool {
     claim.weight == claim.capacity
         && matches!((claim.capacity, current), (1, CAPACITY_MAX) | (CAPACITY_MAX, 1))

@@ -14,7 +14,7 @@ use crate::clock::Env;
 use crate::name::Name;
 use crate::util::Work;
 
-/// A `join` waits for pending releases for at most its waiting TTL divided by this.
+/// A `join` waits for pending releases for at most the TTL that its claim has as a waiter, divided by this.
 const WAIT_DIVISOR: u32 = 6;
 
 /// The callers that wait for each pending release. A caller resumes when all of its releases have ended.

@@ -1,4 +1,5 @@
-//! Waiting in the client, for a slot in the [window](crate::client::admission::window). The engine does not know about such a caller yet.
+//! Waiting in the client, for a slot in the [window](crate::client::admission::window). The callers that wait here form the
+//! *backlog*. The engine does not know about them yet.
 
 use std::future::poll_fn;
 

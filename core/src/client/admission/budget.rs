@@ -1,8 +1,9 @@
 //! The budget: two adaptive limits on the number of claims that a client has in flight. The `free` limit applies to joins of
 //! locks that may be free, and the `taken` limit to joins of locks that were found taken.
 //!
-//! The client does not ask why answers are slow, only whether they are too slow for its callers and leases. The policy is
-//! [`Budget::record_join`] and the two functions after it. Its factors come from the simulator and the benchmarks, and are not known to be optimal.
+//! The limits depend only on whether answers are too slow for the client's callers and leases, whatever the cause. The policy
+//! is [`Budget::record_join`] and the two functions after it. Its factors come from the simulator and the benchmarks, and are
+//! not known to be optimal.
 
 use std::time::Duration;
 
@@ -15,11 +16,11 @@ pub(super) const BUDGET_MIN: usize = 2;
 pub(super) const BUDGET_INITIAL: usize = 64;
 /// A queueing delay of up to this long is always accepted, because a short queue fills the engine's batches.
 pub(super) const DELAY_MAX: Duration = Duration::from_millis(15);
-/// A healthy engine can be silent or late for this long, for example during a flush.
+/// Even a healthy engine can delay its answers for this long, for example while it flushes to disk.
 pub(super) const STALL_MAX: Duration = Duration::from_millis(100);
 /// How long a measured rate of answers, or a sign of overload, stays relevant.
 pub(super) const RECENT: Duration = Duration::from_secs(1);
-/// A *strict* limit, which is used under overload, divides the allowed delay by this.
+/// Under overload a limit can become *strict*, which means that the latency that it allows is divided by this.
 const STRICT_DIVISOR: u32 = 7;
 
 #[derive(Debug, Default)]
@@ -30,7 +31,8 @@ pub(crate) struct Budget {
     pub(super) missed: MovingRatio,
     /// The share of recent joins under the `free` limit that found their lock taken after all.
     pub(super) misjudged: MovingRatio,
-    /// The limits may be strict until this time, because a join was recently answered late or held back for long.
+    /// The limits may be strict (see `STRICT_DIVISOR`) until this time, because a join was recently answered late or held back
+    /// for long.
     strained_until: Moment,
     /// The moving average of the joins' latency.
     pub(super) latency: Duration,
@@ -54,7 +56,7 @@ pub(super) struct Limit {
 #[derive(Debug, Default)]
 pub(super) struct MovingRatio(f64);
 
-/// The size of a request, and the claims in flight when it was sent, including its own.
+/// The number of claims in a request, and the number of claims that were in flight when it was sent, including its own.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sent {
     pub(super) claims: usize,
@@ -96,8 +98,8 @@ impl Budget {
         if latency > taken {
             self.record_strain(now);
         }
-        // Engine latency makes each hold of a contended lock last longer. That justifies strict limits only once many calls
-        // miss their grants, or many locks that were assumed to be free are not.
+        // The engine's latency makes each hold of a contended lock last longer. That justifies strict limits only once many
+        // calls time out or are cancelled, or many joins find a lock taken that was assumed to be free.
         let strict = |delay| DELAY_MAX.max(delay / STRICT_DIVISOR);
         if now < self.strained_until && (self.missed.is_high() || self.misjudged.is_high()) {
             (free, taken) = (if self.misjudged.is_high() { strict(free) } else { free }, strict(taken));
@@ -123,8 +125,8 @@ impl Budget {
 }
 
 impl Limit {
-    /// Moves the limit towards the number of claims that would be answered within `allowed`. It falls at once, and rises by
-    /// two for each answered claim.
+    /// Moves the limit towards the number of claims that would be answered within `allowed`. After a slower answer, the limit
+    /// falls to that number at once. Otherwise it rises by at most two for each answered claim.
     fn adjust(&mut self, sent: Sent, latency: Duration, allowed: Duration, rate: f64) {
         let fitting = (sent.in_flight as f64 * allowed.div_duration_f64(latency)) as usize;
         // Do not grow beyond what the current load would need if the link suddenly became as slow as is allowed.

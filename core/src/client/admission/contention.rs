@@ -13,12 +13,12 @@ use crate::name::Name;
 
 /// A lock that was found taken counts as contended for at least this long, and for at most twice as long.
 const REMEMBERED: Duration = Duration::from_secs(3);
-/// Each caller that gives up because the budget held it back prolongs the pacing by this much. The step is small, so that a
-/// single caller has almost no effect.
+/// Pacing, the rate limit on joins for contended locks, is prolonged by this much for each caller that gives up while the
+/// budget is holding its join back. The step is small, so that a single caller has almost no effect.
 const PACING_STEP: Duration = Duration::from_millis(100);
 const PACING_MAX: Duration = Duration::from_secs(10);
-/// One delay is the remaining time of the pacing divided by this. It is 33 ms at most, and shrinks to zero as the pacing
-/// ends.
+/// A *delay* is the time by which one answer that finds a lock taken postpones the next join for a contended lock. It is the
+/// remaining time of the pacing divided by this. So it is 33 ms at most, and shrinks to zero as the pacing ends.
 const DELAY_DIVISOR: u32 = 300;
 /// One delay is cancelled each time the engine has granted or queued this many new claims, so that a fast engine is allowed
 /// more unsuccessful joins than a slow one.

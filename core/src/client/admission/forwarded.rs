@@ -1,4 +1,5 @@
-//! The scheduler for the lock service, which has no client and no driver.
+//! Lets the lock service use the scheduler for the requests that it forwards to an engine. It forwards them without a `Client`,
+//! so there is no driver task to send the requests that are held back.
 
 use std::sync::Arc;
 use std::task::Wake;
@@ -48,12 +49,14 @@ impl Limiter {
         self.gate.lock().budget.record_renewal(ttl, self.gate.clock.now());
     }
 
-    /// The limits for locks that may be free and for taken ones, if the engine has any.
+    /// The current limits on claims in flight: first for joins of locks that may be free, then for joins of taken locks. `None`
+    /// if requests to this engine are not limited.
     pub fn limits(&self) -> Option<[usize; 2]> {
         self.gate.limits()
     }
 
-    /// Records that a call has ended. `until` is when its timeout ends, or would have ended.
+    /// Records that a call has ended. `until` is the time at which the call's timeout was due to end, even if the call ended
+    /// sooner.
     pub fn call_ended(&self, name: &Name, began: Moment, until: Moment, is_granted: bool) {
         self.gate.begin_call(name, began).end(until, is_granted);
     }

@@ -16,8 +16,8 @@ use crate::name::Name;
 #[derive(Debug)]
 pub(crate) struct Gate<T> {
     scheduler: Mutex<Scheduler<T>>,
-    /// Whether the requests that callers send themselves bypass the scheduler. They do on an engine with an unlimited
-    /// window, because it has no server to protect.
+    /// Whether the requests that callers send themselves bypass the scheduler. They do if the engine sets no limit on a
+    /// client's pending claims for one lock (its `window`), because such an engine has no server to protect.
     is_bypassed: bool,
     pub(crate) clock: Arc<dyn Clock>,
     /// Wakes the task that calls [`next`](Self::next).
@@ -37,7 +37,7 @@ pub(crate) struct PendingCall<'a, T> {
     gate: &'a Gate<T>,
     name: &'a Name,
     began: Moment,
-    /// When its timeout would have ended, and whether it got the lock.
+    /// When the call's timeout was due to end, and whether the call got the lock. `None` until `end` is called.
     end: Option<(Moment, bool)>,
 }
 
@@ -61,7 +61,8 @@ impl<T> Gate<T> {
         PendingCall { gate: self, name, began, end: None }
     }
 
-    /// The limits for locks that may be free and for taken ones. `None` if the scheduler is bypassed.
+    /// The current limits on claims in flight: first for joins of locks that may be free, then for joins of taken locks. `None`
+    /// if the scheduler is bypassed.
     pub(crate) fn limits(&self) -> Option<[usize; 2]> {
         let scheduler = (!self.is_bypassed).then(|| self.lock())?;
         Some([scheduler.budget.free.size, scheduler.budget.taken.size])
@@ -74,7 +75,7 @@ impl<T> Gate<T> {
         }
     }
 
-    /// Changes the scheduler, and wakes the sender if that may have made room for a request.
+    /// Changes the scheduler, and wakes the task that sends held-back requests if there may now be room for one.
     fn change(&self, change: impl FnOnce(&mut Scheduler<T>, Moment)) {
         let (now, mut scheduler) = (self.clock.now(), self.lock());
         change(&mut scheduler, now);

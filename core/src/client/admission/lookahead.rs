@@ -21,8 +21,8 @@ pub(crate) struct Lookahead {
 }
 
 impl Lookahead {
-    /// The width for a call that has found its last `streak` locks free. The streak raises the width, so that a large set of
-    /// free locks stays fast while other calls meet contention.
+    /// How many locks a call may try concurrently after it has found its last `streak` locks free. A long streak raises that
+    /// number, so that a large set of free locks stays fast while other calls meet contention.
     pub(crate) fn width(&self, streak: usize) -> usize {
         let allowed = (2 * WIDTH_MAX).saturating_sub(self.debt.load(Relaxed) / GRANTS_PER_WASTED_TRY);
         allowed.max(streak / 4).clamp(1, WIDTH_MAX)

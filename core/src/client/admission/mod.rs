@@ -20,7 +20,8 @@
 //! that it does not overtake that join. [`contention`] remembers which locks were found taken, and limits the rate of their
 //! joins after an overload. The [`gate`] shares the scheduler between tasks, and [`forwarded`] lets the lock service use it.
 //!
-//! [`leave`](super::leave) explains how a claim ends. ADR 27 has the reasons for this design.
+//! A *lane* is the inner client for one of the engines that routes lead to. [`leave`](super::leave) explains how a claim ends.
+//! ADR 27 has the reasons for this design.
 
 pub(super) mod backlog;
 mod budget;

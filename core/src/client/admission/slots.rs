@@ -11,8 +11,8 @@ use crate::clock::Moment;
 use crate::error::Error;
 use crate::ledger::QUEUE_CLAIMS_MAX;
 
-/// The number of slots that a client has for one lock, however long the engine's queue is. The window shrinks below this
-/// only if callers from the backlog give up.
+/// The base number of slots that a client has for one lock, however long the engine's queue is. Each pending claim needs a
+/// slot. The window shrinks below this size if callers from the backlog give up, and while the engine is refusing tries.
 pub(super) const SIZE_MIN: usize = 16;
 /// While recent callers are preferred because of overload, the oldest caller still gets one turn in this many.
 pub(super) const OLDEST_EVERY: usize = 8;
@@ -20,17 +20,17 @@ pub(super) const OLDEST_EVERY: usize = 8;
 /// Wakers to call after the window is unlocked.
 pub(super) type Wakers = SmallVec<[Waker; 1]>;
 
-/// The callers of one lock, identified by their numbers.
+/// The callers of one lock. Each is identified by its number, which is its position in the order of arrival.
 #[derive(Debug, Default)]
 pub(super) struct LockWindow {
     slots: SmallVec<[Slot; 1]>,
     backlog: Option<Box<Backlog>>,
     /// The number of the latest caller.
     newest: u64,
-    /// Every caller whose number is at most this one has had the lock found taken during its call.
+    /// For each caller with this number or a lower one, the lock is known to have been taken at some time during its call.
     taken_for: u64,
-    /// Whether the latest answer refused a try. The window is then narrowed: one refusal answers many waiting tries, so more
-    /// tries in flight would only delay the holder's release.
+    /// Whether the latest answer refused a try. The window then has fewer slots, because that one refusal is also passed on to
+    /// many tries in the backlog, so more tries in flight would only delay the holder's release.
     pub(super) is_refusing: bool,
     outage: Option<Box<Outage>>,
 }
@@ -39,18 +39,19 @@ pub(super) struct LockWindow {
 struct Slot {
     number: u64,
     stage: Stage,
-    /// The owner has not been polled since the last sweep.
+    /// Whether the future of the slot's caller has not been polled since the last sweep, the periodic check for such futures.
     idle: bool,
 }
 
 /// What a slot's claim is waiting for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Stage {
-    /// The answer to the `join` of a caller from the backlog, which newer callers must not overtake.
+    /// The claim waits for the answer to its `join`. Its caller came from the backlog, so newer callers must not overtake that
+    /// `join`.
     OrderedJoin,
-    /// Its turn in the engine's queue.
+    /// The claim waits for its turn in the engine's queue.
     Queued,
-    /// The answer to any other request.
+    /// The claim waits for the answer to any other request.
     Other,
 }
 
@@ -71,7 +72,7 @@ struct Backlog {
     /// that joins are submitted in order.
     posting: Option<u64>,
     last_sweep: Option<Moment>,
-    /// The slots beyond [`SIZE_MIN`].
+    /// How many slots the lock has in addition to [`SIZE_MIN`].
     extra_slots: usize,
     /// How many of the [`SIZE_MIN`] slots are closed, because callers have been giving up before their turn in the engine's
     /// queue.
@@ -92,13 +93,14 @@ struct Waiter {
     waker: Option<Waker>,
     /// Whether this waiter is a try, and the lock has been found busy.
     busy: bool,
-    /// Whether this waiter has not been polled since the last sweep.
+    /// Whether this waiter's future has not been polled since the last sweep, the periodic check for such futures.
     idle: bool,
 }
 
 impl Waiters {
-    /// The next waiter to admit, which is normally the oldest. After `SIZE_MIN` misses, it is the first of the newest
-    /// quarter of the waiters, because in FIFO order each caller would get its slot just before it gives up.
+    /// The next waiter to admit, which is normally the oldest. Once `SIZE_MIN` callers have given up after getting a slot, it
+    /// is the first of the newest quarter of the waiters, because in FIFO order each caller would get its slot just before it
+    /// gives up.
     fn next(&self, is_oldest_turn: bool) -> Option<u64> {
         let (&oldest, &newest) = (self.by_number.first_key_value()?.0, self.by_number.last_key_value()?.0);
         if is_oldest_turn || self.misses < SIZE_MIN {
@@ -192,13 +194,15 @@ impl LockWindow {
         self.slots.push(Slot { number, stage, idle: false });
     }
 
-    /// Notes that a slot's owner is being polled, and the stage of its claim. Returns whether it has a slot.
+    /// Records that the future of the caller with this number is being polled, and the stage of its claim. Returns whether that
+    /// caller has a slot.
     pub(super) fn touch(&mut self, number: u64, stage: Stage) -> bool {
         let slot = self.slots.iter_mut().find(|slot| slot.number == number);
         slot.map(|slot| (slot.stage, slot.idle) = (stage, false)).is_some()
     }
 
-    /// Whether a caller may use its slot for another claim. If not, it has no slot afterwards.
+    /// Returns whether a caller may keep its slot for another claim. If more slots are in use than the window allows, the
+    /// caller loses its slot.
     pub(super) fn reuse_slot(&mut self, number: u64, size_max: usize) -> bool {
         if self.slots.len() > self.size(size_max) {
             self.remove(number);

@@ -21,9 +21,9 @@ use crate::error::Error;
 use crate::ledger::QUEUE_CLAIMS_MAX;
 use crate::name::Name;
 
-/// The time between two sweeps, which remove futures that are no longer polled. A caller that is not polled between two
-/// sweeps loses its slot, or is skipped in the backlog. A caller that is being polled reports to the window at least every
-/// [`WAITING_TTL_MAX`].
+/// The time between two sweeps, which remove futures that are no longer polled. A caller that is not polled between two sweeps
+/// loses its slot, or is skipped in the backlog. A caller that is being polled keeps its position, because it reports to the
+/// window at least every [`WAITING_TTL_MAX`].
 pub(super) const SWEEP_INTERVAL: Duration = WAITING_TTL_MAX.saturating_add(Duration::from_secs(1));
 
 /// The slots and backlogs of all locks of one client.
@@ -36,7 +36,7 @@ pub struct Window {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Only the locks with a slot in use.
+    /// Has an entry only for the locks that have a slot in use.
     locks: HashMap<Name, LockWindow>,
     last_number: u64,
 }
@@ -97,8 +97,8 @@ pub struct Ticket<'a> {
     in_order: bool,
     /// Whether other callers wanted the lock when this one entered.
     pub(crate) has_other_callers: bool,
-    /// Whether this caller belongs to a `Client` and got its slot from the backlog. Whether such a call ends with a grant
-    /// shows whether the window is too wide.
+    /// Whether this caller belongs to a `Client` and got its slot from the backlog. Only such calls show whether the lock has
+    /// too many slots: the window narrows when one gives up, and widens again when one gets the lock.
     from_backlog: bool,
     ending: Ending,
     /// The number of the latest caller at the time when this one got its slot. All callers up to that number began before
@@ -140,8 +140,8 @@ impl Window {
         }
     }
 
-    /// Takes a slot for a withdrawal, even if none is free. That is acceptable because the caller is about to free its own
-    /// slot.
+    /// Takes a slot for a withdrawal, even if none is free. Exceeding the limit is acceptable, because the caller that
+    /// withdraws the claim is about to free its own slot.
     pub(crate) fn withdrawal(self: &Arc<Self>, name: &Name) -> Option<Withdrawal> {
         if self.is_unlimited() {
             return None;
@@ -187,9 +187,9 @@ impl Ticket<'_> {
         self
     }
 
-    /// Asks for a slot; call this before each claim. A caller keeps the slot of its previous claim, unless the withdrawal of
-    /// that claim has filled the window. In that case the caller enters the backlog, where its original number puts it at
-    /// the front.
+    /// Asks for a slot; call this before each claim. A caller keeps the slot of its previous claim, unless the window is over
+    /// its limit, as it can be while the withdrawal of that claim occupies a further slot. In that case the caller enters the
+    /// backlog, where its original number puts it at the front.
     pub fn enter(&mut self) -> Entry {
         if self.window.is_unlimited() {
             return Entry::Slot;

@@ -43,7 +43,7 @@ impl Timing {
 /// A claim that the engine has answered for, whether it is waiting, held or has ended.
 #[derive(Debug)]
 pub(crate) struct Hold {
-    /// The request that releases it.
+    /// The request that releases the claim.
     pub(crate) leave: Leave,
     timing: Timing,
     state: Mutex<State>,
@@ -61,16 +61,17 @@ pub(crate) struct Due {
     pub(crate) refresh: Option<Refresh>,
     /// Whether that request renews a holder, and not a waiter.
     pub(crate) held: bool,
-    /// The hold has just become at risk, with this much time left.
+    /// The remaining time of the hold, if it has just become at risk, which means that half of its lease has passed without a
+    /// renewal.
     pub(crate) at_risk: Option<Duration>,
-    /// The claim has just expired; `true` if its caller held it.
+    /// `Some` if the claim has just expired. The value says whether its caller had received the lock.
     pub(crate) expired: Option<bool>,
     /// Whether the claim has ended and must be removed from the registry.
     pub(crate) ended: bool,
 }
 
 impl Hold {
-    /// A claim that is not in the registry yet.
+    /// Creates the `Hold` of a claim. The caller must still add it to the client's registry.
     pub(super) fn new(claim: Claim, timing: Timing, state: State) -> Arc<Self> {
         Arc::new(Self {
             leave: claim.into_leave(),
@@ -101,7 +102,7 @@ impl Hold {
         now + self.timing.ttl
     }
 
-    /// The request that ends the claim: a release if its caller has had the lock, and otherwise a withdrawal.
+    /// The request that ends the claim: a release if the lock was `delivered` to its caller, and otherwise a withdrawal.
     pub(super) fn leaving(&self, delivered: bool, now: Moment) -> Leaving {
         if delivered {
             Leaving::new(self.leave.clone(), self.expired_by(now))
@@ -140,7 +141,8 @@ impl Hold {
         }
     }
 
-    /// Applies the answer to a refresh that was sent at `sent`. Returns its effect and the next due time.
+    /// Applies the answer to a refresh that was sent at `sent`. Returns the answer's effect, and when the driver must next act
+    /// on the claim.
     pub(crate) fn apply_answer(
         &self,
         answer: Result<Standing>,
@@ -155,14 +157,14 @@ impl Hold {
         (result, next)
     }
 
-    /// Applies a hint that the claim is held, in the task that waits for it. Returns whether that has started the hold, and the next
-    /// due time.
+    /// Applies a hint, which is the engine's notification that the claim has been granted. The task that waits for the claim
+    /// calls this. Returns whether the hint has started the hold, and when the driver must next act on the claim.
     pub(crate) fn apply_hint(&self, token: Token, now: Moment, rules: &Rules) -> (bool, Moment) {
         let mut state = self.state();
         (state.apply_hint(token, now, &self.timing, rules), state.next_due())
     }
 
-    /// Makes a refresh due at once. Returns the next due time.
+    /// Makes a refresh due at once. Returns when the driver must next act on the claim.
     pub(crate) fn refresh_now(&self, now: Moment) -> Moment {
         let mut state = self.state();
         state.schedule.refresh_at = now;
@@ -206,7 +208,7 @@ impl Hold {
     pub(crate) fn due(&self, now: Moment, ttl_min: Duration) -> Due {
         let mut state = self.state();
         let held = match state.phase {
-            // The task that released it also removes it from the registry.
+            // The task that released the claim also removes it from the registry.
             Phase::Ended(End::Released) => return Due::default(),
             Phase::Ended(End::Lost | End::Failed(_)) => return Due { ended: true, ..Due::default() },
             Phase::Held => true,

@@ -12,16 +12,19 @@ const RENEW_DIVISOR: u64 = 3;
 /// A holder repeats an unanswered refresh after `ttl / REPEAT_DIVISOR`. A waiter keeps its usual interval instead, so that a
 /// slow engine gets no more requests from waiters than a fast one.
 const REPEAT_DIVISOR: u64 = 6;
-/// A renewal may be sent up to `ttl / SLACK_DIVISOR` early, to share a batch with others. That is also the longest backoff,
-/// and the longest time between two attempts to renew a hold that is at risk.
+/// A renewal may be sent up to `ttl / SLACK_DIVISOR` early, to share a batch with others. The same span is the longest backoff
+/// after a failed refresh. It is also the longest time between two attempts to renew a hold that is *at risk*, which means that
+/// half of its lease has passed without a renewal.
 const SLACK_DIVISOR: u64 = 12;
-/// A hold that was started by a hint is renewed to its full TTL after this delay. A hold that is released sooner needs no
-/// renewal.
+/// When a waiter learns from the engine's notification (a *hint*) that it has been granted the lock, it starts its hold with
+/// the rest of its short waiter's lease. The client renews that lease to the full TTL after this delay. The delay saves the
+/// renewal if the lock is released sooner.
 const AFTER_HINT: Duration = Duration::from_millis(10);
 /// The first pause after a failed request.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 
-/// The next refresh of a claim, and what is known of the earlier ones. Several can be in flight, and be answered in any order.
+/// The next refresh of a claim, and what is known of the earlier ones. Several refreshes can be in flight, and be answered in
+/// any order.
 #[derive(Debug)]
 pub(super) struct Schedule {
     /// When the next refresh is due.
@@ -72,7 +75,8 @@ impl Schedule {
         (self.last_due, self.unanswered) = (now, true);
     }
 
-    /// Limits the time from the latest refresh to the next, for a hold that is at risk.
+    /// Plans the next refresh no later than `ttl / SLACK_DIVISOR` after the latest one, for a hold whose lease is running out
+    /// without a renewal.
     pub(super) fn hurry(&mut self, ttl: Duration) {
         self.refresh_at = self.refresh_at.min(self.last_due.plus(nanos(ttl) / SLACK_DIVISOR));
         self.slack = 0;
@@ -124,7 +128,8 @@ impl Schedule {
         self.slack = if nanos(look_again) < pace { 0 } else { nanos(ttl) / SLACK_DIVISOR };
     }
 
-    /// Plans the refresh after a hint that the claim is held. `deadline` is `None` if the hint could not start the hold.
+    /// Plans the refresh after a hint, which is the engine's notification that the claim has been granted. `deadline` is `None`
+    /// if too little of the lease was left to start the hold. The refresh is then due at once.
     pub(super) fn after_hint(&mut self, now: Moment, deadline: Option<Moment>) {
         let delay = deadline.map_or(0, |deadline| nanos(AFTER_HINT).min(deadline.nanos_since(now) / 4));
         self.refresh_at = now.plus(delay);
@@ -141,8 +146,8 @@ impl Schedule {
     }
 }
 
-/// Varies a span in nanoseconds by up to 10 %, so that claims that began together do not stay in step. The id is random and
-/// the time changes, so no other source of randomness is needed.
+/// Varies a span in nanoseconds by up to 10 %, so that claims that began together do not stay in step. The variation is a hash
+/// of `id`, which is random, and `at`, which changes, so no other source of randomness is needed.
 fn jitter(span: u64, id: ClaimId, at: Moment) -> u64 {
     let bits = (id.0 as u64).wrapping_add(at.as_nanos()).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 56;
     span - span / 10 + span / 1280 * bits

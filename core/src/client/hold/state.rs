@@ -1,4 +1,5 @@
-//! The state machine of a claim: how answers and hints change its phase and its deadline.
+//! The state machine of a claim: how the engine's answers and hints (its notifications to waiters) change its phase and its
+//! deadline.
 
 use std::task::Waker;
 use std::time::Duration;
@@ -24,7 +25,7 @@ pub(crate) enum Phase {
 /// How a claim ended.
 #[derive(Clone, Debug)]
 pub(crate) enum End {
-    /// Its owner released or withdrew it.
+    /// The client released or withdrew it.
     Released,
     /// Its deadline passed, or the engine no longer has it.
     Lost,
@@ -75,13 +76,13 @@ pub(crate) struct State {
     is_extended: bool,
     /// When half of the lease will have passed without a renewal.
     risk_at: Moment,
-    /// Whether the driver has seen `risk_at` pass.
+    /// Whether the hold is *at risk*: the driver has seen `risk_at` pass, and no renewal has succeeded since.
     pub(crate) at_risk: bool,
     pub(super) schedule: Schedule,
     /// Why the latest renewal failed; `None` if it succeeded.
     pub(crate) renewal_error: Option<Error>,
-    /// Whether the caller has received the hold. A future that is kept but never polled again does not receive it. So that
-    /// it cannot block others forever, an undelivered hold is not renewed, and its minimum hold does not apply.
+    /// Whether the caller has received the hold. A caller that keeps its future but never polls it again does not receive the
+    /// hold. An undelivered hold is not renewed, and its minimum hold does not apply, so that it cannot block others forever.
     pub(crate) delivered: bool,
     /// Whether the claim's TTL is capped by a maximum hold that has not begun yet, because its call is still acquiring
     /// further locks.
@@ -149,7 +150,7 @@ impl State {
         self.deadline + 2 * drift(self.granted) >= self.max_end
     }
 
-    /// The TTL by which refreshes are paced.
+    /// The TTL from which the time between refreshes is computed.
     fn ttl(&self, timing: &Timing) -> Duration {
         if self.is_held() { timing.ttl } else { timing.ttl.min(WAITING_TTL_MAX) }
     }
@@ -192,8 +193,8 @@ impl State {
             (_, Err(error)) if error.is_transient() => self.retry(error, timing, now),
             (Phase::Held, Err(error)) => self.retry(error, timing, now),
             (_, Err(error)) => self.end(End::Failed(error)),
-            // A waiter accepts an answer only before its deadline. After that, the claim may have expired and a late `join`
-            // may have queued its id again. A hint could then refer to either of the two claims.
+            // A waiter accepts an answer only before its deadline. After that, the claim may have expired and a late `join` may
+            // have queued its id again. A notification of a grant could then refer to either of the two claims.
             (Phase::Waiting, Ok(standing)) if (rules.in_time)(now, self.deadline) => self
                 .apply_to_waiter(&standing, (sent, now), timing, rules)
                 .unwrap_or_else(|| self.end(End::Lost)),
@@ -204,7 +205,8 @@ impl State {
                 let deadline = (rules.deadline)(sent, now, ttl);
                 self.renew(ttl, deadline, (sent, now), timing)
             }
-            // This refresh was sent before the hint that started the hold, so its answer is out of date.
+            // This refresh was sent before the engine's notification of the grant started the hold, so its answer is out of
+            // date.
             (Phase::Held, Ok(Standing::Queued { .. })) if sent < self.started => RefreshResult::Nothing,
             // The claim is lost: either the answer is too late, or the engine reports the claim as waiting, as held with
             // another token, or as gone.
@@ -256,8 +258,8 @@ impl State {
         }
     }
 
-    /// Applies a hint that the claim is held, and returns whether that has started the hold. If too little of the lease is left for
-    /// that, a refresh becomes due instead.
+    /// Applies a hint, which is the engine's notification that the claim has been granted. Returns whether the hint has started
+    /// the hold. If too little of the waiter's lease is left to start it, a refresh becomes due instead.
     pub(super) fn apply_hint(&mut self, token: Token, now: Moment, timing: &Timing, rules: &Rules) -> bool {
         if !matches!(self.phase, Phase::Waiting) {
             return false;
@@ -286,7 +288,7 @@ impl State {
         skipped
     }
 
-    /// Sets a maximum hold of `span` from now, followed by `grace`.
+    /// Makes the hold end `span` plus `grace` from now. The last `grace` of that time is a leader's grace period.
     pub(crate) fn limit(&mut self, span: Duration, grace: Duration, now: Moment) {
         (self.max_end, self.grace, self.is_provisional) = (now + span + grace, grace, false);
         self.deadline = self.deadline.min(self.max_end);
@@ -316,8 +318,8 @@ impl State {
         true
     }
 
-    /// Marks the hold as at risk if `risk_at` has passed. Returns its remaining time if this call has marked it and the
-    /// caller has received the hold.
+    /// Marks the hold as at risk if `risk_at` has passed. Returns the hold's remaining time if it was not marked before and has
+    /// been delivered to the application.
     pub(super) fn check_risk(&mut self, now: Moment) -> Option<Duration> {
         if !self.is_held() || self.at_risk || now < self.risk_at {
             return None;
@@ -349,8 +351,8 @@ impl State {
             self.schedule.hurry(timing.ttl);
         }
         // Do not ask for time beyond the maximum hold, except to reach the engine's minimum TTL. A lease that already lasts
-        // until the maximum hold ends is refreshed only after an alarm. That refresh asks for the full TTL, so that it
-        // cannot shorten the lease.
+        // until the maximum hold ends is refreshed only after an alarm, by which the engine signals that any claim may have
+        // been affected. That refresh asks for the full TTL, so that it cannot shorten the lease.
         let most = if self.is_capped() { timing.ttl } else { self.max_end.since(now) };
         Some(timing.ttl.min(most).max(ttl_min))
     }

@@ -14,7 +14,7 @@ use crate::lock::{Guard, Mode, acquire, granted};
 use crate::name::Name;
 use crate::util::backoff::Backoff;
 
-/// The delay before a campaign asks for the lock again.
+/// The delay before a campaign asks for a companion lock again, after an error or a loss.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
 
 /// A reader/writer lock beside an election's mutex.
@@ -33,13 +33,13 @@ impl Companion {
         Self::new(election, "leader", |info| info.wakeups == Wakeups::Push)
     }
 
-    /// The lock that waiting candidates hold as readers. Such a read claim is the candidate's [standby
-    /// marker](super::holder).
+    /// The lock that waiting candidates hold as readers. Such a read claim is the candidate's [standby marker](super::holder),
+    /// which tells other processes that the candidate has not begun to lead.
     pub(super) fn standby(election: &Election) -> Option<Self> {
         Self::new(election, "queued", |_| true)
     }
 
-    /// Returns `None` if `is_useful` rejects the engine, if the engine has no readers or does not show other clients'
+    /// Returns `None` if `is_useful` rejects the engine, if the engine has no read locks or does not show other clients'
     /// claims, or if the election's name leaves no room for the suffix.
     fn new(election: &Election, kind: &str, is_useful: fn(&EngineInfo) -> bool) -> Option<Self> {
         let is_usable = election.with_info(|info| info.shared && !info.own_queues && is_useful(info));
@@ -49,8 +49,9 @@ impl Companion {
     }
 
     /// Sets the options of the standby marker for a candidate with this address and TTL. The marker must outlast a dead
-    /// candidate's waiting claim, so it either shares that claim's session or gets twice that claim's TTL. Its TTL is no
-    /// longer than that, because a marker whose release was lost hides a live leader until it expires.
+    /// candidate's waiting claim, so it either shares that claim's session or gets at least twice that claim's TTL. Beyond the
+    /// candidate's own TTL it gets no more than that, because a marker whose release was lost hides a live leader until it
+    /// expires.
     pub(super) fn marking(mut self, address: &Arc<str>, ttl: Duration) -> Self {
         let route = self.election.mutex.client.route(&self.name).ok().flatten();
         let longest = self
@@ -79,12 +80,13 @@ impl Companion {
         self.election.claims_of(&self.name).await
     }
 
-    /// Whether a leader holds the lock or waits for it. Otherwise a reader would get it at once.
+    /// Whether a leader holds this companion lock or waits for it. If none does, a follower cannot use the lock to wait for the
+    /// end of the term, because it would get its read lock at once.
     pub(super) async fn has_writer(&self) -> bool {
         self.claims().await.is_ok_and(|claims| claims.iter().any(|claim| claim.weight == CAPACITY_MAX))
     }
 
-    /// Resolves when the leaders that are in the queue now have left it.
+    /// Resolves when the leaders that now hold or await this companion lock have left its queue.
     pub(super) async fn released(self) -> Result<()> {
         self.acquire(Mode::Shared).await.map(drop)
     }

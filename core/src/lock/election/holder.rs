@@ -12,7 +12,8 @@ use crate::engine::ClaimView;
 use crate::error::{Error, ErrorKind, Result};
 use crate::token::Token;
 
-/// Allows for the rounding of ages, and for nodes of a quorum that received a claim at different times.
+/// The tolerance when the ages of two claims are compared. It allows for rounding, and for nodes of a quorum that received a
+/// claim at different times.
 const AGE_SLACK: Duration = Duration::from_millis(100);
 
 /// The holder of an election's mutex.
@@ -53,7 +54,7 @@ impl Election {
         let clock = self.mutex.client.clock();
         let began = clock.now();
         let claims = self.claims_of(&self.mutex.name).await?;
-        // On such an engine, the read above only checks that the engine answers.
+        // On an engine that hides the leader, the read above only checks that the engine answers.
         if self.hides_leader() {
             return Ok(Holder::None);
         }
@@ -82,7 +83,8 @@ impl Election {
     }
 }
 
-/// Whether one of `markers` belongs to the holder. The markers were read at most `skew` after the election's `claims`.
+/// Whether one of the standby `markers` belongs to the holder, which means that the holder has not begun to lead. The markers
+/// were read at most `skew` after the election's `claims`.
 ///
 /// Several processes can have the same owner and address, for example after a container has restarted. So a marker that is
 /// older than the holder's claim is ignored, because an earlier such process left it. And each waiter with the same owner

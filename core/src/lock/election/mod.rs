@@ -40,8 +40,8 @@ pub struct Election {
     mutex: Mutex,
     terms: Terms,
     grace: Option<Duration>,
-    /// The limit of a term. It is kept out of `terms`, because it must neither apply to the companion locks nor cap a
-    /// campaign's TTL.
+    /// The longest duration of a term. It is kept out of `terms`, because it must neither apply to the companion locks nor cap
+    /// a campaign's TTL.
     at_most: Option<Duration>,
     keep_trying: bool,
 }
@@ -182,7 +182,7 @@ impl Election {
         }
     }
 
-    /// Reads the queue of the election's mutex or of a companion.
+    /// Reads the queue of the election's mutex, or of one of its auxiliary (companion) locks.
     async fn claims_of(&self, name: &Name) -> Result<Vec<ClaimView>> {
         let queue = self.mutex.client.inspect(Query::exactly(name)).await?.queue(name);
         Ok(queue.map(|queue| queue.claims).unwrap_or_default())

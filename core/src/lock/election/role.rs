@@ -19,8 +19,8 @@ use crate::lock::Lease;
 use crate::token::Token;
 use crate::util::outage::Cause;
 
-/// A process's role in an [`Election`](super::Election). Followers and candidates have the leader that they saw last; `None` if
-/// there is none or it is not known.
+/// A process's role in an [`Election`](super::Election). `Follower` and `Candidate` contain the leader that the process saw
+/// last, or `None` if there is no leader or it is not known.
 #[derive(Clone, Debug)]
 pub enum Role {
     /// The process is not a candidate: it only watches, has resigned, or has just lost the lead.
@@ -60,7 +60,7 @@ pub struct Term {
     pub(super) lease: Lease,
     pub(super) address: Arc<str>,
     pub(super) owner: Arc<str>,
-    /// Closed when the leader steps down. Nothing is ever sent.
+    /// A channel that is closed when the leader steps down. Nothing is ever sent on it.
     pub(super) open: watch::Receiver<()>,
     pub(super) grace: Duration,
     /// Whether the lease has ever been seen within its grace period. A late renewal must not revive the term.

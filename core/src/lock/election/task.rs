@@ -23,7 +23,8 @@ use crate::util::backoff::Backoff;
 
 /// The delay before a process becomes a candidate again after a loss or an error.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
-/// How long the start of a term waits for the release of the standby marker.
+/// How long the start of a term waits for the release of the standby marker, the read lock by which a candidate shows that it
+/// is not leading yet.
 const MARKER_RELEASE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A request from the campaign's handle.
@@ -47,7 +48,7 @@ enum State {
 
 pub(super) struct Task {
     election: Election,
-    /// The client of the election's lane.
+    /// The client for the election's engine. With routes, that is one of the inner clients (lanes).
     client: Client,
     address: Arc<str>,
     ttl: Duration,
@@ -100,7 +101,8 @@ impl Task {
         command.map_or(State::Candidate, |command| self.apply(command, until))
     }
 
-    /// Applies a command while the process is a follower. Without a command, it would stay one until `until`.
+    /// Applies a command while the process is a follower. `until` is when it would otherwise become a candidate again. A
+    /// `command` of `None` means that the campaign's handle has been dropped.
     fn apply(&mut self, command: Option<Command>, until: Moment) -> State {
         match command {
             Some(Command::Resume) if self.lost.is_none() => State::Follower(until),
@@ -122,7 +124,7 @@ impl Task {
         };
         match event {
             Ok(Ok(guard)) => {
-                // Release the marker first, so that other processes see this leader by the time its term begins. If the
+                // Release the standby marker first, so that other processes see this leader by the time its term begins. If the
                 // release is slow, the driver finishes it.
                 if let Some(marker) = marker {
                     self.clock().in_time(self.clock().now() + MARKER_RELEASE_TIMEOUT, marker.release()).await;
@@ -158,7 +160,8 @@ impl Task {
         let term = Term { lease, address, owner, open: receiver, grace, expired: Arc::default() };
         *self.status.failures() = Failures::default();
         self.status.publish(Role::Leader(term.clone()));
-        // This guard is dropped after the release below, so that the followers that it notifies find the next leader.
+        // This is the guard of the companion lock, whose release notifies the followers. It is dropped after the election's
+        // mutex is released below, so that those followers find the next leader.
         let mut companion = None;
         // The program can notice the end of a term before this task does. Its request to become a candidate again must then
         // not be ignored.
@@ -225,7 +228,8 @@ impl Task {
         State::Follower(self.after(delay))
     }
 
-    /// Acquires the election's mutex, through any outage. Notifies `queued` of each claim that has to wait.
+    /// Acquires the election's mutex, and retries during outages. Notifies `queued` each time one of its claims has to wait in
+    /// the engine's queue.
     async fn win(&self, queued: &Notify) -> Result<Guard> {
         let terms = Terms { payload: Some(Arc::clone(&self.address)), ..self.election.terms.clone() };
         let request = Request { name: &self.election.mutex.name, capacity: 1, weight: 1, terms: &terms };
@@ -301,7 +305,7 @@ impl Task {
         }
     }
 
-    /// Publishes `role` with each new leader.
+    /// Polls the leader for as long as the future runs, and publishes `role` again whenever the leader changes.
     async fn watch(&self, role: NonLeaderRole) -> Infallible {
         let mut watcher = Watcher::new(self.election.clone());
         loop {
@@ -320,7 +324,8 @@ impl Task {
         leader.address == self.address && *leader.owner == *self.client.owner()
     }
 
-    /// Notifies the client's observer. The claim's id is zero outside a term.
+    /// Reports to the client's observers whether this process leads. Outside a term there is no `id`, and the event has the
+    /// claim id zero.
     fn report(&self, id: Option<ClaimId>, leader: bool) {
         let claim = ClaimRef { name: self.election.mutex.name.clone(), id: id.unwrap_or(ClaimId(0)) };
         self.client.shared().report(&claim, What::Role { leader });

@@ -18,11 +18,11 @@ use crate::util::backoff::Backoff;
 
 /// The longest time between two polls. Polling never stops, because an evicted leader may still hold the companion lock.
 const POLL: Duration = Duration::from_secs(1);
-/// The longest time between two polls while there is no leader, on an engine that pushes notifications. It is short because
-/// no lock can signal the start of a term.
+/// The longest time between two polls while there is no leader, on an engine that pushes notifications. The interval is short
+/// because no lock can signal the start of a term.
 const POLL_VACANT: Duration = Duration::from_millis(200);
-/// The time between two polls on an engine that hides the leader. A campaign polls there only to notice outages, and the
-/// read is costly.
+/// The time between two polls on an engine that does not show the leader to other clients. A campaign polls there only to
+/// notice outages, and the read is costly.
 const POLL_HIDDEN: Duration = Duration::from_secs(5);
 /// The delays between the polls that follow a change. These polls find the next leader, and cover the time until the watcher
 /// is waiting for the companion lock.
@@ -55,7 +55,8 @@ pub(super) struct Watcher {
     /// The pending wait for the companion lock.
     notification: Option<Work<Result<()>>>,
     timeout: Duration,
-    /// A read that has timed out, and when it began. It continues, so that a slow engine is still followed.
+    /// A read that has timed out, and when it began. The read keeps running, so that the watcher still learns the leader from a
+    /// slow engine.
     overdue: Option<(Work<Result<Holder>>, Moment)>,
     /// Whether a poll has ever succeeded.
     has_worked: bool,

@@ -17,11 +17,12 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::lock::Lease;
 use crate::util::backoff::Backoff;
 
-/// How long the checks without the lock may take.
+/// The timeout for the reads that a caller makes without holding the job's lock, such as checking whether the job has already
+/// run.
 pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a caller that found the lock busy reads the record, until the holder has recorded its start.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The pauses between the reads of a caller that waits for the lock.
+/// The pauses between two reads of the job's record while a caller waits for the lock.
 const WAITER_POLLS: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
 /// Two runs count as equally late if their delays differ by less than this.
 const DELAY_SPREAD_MS: u64 = 5 * 60_000;
@@ -29,7 +30,8 @@ const DELAY_SPREAD_MS: u64 = 5 * 60_000;
 /// One call of a [`Job`], for callers that take the lock themselves. [`Job::run`] shows the order of the steps. Take the
 /// lock with [`take_over_dead`](crate::Mutex::take_over_dead).
 ///
-/// Its occurrence depends on when it was created, and not on how long it then waits for the lock.
+/// The occurrence of the schedule that the call belongs to depends on when the `Attempt` was created, and not on how long the
+/// caller then waits for the lock.
 #[derive(Clone, Debug)]
 pub struct Attempt {
     pub(super) job: Job,
@@ -42,7 +44,7 @@ pub struct Attempt {
 pub enum Begin {
     /// The start is recorded. Do the work, and then record its end.
     Started(Started),
-    /// This run has settled the occurrence. Release the lock.
+    /// The given earlier run has settled the occurrence, so the work must not run again. Release the lock.
     Skipped(Run),
 }
 
@@ -52,7 +54,7 @@ pub enum Begin {
 pub struct Started {
     job: Box<Job>,
     run: Run,
-    /// The main record after the start.
+    /// The text of the job's main record once this start was recorded.
     record: Option<String>,
     since: Moment,
     warnings: Vec<String>,
@@ -82,7 +84,8 @@ impl Attempt {
             .map_err(|error| error.with("job", &job.name))
     }
 
-    /// Fails if this occurrence, which is not settled, may not be started any more.
+    /// Fails if an occurrence that still needs a run may no longer be started, because a later occurrence has started or its
+    /// attempts are used up.
     fn check_start(&self, occurrence: &Occurrence) -> Result<()> {
         let message = match (occurrence, self.job.attempts) {
             (Occurrence { due_ms: Some(due), overtaken_by: Some(later), .. }, _) => format!(
@@ -105,13 +108,14 @@ impl Attempt {
         Err(Error::new(ErrorKind::Refused, "job", message).with("job", &self.job.name))
     }
 
-    /// The latest run of this call's occurrence; `None` also if the engine does not answer by `deadline`.
+    /// Reads the latest run of this call's occurrence. Returns `None` if there is none, after a transient error, or if the
+    /// engine does not answer by `deadline`.
     async fn peek(&self, deadline: Moment) -> Result<Option<Run>> {
         let job = &self.job;
         let latest_run = |texts: Texts| {
             let occurrence = self.occurrence(&texts.parse(&job.name)?)?;
-            // Check the limits only if the latest run has ended without settling the occurrence, because a run without an
-            // end may still succeed.
+            // Check whether another start is allowed only if the latest run has ended without settling the occurrence, because
+            // a run without an end may still succeed.
             if occurrence.run.as_ref().is_some_and(|run| run.end().is_some() && !self.is_final(run)) {
                 self.check_start(&occurrence)?;
             }
@@ -119,8 +123,8 @@ impl Attempt {
         };
         let read = job.client.call("job", async {
             match latest_run(job.read_together().await?) {
-                // Read again in the safe order. If the companion was read later than the main record, it can count an
-                // attempt whose success the main record does not show yet.
+                // Read again, this time the companion record before the main record. If the companion was read later, it can
+                // count an attempt whose success the main record does not show yet.
                 Err(_) => latest_run(job.read().await?),
                 run => run,
             }
@@ -132,8 +136,8 @@ impl Attempt {
         }
     }
 
-    /// The run that has settled this occurrence, if there is one. If the engine does not answer within 2 s, this returns
-    /// `None` and not an error, because [`begin`](Self::begin) makes the final decision.
+    /// Returns the run that has settled this occurrence, so that it needs no further run, if there is one. If the engine does
+    /// not answer within 2 s, this returns `None` and not an error, because [`begin`](Self::begin) makes the final decision.
     ///
     /// # Errors
     /// As [`Job::history`], and [`Refused`](ErrorKind::Refused) if the last run is dated more than a period ahead of this clock,
@@ -176,8 +180,9 @@ impl Attempt {
         })
     }
 
-    /// After finding the lock busy: the run that has settled this occurrence or is working on it. Waits up to 2 s for the holder to
-    /// record its start. `None` means that the lock is held for something else, such as an earlier occurrence.
+    /// Call this after finding the lock busy. It returns the run that has settled this occurrence or is working on it. Waits up
+    /// to 2 s for the holder to record its start. `None` means that the lock is held for something else, such as an earlier
+    /// occurrence.
     ///
     /// # Errors
     /// As [`settled_by`](Self::settled_by).
@@ -250,8 +255,8 @@ impl Attempt {
             }
             self.check_start(&occurrence)?;
             let run = self.new_run(lease, start_ms, &occurrence);
-            // Keep the warnings of earlier attempts, because a retry may find the companion already changed, and would not
-            // produce them again.
+            // Keep the warnings from earlier rounds of this update, because a retry may find the companion record already
+            // changed, and would not produce them again.
             for warning in [
                 self.note_schedule(&mut history, &occurrence),
                 self.note_ambiguity(&mut history),
@@ -335,7 +340,8 @@ impl Attempt {
             .then(|| format!("its runs start {} min late; {LIKELY_CAUSE}", delay / 60_000))
     }
 
-    /// Makes room for the caller's key. Returns a warning if the job has to forget another key for that.
+    /// Makes room for the caller's `once_for` key among the keys that the job remembers. Returns a warning if the job has to
+    /// forget another key for that.
     fn note_key(&self, history: &mut History) -> Option<String> {
         let Job { name, schedule, .. } = &self.job;
         let limit = if companion::name_of(name).is_some() { KEYS_KEPT } else { KEYED_RUNS_KEPT };
@@ -407,8 +413,9 @@ impl Started {
         self.run.scheduled()
     }
 
-    /// Warnings about this start: it evicts an old key, changes the schedule, replaces the next run, or has an
-    /// ambiguous schedule. [`Job::run`] reports them as [warnings](crate::warnings).
+    /// The warnings about this start. There is one if the start makes the job forget an old key, changes the stored schedule or
+    /// takes the place of the next regular run, or if the schedule is ambiguous. [`Job::run`] reports them as
+    /// [warnings](crate::warnings).
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }

@@ -16,7 +16,8 @@ use crate::error::{Error, ErrorKind, Result};
 /// gap since the previous scheduled time.
 pub const EARLY_MAX: Duration = Duration::from_secs(60);
 
-/// How late a start may be. Half of the gap to the next scheduled time is the limit instead, if that is shorter.
+/// How long after its scheduled time a run may start before it counts as late. Half of the gap to the next scheduled time is
+/// the limit instead, if that is shorter.
 const LATE_MAX_MS: u64 = 3_600_000;
 const EXPRESSION_BYTES_MAX: usize = 500;
 /// The start of 2026. A schedule is valid only if it has a scheduled time after this.
@@ -59,7 +60,8 @@ impl Slot {
     }
 }
 
-/// How early a call may be after a gap of this length.
+/// How many milliseconds before a scheduled time a call may come and still count for it, if the previous scheduled time was
+/// `period` earlier.
 fn early(period: u64) -> u64 {
     (period / 4).min(EARLY_MAX.as_millis() as u64)
 }
@@ -158,7 +160,7 @@ impl Calendar {
         })
     }
 
-    /// The slot of a call at this time.
+    /// The scheduled time that a call at `ms` belongs to, together with the scheduled time after it.
     pub(super) fn slot(&self, ms: u64) -> Option<Slot> {
         let slot = Slot { due: self.at_or_before(ms)?, next: self.after(ms)? };
         if ms < slot.until() {

@@ -33,9 +33,9 @@ pub(super) struct Companion {
     counted: (u64, u64),
     /// The `until_ms` of the latest occurrence with a period, and how often that occurrence was started.
     latest: (u64, u32),
-    /// The remembered keys, in the order of their last runs.
+    /// The remembered `once_for` keys, in the order of their last runs.
     keys: Vec<Key>,
-    /// The last scheduled time for which a late call has warned.
+    /// The latest scheduled time for which a call has emitted the warning that it came late and was skipped.
     #[serde(skip_serializing_if = "Option::is_none")]
     warned_ms: Option<u64>,
 }
@@ -51,7 +51,8 @@ pub(super) struct StoredCalendar {
     pub(super) has_warned: bool,
 }
 
-/// A key's last run. It is stored as 43 hexadecimal digits, so that [`KEYS_KEPT`](super::KEYS_KEPT) fit into a record.
+/// The last run for one `once_for` key. It is stored as 43 hexadecimal digits, so that [`KEYS_KEPT`](super::KEYS_KEPT) of these
+/// fit into a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 struct Key {
@@ -95,8 +96,8 @@ fn hash(key: &str) -> u64 {
 }
 
 impl Companion {
-    /// Whether this companion was written for these runs. It may be left over from earlier ones, because an older version
-    /// forgets a job by removing only the main record.
+    /// Whether this companion was written for these runs. It may instead be left over from a job that was forgotten, because an
+    /// older version of leasehold forgets a job by removing only the main record.
     pub(super) fn belongs_to(&self, runs: &[Run]) -> bool {
         runs.len() >= RUNS_KEPT
             || runs
@@ -138,7 +139,7 @@ impl Companion {
         }
     }
 
-    /// How often the occurrence that lasts until this time was started, if it is the latest one.
+    /// How often the occurrence that lasts until `until_ms` was started. Returns 0 unless it is the latest occurrence.
     pub(super) fn starts_until(&self, until_ms: u64) -> u32 {
         if self.latest.0 == until_ms { self.latest.1 } else { 0 }
     }
@@ -171,7 +172,8 @@ impl Companion {
     }
 }
 
-/// Returns `record` with a note that a late call for `due_ms` has warned. `None` if the record is damaged.
+/// Returns `record` with a note that the warning about a late call has been emitted for the scheduled time `due_ms`. `None` if
+/// the record is damaged.
 pub(super) fn with_warning(record: &str, due_ms: u64) -> Option<String> {
     serde_json::to_string(&Companion { warned_ms: Some(due_ms), ..serde_json::from_str(record).ok()? }).ok()
 }

@@ -83,7 +83,7 @@ pub(super) struct StoredRun {
     pub(super) key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) period_ms: Option<u64>,
-    /// With a period: calls before this time belong to the run's occurrence.
+    /// If the job has a period or a calendar, calls before this time belong to the run's occurrence.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) until_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -106,7 +106,7 @@ impl Run {
         &self.0.owner
     }
 
-    /// The token of its hold.
+    /// The fencing token with which the run held the job's lock.
     pub fn token(&self) -> Token {
         self.0.token
     }
@@ -116,7 +116,7 @@ impl Run {
         from_millis(self.0.start_ms)
     }
 
-    /// The time that it was for, if it had a [schedule](super::Job::schedule).
+    /// The scheduled time that the run belongs to, if the job had a [schedule](super::Job::schedule).
     pub fn scheduled(&self) -> Option<SystemTime> {
         self.0.due_ms.map(from_millis)
     }
@@ -136,12 +136,13 @@ impl Run {
         self.end().is_some_and(End::is_success)
     }
 
-    /// Whether its token is that of a holder in the job's queue that does not [look dead](crate::engine::ClaimView::looks_dead).
+    /// Whether this run's token is that of a holder in the job's queue that does not [look
+    /// dead](crate::engine::ClaimView::looks_dead).
     pub fn holds(&self, queue: &QueueView) -> bool {
         queue.claims.iter().any(|claim| claim.token == Some(self.token()) && !claim.looks_dead())
     }
 
-    /// Its [key](super::Job::once_for).
+    /// The run's [key](super::Job::once_for).
     pub fn key(&self) -> Option<&str> {
         self.0.key.as_deref()
     }
@@ -217,7 +218,7 @@ impl History {
         self.runs.iter().rfind(|run| run.period().is_some())
     }
 
-    /// Appends a run, and drops the old ones that no decision needs.
+    /// Appends a run, and drops the old runs that the history need not keep; the docs of `History` list those that it keeps.
     pub(super) fn push(&mut self, run: Run) {
         self.runs.push(run);
         let (mut keys, mut has_success, mut has_scheduled) = (HashSet::new(), false, false);

@@ -87,7 +87,8 @@ pub enum Ran<T> {
     /// The work was skipped, because the given run has settled the occurrence or, if the [timeout](Job::timeout) has
     /// passed, is still working on it.
     Elsewhere(Run),
-    /// The [timeout](Job::timeout) has passed, and the lock is not held for this occurrence.
+    /// The [timeout](Job::timeout) has passed, and the lock is held for something other than this occurrence, such as an
+    /// earlier run.
     Busy,
 }
 
@@ -268,8 +269,9 @@ impl Job {
     /// Begins a call at the current time, for a caller that takes the lock itself. Nothing is sent.
     ///
     /// # Errors
-    /// [`InvalidInput`](ErrorKind::InvalidInput) for a bad period or key, for `at_most_once` or `attempts` without an
-    /// occurrence or together, for `polling` without a calendar, and for a name of more than 241 bytes with a calendar or attempts.
+    /// [`InvalidInput`](ErrorKind::InvalidInput) for a bad period or key, for `at_most_once` together with `attempts`, for
+    /// either of them without a calendar, a period or a key, for `polling` without a calendar, and for a name of more than 241
+    /// bytes with a calendar or attempts.
     pub fn attempt(&self) -> Result<Attempt> {
         self.schedule.validate()?;
         let needs_companion = self.attempts.is_some() || matches!(self.schedule, Schedule::Calendar(_));
@@ -337,7 +339,7 @@ impl Job {
         .await
     }
 
-    /// A warning with its remedy, if the server can lose this job's record. The job would then run again.
+    /// Returns a warning with its remedy if the server can lose this job's record. The job would then run again.
     ///
     /// # Errors
     /// As [`Client::jobs`].

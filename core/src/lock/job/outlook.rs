@@ -21,14 +21,14 @@ pub struct Outlook {
     /// The scheduled times for which no run started, newest first, as far back as the recent runs reach. A time counts as
     /// missed after an hour, or after half of the gap to the next time if that is less.
     pub missed: Vec<SystemTime>,
-    /// The first slot after the last success.
+    /// The first scheduled time after the last success, which is the one that still needs a successful run.
     owed: Slot,
     now_ms: u64,
 }
 
 impl Outlook {
-    /// Whether a scheduled time since the last success is further in the past than a start may be late. A job that is
-    /// running is overdue only from the following scheduled time.
+    /// Whether the first scheduled time after the last success passed more than an hour ago, or more than half of the gap to
+    /// the next time if that is less. A job that is running is overdue only once that next time has passed too.
     pub fn is_overdue(&self, is_running: bool) -> bool {
         self.now_ms > if is_running { self.owed.next } else { self.owed.latest_start() }
     }

@@ -23,8 +23,8 @@ pub(super) struct Texts {
 
 /// Which records a change concerns.
 pub(super) enum Scope {
-    /// Only the main record, with its expected text. If that is given, the record is read only after the first swap has
-    /// failed.
+    /// Only the main record. If its expected text is given, the first compare-and-set uses that text, and the record is read
+    /// only if that attempt fails.
     Main(Option<String>),
     Both,
 }
@@ -68,8 +68,8 @@ impl Jobs {
 }
 
 impl Job {
-    /// Reads both records, the companion first. In the other order, a former holder could combine an old main record with a
-    /// newer companion, and then overwrite that companion.
+    /// Reads both records, the companion first. In the other order, a process that has lost the job's lock could combine an old
+    /// main record with a newer companion, and then overwrite that companion.
     pub(super) async fn read(&self) -> Result<Texts> {
         match self.read_companion().await {
             Err(error) if error.is_transient() => Err(error),
@@ -94,7 +94,8 @@ impl Job {
         self.client.job_store()?.read(&name).await
     }
 
-    /// Swaps each record that differs, the companion first. Returns false after a conflict.
+    /// Replaces each record that differs between `old` and `new` by compare-and-set, the companion first. Returns false if a
+    /// record no longer had its `old` text.
     async fn write(&self, old: &Texts, new: &Texts, has_written: &mut bool) -> Result<bool> {
         let store = self.client.job_store()?;
         let companion = (companion::name_of(&self.name), &old.companion, &new.companion);

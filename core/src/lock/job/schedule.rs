@@ -31,14 +31,16 @@ pub(super) enum Schedule {
 /// The occurrence that a call belongs to.
 #[derive(Debug, Default)]
 pub(super) struct Occurrence {
-    /// Its latest run.
+    /// The occurrence's latest run.
     pub(super) run: Option<Run>,
-    /// How often it was started.
+    /// How often the occurrence was started.
     pub(super) starts: u32,
-    /// With a period or a calendar: its length, and the time from which calls belong to the next one.
+    /// If the job has a period or a calendar, `period_ms` is the occurrence's length, and `until_ms` is the time from which
+    /// calls belong to the next occurrence.
     pub(super) period_ms: Option<u64>,
     pub(super) until_ms: Option<u64>,
-    /// With a calendar: its scheduled time, and that of a later occurrence that has started.
+    /// If the job has a calendar, `due_ms` is the occurrence's scheduled time. `overtaken_by` is the scheduled time of a later
+    /// occurrence, if one has already started.
     pub(super) due_ms: Option<u64>,
     pub(super) overtaken_by: Option<u64>,
 }

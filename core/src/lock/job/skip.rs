@@ -15,11 +15,13 @@ pub(super) const LIKELY_CAUSE: &str = "the scheduler probably has another time z
 const RETRY: &str = "call it again, or let it wait longer for the lock";
 
 tokio::task_local! {
-    /// The lock names and tokens of the runs from whose work the current call is made.
+    /// The lock name and token of each job run whose work encloses the current code. They reveal a job that is called from its
+    /// own work.
     static ENCLOSING: Vec<(Name, Token)>;
 }
 
-/// For the blocking API: calls `work` as part of the run under this lease, so that a nested call of the same job warns.
+/// Calls `work`, and marks it as part of the job run that has this lease, so that a nested call of the same job warns. It is
+/// public for the blocking API.
 #[doc(hidden)]
 pub fn within_run<T>(lease: &Lease, work: impl FnOnce() -> T) -> T {
     let mut holds = ENCLOSING.try_with(Vec::clone).unwrap_or_default();
@@ -62,8 +64,8 @@ impl Attempt {
         Some(format!("{cause}; remove one of the two calls, or give the inner one another name"))
     }
 
-    /// Explains why `run`, which belongs to the same occurrence, does not complete the caller's work. `None` if it has done
-    /// so or still may.
+    /// Explains why `run`, which belongs to the same occurrence, does not complete the caller's work. Returns `None` if that
+    /// run has succeeded or is still running, or if it has no recorded end and may be retried.
     async fn unfinished_cause(&self, run: &Run) -> Result<Option<String>> {
         let mut end = run.end();
         if end.is_none() {
@@ -143,8 +145,8 @@ impl Attempt {
         (!self.job.is_polling && self.called_ms >= slot.latest_start()).then_some(slot.due)
     }
 
-    /// Records in the companion that a late call for this scheduled time has warned. Returns false if another call has
-    /// already done so.
+    /// Records in the job's companion record that this call emits the warning about a late call for the scheduled time `due`.
+    /// Returns false if another call has already done so.
     async fn claim_warning(&self, due: u64) -> Result<bool> {
         let (client, Some(name)) = (&self.job.client, companion::name_of(&self.job.name)) else {
             return Ok(true);

@@ -22,7 +22,7 @@ pub type Call<'a, T> = BoxFuture<'a, Result<T>>;
 ///    engine's tokens.
 /// 2. `read` and `swap` are linearizable. Names and records are compared byte by byte.
 /// 3. Records are separate from locks: they block no claim and appear in no `inspect`, even for clients of older versions of
-///    leasehold. They belong to the lock space, so another prefix or schema has other records.
+///    leasehold. They are in the same namespace as the locks, so another prefix or schema has other records.
 /// 4. A read creates nothing. Every request ends within a timeout.
 ///
 /// # Cancel safety
@@ -31,8 +31,9 @@ pub trait JobStore: Send + Sync {
     /// The record of this name.
     fn read<'a>(&'a self, name: &'a Name) -> Call<'a, Option<String>>;
 
-    /// Replaces the record if it is `expected`, and returns whether it was. `None` stands for no record, so this also creates and
-    /// deletes. A store that repeats a request may return `false` for a swap that it has applied; the caller then reads.
+    /// Replaces the record if it is `expected`, and returns whether it was. `None` stands for no record, so this also creates
+    /// and deletes. A store that repeats a request may return `false` for a swap that it has applied; the caller then reads the
+    /// record to find out.
     fn swap<'a>(&'a self, name: &'a Name, expected: Option<&'a str>, new: Option<&'a str>) -> Call<'a, bool>;
 
     /// The records that match `query`.

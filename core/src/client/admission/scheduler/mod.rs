@@ -32,7 +32,7 @@ const REFRESH_DELAY_MAX: Duration = Duration::from_millis(800);
 pub(crate) enum Kind {
     /// The refresh of a holder.
     Renewal,
-    /// A release, a withdrawal, or a waiter's last try.
+    /// A release, a withdrawal, or the try with which a waiter ends its wait just before its timeout.
     Leave,
     /// The refresh of a waiter.
     Refresh,
@@ -69,8 +69,8 @@ pub(crate) struct Key {
 pub(crate) enum Order {
     /// The joins are sent as one batch, which the engine applies in order.
     Exact,
-    /// The joins are sent as concurrent requests. This is faster on engines that need a round trip for each claim of a
-    /// batch, and answer them all at the end.
+    /// The joins are sent as concurrent requests. This is faster on engines that need a round trip for each claim of a batch,
+    /// because those answer the batch only after its last claim.
     Any,
 }
 
@@ -132,7 +132,7 @@ pub(crate) struct Scheduler<T> {
     flights: BTreeMap<Key, usize>,
     /// The number of claims in flight, for each kind.
     in_flight: [usize; KINDS.len()],
-    /// For each kind, how many times it has been served, modulo [`OLDEST_EVERY`].
+    /// For each kind of join, how many times the scheduler has chosen a held-back one, modulo [`OLDEST_EVERY`].
     turns: [usize; KINDS.len()],
     last_number: u64,
     /// Until this time, the scheduler sheds load: joins that are older than `age_max` are sent after newer ones.
@@ -242,8 +242,8 @@ impl<T> Scheduler<T> {
         keys.into_iter().filter_map(|key| self.cancel(key)).collect()
     }
 
-    /// Records that a caller has given up after its join was held back for `age`. Under overload this starts load shedding,
-    /// because in FIFO order the following joins would reach the engine just as late, and none would be served.
+    /// Records that a caller has timed out or been cancelled after its join was held back for `age`. Under overload this starts
+    /// load shedding, because in FIFO order the following joins would reach the engine just as late, and none would be served.
     pub(crate) fn gave_up(&mut self, age: Duration, now: Moment) {
         if age <= DELAY_MAX {
             return;
@@ -268,8 +268,8 @@ impl<T> Scheduler<T> {
         self.waiters -= 1;
         if is_granted {
             self.contention.record_grant(now);
-            // A grant shows that the queues are moving. Count it towards ending the strict limits, which otherwise only a
-            // join for a free lock could do, and none may come.
+            // A grant shows that the queues are moving, so lower `misjudged`, which keeps the limits strict while it is high.
+            // Otherwise only a join that finds its lock free could lower it, and there may be no such join.
             if self.oldest(Kind::Join).is_none() {
                 self.budget.misjudged.record(false);
             }
@@ -324,8 +324,8 @@ impl<T> Scheduler<T> {
         !self.ready.is_empty()
     }
 
-    /// Starts the next requests, which are all of one kind. If there are none, returns when to ask again unless something else
-    /// happens first.
+    /// Starts the next requests, which are all of one kind. If none may be sent now, returns the time at which to call this
+    /// again, unless the scheduler's state changes before then.
     pub(crate) fn next(&mut self, now: Moment) -> Result<(Flight, Vec<T>), Moment> {
         if !self.has_ready() {
             return Err(Moment::NEVER);
@@ -348,15 +348,15 @@ impl<T> Scheduler<T> {
         if lock.is_some_and(|name| self.contention.is_contended(name, now)) { Kind::Contended } else { kind }
     }
 
-    /// The time until which pacing holds back the joins for contended locks; `None` if it does not. One such join is still
-    /// sent every `STALL_MAX`, so that they do not starve.
+    /// The time until which the joins for contended locks are held back by pacing, the rate limit that applies after an
+    /// overload; `None` if pacing allows a join now. One such join is still sent every `STALL_MAX`, so that they do not starve.
     fn paced_until(&self, now: Moment) -> Option<Moment> {
         let paced = self.contention.is_paced(now).then(|| self.contention.next_join(now))?;
         Some(paced.min(self.last_contended + STALL_MAX)).filter(|at| *at > now)
     }
 
-    /// How many more claims of this kind may be in flight. For joins, that is their limit minus the claims of all kinds in
-    /// flight. Joins of locks that may be free are always allowed half of their limit.
+    /// How many more claims of this kind may be in flight. For joins, that is the budget's `free` or `taken` limit minus the
+    /// claims of all kinds in flight. Joins of locks that may be free are always allowed half of their limit.
     fn room(&self, kind: Kind, now: Moment) -> usize {
         let (own, free, taken) =
             (self.in_flight[kind as usize], self.budget.free.size, self.budget.taken.size);
