@@ -115,7 +115,7 @@ async fn measure(
     Ok(rows)
 }
 
-/// Connects the route of the benchmark's names, and returns the info of its engine.
+/// With a configuration file, connects the route that the benchmark's lock names take, and returns the info of its engine.
 async fn routed_info(router: &dyn Router) -> leasehold::Result<EngineInfo> {
     let name = Name::new("leasehold-bench/0/0")?;
     if !router.route(&name).is_ok_and(|route| !route.fencing_required) {

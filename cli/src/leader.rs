@@ -82,7 +82,7 @@ fn follow(source: &Source, name: &Name, args: &LeaderArgs) -> Result<End, Failur
     end
 }
 
-/// Returns when stdout is closed.
+/// Prints the leader at each change, until stdout is closed or an error occurs.
 async fn print_changes(election: Election, args: &LeaderArgs) -> Result<(), Failure> {
     let (mut roles, mut outages, mut printed) = (election.follow(), Outages::default(), None);
     while let Some(role) = roles.next().await {

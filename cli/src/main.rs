@@ -95,7 +95,8 @@ fn execute(cli: Cli) -> Result<End, Failure> {
     if let Some(name) = cli.command.name() {
         engine::warn_if_url(name);
     }
-    // Subcommands that need no engine must work whatever the environment says about it.
+    // Look for the engine only on demand, so that subcommands that need none work even if its environment variables are
+    // invalid.
     let source = || Source::find(&cli.engine);
     match cli.command {
         Command::Run(args) => {

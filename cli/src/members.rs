@@ -28,7 +28,8 @@ pub(crate) async fn look_pool<T>(client: &Client, name: &Name, own: &Result<Opti
     }
     let clock = client.clock();
     let pool = clock.in_time(clock.now() + LIST_TIMEOUT, list(client, name)).await.flatten();
-    // Session locks may be listed only by a hash of their names.
+    // Engines whose locks belong to database sessions (`own_queues`) may list a lock only under a hash of its name, so an empty
+    // listing does not prove that the pool is unused.
     let is_unknown = pool.as_ref().is_none_or(|pool| pool.members.is_empty() && client.info().own_queues);
     if is_unknown && own.is_ok() {
         note(format_args!("if `{name}` is a pool, check its members with `leasehold show {name}/MEMBER`"));
@@ -47,8 +48,8 @@ async fn list(client: &Client, name: &Name) -> Option<PoolView> {
         for queue in page.queues {
             match &queue.name.as_str()[queue.name.primary().len()..] {
                 "" => pool.members.push(View::listed(client, queue)),
-                // These are the pool's turnstile locks. Their holder is waiting for a member too, so every claim counts as a
-                // waiter.
+                // This is a turnstile: an extra mutex for which the pool's callers queue before they try the members. Its
+                // holder is still waiting for a member too, so every claim on it counts as a waiter.
                 kind if kind.starts_with("#leasehold-pool-") => pool.pool_waiting.extend(queue.claims),
                 _ => {}
             }

@@ -19,7 +19,7 @@ const RECOVERED: &str = "the engine is reachable again";
 /// The timeout of the request that finds the cause of an outage.
 const CAUSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Since when every join and renewal of this process has failed.
+/// The time since which every join and renewal request of this process has failed; `None` if the latest one succeeded.
 static FAILING_SINCE: Mutex<Option<Moment>> = Mutex::new(None);
 
 /// Connects to the engine of a lock, and retries an unreachable one for `limit`. Also returns how long the retries took.
@@ -71,7 +71,8 @@ pub(crate) struct Requests;
 impl Observer for Requests {
     fn observe(&self, _: &Event<'_>) {}
 
-    /// `elect` logs through [`Outages`], which also covers the leader's renewals.
+    /// Returns true to say that the campaign's messages are logged, so that the library does not print them too. `elect` logs
+    /// them through [`Outages`], which also covers the leader's renewals.
     fn log_campaign(&self, _: &str, _: bool) -> bool {
         true
     }
@@ -107,12 +108,13 @@ pub(crate) async fn longer_than(limit: Duration, client: &Client, name: &Name) -
     Failure::new(UNAVAILABLE, message)
 }
 
-/// Logs each cause of an outage once, and when the engine has answered again.
+/// Logs each cause of an outage once, and logs again when the engine has recovered.
 #[derive(Default)]
 pub(crate) struct Outages(OutageLog);
 
 impl Outages {
-    /// Takes the current state, from [`Roles::outage`](leasehold::Roles::outage).
+    /// Logs a change of state. `outage` is the current error, if any, as [`Roles::outage`](leasehold::Roles::outage) returns
+    /// it.
     pub(crate) fn report(&mut self, outage: Option<&Error>) {
         if let Some(change) = self.0.update(outage) {
             note(one_line(&change));
@@ -124,7 +126,7 @@ impl Outages {
         loop {
             BootClock.sleep_until(BootClock.now() + INTERVAL).await;
             match lease.renewal_error() {
-                // A loss has its own message.
+                // A lost lock is not an outage, and is reported elsewhere.
                 Some(error) if error.kind() == ErrorKind::Lost => {}
                 error => self.report(error.as_ref()),
             }

@@ -45,20 +45,20 @@ struct Answer<'a> {
 #[derive(serde::Serialize)]
 struct Region<'a> {
     name: &'a str,
-    /// `name`, `file` or `environment`.
+    /// Where the region comes from: `name` (the lock's name), `file` (the configuration file) or `environment`.
     from: &'static str,
     #[serde(skip)]
     why: String,
 }
 
-/// A name's engine.
+/// The engine that stores a lock. `tier` is its name in the configuration file, and `engine` is its kind, such as `postgres`.
 #[derive(serde::Serialize)]
 struct Home<'a> {
     tier: &'a str,
     engine: &'static str,
     location: Option<&'a str>,
     purpose: Purpose,
-    /// The engines that the hash chose from; empty unless there are several.
+    /// The engines among which the hash of the lock's name chose; empty unless there are several.
     shards: &'a [String],
 }
 

@@ -103,8 +103,9 @@ pub(crate) fn unlock(source: &Source, args: &UnlockArgs) -> Result<End, Failure>
     Ok(End::Code(0))
 }
 
-/// Revokes each hold first, even before an eviction, so that no renewal can extend the deadline that is reported. A holder
-/// whose database session is terminated cannot be revoked first.
+/// Ends the selected holds, and returns what was done to each. It revokes them first, even with `--force`, so that no renewal
+/// can extend the deadline that is reported. The exception is a holder whose database session is terminated, which cannot be
+/// revoked first. `by_session` says that the engine's locks belong to such sessions.
 async fn end(
     client: &Client,
     name: &Name,

@@ -26,7 +26,8 @@ pub(crate) fn init(flag: bool) {
     }
 }
 
-/// The level that `RUST_LOG` enables for the target `leasehold`. A value that cannot be parsed may be meant for CMD.
+/// The level that `RUST_LOG` enables for the target `leasehold`. A value that cannot be parsed is ignored without an error,
+/// because it may be meant for CMD.
 fn level(directives: &str) -> Option<Level> {
     let filter = env_filter::Builder::new().try_parse(directives).ok()?.build();
     let enabled =
@@ -51,7 +52,8 @@ fn write(level: Level, text: impl Display) {
     }
 }
 
-/// The claim that this process queued last. Only its events reveal the id of a claim that is not held yet.
+/// The id of the claim that this process queued last. It is taken from the `Queued` event, because the client reveals the id of
+/// a waiting claim in no other way.
 pub(crate) fn queued() -> Option<ClaimId> {
     *QUEUED.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -17,7 +17,8 @@ use crate::output::{printable, span, span_rounded_up};
 /// How many holders are named in one line.
 const NAMED_MAX: usize = 3;
 
-/// How long a tier may take to connect and return one page. A tier that hangs must not hide the locks of the others.
+/// How long a tier (an engine of the configuration file) may take to connect and return one page. A tier that hangs must not
+/// hide the locks of the others.
 const TIER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The kind of lock that a name is currently used as.
@@ -46,11 +47,11 @@ pub(crate) fn holds(claim: &ClaimView) -> bool {
 
 /// A claim's owner, for people.
 pub(crate) fn owner_of(claim: &ClaimView) -> String {
-    // The note comes first, because tables cut long cells short.
+    // The remark "looks dead" precedes the owner, because tables cut off the end of long cells.
     format!("{}{}", if claim.looks_dead() { "(looks dead) " } else { "" }, claim.meta.owner)
 }
 
-/// One resource.
+/// One lock, with its holders and waiters.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
 pub(crate) struct View {
     /// Its name.
@@ -93,11 +94,12 @@ impl View {
         Self { kind: None, capacity: None, ..empty.into() }
     }
 
-    /// A queue that this client has listed.
+    /// Creates the view of a queue that `client` has listed.
     pub(crate) fn listed(client: &Client, queue: QueueView) -> Self {
         let route = client.route(&queue.name).ok().flatten();
         let info = route.as_ref().map_or(client.info(), |route| &route.info);
-        // During a move, `clock` describes only one of the two engines.
+        // `info.clock` alone does not say whether the times left are exact: while a route moves between two engines, it
+        // describes only one of them. So two more properties are checked below.
         let has_deadlines = matches!(info.clock, ClockKind::ServerWall | ClockKind::ServerBoot);
         Self {
             ttl_left_at_most: !has_deadlines || info.session_per_ttl || info.keeps_dead_claims,
@@ -194,11 +196,12 @@ pub(crate) async fn look(client: &Client, name: &Name) -> Result<View, Failure> 
 pub(crate) struct Listing {
     /// Sorted by name, then by tier. During a move, a lock can be on two tiers.
     pub(crate) views: Vec<View>,
-    /// Each tier's name, with a failure whose message does not repeat it.
+    /// The tiers that could not be listed: the name of each, and a failure whose message does not repeat that name.
     pub(crate) down: Vec<(String, Failure)>,
 }
 
-/// The tiers of a configuration, or `None` for the client's only engine.
+/// The tiers (named engines) of the client's configuration file. Without such a file, returns a single `None`, which stands for
+/// the client's only engine.
 pub(crate) fn tiers(client: &Client) -> Vec<Option<Tier>> {
     match client.engine().router().map(Router::tiers) {
         Some(tiers) => tiers.into_iter().map(Some).collect(),
@@ -225,14 +228,15 @@ pub(crate) async fn look_tiers(client: &Client, prefix: &str) -> Listing {
     listing
 }
 
-/// Lists the locks of one of the [`tiers`] whose names start with `prefix`. Internal companion locks are left out.
+/// Lists the locks whose names start with `prefix` on one of the [`tiers`]. Leaves out the auxiliary locks that leasehold
+/// itself uses, such as `NAME#leasehold-leader`.
 pub(crate) async fn look_tier(
     client: &Client,
     tier: Option<&Tier>,
     prefix: &str,
 ) -> Result<Vec<View>, Failure> {
-    // Ask for everything in one page, because many engines scan all their data for each page. The others shorten the page
-    // themselves.
+    // Ask for everything in one page, because many engines scan all their data for each page. The other engines limit the size
+    // of a page themselves.
     let mut query = Query { prefix: prefix.to_owned(), after: None, limit: usize::MAX };
     let mut all = Vec::new();
     loop {

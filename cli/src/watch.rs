@@ -129,8 +129,8 @@ async fn follow(
                 }
                 before = after;
             }
-            // The locks may still be held, so `before` is kept until the engine answers again. A single engine is retried
-            // even if its first poll fails, because connecting has shown that there is a server.
+            // The locks may still be held, so `before` is kept until the engine answers again. Without a configuration file, a
+            // transient failure is retried even at the first poll, because connecting has shown that there is a server.
             Err(failure) if tier.is_some() || failure.is_passing || reached => {
                 if !std::mem::replace(&mut out_of_reach, true) {
                     let down = tier.map(|_| format!("{subject} is down: ")).unwrap_or_default();

@@ -56,7 +56,7 @@ pub(crate) struct AdviseArgs {
     json: bool,
 }
 
-/// Asks what the options leave open, and prints the advice.
+/// Asks the questions that no option has answered, and prints the advice.
 pub(crate) fn advise(args: &AdviseArgs) -> Result<End, Failure> {
     let stdin = io::stdin();
     let mut dialog =

@@ -75,7 +75,8 @@ impl Question for Speed {
     const OPTION: &str = "--speed";
 }
 
-/// The names are those of the engines. Scripts can answer with a position, so new values go last.
+/// A server that the user already runs. The values are named after the engines. Scripts can answer with a value's number, so
+/// new values go last.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(super) enum Server {
     /// PostgreSQL

@@ -21,7 +21,7 @@ pub(super) struct Needs {
 /// An engine of this build, and the form of its URL.
 pub(super) type Engine = (EngineInfo, &'static str);
 
-/// The result of the tree.
+/// The engine and the TTL that the decision tree has chosen.
 #[derive(Debug)]
 pub(super) struct Choice<'a> {
     pub(super) info: &'a EngineInfo,

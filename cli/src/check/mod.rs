@@ -54,7 +54,8 @@ pub(crate) fn check(engine: &EngineArgs, args: &CheckArgs) -> Result<End, Failur
         Ok(file) => {
             let connections = open(&source, &file, args.connect)?;
             let summary = summary(&path, &file);
-            // With `--connect`, what the servers report replaces the checks against the engines' default guarantees.
+            // `file.unmet` comes from checking the routes against the engines' default guarantees. With `--connect` it is left
+            // out, because the probes check the guarantees that the servers really report.
             (if args.connect { Vec::new() } else { file.unmet }, file.warnings, connections, summary)
         }
     };

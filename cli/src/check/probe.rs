@@ -16,7 +16,7 @@ enum Status {
     /// The route must not use this engine.
     Refused,
     Unavailable,
-    /// No name was found that reaches the route.
+    /// The route was not checked, because earlier routes match every sample name that was tried.
     Skipped,
 }
 

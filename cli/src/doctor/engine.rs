@@ -1,4 +1,4 @@
-//! The examination of one engine. The checks of the server's settings are the engine's own.
+//! The examination of one engine. Each engine implements the checks of its server's settings itself, in `Engine::examine`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,8 @@ use super::report::Section;
 use super::trial;
 use crate::output::span;
 
-/// The fewest round trips that a TTL should span. A renewal has over half of the TTL, which then fits several attempts.
+/// The fewest round trips that a TTL should span. A renewal may take over half of the TTL, so this leaves time for several
+/// attempts.
 const ROUND_TRIPS_MIN: u32 = 10;
 
 /// Examines the engine of `url` for locks with these TTLs.

@@ -1,4 +1,4 @@
-//! `leasehold doctor`: examines an engine, or every tier and route of a configuration.
+//! `leasehold doctor`: examines an engine, or every tier (named engine) and route of a configuration file.
 //!
 //! [`engine`] and [`routes`] make the findings, [`trial`] takes the doctor's own lock, and [`report`] prints the result.
 
@@ -95,14 +95,15 @@ async fn examine(
         return Ok(vec![examine_engine(checkup, source.url(), source.credentials(), &ttls).await?]);
     };
     let router = checkup.keep(leasehold::connect(source.url()).credentials(source.credentials()).await?);
-    // Each tier is opened by its URL, because the trial needs two connections and the server's own `info()`.
+    // Open each configured engine by its own URL and not through the router, because the trial lock needs two connections and
+    // the `info()` that the server itself reports.
     let tiers = join_all(config.engines.iter().map(async |(name, url)| {
         let ttls = ttl.map_or_else(|| routes::ttls(config, name), |ttl| vec![ttl]);
         let examined = examine_engine(checkup, &url.0, Credentials::default(), &ttls).await;
         Section { tier: Some(name.clone()), ..examined.unwrap_or_else(|error| engine::not_connected(&error)) }
     }));
     let (mut sections, routes) = tokio::join!(tiers, routes::examine(checkup, &router, config));
-    // A route repeats the warnings of its engines.
+    // A route repeats the warnings of its engines, so drop those that an engine's section already has.
     let known: Vec<_> = sections.iter().flat_map(|section| section.warnings.clone()).collect();
     sections.extend(routes.into_iter().map(|mut route| {
         route.warnings.retain(|warning| !known.iter().any(|known| warning.contains(known)));

@@ -31,7 +31,8 @@ pub(super) struct Section {
 }
 
 impl Section {
-    /// Records a step that failed. A refusal is unsafe; after any other error the result is unknown.
+    /// Records a step that failed. If the client refuses to use this server or its data, the finding is `Unsafe`; after any
+    /// other error it is `Unknown`.
     pub(super) fn add_failure(&mut self, check: &'static str, effect: &str, error: &Error) {
         let is_refusal =
             matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::Corrupt | ErrorKind::Refused)
@@ -74,8 +75,9 @@ impl Section {
     }
 }
 
-/// Whether each server of the URL answered and was refused, as a replica is. The error's kind cannot show that, because such a
-/// server may be promoted and the error is often transient. Engines add the context `refused as`.
+/// Whether every server in the URL answered, but the client refused to use it, for example because it is a replica. The error's
+/// kind cannot show that: such a server may be promoted, so the error is often transient. Instead, engines add the context
+/// `refused as` to the error.
 fn refuses_every_server(error: &Error) -> bool {
     const KEY: &str = "refused as";
     error.context().any(|(key, _)| key == KEY)

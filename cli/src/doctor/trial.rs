@@ -15,8 +15,8 @@ use super::checkup::Checkup;
 
 /// The start of every name that the doctor uses.
 pub(super) const NAME: &str = "leasehold-doctor";
-/// Shorter than the default timeout, so that if a `doctor` process is killed, its lock expires before the next one times
-/// out.
+/// The TTL of the trial lock. It is shorter than the default `--timeout`, so that the lock of a killed `doctor` process expires
+/// before the next `doctor` times out waiting for it.
 const TTL: Duration = Duration::from_secs(20);
 
 /// The result of a trial.
@@ -44,8 +44,8 @@ impl Observer for Queued {
 pub(super) async fn run(checkup: &Checkup, [first, second]: [Arc<dyn Engine>; 2]) -> Result<Trial> {
     let (env, info) = (&checkup.env, first.info());
     let ttl = TTL.max(info.ttl_min).min(info.ttl_max);
-    // If the engine keeps a record for each name, all `doctor` runs share one name. A service's bearer token may allow only
-    // `NAME-*`.
+    // If the engine keeps a record for each name, all `doctor` runs share one name, so that records do not pile up. On a lock
+    // service that name gets a suffix, because the bearer token may allow only `NAME-*`.
     let name = match (info.keeps_records, info.is_service) {
         (true, false) => NAME.to_owned(),
         (true, true) => format!("{NAME}-shared"),
@@ -93,7 +93,8 @@ async fn release(env: &Env, guard: Guard) -> Result<(Token, Duration)> {
     Ok((token, env.now().since(began)))
 }
 
-/// The second connection got the lock. That is a fault only if the first one's lease is still valid.
+/// Returns the trial's result if the second connection got the lock before the first released it. That is unsafe only if the
+/// first one's lease is still valid; otherwise the trial fails with `Lost`.
 fn two_holders(first: &Guard) -> Result<Trial> {
     if !first.is_valid() {
         return Err(Error::new(ErrorKind::Lost, "doctor", "the lease ended during the trial"));

@@ -20,7 +20,8 @@ const HEADING: &str = "Health check";
 /// The leader resigns after this many failures in a row.
 const FAILURES_MAX: u32 = 3;
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// How long after a check's timeout its guardian kills it, in case this process is suspended and cannot request the kill.
+/// How long after a check's timeout the guardian (the helper process that runs the check) kills it unasked, in case this
+/// process is suspended and cannot request the kill.
 const BACKSTOP: Duration = Duration::from_secs(1);
 
 // This is not a doc comment, because clap would use a doc comment as the description of the subcommand.
@@ -137,7 +138,8 @@ async fn run(script: &str, session: &Session, term: &Lease, deadline: Moment) ->
         guardian.process_group(0).stdin(Stdio::null()).stdout(Stdio::null());
     });
     let launched = launched.map_err(|failure| format!("could not start: {}", failure.message))?;
-    // The guardian kills the check when this pipe closes. The task reaps the guardian even then.
+    // `_news` is the pipe to the guardian, which kills the check when the pipe closes at the end of this function. `ending`
+    // runs as a separate task, so that it reaps the guardian even then.
     let (_news, ending) = launched.split();
     match session.client.clock().in_time(deadline, tokio::spawn(ending)).await {
         Some(Ok(Some(Ending::Exited(0)))) => Ok(()),

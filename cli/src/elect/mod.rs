@@ -55,7 +55,8 @@ pub(crate) fn elect(source: Source, args: &ElectArgs) -> Result<End, Failure> {
 
 fn start(session: &Session, args: &ElectArgs) -> leasehold::Result<Campaign> {
     let Plan { name, timing, fenced, .. } = &session.plan;
-    // The leader steps down when the guardian sends SIGTERM.
+    // The election's grace period includes the margin, so that the leader steps down at the moment when the guardian sends
+    // SIGTERM to the command.
     let election = session.client.election(name.as_str())?.ttl(timing.ttl).grace(timing.lead());
     let election = if args.keep_trying { election.keep_trying() } else { election };
     if *fenced { election.fenced() } else { election }.campaign(&args.address)
@@ -119,7 +120,8 @@ async fn elected(campaign: &Campaign, name: &str, outages: &mut Outages) -> Resu
     Err(Failure::internal("election")("the campaign has ended"))
 }
 
-/// Warns when a standby's command disappears, as in a failed deployment, which would otherwise show only at the failover.
+/// While this process waits to lead, warns if the command's program can no longer be found or executed, as after a failed
+/// deployment. Otherwise that would show only at the failover.
 async fn watch_command(session: &Session) -> Infallible {
     let (clock, mut known) = (session.client.clock(), session.plan.command_problem());
     loop {
@@ -152,7 +154,7 @@ fn must_stop(signals: &Signals) -> bool {
     [Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM].iter().any(|&stop| signals.received().contains(stop))
 }
 
-/// Whether the process exits after a term that ended like this.
+/// Whether this process exits, instead of standing for election again, after a term whose command ended with `end`.
 fn is_final(end: &Result<End, Failure>, signals: &Signals) -> bool {
     let received = signals.received();
     must_stop(signals)

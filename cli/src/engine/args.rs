@@ -8,7 +8,7 @@ use clap::ValueHint;
 /// The heading of the options that every subcommand takes.
 pub(crate) const GLOBAL: &str = "Global options";
 
-// The variables are not declared to clap, which would print their values in the help.
+// The environment variables are not declared to clap, which would print their values in the help.
 #[derive(Debug, clap::Args)]
 pub(crate) struct EngineArgs {
     /// URL of the engine that stores the locks [env: LEASEHOLD_ENGINE] [default: `sqlite:`, per user on this machine]

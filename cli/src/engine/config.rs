@@ -10,7 +10,7 @@ use crate::exit::{Failure, USAGE};
 
 /// A configuration file, which is read when it is first needed.
 pub(super) struct Configured {
-    /// As it was given, for messages.
+    /// The path as the user gave it, for messages.
     pub(super) path: PathBuf,
     pub(super) absolute: PathBuf,
     file: OnceLock<ConfigFile>,

@@ -35,7 +35,8 @@ pub(crate) async fn connect(source: &Source) -> Result<Client, Failure> {
 }
 
 pub(crate) async fn connect_once(source: &Source) -> Result<Client, Failure> {
-    // Read the file now, so that `withhold` knows its secrets even if the file changes later.
+    // Read the configuration file now, so that `Source::withhold` knows which secrets to keep from the command even if the file
+    // changes later.
     source.config_file()?;
     let client =
         observers::observed(leasehold::connect_once(source.url()).credentials(source.credentials())).await?;

@@ -25,7 +25,8 @@ pub(super) fn credentials(command: &OsStr) -> Credentials {
     })
 }
 
-/// Kills the command's process group if it is abandoned, so that a hung pipeline does not run beside the next one.
+/// The running password command. Dropping this before the command has been reaped kills its whole process group, so that a hung
+/// pipeline does not keep running beside the next attempt.
 struct Group(Child);
 
 impl Drop for Group {
@@ -63,7 +64,8 @@ async fn run(command: OsString) -> Result<Vec<u8>, String> {
     }
 }
 
-/// One line with the password, or a JSON object with `password` and optionally `username`, as Vault and AWS Secrets Manager print.
+/// Parses the password command's output. That is one line with the password, or a JSON object with `password` and optionally
+/// `username`, as Vault and AWS Secrets Manager print.
 fn parse(output: &[u8]) -> Result<Login, String> {
     let text =
         str::from_utf8(output).map_err(|_| "printed bytes that are not UTF-8")?.trim_matches(['\r', '\n']);

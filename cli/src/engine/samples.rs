@@ -1,4 +1,4 @@
-//! Names that reach each engine of a route.
+//! Finds sample lock names that a route sends to each of its engines.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,8 @@ const NAMES_PER_SHARD: usize = 96;
 /// Bounds the search on a route with very many shards.
 const NAMES_MAX: usize = 50_000;
 
-/// One name for each region and shard of a route, because a router connects by name.
+/// Returns one lock name for each region and shard of the route at `index`. Callers need these because a router connects to an
+/// engine only when it is given a name that is routed there.
 pub(crate) fn samples(config: &Config, index: usize) -> Vec<(Name, Location<'_>)> {
     let route = &config.routes[index];
     let mut found = BTreeMap::new();

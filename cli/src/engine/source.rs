@@ -26,7 +26,8 @@ const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// An engine URL and its origin. It does not implement `Debug`, because the URL can hold a password.
 pub(crate) struct Source {
-    /// The URL as the user gave it, because only `sqlite:` without a path creates the default directory.
+    /// The URL exactly as the user gave it. It is not expanded to a path, because the engine creates the default directory only
+    /// for a bare `sqlite:`.
     url: String,
     /// The absolute path of the file that the URL was read from.
     file: Option<PathBuf>,
@@ -58,7 +59,7 @@ impl Source {
         source.credentials =
             source.password_command.as_deref().map(password::credentials).unwrap_or_default();
         if let Some(file) = source.file.clone() {
-            // Opening a pipe again could block.
+            // The file is read again only if it is a regular file, because opening a pipe a second time could block.
             let name = format!("`{}`", file.display());
             let read = move || {
                 file.is_file().then(|| read_text(&file).ok()).flatten().filter(|text| problem(text).is_none())
@@ -157,7 +158,8 @@ impl Source {
             return refuse(format!("`{shown}` ({origin}) {problem}"));
         }
         let url = text.trim_matches(['\u{feff}', '\r', '\n']);
-        // CMD inherits the file, and would open another database after changing its directory.
+        // CMD inherits the path of this file. With a relative SQLite path in it, a `leasehold` inside CMD would open another
+        // database after a change of directory.
         if sqlite_path(url).is_some_and(|path| path.is_relative()) {
             return refuse(format!(
                 "the SQLite path in `{shown}` ({origin}) is relative; use an absolute path"
@@ -175,7 +177,7 @@ impl Source {
         &self.url
     }
 
-    /// The password command, and the file to read the URL's login from again.
+    /// Where the engine gets a fresh login: from the password command, and by reading the URL's file again.
     pub(crate) fn credentials(&self) -> Credentials {
         self.credentials.clone()
     }
@@ -227,7 +229,8 @@ impl Source {
             None => command.env_remove(password::VARIABLE),
         };
         if name == CONFIG {
-            // An older `leasehold` without support for configuration files must fail instead of using the default engine.
+            // Set `LEASEHOLD_ENGINE` to the empty string, so that an older `leasehold` without support for configuration files
+            // fails instead of using the default engine.
             command.env(ENGINE, "");
         }
     }
@@ -260,7 +263,7 @@ fn read_text(path: &Path) -> io::Result<String> {
     Ok(text)
 }
 
-/// Why this text is not an engine file, with the remedy.
+/// If `text` is not valid content for `--engine-file`, returns the reason and the remedy.
 fn problem(text: &str) -> Option<&'static str> {
     let url = text.trim_start_matches('\u{feff}').trim();
     if url.lines().count() != 1 || text.len() as u64 > FILE_BYTES_MAX {

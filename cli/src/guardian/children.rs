@@ -12,7 +12,7 @@ use super::wire::Ending;
 pub(crate) enum Reaped {
     /// This child has ended.
     Child(Pid, Ending),
-    /// No child has ended, but there are some.
+    /// The process has children, but none of them has exited.
     Nothing,
     /// There are no children.
     NoneLeft,

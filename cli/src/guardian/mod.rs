@@ -50,12 +50,15 @@ use schedule::{Order, Schedule};
 
 /// How often to rescan for surviving processes while killing. The exit of a direct child wakes the guardian at once.
 pub(crate) const RESCAN: Duration = Duration::from_millis(10);
-/// How long the processes that the command leaves running get to finish, such as a logger with lines in its pipe.
+/// After the command has exited, how long the processes that it left running get to finish before they are sent SIGTERM. A
+/// logger, for example, may still have lines in its pipe.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// What `leasehold run` tells its guardian when it starts it.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Task {
+    // `news` and `reports` are inherited file descriptors. The guardian reads the messages of `leasehold` from the first,
+    // and writes its reports to the second.
     /// The number of the pipe with our news.
     #[arg(long)]
     pub(crate) news: RawFd,
@@ -65,9 +68,12 @@ pub(crate) struct Task {
     /// The first deadline, in nanoseconds since boot.
     #[arg(long)]
     pub(crate) deadline: u64,
+    // The command joins this process group. With 0 it stays in the guardian's group. `leasehold run` passes its own group,
+    // whose id reads as 0 if the group's leader is outside this PID namespace. The health check of `elect` always passes 0.
     /// The process group of `leasehold`, for the command; 0 if it is not to be seen from here.
     #[arg(long)]
     pub(crate) group: i32,
+    // The grace period: the time between SIGTERM and SIGKILL, in milliseconds.
     /// How long the command gets to end in order.
     #[arg(long)]
     pub(crate) grace_ms: u64,

@@ -9,7 +9,7 @@ use leasehold_core::Moment;
 
 const BYTES: usize = 9;
 
-/// From `leasehold run` to the guardian.
+/// A message from `leasehold run` to the guardian.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum News {
     /// The lock is held until this time.
@@ -22,7 +22,7 @@ pub(crate) enum News {
     Kill,
 }
 
-/// From the guardian to `leasehold run`.
+/// A message from the guardian to `leasehold run`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Report {
     /// The command could not be started, for this reason (`errno`).

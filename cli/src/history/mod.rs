@@ -146,7 +146,7 @@ async fn all_jobs(source: &Source, prefix: &str, args: &HistoryArgs) -> Result<u
     Ok(if problems.is_empty() { code } else { UNAVAILABLE })
 }
 
-/// Finds out whether the job's last run is still running.
+/// Builds the report of one job. If its last run has no recorded end, asks the engine whether that run is still running.
 async fn report(
     client: &Client,
     name: Name,
@@ -182,7 +182,8 @@ fn check_age(jobs: &[JobReport], args: &HistoryArgs) -> u8 {
     code
 }
 
-/// The failure for an error that may quote a record, which other clients have written.
+/// Converts an error into a failure and escapes its control characters, because the message may quote a job record that another
+/// client has written.
 pub(crate) fn failure(error: Error) -> Failure {
     let failure = Failure::from(error);
     Failure { message: failure.message.lines().map(printable).collect::<Vec<_>>().join("\n"), ..failure }

@@ -22,8 +22,8 @@ use tokio::task::JoinHandle;
 
 use super::losses;
 
-/// Beyond this number the oldest connection is closed, so that idle clients neither keep probes out nor use up the file
-/// descriptors that the engine and the guardian need.
+/// The most open connections. Beyond this number the oldest is closed, so that idle clients neither keep health probes out nor
+/// use up the file descriptors that the engine and the guardian need.
 const CONNECTIONS_MAX: usize = 128;
 /// How long a client may take to send its request and read the response.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -88,7 +88,8 @@ impl Endpoint {
                 open.pop_front().inspect(|oldest| oldest.abort());
             }
             open.push_back(tokio::spawn(self.clone().answer(stream)));
-            // Otherwise a burst of connections could close one whose request has not been read yet.
+            // Let the new task read its request. Otherwise a burst of connections could push this one out of `open` before
+            // that.
             tokio::task::yield_now().await;
         }
     }
@@ -117,7 +118,7 @@ impl Endpoint {
             .half_close(true)
             .serve_connection(TokioIo::new(stream), service);
         let clock: &dyn Clock = &BootClock;
-        // A scrape counts only once it is sent, because the process may then exit.
+        // Record a scrape only after its response has been sent, because the process may exit as soon as it is recorded.
         if let Some(Ok(())) = clock.in_time(clock.now() + CONNECTION_TIMEOUT, connection).await
             && let Some(&losses) = shown.get()
         {

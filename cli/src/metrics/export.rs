@@ -23,7 +23,7 @@ use crate::exit::{End, Failure, USAGE};
 use crate::output;
 use crate::signals::Blocked;
 
-/// The recorder keeps each sample until it is rendered or its upkeep runs.
+/// How often the recorder's upkeep runs. The recorder keeps each sample in memory until it is rendered or the upkeep runs.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause between updates of the textfile doubles from the first value to the second, so that short runs show too.
 const UPDATE_PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
@@ -56,8 +56,8 @@ pub(super) fn exported(
     if let Some(Err(message)) = file.map(|file| file.finish(&samples, &end)) {
         output::warning(message);
     }
-    // Wait for a scrape only after a failure. If `elect` has lost a lock and still ends without a failure, a signal has
-    // asked it to exit.
+    // Wait for a scrape to show a lost lock only if the subcommand has failed. If `elect` has lost a lock and still ends
+    // without a failure, a signal has asked it to exit, so it should not linger.
     if let Some(scrapes) = scrapes.filter(|_| end.is_err()) {
         await_scrape(scrapes, losses(&samples).map(|(_, count)| count).sum());
     }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use leasehold::Term;
 
-/// A term, and whether its command runs.
+/// The current term of this process, and a flag that says whether its command is running. `None` while it does not lead.
 type Lead = Option<(Term, Arc<AtomicBool>)>;
 
 static LEAD: Mutex<Lead> = Mutex::new(None);

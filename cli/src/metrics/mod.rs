@@ -81,8 +81,8 @@ pub(crate) fn exported(
     }
 }
 
-/// Records whether this process may still exit without running its command. While it may, it does not overwrite another
-/// run's textfile.
+/// Records whether this process may still exit without running its command, for example because the lock is busy. As long as
+/// that is possible, it does not overwrite a textfile that another run has written.
 pub(crate) fn set_may_be_skipped(may_be_skipped: bool) {
     MAY_BE_SKIPPED.store(may_be_skipped, Ordering::Relaxed);
 }

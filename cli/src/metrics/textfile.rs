@@ -1,5 +1,6 @@
-//! The file for node_exporter's textfile collector: the result of the last run that ended, the losses of all runs, and this run's
-//! other metrics. A start that is skipped, or may still be, changes nothing that another process has written.
+//! The file for node_exporter's textfile collector. It holds the result of the last run that ended, the number of locks that
+//! all runs have lost, and this run's other metrics. A process that has skipped its command, or may still skip it, changes
+//! nothing that another process has written.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -27,7 +28,7 @@ const LAST_RUN: [(&str, &str); 4] = [
     ("leasehold_run_last_success_timestamp_seconds", "When CMD last ran under the lock and exited with 0."),
     ("leasehold_run_next_success_timestamp_seconds", "By when the schedule expects the next success."),
 ];
-/// These gauges and the loss counters are at the start of the file, within this many bytes.
+/// How many bytes of the existing file are read. The `LAST_RUN` gauges and the loss counters come first, within this limit.
 const HEAD_BYTES: u64 = 1 << 20;
 /// How often, and at which interval, a write tries to lock the directory.
 const LOCK_TRIES: (u32, Duration) = (200, Duration::from_millis(5));
@@ -35,10 +36,10 @@ const LOCK_TRIES: (u32, Duration) = (200, Duration::from_millis(5));
 /// New values for [`LAST_RUN`]. `None` keeps the value in the file.
 type LastRun = [Option<u64>; LAST_RUN.len()];
 
-/// Errors are messages for the user.
+/// The file that `--metrics-file` names. The errors that its methods return are messages for the user.
 pub(super) struct Textfile {
     path: PathBuf,
-    /// It is locked during a write.
+    /// What this process has written so far. The mutex is held for the whole of a write.
     written: Mutex<Written>,
 }
 
@@ -46,7 +47,7 @@ pub(super) struct Textfile {
 struct Written {
     /// Whether the final content is written.
     finished: bool,
-    /// The losses of this run that are in the file's totals, by series.
+    /// For each series, how many of this run's lost locks have already been added to the file's total.
     losses: BTreeMap<String, u64>,
     /// The content that this process wrote last.
     text: String,
@@ -65,7 +66,8 @@ impl Textfile {
         Ok(file)
     }
 
-    /// The value of the label `textfile`. node_exporter rejects a series that is in two files.
+    /// The value of the label `textfile`, which is the file's name without `.prom`. The label keeps the series of different
+    /// files apart, because node_exporter rejects a series that is in two files.
     pub(super) fn label(&self) -> String {
         self.path.file_stem().unwrap_or_default().to_string_lossy().into_owned()
     }
@@ -96,8 +98,8 @@ impl Textfile {
         self.write(&mut written, samples, last_run, is_skipped).map_err(|error| self.explain(&error))
     }
 
-    /// Writes the file. With `only_own`, it does not replace content that another process wrote, and only checks that it
-    /// could.
+    /// Writes the file. If `only_own` is set and another process wrote the current content, leaves the file as it is and only
+    /// checks that writing is possible.
     fn write(
         &self,
         written: &mut Written,
@@ -168,7 +170,7 @@ impl Textfile {
 
     /// Adds this run's new losses to those in the file, because the next run may start before a scrape has seen them.
     fn total_losses(&self, head: &str, samples: &str, written: &Written) -> String {
-        // A file that was copied has the series of another job.
+        // Keep only the series with this file's label, because a file that was copied contains those of another job.
         let label = format!("textfile=\"{}\"", sanitize_label_value(&self.label()));
         let mut totals: BTreeMap<_, _> = losses(head).filter(|(series, _)| series.contains(&label)).collect();
         for (series, count) in losses(samples) {

@@ -17,7 +17,8 @@ use crate::output::{printable, span};
 use crate::view::in_tier_time;
 use report::{EngineRow, Report};
 
-/// The limit for reading records, and for a step that also lists a route's locks.
+/// The timeout for reading a move's records. `STEP_TIMEOUT` is for the cut-over and its rehearsal, which also list the route's
+/// locks.
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -142,7 +143,8 @@ async fn examine(config: &Config, one: &RouteMove) -> Report {
     report
 }
 
-/// Also connects to every shard as a client in the next phase would, which checks `require`, the TTLs and the running clients.
+/// Checks that the move's next step is safe, and stores the progress of its cut-over in `stage`. It connects to every shard as
+/// a client in the next phase would, which checks the route's `require`, its TTLs and its agreement with the running clients.
 async fn check(config: &Config, one: &RouteMove, stage: &mut Option<MoveStage>) -> Result<(), Failure> {
     *stage = within(READ_TIMEOUT, one.stage()).await?;
     let mut next = config.clone();

@@ -8,7 +8,7 @@ use crate::output::{data, error, json, printable, table, warning};
 
 const KEEP_FILE: &str = "keep the configuration file after the move: with an engine's plain URL, tokens lack the offset and can fall, so fences and jobs refuse them";
 
-/// One route in one region.
+/// The state of the move of one route in one region.
 #[derive(serde::Serialize)]
 pub(super) struct Report {
     pattern: String,
@@ -17,7 +17,7 @@ pub(super) struct Report {
     pub(super) stage: Option<MoveStage>,
     engines: Vec<EngineRow>,
     warnings: Vec<String>,
-    /// Set if the route is moving or has moved.
+    /// The reminder to keep the configuration file. It is set if the route is moving or has moved.
     note: Option<&'static str>,
     /// Why the next step is not safe.
     #[serde(skip)]

@@ -50,7 +50,8 @@ impl Queue {
         self.lines.push_back(line);
     }
 
-    /// The next line, after a warning about any that were dropped before it, and how many lines that text stands for.
+    /// Takes the next line, preceded by a warning if lines were dropped before it. Also returns how many lines the text
+    /// accounts for, including the dropped ones, so that the caller can count them all as dropped if the write fails.
     fn pop(&mut self) -> Option<(String, usize)> {
         let line = self.lines.pop_front()?;
         Some(match std::mem::take(&mut self.dropped) {
@@ -93,7 +94,7 @@ pub(crate) fn never_block() {
 pub(crate) fn write_line(line: String) {
     let mut queue = queue();
     queue.push(line);
-    // Most runs print nothing, so the first line starts the thread.
+    // Start the writer thread only at the first line, because most runs print nothing.
     if !queue.may_block && !queue.has_thread {
         queue.has_thread = spawn_thread("stderr", write_queued).is_ok();
     }
@@ -140,13 +141,14 @@ fn write_queued() {
     }
 }
 
-/// Returns whether the whole line was written. It polls first, because CMD may have made the descriptor non-blocking.
+/// Writes a line to stderr, and returns whether all of it was written. It polls before each write, because CMD may have made
+/// the descriptor non-blocking.
 fn write(line: &str, timeout: PollTimeout) -> bool {
     let is_plain = AutoStream::choice(&io::stderr()) == ColorChoice::Never;
     let text = if is_plain { format!("{}\n", adapter::strip_str(line)) } else { format!("{line}\n") };
     let mut rest = text.as_bytes();
     while !rest.is_empty() && is_writable(io::stderr(), timeout) {
-        // A writable pipe has room for this much.
+        // Write at most `PIPE_BUF` bytes, because a writable pipe takes that many without blocking.
         match nix::unistd::write(io::stderr(), &rest[..rest.len().min(PIPE_BUF)]) {
             Ok(count @ 1..) => rest = &rest[count..],
             Err(Errno::EINTR | Errno::EAGAIN) => {}
@@ -156,7 +158,7 @@ fn write(line: &str, timeout: PollTimeout) -> bool {
     rest.is_empty()
 }
 
-/// Whether a write would return at once, which includes failing.
+/// Waits up to `timeout`, and returns whether a write to `stream` would not block. A write that would fail at once counts too.
 pub(crate) fn is_writable(stream: impl AsFd, timeout: PollTimeout) -> bool {
     loop {
         match poll(&mut [PollFd::new(stream.as_fd(), PollFlags::POLLOUT)], timeout) {

@@ -39,7 +39,7 @@ pub(super) struct Guarded<'a> {
     lease: &'a Lease,
     clock: &'a dyn Clock,
     plan: &'a Plan,
-    /// When the hold began, as far as we know.
+    /// When the lock was acquired, as this process measured it.
     began: Moment,
     guardian: Child,
     /// The processes that are spared if this process must kill the command.
@@ -59,7 +59,8 @@ pub(super) struct Guarded<'a> {
     running: &'a AtomicBool,
     /// Whether the command was stopped before it finished.
     stopped: bool,
-    /// Why renewals failed when the command was told to stop. A renewal in the grace period clears the lease's own error.
+    /// The renewal error at the time when the command was told to stop. It is saved because a renewal that succeeds during the
+    /// grace period clears the lease's own error.
     stop_cause: Option<String>,
     /// Whether a failure to kill the command has been reported.
     kill_failed: bool,
@@ -75,8 +76,8 @@ impl<'a> Guarded<'a> {
         let Session { client, plan, .. } = session;
         let failed = Failure::internal::<io::Error>;
         let told = lease.deadline();
-        // The guardian, the command and all below it inherit these, so an engine that can tell when a process
-        // is gone waits for the last of them.
+        // A lifeline is an open file by which an engine knows that this client is alive. The guardian, the command and its
+        // descendants inherit these files, so such an engine treats the holder as dead only when all of them have exited.
         let lifelines: io::Result<Vec<_>> = client.lifelines().into_iter().map(LeftOpen::copy).collect();
         let _lifelines = lifelines.map_err(failed("the engine's lifeline"))?;
         let bystanders = Bystanders::list(None).map_err(failed("listing child processes"))?;
@@ -134,7 +135,8 @@ impl<'a> Guarded<'a> {
             }
             Outcome::TooLate => "before the command was started",
             Outcome::Ended(_) if self.stopped => "and the command was stopped",
-            // A guardian that wakes up after the deadline, or is told to kill, sends SIGKILL without a report.
+            // If the lease has ended and the command died of SIGKILL, the next arms treat that as a lost lock, because a
+            // guardian that wakes up after the deadline, or is told to kill, sends SIGKILL without reporting `Stopping`.
             Outcome::Ended(ending) if lease.is_valid() || ending != Ending::Killed(Signal::SIGKILL as u8) => {
                 return Ok(ending.into());
             }
@@ -268,7 +270,8 @@ impl<'a> Guarded<'a> {
         self.plan.at_most.is_some_and(|most| self.told + MARGIN >= end(most))
     }
 
-    /// Whether the grace period was not yet due. The last renewal may have moved the deadline by a few milliseconds.
+    /// Whether the lease is valid and the command's grace period was not yet due to start. `TAKE_OVER` is added as slack,
+    /// because the last renewal may have moved the deadline by a few milliseconds.
     fn has_time_left(&self) -> bool {
         self.lease.is_valid() && self.clock.now() + TAKE_OVER + self.plan.timing.grace < self.told
     }

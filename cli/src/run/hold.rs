@@ -77,7 +77,7 @@ pub(super) async fn execute(session: &Session, lease: &Lease, began: Moment) -> 
     if lease.is_valid() { Ok(end) } else { Err(loss::lost(lease, BEFORE_EXIT, None)) }
 }
 
-/// Releases the lock after a run that ended like this.
+/// Releases the lock after the run. Returns `end`, the run's result, unless the release shows that the lock was lost.
 pub(super) async fn release(
     session: &Session,
     hold: Hold,
@@ -89,7 +89,8 @@ pub(super) async fn release(
         // lacks.
         lease.disown();
     }
-    // The release's result no longer matters. Dropping the hold sends it, and the shutdown waits for it.
+    // If the command did not start, the run failed or the lease has ended, the release's result no longer matters. Dropping the
+    // hold sends the release, and the client's shutdown waits for it.
     if !session.ran.get() || end.is_err() || !lease.is_valid() {
         return end;
     }
@@ -125,7 +126,8 @@ macro_rules! on_terms {
     }};
 }
 
-/// Requests the lock. If there is a timeout, however long, an engine that does not answer is retried until it ends.
+/// Requests the lock, and returns `None` if it stays busy. If there is a timeout, however long, requests to an engine that does
+/// not answer are retried until the timeout ends.
 async fn ask(session: &Session) -> Result<Option<Hold>> {
     let Session { client, info, plan, .. } = session;
     let (name, wait) = (plan.name.as_str(), session.wait);

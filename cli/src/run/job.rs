@@ -1,5 +1,5 @@
-//! `leasehold run` as a job: it skips an occurrence that is settled (needs no further run), and records the start and the
-//! end of its own run.
+//! `leasehold run` as a job. An occurrence is one time, period or key for which the job should run. A call skips an occurrence
+//! that is settled (needs no further run), and otherwise records the start and the end of its own run.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::pin::pin;
@@ -20,7 +20,7 @@ use crate::signals::Either;
 
 /// The timeout of a request that only supplies details for a message.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a change of the record may still take after a signal.
+/// How long a write to the job's record may still take after a signal has arrived.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(2);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The signals that ask a command to stop.
@@ -62,8 +62,8 @@ pub(super) async fn run(session: &Session, plan: &JobPlan) -> Result<End, Failur
     hold::release(session, hold, end).await
 }
 
-/// By when the next run should have succeeded, given how long this run `took`. With `None`, the alert uses its default of
-/// one day.
+/// The time by which the next run should have succeeded, given how long this run `took`. It is exported as a metric. With
+/// `None`, the Prometheus alert for an overdue job uses its default of one day.
 fn next_success(plan: &JobPlan, took: Duration) -> Option<SystemTime> {
     match &plan.calendar {
         Some(calendar) => Some(calendar.next_after(plan.scheduled()?.max(now()))? + took),
@@ -102,7 +102,7 @@ impl<'a> Call<'a> {
             Ok(match self.attempt.taken_by().await.map_err(failure)? {
                 Some(run) => self.skip(&run).await,
                 None => {
-                    // With another exit code, a busy lock is reported as an error.
+                    // Warn only with `--conflict-exit-code 0`. With any other code, a busy lock is reported as an error anyway.
                     if self.session.plan.conflict_exit_code == 0 {
                         self.warn_of_skip(None).await;
                     }
@@ -162,7 +162,8 @@ impl<'a> Call<'a> {
             return self.attempt.settled_by().await.ok().flatten().map(Begin::Skipped).ok_or(not_started);
         }
         self.attempt.begin(lease).await.map_err(|error| {
-            // The same refusal can also occur before the lock is acquired, and should have the same message in both cases.
+            // The job can refuse a call for its attempts or its schedule before the lock is acquired too. Add no prefix to such
+            // a refusal, so that it has the same message in both cases.
             if error.kind() == ErrorKind::Refused && (args.attempts.is_some() || args.schedule.is_some()) {
                 return failure(error);
             }
@@ -182,7 +183,8 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Records how the run ended, or warns. Neither a failure nor a signal changes the exit code any more.
+    /// Records how the run ended, and warns if that fails. At this point, neither such a failure nor a signal changes the exit
+    /// code.
     async fn record_end(&self, started: Started, end: &Result<End, Failure>) {
         let end = match end {
             Ok(End::Signal(signal)) => job::End::Signal((*signal).into()),

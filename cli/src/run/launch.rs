@@ -16,13 +16,13 @@ use crate::exit::Failure;
 use crate::guardian::{Ending, Incoming, LeftOpen, Report};
 use crate::history::timestamp;
 
-/// A guardian's [task](crate::guardian::Task).
+/// The arguments with which a guardian is started; see its [task](crate::guardian::Task).
 pub(crate) struct Launch<'a> {
     pub(crate) words: &'a [OsString],
     pub(crate) deadline: Moment,
     pub(crate) grace: Duration,
     pub(crate) margin: Duration,
-    /// The command's process group; 0 for the guardian's.
+    /// The process group that the command joins. With 0, the command stays in the guardian's group.
     pub(crate) group: i32,
 }
 
@@ -30,7 +30,8 @@ pub(crate) struct Launch<'a> {
 pub(crate) struct Launched {
     pub(super) guardian: Child,
     pub(super) news: Sender,
-    /// The guardian's end of `news`. On macOS, only this end can tell how much is unread.
+    /// A copy of the guardian's read end of the pipe `news`, used to check whether the guardian has read all messages. On
+    /// macOS, only the read end can tell how many bytes are unread.
     pub(super) news_end: io::PipeReader,
     pub(super) reports: Receiver,
 }
@@ -68,8 +69,8 @@ impl Launch<'_> {
         } else {
             plan.engine.withhold(&mut guardian);
         }
-        // If this process inherited an ignored SIGCHLD, the guardian would too, and miss the command's exit. A handler is reset to
-        // the default by `exec`.
+        // Install a handler for SIGCHLD. If this process inherited an ignored SIGCHLD, the guardian would inherit that too, and
+        // miss the command's exit. A handler, in contrast, is reset to the default action by `exec`.
         let _handler = signal(SignalKind::child()).map_err(failed("signals"))?;
         let guardian = guardian
             .arg0("leasehold")

@@ -12,12 +12,13 @@ use crate::exit::{Failure, LOST};
 /// How long the engine gets to say whether a lost claim was revoked.
 const REVOKED_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The engine lists the claim as revoked.
+/// The cause of a loss if the engine lists the claim as revoked.
 pub(super) const REVOKED: &str = "an operator revoked it with `unlock`";
-/// The engine does not list a claim whose lease is valid. No engine records who removed a claim.
+/// The cause of a loss if the engine no longer lists a claim whose lease is valid. The text names every possibility, because no
+/// engine records who removed a claim.
 pub(super) const REMOVED: &str = "it was removed before its lease ended: by an operator with `unlock --force`, or by a restart, \
                                   a failover, a lost session or a clock jump at the engine";
-/// The deadline has passed, and no renewal has failed.
+/// The cause of a loss if the deadline has passed although no renewal has failed.
 const EXPIRED: &str =
     "no renewal was confirmed in time; the engine was slow, or leasehold was stopped or stalled";
 
@@ -31,7 +32,7 @@ pub(super) fn lost(lease: &Lease, when: &str, cause: Option<&str>) -> Failure {
 /// Whether the claim of a valid lease has been removed. Most engines do not report that before the next renewal, and a release
 /// cannot always tell. A revoked claim is not removed: it still excludes others.
 pub(super) async fn is_removed(session: &Session, lease: &Lease) -> bool {
-    // The release must still be sent in time.
+    // Use at most half of the remaining lease for this check, so that the release can still be sent in time.
     let timeout = LEAVE_PATIENCE.min(lease.remaining() / 2);
     matches!(own_claim(session, lease, timeout).await, Some(None)) && lease.is_valid()
 }

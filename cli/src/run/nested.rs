@@ -1,7 +1,8 @@
 //! Ends a `run` that would wait for a lock that one of its own ancestors holds.
 //!
-//! Each command gets the holds of all enclosing runs in a variable. The engine's listing confirms them, because the same name on
-//! another engine is another lock, and a program such as `at` keeps variables after the hold has ended.
+//! Each command gets the holds of all enclosing runs in the variable `LEASEHOLD_ANCESTORS`. A nested run checks them against
+//! the engine's listing, because the same name on another engine is another lock, and a program such as `at` keeps variables
+//! after the hold has ended.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::process::Command;
@@ -83,8 +84,8 @@ pub(super) async fn refuse(session: &Session) -> Option<End> {
     })
 }
 
-/// Resolves once a run without a timeout has stayed for too long behind a waiter that waits for the run's ancestor. That happens
-/// to a reader inside a reader, after a writer has queued.
+/// Resolves once a run without a timeout has been queued for too long behind a waiter that itself waits for the run's ancestor.
+/// That happens to a `--shared` run inside another `--shared` run, if a writer has queued between them.
 pub(super) async fn deadlock(session: &Session) -> Failure {
     let (plan, clock) = (&session.plan, session.client.clock());
     if plan.wait != Duration::MAX {
@@ -148,8 +149,8 @@ async fn holding(
     holding.retain(|ancestor| match &view {
         Some(view) if !info.own_queues => view.holders.iter().any(|claim| ancestor.owns(claim)),
         Some(view) if view.holders.is_empty() => false,
-        // Session locks show no tokens, and a listing can fail. Then check that the ancestor uses the same engine and is
-        // still alive.
+        // Engines whose locks belong to database sessions list no tokens, and a listing can fail. In those cases, assume that
+        // the ancestor holds the lock if it uses the same engine and is still alive.
         _ => {
             ancestor.engine == engine_hash(plan)
                 && kill(Pid::from_raw(ancestor.pid), None) != Err(Errno::ESRCH)
@@ -172,7 +173,7 @@ fn fits(holding: &[Ancestor], weight: u32, capacity: u32) -> bool {
     holding.iter().fold(weight, |sum, ancestor| sum.saturating_add(ancestor.weight)) <= capacity
 }
 
-/// A mode's weight and capacity.
+/// Returns how much of the lock a holder in this mode takes (its weight), and how much there is in total (the capacity).
 fn share(mode: Mode) -> (u32, u32) {
     match mode {
         Mode::Exclusive => (CAPACITY_MAX, CAPACITY_MAX),
@@ -192,7 +193,8 @@ fn ancestors() -> Vec<Ancestor> {
     text.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default()
 }
 
-/// `sudo` and `env -i` remove the variable. On Linux, root and the same user can still read it from the parent processes.
+/// Reads `LEASEHOLD_ANCESTORS` from the nearest parent process that has it, because `sudo` and `env -i` remove it from this
+/// one. That works on Linux, for root and for the parent's own user.
 fn variable_of_a_parent() -> Option<String> {
     let parents = std::iter::successors(Some(Pid::parent().to_string()), |pid| {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;

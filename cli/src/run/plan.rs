@@ -36,7 +36,7 @@ pub(crate) struct Times {
     pub(crate) grace: Option<Duration>,
 }
 
-/// A valid run.
+/// The validated settings of a `run` or an `elect`.
 pub(crate) struct Plan {
     pub(super) engine: Source,
     /// Whether the command inherits the engine's URL and credentials.
@@ -55,7 +55,7 @@ pub(crate) struct Plan {
     pub(crate) survives_reload: bool,
     /// How long to wait for the lock; zero for not at all, `Duration::MAX` for no limit.
     pub(super) wait: Duration,
-    /// How much of that time to retry an unreachable engine.
+    /// For how much of `wait` an unreachable engine is retried.
     pub(super) reach: Duration,
     pub(super) at_least: Option<Duration>,
     pub(super) at_most: Option<Duration>,
@@ -144,12 +144,13 @@ impl Plan {
         })
     }
 
-    /// The candidate locks, of which the run acquires one. The first decides the route.
+    /// The locks of which the run acquires one: the members of the pool, or else just `name`. The first decides the route.
     pub(super) fn locks(&self) -> &[Name] {
         if self.members.is_empty() { std::slice::from_ref(&self.name) } else { &self.members }
     }
 
-    /// Says why the command could not be started now. That is no reason to stop waiting, because the holder may still install it.
+    /// If the command's program is missing or not executable now, returns a message that says so. That is no reason to stop
+    /// waiting for the lock, because its current holder may still install the program.
     pub(crate) fn command_problem(&self) -> Option<String> {
         let program = self.command.first().filter(|program| which::which(program).is_err())?;
         let text = program.to_string_lossy();
@@ -159,8 +160,9 @@ impl Plan {
         Some(format!("`{name}` {problem}; it will be looked up again once the lock is acquired"))
     }
 
-    /// Without `--ttl`, takes the default TTL of a lock service: that of the name's route, within the limit of the bearer token.
-    /// Both are known only after connecting. `info` is that of the plan's lock.
+    /// If the engine is a lock service and `--ttl` was not given, adopts the service's default TTL: that of the name's route,
+    /// capped at the limit of the bearer token. Both are known only after connecting. `info` describes the engine of the plan's
+    /// lock.
     pub(super) fn adopt_service_ttl(&mut self, client: &Client, info: &EngineInfo) -> Result<(), Failure> {
         let Times { ttl, at_most, grace } = self.times;
         if ttl.is_some() || !info.is_service {
@@ -240,7 +242,8 @@ impl JobPlan {
     }
 }
 
-/// Reads the variable only for jobs, because the flag is an error for other runs.
+/// Whether `LEASEHOLD_FINISHES_ON_STOP` turns on `--finishes-on-stop`. It is called only for jobs, because that flag is an
+/// error for other runs.
 fn all_finish_on_stop() -> Result<bool, Failure> {
     match std::env::var_os("LEASEHOLD_FINISHES_ON_STOP").unwrap_or_default().to_ascii_lowercase().to_str() {
         Some("1" | "true") => Ok(true),

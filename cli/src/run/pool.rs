@@ -8,12 +8,13 @@ use crate::output::warning;
 #[derive(Clone, Debug)]
 pub(crate) struct Members {
     list: Vec<String>,
-    /// The value as a number, if the whole value is a number that could be a pool's size.
+    /// Set if the whole value is one number that the user may have meant as the pool's size, which `names` warns about.
     count: Option<usize>,
 }
 
 impl Members {
-    /// [`Pool::names`] checks the result, so a long list is cut just after the limit.
+    /// Parses a list such as `a,b` or `0-3`. A range is expanded only to just beyond the limit on members, which is enough for
+    /// [`Pool::names`] to refuse the list.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let mut members = Vec::new();
         for item in text.trim().split([',', '\n']).map(str::trim).filter(|_| !text.trim().is_empty()) {

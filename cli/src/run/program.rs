@@ -18,7 +18,7 @@ const PATH_DEFAULT: &str = "/bin:/usr/bin";
 /// How much of a `#!` line the kernel reads.
 const SHEBANG_BYTES: usize = 256;
 
-/// The failure for a command whose start gave this error.
+/// Returns the failure to report if starting `command` gave this `error`.
 pub(super) fn not_started(command: &[OsString], error: &io::Error) -> Failure {
     let program = command.first().map(OsString::as_os_str).unwrap_or_default();
     let text = program.to_string_lossy();
@@ -39,7 +39,8 @@ pub(super) fn not_started(command: &[OsString], error: &io::Error) -> Failure {
     Failure::new(NOT_FOUND, format!("`{name}` was not found{problem}"))
 }
 
-/// Fails as the start would if the program or its interpreter is missing or not executable.
+/// Checks, without starting the command, that its program and that program's interpreter exist and are executable. If not,
+/// returns the failure that a start would give.
 pub(super) fn check(command: &[OsString]) -> Result<(), Failure> {
     let program = command.first().map(OsString::as_os_str).unwrap_or_default();
     let mut error = Errno::ENOENT;

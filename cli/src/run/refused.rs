@@ -15,7 +15,7 @@ use crate::view::{View, look};
 /// How long the engine gets to supply the details of an error message.
 const INSPECT_MAX: Duration = Duration::from_secs(5);
 
-/// Why a lock that the engine offers was not acquired.
+/// Why a valid request did not get the lock: other callers have it, or its queue is full.
 pub(super) enum Busy {
     Held,
     QueueFull(Error),
@@ -29,8 +29,8 @@ pub(super) async fn busy(Session { client, plan, .. }: &Session, busy: Busy) -> 
     };
     if plan.conflict_exit_code == 0 {
         verbose::info(message);
-        // `nested` detects only enclosing `leasehold` commands, not an ancestor program that holds the lock itself. A job
-        // has its own warnings.
+        // Warn if an ancestor process holds the lock. The module `nested` detects only enclosing `leasehold` commands, not a
+        // program that holds the lock through a library. Jobs are left out, because they have their own warnings.
         if plan.job.is_none() && client.is_held_by_ancestor(&plan.name).await {
             warning_even_if_quiet(format_args!(
                 "the command was skipped, because an ancestor of this process holds `{}`; {REMEDY}",

@@ -9,7 +9,8 @@ use crate::output::span;
 
 /// The default grace period, where it fits.
 const GRACE: Duration = Duration::from_secs(5);
-/// The part of a TTL or of `--at-most` that is reserved beside the grace period: four margins.
+/// The part of a TTL or of `--at-most` that grace periods must leave free, unless that limit is short. It is four times
+/// `MARGIN`.
 const RESERVE: Duration = MARGIN.saturating_mul(4);
 /// The shortest TTL and `--at-most`. Below it, the margin would be too short to kill a process tree.
 const LIMIT_MIN: Duration = Duration::from_secs(1);
@@ -19,9 +20,9 @@ const LIMIT_MIN: Duration = Duration::from_secs(1);
 pub(crate) struct Timing {
     /// The lease's TTL.
     pub(crate) ttl: Duration,
-    /// From SIGTERM to SIGKILL.
+    /// The time from SIGTERM to SIGKILL.
     pub(super) grace: Duration,
-    /// From SIGKILL to the deadline.
+    /// The time from SIGKILL to the lease's deadline.
     pub(super) margin: Duration,
 }
 

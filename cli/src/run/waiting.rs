@@ -32,7 +32,7 @@ pub(super) async fn tell(session: &Session) -> Infallible {
     if let Some(problem) = plan.command_problem() {
         note(problem);
     }
-    // The log and a spinner would overwrite each other.
+    // Show no spinner with `--verbose`, because the log and the spinner would overwrite each other.
     let is_animated = !verbose::is_on() && std::io::stderr().is_terminal() && motion_wanted();
     let Some(spinner) = is_animated.then(Spinner::start).flatten() else {
         note(sentence(session).await);
@@ -64,7 +64,8 @@ async fn sentence(session: &Session) -> String {
 
 fn described(view: &View, id: Option<ClaimId>, owner: &str, dead_ttls: u32) -> String {
     let name = &view.name;
-    // Two processes can have the same owner label, so it is used only where a quorum lists the claim under another id.
+    // Find this process's claim by its id. Two processes can have the same owner label, so the label is only a fallback, for a
+    // quorum engine that lists the claim under another id.
     let by_owner = || view.waiting.iter().rposition(|claim| &*claim.meta.owner == owner);
     let position = view.waiting.iter().position(|claim| Some(claim.id) == id).or_else(by_owner);
     let ahead = position.unwrap_or(view.waiting.len());

@@ -9,8 +9,8 @@ use crate::output;
 
 /// Starts a worker thread for each core, or exits if that is not possible.
 ///
-/// tokio panics if a worker cannot start, and unwinding would wait for ever for those that have. So a panic hook reports the cause
-/// and ends the process, which has opened nothing yet.
+/// tokio panics if a worker thread cannot start, and unwinding would wait forever for the workers that have started. So a panic
+/// hook reports the cause and ends the process, which has opened nothing yet.
 pub(super) fn start() -> Result<Runtime, Failure> {
     let usual = panic::take_hook();
     panic::set_hook(Box::new(|panic| {

@@ -19,22 +19,25 @@ use crate::exit::{End, Failure};
 use crate::output;
 use crate::signals::{Blocked, Signals};
 
-/// The other [`Blocked`] signals, such as SIGHUP, are ignored.
+/// The signals that stop the service. It ignores the other [`Blocked`] signals, such as SIGHUP.
 const STOP_SIGNALS: [Signal; 3] = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGQUIT];
 
 /// Serves until a signal stops it.
 pub(crate) fn serve(engine: &EngineArgs, args: &ServeArgs) -> Result<End, Failure> {
     let source = Source::find(engine)?;
     let mut config = config(args);
-    // This reads a configuration file in any case, so that its problems are reported as by the other subcommands.
+    // Read the configuration file, if there is one, even when its metric groups are not needed, so that its problems are
+    // reported in the same way as by the other subcommands.
     if let Some(routing) = source.config()?.filter(|_| args.groups.is_empty()) {
         config.metric_groups = routing.metric_groups;
     }
     // Validate the configuration before opening the engine, because opening can create a file or tables.
     config.check()?;
-    // Blocked signals reach process 1 too, which needs no handler for them.
+    // This also works as process 1 of a container: the kernel discards signals for which that process has no handler, but not
+    // if they are blocked.
     let blocked = Blocked::new().map_err(Failure::internal("signals"))?;
-    // Never dropped, even by a panic: the engine's tasks would close its sessions, and free locks that remote holders count on.
+    // The runtime is never dropped, even by a panic. Dropping it would make the engine's tasks close their sessions, which
+    // would free locks that the service's clients still rely on.
     let runtime = ManuallyDrop::new(super::runtime::start()?);
     runtime.block_on(async {
         let signals = blocked.listen().map_err(Failure::internal("signals"))?;

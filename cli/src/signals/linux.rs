@@ -8,7 +8,7 @@ use tokio::io::unix::AsyncFd;
 
 use super::{BY_TERMINALS, Came};
 
-/// The kernel itself sent it (`SI_KERNEL`).
+/// The `si_code` of a signal that the kernel itself has sent (`SI_KERNEL`), as it does for a terminal.
 const FROM_KERNEL: i32 = 0x80;
 
 /// Leaves out the signals that this process ignores, because Linux delivers those too once they are blocked.

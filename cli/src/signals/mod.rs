@@ -13,8 +13,8 @@ use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 
 use source::Source;
 
-/// The signals that are forwarded to the command. Job control signals reach it without help, and the others concern only
-/// this process.
+/// The signals that are forwarded to the command. Job control signals need no forwarding, because they reach the command
+/// directly, and all remaining signals concern only this process.
 pub(crate) const FORWARDED: [Signal; 8] = [
     Signal::SIGHUP,
     Signal::SIGINT,
@@ -64,8 +64,8 @@ impl Blocked {
     }
 }
 
-/// Starts a thread that blocks all signals. A subcommand reads them from a descriptor, and one that was delivered to another thread
-/// would end the process instead.
+/// Starts a thread that blocks all signals. Subcommands read signals from a descriptor, and a signal that was delivered to a
+/// thread that does not block it would end the process instead.
 pub(crate) fn spawn_thread<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
@@ -95,7 +95,7 @@ impl Signals {
         Ok(came)
     }
 
-    /// The signal with this number, if it ends this process while no command runs.
+    /// Returns the signal with this number if it is fatal, which means that it ends this process when no command is running.
     fn fatal(&self, number: u8) -> Option<Signal> {
         let signal = Signal::try_from(i32::from(number)).ok()?;
         let is_ignored = signal == Signal::SIGWINCH || self.survives_reload && RELOAD.contains(&signal);

@@ -18,7 +18,8 @@ const TOP: f64 = 84.0;
 const LANE: f64 = 46.0;
 /// The height of a line of text below the lanes.
 const ROW: f64 = 19.0;
-/// The minimum and maximum width of a picture. `POWER` is the preferred width of one power of ten.
+/// The minimum and maximum width of a picture. `POWER` is the preferred width by which an interval grows when it is ten times
+/// as long.
 const WIDTH: (f64, f64) = (980.0, 1700.0);
 const POWER: f64 = 34.0;
 /// Extra width that is added to every interval between two events.

@@ -57,7 +57,8 @@ pub(crate) fn top(source: &Source, args: &TopArgs) -> Result<End, Failure> {
     let runtime = runtime()?;
     let end = runtime.block_on(async {
         let signals = blocked.listen().map_err(Failure::internal("signals"))?;
-        // The first attempt precedes the view, so that its warnings stay on the normal screen.
+        // Try to connect once before switching to the alternate screen, so that the connection's warnings stay on the normal
+        // screen.
         let client = match signals.or(connect(source)).await.map_err(Failure::internal("signals"))? {
             Either::Done(Ok(client)) => Some(client),
             Either::Done(Err(failure)) if failure.is_passing => None,

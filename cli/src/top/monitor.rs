@@ -1,4 +1,4 @@
-//! Polls each tier separately, so that one that hangs delays no other.
+//! Polls each tier (an engine of the configuration file) separately, so that one that hangs delays no other.
 
 use std::cell::{Ref, RefCell};
 use std::convert::Infallible;
@@ -18,7 +18,7 @@ use crate::view::{View, look_tier, tiers};
 pub(super) struct State {
     /// One for each tier, or one for the only engine.
     pub(super) polls: Vec<Poll>,
-    /// The engine, [in words](describe); empty until it is connected.
+    /// The engine's [description](describe) for messages; empty until the engine is connected.
     pub(super) engine: String,
     /// Whether the engine hides the waiters of other clients.
     pub(super) own_queues: bool,

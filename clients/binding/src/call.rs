@@ -26,7 +26,8 @@ pub struct Call<T> {
 }
 
 impl<T> Call<T> {
-    /// Starts a task. `convert` is run or dropped by the caller's thread, so it may own objects of the host language.
+    /// Starts a task. `convert` turns its output into the call's result. It is run or dropped by the caller's thread, so it may
+    /// own objects of the host language.
     pub fn start<U: Send + 'static>(
         process: &'static Process,
         task: impl Future<Output = Result<U>> + Send + 'static,
@@ -59,7 +60,7 @@ impl<T> Call<T> {
         Self { process, abort, state: Mutex::new(Some(State::Running(output.boxed()))) }
     }
 
-    /// Whether an earlier wait has seen it finish.
+    /// Whether an earlier `block` or `poll` has seen the call finish.
     pub fn is_done(&self) -> bool {
         self.process.is_current() && matches!(*lock(&self.state), Some(State::Done(_)))
     }

@@ -22,7 +22,8 @@ const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// How long a dropped connection tries to complete its releases.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A connection is shared by its client, its calls and its holds, and shuts down with the last of them. A forked child must leak it.
+/// A client's connection to its engine. The client, its calls and its holds share it, and it shuts down when the last of them
+/// drops it. A forked child must leak it instead of dropping it.
 pub struct Connection {
     pub(crate) process: &'static Process,
     pub(crate) log: Log,
@@ -73,8 +74,8 @@ impl Connection {
         self.process.is_current() && (self.has_waiters() || !lock(&self.attempt).has_failed())
     }
 
-    /// Registers a waiter. Until the result is dropped, each call retries a failed attempt to connect. The client therefore
-    /// keeps this connection instead of replacing it, and can still close it.
+    /// Registers a campaign that waits for the engine to become reachable. Until the result is dropped, each call retries a
+    /// failed attempt to connect. The client therefore keeps this connection instead of replacing it, and can still close it.
     pub(crate) fn add_waiter(&self) -> Arc<()> {
         Arc::clone(&self.waiters)
     }
@@ -119,7 +120,8 @@ impl Connection {
         let Ok(client) = self.connected().await else { return false };
         let page = client.inspect(Query::exactly(lease.name())).await;
         let Some(queue) = page.ok().and_then(|page| page.queue(lease.name())) else { return false };
-        // Session locks and the lock service do not show the id of another client's claim.
+        // Engines whose locks belong to database sessions, and the lock service, do not list the id of another client's claim.
+        // For such a claim, fall back to comparing the locations in the two URLs.
         let hides_ids = |claim: &leasehold::ClaimView| {
             claim.is_foreign() || client.info().is_service && claim.token == Some(lease.token())
         };
@@ -135,7 +137,7 @@ impl Connection {
 
     fn close(&self, timeout: Duration) -> impl Future<Output = Result<()>> + use<> {
         lock(&self.attempt).is_closed = true;
-        // SQLite creates its files on a thread, which an abort would leave running.
+        // Let an attempt to open SQLite finish, because it creates its files on a thread that an abort would leave running.
         if !self.settings.url.starts_with("sqlite") {
             lock(&self.attempt).task.abort();
         }

@@ -1,4 +1,4 @@
-//! Campaigns.
+//! Campaigns for leadership, which can be started before the engine is reachable.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,8 @@ struct State {
 }
 
 impl Campaign {
-    /// Starts a campaign after one attempt to connect. If it may wait for its engine, further attempts run in the background.
+    /// Tries once to connect, and starts the campaign. If the engine is unavailable and the request has `keep_trying` without
+    /// `must_connect`, further attempts run in the background.
     pub(crate) async fn start(request: &Arc<Request>, connection: &Arc<Connection>) -> Result<Self> {
         let campaign = Self { state: watch::Sender::default(), open: watch::Sender::default() };
         let waiter =

@@ -17,9 +17,9 @@ pub struct Failure {
     pub outcome: &'static str,
     /// For `Lost`: whether a transaction had committed under the lock.
     pub committed: bool,
-    /// For `Stale`: the refused token.
+    /// For `Stale`: the token that the fence refused.
     pub token: Option<u64>,
-    /// For `Stale`: the storage's mark.
+    /// For `Stale`: the fence's mark, which is the highest token that the storage has seen.
     pub seen: Option<u64>,
 }
 

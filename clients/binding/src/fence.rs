@@ -19,11 +19,12 @@ pub fn schema(dialect: &str, table: &str) -> Result<String> {
     })
 }
 
-/// What a fenced transaction runs.
+/// The SQL statements that the host language runs to fence one transaction.
 pub struct SqlFence {
-    /// For each step, run both statements and [`check`] the row.
+    /// The steps that raise the fence's marks. For each, run its two statements, and pass the row of the second to [`check`].
     pub steps: Vec<Step>,
-    /// The token for the triggers. They use one token for all rows, so this is the highest token of the exclusive holders.
+    /// The token to declare to the triggers that `leasehold schema fence` creates. They use one token for all rows, so this is
+    /// the highest token of the exclusive holders.
     pub token: Option<u64>,
     /// The statement that declares that token, to run after the steps. On SQLite, define the function `leasehold_token`
     /// instead.
@@ -37,7 +38,8 @@ pub struct SqlFence {
 }
 
 impl SqlFence {
-    /// The fence that admits these holders. `placeholders` are the driver's for a step's name and token.
+    /// Builds the statements for the holders in `sequencers`, each of which is a lock's mode, token and name in text form.
+    /// `placeholders` are the SQL driver's parameter markers for a step's lock name and its token.
     pub fn new(dialect: &str, table: &str, sequencers: &[String], placeholders: [&str; 2]) -> Result<Self> {
         let (dialect, table) = (dialect.parse()?, Table::named(table)?);
         let holders = sequencers.iter().map(|text| text.parse()).collect::<Result<Vec<Sequencer>, _>>()?;
@@ -88,7 +90,7 @@ pub fn check(step: &Step, row: Option<(i64, i64)>) -> Result<()> {
 /// A script's source, its keys and its arguments.
 pub type Script = (String, Vec<Vec<u8>>, Vec<Vec<u8>>);
 
-/// Builds the script calls of one holder for the keys with one hash tag.
+/// Builds the Lua script calls with which one holder accesses fenced Redis keys. All keys must have the same hash tag.
 pub struct RedisFence(Holder);
 
 impl RedisFence {
@@ -97,22 +99,22 @@ impl RedisFence {
         Ok(Self(Holder::new(sequencer.parse()?, key)?))
     }
 
-    /// Raises the marks.
+    /// Returns the script call that only raises the fence's marks to this holder's token.
     pub fn enter(&self) -> Result<Script> {
         self.call(calls::enter_source(), Vec::new(), Vec::new())
     }
 
-    /// Runs a command whose first argument is its only key.
+    /// Returns the script call that runs a Redis command behind the fence. The command's first argument must be its only key.
     pub fn command(&self, name: &str, key: Vec<u8>, arguments: Vec<Vec<u8>>) -> Result<Script> {
         self.call(calls::command_source(), vec![key], calls::command_arguments(name, arguments)?)
     }
 
-    /// Runs the application's Lua code.
+    /// Returns the script call that runs the application's Lua code behind the fence.
     pub fn script(&self, code: &str, keys: Vec<Vec<u8>>, arguments: Vec<Vec<u8>>) -> Result<Script> {
         self.call(calls::script_source(code), keys, arguments)
     }
 
-    /// Fails with `Stale` if this error of the server is a refusal.
+    /// Fails with `Stale` if `message`, an error from Redis, says that the fence refused this holder's token.
     pub fn check_error(&self, message: &str) -> Result<()> {
         let refusal = message.split_once(' ').and_then(|(code, detail)| self.0.refusal(code, detail));
         refusal.map_or(Ok(()), |refusal| Err(refusal.into()))

@@ -20,7 +20,7 @@ use crate::spec::duration;
 use crate::{Connection, Failure, Owner, Process, Result, job, lock};
 
 pub(crate) enum Held {
-    /// One or several locks, and the run of a job under the first.
+    /// One or several locks. For a job, also its started run, which is under the first lock.
     Guards(Vec<Guard>, Option<Started>),
     /// A permit, and its weight.
     Permit(Permit, u32),
@@ -29,7 +29,7 @@ pub(crate) enum Held {
 }
 
 impl Held {
-    /// A lease with its mode; a permit has none.
+    /// The lease at `position`, with its mode. The mode is `None` for a permit.
     pub(crate) fn lease(&self, position: usize) -> Option<(&Lease, Option<Mode>)> {
         match (self, position) {
             (Self::Guards(guards, _), _) => guards.get(position).map(|guard| (&**guard, Some(guard.mode()))),
@@ -44,10 +44,10 @@ impl Held {
     }
 }
 
-/// What is known of the work under a hold.
+/// What the request has declared about the application's work under a hold.
 #[derive(Default)]
 pub(crate) struct Work {
-    /// See [`Spec::skips`](crate::Spec::skips).
+    /// The work's name; see [`Spec::skips`](crate::Spec::skips).
     pub(crate) name: Option<String>,
     /// When the minimum hold ends.
     pub(crate) held_until: Option<Moment>,
@@ -63,7 +63,8 @@ pub(crate) struct Owned {
     pub(crate) connection: Arc<Connection>,
     /// How many unreleased [`Hold`]s share this acquisition.
     entries: usize,
-    /// How the work under the first hold ended. A job whose function has not returned has not succeeded.
+    /// How the work under the outermost hold ended; re-entries do not set it. It starts as `Failed`, because a job whose
+    /// function has not returned has not succeeded.
     end: End,
     is_stopped: bool,
     pub(crate) work: Work,
@@ -89,14 +90,15 @@ impl Owned {
                 errors.min_by_key(|error| error.kind() != ErrorKind::Lost).map_or(Ok(()), Err)
             }
             Held::Permit(permit, _) => permit.release().await,
-            // The end of a term is no error, and a failed campaign has reported its error to `elected`.
+            // Ignore errors: it is normal for a term to end, and a failed campaign has already returned its error from
+            // `elected`.
             Held::Campaign(campaign, _) => campaign.resign().await.or(Ok(())),
             Held::Term(_) => Ok(()),
         }
     }
 }
 
-/// One granted lock. It can be read after the release too.
+/// The name, token and mode of one granted lock. They stay readable after the release.
 #[derive(Clone)]
 pub struct Grant {
     /// The lock's name.
@@ -118,18 +120,18 @@ impl Grant {
         }
     }
 
-    /// The sequencer to pass to a fence; `None` for a permit.
+    /// The lock's mode, token and name as one string (a sequencer), to pass to a fence; `None` for a permit.
     pub fn sequencer(&self) -> Option<String> {
         self.mode.map(|mode| Sequencer::new(self.name.clone(), self.token, mode).to_string())
     }
 }
 
-/// One acquisition, which re-entries share.
+/// The state of one acquisition. The first `Hold` and all of its re-entries share it.
 pub(crate) struct State {
     process: &'static Process,
     pub(crate) serial: u64,
     pub(crate) owner: Owner,
-    /// In the order of their names.
+    /// The granted locks, sorted by name for a binary search.
     pub(crate) grants: Vec<Grant>,
     /// The names under which this acquisition is in the registry of holds. A term has none, because its campaign releases
     /// it.
@@ -298,12 +300,12 @@ impl Hold {
         self.state.has_committed.store(true, Relaxed);
     }
 
-    /// How long the lease at `index` is valid, or all leases are.
+    /// The time for which the lease at `index` stays valid. Without an index, the shortest such time among all leases.
     pub fn remaining(&self, index: Option<usize>) -> Duration {
         self.leases(index).iter().flatten().map(Lease::remaining).min().unwrap_or_default()
     }
 
-    /// Fails with the reason unless the lease at `index` is valid, or all leases are.
+    /// Fails with the reason if the lease at `index` is no longer valid. Without an index, checks all leases.
     pub fn check(&self, index: Option<usize>) -> Result<()> {
         if let Some(leases) = self.leases(index) {
             return leases.iter().try_for_each(Lease::check).map_err(|error| self.state.explain(error));
@@ -404,7 +406,7 @@ impl Hold {
         })
     }
 
-    /// Releases the hold in the background. Returns whether that has ended a valid lock.
+    /// Releases the hold in the background. Returns whether this call has released a lock whose lease was still valid.
     pub fn discard(&self) -> bool {
         let Some(Owned { held, connection: _connection, .. }) = &self.leave(End::Failed) else {
             return false;
@@ -425,7 +427,8 @@ impl Hold {
         self.discard();
     }
 
-    /// Keeps the lock until the process ends, because a thread may still work under it.
+    /// Gives up this handle without releasing the lock, which stays held until the process ends, because a thread may still
+    /// work under it.
     pub fn leak(&self) {
         self.is_released.store(true, Relaxed);
     }

@@ -17,20 +17,23 @@ const ANY_OWNER: RangeInclusive<u64> = 0..=u64::MAX;
 /// The thread, task or other sequence of work that requests a lock, as the host language identifies it.
 #[derive(Clone, Copy, Default)]
 pub struct Owner {
-    /// Must not be reused while it holds a lock. With 0, a request never re-enters, and is never refused as a deadlock.
+    /// Identifies the owner, and must not be reused while the owner holds a lock. With 0, a request never re-enters, and is
+    /// never refused as a deadlock.
     pub id: u64,
     /// The thread on which it runs.
     pub thread: u64,
     /// Whether the other owners on that thread cannot run while this owner waits, as with a blocking call in an event loop.
     pub blocks_thread: bool,
-    /// Whether the owner is a whole thread. A holder waits for another thread less often than for a task or for a call in a
-    /// pool, so a thread's long wait is reported later as a possible deadlock.
+    /// Whether the owner is a whole thread. If it waits for a lock that another thread holds, the warning about a possible
+    /// deadlock comes later, because a holder is less likely to be waiting for a thread than for a task or a pool's call.
     pub is_thread: bool,
     /// Whether the owner gets a guard that is not tied to a scoped block, and so may pass it to another thread.
     pub may_pass_guard: bool,
-    /// The coroutine in which it runs, if an unknown scheduler may run others under the same id.
+    /// The coroutine in which the owner runs. It is set if an unknown scheduler may run other coroutines under the same `id`,
+    /// so that one coroutine does not re-enter another's hold.
     pub coroutine: Option<u64>,
-    /// The same for a generator. Unlike a coroutine, it shares holds with the plain code that iterates it.
+    /// Like `coroutine`, but for a generator. Unlike a coroutine, a generator shares holds with the plain code that iterates
+    /// it.
     pub generator: Option<u64>,
 }
 
@@ -56,7 +59,8 @@ impl State {
         self.grants.get(self.grants.binary_search_by(|grant| grant.name.cmp(name)).ok()?)
     }
 
-    /// Its valid lease on this lock; that of the term, for a campaign.
+    /// This acquisition's lease on the lock `name`, if it is still valid. For a campaign, that is the lease of its current
+    /// term.
     fn lease(&self, name: &Name) -> Option<Lease> {
         let lease = self.with(|owned| match &owned.held {
             Held::Campaign(campaign, _) => campaign.term().map(|term| Lease::clone(&term)),
@@ -125,7 +129,8 @@ impl Holds {
         })
     }
 
-    /// Shares the owner's latest hold that has all locks of the request, in a sufficient mode. Fails if that hold is lost.
+    /// Re-enters the owner's latest hold that has all locks of the request in a sufficient mode. Returns `None` if there is no
+    /// such hold, and fails if that hold is lost.
     pub(crate) fn reenter(
         &self,
         request: &Request,
@@ -182,7 +187,8 @@ impl Holds {
     /// Refuses a request that can be granted only after its own owner has released a lock. That wait would never end,
     /// because the held lock keeps being renewed.
     ///
-    /// Returns true if that depends on holds of other clients, for [`refuse_deadlock_across`](Self::refuse_deadlock_across).
+    /// Returns true if the answer depends on holds that the owner has through other clients. The caller must then call
+    /// [`refuse_deadlock_across`](Self::refuse_deadlock_across).
     pub(crate) fn refuse_deadlock(
         &self,
         request: &Request,
@@ -207,8 +213,8 @@ impl Holds {
         Err(deadlock(name, remedy))
     }
 
-    /// The same check for the holds that the owner has through other clients of this connection's engine. It asks the engine
-    /// which holds those are.
+    /// Like `refuse_deadlock`, but for the holds that the owner has through other clients. It asks this connection's engine
+    /// which of those holds it stores, because only they can block the request.
     pub(crate) async fn refuse_deadlock_across(
         &self,
         request: &Request,

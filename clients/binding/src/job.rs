@@ -1,4 +1,4 @@
-//! The steps of a job around the application's function, in the order of `Job::run`.
+//! Runs the steps of a job before and after the application's function, in the same order as the core's `Job::run`.
 
 use std::ops::ControlFlow;
 use std::time::{Duration, SystemTime};
@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::spec::{count, duration};
 use crate::{Acquired, Connection, Failure, Log, Result, Undelivered};
 
-/// The options that decide whether two calls are the same occurrence. If none is set, every call runs and is recorded.
+/// The options that decide whether two calls belong to the same occurrence, for which the job should run only once. If none is
+/// set, every call runs and is recorded.
 #[derive(Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct JobSpec {
@@ -19,15 +20,16 @@ pub struct JobSpec {
     pub schedule: Option<String>,
     /// Its time zone; by default this host's.
     pub timezone: Option<String>,
-    /// The period of the calls.
+    /// Runs the job once in each period of this many milliseconds.
     pub once_per_ms: Option<f64>,
-    /// The key of the occurrence.
+    /// Runs the job once for this key, such as a date.
     pub once_for: Option<String>,
     /// Never starts an occurrence twice.
     pub at_most_once: bool,
     /// Starts an occurrence at most this often.
     pub attempts: Option<i64>,
-    /// Calls come between the scheduled times on purpose.
+    /// Declares that the application calls the job between its scheduled times on purpose, so that a call that is skipped long
+    /// after its scheduled time does not warn.
     pub polling: bool,
     /// Work that returns normally counts as finished, even if it was asked to stop.
     pub finishes_on_stop: bool,
@@ -39,11 +41,13 @@ pub struct JobSpec {
 pub enum Skip {
     /// A run has succeeded.
     Done,
-    /// A run still has the lock. It may be working or dead, so a caller that must not drop its task tries again.
+    /// A run still holds the lock. Its process may be working or may have died, so a caller that must not drop its task should
+    /// try again later.
     Unfinished,
-    /// The only start that the job allows has failed.
+    /// An earlier run of this occurrence has failed. That run or this call is at-most-once, so no second run may start.
     Failed,
-    /// The only run that the job allows has recorded no end, and no longer holds the lock.
+    /// An earlier run of this occurrence has recorded no end and no longer holds the lock. That run or this call is
+    /// at-most-once, so no second run may start.
     Died,
 }
 
@@ -113,8 +117,8 @@ impl Schedule {
         if self.at_most_once { job.at_most_once() } else { job }
     }
 
-    /// Awaits `lock` and records the start, unless another run has already started the occurrence. `skips` says that a busy
-    /// lock is not an error.
+    /// Awaits `lock` and records the start, unless another run has already started the occurrence. `skips` says that the caller
+    /// skips its work if the lock is busy, instead of treating that as an error.
     pub(crate) async fn begin(
         &self,
         connection: &Connection,
@@ -161,7 +165,8 @@ impl Schedule {
     }
 }
 
-/// `is_final` says that no other run of the occurrence may follow.
+/// Builds the result of a call that is skipped because of the earlier `run`. `is_final` says that no other run of the
+/// occurrence may follow.
 async fn skipped(job: &Job, mut run: Run, is_final: bool) -> Acquired {
     let mut has_died = false;
     // The record is read again, because the run may have ended just before it left the lock.
@@ -182,7 +187,7 @@ async fn skipped(job: &Job, mut run: Run, is_final: bool) -> Acquired {
     Acquired::Skipped(skip, Box::new((&run).into()))
 }
 
-/// Records the end of a run. The function's result stands even if that fails.
+/// Records the end of a run. If that fails, it only logs a warning, so the caller still gets the result of the job's function.
 pub(crate) async fn finish(started: Started, guard: &Guard, end: End, log: &Log) {
     if end == End::Stopped {
         log.warn(format!("the job `{}` was stopped, so this run counts as a failed attempt", guard.name()));

@@ -7,7 +7,8 @@ use leasehold_core::examine::exclusion_at_risk;
 
 use crate::check_url;
 
-/// The lock space of a URL, without secrets. The usual spellings of one lock space give the same text; aliases in DNS do not.
+/// Describes where a URL's locks are stored (its lock space), without secrets. The usual ways to write the URL of one lock
+/// space give the same text, but two DNS names of one host do not.
 pub fn location(text: &str) -> String {
     let Ok(mut url) = EngineUrl::parse(text) else { return "an invalid URL".into() };
     let engine = check_url(text, true).unwrap_or_else(|_| url.scheme().to_owned());
@@ -22,7 +23,8 @@ pub fn location(text: &str) -> String {
     {
         url = plain;
     }
-    // Some drivers have options, and so passwords, among the hosts or in the path.
+    // Some drivers accept options, which can include passwords, among the hosts or in the path. If either contains `=`, return
+    // only the engine's name.
     let parts = url.login_hosts_path("").ok().map(|(_, hosts, path)| [hosts, path].map(decode));
     let (hosts, path) = match parts {
         Some([Ok(hosts), Ok(path)]) if !hosts.contains('=') && !path.contains('=') => (hosts, path),

@@ -13,10 +13,12 @@ use serde_json::{Value, json};
 use crate::process::PerProcess;
 use crate::{Result, lock};
 
-/// The observer for [`Settings::metrics`](crate::Settings::metrics), with these patterns as groups. Fences are counted from now on.
+/// Creates the observer for [`Settings::metrics`](crate::Settings::metrics), which labels locks by the name patterns in
+/// `groups`. From this call on, the refusals of this process's fences are counted too.
 pub fn observer(groups: &[String]) -> Result<Metrics> {
     let metrics = Metrics::with_groups(groups)?;
-    // This library has its own copy of the facade, so only an earlier call can have set a recorder.
+    // This native library has its own copy of the `metrics` crate, so this fails only if an earlier call has already set the
+    // same recorder.
     let _ = facade::set_global_recorder(Recorder);
     metrics.count_fence_refusals();
     Ok(metrics)
@@ -27,7 +29,7 @@ pub fn snapshot() -> Value {
     describe(|_| true)
 }
 
-/// The same for only those series that have changed since the last call.
+/// Like `snapshot`, but returns only the series that have changed since the last call of this function.
 pub fn changes() -> Value {
     describe(|numbers| {
         let now = (numbers.value.to_bits(), numbers.count);
@@ -69,7 +71,7 @@ struct Series {
 }
 
 struct Numbers {
-    /// For a histogram, the sum.
+    /// The value of a counter or a gauge. For a histogram, the sum of its samples.
     value: f64,
     count: u64,
     /// Each upper bound, with the number of values up to it.

@@ -1,4 +1,4 @@
-//! The state of one process. It starts at the first use, and again in a forked child, which leaks its parent's.
+//! The state of one process. It is created at its first use. A forked child creates its own, and leaks its parent's.
 
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,7 +16,7 @@ use crate::{Failure, Result, lock};
 static GENERATION: AtomicU32 = AtomicU32::new(0);
 static PROCESS: PerProcess<Process> = PerProcess::empty();
 
-/// A language that forks calls this in the child, before anything else. It is async-signal-safe.
+/// Records a fork. A host language that can fork must call this in the child, before anything else. It is async-signal-safe.
 pub fn note_fork() {
     GENERATION.fetch_add(1, Relaxed);
 }
@@ -91,7 +91,7 @@ impl Process {
         self.runtime.pause()
     }
 
-    /// [`flush`](Self::flush) waits until the result is dropped.
+    /// Makes [`flush`](Self::flush) wait until the returned value is dropped.
     pub fn delay_exit(&self) -> watch::Receiver<()> {
         self.unfinished.subscribe()
     }

@@ -32,12 +32,12 @@ pub(crate) enum Question {
 /// The result of a query, until its caller takes it. If the caller is cancelled first, dropping this withdraws a reservation.
 pub struct QueryResult {
     value: Value,
-    /// With its connection, which must stay open for the withdrawal.
+    /// The reservation, if the query made one, and its connection, which must stay open so that it can be withdrawn.
     reservation: Option<(UndeliveredReservation, Arc<Connection>)>,
 }
 
 impl QueryResult {
-    /// Keeps a reservation, and returns the result as JSON.
+    /// Returns the result as JSON. If the query made a reservation, it is no longer withdrawn, and the result is its token.
     pub fn deliver(self) -> Value {
         self.reservation.map_or(self.value, |(reservation, _)| reservation.deliver().get().into())
     }

@@ -17,10 +17,10 @@ use crate::runtime::within;
 use crate::spec::{duration, positive_duration};
 use crate::{Connection, Kind, Owner, Result, Skip, Spec, Undelivered};
 
-/// A wait behind the same holds of the waiter's own process is reported after this long. If one thread waits for another, it
-/// is reported after three times as long.
+/// A wait is reported as a possible deadlock once the same hold of the waiter's own process has blocked it for this long. If
+/// the waiter is a thread and the holder is on another thread, that takes three times as long.
 const STALL_AFTER: Duration = Duration::from_secs(3);
-/// A wait with a timeout of up to this long is not reported, because it fails soon enough.
+/// A wait whose timeout is at most this long is never reported as a possible deadlock, because it fails soon enough.
 const QUIET_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// A request whose arguments are valid. A job's request belongs to the occurrence in which the request was created.
@@ -46,7 +46,7 @@ pub enum Acquired {
     Held(Undelivered),
     /// The lock was still taken when the timeout ended.
     Busy,
-    /// This run has started the job's occurrence before.
+    /// The job was skipped, because the given earlier run has already started this occurrence.
     Skipped(Skip, Box<Run>),
 }
 
@@ -134,7 +134,8 @@ impl Request {
         })
     }
 
-    /// Applies the faults of a test, without the waits that real ones would cause.
+    /// Acquires the lock on a test engine. Applies the faults that the test has set, without the waits that real faults would
+    /// cause.
     async fn acquire_in_test(
         self: &Arc<Self>,
         engine: &crate::TestEngine,
@@ -160,7 +161,8 @@ impl Request {
     ) -> Result<Acquired> {
         let (holds, mut acquire) = (&connection.process.holds, pin!(self.acquire(connection, owner)));
         let interval = self.timeout.is_none_or(|timeout| timeout > QUIET_TIMEOUT_MAX).then_some(STALL_AFTER);
-        // The serial numbers at the starts of the last three intervals.
+        // The registry's serial number at the start of each of the last three intervals. A hold with a lower number was
+        // acquired before that interval began.
         let mut starts = [0; 3];
         loop {
             starts = [starts[1], starts[2], holds.serial()];
@@ -258,7 +260,8 @@ impl Request {
         }
     }
 
-    /// The name that keeps this request waiting if these locks are taken. A pool waits only if all of its members are.
+    /// Returns the name of the lock or pool that keeps this request waiting, given which locks are taken. A request for a pool
+    /// waits only if all of its members are taken.
     pub(crate) fn blocker(&self, is_taken: impl Fn(&Name) -> bool) -> Option<&str> {
         if self.spec.kind == Kind::Pool {
             return self.locks.iter().all(is_taken).then(|| self.spec.names[0].as_str());

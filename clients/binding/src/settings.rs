@@ -15,7 +15,7 @@ use crate::{Result, TestEngine};
 pub struct Settings {
     /// The engine's URL.
     pub url: String,
-    /// Replaces the URL's engine. The requirements on that engine then do not apply.
+    /// A test engine to use instead of the URL's engine. `needs_correctness` is then ignored.
     pub test_engine: Option<TestEngine>,
     /// The TTL of locks that do not set their own.
     pub ttl: Option<Duration>,
@@ -32,7 +32,7 @@ pub struct Settings {
 /// Checks an engine URL without connecting, and returns the engine's name.
 pub fn check_url(url: &str, has_credentials: bool) -> Result<String> {
     let scheme = EngineUrl::parse(url).map(|url| url.scheme().to_owned()).unwrap_or_default();
-    // A connector knows only single engines.
+    // `UrlConnector` can describe only a single engine, and these two schemes combine several.
     if matches!(&*scheme, "config" | "quorum") {
         return Ok(scheme);
     }

@@ -13,7 +13,8 @@ use crate::{Acquired, Connection, Failure, Kind, Owner, Request, Result, Skip, l
 
 const NESTED: &str = "this call runs inside the lock's holder; remove one of the two calls, or give the inner one another name";
 
-/// Until when the minimum holds of a connection's failed attempts last.
+/// The locks that this connection released after failed work but that a minimum hold keeps taken, each with the time at which
+/// that minimum hold ends.
 #[derive(Default)]
 pub(crate) struct FailedHolds(Mutex<HashMap<Name, Moment>>);
 
@@ -29,7 +30,8 @@ impl FailedHolds {
     }
 }
 
-/// Whether a `leasehold run` of this name has started this process. It may have ended since, or use another engine.
+/// Whether this process was started, directly or not, by a `leasehold run` of the lock `name`. That run may have ended since,
+/// or may use another engine.
 fn is_inside_run(name: &Name) -> bool {
     static RUNS: LazyLock<Vec<Value>> = LazyLock::new(|| {
         serde_json::from_str(&std::env::var("LEASEHOLD_ANCESTORS").unwrap_or_default()).unwrap_or_default()

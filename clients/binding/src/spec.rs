@@ -19,7 +19,7 @@ pub enum Kind {
     Mutex,
     /// Shared access to a reader/writer lock.
     Read,
-    /// Exclusive access to it.
+    /// Exclusive access to a reader/writer lock.
     Write,
     /// Permits of a semaphore.
     Permits,
@@ -70,7 +70,7 @@ pub struct Spec {
     pub grace_ms: Option<f64>,
     /// Makes a campaign wait for an engine that is unreachable at its start, and retry every error after its first success.
     pub keep_trying: bool,
-    /// Makes such a campaign fail if it cannot connect at its start.
+    /// Makes a campaign with `keep_trying` fail if it cannot connect at its start, instead of waiting for the engine.
     pub must_connect: bool,
 }
 

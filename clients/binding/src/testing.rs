@@ -1,4 +1,5 @@
-//! The core's test engine, on the real clock. A request applies its faults, so that a loss comes after a job's start is recorded.
+//! The core's test engine, on the real clock. Each `Request` applies the injected faults itself, so that a job loses its lock
+//! only after its start has been recorded.
 
 pub use leasehold_core::testing::Fault;
 use leasehold_core::testing::Faults;

@@ -18,7 +18,8 @@ const EXIT_WAIT: Duration = Duration::from_secs(3);
 #[napi]
 pub struct Session {
     inner: Rc<leasehold_binding::Session>,
-    /// Zero once the exit has waited, so that an outage delays it only once.
+    /// How long the exit may still wait for releases. It is zero after the first wait, so that an outage delays the exit only
+    /// once.
     exit_wait: Rc<Cell<Duration>>,
 }
 
@@ -36,7 +37,7 @@ impl Session {
         let session = leasehold_binding::Session::open(Some(Box::new(wake)));
         let inner = Rc::new(session.map_err(|failure| Error::from_reason(failure.message))?);
         let exit_wait = Rc::new(Cell::new(EXIT_WAIT));
-        // Hooks run in reverse order, so the session stops calling `on_events` before Node destroys that.
+        // Node runs cleanup hooks in reverse order, so this hook closes the session before Node destroys `on_events`.
         env.add_env_cleanup_hook((Rc::downgrade(&inner), Rc::clone(&exit_wait)), |(session, wait)| {
             if let Some(session) = session.upgrade() {
                 session.close(wait.take());

@@ -16,7 +16,7 @@ fn millis(seconds: Option<f64>) -> Option<f64> {
     seconds.map(|seconds| seconds * 1000.0)
 }
 
-/// `kind` is a tuple of the kind's name and its parameters.
+/// Builds a request's `Spec` from Python's arguments. `kind` is a tuple of the name of the kind of lock and its parameters.
 pub(crate) fn spec(
     kind: &Bound<'_, PyTuple>,
     names: Vec<String>,

@@ -69,7 +69,8 @@ impl Call {
     pub(crate) fn wait(slf: &Bound<'_, Self>) -> PyResult<Py<PyAny>> {
         let (py, call) = (slf.py(), slf.get());
         let waited = has_gevent_hub(py).and_then(|has_hub| {
-            // The hub itself cannot yield, so there `wait` returns at once.
+            // With gevent, wait cooperatively so that other greenlets can run. The hub's own greenlet cannot yield, so in it
+            // `_gevent.wait` returns at once, and `block` does the waiting.
             if has_hub {
                 py.import("leasehold_locks._gevent")?.call_method1("wait", (slf,))?;
             }
@@ -155,7 +156,7 @@ impl Wake for Completion {
         finished.push(self.key);
         if finished.len() == 1 {
             drop(finished);
-            // It fails only if the socket is full, and so already readable.
+            // This write fails only if the socket is full, in which case the event loop is woken anyway.
             drop((&self.port.writer).write(&[0]));
         }
     }

@@ -30,7 +30,7 @@ pub(crate) struct Client {
 /// Checks an engine URL without connecting, and returns its scheme.
 #[pyfunction]
 pub(crate) fn check_url(url: &str, has_credentials: bool) -> PyResult<String> {
-    // This can be the first use of SQLite.
+    // Checking the URL can be the first use of SQLite, and the fork handlers must be installed before that.
     crate::system::prepare_for_forks();
     leasehold_binding::check_url(url, has_credentials).map_err(raise)
 }
@@ -137,7 +137,8 @@ impl Client {
     /// Starts one of the binding's queries. It and its result are JSON.
     fn query(&self, py: Python<'_>, question: String) -> PyResult<Call> {
         Call::start_with(py, query::answer(self.connection(py)?, question), |py, result| {
-            // The handler of a pending signal would otherwise raise its exception just after the delivery, and a token would be lost.
+            // Run pending signal handlers before the delivery. Otherwise one could raise its exception just after it, and the
+            // caller would never get the token of a reservation that stays in force.
             py.check_signals()?;
             result.deliver().to_string().into_py_any(py)
         })

@@ -1,4 +1,4 @@
-//! What the runtime needs from Python: logging, and credential callbacks. It queues both for the thread of `_service.py`.
+//! Log messages and credential callbacks, which the runtime needs Python for. Both are queued for the thread of `_service.py`.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -149,7 +149,8 @@ impl Hold {
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        // The interpreter's shutdown drops a daemon thread's guard, although that thread may still be in a C function.
+        // The interpreter's shutdown drops a daemon thread's guard, although that thread may still be working in a C function.
+        // So keep the lock held in that case.
         if Process::current().is_some_and(Process::is_exiting) {
             self.hold.leak();
         } else if self.hold.discard() {
@@ -161,7 +162,7 @@ impl Drop for Hold {
     }
 }
 
-/// How a function ended that has raised `exception`, or none. `sys.exit(0)` is a success.
+/// The result to record for a function that raised `exception`, or returned if that is `None`. `sys.exit(0)` is a success.
 fn end_of(exception: Option<&Bound<'_, PyAny>>) -> End {
     let is_success = exception.is_none_or(|exception| {
         exception.is_instance_of::<PySystemExit>()

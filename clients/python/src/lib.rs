@@ -7,8 +7,9 @@
 //! - A mutex that a forked child can reach is locked only while the GIL is held, because `os.fork` holds the GIL too.
 //!   Imports and PyO3's lazy values release the GIL while they hold their own locks, so the code that acquires a lock uses
 //!   neither.
-//! - Taking and releasing a lock runs no Python bytecode under a Rust frame. At shutdown, CPython ends a daemon thread in the middle
-//!   of bytecode by `pthread_exit`, which would abort the process there. The exit handler waits for the metrics' writer.
+//! - Taking and releasing a lock runs no Python bytecode under a Rust frame. At shutdown, CPython ends a daemon thread in the
+//!   middle of bytecode by `pthread_exit`, which would abort the process there. The callback that writes metrics does run
+//!   bytecode, so the exit handler waits for it.
 
 mod arguments;
 mod call;

@@ -9,7 +9,7 @@ use pyo3::prelude::*;
 use crate::errors::raise;
 use crate::process::Process;
 
-/// The observer of new connections.
+/// The observer that records the metrics of connections opened from now on; `None` until metrics are enabled.
 pub(crate) static OBSERVER: Mutex<Option<Metrics>> = Mutex::new(None);
 static WRITER: OnceLock<Py<PyAny>> = OnceLock::new();
 

@@ -55,7 +55,8 @@ pub(crate) fn import(py: Python<'_>) -> PyResult<()> {
     Ok(())
 }
 
-/// Keeps an owner's id unique. CPython gives all callers the same weak reference to an object, and the id is its address.
+/// A weak reference to the Python object that stands for an owner. CPython gives all callers the same weak reference to an
+/// object, so its address serves as the owner's id. Keeping the reference alive prevents that id from being reused.
 type Anchor = Option<Py<PyWeakrefReference>>;
 
 /// The origin of a request.
@@ -104,8 +105,8 @@ pub(crate) fn current<'py>(
 ) -> PyResult<Arc<Caller>> {
     let mut owner = Owner { thread: thread_number(), ..Owner::default() };
     let greenlet = if task.is_none() { greenlet(py)? } else { None };
-    // During a blocking wait only gevent's greenlets can run. The event loop check is skipped for them, because all of them
-    // would see the same event loop as their own.
+    // `yields` says whether other tasks or greenlets of this thread can run during the wait. For a blocking call, only gevent's
+    // greenlets can. The event loop check is skipped for them, because all of them would see the same event loop as their own.
     let yields = task.is_some() || greenlet.is_some() && has_gevent_hub(py)?;
     let in_loop =
         !yields && call_if_imported(intern!(py, "_asyncio"), intern!(py, "_get_running_loop"))?.is_some();
@@ -123,8 +124,9 @@ pub(crate) fn current<'py>(
             let contexts = contexts(py)?;
             owner.blocks_thread |= contexts.len() > 1 && !stack.is_pool;
             owner.is_thread = !owner.blocks_thread && !stack.is_pool;
-            // An asgiref callback is nested in the caller of `async_to_sync`, and may re-enter that caller's lock. It is not
-            // nested in another task's callback that has kept its guard.
+            // A `sync_to_async` callback of asgiref runs inside the call of `async_to_sync`, so it may re-enter a lock that
+            // this outer caller holds. It must not re-enter the lock of another task's callback that has returned but kept its
+            // guard.
             if stack.callbacks > 0 && request.spec().reentrant {
                 let nested = contexts.iter().take(stack.callbacks + usize::from(pool_call.is_none()));
                 let callers = nested.map(anchored).chain(pool_call.map(Ok)).collect::<PyResult<Vec<_>>>()?;
@@ -152,8 +154,8 @@ fn new_number() -> u64 {
     NEXT.fetch_add(1, Relaxed)
 }
 
-/// The current greenlet, or `None` if it counts as its thread. The main greenlet does, because it may have taken a lock
-/// before there was a gevent hub. A thread pool's worker greenlet does too.
+/// The current greenlet, or `None` if the caller is treated as a plain thread. That applies to the main greenlet, because it
+/// may have taken a lock before there was a gevent hub, and to the worker greenlet of a thread pool.
 fn greenlet(py: Python<'_>) -> PyResult<Option<Bound<'_, PyAny>>> {
     let Some(greenlet) = call_if_imported(intern!(py, "greenlet"), intern!(py, "getcurrent"))? else {
         return Ok(None);
@@ -166,8 +168,8 @@ fn greenlet(py: Python<'_>) -> PyResult<Option<Bound<'_, PyAny>>> {
 #[derive(Default)]
 struct Stack {
     is_pool: bool,
-    /// The call that this thread runs for a pool of the standard library or of gevent. Those pools use one context for all
-    /// calls.
+    /// The id and the anchor of the call that this thread is running for a thread pool of the standard library or of gevent.
+    /// Those pools use one context for all calls, so the context cannot tell the calls apart.
     pool_call: Option<(u64, Anchor)>,
     /// The address of the outermost coroutine frame.
     coroutine: Option<u64>,
@@ -198,7 +200,7 @@ impl Stack {
                 }
                 "WorkerThread.run" if is_in("anyio._backends._asyncio")? => None,
                 "WorkerThread._handle_job" if is_in("trio._core._thread_cache")? => None,
-                // The pool's initializer.
+                // `_worker` without a `_WorkItem.run` frame inside it is running the pool's initializer, and not a call.
                 "_worker" if is_in("concurrent.futures.thread")? => None,
                 "worker" if is_in("multiprocessing.pool")? => {
                     let number = |name| local(name).ok()?.extract::<u64>().ok();
@@ -215,7 +217,8 @@ impl Stack {
     }
 }
 
-/// The current context, and those from which this thread has entered it, as Trio and Twisted do for each task.
+/// The current `contextvars` context, followed by those from which this thread has entered it. Trio and Twisted enter a context
+/// for each task.
 fn contexts(py: Python<'_>) -> PyResult<Vec<Bound<'_, PyAny>>> {
     let imports = IMPORTS.wait();
     let first_referent = |object| imports.get_referents.bind(py).call1((object,))?.get_item(0);
@@ -250,7 +253,8 @@ pub(crate) fn has_gevent_hub(py: Python<'_>) -> PyResult<bool> {
     Ok(call_if_imported(intern!(py, "gevent._hub_local"), intern!(py, "get_hub_if_exists"))?.is_some())
 }
 
-/// The result of a module's function, unless it is `None`.
+/// Calls a module's function without arguments. Returns `None` if the module has not been imported or the function returns
+/// `None`.
 fn call_if_imported<'py>(
     module: &Bound<'py, PyString>,
     function: &Bound<'py, PyString>,

@@ -23,8 +23,8 @@ static PROCESS: PerProcess<Process> = PerProcess::empty();
 pub(crate) struct Process {
     pub(crate) shared: &'static leasehold_binding::Process,
     pub(crate) events: Queue<Event>,
-    /// The connections, by [isolation](crate::testing::isolation) and the client's address. They are stored here so that a
-    /// forked child leaks them.
+    /// The connections, by the number of the [test engine](crate::testing::isolation) in use (0 for none) and the client's
+    /// memory address. They are stored here, and not in the client, so that a forked child leaks them.
     pub(crate) connections: Mutex<HashMap<(u64, usize), Arc<Connection>>>,
     /// The test engines, by isolation number.
     pub(crate) test_engines: Mutex<HashMap<u64, TestEngine>>,

@@ -23,7 +23,7 @@ use crate::{events, owner};
 #[derive(Clone, Copy)]
 enum OnBusy {
     Raise,
-    /// Raises also while another run of the same occurrence of a job is unfinished.
+    /// Like `Raise`, but also raises if a job is skipped because another run of the same occurrence has not finished.
     RaiseUnlessFinished,
     ReturnNone,
     /// Logs that the lock is busy, and returns `None`.

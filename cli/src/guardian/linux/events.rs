@@ -27,7 +27,8 @@ impl Events {
         })
     }
 
-    /// Waits until `wake` at the latest, and returns whether `news` can be read.
+    /// Waits until a child exits, a message arrives on the pipe `news`, or the time `wake` comes. Returns whether `news` can be
+    /// read.
     pub(super) fn wait(&self, wake: Moment, news: Option<&File>) -> io::Result<bool> {
         // Zero would disarm the timer.
         let wake = TimeSpec::from_duration(Duration::from_nanos(wake.as_nanos().max(1)));

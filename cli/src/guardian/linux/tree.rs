@@ -57,11 +57,11 @@ fn walk(mut queue: Vec<Found>, mut visit: impl FnMut(Found) -> io::Result<()>) -
     Ok(())
 }
 
-/// The descendants of this process that the command did not start, such as a logger that was started before the `exec` of
-/// `leasehold`. Each is identified by its id and its start time.
+/// The bystanders: descendants of this process that the command did not start, such as a logger that was started before the
+/// `exec` of `leasehold`. Each is identified by its id and its start time.
 ///
 /// A guardian adopts the command's orphans, so while it lives, every descendant outside its subtree is a bystander. After its
-/// death the two kinds cannot be told apart, so the list must be kept up to date until then.
+/// death, bystanders cannot be told apart from the command's processes, so the list must be kept up to date until then.
 #[derive(Debug, Default)]
 pub(crate) struct Bystanders(HashSet<(Pid, Option<u64>)>);
 
@@ -91,7 +91,8 @@ impl Bystanders {
         self.0.is_empty()
     }
 
-    /// Sends SIGKILL to all other descendants, and reaps those that have ended. Returns `true` if none was left; repeat it until then.
+    /// Sends SIGKILL to every descendant that is not a bystander, and reaps those that have ended. Returns `true` if there was
+    /// no such descendant; the caller repeats the call until then.
     pub(crate) fn kill_others(&self) -> io::Result<bool> {
         let (me, mut others) = (rustix::process::getpid(), Vec::new());
         for child in children(me)? {

@@ -18,7 +18,7 @@ impl Events {
         Ok(Self)
     }
 
-    /// Waits until `wake` at the latest, and returns whether `news` can be read.
+    /// Waits briefly, and until `wake` at the latest, for a message on the pipe `news`. Returns whether `news` can be read.
     pub(super) fn wait(&self, wake: Moment, news: Option<&File>) -> io::Result<bool> {
         let millis =
             u8::try_from(wake.since(BootClock.now()).as_millis()).unwrap_or(STEP_MS).clamp(1, STEP_MS);

@@ -88,7 +88,8 @@ pub(crate) fn has_orphans() -> io::Result<bool> {
     Ok(!seen.0.is_empty() && seen.signal(getpid(), None)?)
 }
 
-/// Spares every process outside the guardian's subtree. That includes the command once its guardian has died.
+/// Decides which processes `kill_others` spares: all outside the guardian's subtree. Once the guardian has died, the command
+/// has left that subtree and is spared too.
 #[derive(Debug, Default)]
 pub(crate) struct Bystanders {
     guardian: Option<Pid>,
@@ -104,13 +105,13 @@ impl Bystanders {
         self.guardian = Some(guardian);
     }
 
-    /// There is no list to keep up to date.
+    /// Always true, because on macOS there is no list of bystanders that the caller would have to refresh.
     pub(crate) fn is_empty(&self) -> bool {
         true
     }
 
-    /// Sends SIGKILL to the guardian's descendants, and to the guardian once none is left. Returns `true` then; repeat it until
-    /// then. Without a guardian, it kills the descendants of this process.
+    /// Sends SIGKILL to the guardian's descendants. Once none is left, kills the guardian too and returns `true`; the caller
+    /// repeats the call until then. Without a guardian, it kills the descendants of this process.
     pub(crate) fn kill_others(&self) -> io::Result<bool> {
         if seen().signal(self.guardian.unwrap_or_else(getpid), Some(Signal::KILL))? {
             return Ok(false);

@@ -1,4 +1,5 @@
-//! The messages of the fences. They keep no state, so a check repeats the arguments of its fence.
+//! The messages `sqlFence` and `redisFence`. The session keeps no state for a fence, so a message that checks a result repeats
+//! the arguments with which the fence was built.
 
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -1,4 +1,5 @@
-//! Tables of objects by number. No number is used twice in a process, so a stale or misplaced handle finds nothing.
+//! Tables that map integer handles to objects. No handle is used twice in a process, so one that is stale, or belongs to
+//! another table, finds nothing.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -7,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::{Failure, Result, lock};
 
-/// `None` once it is closed.
+/// One table of handles. Its map is `None` once the table is closed.
 pub(super) struct Handles<T>(Mutex<Option<HashMap<u64, T>>>);
 
 impl<T> Default for Handles<T> {

@@ -18,7 +18,8 @@ use operations::Client;
 /// The queues of the open sessions. A warning that belongs to no client goes to the oldest.
 static QUEUES: Mutex<Vec<Weak<Queue<Event>>>> = Mutex::new(Vec::new());
 
-/// Turns a task's output into its result. A lock gets its handle only then, so a cancelled call releases it.
+/// Turns a task's output into the call's result when the caller takes it. An acquired lock gets its handle only then, so
+/// cancelling the call before that releases the lock.
 type Output = Box<dyn FnOnce(&Session) -> Result<Answer> + Send>;
 
 /// What an operation yields at once.
@@ -40,7 +41,7 @@ pub struct Session {
 
 struct Entry {
     hold: Hold,
-    /// The task that reports its loss.
+    /// The task that sends the `lost` event for this hold, if the hold is watched.
     watch: Mutex<Option<Call<()>>>,
 }
 
@@ -103,7 +104,8 @@ impl Session {
         to_json(&(responses, events))
     }
 
-    /// How long the hold's lease at `index` is valid, or all of its leases are. It is zero after a loss or the release.
+    /// The time for which the hold's lease at `index` stays valid, or without an index the shortest such time among its leases.
+    /// It is zero after a loss or the release.
     pub fn remaining(&self, hold: u64, index: Option<usize>) -> Duration {
         self.holds.get(hold).map(|entry| entry.hold.remaining(index)).unwrap_or_default()
     }

@@ -53,7 +53,7 @@ impl Session {
             }
             Message::Validate { lock } => Request::new(*lock).map(drop).and_then(done),
             Message::Acquire { client, lock, owner, watch } => {
-                // Each session numbers its own owners.
+                // Each session numbers its own owners, so an address that is unique to this session serves as their thread.
                 let thread = Arc::as_ptr(&self.events).addr() as u64;
                 let owner = Owner { id: owner.unwrap_or(0), thread, ..Owner::default() };
                 self.acquire(client, *lock, owner, watch == Some(true))

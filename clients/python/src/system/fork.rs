@@ -42,7 +42,7 @@ pub(crate) fn prepare_for_forks() {
 }
 
 extern "C" fn before_fork() {
-    // A task that starts a command cannot wait for the runtime that it runs on.
+    // Do not pause the runtime if one of its own tasks forks to start a command, because that task would wait for itself.
     if tokio::runtime::Handle::try_current().is_err() {
         let _ = PAUSE.try_with(|pause| pause.set(Process::current().map(Process::pause)));
     }

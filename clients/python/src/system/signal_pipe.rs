@@ -1,7 +1,8 @@
 //! Lets a daemon start a runtime after it has forked and closed its inherited descriptors.
 //!
-//! tokio opens one pair of sockets for signals, and every later runtime uses their numbers, whatever those refer to by then. So the
-//! first process gives the pair high numbers, which a daemon's own files do not take, and a child opens it again if it is closed.
+//! tokio opens one pair of sockets for signals, and every later runtime uses their descriptor numbers, whatever those refer to
+//! by then. So the first process gives the pair high numbers, which a daemon's own files do not take, and a forked child opens
+//! the pair again if it has been closed.
 
 #![expect(unsafe_code, reason = "the standard library cannot choose or examine a descriptor's number")]
 
@@ -13,7 +14,7 @@ use std::sync::Mutex;
 use leasehold_binding::lock;
 use nix::libc;
 
-/// Below 256, which is the default limit on macOS.
+/// The lowest descriptor number for tokio's socket pair. It is below 256, which is the default limit on macOS.
 const FIRST_NUMBER: RawFd = 200;
 /// More descriptors than a runtime opens.
 const RUNTIME_DESCRIPTORS: RawFd = 16;

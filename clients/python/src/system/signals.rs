@@ -47,7 +47,8 @@ pub(crate) fn count_stops(signal: c_int, has_python_handler: bool) {
     }
 }
 
-/// Whether this is the handler of `faulthandler.register`. Python's own can have the same flags, but also serves other signals.
+/// Whether `action` is the handler of `faulthandler.register`, which only dumps tracebacks and does not stop the process.
+/// Python's own handler can have the same flags, but is recognized because it also handles SIGINT or SIGTERM.
 fn only_dumps(action: &libc::sigaction, has_python_handler: bool) -> bool {
     let flags = libc::SA_ONSTACK | libc::SA_RESTART;
     let others = [SIGINT, SIGTERM].map(|signal| PLAIN[signal as usize].load(SeqCst));

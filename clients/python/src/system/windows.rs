@@ -41,7 +41,7 @@ pub(crate) fn socket_pair() -> std::io::Result<(Socket, Socket)> {
     let writer = Socket::connect(listener.local_addr()?)?;
     writer.set_nodelay(true)?;
     loop {
-        // Another process may have connected first.
+        // Another process may have connected to the port first, so accept connections until that of `writer` arrives.
         let (reader, peer) = listener.accept()?;
         if peer == writer.local_addr()? {
             return Ok((reader, writer));
