@@ -9,25 +9,26 @@
 //! stock.set("stock/42", "6").await?;
 //! # Ok(()) }
 //! ```
-//! The token is the Raft index at which the holder was granted the lock, and the holder's key shows it as long as the
-//! lock is held. Each transaction checks with `check-index` that this key has not changed. No mark is needed: the next
-//! holder is granted only after the key is gone, and so sees every write that passed the check. If the key has changed,
-//! the fence looks the holder up again, because its entry may have moved. `check-session` would not work, because one
-//! session holds all of a client's locks and outlives each of them.
+//! The token is the Raft index at which the holder was granted the lock. As long as the lock is held, the holder's key has that
+//! token, as its modify index or in its value. Each transaction checks with `check-index` that this key has not changed. No mark
+//! is needed: the next holder is granted only after the key is gone, and so sees every write that passed the check. If the key
+//! has changed, the fence looks the holder up again, because the holder may have moved between the lock's own key and a key in
+//! the queue. `check-session` would not work, because one session holds all of a client's locks and outlives each of them.
 //!
-//! On a moved route, the token also has an offset. The fence then reads the key `.leasehold/setting` under the prefix, which the
-//! ACL token must allow, and looks the holder up a second time.
+//! If the lock's route has moved from another engine, the token is that index plus an offset. The fence then reads the key
+//! `.leasehold/setting` under the prefix, which the ACL token must allow, and looks the holder up a second time.
 //!
-//! An ACL token is a header (`X-Consul-Token`) of the client that is given; it must be allowed to read the lock's keys. Consul
-//! leaves keys that a token may not read out of its answers. Here that is an error, and never an absent key or a lost lock.
-//! Consul 1.8 is tested; later versions are only expected to work.
+//! To use an ACL token, set the header `X-Consul-Token` on the HTTP client that you pass to `enter`. The ACL token must be
+//! allowed to read the lock's keys. Consul leaves keys that a token may not read out of its answers. The fence reports that as an
+//! error, and never as an absent key or a lost lock. Consul 1.8 is tested; later versions are only expected to work.
 //!
 //! Consul's limits on a transaction apply, by default 512 KiB with the values in Base64. Requests have the client's timeout.
 //!
 //! # Cost
-//! Entering is one consistent read, or two if the lock's own key does not exist. Each access is a transaction with one
-//! more operation instead of a plain request. A refusal, and your own transaction with a `get-tree`, take one more
-//! request to check the ACL token's permissions. Each ancestor of a node in a hierarchy adds those reads and one operation.
+//! Entering is one consistent read, or two if the lock's own key does not exist. Each access is a transaction with one more
+//! operation instead of a plain request. The fence sends one more request to check the ACL token's permissions before it refuses
+//! a holder, and before it runs a transaction of yours that has a `get-tree`. Each ancestor of a node in a hierarchy adds those
+//! reads and one operation.
 //!
 //! # What the fence detects
 //! Every end of the hold: a release, an expired or destroyed session, a deleted key, or servers restored from a backup.
@@ -36,7 +37,7 @@
 //! # What the fence cannot detect
 //! * Locks in another datacenter or on another engine. Use a fence with marks for those.
 //! * Writes that are sent without the fence, and other clients' `stale` reads.
-//! * That a rule on a longer prefix hid part of a `get-tree`, if the server does not send
+//! * That an ACL rule on a longer prefix hid part of a `get-tree`, if the server does not send
 //!   `X-Consul-Results-Filtered-By-ACLs`. Consul 1.8 does not.
 //! * That a lock was revoked without `--force`. It stays held until its session ends.
 //! * The end of one of several readers that were granted together. They share one token, which is held as long as one
@@ -55,19 +56,19 @@ use crate::{Error, Sequencer, offset};
 
 /// The engine's default key suffix.
 const SUFFIX: &str = "/.lock";
-/// The key prefix, after a lock's name, of its waiters and shared holders.
+/// The keys of a lock's waiters and shared holders have this text after the lock's name.
 const LINE: &str = "/.leasehold/";
-/// The key, after the engine's prefix, that has the offsets of moved routes.
+/// The key in which the engine stores the token offsets of moved routes, relative to the engine's prefix.
 const SETTING: &str = ".leasehold/setting";
-/// How Consul ends the error for a missing key.
+/// Consul's error message for a missing key ends with this text.
 const ABSENT: &str = "doesn't exist";
-/// How Consul ends the error for a key that must not exist.
+/// Consul's error message ends with this text if a key exists although the transaction requires it to be absent.
 const PRESENT: &str = "exists";
-/// How Consul begins the error of an operation that the ACL token does not allow.
+/// Consul's error message starts with this text if the ACL token does not allow an operation.
 const DENIED: &str = "Permission denied";
-/// The header by which newer servers say that they left results out.
+/// The header by which newer servers say that they left out results that the ACL token may not read.
 const FILTERED: &str = "x-consul-results-filtered-by-acls";
-/// How often the lock's keys may change during one access.
+/// The most attempts at one access or lookup. An attempt is repeated if the lock's keys have changed meanwhile.
 const TRIES: usize = 32;
 
 /// The location of the engine's locks.
@@ -82,7 +83,8 @@ pub struct Locks {
 pub struct Entered {
     api: Api,
     who: Sequencer,
-    /// One for each ancestor, then the lock's own.
+    /// The holds that each transaction checks: one for each ancestor of a node in a hierarchy, and then the hold of the lock
+    /// itself.
     holds: Vec<Hold>,
 }
 
@@ -92,7 +94,7 @@ struct Hold {
     /// The lock's own key; `line` is the prefix of its queue.
     lock: String,
     line: String,
-    /// Without the offset of a moved route.
+    /// The holder's token, minus the offset that was added to it if the lock's route has moved.
     token: Token,
     contender: Contender,
 }
@@ -185,7 +187,7 @@ impl Locks {
         url: &str,
     ) -> Result<Entered, Error<ApiError>> {
         let who = who.into();
-        // `consistent` keeps a deposed leader from answering.
+        // `consistent` keeps a Consul server that is no longer the Raft leader from answering with stale data.
         let api = Api { client, txn: format!("{}/v1/txn?consistent", url.trim_end_matches('/')) };
         let mut holds = Vec::new();
         for hold in who.path() {
@@ -308,7 +310,8 @@ impl Entered {
         Err(unsettled(&self.holds[self.who.ancestors().len()].lock))
     }
 
-    /// Looks up the holds whose checks failed. Returns whether one of their keys has changed.
+    /// Finds the holder's key again for each hold whose check has failed. Returns whether any of those keys has changed, in which
+    /// case the transaction can be retried.
     async fn relocate(&mut self, failed: &[Failed]) -> Result<bool, Error<ApiError>> {
         let mut changed = false;
         for failed in failed {
@@ -419,9 +422,10 @@ impl Entry {
 }
 
 impl Api {
-    /// Fails unless the ACL token may read these keys and prefixes. Unlike a read, `check-index` reports a denial.
+    /// Fails unless the ACL token may read these keys and prefixes. It uses `check-index`, which reports a denial, whereas a read
+    /// silently omits the keys.
     async fn require_readable(&self, keys: &[&str], prefixes: &[&str]) -> Result<(), Error<ApiError>> {
-        // A rule for exactly the prefix does not cover the keys under it, so the check names one of those.
+        // An ACL rule for exactly the prefix does not cover the keys under it, so the check uses a key under the prefix.
         let checks: Vec<Value> = (keys.iter().map(|key| (*key).to_owned()))
             .chain(prefixes.iter().map(|prefix| format!("{prefix}~")))
             .map(|key| json!({"KV": {"Verb": "check-index", "Key": key, "Index": 0}}))
@@ -471,7 +475,8 @@ fn odd(why: &str) -> Error<ApiError> {
     Error::Storage(ApiError::Refused(format!("unreadable reply: {why}")))
 }
 
-/// A lock's name as the engine writes it in a key. Characters that could leave the lock's prefix are percent-encoded.
+/// A lock's name as the engine writes it in a key. Characters that could make the key point outside the lock's prefix are
+/// percent-encoded.
 fn escape(name: &Name) -> String {
     let mut escaped = String::new();
     // Whether the next character starts a path segment.

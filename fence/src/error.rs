@@ -13,12 +13,12 @@ pub enum Error<E> {
     /// The storage has seen a later holder's token. Nothing was changed, unless the storage's client lost a reply and
     /// retried: its first attempt may have succeeded before the later holder arrived.
     Stale(Stale),
-    /// The lock is no longer held under this token. Nothing was changed. Only a storage that also keeps the lock
-    /// reports this, because it sees the hold end before a later holder arrives.
+    /// The lock is no longer held under this token. Nothing was changed. This is reported only if the data and the lock are in
+    /// the same etcd, ZooKeeper or Consul cluster, which sees the hold end even before a later holder arrives.
     Gone(Token),
     /// The request or the storage's configuration makes the check impossible. Nothing was changed.
     Invalid(leasehold_core::Error),
-    /// The storage's own error, which determines whether anything was changed.
+    /// An error of the storage or its client. Whether anything was changed depends on that error.
     Storage(E),
 }
 

@@ -12,9 +12,10 @@
 //! held. Each transaction checks that the key still has this create revision. No mark is needed: the next holder is
 //! granted only after the key is gone, and so sees every write that passed the check.
 //!
-//! On a moved route, the token also has an offset, which the fence reads from the key `%setting` under the prefix.
+//! If the lock's route has moved from another engine, the token is that revision plus an offset. The fence reads the offset from
+//! the key `%setting` under the prefix.
 //!
-//! If authentication is enabled, the user must be allowed to read the lock's keys, and on a moved route that key.
+//! If authentication is enabled, the user must be allowed to read the lock's keys, and on a moved route also `%setting`.
 //!
 //! With another client, such as etcd-client, fence a transaction of any size with the values of [`Entered::contender`]:
 //! `Compare::create_revision(key, CompareOp::Equal, revision)`.
@@ -66,7 +67,8 @@ pub struct Locks {
 pub struct Entered<C> {
     grpc: Grpc<C>,
     who: Sequencer,
-    /// The holder's keys and their create revisions, in the order of its path.
+    /// The holder's keys and their create revisions: one for each ancestor of a node in a hierarchy, root first, and then the one
+    /// for the lock itself.
     contenders: Vec<(Vec<u8>, i64)>,
 }
 
@@ -136,7 +138,7 @@ impl Locks {
     fn lookup(&self, name: &Name, token: Token) -> RangeRequest {
         let line = self.line(name);
         RangeRequest {
-            // `0` is the byte after `/`, so this is the end of the prefix.
+            // The character `0` follows `/` in ASCII, so this range covers exactly the keys with the prefix `line`.
             range_end: [&line[..line.len() - 1], b"0"].concat(),
             key: line,
             keys_only: true,
@@ -159,8 +161,8 @@ impl Default for Locks {
 }
 
 impl<C> Entered<C> {
-    /// The holder's key and its create revision, for the comparison in your own transaction. On a moved route, that
-    /// revision is not the token.
+    /// The holder's key and its create revision, for the comparison in your own transaction. If the lock's route has moved from
+    /// another engine, that revision differs from the token.
     pub fn contender(&self) -> (&[u8], i64) {
         let (key, revision) = &self.contenders[self.who.ancestors().len()];
         (key, *revision)

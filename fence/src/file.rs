@@ -29,7 +29,7 @@
 //!
 //! # What the fence cannot detect
 //! * Programs that write the file without the fence.
-//! * Other machines, on a network file system that does not share advisory locks.
+//! * Accesses from other machines, on a network file system that does not share advisory locks.
 //! * A file that is restored from a backup without its marks: restore both.
 //! * An earlier holder that enters after the marks were deleted. A holder that had already entered gets an error.
 
@@ -62,7 +62,7 @@ pub struct Entered<'f> {
     who: Sequencer,
 }
 
-/// New marks, each with its file.
+/// The marks that a token raises, each with the path of the file that stores them.
 type Raised = Vec<(PathBuf, Marks)>;
 
 impl Fence {
@@ -71,10 +71,10 @@ impl Fence {
     /// # Errors
     /// If the path has no file name, its directory does not exist, or it is a dangling symbolic link.
     pub fn beside(path: impl AsRef<Path>) -> io::Result<Self> {
-        // Replace a link's target, not the link.
+        // Resolves symbolic links, so that a write replaces the link's target and not the link.
         let path = match fs::canonicalize(&path) {
             Ok(path) => path,
-            // Two dangling links to the same file would get separate fences.
+            // A dangling link is refused, because two such links to the same file would get separate fences.
             Err(error) if error.kind() == io::ErrorKind::NotFound && path.as_ref().is_symlink() => {
                 let why = format!(
                     "{} is a dangling symbolic link; fence its target instead",
@@ -192,7 +192,8 @@ impl Entered<'_> {
         self.fence.replace(&self.fence.file, content, old).map_err(Error::Storage)
     }
 
-    /// Takes the advisory lock for an access. The holder's mark must still be there.
+    /// Takes the advisory lock for an access. Fails if the token is stale, or if the mark that this holder raised on entering has
+    /// been lost.
     fn admitted(&self) -> Result<File, Error<io::Error>> {
         match self.check()? {
             (turn, raised) if raised.is_empty() => Ok(turn),
@@ -200,8 +201,8 @@ impl Entered<'_> {
         }
     }
 
-    /// Takes the advisory lock, which lasts until the file is dropped, and checks the token. Also returns the marks that
-    /// the token raises.
+    /// Takes the advisory lock, which lasts until the returned `File` is dropped, and checks the token. Also returns the marks
+    /// that the token raises.
     fn check(&self) -> Result<(File, Raised), Error<io::Error>> {
         let turn = self.turn().map_err(Error::Storage)?;
         let paths: Vec<_> =

@@ -23,9 +23,9 @@
 //! refused because of another reader's higher token. A semaphore's permit cannot be used with a fence, because several
 //! permits are valid at once.
 //!
-//! If the data is in the same etcd, ZooKeeper or Consul cluster as the lock, there is no mark. Each access fails as
-//! soon as the lock is no longer held, before another holder can acquire it. Reads in ZooKeeper are the exception: a
-//! lagging server may answer them a little longer, with data from the time when the lock was held.
+//! If the data is in the same etcd, ZooKeeper or Consul cluster as the lock, there is no mark. Each access fails as soon as the
+//! lock is no longer held, before another holder can acquire it. Reads in ZooKeeper are the exception: a lagging server may keep
+//! answering them for a short time after the hold has ended, with data from the time when the lock was held.
 //!
 //! For a node of a [hierarchy](leasehold_core::Hierarchy), a fence checks the ancestors' tokens together with the node's own.
 //! Refusals are reported to [`on_fence_refusal`](leasehold_core::observe::on_fence_refusal), except those of

@@ -63,7 +63,7 @@ impl Marks {
 pub struct Stale {
     /// The token that was refused. For a node of a hierarchy, it may be an ancestor's.
     pub presented: Token,
-    /// The mark, which the token would have had to reach.
+    /// The storage's mark. A token must be at least this high to be admitted.
     pub seen: u64,
 }
 

@@ -72,7 +72,8 @@ impl Memory {
         }
         let marks: Vec<_> = gates.iter().map(|gate| *locked(&gate.marks)).collect();
         sequencer.admit(&marks)?;
-        // Only other readers can have changed these marks meanwhile, and they do not make a reader stale.
+        // Since the check above, only another reader can have changed these marks, and only where this caller is a reader too. A
+        // reader's mark never makes another reader stale, so `admit` does not fail here.
         for (gate, hold) in gates.iter().zip(sequencer.path()) {
             locked(&gate.marks).admit(hold.mode(), hold.token())?;
         }
@@ -84,7 +85,8 @@ impl Memory {
         locked(&self.gates).get(name).map(|gate| *locked(&gate.marks)).unwrap_or_default()
     }
 
-    /// Resolves once a later holder that conflicts with `who` has entered or is waiting to. The caller reports the refusal.
+    /// Resolves once a later holder that conflicts with `who` has entered or is waiting to enter. This does not report a refusal
+    /// to the observer; the caller does that with `Sequencer::refused`.
     #[cfg(feature = "tower")]
     pub(crate) async fn overtaken(&self, who: &Sequencer) -> Stale {
         use std::task::Poll;

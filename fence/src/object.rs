@@ -18,9 +18,9 @@
 //! After a conflict (409 or 412) the object is read again and the put is retried. It fails with the store's reason after 100
 //! attempts, or after 5 in a row during which the object did not change.
 //!
-//! The marks are a line such as `leasehold-fence 34 0` before the content. They cannot be metadata, because S3
-//! distinguishes versions by a hash of the content. Programs that read the object without this module must skip that
-//! line. An object without it has not been entered yet.
+//! The marks are a line such as `leasehold-fence 34 0` before the content. They cannot be metadata, because S3 distinguishes
+//! versions by a hash of the content, so a conditional put would not notice a raised mark. Programs that read the object without
+//! this module must skip that line. An object without it has not been entered yet.
 //!
 //! In a hierarchy, these two numbers belong to the root, and each level below it appends two more. The nodes that access one
 //! object must therefore be ancestors or descendants of each other.
@@ -68,7 +68,7 @@ const MAGIC: &str = "leasehold-fence ";
 const ABSENT: &str = " absent";
 /// The most attempts at one put.
 const ATTEMPTS_MAX: u32 = 100;
-/// The most consecutive conflicts that no change of the object explains.
+/// A put fails after this many consecutive conflicts during which the object's version did not change.
 const UNEXPLAINED_MAX: u32 = 5;
 
 /// A handle for fenced reads and writes of an object.
@@ -83,11 +83,11 @@ pub struct Entered {
 /// An object as it was read.
 #[derive(Debug)]
 struct Object {
-    /// For each level of a hierarchy, root first. A plain lock has one level.
+    /// The marks for each level of a hierarchy, root first. A plain lock has one level.
     marks: Vec<Marks>,
     content: Option<Bytes>,
     attributes: Attributes,
-    /// `None` if the object does not exist.
+    /// The version on which the next put is conditional; `None` if the object does not exist.
     version: Option<UpdateVersion>,
 }
 
@@ -136,7 +136,8 @@ impl Entered {
         self.put(Some(content.into())).await
     }
 
-    /// Reads the object again. Returns the marks as this holder would store them.
+    /// Reads the object again. Fails if the token is stale or a mark has been lost. Otherwise returns the marks, raised to this
+    /// holder's tokens.
     async fn look(&mut self) -> Result<Vec<Marks>, Error<StoreError>> {
         let found = Object::get(&*self.store, &self.path).await.map_err(Error::Storage)?;
         let marks = self.who.admit(&found.marks)?;
@@ -259,7 +260,7 @@ fn open(stored: Bytes) -> Result<(Vec<Marks>, Option<Bytes>), StoreError> {
     parse().ok_or_else(|| failed("the object's first line starts with `leasehold-fence` but has no valid marks; it was not touched"))
 }
 
-/// Adds the permissions that the fence needs to a denial.
+/// If the error is `PermissionDenied`, adds to its message which permissions the fence needs.
 fn with_permissions(error: StoreError) -> StoreError {
     let StoreError::PermissionDenied { path, source } = error else { return error };
     let source = format!(

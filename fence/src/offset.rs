@@ -9,7 +9,7 @@ use serde::Deserialize;
 use crate::{Error, Sequencer};
 
 const FORMAT: u32 = 1;
-/// Every token on a moved route is above this value, because a cut-over adds a margin to the offset.
+/// Every token on a moved route is above this value, because a move adds a large safety margin to the offset.
 const MOVED_TOKEN_MIN: u64 = 1 << 32;
 
 #[derive(Deserialize)]
@@ -24,20 +24,21 @@ struct Move {
     except: Vec<String>,
     region: Option<String>,
     offset: u64,
-    /// The offset of holders from before the latest cut-over.
+    /// The offset that applied before the route's latest move. Holders from that time still have tokens with this offset.
     previous: u64,
 }
 
-/// Converts a token with an offset back to the revision of the holder's entry. The caller has found no entry whose revision
-/// is the token itself. `setting` is the result of reading the engine's setting. Returns `None` if the token has no offset,
-/// which means that the hold has ended.
+/// Converts a token with an offset back to the revision of the holder's entry. Call this after finding that no entry in the queue
+/// has the token itself as its revision. `setting` is the result of reading the engine's setting. Returns `None` if the token has
+/// no offset, which means that the hold has ended.
 pub(crate) fn revision<E>(
     hold: &Sequencer,
     setting: Result<Option<Vec<u8>>, Error<E>>,
 ) -> Result<Option<Token>, Error<E>> {
     let (name, token) = (hold.name().primary(), hold.token().get());
     let moves = match setting.and_then(|stored| parse(stored.as_deref())) {
-        // Without a moved route, the fence needs no access to the setting.
+        // A token this low has no offset, so an error is ignored. Users whose routes have never moved therefore need no access to
+        // the setting.
         Err(_) if token < MOVED_TOKEN_MIN => return Ok(None),
         moves => moves?,
     };

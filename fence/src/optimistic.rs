@@ -7,9 +7,9 @@ use leasehold_core::{Guard, Mutex};
 ///
 /// `attempt` reads, computes, and writes if the version has not changed. It returns `None` on a conflict.
 ///
-/// `force` enters the fence with the guard, reads and writes, and releases the guard. It must change the version too,
-/// so that other attempts notice. Those attempts do not take the lock, so `force` must write in a transaction or retry
-/// its own compare-and-set. It then competes only with them, and not with the callers that wait for the lock.
+/// `force` enters the fence with the guard, reads and writes, and releases the guard. It must change the version too, so that
+/// other attempts notice. Those attempts do not take the lock, so `force` must write in a transaction or retry its own
+/// compare-and-set. `force` then competes only with those attempts, and not with the callers that wait for the lock.
 ///
 /// # When the lock pays off
 /// Under low contention an attempt costs one read and one write, and a lock would add two requests. Under high

@@ -1,4 +1,4 @@
-//! Redis and Valkey: check and access are one script, in the slot of the data.
+//! Redis and Valkey: one script checks the token and accesses the data. The marks are in the same hash slot as the data.
 //!
 //! ```no_run
 //! # async fn example(guard: &leasehold_core::Guard) -> Result<(), Box<dyn std::error::Error>> {
@@ -12,9 +12,10 @@
 //! In a Cluster they are therefore always in that key's slot. If a lock covers keys with several tags, enter once for
 //! each tag. The ancestors of a node in a hierarchy have their marks under the same tag.
 //!
-//! A replica is refused, even a writable one. On a full server a new holder cannot enter, because that writes the mark; a holder
-//! that has entered can still read and delete. Under an `allkeys` eviction policy, once the server has evicted any key, entering
-//! fails for a lock that has no mark. Use `noeviction` or a `volatile` policy: marks have no expiry.
+//! The fence refuses to run on a replica, even a writable one. If the server has reached its memory limit, a new holder cannot
+//! enter, because entering writes the mark; a holder that has entered can still read and delete. Under an `allkeys` eviction
+//! policy, once the server has evicted any key, entering fails for a lock that has no mark. Use `noeviction` or a `volatile`
+//! policy: marks have no expiry.
 //!
 //! # Cost
 //! Each command becomes a script that also runs `GET` and `INFO replication` on the server, with no extra round trip.
@@ -24,7 +25,8 @@
 //! * Commands that are sent without the fence.
 //! * An earlier holder that enters after the server has lost the mark, in a fail-over to a replica that lags or a restart
 //!   without an append-only file. A holder that had entered and finds its own mark missing gets an error.
-//! * That the server is a replica or has evicted keys, if the user may not run `INFO`. It is in the ACL category `@dangerous`.
+//! * That the server is a replica or has evicted keys, if the user may not run `INFO`. That command is in the ACL category
+//!   `@dangerous`.
 //! * The last digits of an integer reply above 2^53, such as that of INCRBY, because Lua rounds it. The stored value is
 //!   exact; read it with GET or HGET, which return text.
 //! * A command that the client retries after a lost reply. SET, HSET and DEL are safe to repeat, but INCR would count
@@ -70,8 +72,8 @@ impl Script {
 /// Raises the mark in the slot of `key`, and returns a handle for fenced reads and writes.
 ///
 /// # Errors
-/// [`Error::Stale`] if a later holder has entered. [`Error::Invalid`] if the key cannot serve as a hash tag and has
-/// none.
+/// [`Error::Stale`] if a later holder has entered. [`Error::Invalid`] if the key has no hash tag and cannot be used as one,
+/// because it is empty or contains `}`.
 ///
 /// # Cancel safety
 /// If the future is dropped, the mark may or may not be raised. That affects only earlier holders.

@@ -37,7 +37,8 @@ pub struct Sequencer {
     name: Name,
     token: Token,
     mode: Mode,
-    /// Root first. They are shared, and have no ancestors of their own.
+    /// The holds on the ancestors of a node in a hierarchy, root first. Each has the mode `Shared`, and its own `ancestors` are
+    /// empty.
     ancestors: Vec<Self>,
 }
 
@@ -47,7 +48,8 @@ impl Sequencer {
         Self { name, token, mode, ancestors: Vec::new() }
     }
 
-    /// Creates the sequencer of a lease that is held in this mode, with the tokens of its ancestors. Use it inside `run`.
+    /// Creates the sequencer of a lease that is held in this mode, with the tokens of its ancestors. Use it in the closure of a
+    /// lock's `run`, which gets a lease instead of a guard.
     pub fn from_lease(lease: &Lease, mode: Mode) -> Self {
         let ancestors = lease.ancestors().iter().map(|lease| Self::from_lease(lease, Mode::Shared)).collect();
         Self { name: lease.name().clone(), token: lease.token(), mode, ancestors }
@@ -78,7 +80,8 @@ impl Sequencer {
         self.ancestors.iter().chain(once(self))
     }
 
-    /// Checks each hold of the [path](Self::path) against the marks at its index, and returns the raised marks. Reports a refusal.
+    /// Checks each hold of the [path](Self::path) against the marks at its index, and returns the raised marks. If a token is
+    /// stale, this also reports the refusal to the observer.
     pub(crate) fn admit(&self, marks: &[Marks]) -> Result<Vec<Marks>, Stale> {
         let mut raised = marks.to_vec();
         raised.resize(marks.len().max(self.ancestors.len() + 1), Marks::default());
@@ -88,13 +91,14 @@ impl Sequencer {
         Ok(raised)
     }
 
-    /// Reports that a fence refuses this holder, and returns the refusal.
+    /// Tells the observer that was set with `on_fence_refusal` that a fence refuses this holder. Returns `refusal` unchanged.
     pub(crate) fn refused<T>(&self, refusal: T) -> T {
         fence_refused(self.name.as_str());
         refusal
     }
 
-    /// Reports that the storage no longer has one of this holder's holds, and returns the refusal.
+    /// Returns `Error::Gone`, and reports that refusal to the observer. Call it if the hold on the lock, or on one of its
+    /// ancestors, has ended.
     #[cfg(any(feature = "consul", feature = "etcd", feature = "zookeeper"))]
     pub(crate) fn gone<E>(&self) -> crate::Error<E> {
         self.refused(crate::Error::Gone(self.token))

@@ -10,11 +10,10 @@
 //! let service = FenceLayer::new(leasehold_fence::Memory::new()).lock("inventory/42").layer(router);
 //! # }
 //! ```
-//! A request carries its [`Sequencer`](crate::Sequencer) in the header `Fencing-Token: exclusive:34:inventory/42`. The
-//! layer answers 409 if the token is stale, 428 if the header is missing, and 400 if it is malformed or names another
-//! lock, each as `application/problem+json`. gRPC requests get `ABORTED` (lock, read and write again),
-//! `FAILED_PRECONDITION` and `INVALID_ARGUMENT` respectively. The status of a stale request has `fencing-token-seen` in
-//! its metadata.
+//! A request carries its [`Sequencer`](crate::Sequencer) in the header `Fencing-Token: exclusive:34:inventory/42`. The layer
+//! answers 409 if the token is stale, 428 if the header is missing, and 400 if it is malformed or names another lock, each as
+//! `application/problem+json`. gRPC requests get `ABORTED` (the caller must lock, read and write again), `FAILED_PRECONDITION`
+//! and `INVALID_ARGUMENT` respectively. The status of a stale request has `fencing-token-seen` in its metadata.
 //!
 //! With tonic, use [`FenceLayer::grpc`] on the server. It cannot be an interceptor, because interceptors cannot wait
 //! and do not see the response. On the client, [`AddTokenLayer`] is a layer, and with the feature `tonic` also an
@@ -42,8 +41,8 @@
 //! give its own operations timeouts, or set [`FenceLayer::grace`]. Outside a tokio runtime the handler is dropped with the request.
 //!
 //! # Stalled requests
-//! A client that stalls in the middle of its request body does not block later holders. What happens when one arrives
-//! depends on the type of the body:
+//! A client that stalls in the middle of its request body does not block later holders. What happens to its request when a later
+//! holder arrives depends on the type of the body:
 //! * axum's `Body`, and tonic's with the feature `tonic`: a read that would wait fails, so the handler returns. By default the
 //!   handler is never cancelled.
 //! * Any other type, such as hyper's `Incoming`: the layer cannot tell a stalled body from a slow effect, and cancels the

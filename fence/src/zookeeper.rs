@@ -8,10 +8,11 @@
 //! stock.set("/stock/42", b"6", Some(stat.version)).await?;
 //! # Ok(()) }
 //! ```
-//! The token is the zxid that created the holder's node in the lock's queue, and that node exists as long as the lock
-//! is held. Its name is never reused, so each transaction checks that it exists. No mark is needed: the next holder is
-//! granted only after the node is gone, and so sees every write that passed the check. On a moved route, the token also
-//! has an offset, which the fence reads from the node `%setting` before it searches the queue again.
+//! The token is the zxid that created the holder's node in the lock's queue, and that node exists as long as the lock is held.
+//! The node's name is never reused, so it is enough for each transaction to check that the node exists. No mark is needed: the
+//! next holder is granted only after the node is gone, and so sees every write that passed the check. If the lock's route has
+//! moved from another engine, the token is that zxid plus an offset, which the fence reads from the node `%setting` before it
+//! searches the queue again.
 //!
 //! The client must be allowed to read the lock's node and its children: with `acl=creator` in the engine's URL, it must be the
 //! same user. A node that it may not read is an error, not an absent node.
@@ -95,7 +96,8 @@ impl Locks {
             contenders.push(self.locate(&client, hold).await?.ok_or_else(|| who.gone())?);
         }
         let entered = Entered { client, who, contenders };
-        // After this commit, the server has every earlier write under the lock.
+        // Commits a transaction that has only the checks. After that, the connected server has applied every earlier write under
+        // the lock, so later reads see those writes.
         entered.commit(entered.writer()?).await?;
         Ok(entered)
     }
@@ -109,7 +111,7 @@ impl Locks {
         if let Some(node) = self.find(client, hold.name(), hold.token()).await.map_err(storage)? {
             return Ok(Some(node));
         }
-        // The search has synchronized this server with the leader.
+        // This read is not stale, because `find` has just synchronized the connected server with the leader.
         let setting = match client.get_data(&format!("{}/%setting", self.chroot)).await {
             Err(ZooError::NoNode) => Ok(None),
             read => read.map(|(data, _)| Some(data)).map_err(storage),
@@ -250,7 +252,8 @@ impl Entered {
     /// # Cancel safety
     /// If the future is dropped, the operation may or may not take effect.
     pub async fn commit(&self, writer: CheckWriter<'_>) -> Result<(), Error<CheckWriteError>> {
-        // The client counts every check but the first as an operation.
+        // The ZooKeeper client reports a failure of any check but the first as a failed operation. This turns such an error back
+        // into a failed check, and makes the indices of the other errors refer to the caller's own operations.
         let checks = self.contenders.len() - 1;
         let committed = writer.commit().await.map_err(|error| match error {
             CheckWriteError::OperationFailed { index, source } => match index.checked_sub(checks) {

@@ -40,7 +40,7 @@ pub async fn open_with(url: &str, credentials: Credentials) -> Result<Arc<dyn En
                 .map_err(|problems| Problem::error(&problems))?;
             leasehold::tiers::open(file.config, Arc::new(connector), Env::system())
         }
-        // A `config:` URL with a credentials callback also ends up here, and the connector rejects it.
+        // This arm also gets a `config:` URL that comes with a credentials callback. The connector rejects that combination.
         _ => connector.open_with(url, credentials).await,
     }
 }
@@ -110,7 +110,8 @@ impl Connector for ServiceConnector {
     }
 
     fn open_with(&self, url: &str, credentials: Credentials) -> Work<Result<Arc<dyn Engine>>> {
-        // If the URL cannot be described, `open_with` decides, because a credentials callback can make the URL valid.
+        // An error from `describe` is ignored, because a credentials callback can make the URL valid. If the URL is really
+        // invalid, `open_with` reports that.
         let suitable = self.0.describe(url).map_or(Ok(()), |info| check(&info));
         let opening = self.0.open_with(url, credentials);
         Box::pin(async move {

@@ -141,7 +141,8 @@ impl Router for Remote {
         self.0.routes.iter().cloned().collect()
     }
 
-    /// The service lists the locks of all its engines together, so it is one tier.
+    /// Reports the whole service as one tier (one configured engine), because the service lists the locks of all its engines
+    /// together.
     fn tiers(&self) -> Vec<Tier> {
         vec![Tier { name: self.0.info.engine.into(), engine: Arc::new(self.clone()) }]
     }

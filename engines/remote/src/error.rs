@@ -18,7 +18,7 @@ const USE_TLS: &str = "if the service uses TLS, write `leaseholds://`";
 
 /// Why one address did not serve a request.
 pub(crate) enum Fault {
-    /// The request is for a claim that is bound to another replica.
+    /// The request is for a claim that only another replica of the service can serve.
     Misdirected(Error),
     /// This replica could not serve the request, but another address may be able to.
     Unserved(Error),
@@ -72,7 +72,7 @@ pub(crate) fn is_refusal_code(code: Code) -> bool {
 }
 
 /// Like [`is_refusal_code`], for the error of a `join`. `QueueFull` is not a refusal here. A full queue in the engine is reported
-/// as a state, so an error of that kind means that one replica has reached its own limit.
+/// as `State::QueueFull` and not as an error, so an error of that kind means that one replica has reached its own limit.
 pub(crate) fn is_refusal(error: &Error) -> bool {
     matches!(
         error.kind(),
@@ -134,7 +134,8 @@ fn broken(operation: &'static str, failure: &Failure, is_tls: bool) -> Error {
     Error::new(ErrorKind::Unavailable, operation, message).with_outcome(Outcome::Unknown)
 }
 
-/// The error for a timeout. The caller must set the outcome, because only the caller knows whether the request was sent.
+/// The error for a timeout. The caller must set the error's `Outcome`, because only the caller knows whether the request was
+/// sent.
 pub(crate) fn timed_out(operation: &'static str, timeout: Duration) -> Error {
     let message = format!(
         "the lock service did not answer within {}; check the service and the network",
@@ -151,7 +152,7 @@ pub(crate) fn malformed(operation: &'static str, what: &str) -> Error {
 }
 
 /// The error for a try that found the lock busy while an earlier attempt of the same try is still unanswered. The caller must set
-/// the outcome.
+/// the error's `Outcome`.
 pub(crate) fn try_in_doubt() -> Error {
     let message = "the lock is taken, but an earlier attempt of this request got no answer; check the service and the network";
     Error::new(ErrorKind::Unavailable, "join", message)

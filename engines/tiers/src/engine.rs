@@ -67,8 +67,8 @@ impl Engine for Tiers {
 
     fn watch(&self, claim: &ClaimRef) -> Hints {
         match self.0.table.home(&claim.name) {
-            // Another client may have performed the cut-over, so the token in a hint could lack its new offset. The waiter must
-            // poll instead.
+            // Another client may have just performed the move's cut-over, which changes the offset that is added to tokens. The
+            // token in a hint could then lack the new offset, so the hint only tells the waiter to refresh its claim.
             Ok(home) if home.awaits_cut_over() => Box::pin(home.engine.watch(claim).map(|_| Hint::Look)),
             Ok(home) => home.engine.watch(claim),
             Err(_) => Box::pin(stream::empty()),
@@ -142,7 +142,8 @@ impl Router for Tiers {
     fn connect_all(&self) -> Work<Result<()>> {
         let inner = Arc::clone(&self.0);
         Box::pin(async move {
-            // Starting the surveys now finds unresponsive engines early, so that the first lock need not wait for them.
+            // Starts to read the other clients' routes on every engine. Doing that now finds unresponsive engines early, so that
+            // the first lock need not wait for them.
             inner.agreement.start();
             join_all(inner.table.homes().map(|home| home.check())).await.into_iter().collect()
         })

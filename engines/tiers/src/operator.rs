@@ -159,7 +159,8 @@ impl RouteMove {
         plan.cut_over().await
     }
 
-    /// Makes all engines forget where earlier moves have put the route's names. Offsets stay, but **tokens may fall**.
+    /// Makes all engines forget where earlier moves have put the route's names. The stored token offsets remain, but **tokens may
+    /// fall**.
     ///
     /// # Errors
     /// If an engine fails.

@@ -29,13 +29,13 @@ pub(crate) struct Dispatcher {
 #[derive(PartialEq)]
 enum Destination<'a> {
     Engine(ByAddress<'a, dyn Engine>),
-    /// A home that must first be opened, or read its move records again.
+    /// The lock name's `Home` (its route and engines), if that must first run its checks or read its engines' move records again.
     Unopened(ByAddress<'a, Arc<Home>>),
 }
 
 impl Dispatcher {
-    /// Connects to a home's engines, and runs the checks that do not depend on the lock name. `max_wait` limits the wait for the
-    /// survey of the other engines.
+    /// Connects to the engines of `home`, and runs the checks that do not depend on the lock name. `max_wait` limits how long it
+    /// waits to read other clients' routes on the engines that `home` does not use.
     async fn check(&self, home: &Home, max_wait: Duration) -> Result<()> {
         let (checked, surveyed) = join(home.check(), self.agreement.survey(home, max_wait)).await;
         checked?;
@@ -43,7 +43,8 @@ impl Dispatcher {
         surveyed
     }
 
-    /// Returns the home of a lock name, or an error if the name fails a check of its route. This writes nothing to the engines.
+    /// Returns the *home* of a lock name (its route and the engines that hold it), or an error if the name fails a check of its
+    /// route. This writes nothing to the engines.
     pub(crate) async fn checked_home(&self, name: &Name) -> Result<&Home> {
         let home = self.table.home(name)?;
         self.check(home, Duration::MAX).await?;

@@ -13,7 +13,7 @@ pub(super) struct KeyValue {
 pub(super) struct RangeRequest {
     #[prost(bytes = "vec", tag = "1")]
     pub(super) key: Vec<u8>,
-    /// Empty for just this key.
+    /// The end of the range, exclusive. If it is empty, the request reads only `key`.
     #[prost(bytes = "vec", tag = "2")]
     pub(super) range_end: Vec<u8>,
     #[prost(bool, tag = "8")]
@@ -88,10 +88,10 @@ pub(super) enum Response {
 /// Compares a key's create revision, which is 0 for a missing key.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(super) struct Compare {
-    /// Equal is 0.
+    /// The comparison operator. The value 0 means "equal".
     #[prost(int32, tag = "1")]
     pub(super) result: i32,
-    /// The create revision is 1.
+    /// Which property of the key is compared. The value 1 means its create revision.
     #[prost(int32, tag = "2")]
     pub(super) target: i32,
     #[prost(bytes = "vec", tag = "3")]

@@ -37,7 +37,7 @@ use crate::flock;
 /// # What the fence cannot detect
 /// * Programs that change a file directly between a check and its put.
 /// * Copies, renames, deletes and multipart uploads, which go straight to the files.
-/// * Other machines, on a network file system that does not share advisory locks.
+/// * Accesses from other machines, on a network file system that does not share advisory locks.
 #[derive(Clone, Debug)]
 pub struct Local {
     files: LocalFileSystem,
@@ -135,7 +135,8 @@ impl Turn {
         Ok(Self { counter, puts })
     }
 
-    /// Increments the counter. Its width is fixed, so a killed process always leaves a number.
+    /// Increments the counter. It is overwritten in place with a fixed number of digits, so the file has a valid number even if
+    /// the process is killed.
     fn count(&mut self) -> io::Result<()> {
         self.puts += 1;
         self.counter.rewind()?;
@@ -147,9 +148,9 @@ impl Turn {
     }
 }
 
-/// Runs `work` to completion on a new thread, even if the caller stops waiting or the runtime shuts down, because the
-/// lock must outlast its put. The runtime's blocking threads could all be waiting for a lock whose holder needs one
-/// more of them.
+/// Runs `work` to completion on a new thread, even if the caller stops waiting or the runtime shuts down, because the file lock
+/// must stay held until its put has finished. It does not use the runtime's blocking threads: all of them could be waiting for a
+/// file lock whose holder needs one more such thread, which would be a deadlock.
 async fn apart<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let (answer, answered) = oneshot::channel();
     let work = move || drop(answer.send(work()));

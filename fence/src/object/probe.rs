@@ -7,7 +7,8 @@ use object_store::{ObjectStore, PutMode, Result, UpdateVersion};
 
 use super::{Object, failed, is_conflict};
 
-/// The stores that have passed. A `Weak` keeps its address from being reused.
+/// The stores that have passed the check. They are compared by address, and the `Weak` keeps a dropped store's address from being
+/// reused.
 static VERIFIED: Mutex<Vec<Weak<dyn ObjectStore>>> = Mutex::new(Vec::new());
 
 /// Sends two puts that must be rejected, unless this store has already passed. They repeat `object`, which was just stored

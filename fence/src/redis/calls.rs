@@ -43,10 +43,10 @@ pub struct Holder {
 }
 
 impl Holder {
-    /// The holder `who` in the slot of `key`.
+    /// Prepares the script arguments with which `who` accesses the keys that have the same hash tag as `key`.
     ///
     /// # Errors
-    /// If the key cannot serve as a hash tag and has none.
+    /// If the key has no hash tag and cannot be used as one, because it is empty or contains `}`.
     pub fn new(who: Sequencer, key: &[u8]) -> Result<Self> {
         let tag = tag(key)?.to_vec();
         let marks = who.path().map(|hold| marks_key(&tag, hold)).collect();
@@ -67,7 +67,7 @@ impl Holder {
     /// Checks that the marks protect this key.
     ///
     /// # Errors
-    /// If it has another hash tag.
+    /// If the key's hash tag differs from that of the key that was given to `new`.
     pub fn check_key(&self, key: &[u8]) -> Result<()> {
         if tag(key).is_ok_and(|tag| tag == self.tag) {
             return Ok(());
@@ -82,9 +82,11 @@ impl Holder {
         ))
     }
 
-    /// Reports and returns the refusal, if a script's error is one.
+    /// If a script's error says that the token is stale, reports that to the observer of fence refusals and returns the details.
+    /// Returns `None` for any other error.
     pub fn refusal(&self, code: &str, detail: &str) -> Option<Stale> {
-        // The server may append the position in the script.
+        // `detail` starts with the mark, and the index of the stale token. Further words are ignored, because the server may
+        // append the error's position in the script.
         let mut words = (code == REFUSED).then(|| detail.split(' '))?;
         let (seen, index) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
         Some(self.who.refused(Stale { presented: self.who.path().nth(index)?.token(), seen }))
@@ -112,7 +114,8 @@ fn tag(key: &[u8]) -> Result<&[u8]> {
     });
     match tagged {
         Some(tag) => Ok(tag),
-        // Used as the tag of the marks, this key would be empty or end at its first brace.
+        // A key without a tag becomes the tag in the key of its marks. That does not work for this key: the tag would be empty,
+        // or would end at the key's first `}`.
         None if key.is_empty() || key.contains(&b'}') => Err(invalid(
             "fence",
             format!(

@@ -34,7 +34,8 @@ pub fn command_arguments(command: &str, arguments: Vec<Vec<u8>>) -> leasehold_co
     let options =
         arguments.iter().take(ZADD_OPTIONS.len()).take_while(|word| is_zadd && is_zadd_option(word));
     let (options, items) = arguments.split_at(options.count());
-    // Redis would reject these only after it has applied the earlier batches.
+    // The next two checks find invalid arguments up front, because Redis would reject them only after it has applied the earlier
+    // batches.
     if !items.len().is_multiple_of(width) {
         return Err(invalid("fence", format!("{name} takes its arguments in pairs, and one is left over")));
     }

@@ -80,9 +80,9 @@ pub(super) fn raise(table: &str, mode: Mode) -> String {
     }
 }
 
-/// The same for MySQL, whose row count does not distinguish a refusal from an unchanged row. A refusal sets the last
-/// insert id to the mark. The parameters are the lock's name in [`hex`], which no character set conversion changes, and
-/// the token three times.
+/// The statement that raises the mark on MySQL. There, the row count does not distinguish a refusal from an unchanged row, so if
+/// the token is stale, the statement sets the last insert id to the mark. The parameters are the lock's name in [`hex`], which no
+/// character set conversion changes, and the token three times.
 pub(super) fn raise_mysql(table: &str, mode: Mode) -> String {
     let columns = format!("INSERT INTO {table} (name, exclusive_token, shared_token) VALUES");
     match mode {
@@ -109,7 +109,8 @@ pub(super) fn look(table: &str) -> String {
     format!("SELECT exclusive_token, shared_token FROM {table} WHERE name = $1")
 }
 
-/// The same for MySQL, with the name in [`hex`]. A locking read neither uses a snapshot nor creates one.
+/// Selects both marks of a lock on MySQL. The parameter is the lock's name in [`hex`]. It is a locking read (`FOR UPDATE`),
+/// because such a read neither uses a transaction's snapshot nor creates one.
 pub(super) fn look_mysql(table: &str) -> String {
     format!("SELECT exclusive_token, shared_token FROM {table} WHERE name = UNHEX(?) FOR UPDATE")
 }

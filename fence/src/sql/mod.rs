@@ -17,8 +17,8 @@
 //! * [`Table::enter`] looks up an unqualified table name like any other statement: in the `search_path` or the current database,
 //!   and temporary tables first. If sessions differ in that, use [`Table::named`] with the schema. Triggers always use the
 //!   table that was found when they were installed.
-//! * On MySQL, the text of a `TIMESTAMP` column depends on `time_zone`, so a trigger's lock must not be named after one. A
-//!   refusal changes `LAST_INSERT_ID()`.
+//! * On MySQL, the text of a `TIMESTAMP` column depends on `time_zone`, so the lock name that you give to a trigger must not
+//!   include such a column. A refusal changes `LAST_INSERT_ID()`.
 //! * On SQLite, triggers see the rows that `REPLACE` removes for another unique key only under `PRAGMA recursive_triggers`.
 //!
 //! The wait for another transaction under the same lock is limited only by the database: `lock_timeout` on PostgreSQL (off by

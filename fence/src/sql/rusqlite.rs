@@ -31,7 +31,7 @@ impl Table {
     fn raise_sqlite(&self, who: &Sequencer, tx: &Transaction<'_>) -> rusqlite::Result<Option<u64>> {
         let name = who.name().as_str();
         let mut raise = tx.prepare_cached(self.raising(who.mode()))?;
-        // Under `PRAGMA count_changes` the statement returns a row.
+        // This runs the statement as a query and discards its rows, because under `PRAGMA count_changes` it returns a row.
         raise.query_map((name, number(who)), |_| Ok(()))?.try_for_each(|row| row)?;
         if tx.changes() > 0 {
             return Ok(None);

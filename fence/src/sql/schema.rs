@@ -21,7 +21,7 @@ const TABLE_MAX: usize = 41;
 /// Returns the statement that creates the table of marks if it does not exist.
 pub fn table(dialect: Dialect, table: &Table) -> String {
     let (name, rest) = match dialect {
-        // Compared byte by byte, trailing spaces too.
+        // `VARBINARY` makes MySQL compare lock names byte by byte, including trailing spaces.
         Dialect::MySql => ("VARBINARY(255)", " ENGINE=InnoDB"),
         Dialect::Postgres | Dialect::Sqlite => ("TEXT", ""),
     };
@@ -32,8 +32,8 @@ pub fn table(dialect: Dialect, table: &Table) -> String {
     )
 }
 
-/// Returns a PostgreSQL statement that revokes access to a new table of marks from the roles that run web requests,
-/// such as Supabase's `anon`. Default privileges may have granted them everything. It leaves a table that already has
+/// Returns a PostgreSQL statement that revokes access to a new table of marks from the roles that run web requests, such as
+/// Supabase's `anon`. Default privileges may have granted those roles everything. The statement leaves a table that already has
 /// marks unchanged.
 pub fn revoke_web_roles(table: &Table) -> String {
     include_str!("revoke_web_roles.sql").replace("{marks}", table.name())
@@ -47,7 +47,7 @@ pub fn revoke_web_roles(table: &Table) -> String {
 /// a lock on `shop.stock`.
 ///
 /// See [session settings](super#session-settings) for what a writer's session can change. Running the SQL again replaces the
-/// triggers and keeps the marks. On MySQL, stop writers meanwhile; on the others, run it in one transaction.
+/// triggers and keeps the marks. On MySQL, stop all writers while it runs. On the other databases, run it in one transaction.
 ///
 /// # Errors
 /// [`InvalidInput`](leasehold_core::ErrorKind::InvalidInput) for unmatched braces, and for a name that is not a plain
@@ -143,7 +143,8 @@ impl<'a> Pattern<'a> {
             .parts
             .iter()
             .map(|part| match (part, dialect) {
-                // Hexadecimal, so that the character set of the installing session has no effect.
+                // Text that is not ASCII is written in hexadecimal, so that the character set of the session that installs the
+                // triggers has no effect.
                 (Part::Text(text), Dialect::MySql) if !text.is_ascii() => {
                     format!("_utf8mb4 x'{}'", hex(text))
                 }

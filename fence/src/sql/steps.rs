@@ -12,14 +12,14 @@ use super::table::{seen, verdict};
 use super::{Dialect, Table};
 use crate::{Error, Sequencer};
 
-/// Raises the mark of one lock, in a transaction.
+/// The two statements that raise the mark of one lock and read it back. The driver runs both in one transaction.
 #[derive(Debug)]
 pub struct Step {
-    /// The first statement.
+    /// The statement that raises the mark. Run it first.
     pub raise: String,
-    /// The second statement, whose row goes to [`check`](Self::check).
+    /// The statement that reads the marks back. Run it second, and pass its row to [`check`](Self::check).
     pub look: String,
-    /// The lock's name as a parameter.
+    /// The value to bind for the lock's name. On MySQL, it is in hexadecimal.
     pub name: String,
     hold: Sequencer,
     who: Sequencer,
@@ -48,12 +48,13 @@ pub fn steps(dialect: Dialect, table: &Table, holders: &[Sequencer], [name, toke
 }
 
 impl Step {
-    /// The token as a parameter.
+    /// The value to bind for the token.
     pub fn token(&self) -> u64 {
         self.hold.token().get()
     }
 
-    /// Succeeds only if the row of exclusive and shared mark shows that the token was admitted.
+    /// Succeeds only if `row` shows that the token was admitted. `row` is the result of `look`: the exclusive mark and the shared
+    /// mark.
     ///
     /// # Errors
     /// As [`Table::enter`].

@@ -102,12 +102,12 @@ impl Table {
         Ok(Entered { tx })
     }
 
-    /// The statement for PostgreSQL and SQLite.
+    /// The statement that raises the mark on PostgreSQL and SQLite.
     pub(super) fn raising(&self, mode: Mode) -> &str {
         &self.of(mode).common
     }
 
-    /// The statement for MySQL.
+    /// The statement that raises the mark on MySQL.
     pub(super) fn raising_mysql(&self, mode: Mode) -> &str {
         &self.of(mode).mysql
     }
@@ -130,7 +130,8 @@ impl Default for Table {
     }
 }
 
-/// Interprets the result of raising the mark of `hold`, which is on the path of `who`.
+/// Converts the result of raising a mark into success or an error. `hold` is the lock of `who` itself, or one of its ancestors.
+/// `raised` is `Ok(None)` if the mark was raised, and `Ok(Some(mark))` if it was not.
 pub(super) fn verdict<E>(
     raised: Result<Option<u64>, E>,
     hold: &Sequencer,

@@ -31,7 +31,7 @@ pub(super) fn make_interruptible(
 
 struct Interruptible<B> {
     inner: B,
-    /// `None` once it has resolved.
+    /// The future that resolves when reads of the body must stop waiting; `None` once it has resolved.
     interrupt: Option<Interrupt>,
 }
 
@@ -71,7 +71,8 @@ impl<B: Body<Error: Into<BoxError>> + Unpin> Body for Interruptible<B> {
     }
 }
 
-/// axum wraps the error again, and recognizes an exceeded length limit only through a fixed number of wrappers.
+/// Removes axum's wrapper from a body's error. axum wraps the error again afterwards, and it recognizes an exceeded length limit
+/// only through a fixed number of wrappers.
 fn unwrap_axum(error: impl Into<BoxError>) -> BoxError {
     error.into().downcast::<axum_core::Error>().map_or_else(|other| other, |wrapper| wrapper.into_inner())
 }

@@ -91,8 +91,9 @@ impl FenceLayer {
 
     /// Cancels a handler that is still running this long after a later holder has arrived. [`Duration::MAX`] means never.
     ///
-    /// An effect that outlives the cancelled handler is no longer fenced, so choose more than any effect can take. The
-    /// default depends on the [type of the request body](super#stalled-requests).
+    /// If an operation that the handler has started, such as a database write, completes after the cancellation, it is no longer
+    /// fenced. So choose a duration that is longer than any such operation can take. The default depends on the
+    /// [type of the request body](super#stalled-requests).
     #[must_use]
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = Some(grace);
@@ -124,7 +125,7 @@ impl FenceLayer {
         }
     }
 
-    /// Whether the holder of `presented` may access a resource under the lock `expected`.
+    /// Whether the holder of the lock `presented` may access a resource under the lock `expected`.
     fn covers(&self, presented: &str, expected: &str) -> bool {
         let below = expected.strip_prefix(presented);
         below.is_some_and(|below| below.is_empty() || (self.root.is_some() && below.starts_with('/')))

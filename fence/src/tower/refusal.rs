@@ -61,7 +61,7 @@ impl Refusal {
             "detail": self.to_string(),
         });
         if let Self::Stale(stale) | Self::Interrupted(stale) = self {
-            // As strings, because some JSON parsers lose digits of large numbers.
+            // The tokens are sent as strings, because some JSON parsers lose digits of large numbers.
             problem["presented"] = json!(stale.presented.to_string());
             problem["seen"] = json!(stale.seen.to_string());
         }

@@ -1,5 +1,5 @@
-//! Restricts a service without tokens to the programs on its own machine. Listening on loopback is not enough, because a local
-//! browser or proxy can send requests on behalf of remote parties.
+//! If the service has no file of bearer tokens, this module lets only programs on the same machine use it. Listening on loopback
+//! is not enough, because a local browser or proxy can send requests on behalf of remote parties.
 
 use std::net::IpAddr;
 

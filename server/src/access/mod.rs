@@ -1,5 +1,5 @@
-//! Finds the principal of a request. [`principal`] checks a principal's rights, and [`local`] protects a service that has no
-//! tokens.
+//! Finds the *principal* of a request: the authenticated caller. [`principal`] checks a principal's rights, and [`local`]
+//! protects a service that has no bearer tokens.
 
 mod local;
 mod principal;

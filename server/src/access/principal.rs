@@ -10,10 +10,10 @@ use crate::tokens::right::Right;
 
 #[derive(Debug)]
 pub(crate) struct Principal {
-    /// The name is hashed into each claim's id, so that a principal can renew or release only its own claims.
+    /// The principal's name. It is hashed into each claim's id, so that a principal can renew or release only its own claims.
     pub(crate) name: Arc<str>,
     pub(crate) rights: Vec<Right>,
-    /// The empty prefix allows all names.
+    /// The principal may use the lock names that start with one of these prefixes. The empty prefix allows all names.
     pub(crate) prefixes: Vec<String>,
     pub(crate) max_ttl: Option<Duration>,
 }

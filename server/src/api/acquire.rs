@@ -167,9 +167,10 @@ pub(super) async fn acquire(
     let terms = service.check_terms(&principal, &own, terms)?;
     let repeated = keyed && service.is_repeated(&own, &terms.claim).await?;
     let (portable, home) = (own.home.is_empty(), own.home.to_owned());
-    // A request that does not wait and has a minimum hold is not queued if the lock is taken. Its client may never return, and
-    // the engine would then grant the abandoned claim its whole minimum hold. No replica could undo that, because a replica never
-    // removes a portable claim whose key the caller chose.
+    // If a request has a minimum hold and does not wait, this first reads the queue, and does not queue the claim if the lock is
+    // taken. The client may never return, and the engine would then grant the abandoned claim its whole minimum hold. No replica
+    // could undo that: if any replica can serve a claim (it is portable) and the caller chose its secret key, no replica removes
+    // it unasked.
     let read_first = !gives_up && portable && !repeated && wait.is_zero() && !terms.claim.at_least.is_zero();
     if read_first && let Some(ahead) = service.claims_ahead(&own, &terms.claim).await? {
         return Ok(
@@ -217,8 +218,9 @@ fn respond(service: &Service, context: Context, status: Status) -> Result<Respon
                 return Err(gone());
             }
             let waited = sent.since(received);
-            // A repeated request may be served by an engine request that was sent before it arrived, and with other terms. So the
-            // TTL is reduced by the time in between, and capped at this request's first lease.
+            // If this HTTP request is a repeat, the grant may come from an engine request that was sent before it arrived, and
+            // that asked for another TTL. So the TTL is reduced by the time in between, and capped at `first`, the short first
+            // lease that this HTTP request asked for.
             let ttl = ttl.saturating_sub(received.since(sent)).min(first.unwrap_or(Duration::MAX));
             let Lease { ttl_ms, renew_in_ms } = Lease::new(ttl);
             let waited_ms = millis(waited.saturating_sub(drift(waited)));
@@ -238,7 +240,8 @@ fn respond(service: &Service, context: Context, status: Status) -> Result<Respon
     }
 }
 
-/// Waits for the lock until `until`. The status is pending only if the engine has not answered at all.
+/// Waits for the lock until `until`. With `ends_with_try`, a wait that times out ends with one last try, which takes the claim
+/// out of the queue unless it has been granted. Returns `Status::Pending` only if the engine has not answered at all.
 async fn poll(
     service: &Service,
     subscription: &mut Subscription,
@@ -255,7 +258,8 @@ async fn poll(
     if ends_with_try && until <= service.env.now() {
         subscription.give_up();
     }
-    // Allows two timeouts, because the task may first wait for the limiter and then for the engine's reply.
+    // Allows two timeouts, because the claim's background task may first wait for the limit on requests in flight, and then for
+    // the engine's reply.
     let give_up = service.env.now() + ENGINE_TIMEOUT * 2;
     service.env.clock.in_time(give_up, subscription.answered()).await.unwrap_or(Status::Pending)
 }

@@ -85,8 +85,8 @@ pub(super) async fn unlock(
     }))
 }
 
-/// Reads the lock's claims without taking a turn. The handler keeps one turn for all its reads, so that the request cannot be
-/// rejected for load halfway through.
+/// Reads the lock's claims. Unlike other reads, it does not wait for a *turn*, the permit that limits concurrent reads. The
+/// calling handler keeps one turn for all its reads, so that the request cannot be rejected for load halfway through.
 async fn read_claims(service: &Service, name: &Name) -> Result<Vec<ClaimView>> {
     let queue = service.inspect(Query::exactly(name)).await?.queue(name);
     Ok(queue.map(|queue| queue.claims).unwrap_or_default())

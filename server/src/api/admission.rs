@@ -20,7 +20,8 @@ use crate::service::Service;
 use crate::state::turns::Turn;
 use crate::tokens::right::Right;
 
-/// The largest body of a request for one claim, in bytes. Only a larger body needs a turn.
+/// The largest body of a request for one claim, in bytes. A larger body is read only after the request has got a `Turn`, a permit
+/// that limits the memory for large bodies.
 const BODY_MAX: usize = 16 * 1024;
 /// The largest body of a batch or a job record, in bytes.
 const BATCH_BODY_MAX: usize = 1024 * 1024;
@@ -40,15 +41,15 @@ enum Cost {
     Free,
     /// The request counts towards the limits on open requests.
     Open,
-    /// Like `Open`, and the request also holds a turn until its response is written.
+    /// Like `Open`, and the request also holds a `Turn` (a permit) from `Load::reports` until its response is written.
     Report,
-    /// Like `Report`, but the request counts as open only if it has to wait for its turn. So the metrics can still be scraped
+    /// Like `Report`, but the request counts as open only if it has to wait for that permit. So the metrics can still be scraped
     /// when the limit on open requests has been reached, and show the overload.
     Scrape,
 }
 
 impl Rule {
-    /// `None` for a route that needs no bearer token, and for a request that matches no route.
+    /// Returns the rule for the request's route. Returns `None` if that route needs no bearer token, or if no route matches.
     fn of(request: &Parts) -> Option<Self> {
         use {Cost::*, Right::*};
         let method = if request.method == Method::HEAD { "GET" } else { request.method.as_str() };
@@ -115,8 +116,8 @@ fn authorize(
         *caller = Some(Arc::clone(&principal.name));
         rule.right.map_or(Ok(()), |right| principal.require(right)).map(|()| principal)
     });
-    // `detail` never quotes the request. So it contains no secret, and it has few distinct values, which makes it safe as the
-    // throttle's key.
+    // `detail` never quotes the request. So it contains no secret, and it has few distinct values, so it is safe to pass to
+    // `warn_throttled`, which remembers every distinct value.
     allowed.inspect_err(|Problem { detail, .. }| {
         let peer = request.extensions.get::<SocketAddr>().map(|peer| format!(" from {}", peer.ip()));
         let line = format!("refused `{}`{}: {detail}", request.uri.path(), peer.unwrap_or_default());
@@ -143,7 +144,8 @@ async fn serve(
             Some(turn) => turn.run(handler).await?,
             None => service.await_turn(&load.reports, name, 1).await?.run(handler).await?,
         },
-        // Keeps the body's turn until the response is written, because an error response may quote much of the body.
+        // Keeps the permit for a large request body until the response is written, because an error response may quote much of
+        // that body.
         (_, Some(turn)) => (handler.await, turn),
         (_, None) => return Ok(handler.await),
     };
@@ -199,8 +201,8 @@ fn too_large() -> Problem {
     Problem::new(Code::TooLarge, detail)
 }
 
-/// Keeps the turn until the response has been written. The turn is moved into the response's bytes, which the connection drops
-/// after writing them.
+/// Keeps `turn`, a permit for costly work, until the response has been written. The permit is moved into the response's bytes,
+/// which the connection drops after writing them.
 pub(super) async fn keep_until_written(response: Response, turn: Turn) -> Result<Response, Problem> {
     struct Kept {
         bytes: Bytes,

@@ -51,9 +51,11 @@ pub(super) async fn join(
     let (until, is_try) = (service.env.now() + ENGINE_TIMEOUT, options.is_try.unwrap_or_default());
     let (valid, refusals) = check_each(batch, |join| {
         let own = service.own_claim(&principal, &join.name, &join.key, &join.home)?;
-        // Only a bound claim is rejected after it has ended. The engine contract allows a portable claim to join again.
+        // A claim that has ended is rejected only if it is bound to this replica. The engine contract allows a portable claim,
+        // which any replica can serve, to join again.
         if !own.home.is_empty() && service.claims.has_ended(own.claim.id) {
-            // A try whose reply was lost gets the same answer again.
+            // If the claim ended as a try that found the lock busy, the client may be retrying because it lost the reply. It then
+            // gets "busy" again.
             return Err(if is_try && service.claims.was_refused(own.claim.id) { busy() } else { gone() });
         }
         let terms = Terms {
@@ -164,7 +166,8 @@ pub(super) async fn leave(
     Ok((missing.map(|value| [(wire::MISSING_HEADER, value)]), merge(refusals, states)))
 }
 
-/// The value of [`wire::MISSING_HEADER`], if any claim was missing or had lost its session.
+/// Builds the value of [`wire::MISSING_HEADER`]: the caller's address, and the batch positions of the claims that were already
+/// missing or had lost their session. Returns `None` if there is no such claim.
 fn missing_header(
     peer: SocketAddr,
     refusals: &[Option<Problem>],
@@ -223,7 +226,7 @@ fn check_each<T, V>(batch: Batch<T>, check: impl Fn(T) -> Result<V, Problem>) ->
     Ok((valid, refusals))
 }
 
-/// Rejects the requests that fail [`Service::check_home`], and keeps the others.
+/// Rejects the requests that fail [`Service::check_home`], as when their claim belongs to another replica, and keeps the others.
 async fn check_homes<'a, T>(
     service: &Arc<Service>,
     (requests, mut refusals): Split<(OwnClaim<'a>, T)>,

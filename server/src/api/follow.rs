@@ -26,8 +26,8 @@ use crate::tokens::right::Right;
 /// The pause between two reads of a name that has followers.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The polling task shares its page with the followers only up to this size. If the lock is larger, each follower waits for a
-/// turn and reads the lock itself.
+/// The polling task shares its page with the followers only up to this size. If the lock is larger, each follower reads the lock
+/// itself, under the limit on concurrent reads.
 const SHARED_BYTES_MAX: usize = 16 * 1024;
 
 #[derive(Deserialize)]

@@ -68,8 +68,9 @@ impl Readiness {
     }
 }
 
-/// Reads from the engine. With several tiers, the probe succeeds if any tier answers. All replicas share the tiers, so if one
-/// failed tier made every replica unready, a load balancer would cut off the holders on all other tiers too.
+/// Reads from the engine. If the service's configuration has several engines (*tiers*), the probe succeeds if any of them
+/// answers. All replicas share the tiers, so if one failed tier made every replica unready, a load balancer would cut off the
+/// holders on all other tiers too.
 async fn probe(service: &Service) -> leasehold::Result<()> {
     let query = || Query { prefix: PROBE_NAME.into(), after: None, limit: 1 };
     let tiers = service.engine.router().map(|router| router.tiers()).unwrap_or_default();

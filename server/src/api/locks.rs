@@ -42,8 +42,9 @@ pub(super) async fn list(
     Params(request): Params<List>,
 ) -> Result<Response, Failure> {
     let paging = Paging::new(&principal, request.prefix, request.after, request.limit)?;
-    // A query for exactly one lock takes its turn in that lock's lane. `leasehold://` clients read single locks with this route,
-    // and must not wait for the engines of other lanes.
+    // Concurrent reads are limited separately for each *lane*, a set of lock names that depend on the same servers. A query for
+    // exactly one lock counts against that lock's lane, because `leasehold://` clients read single locks with this route, and
+    // must not wait for the engines of other lanes.
     let turn = service.read_turn(&principal.name, paging.query.first().as_ref(), FULL_READ).await?;
     let read = async move {
         let page = paging.read(|query| service.inspect(query).map_ok(|page| (page.queues, page.next)));

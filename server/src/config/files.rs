@@ -69,7 +69,7 @@ impl Source {
     }
 }
 
-/// Turns the contents of the sources, in their order, into a value.
+/// A function that parses the files into a value. It gets the files, and their contents in the same order.
 type Parse<T> = fn(&[Source], &[Vec<u8>]) -> Result<T>;
 
 /// A value that is parsed from files, and replaced when they change. While the files are invalid, the last valid value stays in
@@ -133,7 +133,8 @@ impl<T> Reloaded<T> {
         }
     }
 
-    /// Reads the files, and parses them if they differ from `seen`, which it updates.
+    /// Reads the files. If the result differs from `seen`, this stores it in `seen` and returns the parsed value or the error.
+    /// Otherwise it returns `None`.
     async fn parse_if_changed(&self, seen: &mut Result<Vec<Vec<u8>>, String>) -> Option<Result<T, String>> {
         let sources = Arc::clone(&self.sources);
         let read =

@@ -16,7 +16,7 @@ const ROWS_MAX: usize = 100;
 
 #[derive(Default, Serialize)]
 pub(super) struct Table {
-    /// The jobs that are overdue or have failed come first.
+    /// One row for each job. The jobs that are overdue or have failed come first.
     rows: Vec<Row>,
     total: usize,
     /// How many jobs are overdue or have failed, including those beyond `rows`.
@@ -34,7 +34,7 @@ struct Row {
     overdue: bool,
     failed: bool,
     schedule: Option<Schedule>,
-    /// Null if the record cannot be read.
+    /// The job's last run; null if the job's record cannot be read.
     last: Option<LastRun>,
 }
 

@@ -54,11 +54,11 @@ struct Overview {
     page: Page,
     /// The details of the lock that the filter names. Null if that lock is free, or if its state is unknown.
     lock: Option<Lock>,
-    /// Why the state of that lock is unknown.
+    /// The error message, if the state of the lock that the filter names could not be read.
     lock_error: Option<String>,
     history: Series,
     jobs: jobs::Table,
-    /// How old the snapshot is. The ages and times left of claims are already corrected for this.
+    /// The age of the cached listing that this data comes from. Each claim's age and remaining TTL are already corrected for it.
     age_ms: u64,
     truncated: bool,
 }
@@ -119,7 +119,7 @@ pub(super) async fn overview(
 }
 
 /// The details of one lock. If the snapshot lacks the lock, this reads it from the engine before reporting it as free, because
-/// the snapshot can be old or truncated, and its companion locks are filtered out.
+/// the snapshot can be old or truncated, and the dashboard leaves out of it the locks that leasehold takes for its own purposes.
 async fn details(
     service: &Arc<Service>,
     principal: &Principal,

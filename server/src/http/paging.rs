@@ -74,13 +74,14 @@ impl Paging {
     }
 }
 
-/// An empty parameter counts as absent.
+/// Parses an optional query parameter as a lock name. An empty parameter counts as absent.
 fn optional_name(parameter: &str, text: Option<String>) -> Result<Option<Name>, Problem> {
     let name = text.filter(|text| !text.is_empty()).map(|text| Name::new(&text)).transpose();
     name.map_err(|error| invalid(format!("`{parameter}` is invalid: {error}")))
 }
 
-/// The prefixes of the names that are both allowed and wanted. They are sorted, and none starts with another.
+/// Returns prefixes that cover exactly the names that start both with `wanted` and with one of `allowed`. They are sorted, and
+/// none starts with another.
 fn ranges<'a>(allowed: &'a [String], wanted: &'a str) -> Vec<&'a str> {
     if allowed.iter().any(|allowed| wanted.starts_with(allowed)) {
         return vec![wanted];

@@ -17,7 +17,7 @@ use crate::state::turns::Turn;
 /// A response of this many bytes or more is sent in chunks of about this size.
 const CHUNK_BYTES: usize = 32 * 1024;
 
-/// Answers with a [`Lock`](leasehold::remote::wire::Lock). Without a queue, the lock is free.
+/// Answers with a [`Lock`](leasehold::remote::wire::Lock). If `queue` is `None`, the response shows the lock as free.
 pub(crate) fn lock(name: &Name, queue: Option<QueueView>, turn: Option<Turn>) -> Response {
     let capacity = queue.as_ref().map(|queue| queue.capacity);
     respond(lock_pieces(name.clone(), capacity, queue.map(|queue| queue.claims).unwrap_or_default()), turn)
@@ -51,8 +51,8 @@ fn json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("the wire types have only strings, numbers and lists")
 }
 
-/// Sends the pieces as one body, or in chunks if they are large. A chunked response keeps the turn until its last chunk, because
-/// the claims stay in memory until then.
+/// Sends the pieces as one body, or in chunks if they are large. A chunked response keeps `turn`, the permit for the read, until
+/// its last chunk, because the claims stay in memory until then.
 fn respond(mut pieces: impl Iterator<Item = String> + Send + 'static, turn: Option<Turn>) -> Response {
     let first = next_chunk(&mut pieces);
     let body = if first.len() < CHUNK_BYTES {

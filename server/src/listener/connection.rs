@@ -113,8 +113,8 @@ impl Connection {
                 Poll::Ready(Ok::<_, Infallible>(response))
             })
         });
-        // hyper's header timeout is turned off, because it would also run while the connection is idle. The slot enforces the
-        // timeouts instead.
+        // hyper's header timeout is turned off, because it would also run while the connection is idle. `Slot::closed` enforces
+        // the timeouts instead.
         let connection = http1::Builder::new()
             .header_read_timeout(None)
             .max_header_size(HEAD_BYTES_MAX)
@@ -144,8 +144,8 @@ async fn handle(router: Router, slot: Arc<Slot>, request: Request<Incoming>) -> 
     let request = request.map(|body| Body::new(RequestBody::new(body, Arc::clone(&slot))));
     let Ok(mut response) = router.oneshot(request).await;
     // Announces that the connection will close in two cases. If the request's body was not read, hyper may close the connection
-    // anyway. If a new connection is waiting for room, this one must close itself, because a busy connection is never idle for
-    // long enough to be evicted.
+    // anyway. If the limit on connections has been reached and a new connection is waiting, this one must close itself, because a
+    // busy connection is never idle for long enough to be evicted.
     if slot.phase() == Phase::Body || slot.is_table_full() {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }

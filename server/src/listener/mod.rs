@@ -28,7 +28,7 @@ use connection::Connection;
 use table::Table;
 use tls::Certificate;
 
-/// How long to wait for a connection to close before the next attempt to make room.
+/// When the service cannot take another connection, it waits this long for an open one to close before it tries another eviction.
 const ROOM_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The open connections. Dropping this closes them.

@@ -19,13 +19,14 @@ const EVICTION_GRACE: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Waits for the TLS handshake, for the rest of a request's head, or for the client to close.
+    /// The connection is waiting for the TLS handshake, for the rest of a request's head, or for the client to close it.
     Reading,
-    /// Waits for a request's body. The admission middleware enforces the timeout for this phase, so that it can respond with 408.
+    /// The connection is waiting for a request's body. The admission middleware enforces the timeout for this phase, so that it
+    /// can respond with 408.
     Body,
-    /// Has the whole request. This is the only phase in which the connection cannot be evicted.
+    /// The whole request has arrived, and is being handled. This is the only phase in which the connection cannot be evicted.
     Handling,
-    /// Writes the response, and then waits for the first byte of the next request.
+    /// The connection writes the response, and then waits for the first byte of the next request.
     Idle,
 }
 
@@ -35,7 +36,7 @@ pub(super) struct Table {
     next_id: AtomicU64,
     /// The connections that are waiting for their clients, ordered by the start of their phase and then by their id.
     evictable: Mutex<BTreeMap<(Moment, u64), Arc<Notify>>>,
-    /// Whether a new connection is waiting for room.
+    /// Whether the limit on connections has been reached, and a new connection is waiting for another to close.
     full: AtomicBool,
 }
 
@@ -133,8 +134,8 @@ impl Slot {
     pub(super) async fn closed(&self) {
         let Table { env, read_timeout, .. } = &*self.table;
         loop {
-            // No phase that starts from now on can time out before this time. Rechecking then means that a change of phase need
-            // not reset the timer.
+            // No phase that starts from now on can time out before `recheck`. This loop wakes up by that time, so a change of
+            // phase need not reset the timer.
             let recheck = env.now() + IDLE_TIMEOUT.min(*read_timeout);
             env.clock.in_time(self.deadline().min(recheck), self.eviction.notified()).await;
             // Lets the connection first read the bytes that have arrived, in case the delay was the service's and not the
@@ -156,7 +157,8 @@ impl Slot {
         of_phase.min(state.write_blocked.map_or(Moment::NEVER, |since| since + timeout))
     }
 
-    /// Whether the connection has been evicted. Entering another phase cancels an eviction, so such a connection stays open.
+    /// Whether `Table::evict` has chosen this connection, by removing it from `evictable`. If the connection has entered another
+    /// phase since then, the eviction is cancelled and the connection stays open.
     fn is_evicted(&self) -> bool {
         let state = lock(&self.state);
         state.phase != Phase::Handling && !lock(&self.table.evictable).contains_key(&(state.since, self.id))

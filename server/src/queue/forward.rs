@@ -31,7 +31,8 @@ impl<T> Replies<T> {
 }
 
 impl Service {
-    /// Waits until the lane's limiter allows a `join` of these claims. `claims` must not be empty.
+    /// Waits until the limit on requests in flight allows a `join` of these claims. It uses the limiter of the first claim's
+    /// engine. `claims` must not be empty.
     pub(crate) async fn await_limiter(&self, claims: &[Claim]) -> Result<Pass> {
         let limiter = self.limiter(&claims[0].name);
         self.in_time("join", limiter.join(&claims[0].name, claims.len())).await.map_err(|_| {
@@ -186,8 +187,12 @@ impl Service {
         }
     }
 
-    /// Call this before sending any response that gives a claim a deadline, so that the sweep does not remove a provisional claim
-    /// before that deadline. `first` is the length of the lease if it is a short first lease.
+    /// Records that a client is about to be given a deadline for this claim. Call it before sending any such response. This
+    /// replica removes a bound claim (one that only this replica serves) if no client confirms it in time, and must not do so
+    /// before that deadline.
+    ///
+    /// `home` is the replica that the claim is bound to. If it is empty, nothing needs recording. `first` is the length of the
+    /// lease if the client asked for a short first lease.
     ///
     /// Returns `false` if the claim is already being removed. The response must then report the claim as gone.
     pub(crate) fn promise(&self, claim: &ClaimRef, home: &str, first: Option<Duration>) -> bool {

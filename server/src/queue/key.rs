@@ -14,19 +14,22 @@ use crate::tokens::right::Right;
 /// The allowed lengths of a key. The minimum is the length of 128 bits in base64.
 pub(crate) const KEY_LENGTHS: RangeInclusive<usize> = 22..=128;
 
-/// A claim that belongs to the caller. The caller may lock its name, and the request names no other replica as its home.
+/// A claim that belongs to the caller. Two checks have passed: the caller has the right to lock this name, and the request does
+/// not say that the claim is bound to another replica.
 pub(crate) struct OwnClaim<'a> {
     pub(crate) claim: ClaimRef,
     pub(crate) principal: Arc<str>,
     /// The replica that the claim is bound to; empty if any replica serves it.
     pub(crate) home: &'a str,
-    /// Whether the request named that replica.
+    /// Whether the request itself named this replica in its `home` field.
     pub(crate) is_home_given: bool,
     pub(crate) target: Target<'a>,
 }
 
 impl Service {
-    /// Finds the claim that a request names. `home` is empty if the caller does not know it yet.
+    /// Finds the claim that a request refers to by its lock name and `key`, the caller's secret for that claim. `home` is the id
+    /// of the only replica that can serve the claim, as the caller got it in an earlier response. It is empty if the caller does
+    /// not know it yet, or if any replica can serve the claim.
     pub(crate) fn own_claim(
         &self,
         principal: &Principal,
@@ -58,12 +61,13 @@ impl Service {
         })
     }
 
-    /// The current id of a bound claim: its [second id](second_id) if it has joined under that, and otherwise `id`.
+    /// The current id of a claim that is bound to this replica: its [second id](second_id) if it has joined under that, and
+    /// otherwise `id`.
     pub(crate) fn current_id(&self, id: ClaimId) -> ClaimId {
         if self.claims.knows(second_id(id)) { second_id(id) } else { id }
     }
 
-    /// Generates a key for a caller that did not send one.
+    /// Generates a claim's secret key for a caller that did not send one.
     pub(crate) fn generate_key(&self) -> String {
         format!("{:032x}", self.env.rng.next())
     }

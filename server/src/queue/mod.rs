@@ -1,6 +1,6 @@
 //! Joining, renewing and leaving on behalf of callers.
 //!
-//! - [`key`]: finds the claim that a request's key refers to.
+//! - [`key`]: finds a claim from its *key*, the caller's secret for that claim.
 //! - [`terms`]: validates what the request asks for.
 //! - [`repeat`]: checks whether an earlier request has already made the claim.
 //! - [`wait`]: the task that waits for a lock across several long polls.

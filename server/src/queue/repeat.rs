@@ -1,4 +1,5 @@
-//! Finds the claim that an earlier request with the same key has made, at this replica or at another.
+//! Detects repeated requests. A caller repeats a request by sending the same *key*, its secret for one claim. This module finds
+//! the claim that the earlier request has made, at this replica or at another.
 
 use std::sync::Arc;
 
@@ -45,7 +46,8 @@ impl Service {
         if asked == found || is_converted { Ok(true) } else { Err(other_shape(found, asked)) }
     }
 
-    /// Rejects a request that names no `home` if its key already has a claim that is bound to another replica.
+    /// Fails if the caller's secret key already has a claim that only another replica can serve. That is checked here only if the
+    /// request has no `home` field, which would name the claim's replica.
     pub(crate) async fn check_home(self: &Arc<Self>, own: &OwnClaim<'_>) -> Result<(), Problem> {
         if own.home.is_empty() || own.is_home_given || self.claims.was_sent(own.claim.id) {
             return Ok(());
@@ -73,8 +75,8 @@ impl Service {
         Ok(self.queue_of(own).await?.filter(is_busy).map(|queue| queue.claims.len()))
     }
 
-    /// Reads the lock's queue. The read has weight 1 instead of a full read's weight, because every acquisition may need it if
-    /// claims are bound.
+    /// Reads the lock's queue. Under the limit on concurrent reads, this read has weight 1 instead of `FULL_READ`, because every
+    /// acquisition may need it on an engine whose claims are bound to one replica.
     async fn queue_of(self: &Arc<Self>, own: &OwnClaim<'_>) -> Result<Option<QueueView>, Problem> {
         let read = self.read_lock(&own.principal, &own.claim.name, 1).await;
         let (page, _turn) = read.map_err(|problem| problem.with_outcome(leasehold::Outcome::NotApplied))?;

@@ -15,8 +15,9 @@ const REMOVALS_IN_FLIGHT: usize = 64;
 impl Service {
     /// Removes expired claims, for as long as the service runs.
     ///
-    /// A claim that was ended through another replica or by an administrator would keep counting here until its TTL ends. So when
-    /// a principal near its limit asks for another claim, the sweep also compares the table with the engine's listing.
+    /// A claim that was ended through another replica or by an administrator would keep counting towards its principal's limit at
+    /// this replica until its TTL ends. So when a principal near its limit asks for another claim, the sweep also compares the
+    /// table with the engine's listing.
     pub(crate) async fn sweep_claims(&self) {
         loop {
             self.env.clock.sleep_until(self.env.now() + SWEEP_INTERVAL).await;
@@ -29,7 +30,8 @@ impl Service {
         }
     }
 
-    /// Removes the provisional claims whose time is up. If a removal fails, the claim expires with its TTL instead.
+    /// Removes from the engine the provisional claims whose time is up: claims that are bound to this replica, and that no client
+    /// has confirmed in time. If a removal fails, the claim expires with its TTL instead.
     async fn end_lapsed(&self) {
         let remove = |Leave { claim, manner }| self.remove(claim, manner).map(drop);
         let lapsed = stream::iter(self.claims.take_lapsed(self.env.now()));

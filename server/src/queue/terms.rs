@@ -13,8 +13,9 @@ use crate::service::{Service, Target};
 /// The longest owner label, in bytes of UTF-8.
 pub(crate) const OWNER_BYTES_MAX: usize = 1024;
 
-/// The TTLs, in seconds, to which a session's TTL is rounded up. The engine's minimum and maximum TTL are used as well. Callers
-/// must not choose session TTLs freely, because each distinct TTL costs a session, and on ZooKeeper a connection.
+/// On an engine with sessions, a requested TTL is rounded up to one of these values, in seconds, or to the engine's minimum or
+/// maximum TTL. Callers must not choose session TTLs freely, because each distinct TTL costs a session, and on ZooKeeper a
+/// connection.
 const SESSION_TTLS: [u64; 11] = [5, 10, 15, 30, 60, 120, 300, 600, 1800, 3600, 21_600];
 
 /// What a caller asks for.
@@ -81,8 +82,8 @@ impl Service {
         };
         claim.ttl = first.max(info.ttl_min);
         let first = forward::check(&claim, terms.fenced, route, info)?;
-        // A bound claim cannot change its TTL after it has joined, so it joins with the full TTL. This replica enforces the first
-        // lease instead, by removing the claim if it is not renewed in time.
+        // A claim that is bound to this replica cannot change its TTL after it has joined, so it joins with the full TTL. This
+        // replica enforces the first lease instead, by removing the claim if it is not renewed in time.
         claim.ttl = if own.home.is_empty() { first } else { session_ttl(ttl, info) };
         Ok(Checked { claim, ttl: first, first: Some(first) })
     }

@@ -1,5 +1,6 @@
-//! The task that waits for the lock on behalf of one claim. It waits in this replica's backlog, joins the engine's queue, and
-//! then refreshes the claim for as long as the claim's owner has a request open.
+//! The task that waits for the lock on behalf of one claim. If the lock already has many waiters from this replica, the task
+//! first waits in the *backlog*, a queue in this replica's memory. It then joins the engine's queue, and refreshes the claim for
+//! as long as the claim's owner has a request open.
 
 use std::future::{pending, poll_fn};
 use std::pin::pin;
@@ -32,8 +33,8 @@ const REFRESHES: u32 = 3;
 pub(crate) struct Wait {
     pub(crate) principal: Arc<str>,
     pub(crate) terms: Checked,
-    /// Whether the caller chose the key. If not, the caller cannot repeat the request, so the service withdraws the claim when
-    /// the request ends.
+    /// Whether the caller chose the claim's secret key. If not, the caller cannot repeat the request, so the service withdraws
+    /// the claim when the request ends.
     pub(crate) keyed: bool,
     /// Whether an earlier request, through any replica, may have queued the claim.
     pub(crate) repeated: bool,
@@ -41,7 +42,8 @@ pub(crate) struct Wait {
     pub(crate) is_try: bool,
     /// Whether any replica can serve the claim.
     pub(crate) portable: bool,
-    /// Whether the engine keeps a mutex and a reader/writer lock of the same name from waiting for each other.
+    /// Whether a mutex and a reader/writer lock of the same name refuse each other on this engine. If not, a mutex and a writer
+    /// wait for each other.
     pub(crate) separate_kinds: bool,
 }
 
@@ -104,8 +106,8 @@ async fn run(service: Arc<Service>, waiter: Arc<Waiter>, wanted: Wait) {
     match end {
         End::Held { .. } => {}
         End::Busy => task.uncount(),
-        // A claim is never withdrawn if the caller chose its key. The caller may retry with that key, and a late withdrawal would
-        // remove the hold that the retry was just granted.
+        // The task never removes a claim from the engine if the caller chose the claim's secret key. The caller may retry with
+        // that key, and a late withdrawal would remove the hold that the retry was just granted.
         _ if task.wanted.keyed => {}
         _ => task.withdraw().await,
     }
@@ -129,8 +131,8 @@ impl Task<'_> {
     /// Waits until the claim holds the lock. Every other way in which the wait can end is returned as `Err`.
     async fn contend(&mut self) -> Result<End, End> {
         let (service, name) = (self.service, &self.waiter.name);
-        // The ticket is always marked as a try, so that it reports when the lock is known to be busy. It keeps its position in
-        // the backlog after that report.
+        // The ticket is this claim's position in the backlog. It is always marked as a try, because the window then reports
+        // `Admission::Busy` once the lock is known to be busy. The ticket keeps its position after that report.
         let mut ticket = service
             .waiters
             .window
@@ -191,8 +193,8 @@ impl Task<'_> {
 
     /// Sends the task's first request to the engine.
     ///
-    /// A bound claim joins only once under each id, and is refreshed after that. Its engine removes an expired or refused claim
-    /// in the background, and a late removal would end a later hold with the same id.
+    /// A claim that is bound to this replica joins only once under each id, and is refreshed after that. Its engine removes an
+    /// expired or refused claim in the background, and a late removal would end a later hold with the same id.
     async fn join(&mut self) -> Result<QueueReply, End> {
         let (claims, id) = (&self.service.claims, self.wanted.terms.claim.id);
         if self.is_cancelled() || claims.has_ended(id) {
@@ -205,8 +207,9 @@ impl Task<'_> {
         let Wait { principal, terms, portable, separate_kinds, .. } = &mut self.wanted;
         let claim = &mut terms.claim;
         match reply.standing {
-            // The lock is in use as the other kind, so the claim joins again as that kind. A mutex and a writer of the same name
-            // then wait for each other, as they do in the library.
+            // The claim asked for a mutex while the name is in use as a reader/writer lock, or for a write lock while it is in
+            // use as a mutex. So the claim joins again as the kind that is in use. A mutex and a writer of the same name then
+            // wait for each other, as they do in the library.
             Standing::Refused(Refusal::Capacity { current })
                 if !*separate_kinds && is_same_lock(claim, current) =>
             {
@@ -223,8 +226,8 @@ impl Task<'_> {
     async fn send_join(&self) -> Result<QueueReply, End> {
         let (service, Wait { principal, terms, portable, .. }) = (self.service, &self.wanted);
         let pass = service.await_limiter(slice::from_ref(&terms.claim)).await?;
-        // While the limiter held the join back, the caller may have disconnected, or may have run out of time and now want only a
-        // try. So both are checked after the wait.
+        // While the limit on requests in flight delayed the join, the caller may have disconnected, or may have run out of time
+        // and now want only a try. So both are checked after the wait.
         if self.is_cancelled() || self.is_abandoned() {
             return Err(End::Withdrawn);
         }
@@ -255,15 +258,15 @@ impl Task<'_> {
         if self.service.claims.has_ended(terms.claim.id) {
             return Err(End::Failed(gone()));
         }
-        // This try usually ends the claim, so the limiter counts it like a release and does not hold it back.
+        // This try usually ends the claim, so the limit on requests in flight counts it like a release, and does not delay it.
         let pass = self.service.limiter(&terms.claim.name).count(1);
         let reply = self.service.join(pass, principal, slice::from_ref(&terms.claim), true).await.only();
         let (sent, standing) = reply.map_err(|error| error.with_outcome(Outcome::Unknown))?;
         Ok(QueueReply { sent, standing, was_try: true })
     }
 
-    /// Tells the open requests that the claim is queued. A request that is giving up is told so only if the reply came from a
-    /// try, because it must wait for the result of that try.
+    /// Tells the open requests that the claim is queued. If a request is giving up (`Status::Trying`), the status changes only if
+    /// the engine's reply came from a try, because that request must wait for the result of its last try.
     fn report_queued(&self, queued: Status, was_try: bool) {
         self.waiter.set_status_unless(queued, |status| !was_try && matches!(status, Status::Trying));
     }
@@ -303,17 +306,18 @@ impl Task<'_> {
             if self.wanted.portable && matches!(*self.waiter.status.borrow(), Status::Pending) {
                 hints = None;
             }
-            // If the claim has expired, a try would queue it again, and a bound claim must never join twice. So if a bound claim
-            // may be close to expiry, a refresh first checks that it still exists.
+            // If the claim has expired, a try would queue it again, and a claim that is bound to this replica must never join
+            // twice. So if a bound claim may be close to expiry, a refresh first checks that it still exists.
             let may_expire = !self.wanted.portable && self.service.env.now() > sent + ttl / 2;
             reply =
                 if self.is_trying() && !may_expire { self.last_try().await? } else { self.refresh().await? };
         }
     }
 
-    /// Waits for `event` or for a new request. Fails if the wait is cancelled, or if no request is open at the time `lapse`. If
-    /// `lapse` is `None`, that time is [`WAITING_TTL_MAX`] after the last request has ended. If the caller did not choose the
-    /// key, this fails as soon as the request ends.
+    /// Waits for `event` or for a new request. Fails if the wait is cancelled, or if no request is open at the time `lapse`, when
+    /// the claim loses its position. If `lapse` is `None`, that time is [`WAITING_TTL_MAX`] after the last request has ended. If
+    /// the caller did not choose the claim's secret key, it cannot repeat its request, so this fails as soon as that request
+    /// ends.
     async fn pause<T>(&self, event: impl Future<Output = T>, lapse: Option<Moment>) -> Result<Woken<T>, End> {
         let (clock, mut event) = (&self.service.env.clock, pin!(event));
         let lapsed = async {
@@ -339,7 +343,7 @@ impl Task<'_> {
         if self.is_cancelled() { Err(End::Withdrawn) } else { Ok(woken) }
     }
 
-    /// Removes a claim whose key was generated by the service and never given to a caller. If the removal fails, the claim
+    /// Removes a claim whose secret key was generated by the service and never given to a caller. If the removal fails, the claim
     /// expires instead.
     async fn withdraw(&self) {
         let claim = self.wanted.terms.claim.key();
@@ -350,7 +354,7 @@ impl Task<'_> {
         }
     }
 
-    /// Stops counting a claim towards its principal's limit. The engine must not have the claim.
+    /// Stops counting a claim towards its principal's limit. Call this only if the engine does not have the claim.
     fn uncount(&self) {
         self.service.claims.end(self.wanted.terms.claim.id, Ending::Removed, self.service.env.now());
     }
@@ -374,7 +378,7 @@ impl Task<'_> {
         self.waiter.cancelled.load(Ordering::Acquire)
     }
 
-    /// Whether the service generated the key and the request has ended, so that no caller can ever learn the key.
+    /// Whether the service generated the claim's secret key and the request has ended, so that no caller can ever learn the key.
     fn is_abandoned(&self) -> bool {
         !self.wanted.keyed && self.waiter.status.is_closed()
     }

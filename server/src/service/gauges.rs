@@ -24,7 +24,7 @@ const JOBS_INCOMPLETE: &str = "leasehold_service_jobs_incomplete";
 /// Only this many jobs get series in a scrape. Jobs that are overdue or have failed get them even beyond this limit.
 const JOB_SERIES_MAX: usize = 2000;
 
-/// How old a listing may be for a scrape.
+/// A scrape reuses the cached listing of all locks if it is younger than this.
 const LISTING_MAX_AGE: Duration = Duration::from_secs(1);
 
 impl Service {

@@ -7,7 +7,7 @@ use leasehold::{Error, Moment};
 
 const CAUSE_PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// The outage state of one lane's engine.
+/// The outage state of one *lane*, a set of lock names that depend on the same servers.
 #[derive(Default)]
 pub(super) struct Health(pub(super) Mutex<State>);
 
@@ -24,7 +24,8 @@ pub(super) struct State {
     pub(super) changed: Option<Moment>,
 }
 
-/// The cause that was logged last. It can change during an outage, as when a server comes back with another password.
+/// The error that was logged last as the cause of an outage. The cause can change during an outage, as when a server comes back
+/// with another password.
 pub(super) struct Cause {
     pub(super) text: String,
     pub(super) at: Moment,

@@ -18,7 +18,7 @@ const TEXT_BYTES_MAX: usize = 4 << 20;
 const SHORT_TEXT_BYTES: usize = 64;
 /// How long all open dashboards reuse one scan.
 const SNAPSHOT_AGE: Duration = Duration::from_millis(800);
-/// After a background scan, the sampler pauses for this many times as long as the scan took.
+/// After a background scan, `sample_contention` pauses for this many times as long as the scan took.
 const PAUSE_FACTOR: u32 = 100;
 
 impl Service {
@@ -56,7 +56,7 @@ impl Service {
         }
     }
 
-    /// Reads all locks, and adds them to the history.
+    /// Reads all locks, and adds a sample of their waiters to the history for the dashboard's chart.
     pub(crate) async fn observe(&self) -> Result<Observation> {
         let snapshot = self.snapshot(if self.scans_are_billed() { INTERVAL } else { SNAPSHOT_AGE }).await?;
         let observation = Observation { snapshot, backlogs: self.waiters.backlogs() };
@@ -72,15 +72,16 @@ impl Service {
             self.env.clock.sleep_until(self.env.now() + pause).await;
             let began = self.env.now();
             if self.load.open() > 0 && !self.scans_are_billed() {
-                // A failed scan leaves a gap in the history. The pause follows it too, because the scan may have timed out.
+                // A failed scan leaves a gap in the history. The pause below is computed after a failed scan too, because that
+                // scan may have timed out and so have been slow.
                 drop(self.observe().await);
             }
             pause = (self.env.now().since(began) * PAUSE_FACTOR).max(INTERVAL);
         }
     }
 
-    /// Whether the provider of any engine charges for a scan. Every tier counts, because a listing also reads the tiers that no
-    /// route uses.
+    /// Whether the provider of any engine charges for a scan. Every configured engine counts, because a listing also reads the
+    /// engines that no route uses.
     pub(super) fn scans_are_billed(&self) -> bool {
         match self.engine.router() {
             Some(router) => router.tiers().iter().any(|tier| tier.engine.info().scans_are_billed),

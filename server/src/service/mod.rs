@@ -1,6 +1,6 @@
 //! [`Service`], the state that all requests share, and the reads that it makes from the engine.
 //!
-//! - [`turns`]: waits for a turn before a read, a report or a batch.
+//! - [`turns`]: waits for a *turn*, a permit for costly work, before a read, a scrape, a dashboard overview or a batch.
 //! - [`listing`]: scans all locks, and samples contention for the dashboard.
 //! - [`jobs`]: scans the job records.
 //! - [`gauges`]: renders the metrics for a scrape.
@@ -69,12 +69,14 @@ pub(crate) struct Service {
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) env: Env,
     pub(crate) config: Config,
-    /// This replica's id, to which its bound claims belong. Empty if the engine has only portable claims.
+    /// This replica's random id. If only this replica can serve a claim, the client gets this id as the claim's `home`. It is
+    /// empty if the engines let any replica serve every claim.
     pub(crate) home: String,
     pub(crate) access: Access,
     pub(crate) claims: Claims,
     pub(crate) load: Load,
-    /// Limits the joins in flight. There is one limiter for each lane, so that an engine that hangs delays no other engine.
+    /// Limits the joins in flight. There is one limiter for each *lane*, a set of lock names that depend on the same servers, so
+    /// that an engine that hangs delays no other engine.
     limiters: Vec<Limiter>,
     /// The outage state of each lane.
     health: Vec<Health>,
@@ -151,8 +153,8 @@ impl Service {
         Ok(name)
     }
 
-    /// The outage state of this name's lane. Returns `None` if the service has routes, and the name is absent or matches none of
-    /// them.
+    /// The outage state of the engine that serves this name. Returns `None` if the service has routes, and the name is absent or
+    /// matches none of them.
     fn health_of(&self, name: Option<&Name>) -> Option<(&Health, Target<'_>)> {
         let target = match self.engine.router() {
             Some(_) => self.target(name?).ok()?,
@@ -161,8 +163,8 @@ impl Service {
         Some((self.health.get(target.route.as_ref().map_or(0, |route| route.lane))?, target))
     }
 
-    /// The limiter of this name's lane. A name that matches no route gets the first limiter; the engine rejects its request
-    /// anyway.
+    /// The limiter for requests to the engine that serves this name. A name that matches no route gets the first limiter; the
+    /// engine rejects its request anyway.
     pub(crate) fn limiter(&self, name: &Name) -> &Limiter {
         let route = self.target(name).ok().and_then(|target| target.route);
         route.and_then(|route| self.limiters.get(route.lane)).unwrap_or(&self.limiters[0])

@@ -1,4 +1,5 @@
-//! Logs the start, the causes and the end of each outage of an engine. A failed reconnection is reported to clients as an outage.
+//! Logs the start, the causes and the end of each outage of an engine. If an engine has worked before and reconnecting to it
+//! fails for a reason that may pass, clients get the error `Unavailable`.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Waits for the turns that limit reads, reports and batches.
+//! Waits for *turns*: the permits that limit how many reads, batches and reports run at once. A *report* is a scrape of the
+//! metrics, or an overview for the dashboard.
 
 use std::sync::Arc;
 
@@ -73,7 +74,8 @@ impl Service {
         })
     }
 
-    /// The index of the name's lane. Returns `None` if the service has routes, and the name is absent or matches none of them.
+    /// The index of the name's *lane*, the set of lock names that depend on the same servers. Returns `None` if the service has
+    /// routes, and the name is absent or matches none of them.
     fn lane_of(&self, name: Option<&Name>) -> Option<usize> {
         self.engine.router().map_or(Some(0), |router| Some(router.route(name?).ok()?.lane))
     }

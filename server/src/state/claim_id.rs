@@ -1,11 +1,14 @@
-//! How a claim's public id is derived from its key.
+//! Derives a claim's public id from its *key*, the secret with which the caller renews and releases the claim.
 
 use leasehold::ClaimId;
 use ring::digest::{Context, SHA256};
 
-/// Hashes a principal, a lock name, a key and a home into a claim id. Replicas of different versions must compute the same id.
+/// Hashes four fields into a claim id. In order, they are the name of the authenticated caller, the lock's name, the caller's
+/// secret key for this claim, and the claim's *home*. The home is the id of the only replica (process of the service) that can
+/// serve the claim, or empty for a hash that is the same on every replica. Replicas of different versions must compute the same
+/// id.
 ///
-/// Listings show the id, so it must not reveal the key.
+/// Listings show the id, so it must not reveal the secret key.
 pub(crate) fn claim_id(fields: [&str; 4]) -> ClaimId {
     let mut hash = Context::new(&SHA256);
     for field in fields {
@@ -15,10 +18,13 @@ pub(crate) fn claim_id(fields: [&str; 4]) -> ClaimId {
     ClaimId(hash.finish().as_ref()[..16].iter().fold(0, |id, byte| id << 8 | u128::from(*byte)))
 }
 
-/// The id under which a bound claim first joins. Its upper half comes from the hash without a home, so that other replicas can
-/// recognize the key in a listing. Its lowest bit is clear; [`second_id`] sets it.
+/// The id under which a *bound* claim, which only one replica can serve, first joins. `portable` is the result of `claim_id` with
+/// an empty home, and `at_home` is its result with this replica's id as the home.
 ///
-/// The lower half depends on the home, so that the same key gives two separate claims on two replicas. An engine with sessions
+/// The id's upper half comes from `portable`, so that other replicas can recognize a claim with the same secret key in a listing.
+/// Its lowest bit is clear; [`second_id`] sets it.
+///
+/// The lower half comes from `at_home`, so that the same key gives two separate claims on two replicas. An engine with sessions
 /// would otherwise have two contenders with the same id, and could grant the lock to both.
 pub(crate) const fn bound_id(portable: ClaimId, at_home: ClaimId) -> ClaimId {
     const LOWER: u128 = u64::MAX as u128;
@@ -31,7 +37,7 @@ pub(crate) const fn second_id(id: ClaimId) -> ClaimId {
     ClaimId(id.0 | 1)
 }
 
-/// Whether the listed claim has the same key as the bound claim `own`, but belongs to another replica.
+/// Whether the claim `listed` was made with the same secret key as this replica's claim `own`, but is bound to another replica.
 pub(crate) fn is_at_other_home(own: ClaimId, listed: ClaimId) -> bool {
     own.0 >> 64 == listed.0 >> 64 && second_id(own) != second_id(listed)
 }

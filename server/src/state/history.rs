@@ -15,7 +15,7 @@ use crate::sync::lock;
 
 /// How long a sample is kept.
 const WINDOW: Duration = Duration::from_secs(600);
-/// There is at most one sample in each interval.
+/// The history keeps at most one sample for each interval of this length.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum number of locks in a sample. The locks with the most waiters are kept.
 const SAMPLE_LOCKS_MAX: usize = 1000;
@@ -36,7 +36,7 @@ struct Sample {
 pub(crate) struct Series {
     window_ms: u64,
     interval_ms: u64,
-    /// Oldest first.
+    /// The points of the chart, oldest first.
     samples: Vec<Point>,
 }
 

@@ -32,7 +32,8 @@ pub(crate) struct Job {
 #[derive(Clone, Copy)]
 pub(crate) struct Trouble {
     pub(crate) overdue: bool,
-    /// The last run has failed or died. This is false while a retry is running, unless the previous retry has failed too.
+    /// Whether the last run has failed or died. While a run is in progress, this is true only if neither of the two runs before
+    /// it succeeded.
     pub(crate) failed: bool,
 }
 
@@ -76,8 +77,8 @@ impl Job {
         }
     }
 
-    /// Whether the job is behind its calendar, or has not succeeded for one and a half periods. For a first run that has not
-    /// ended, that time counts from its start.
+    /// Whether the job is behind its calendar schedule or, if it has none, has not succeeded for one and a half periods. If the
+    /// job's first run has not ended yet, those periods count from the start of that run.
     ///
     /// A job is also overdue if its record cannot be read, or if its last run is dated more than a period in the future, because
     /// such a job does not run at all.

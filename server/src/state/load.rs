@@ -10,19 +10,20 @@ use crate::access::Access;
 use crate::config::Limits;
 use crate::sync::lock;
 
-/// For every this many allowed connections, a principal may have one full read, one report and 2 MiB of large request bodies in
-/// progress.
+/// The limits on costly work grow with the limit on connections. For each `CONNECTIONS_PER_TURN` allowed connections, a principal
+/// may have in progress one large read, one scrape or dashboard overview, and 2 MiB of large request bodies.
 const CONNECTIONS_PER_TURN: usize = 8192;
 const TURNS_MIN: usize = 2;
 
-/// The weight of a turn for a read whose result may be large. A read that is usually small has weight 1.
+/// How much of the limit on concurrent reads a read uses if its result may be large. A read that is usually small has weight 1.
 pub(crate) const FULL_READ: u32 = 8;
 
-/// The maximum number of claims that one principal may have in flight in batches, for each lane and each kind of batch. It is
+/// The maximum number of claims that one principal may have in flight in batches, for each entry of `Load::batches`. It is
 /// limited because other requests queue behind these claims at the engine.
 const BATCHED_CLAIMS: usize = 512;
 
-/// A principal's open requests are limited to this multiple of the requests that are still available to the other principals.
+/// A principal's new request is rejected if the principal already has this many open requests for each request that the service
+/// could still admit. That leaves room for the other principals.
 const OWN_PER_FREE: usize = 3;
 
 pub(crate) struct Load {
@@ -31,12 +32,12 @@ pub(crate) struct Load {
     /// Whether there can be more than one principal.
     is_shared: bool,
     open: Mutex<Open>,
-    /// Turns for large request bodies. A body's weight is its size in bytes.
+    /// *Turns* (weighted permits) for large request bodies. A body's weight is its size in bytes.
     pub(crate) bodies: Turns,
     /// Turns for *reports*: scrapes of the metrics, and the dashboard's overviews.
     pub(crate) reports: Turns,
-    /// Turns for reads, one entry for each lane, so that an engine that hangs delays no other engine. If the service has routes,
-    /// listings use an extra entry at the end.
+    /// Turns for reads, one entry for each *lane* (a set of lock names that depend on the same servers), so that an engine that
+    /// hangs delays no other engine. If the service has routes, listings use an extra entry at the end.
     pub(crate) reads: Vec<Turns>,
     /// Turns for the claims in batches. Each lane has one limit for joins and another for refreshes and leaves, which must not
     /// wait behind joins.

@@ -2,7 +2,7 @@
 //!
 //! - [`claims`]: the claims that have passed through this replica.
 //! - [`waiters`]: the claims that `/v1/acquire` requests are waiting for.
-//! - [`claim_id`]: derives a claim's id from its key.
+//! - [`claim_id`]: derives a claim's id from the caller's secret key for that claim.
 //! - [`load`]: the limits on open requests, reads and batches. [`turns`] is the semaphore behind most of them.
 //! - [`snapshot`]: a listing of all locks, and the cache for scans.
 //! - [`history`]: samples of contention, for the dashboard's chart.

@@ -28,7 +28,7 @@ pub(crate) struct Waiters {
 /// What a claim's task shares with the requests.
 pub(crate) struct Waiter {
     pub(crate) name: Name,
-    /// Each open request has a receiver.
+    /// Publishes the claim's status. Each open request for the claim has a receiver.
     pub(crate) status: watch::Sender<Status>,
     /// Wakes the task when a new request arrives, a request gives up, or the wait is cancelled.
     pub(crate) changed: Notify,
@@ -56,7 +56,8 @@ pub(crate) enum Status {
 /// How a wait ends.
 #[derive(Clone, Debug)]
 pub(crate) enum End {
-    /// The engine keeps the hold for `ttl` from `sent`.
+    /// The claim holds the lock. The engine keeps the hold for `ttl`, counted from `sent`, when the request to the engine was
+    /// sent.
     Held {
         id: ClaimId,
         token: Token,

@@ -17,7 +17,8 @@ const LINKS_MAX: usize = 40;
 pub(super) struct Edit {
     /// The path after resolving symbolic links, so that replacing the file leaves a link to it intact.
     path: PathBuf,
-    /// The lock is on the directory, because the file may not exist yet, and each edit gives it a new inode.
+    /// The file's directory, which is open and locked. The lock is on the directory because the file may not exist yet, and each
+    /// edit gives it a new inode.
     directory: File,
 }
 

@@ -19,7 +19,7 @@ pub struct Grant {
     pub name: String,
     /// The token works on the lock names that start with one of these. An empty list allows all names.
     pub prefixes: Vec<String>,
-    /// At least one right.
+    /// What the token may do. The list must have at least one right.
     pub rights: Vec<Right>,
     /// The longest TTL and minimum hold. The service's own limit applies as well.
     #[serde(rename = "max_ttl_ms", serialize_with = "as_millis")]

@@ -18,7 +18,8 @@ use super::transport::Transport;
 use crate::error::{self, Fault};
 use crate::wire::{self, Code, Problem, State};
 
-/// How many connections a request tries, over all addresses, to reach its claim's home replica through a load balancer.
+/// How many connections a request tries, over all addresses, to reach its claim's *home* through a load balancer. The home is the
+/// only replica of the service that can serve the claim.
 const HOME_TRIES: usize = 8;
 /// The maximum number of `join` batches in flight to one replica, and likewise of `leave` batches. They are limited because each
 /// needs a connection.
@@ -56,7 +57,7 @@ pub(crate) struct Replica {
     pub(crate) home: String,
     pub(crate) joins: Semaphore,
     pub(crate) leaves: Semaphore,
-    /// Locked while a task looks for another home for new claims.
+    /// Locked while a background task looks for another replica to take the new claims that would go to this one.
     pub(crate) replacing: Arc<Mutex<()>>,
     transport: Arc<Transport>,
     pool: Pool,
@@ -92,8 +93,8 @@ impl Replica {
         self.preferred.subscribe()
     }
 
-    /// The address to try if `address` seems to have failed. For bound claims this is the same address, because no other is more
-    /// likely to reach their replica.
+    /// The address to try if `address` seems to have failed. If this destination is one particular replica (`home` is set), the
+    /// result is the same address, because no other address is more likely to reach that replica.
     pub(crate) fn instead_of(&self, address: usize) -> usize {
         if self.home.is_empty() { (address + 1) % self.transport.addresses.len() } else { address }
     }
@@ -131,7 +132,7 @@ impl Replica {
     }
 
     /// Runs `attempt` on one address after another, starting at `first`, until it succeeds or the request itself is rejected. The
-    /// caller must set the outcome of an error.
+    /// caller must set an error's `Outcome`, which says whether the request may have been applied.
     pub(crate) async fn fail_over<T, F: Future<Output = Result<T, Fault>>>(
         &self,
         operation: &'static str,
@@ -192,8 +193,8 @@ impl Replica {
         }
         let body: &[u8] = if status == StatusCode::NO_CONTENT { b"null" } else { body };
         let answer: T = serde_json::from_slice(body).map_err(foreign)?;
-        // If one claim was misdirected, the whole batch was. All claims of a batch name the same home, so the wrong replica has
-        // applied none of them.
+        // If the service says that one claim has reached the wrong replica, that is true of the whole batch, because all claims
+        // of a batch name the same replica as their `home`. So none of them has been applied.
         let is_misdirected = |problem: &&Problem| problem.code == Code::WrongReplica && !self.home.is_empty();
         let misdirected = answer.problems().find(is_misdirected).cloned();
         misdirected.map_or(Ok(answer), |problem| Err(Fault::of(operation, problem)))

@@ -28,7 +28,7 @@ pub(crate) struct Transport {
     pub(crate) env: Env,
     logins: Logins,
     connector: Connector,
-    /// Opens a new connection for each request.
+    /// A pool that keeps no connections, so that each request through it opens a new one.
     unpooled: Pool,
 }
 
@@ -112,8 +112,9 @@ impl Transport {
     }
 }
 
-/// The positions in [`MISSING_HEADER`]. Returns `None` if the response came through a proxy, because the proxy may have sent the
-/// request twice, and the first copy may be what removed the claims.
+/// Reads from [`MISSING_HEADER`] the batch positions of the claims that a `leave` found already missing. Returns `None` if the
+/// response came through a proxy, because the proxy may have sent the request twice, and the first copy may be what removed the
+/// claims.
 fn missing_claims(response: &Response) -> Option<Vec<usize>> {
     let mut words = response.head.headers.get(MISSING_HEADER)?.to_str().ok()?.split(' ');
     // A dual-stack listener reports an IPv4 peer as an IPv4-mapped IPv6 address.

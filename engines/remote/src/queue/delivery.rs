@@ -92,8 +92,9 @@ impl Delivery<'_> {
                     continue;
                 }
             };
-            // An error from a claim's home replica is final, because no other replica can serve that claim. `Forbidden` may come
-            // from any replica, because each checks the caller's rights before it checks whether it is the claim's home.
+            // If only one replica (the claim's *home*) can serve the claim, an error from that replica is final. `Forbidden` is
+            // the exception: it may come from any replica, because each checks the caller's rights before it checks whether it is
+            // the claim's home.
             let is_from_home = !self.replica.home.is_empty() && problem.code != Code::Forbidden;
             let fault = Fault::of(call.operation, problem);
             let is_final = is_from_home || matches!(fault, Fault::Refused(_));

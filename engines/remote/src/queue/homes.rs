@@ -1,4 +1,5 @@
-//! Finds another home replica for new bound claims when their current one fails.
+//! On some engines, a claim is *bound* to the replica of the service that it joined through, its *home*: no other replica can
+//! serve it. If the replica that gets this client's new claims fails, this module finds another one for them.
 
 use std::sync::Arc;
 use std::time::Duration;

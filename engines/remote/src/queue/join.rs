@@ -40,8 +40,8 @@ impl Service {
         })
     }
 
-    /// Sends joins. If a bound claim's `join` fails at its home and is known to have had no effect, the claim is retried at the
-    /// next home.
+    /// Sends joins. On some engines, a claim is bound to the replica that it joins through. If such a `join` fails and is known
+    /// to have had no effect, the claim is retried at the replica that `replace_home` has found instead.
     async fn send_joins(self: &Arc<Self>, mut items: Vec<Item>, claims: &[&ClaimRef]) -> Vec<ClaimResult> {
         let mut answers = self.send(&items).await;
         for _ in 1..self.transport.addresses.len() {
@@ -77,8 +77,8 @@ impl Service {
         answers
     }
 
-    /// Extends the short first leases that a `join` was granted to their full TTLs. If a refresh fails, the claim keeps its first
-    /// lease.
+    /// If a `join` was granted a shorter first lease than its claim's TTL, this refreshes the claim to extend the lease to the
+    /// full TTL. If that refresh fails, the claim keeps its first lease.
     async fn extend_first(self: &Arc<Self>, leases: &[Refresh], answers: &mut [Result<Standing>]) {
         let is_short = |(lease, answer): &(&Refresh, &mut Result<Standing>)| matches!(answer, Ok(Standing::Held { ttl, .. }) if *ttl < lease.ttl);
         let (leases, answers): (Vec<_>, Vec<_>) =

@@ -1,4 +1,5 @@
-//! `leave`. This client's own claims are identified by their keys, and other clients' claims by their public ids.
+//! `leave`. This client names each of its own claims to the service by the claim's secret *key*, which is its `ClaimId` in this
+//! client. It names other clients' claims by their *public ids*, under which the service lists them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,8 +60,8 @@ impl Service {
     }
 
     /// Revokes or evicts another client's claim. The id is either a public id from a listing, or the id of a guard, which is the
-    /// claim's key. The two cannot be told apart, so the id is tried as a public id, and then also as a key unless the lock's
-    /// listing contained it.
+    /// claim's secret key. The two cannot be told apart, so the id is tried as a public id, and then also as a key unless the
+    /// lock's listing contained it.
     async fn remove(self: &Arc<Self>, leave: &Leave) -> Result<()> {
         let (any, id) = (&self.any, leave.claim.id.to_string());
         let read = || Call::get("unlock", format!("/v1/lock?name={}", encode(leave.claim.name.as_str())));
@@ -92,7 +93,8 @@ impl Service {
 
     async fn remove_by_key(self: &Arc<Self>, leave: &Leave) -> Result<()> {
         if self.replica_for(&leave.claim.name).is_ok_and(|(replica, _)| !replica.home.is_empty()) {
-            // Only its own replica can map the key of a bound claim to the claim, so every address must answer.
+            // On this engine, each claim is bound to one replica, and only that replica can find the claim from its key. Which
+            // replica that is, is unknown, so every address must answer.
             let addresses = 0..self.transport.addresses.len();
             let mut answers = join_all(addresses.map(|address| self.leave_at(leave, address))).await;
             if answers.iter().any(Result::is_ok) {

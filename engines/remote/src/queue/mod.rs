@@ -5,7 +5,7 @@
 //! - [`watch`]: hints for waiters, by long poll.
 //! - [`batch`]: groups requests by replica, and splits them into batches.
 //! - [`delivery`]: sends one batch, and fails over for the claims that were not served.
-//! - [`homes`]: finds another replica for new bound claims.
+//! - [`homes`]: finds another replica for new claims, on engines that bind each claim to one replica.
 //! - [`request`]: the request for one claim.
 
 mod batch;

@@ -23,8 +23,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 struct Watcher {
     service: Arc<Service>,
     replica: Arc<Replica>,
-    /// The address for the next poll. It changes to the address that serves the renewals whenever that changes, and to the next
-    /// address after a failure.
+    /// The address for the next poll. Whenever the renewals switch to another address, the polls follow them. After a failed
+    /// poll, `Replica::instead_of` chooses the address.
     address: usize,
     preferred: watch::Receiver<usize>,
     call: Call,

@@ -81,7 +81,7 @@ impl Claims {
         Arc::clone(&record.replica)
     }
 
-    /// Records that one `join` of the claim is known to have had no effect.
+    /// Records that one `join` of the claim is known to have had no effect, so that it no longer pins the claim to its replica.
     pub(crate) fn not_joined(&self, claim: &ClaimRef) {
         if let Some(record) = lock(&self.table).records.get_mut(claim) {
             record.joins = record.joins.saturating_sub(1);

@@ -9,8 +9,8 @@ use leasehold_core::{Error, ErrorKind, Name, Pattern, Result};
 use super::info::info_of;
 use crate::{error, wire};
 
-/// The routes, in the order in which they are matched. Each route is its own lane, with separate connections and limits, so that
-/// an engine that hangs behind the service delays no other route.
+/// The routes, in the order in which they are matched. Each route has its own connections and limits (its own `Lane`), so that an
+/// engine that hangs behind the service delays no other route.
 pub(crate) struct Routes(Vec<(Pattern, Arc<Route>)>);
 
 impl Routes {

@@ -25,7 +25,7 @@ const TEXT_BYTES_MAX: usize = 16 * PART_BYTES;
 /// What a client announces on one engine.
 #[derive(Serialize, Deserialize)]
 struct Text {
-    /// The name that the client's configuration gives the engine on which this is announced.
+    /// The client's own name, from its configuration, for the engine that stores this announcement.
     here: String,
     /// The client's region, if a route depends on it.
     region: Option<String>,
@@ -40,7 +40,8 @@ pub(super) struct OwnRoutes {
 
 /// An announcement as it was read from an engine. All clients with the same routes share one.
 pub(super) struct SeenRoutes {
-    /// Each announcing client's notice, with the id and the owner of its claim, in queue order.
+    /// Each announcing client's `Notice` (the part of the announcement that differs between those clients), with the id and the
+    /// owner of its claim, in queue order.
     pub(super) notices: Vec<(ClaimId, Arc<str>, Notice)>,
     pub(super) owner: Arc<str>,
     parts: BTreeMap<usize, String>,
@@ -97,7 +98,8 @@ fn sorted(placement: &Placement) -> Placement {
     placement
 }
 
-/// The announcements in a queue, by digest. Claims in another format are skipped.
+/// Decodes the announcements from the claims in a queue. The key of each is its *digest*, the hash of its text. Claims in another
+/// format are skipped.
 pub(super) fn read(claims: &[ClaimView]) -> BTreeMap<u64, SeenRoutes> {
     let mut all = BTreeMap::new();
     for claim in claims {

@@ -1,7 +1,9 @@
 //! Compares how this client and an earlier client route a lock name.
 //!
-//! Engine names cannot be compared between configurations. An engine of the other client is taken to be one of this client's if
-//! the announcement that the other client makes for it appears on this client's engine, or else if their identities are equal.
+//! Two configurations may have different names for the same engine, so the names alone cannot be compared. Each client writes a
+//! separate announcement of its routes to each of its engines. An engine of the other client counts as the same as one of this
+//! client's if the announcement for it shows up on this client's engine. Failing that, they count as the same if they have the
+//! same *identity*, a random number that each engine stores.
 
 use std::sync::Arc;
 
@@ -13,7 +15,8 @@ use crate::agreement::rivals::Rival;
 use crate::agreement::watch::Watch;
 use crate::config::Config;
 
-/// A comparison with one rival. `here` watches the engine on which the rival's announcement was read.
+/// A comparison with one *rival*: another client that may have started earlier, and whose routes then take precedence. `here` is
+/// this client's watch of the engine on which it read the rival's announcement.
 pub(super) struct Comparison<'a> {
     pub(super) watches: &'a [Arc<Watch>],
     pub(super) here: &'a Watch,
@@ -72,8 +75,8 @@ impl Comparison<'_> {
         let (here, Some(other)) = (&self.here.tier, self.watch(name)) else { return false };
         here.is_known_same(&other.tier)
             || match (here.identity(), other.tier.identity()) {
-                // Equal identities count unless a probe has shown that the engines differ, because a clone has the identity of
-                // its original.
+                // Two engines with the same stored identity count as one, unless a test lock (`Tier::is_same`) has shown that
+                // they differ. They can differ because a clone has the identity of its original.
                 (Some(own), Some(others)) => own == others && here.proof(&other.tier) != Some(false),
                 (None, None) => other.tier.known_record().is_some() && self.here.shows(other.digest()),
                 _ => false,
@@ -89,7 +92,8 @@ impl Comparison<'_> {
         name == here || !differs && (is_shown() || self.is_own_here(name) && self.is_own_here(here))
     }
 
-    /// False if this client's engine `own` is known not to be the rival's engine `theirs`.
+    /// Whether this client's engine `own` may be the same as the rival's engine `theirs`. Returns false only if they are known to
+    /// differ.
     fn may_be_same(&self, own: &str, theirs: &str) -> bool {
         let (Some(watch), rival) = (self.watch(own), self.rival) else { return true };
         if rival.digests.get(theirs).is_some_and(|digest| *digest != watch.digest() && watch.shows(*digest)) {
@@ -106,8 +110,9 @@ impl Comparison<'_> {
         }
         match identity.zip(others) {
             Some((identity, others)) => identity == others,
-            // Without identities, equal names count as the same engine. Different names do not, because the rival's announcement
-            // would appear on this engine if it used it. That holds only if announcements can be read here.
+            // If either identity is unknown, engines with equal names count as the same. Engines with different names count as
+            // different, because if the rival used this engine, the check above would have found its announcement on it. That
+            // argument holds only if this client can read the announcements on this engine.
             None => own == theirs || !watch.shows_clients(),
         }
     }

@@ -10,7 +10,7 @@ use crate::config::{Config, Phase};
 /// How one configuration routes a lock name, as seen from one engine.
 pub(super) struct Routing<'a> {
     role: Role,
-    /// Whether the name is in the phase `both` of a move.
+    /// Whether the name's route is in the phase `both` of a move, in which each lock is held on the old and on the new engine.
     both: bool,
     /// The sorted shards among which the hash of the lock name chooses. Empty if the route has a single engine.
     shards: Vec<&'a str>,
@@ -22,7 +22,7 @@ pub(super) struct Routing<'a> {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
-    /// The name is held on this engine alone.
+    /// The lock is held only on the engine that is being compared.
     Only,
     /// The lock is taken on this engine first, and then on another one.
     First,
@@ -78,8 +78,8 @@ impl<'a> Routing<'a> {
             (Only, Elsewhere) | (Elsewhere, Only) | (First, Second) | (Second, First) => true,
             (First | Second, Elsewhere) => other.both,
             (Elsewhere, First | Second) => self.both,
-            // Different lists of shards conflict even if this name stays on its shard, because the cut-over changes the name's
-            // token offset.
+            // Different lists of shards conflict even if this name stays on its shard, because changing the shards needs a move,
+            // whose cut-over changes the offset that is added to the name's tokens.
             (Only, Only) => !self.both && !other.both && self.shards != other.shards,
             _ => false,
         }

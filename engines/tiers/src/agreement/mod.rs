@@ -47,10 +47,10 @@ pub(crate) struct Agreement {
     host: Host,
     watches: Vec<Arc<Watch>>,
     shared: Arc<Shared>,
-    /// When the watches started.
+    /// When the background tasks that survey the engines were started.
     started: OnceLock<Moment>,
-    /// The deadline for waiting on the surveys of engines that do not hold the requested lock. Callers with short timeouts bring
-    /// it forward.
+    /// Before a client's first lock, it also waits for the surveys of the engines that do not hold that lock. That wait ends at
+    /// this time at the latest. `note_timeout` moves it earlier for a caller with a short timeout.
     grace_end: Mutex<Moment>,
 }
 
@@ -78,8 +78,8 @@ impl Agreement {
         self.shared.lock_ttls.note(ttl);
     }
 
-    /// Limits the wait for unrelated engines to half of a caller's timeout, so that the other half remains for the lock's own
-    /// engine.
+    /// Limits the wait for the surveys of engines that do not hold the lock to half of a caller's timeout, so that the other half
+    /// remains for the lock's own engine.
     pub(crate) fn note_timeout(&self, timeout: Duration) {
         if timeout < 2 * GRACE {
             let mut end = lock(&self.grace_end);
@@ -93,8 +93,9 @@ impl Agreement {
         !self.shared.announcing.swap(true, SeqCst)
     }
 
-    /// Waits until this home's engines have been surveyed. It also waits for the other engines, but for at most `max_wait`, and
-    /// not for one that has already been unresponsive for [`GRACE`].
+    /// Waits until the engines that hold the locks of `home` have been surveyed, that is, until this client has read the other
+    /// clients' routes on them. It also waits for the other engines, but for at most `max_wait`, and not for one that has already
+    /// been unresponsive for [`GRACE`].
     pub(crate) async fn survey(&self, home: &Home, max_wait: Duration) -> Result<()> {
         let clock = &self.host.env.clock;
         self.start();
@@ -106,7 +107,8 @@ impl Agreement {
             .into_iter()
             .map(|watch| clock.in_time(watch.grace_end(now).min(end), watch.first_survey()));
         join(try_join_all(own.into_iter().map(Watch::first_survey)), join_all(others)).await.0?;
-        // Adopting a rank needs the identities of all engines, which are known only after these surveys.
+        // `adopt_rank` takes over the start time of earlier clients with the same routes and engines. To recognize those clients,
+        // it needs the identities of all engines, which are known only after these surveys.
         self.watches.iter().for_each(|watch| watch.adopt_rank());
         Ok(())
     }

@@ -17,12 +17,13 @@ const ENGINES_BYTES_MAX: usize = 900;
 /// The prefix of the identity of a host-local engine, of which each host has its own instance.
 const LOCAL: &str = "local:";
 
-/// Identities by engine name. The identity is empty if the engine has none, and missing if the client has not reached the engine.
+/// The *identity* of each engine, a random number that the engine stores, by the engine's name. The identity is empty if the
+/// engine has none, and missing if the client has not reached the engine.
 pub(super) type Identities = BTreeMap<String, String>;
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Notice {
-    /// The digest of the routes.
+    /// The hash of the announced routes, which says to which announcement this notice belongs.
     pub(super) digest: u64,
     /// The wall time, in microseconds, since which clients have been running with these routes and engines. This is the client's
     /// *rank*: if nothing else decides which of two clients came first, the lower value wins.
@@ -54,7 +55,8 @@ impl Notice {
     }
 }
 
-/// The identity that this client announces for an engine; `None` until it has read the engine's record.
+/// The identity that this client announces for an engine; `None` until it has read the engine's move record, in which the
+/// identity is stored.
 pub(super) fn identity(tier: &Tier) -> Option<String> {
     if tier.info().reach < Reach::Network {
         // A hash of the URL replaces the stored identity, which differs on each host and would make every host's announcement

@@ -11,20 +11,21 @@ use crate::agreement::notice::{Identities, Notice};
 use crate::config::{Config, RouteConfig};
 use crate::connection::tier::OWN_TTL;
 
-/// A client that yields to another reads the announcements every second, so a longer gap than this between two reads means an
-/// outage.
+/// A client that yields to another reads the announcements every second, so if two of its reads are further apart than this,
+/// there has been an outage.
 const GAP_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub(super) struct Rivals {
     pub(super) seen: BTreeMap<u64, SeenRoutes>,
-    /// The *seniors*: the digests of the earlier announcements to which this client yields.
+    /// The *seniors*: the digests of the earlier announcements to which this client yields. A digest is the hash of an
+    /// announcement's routes. To *yield* is to refuse the lock names that the earlier announcement routes differently.
     pub(super) seniors: BTreeSet<u64>,
     /// The clients whose routes this client compares with its own.
     pub(super) list: Vec<Arc<Rival>>,
     read_at: Option<Moment>,
-    /// After an outage, this client keeps yielding to vanished announcements until this time, so that their clients have time to
-    /// announce again.
+    /// After an outage, this client keeps yielding to earlier announcements that have disappeared from the engine until this
+    /// time, so that their clients have time to announce again.
     remember_until: Option<Moment>,
 }
 
@@ -72,12 +73,13 @@ impl Rivals {
                 return yields;
             }
             // Both clients yield or neither does, because they announced at the same time or did not see each other during an
-            // outage. The earlier `since` wins. A client without a notice always wins, because it is of an older release and
-            // will not start to yield now.
+            // outage. The earlier `since` wins. A client that announces no `Notice`, and so no `since`, always wins, because it
+            // is of an older release and will not start to yield now.
             let since = other.notices.iter().map(|(_, _, notice)| notice.since).min();
             since.is_none_or(|since| (since, digest) < (own.since, own.digest))
         };
-        // An incomplete announcement is ignored. Its client has yet to read the queue again, and will then yield to this client.
+        // An announcement is ignored if some of its claims are not in the queue yet. Its client has yet to read the queue again,
+        // and will then yield to this client.
         let others = seen.iter().filter(|(digest, other)| **digest != own.digest && other.is_complete());
         self.seniors =
             others.filter(|(digest, other)| is_senior(**digest, other)).map(|(digest, _)| *digest).collect();
@@ -87,8 +89,8 @@ impl Rivals {
     }
 }
 
-/// The clients that make this announcement. If this client makes it too, `own` is its notice, and the result has only the
-/// earlier clients whose engine identities differ from it.
+/// The clients that make this announcement. If this client makes it too, `own` is its notice, and the result has only the earlier
+/// clients whose engine identities differ from those in `own`.
 fn rivals(seen: &SeenRoutes, own: Option<&Notice>) -> Vec<Arc<Rival>> {
     let notices = seen.notices.iter().filter(|(_, _, notice)| {
         own.is_none_or(|own| notice.since < own.since && notice.engines != own.engines)

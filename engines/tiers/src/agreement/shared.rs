@@ -8,21 +8,22 @@ use crate::agreement::ttl::LockTtls;
 use crate::connection::tier::Tier;
 use crate::support::host::Signal;
 
-/// How long a client's first lock waits for the engines that do not hold that lock. It also limits how long `close` waits for
-/// any engine.
+/// How long a client's first lock waits to read the other clients' routes on the engines that do not hold that lock. It also
+/// limits how long `close` waits for any engine.
 pub(super) const GRACE: Duration = Duration::from_secs(1);
 
-/// The state that all watches of one client share.
+/// The state that all watches of one client share. A `Watch` announces and reads routes on one engine.
 #[derive(Default)]
 pub(super) struct Shared {
     pub(super) tiers: Vec<Tier>,
-    /// Set by the first `join`. A client that only inspects or checks announces nothing.
+    /// Whether this client announces its routes. The first `join` sets it, so a client that only lists locks or checks routes
+    /// announces nothing.
     pub(super) announcing: AtomicBool,
     /// Set once this client has admitted its first claim.
     pub(super) has_locked: AtomicBool,
     /// Set once any watch has found an earlier client to compare routes with. Until then, claims skip the comparison.
     pub(super) rivals_seen: AtomicBool,
-    /// See [`Notice::since`](notice::Notice::since).
+    /// The wall time that decides whether this client came before another one. See [`Notice::since`](notice::Notice::since).
     pub(super) since: AtomicU64,
     pub(super) lock_ttls: LockTtls,
     pub(super) closed: Signal,

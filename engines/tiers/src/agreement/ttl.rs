@@ -27,8 +27,8 @@ impl LockTtls {
         }
     }
 
-    /// The TTL that an announcement needs now: 1.5 times the longest TTL of a lock. It is renewed after a third of its TTL, so
-    /// the remaining two thirds always cover that lock.
+    /// The TTL that an announcement needs now: 1.5 times the longest TTL of a lock. The announcement is renewed after a third of
+    /// its TTL, so the remaining two thirds always cover that lock.
     pub(super) fn ttl(&self, now: Moment) -> Duration {
         let mut recent = lock(&self.recent);
         let latest = Duration::from_millis(self.latest.swap(0, SeqCst));

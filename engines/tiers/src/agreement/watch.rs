@@ -1,4 +1,5 @@
-//! Announces this client's routes on one engine, and follows the announcements of the others there.
+//! Announces this client's routes on one engine, and reads the other clients' announcements on that engine. One round of both is
+//! a *survey*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::SeqCst;
@@ -38,11 +39,12 @@ pub(super) struct Watch {
 
 #[derive(Default)]
 struct State {
-    /// `None` until a survey has completed. After that, whether announcing was switched on during the latest survey.
+    /// Whether this client was already announcing its routes (`Shared::announcing`) during the latest completed survey. `None`
+    /// until a survey has completed.
     surveyed: Option<bool>,
     /// Since when the engine has been unresponsive: the start of the oldest survey that it has not answered.
     silent_since: Option<Moment>,
-    /// The notice of the latest survey.
+    /// The `Notice` that this client built for itself in the latest survey.
     notice: Option<Notice>,
     /// The claims that carry this client's announcement. The first of them carries the notice.
     guards: Vec<Guard>,
@@ -82,7 +84,8 @@ impl Watch {
             || is_stale && state.silent_since.is_none()
     }
 
-    /// Waits until the engine has been surveyed once, with an announcement if the client has begun to lock.
+    /// Waits until the engine has been surveyed once. If this client has begun to lock, only a survey that also announces its
+    /// routes counts.
     pub(super) async fn first_survey(self: &Arc<Self>) -> Result<()> {
         while lock(&self.state).surveyed < Some(self.shared.announcing.load(SeqCst)) {
             self.survey().await?;
@@ -113,8 +116,8 @@ impl Watch {
         self.surveying.run(self.tier.host(), step).await
     }
 
-    /// Reads the engine's identity. For each other tier with the same identity, it then probes whether that is the same engine
-    /// or a clone.
+    /// Reads the engine's identity, a random number that it stores. If another configured engine has the same identity, this then
+    /// takes a test lock to find out whether that is the same engine or a clone.
     async fn identify(&self, announcing: bool) -> Result<()> {
         let identity = match self.tier.identify(announcing).await {
             Err(error) if error.is_transient() => return Err(error),
@@ -123,7 +126,7 @@ impl Watch {
         let clock = &self.tier.host().env.clock;
         let candidates =
             self.shared.tiers.iter().filter(|other| identity.is_some() && other.identity() == identity);
-        // If a probe fails or times out, the two tiers count as one engine until the next survey.
+        // If a probe fails or times out, the two configured engines count as one until the next survey.
         clock.in_time(clock.now() + GRACE, join_all(candidates.map(|other| self.tier.is_same(other)))).await;
         Ok(())
     }
@@ -131,8 +134,9 @@ impl Watch {
     /// Builds the notice that this client would announce now.
     fn notice(&self) -> Notice {
         let (info, now) = (self.tier.info(), self.tier.host().env.now());
-        // With an observed clock, the TTL is not extended to outlast the locks, because each new client would have to wait for
-        // that whole TTL before a dead client's announcement expires.
+        // On an engine with `ClockKind::Observed`, a client must watch a claim for its whole TTL before it may treat the claim as
+        // expired. There, the announcement's TTL is not extended to outlast the locks, because each new client would have to wait
+        // for that whole TTL before a dead client's announcement expires.
         let lock_ttls =
             if info.clock == ClockKind::Observed { Duration::ZERO } else { self.shared.lock_ttls.ttl(now) };
         let ttl = lock_ttls.max(OWN_TTL).max(info.ttl_min).min(info.ttl_max);
@@ -155,8 +159,8 @@ impl Watch {
         let name = Name::new(&format!("{}#leasehold-routes", crate::OWN_NAME))?;
         let seen = read(client, &name).await?;
         let is_first = !seen.contains_key(&self.own.digest);
-        // A client whose routes are not announced yet is a newcomer and yields, because other clients may have started to lock
-        // meanwhile. A client that has already taken a lock keeps its rank.
+        // If no client announces these routes yet, this client is a newcomer and yields to all others, because they may have
+        // started to lock meanwhile. That does not apply if this client has already taken a lock: it then keeps its precedence.
         let is_newcomer = is_first && !self.shared.has_locked.load(SeqCst);
         let (notice, seniors) = self.update(seen, is_newcomer);
         if !announcing || !self.is_needed(&notice) || self.shared.closed.is_set() {
@@ -204,8 +208,8 @@ impl Watch {
         }
     }
 
-    /// Whether this client needs to announce. It does not if [`ANNOUNCERS`] claims ahead of its own already announce the same
-    /// routes and engines, with a TTL that is at least as long.
+    /// Whether this client needs to announce. It need not announce if [`ANNOUNCERS`] claims ahead of its own already announce the
+    /// same routes and engines, with a TTL that is at least as long.
     fn is_needed(&self, own: &Notice) -> bool {
         let state = lock(&self.state);
         let notices = state.rivals.seen.get(&own.digest).into_iter().flat_map(|seen| &seen.notices);
@@ -237,8 +241,8 @@ impl Watch {
             let reader = reader.clone().payload(payload);
             async move { reader.read_timeout(CLAIM_TIMEOUT).await }
         };
-        // The notice is claimed first, because other clients would take routes without a notice for those of an older release,
-        // to which they must yield.
+        // The claim with the notice is acquired before the claims with the routes. If another client saw these routes without a
+        // notice, it would assume that they come from an older release, and would yield to them.
         let mut guards = vec![claim(&payloads[0]).await?];
         guards.extend(try_join_all(payloads[1..].iter().map(claim)).await?);
         let mut state = lock(&self.state);
@@ -265,7 +269,7 @@ impl Watch {
             .collect()
     }
 
-    /// Whether the latest survey found this announcement.
+    /// Whether the latest survey found the announcement with this digest on this engine.
     pub(super) fn shows(&self, digest: u64) -> bool {
         lock(&self.state).rivals.seen.contains_key(&digest)
     }

@@ -2,7 +2,8 @@
 
 use leasehold_core::Pattern;
 
-/// Last segments that mean "everything below" as a prefix, in a regular expression, in SQL or in a message broker.
+/// If a pattern ends with one of these segments, its author probably meant "everything below", as in a plain prefix, a regular
+/// expression, SQL or a message broker.
 const REST: [&str; 8] = ["", ".*", ".+", "(.+)", "%", "#", ">", "..."];
 
 /// If the pattern seems to be written in another syntax, returns a warning that suggests the intended pattern.

@@ -79,7 +79,7 @@ pub struct Move {
     pub to: Placement,
 }
 
-/// The phase of a [`Move`]. Only clients in the same or neighbouring phases exclude each other.
+/// The phase of a [`Move`]. A lock excludes another client only if that client is in the same phase or in a neighbouring one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Phase {

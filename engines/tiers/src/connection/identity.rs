@@ -1,4 +1,4 @@
-//! Reads and stores an engine's [`Identity`], and finds out whether two tiers are the same engine.
+//! Reads and stores an engine's [`Identity`], and finds out whether two *tiers* (configured engines) are in fact the same engine.
 //!
 //! A clone or a restored backup has the identity of its original. Equal identities therefore prove nothing: the proof is that a
 //! new lock, taken on one tier, is busy on the other.
@@ -20,8 +20,8 @@ impl Tier {
     }
 
     /// Reads the move record again, and returns the engine's identity. With `write`, this also stores an identity if there is
-    /// none, and restores the record if the engine has lost it. If the engine or the login does not allow that write, it only
-    /// reads.
+    /// none, and restores the record if the engine has lost it. If the engine or the login does not allow that write, this method
+    /// only reads.
     pub(crate) async fn identify(&self, write: bool) -> Result<Option<Identity>> {
         self.connect().await?;
         if write && self.can_store() {

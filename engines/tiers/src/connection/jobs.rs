@@ -1,4 +1,5 @@
-//! Reads and writes the job records on one engine as they are stored, including tombstones.
+//! Reads and writes the job records on one engine as they are stored, including *tombstones*, the records that stand for removed
+//! ones.
 
 use std::sync::Arc;
 

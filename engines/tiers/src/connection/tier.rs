@@ -1,5 +1,6 @@
-//! One configured engine. It connects at its first request, caches the engine's move record, and adds the record's offsets to
-//! the engine's tokens.
+//! A *tier* is one configured engine. It connects at its first request, and caches the engine's *move record*, which lists the
+//! routes that have moved to or from the engine. That record has an offset for each moved route, which the tier adds to the
+//! engine's tokens, so that they stay above the tokens from before the move.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,11 +26,12 @@ use crate::schema::record::{Record, Shift};
 use crate::support::batch::{Method, fail_all};
 use crate::support::host::{Host, Signal, SingleFlight, lock};
 
-/// The TTL of the router's own claims, if the engine allows it.
+/// The TTL of the claims that the routing engine makes for its own purposes, if that is within the engine's range of TTLs.
 pub(crate) const OWN_TTL: Duration = Duration::from_secs(10);
 
 /// How long new claims may rely on a cached move record. This is safe even if the client stalls, because the announcement of its
-/// routes lasts longer than this, and no other client performs a cut-over before that announcement has expired.
+/// routes lasts longer than this, and no other client completes a move of those routes (the cut-over) before that announcement
+/// has expired.
 const MAX_AGE: Duration = Duration::from_secs(5);
 
 /// A handle to one configured engine. Clones share the connection.
@@ -72,8 +74,8 @@ pub(crate) struct Connection {
     pub(crate) client: Client,
 }
 
-/// Refuses an engine, such as a lock service, that has routes of its own which require fencing. The client sees only this
-/// configuration's routes, so it would not enforce that requirement.
+/// Refuses an engine, such as a lock service, that has routes of its own which require fencing. A client of the routing engine
+/// sees only this configuration's routes, so it would not enforce that requirement.
 fn refuse_hidden_fencing(engine: &dyn Engine) -> Result<()> {
     let routes = engine.router().map(|router| router.routes()).unwrap_or_default();
     let Some(route) = routes.iter().find(|route| route.fencing_required) else { return Ok(()) };
@@ -113,8 +115,9 @@ impl Tier {
         &self.0.url
     }
 
-    /// Whether the engine takes the tokens of all lock names from one counter. This also checks the engine's defaults, because a
-    /// cluster with a single member reports a weaker `tokens_rise`, but still has one counter.
+    /// Whether the engine takes the tokens of all lock names from one counter. This checks the engine's default guarantees as
+    /// well as those that it reports, because a cluster with a single member reports a weaker `tokens_rise`, but still has one
+    /// counter.
     pub(crate) fn has_one_counter(&self) -> bool {
         [self.info(), &self.0.defaults].iter().any(|info| info.tokens_rise == TokensRise::Consensus)
     }
@@ -217,7 +220,7 @@ impl Tier {
 
 /// Reading, caching and changing the engine's move record.
 impl Tier {
-    /// Whether the record is known to have no moves.
+    /// Whether the move record has been read, and lists no moves.
     pub(crate) fn is_unmoved(&self) -> bool {
         self.0.cache.unmoved.load(Acquire)
     }
@@ -269,7 +272,7 @@ impl Tier {
     }
 
     /// Applies `change` to the stored record by compare-and-set, and retries if another client changes the record first. This
-    /// also stores an identity if the engine has none, and restores the cached record if the engine has lost its own.
+    /// also stores an identity if the engine has none, and writes the cached record back if the engine has lost the stored one.
     pub(crate) async fn update_record(&self, change: impl Fn(&mut Record)) -> Result<()> {
         let mut stored = self.setting(None).await?;
         loop {

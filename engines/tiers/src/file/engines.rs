@@ -27,9 +27,9 @@ pub(super) struct Engines {
     pub(super) urls: BTreeMap<String, EngineUrl>,
     /// For each URL that was read from a file, wholly or in part: how to read it again.
     pub(super) credentials: Vec<(EngineUrl, Credentials)>,
-    /// Each engine's defaults, if there is a connector.
+    /// Each engine's default features and guarantees. Empty if the file is read without a connector.
     pub(super) infos: BTreeMap<String, EngineInfo>,
-    /// The variables that hold secrets.
+    /// The names of the environment variables that hold secrets.
     pub(super) variables: Vec<String>,
 }
 
@@ -151,8 +151,8 @@ fn with_absolute_path(url: &str, directory: &Path) -> Option<String> {
     let (scheme, rest) = split_scheme(url).ok().filter(|(scheme, _)| scheme.starts_with("sqlite"))?;
     let (path, options) = rest.split_at(rest.find('?').unwrap_or(rest.len()));
     let path = decode(path.strip_prefix("//").unwrap_or(path)).ok()?;
-    // An absolute path, an empty path, `:memory:` and a login are left unchanged, because the SQLite engine interprets or
-    // refuses those itself.
+    // An absolute path, an empty path, `:memory:` and a URL with a user or password are left unchanged, because the SQLite engine
+    // interprets or refuses those itself.
     let first = path.split('/').next()?;
     if first.is_empty() || first.ends_with(":memory:") || rest.starts_with("//") && first.contains([':', '@'])
     {

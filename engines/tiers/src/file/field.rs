@@ -43,12 +43,13 @@ impl<'a> Field<'a> {
         None
     }
 
-    /// Reports a rule that an engine does not meet by default.
+    /// Reports that an engine does not meet this rule of a route with its default server settings. That does not make the file
+    /// invalid.
     pub(super) fn unmet(self, message: impl AsRef<str>) {
         self.report.unmet(self.at, message.as_ref());
     }
 
-    /// See [`ConfigFile::warnings`](super::ConfigFile::warnings).
+    /// Reports a value that is valid but probably unintended. See [`ConfigFile::warnings`](super::ConfigFile::warnings).
     pub(super) fn warn(self, message: &str) {
         self.report.warn(self.at, message);
     }

@@ -113,7 +113,8 @@ impl<'a> Report<'a> {
         self.add(&self.errors, at, message);
     }
 
-    /// See [`ConfigFile::unmet`](super::ConfigFile::unmet).
+    /// Records a route rule that an engine does not meet with default server settings. See
+    /// [`ConfigFile::unmet`](super::ConfigFile::unmet).
     pub(super) fn unmet(&self, at: usize, message: &str) {
         self.add(&self.unmet, at, message);
     }
@@ -129,7 +130,8 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// Returns `Ok` with the unmet rules if the file is valid, and otherwise `Err` with all of its problems.
+    /// If the file is valid, returns `Ok` with the route rules that an engine does not meet by default, and otherwise `Err` with
+    /// all of its problems.
     pub(super) fn finish(&self) -> Result<Vec<Problem>, Vec<Problem>> {
         let mut problems = self.errors.take();
         let valid = problems.is_empty();

@@ -43,7 +43,7 @@ pub(super) struct Rules {
     pub(super) fencing_required: bool,
 }
 
-/// The defaults of a route's engines, by name.
+/// The default features and guarantees of a route's engines, by name.
 type Infos<'a> = BTreeMap<&'a String, &'a EngineInfo>;
 
 /// Reads the rules of a route, and checks them against the engines of its `placements`.
@@ -65,7 +65,7 @@ pub(super) fn read<'p>(
     }
 }
 
-/// Reads `ttl` or `max_ttl`. The latter may be above what an engine offers.
+/// Reads `ttl` or `max_ttl`. Only `max_ttl` may be above an engine's longest TTL.
 fn ttl(field: Field<'_>, max_ttl: Option<Duration>, infos: &Infos<'_>) -> Option<Duration> {
     let ttl = field.duration()?;
     let (key, shown) = (field.key, format_duration(ttl));
@@ -79,7 +79,8 @@ fn ttl(field: Field<'_>, max_ttl: Option<Duration>, infos: &Infos<'_>) -> Option
     {
         let cause = format!("`{key}` of {shown} is outside the range of the engine `{name}`");
         let remedy = format!("use {} to {}", format_duration(info.ttl_min), format_duration(info.ttl_max));
-        // A session's TTL limits depend on the server's settings, so this is only an unmet rule and not an error.
+        // A session's TTL limits depend on the server's settings, so this is reported in `ConfigFile::unmet`, and does not make
+        // the file invalid.
         if info.clock == ClockKind::Session {
             field.unmet(format!("{cause} with default server settings; {remedy}, or ask the server with `leasehold check --connect`"));
         } else {

@@ -64,7 +64,8 @@ fn from_variable(field: Field<'_>, name: &str, context: &Context<'_>) -> Option<
             "`{key}` takes the name of an environment variable; write only the name, without `$`, and not its value"
         ));
     }
-    // A name with lower-case letters is not quoted, because the user may have written the secret itself there.
+    // Messages do not show a name that has lower-case letters, because the user may have written the secret itself in place of
+    // the name.
     let subject = if name.contains(char::is_lowercase) {
         format!("the variable that `{key}` names")
     } else {
@@ -83,7 +84,7 @@ fn from_file(field: Field<'_>, name: &str, context: &Context<'_>) -> Option<(Str
     let subject = if path.exists() || name.contains('/') && !name.contains(':') {
         format!("the file {}", quoted(&path.to_string_lossy()))
     } else {
-        // The name is not quoted, because the user may have written the secret itself there.
+        // Messages do not show this name, because the user may have written the secret itself in place of the file's name.
         format!("the file that `{}` names", field.key)
     };
     match read_file(&path) {

@@ -18,7 +18,7 @@ pub(super) fn read(path: &Path, max: u64) -> Result<Vec<u8>, String> {
         ErrorKind::NotFound => "the file does not exist; correct the path, or create the file".to_owned(),
         _ => format!("{error}; check the path and its permissions"),
     };
-    // Opening a FIFO would block, and a pipe could not be read again by a nested command.
+    // Opening a FIFO would block, and a nested command that loads the same configuration could not read a pipe a second time.
     if !fs::metadata(path).map_err(explain)?.is_file() {
         return Err("it is a directory, a pipe or a device; name a regular file".to_owned());
     }

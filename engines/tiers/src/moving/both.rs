@@ -1,9 +1,9 @@
 //! The phase `both` of a move: a claim is held on the old engine first, and then on the new one under the same id.
 //!
-//! The claim gets the old engine's token before the cut-over, and the new engine's token after it. The move record is read once
-//! both engines hold the claim, so the claim sees the cut-over if any earlier holder of the lock saw it. A claim that first
-//! learns of the cut-over from that read is withdrawn, because its [tag](crate::schema::tag) has the old token. The client then
-//! joins again.
+//! The *cut-over* is the step of a move at which the new engine starts to issue the tokens. A claim gets the old engine's token
+//! before it, and the new engine's token after it. Once both engines hold the claim, this engine reads the new engine's move
+//! record, so it sees the cut-over if any earlier holder of the lock saw it. If it first learns of the cut-over from that read,
+//! it withdraws the claim, because its [tag](crate::schema::tag) has the old token. The client then joins again.
 //!
 //! `try_claim` is sent as a `try_claim` to each engine in turn. If the new engine refuses the claim, the claim is removed from
 //! the old one.
@@ -109,13 +109,14 @@ impl Inner {
         *tracked.after_cut_over.get_or_init(|| self.new.known_record().is_some_and(has_arrived))
     }
 
-    /// The claim to send to the new engine. Unless the cut-over is known to have happened, its owner gets `tag`.
+    /// The claim to send to the new engine. Unless the cut-over is known to have happened, `tag` is appended to the claim's owner
+    /// label, so that listings can show the token from before the cut-over.
     fn tagged(&self, tracked: &Tracked, tag: Tag) -> Claim {
         if self.is_after_cut_over(tracked) { tracked.claim.clone() } else { tag.attach(&tracked.claim) }
     }
 
-    /// The claim to send to the old engine. If that is also the new engine, the claim is tagged with its offset before the
-    /// cut-over.
+    /// The claim to send to the old engine. If that is also the new engine, the token offset from before the cut-over is appended
+    /// to the claim's owner label.
     fn for_old(&self, tracked: &Tracked) -> Claim {
         let Some(record) = self.old.known_record().filter(|_| self.stays()) else {
             return tracked.claim.clone();
@@ -203,8 +204,8 @@ impl Inner {
     }
 
     /// Chooses the token of a claim that both engines hold: the old engine's before the cut-over, and the new engine's after it.
-    /// Returns `None` if the claim must be withdrawn, because it was tagged before a cut-over that has now happened, or was
-    /// refused meanwhile.
+    /// Returns `None` if the claim must be withdrawn, because its owner label was tagged with the old token and the cut-over has
+    /// happened since, or because the new engine has refused it meanwhile.
     async fn token(&self, tracked: &Tracked, old: Token, new: Token) -> Result<Option<Token>> {
         let name = &tracked.claim.name;
         if self.is_after_cut_over(tracked) && *tracked.granted.get_or_init(|| true) {
@@ -279,8 +280,8 @@ impl Engine for Both {
         // The request to the new engine is sent first, so that the next claim that the old engine grants usually finds the new
         // one free.
         let replies = join(new.leave_checked(claims), old.leave_checked(claims));
-        // A holder counts as missing if either engine has lost its claim, because clients in other phases use only one of the
-        // engines. That does not apply to a waiter, which may never have reached the new engine.
+        // A `leave` reports a holder as missing if either engine has lost its claim, because clients in other phases use only one
+        // of the engines. That does not apply to a waiter, which may never have reached the new engine.
         let merge = |((new, old), was_held): ((Result<Left>, Result<Left>), bool)| {
             Ok(Left::missing_if([new?, old?].contains(&Left::Missing) && was_held))
         };

@@ -52,8 +52,8 @@ pub(super) struct Tracked {
     pub(super) claim: Claim,
     /// Set when the new engine has answered the claim's `join`.
     pub(super) joined_new: Signal,
-    /// Whether this client knew of the cut-over when it first sent the claim to the new engine. If not, the claim was tagged
-    /// with its old token.
+    /// Whether this client knew of the cut-over when it first sent the claim to the new engine. If not, the old engine's token
+    /// was appended to the claim's owner label as a *tag*.
     pub(super) after_cut_over: OnceLock<bool>,
     /// Whether the claim is granted, which is decided only once. It becomes true when both engines hold the claim. It becomes
     /// false if the new engine refuses the claim, or if a cut-over has made the token in its tag wrong.

@@ -7,8 +7,9 @@ use crate::moving::plan::Plan;
 use crate::schema::entry::{Entry, State};
 use crate::schema::scope::Scope;
 
-/// Checks a route on `engines` against the cached move record of `here`, which is one of those engines. Fails if a conflicting
-/// entry covers the whole route, and returns a warning if it covers only some names.
+/// Checks that a route may use `engines`, according to the cached move record of `here`, which is one of those engines. If an
+/// entry of that record says that the route's names belong on other engines, this fails if the entry covers the whole route, and
+/// returns a warning if it covers only some names.
 pub(crate) fn check_route(scope: &Scope, engines: &[Tier], here: &Tier) -> Result<Option<String>> {
     let Some(record) = here.known_record() else { return Ok(None) };
     match record.conflicting_entry(scope, engines, here) {
@@ -38,8 +39,9 @@ pub(crate) fn check_elsewhere<'a>(
         others.filter(|tier| !tier.is_unmoved()).filter_map(|tier| Some((tier, tier.known_record()?)))
     {
         let Some(entry) = record.latest(name) else { continue };
-        // The entry is ignored for a route with a narrower pattern, which may be meant for names that were never used. The
-        // exception is an old engine of that move which cannot store a record, and so can only be recognized by its name.
+        // The entry is ignored if this route's pattern does not cover the entry's, because a narrower route may be meant for
+        // names that were never used. There is one exception: `here` cannot store a record, and so can be recognized only by its
+        // name, and the entry lists that name among the move's old engines.
         let applies = scope.covers(&entry.scope)
             || !here.can_store() && entry.from.iter().any(|old| **old == **here.name());
         if matches!(entry.status(), Some(State::Done | State::Retired))

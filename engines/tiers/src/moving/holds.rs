@@ -25,7 +25,8 @@ pub(super) struct Hold<'a> {
 }
 
 impl Plan {
-    /// Returns the holds that the old engines have and `targets` lack. Fails if one of them cannot be copied.
+    /// Returns the holds that exist on the old engines but not on `targets`, which are new engines of this move. Fails if one of
+    /// them cannot be copied.
     pub(super) async fn holds<'a>(&self, targets: &[&'a Tier]) -> Result<Vec<Hold<'a>>> {
         let first: BTreeSet<_> = self.missing(targets).await?.iter().map(|hold| hold.claim.id).collect();
         if first.is_empty() {

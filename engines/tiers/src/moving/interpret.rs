@@ -53,7 +53,8 @@ impl Entry {
     }
 }
 
-/// Shards are compared by name, because the names are the input of the hash that assigns each lock to a shard.
+/// Whether `tiers` are the shards `names`. Shards are compared by name, because the names are the input of the hash that assigns
+/// each lock to a shard.
 fn same_shards(names: &[String], tiers: &[Tier]) -> bool {
     names.iter().map(String::as_str).eq(tiers.iter().map(|tier| &**tier.name()))
 }
@@ -74,7 +75,8 @@ impl Record {
         None
     }
 
-    /// The state of `plan` in this record, which must be that of one of its new engines. `None` if the move has not begun there.
+    /// The state that this record shows for the move `plan`. The record must come from one of the move's new engines. Returns
+    /// `None` if the move has not begun on that engine.
     pub(super) fn target_state(&self, plan: &Plan) -> Option<State> {
         self.entry(&plan.scope).filter(|entry| entry.has_targets_of(plan))?.status()
     }

@@ -39,12 +39,12 @@ impl<'a> Transfer<'a> {
     pub(crate) async fn read(self, name: &Name) -> Result<Option<String>> {
         if self.may_be_on_old(name).await? {
             let record = self.old.read_job(name).await?;
-            // A read needs confirming too, because a writer whose swap had an unknown outcome reads the record, and relies on
-            // what it finds.
+            // A read calls `confirm` too, to make sure that the record survives the cut-over. A writer whose swap had an unknown
+            // outcome reads the record to learn that outcome, and relies on what it finds.
             match self.confirm(name).await {
                 Ok(false) => {}
-                // If the copy is denied, the login is read-only. The caller then cannot be such a writer, so it gets the record
-                // anyway.
+                // If the engine denies `confirm` the write of its copy, this client's login is read-only. The caller then cannot
+                // be such a writer, so it gets the record anyway.
                 Err(error) if error.kind() != ErrorKind::Denied => return Err(error),
                 Ok(true) | Err(_) => return Ok(record),
             }
@@ -83,8 +83,9 @@ impl<'a> Transfer<'a> {
     /// Makes sure that the job record that is now on the old engine survives the cut-over, by copying it if the cut-over may
     /// have begun. Returns false if the cut-over is already done, so that the old engine's record no longer counts.
     async fn confirm(self, name: &Name) -> Result<bool> {
-        // Besides `Retired`, two cases require a copy. An old shard that is also a new one is never retired: it is marked as
-        // pending and then as done, possibly before the other shards. And a lock service cannot be marked at all.
+        // The job record must be copied if the old engine is marked as `Retired`, because the cut-over has then begun. In two
+        // other cases, the cut-over may have begun without that mark. An old shard that is also a new one is never retired: it is
+        // marked as pending and then as done, possibly before the other shards. And a lock service cannot store any mark.
         let setting = self.old.read_record().await?;
         if matches!(setting.latest(name).and_then(Entry::status), Some(State::Retired | State::Pending))
             || setting.has_arrived(name, self.plan)

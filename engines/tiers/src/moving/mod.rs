@@ -3,7 +3,8 @@
 //! Clients go through the phases `old`, `both` and `new`. At the *cut-over*, the new engine starts to issue the tokens, with a
 //! stored offset that lifts them above those of the old engine.
 //!
-//! - `steps`: the two steps that write move records: marking a move as pending, and the cut-over.
+//! - `steps`: the two steps that write *move records*, in which each engine stores the state of its moves: marking a move as
+//!   pending, and the cut-over.
 //! - `both`: the engine of the phase `both`, which holds each lock on the old and on the new engine.
 //! - `claims`: the state that `both` keeps for each claim.
 //! - `view`: derives the stage of a move from the move records.

@@ -7,9 +7,10 @@ use crate::connection::tier::Tier;
 use crate::moving::plan::Plan;
 use crate::moving::snapshot::Snapshot;
 
-/// The safety margin around a sampled token. It covers the differences between the tokens of different lock names on one engine,
-/// and the tokens that are issued during the cut-over. For tokens that count microseconds, it is 203 days. A move adds at most
-/// twice this margin to the tokens, so their range allows about 200 moves.
+/// The offset is computed from one sampled token of each engine, and this is the safety margin around such a sample. It covers
+/// the differences between the tokens of different lock names on one engine, and the tokens that are issued during the cut-over.
+/// For tokens that count microseconds, it is 203 days. A move adds at most twice this margin to the tokens, so their range allows
+/// about 200 moves.
 const MARGIN: u64 = 1 << 44;
 
 /// How an engine's current token is found.
@@ -30,7 +31,7 @@ impl Sample {
     }
 }
 
-/// Removes the guarantees that tokens lose when they have an offset.
+/// Removes from `info` the guarantees about tokens that no longer hold once a stored offset is added to the tokens.
 pub(crate) fn weaken(info: &mut EngineInfo) {
     info.orders_foreign = false;
     if info.tokens_rise != TokensRise::Consensus {
@@ -105,8 +106,8 @@ impl Plan {
         Err(self.refusal(ErrorKind::Unsupported, new, &why))
     }
 
-    /// Whether the old engine's tokens are above the floor that the new engine stored at its last cut-over. If so, that
-    /// cut-over's offset is too low for this old engine.
+    /// Whether the old engine's tokens are above the *floor* that the new engine stored at its last cut-over: its upper bound on
+    /// all tokens from before that move. If so, that cut-over's offset is too low for this old engine.
     pub(super) async fn is_above_floor(
         &self,
         old: &Snapshot<'_>,

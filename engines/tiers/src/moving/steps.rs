@@ -21,7 +21,8 @@ use crate::schema::record::Record;
 /// How long a client in the phase `new` waits for the old engine's record, once the new engine has been cut over.
 const OLD_ENGINE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What a cut-over has yet to store: the floor, the offset of each new engine, and the copies of holds.
+/// What a cut-over has yet to store: an upper bound on the old engines' tokens (`ceiling`, which is stored as the entry's
+/// `floor`), the token offset of each new engine, and the copies of the holds that only the old engines have.
 pub(crate) struct Remainder<'a> {
     ceiling: u64,
     offsets: Vec<(&'a Snapshot<'a>, u64)>,
@@ -87,7 +88,8 @@ impl Plan {
         }
     }
 
-    /// Performs the cut-over unless `new` has already been cut over. In that case, no other engine needs to be reachable.
+    /// Performs the cut-over unless `new` has already been cut over. If it has, this succeeds even if no other engine is
+    /// reachable.
     pub(crate) async fn finish(self: &Arc<Self>, old: &Tier, new: &Tier) -> Result<()> {
         if !new.read_record().await?.is_done(self) {
             return self.cut_over().await;
@@ -115,7 +117,8 @@ impl Plan {
         Ok(())
     }
 
-    /// Retires the old engines, copies their job records, and stores in each new one an offset that lifts its tokens above theirs.
+    /// Performs the cut-over: marks the old engines as retired, copies their job records, and stores in each new engine an offset
+    /// that lifts its tokens above those of the old engines.
     pub(crate) async fn cut_over(&self) -> Result<()> {
         loop {
             self.mark().await?;
@@ -149,8 +152,8 @@ impl Plan {
         }
         let targets: Vec<_> = offsets.iter().map(|(new, _)| new.tier).collect();
         self.check_jobs(&targets).await?;
-        // An estimate skips the holds, because it may run before clients are in the phase `both`, when every hold is still on
-        // the old engine alone.
+        // With `Sample::Estimate`, this does not look for holds to copy, because an estimate may run before clients are in the
+        // phase `both`, when every hold is still on the old engine alone.
         let holds = match sample {
             Sample::Probe => self.holds(&targets).await?,
             Sample::Estimate => Vec::new(),

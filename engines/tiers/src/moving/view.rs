@@ -45,15 +45,16 @@ impl<'a> View<'a> {
         Ok(view)
     }
 
-    /// The stage of each new engine. With several old engines, this is the earliest of its stages with any of them.
+    /// The stage of each new engine. A stage is determined for a pair of one old and one new engine, so with several old engines,
+    /// the earliest of those stages counts.
     pub(crate) async fn stages(&self, sample: Sample) -> Result<Vec<(&Snapshot<'a>, MoveStage)>> {
         let mut stages = Vec::new();
         for new in &self.to {
             let mut earliest = MoveStage::Done;
             for old in &self.from {
                 let mut stage = self.plan.stage(old, new)?;
-                // If the stored offset is too low for this old engine, the `done` entry belongs to another move, and was copied
-                // here with a clone or a backup. This move has then not started.
+                // If the stored offset is too low for this old engine, the `done` entry belongs to another move, and came to the
+                // new engine with a clone or a backup. This move has then not started.
                 if stage == MoveStage::Interrupted
                     && new.record.is_done(self.plan)
                     && self.plan.is_above_floor(old, new, sample).await?
@@ -87,7 +88,8 @@ impl Plan {
             (_, Some(entry)) => return Err(history::refusal(&self.scope, entry, old.tier)),
             (Some(State::Pending), None) if is_own => MoveStage::Pending,
             (Some(State::Done), None) if is_own => {
-                // An old engine is not expected to be retired if it is also a new shard, or if it cannot store a record.
+                // The new engine is done, but the old one is not marked as retired. That is expected if the old engine is also a
+                // new shard, or if it cannot store a record.
                 let stays = old.record.target_state(self) == Some(State::Pending);
                 if stays || !old.tier.can_store() { MoveStage::Done } else { MoveStage::Interrupted }
             }

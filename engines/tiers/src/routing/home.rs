@@ -32,7 +32,8 @@ pub(crate) struct ResolvedRoute {
 
 pub(crate) struct Home {
     resolved: Arc<ResolvedRoute>,
-    /// The engine before the move. `new` is the engine after it, and both are the same if the route is not moving.
+    /// The engine that holds this home's locks before the move. `new` is the engine that holds them afterwards. The two are the
+    /// same if the route is not moving.
     old: Tier,
     new: Tier,
     /// The engines that hold the locks: one, or the old and the new one.
@@ -75,8 +76,8 @@ impl ResolvedRoute {
 }
 
 impl Home {
-    /// Creates a home. Except in the phase `both`, it sends its requests to `shared`. All homes on one tier get the same
-    /// `shared`, so that their requests can be batched together.
+    /// Creates a home. Except in the phase `both`, the home sends its requests to `shared`, which is its tier as an `Engine`. All
+    /// homes on one tier get the same `shared`, so that their requests can be batched together.
     pub(crate) fn new(
         resolved: &Arc<ResolvedRoute>,
         old: &Tier,
@@ -208,7 +209,7 @@ impl Home {
         }
     }
 
-    /// Refuses to renew a claim whose only engine has been retired.
+    /// Refuses to renew a claim that is held on a single engine, if a move has taken its lock name away from that engine.
     pub(crate) fn admit_renewal(&self, name: &Name) -> Result<()> {
         match self.resolved.moving {
             Some((Phase::Both, _)) => Ok(()),
@@ -226,14 +227,14 @@ impl Home {
         try_join_all(self.tiers.iter().map(Tier::make_current)).await.map(drop)
     }
 
-    /// Whether the cached offsets may be out of date. That is so in the phase `new` until this client has seen the cut-over,
-    /// because another client can perform it at any time.
+    /// Whether the cached token offsets may be out of date. That is so in the phase `new` until this client has seen the
+    /// cut-over, because another client can perform it at any time.
     pub(crate) fn awaits_cut_over(&self) -> bool {
         let Some((Phase::New, plan)) = &self.resolved.moving else { return false };
         !self.is_open() && self.new.known_record().is_none_or(|record| !record.is_done(plan))
     }
 
-    /// Reads the offsets again if they may be out of date.
+    /// Reads the token offsets again if another client may have changed them by performing the cut-over.
     pub(crate) async fn follow_cut_over(&self) -> Result<()> {
         if self.awaits_cut_over() {
             self.tiers[0].read_record().await?;

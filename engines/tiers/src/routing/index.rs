@@ -6,7 +6,8 @@ use leasehold_core::Pattern;
 
 /// The routes' patterns, indexed by their segments before the first wildcard.
 pub(crate) struct Index {
-    /// Each list is in the order of the routes.
+    /// For each sequence of leading segments without a wildcard, the patterns that start with it, each with the index of its
+    /// route. Each list is in the order of the routes.
     by_literals: HashMap<String, Vec<(usize, Pattern)>>,
     /// The distinct lengths of the keys of `by_literals`, counted in segments, in ascending order.
     depths: Vec<usize>,

@@ -1,4 +1,5 @@
-//! The routing table: the tiers, homes and [`Lane`]s of a configuration. It is built once, when the router is opened.
+//! The routing table: the tiers (configured engines), homes (sets of one route's names that are held on the same engines) and
+//! [`Lane`]s of a configuration. It is built once, when the router is opened.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -190,8 +191,8 @@ impl Table {
         let from = &resolved.engines;
         let to = resolved.moving.as_ref().map_or(from, |(_, plan)| &plan.to);
         let is_in = |tiers: &[Tier], tier: &Tier| tiers.iter().any(|other| other.is(tier));
-        // Each pair of an old and a new engine gets a home. Pairs of two different engines that are both in both lists are left
-        // out, because rendezvous hashing never moves a name between those.
+        // Each pair of an old and a new engine gets a home. A pair of two different engines is left out if each of them is a
+        // shard both before and after the move, because rendezvous hashing never moves a name between two such shards.
         let pairs = from.iter().flat_map(|old| to.iter().map(move |new| (old, new)));
         let pairs = pairs.filter(|(old, new)| old.is(new) || !is_in(to, old) || !is_in(from, new));
         pairs

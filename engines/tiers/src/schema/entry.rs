@@ -38,11 +38,12 @@ pub(crate) struct Entry {
 pub(crate) enum State {
     /// The move has begun, so clients may hold locks on both engines. The cut-over has not happened yet.
     Pending,
-    /// The route lives on this engine.
+    /// The cut-over has happened, and the route has moved to this engine.
     Done,
-    /// The route has left this engine.
+    /// The route has moved away from this engine.
     Retired,
-    /// A later entry has the same pattern, but covers other names. This entry is kept, so that its names keep their offset.
+    /// A later entry has the same pattern, but covers other names because its `except` list differs. This entry is kept, so that
+    /// its names keep their offset.
     Superseded,
 }
 

@@ -133,7 +133,7 @@ impl Record {
         })
     }
 
-    /// Whether a name of this scope may have an offset.
+    /// Whether an offset may have to be added to the tokens of some name in this scope.
     pub(crate) fn shifts(&self, scope: &Scope) -> bool {
         self.overlapping(scope).any(|entry| entry.offset > 0)
     }

@@ -22,7 +22,8 @@ impl Scope {
             && !self.except.iter().any(|pattern| pattern.matches(name))
     }
 
-    /// Whether an earlier route matches all of these names, which can happen for a single region of a route.
+    /// Whether the scope has no names, because an earlier route matches all of them. That can happen for a single region of a
+    /// route.
     pub(crate) fn is_empty(&self) -> bool {
         !self.overlaps(self)
     }

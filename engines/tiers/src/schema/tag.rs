@@ -1,6 +1,6 @@
-//! A claim that is granted before the cut-over keeps its old token afterwards, but the new engine does not know that token. So
-//! the router appends a tag to the claim's owner, from which every client can list the right token, even a client that knows
-//! only the new engine.
+//! During a move, a claim that is granted before the cut-over keeps the old engine's token afterwards, but the new engine does
+//! not know that token. So the routing engine appends a *tag* to the claim's owner label. From that tag, every client can work
+//! out the right token for a listing, even a client that knows only the new engine.
 
 use leasehold_core::engine::ClaimView;
 use leasehold_core::{Claim, Meta, Token};
@@ -12,7 +12,7 @@ const OFFSET: &str = " #offset=";
 pub(crate) enum Tag {
     /// The token that the old engine has issued.
     Token(Token),
-    /// The offset before the cut-over. It is used for a name that stays on its shard.
+    /// The offset that was added to the engine's tokens before the cut-over. This tag is used for a name that stays on its shard.
     Offset(u64),
 }
 

@@ -39,14 +39,16 @@ pub(crate) fn weakest<'a>(engines: impl IntoIterator<Item = &'a EngineInfo>) -> 
         all.is_service |= info.is_service;
     }
     all.engine = "config";
-    // The router does not support `raise`, because it would have to adjust the proposed token by the offset. Only a quorum uses
-    // `raise`, and a quorum does not need a router as one of its nodes.
+    // With `raise`, a request proposes a token to the engine. The routing engine does not support that, because it would have to
+    // adjust the proposed token by a moved route's offset. Only a quorum uses `raise`, and a quorum does not need a routing
+    // engine as one of its nodes.
     all.raise = false;
     all.warnings.clear();
     all
 }
 
-/// Whether an engine can store a move record. Session locks, quorums and the lock service cannot.
+/// Whether an engine can store a move record. PostgreSQL's advisory locks, MySQL's `GET_LOCK`, quorums and the lock service
+/// cannot.
 pub(crate) const fn can_store(info: &EngineInfo) -> bool {
     !(info.own_queues || info.majority || info.is_service)
 }

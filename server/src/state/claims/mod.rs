@@ -2,7 +2,7 @@
 //! and recognizes repeated requests. It never decides which claim holds a lock; only the engine does.
 //!
 //! A claim that has ended may leave a *tombstone* for a while, so that a late or repeated request cannot queue it again.
-//! [`provisional`] tracks the bound claims that their clients have not confirmed yet.
+//! [`provisional`] tracks the claims that only this replica can serve, and that their clients have not confirmed yet.
 
 mod provisional;
 
@@ -48,7 +48,7 @@ struct Record {
     at_least: Duration,
     /// Whether the engine may have the claim, because a `join` was sent or the engine has confirmed the claim.
     sent: bool,
-    /// Whether the claim leaves a tombstone however it ends.
+    /// Whether the claim may join only once, and so leaves a tombstone no matter how it ends.
     single_use: bool,
     /// When the engine last reported the claim as held or waiting.
     confirmed: Moment,
@@ -60,7 +60,7 @@ struct Record {
     shape: Option<Shape>,
     /// Whether a client has been [promised](Claims::promise) a deadline for the claim.
     answered: bool,
-    /// Set while the claim is provisional.
+    /// Set while the claim is *provisional*: this replica will remove it unless a client confirms it in time.
     lapse: Option<Lapse>,
 }
 
@@ -193,7 +193,8 @@ impl Claims {
         (record.sent, record.at_least, record.until) = (true, at_least, record.until.max(until));
     }
 
-    /// Makes the claim leave a tombstone however it ends, so that [`was_sent`](Self::was_sent) stays true for a while afterwards.
+    /// Marks a claim that may join only once. It leaves a tombstone no matter how it ends, so that [`was_sent`](Self::was_sent)
+    /// stays true for a while afterwards.
     pub(crate) fn mark_single_use(&self, principal: &Arc<str>, id: ClaimId) {
         lock(&self.table).record(principal, id).single_use = true;
     }
@@ -237,7 +238,7 @@ impl Claims {
     }
 
     /// Records that a claim has ended. The claim keeps counting towards its principal's limit for as long as the engine may still
-    /// keep it. If the claim held its lock, the first call returns for how long.
+    /// keep it. If the claim held its lock, the first call for it returns how long the hold lasted.
     pub(crate) fn end(&self, id: ClaimId, ending: Ending, now: Moment) -> Option<Duration> {
         let mut table = lock(&self.table);
         let record = table.records.remove(&id)?;
@@ -292,7 +293,7 @@ impl Claims {
     }
 }
 
-/// The error for a request that repeats a key with another mode or weight.
+/// The error for a request that repeats a claim's secret key with another mode or weight.
 pub(crate) fn other_shape(first: Shape, asked: Shape) -> Problem {
     let describe = |shape: Shape| match (shape.capacity, shape.weight) {
         (1, _) => "a mutex".into(),

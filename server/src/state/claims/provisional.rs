@@ -1,10 +1,11 @@
-//! Tracks *provisional* claims: bound claims that no client has confirmed yet. This replica removes such a claim when its time is
-//! up, so that a client that has disappeared does not block the lock for a whole TTL.
+//! Tracks *provisional* claims: claims that are *bound* to this replica, so that no other replica can serve them, and that no
+//! client has confirmed yet. This replica removes such a claim when its time is up, so that a client that has disappeared does
+//! not block the lock for a whole TTL.
 //!
 //! The engine cannot do this itself. An engine with sessions keeps a hold for its session's TTL, so it cannot grant a short first
 //! lease. The removal is safe because only this replica replies to requests for a bound claim, so it knows the latest deadline
-//! that any client can have. A portable claim is never removed in this way, because another replica may have promised it a later
-//! deadline.
+//! that any client can have. A *portable* claim, which any replica can serve, is never removed in this way, because another
+//! replica may have promised it a later deadline.
 
 use std::sync::Arc;
 
@@ -23,11 +24,12 @@ impl Claims {
         record.lapse = Some(Lapse { name: claim.name, at: until });
     }
 
-    /// Records that a client is about to be given a deadline for the claim. Returns `false` if the claim has a tombstone, and
-    /// then no deadline may be given.
+    /// Records that a client is about to be given a deadline for the claim. Returns `false` if the claim has a tombstone because
+    /// it has recently ended. The caller must then give no deadline.
     ///
-    /// `first_until` is the end of a short first lease. The claim stays provisional until then, unless it was confirmed earlier.
-    /// Without `first_until`, this call confirms the claim.
+    /// If the client asked for a short first lease, `first_until` is the end of that lease. The claim then stays provisional
+    /// until that time, unless an earlier call has confirmed it. If `first_until` is `None`, this call confirms the claim, so
+    /// that it is no longer provisional.
     pub(crate) fn promise(&self, claim: &ClaimRef, first_until: Option<Moment>) -> bool {
         let mut table = lock(&self.table);
         let has_ended = table.tombstones.contains_key(&claim.id);

@@ -30,7 +30,8 @@ pub(crate) struct Metrics {
     pub(crate) recorder: PrometheusRecorder,
     engine: Arc<dyn Engine>,
     groups: Groups,
-    /// The series of each lane, by the lane's index. A service without routes has one lane.
+    /// The series of each *lane* (a set of lock names that depend on the same servers), by the lane's index. A service without
+    /// routes has one lane.
     lanes: Vec<Lane>,
     http_requests: Mutex<HashMap<RequestLabels, Vec<Counter>>>,
     samples: AtomicUsize,
@@ -89,7 +90,7 @@ impl Metrics {
         self.sample(|| self.series(name).map(|series| series.hold_ended(held, released)));
     }
 
-    /// Records that a claim was rejected because the limiter held its `join` back for too long.
+    /// Records that a claim was rejected because the limit on requests in flight delayed its `join` for too long.
     pub(crate) fn overloaded(&self, name: &Name) {
         if let Some(series) = self.series(name) {
             series.overloaded.increment(1);
@@ -137,8 +138,8 @@ impl Metrics {
         counters.iter().for_each(|counter| counter.increment(1));
     }
 
-    /// Runs `record`, which records one histogram sample. This recorder is the current one meanwhile, so that a histogram's first
-    /// sample registers the histogram here.
+    /// Runs `record`, which records one histogram sample. While it runs, `self.recorder` is the thread's current recorder, so
+    /// that a histogram's first sample registers the histogram with `self.recorder`.
     fn sample(&self, record: impl FnOnce() -> Option<()>) {
         with_local_recorder(&self.recorder, record);
         if self.samples.fetch_add(1, Ordering::Relaxed).is_multiple_of(SAMPLES_PER_UPKEEP) {
@@ -155,7 +156,8 @@ impl Metrics {
         self.lanes.get(self.lane(name)?)?.groups.get(self.groups.index(name.as_str()))
     }
 
-    /// Sets a gauge for every engine and metric group to the sum of the counts of its locks. Companion locks are left out.
+    /// Sets a gauge for every engine and metric group to the sum of the counts of its locks. The locks that leasehold takes for
+    /// its own purposes are left out.
     pub(crate) fn record_sums(&self, metric: &'static str, counts: &mut dyn Iterator<Item = (&Name, usize)>) {
         let gauges = self
             .lanes

@@ -15,7 +15,7 @@ pub(super) struct GroupSeries {
     renewal_failed: Counter,
     lost: Counter,
     pub(super) overloaded: Counter,
-    /// In the order of [`WAIT_OUTCOMES`].
+    /// One histogram of waiting times for each outcome, in the order of [`WAIT_OUTCOMES`].
     waits: [Histogram; WAIT_OUTCOMES.len()],
     released_holds: Histogram,
     lost_holds: Histogram,
