@@ -158,9 +158,9 @@ public final class Job extends Options<Job> {
      * dropped.
      */
     UNFINISHED,
-    /** The only start that the job allows has failed. */
+    /** The job runs at most once for each occurrence, and that run has failed. */
     FAILED,
-    /** The only start that the job allows has no recorded end, and no longer has the lock. */
+    /** The job runs at most once, and that run has lost the lock without recording its end. */
     DIED,
     /** The lock is taken, but not for this occurrence. */
     BUSY
