@@ -2,8 +2,8 @@
 export type Signal = AbortSignal | LinkedController;
 
 /**
- * A short-lived entry of a long-lived `Set` or `Map`, which is emptied when it is removed. V8 keeps the replaced tables of such a
- * collection until a full garbage collection, and with them all that their entries refer to.
+ * Holds a callback as a short-lived entry of a long-lived `Set` or `Map`. Clear `callback` when removing the entry: V8 keeps a
+ * collection's old hash tables until a full garbage collection, and with them everything that their entries refer to.
  */
 export interface Slot<T> {
   callback: T | undefined;
@@ -44,8 +44,8 @@ export function onAbort(signal: Signal | undefined, callback: () => void): () =>
 }
 
 /**
- * A controller that follows other signals until it is disposed. It is its own signal, because in Node 20 an `AbortSignal` is slow
- * to create, and `AbortSignal.any` leaks with a long-lived source.
+ * An abort controller that is also aborted when one of its source signals is, until it is disposed. It acts as its own signal,
+ * because in Node 20 an `AbortSignal` is slow to create, and `AbortSignal.any` leaks with a long-lived source.
  */
 export class LinkedController {
   readonly signal = this;
@@ -73,7 +73,7 @@ export class LinkedController {
   }
 }
 
-/** The value, or a rejection with the signal's reason if that is aborted first. */
+/** Resolves to `value`, or rejects with the signal's reason if the signal is aborted first. */
 export function abortable<T>(value: T | Promise<T>, signal: Signal | undefined): Promise<T> {
   return new Promise((resolve, reject) => {
     const unsubscribe = onAbort(signal, () => reject(signal?.reason as Error));

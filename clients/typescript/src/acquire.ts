@@ -1,4 +1,4 @@
-// From the first request for a lock to a lease that the application may rely on.
+// Acquires a lock over HTTP: requests it, waits in its queue, and confirms the lease before the application receives the lock.
 
 import { abortable, LinkedController, type Signal } from "./abort.js";
 import type { GrantedLock } from "./backend.js";
@@ -16,22 +16,31 @@ import { type Slot, SPARE_LONG_POLLS } from "./slots.js";
 import { Timer, within } from "./time.js";
 import { warning } from "./warnings.js";
 
-/** The first lease, and so how long a lock stays taken if it is granted to a process that has just died. */
+/**
+ * The longest TTL of a claim's first lease. It limits how long a lock stays taken if it is granted to a process that has just
+ * died.
+ */
 const FIRST_TTL_MS = 5000;
-/** How long a waiting claim outlives its last request, unless the service says otherwise. */
+/** How long the service keeps a claim queued after its last request. The `place_ms` of a reply overrides this default. */
 const PLACE_MS = 5000;
-/** How long after `timeoutMs` the last answer may come. It allows for one silent address. */
+/**
+ * How long after `timeoutMs` an acquisition still waits for its last reply. This leaves time to fail over from one address that
+ * does not respond.
+ */
 const OVERTIME_MS = 1500;
-/** How long a try may take, including the connection and the confirmation. */
+/** How long a try (`timeoutMs: 0`) may take, including connecting and confirming the first lease. */
 const TRY_MS = 10_000;
-/** How long a failed acquisition waits for its withdrawal, which then continues in the background. */
+/** How long a failed acquisition waits for its claim to be withdrawn. After that, the withdrawal continues in the background. */
 const WITHDRAWAL_WAIT_MS = 1000;
-/** How many grants may end before they can be used. */
+/** The acquisition fails once this many of its grants have expired before they could be used. */
 const LAPSES_MAX = 3;
-/** A lock is hot while its waits end within this time. Its first request then waits, which saves a round trip. */
+/**
+ * A lock counts as hot if the latest wait for it ended within this time. The first request for a hot lock waits up to this long
+ * at the service, which saves a round trip.
+ */
 const HOT_WAIT_MS = 100;
 const HOT_NAMES_MAX = 1000;
-/** The pause between the rechecks of a waiter without a long poll grows within these bounds. */
+/** A waiter without a long poll polls the service instead. The interval grows with the time waited, within these bounds. */
 const [RECHECK_MIN_MS, RECHECK_MAX_MS] = [32, 1024];
 
 /** What an acquisition needs from its client. */
@@ -42,11 +51,11 @@ export interface Context {
   closed: Signal;
   queues: Map<string, Queue>;
   hotNames: Set<string>;
-  /** Has the claim released at exit, until the returned function is called. */
+  /** Registers the claim for release at process exit. Returns a function that unregisters it. */
   track: (claim: Claim) => () => void;
 }
 
-/** An admitted caller's place in the local queue. */
+/** A caller that the client's local queue (queue.ts) has admitted, so that it may send requests to the service. */
 interface Place {
   queue: Queue;
   ticket: Ticket;
@@ -68,16 +77,21 @@ export class Acquisition {
   readonly #ttlMs: number;
   /** When to stop waiting. */
   readonly #end: number;
-  /** Whether the service has accepted a claim of this acquisition, or of its campaign. */
+  /** Whether the service has accepted a claim of this acquisition, or one for an earlier term of the same campaign. */
   #isEstablished: boolean;
   #isQueued = false;
-  /** Whether a campaign's latest request has failed. The next one does not wait, so that the recovery is reported at once. */
+  /**
+   * Whether a campaign's latest request has failed. The next request is then not a long poll, so that the client can report the
+   * recovery at once.
+   */
   #hasOutage = false;
-  /** Whether the latest request for the lock waits until `#end`, and so gives up. */
+  /**
+   * Whether the latest request waits until `#end`, and therefore asks the service to drop the claim if it is not granted by then.
+   */
   #givesUp = false;
   #placeMs = PLACE_MS;
   #lapses = 0;
-  /** When its first request got a slot. */
+  /** When the first request of this acquisition got a slot (slots.ts) and was sent. */
   #firstSent = Infinity;
   #call: Call<object> | undefined;
 
@@ -104,7 +118,8 @@ export class Acquisition {
         now() - this.#firstSent < slackMs * 0.9 &&
         now() - service.answeredAt < OVERTIME_MS &&
         !service.failure;
-      // A try has no timeout of the caller's, so its wait for a connection to a working service does not count.
+      // The caller of a try has set no time limit. So if the service works and the try has only been waiting for a free
+      // connection, it gets more time.
       if (timeoutMs === 0 && wasDelayed)
         [timer, due] = [new Timer(0, onTimeout, OVERTIME_MS), now() + OVERTIME_MS];
       else stop.abort(this.#timeoutError(wasDelayed, now() - due));
@@ -122,7 +137,7 @@ export class Acquisition {
     }
   }
 
-  /** Waits under one key. Returns nothing if that claim has ended and a new one must start. */
+  /** Waits for the lock with one new claim. Returns `undefined` if that claim has ended, so that the caller must start another. */
   async #tryClaim(signal: Signal): Promise<Acquired | undefined> {
     const { service, track } = this.context;
     const { graceMs = 0, atMostMs = Infinity } = this.options;
@@ -144,7 +159,7 @@ export class Acquisition {
       claim.isUsed = true;
       return { hold, times, untrack };
     } catch (error) {
-      // After `busy` the claim does not exist, unless another attempt can still arrive.
+      // After `busy` there is no claim to withdraw, unless another copy of the request can still reach the service.
       const isRefused = error instanceof LeaseholdError && error.code === "busy" && !this.#isQueued;
       const call = isRefused && this.#call?.attempts === 1 ? undefined : this.#call;
       if (!call) this.#call?.close();
@@ -159,7 +174,7 @@ export class Acquisition {
     }
   }
 
-  /** Waits in the backlog, and then runs `contend` in the window. */
+  /** Waits until the client's local queue for this lock (queue.ts) admits the caller, and then runs `contend`. */
   async #inQueue<T>(signal: Signal, contend: (place: Place) => Promise<T>): Promise<T> {
     const { queues } = this.context;
     const { mode, permits, of } = this.options;
@@ -182,7 +197,11 @@ export class Acquisition {
     }
   }
 
-  /** The first request waits briefly at most. It soon shows whether its address answers, and gives the `home` that a release needs. */
+  /**
+   * Repeats the request for the lock until the claim holds it. The first request waits only briefly, if at all, so that the
+   * client soon learns whether the address responds, and learns the claim's `home` (the replica that it is bound to), which a
+   * release needs.
+   */
   async #wait(claim: Claim, place: Place, onRequest: () => void) {
     const { service, hotNames } = this.context;
     const { queue, ticket, signal } = place;
@@ -229,7 +248,10 @@ export class Acquisition {
     }
   }
 
-  /** Keeps a queued claim alive in batches, until it gets the slot of a long poll, or needs a request for another reason. */
+  /**
+   * Keeps a queued claim alive with batched refreshes until a slot for a long poll is free, and returns that slot. It returns
+   * earlier, possibly without a slot, if the claim may have been granted, the time is up, or a refresh fails.
+   */
   async #park(claim: Claim, { queue, ticket, signal }: Place): Promise<Slot | undefined> {
     const { service } = this.context;
     const batch = { verb: "refresh", purpose: "recheck", address: claim.address } as const;
@@ -240,7 +262,7 @@ export class Acquisition {
       const slot = service.slots("longPoll").tryTake(isNext ? undefined : SPARE_LONG_POLLS);
       if (slot || needsRequest()) return slot;
       const pauseMs = Math.max(Math.min(waitedMs / 2, this.#placeMs / 3, RECHECK_MAX_MS), RECHECK_MIN_MS);
-      // Waiters wake at common times, so that they share batches.
+      // Waiters wake at multiples of a power of two, so that their refreshes coincide and share batches.
       const periodMs = 2 ** Math.floor(Math.log2(pauseMs));
       await ticket.sleep(Math.min(periodMs - (now() % periodMs), this.#end - now()), signal);
       signal.throwIfAborted();
@@ -273,8 +295,9 @@ export class Acquisition {
   }
 
   /**
-   * Renews a short or aged first lease before the work starts, because the work may block the event loop at once. The first lease
-   * need not last until the answer: no work has begun, and a renewal never revives a lost hold.
+   * Confirms the grant. If the first lease was shortened to `FIRST_TTL_MS`, or a tenth of it has passed, it is renewed before the
+   * work starts, because the work may block the event loop at once. The first lease need not last until the renewal's reply: no
+   * work has begun, and a renewal never revives a lost hold.
    */
   async #confirm(hold: Hold, held: Reply<protocol.Schemas["Lease"] & { waited_ms: number }>, signal: Signal) {
     const start = held.sent + held.answer.waited_ms;
@@ -298,7 +321,7 @@ export class Acquisition {
     const { service } = this.context;
     let firstMiss: number | undefined;
     const verdict = (error: LeaseholdError): Verdict => {
-      // If its home has not answered for this long, the claim has expired.
+      // If no request has reached the replica that the claim is bound to for `#placeMs`, the claim has expired.
       if (error.code === "wrong-replica")
         return now() - (firstMiss ??= now()) > this.#placeMs ? "throw" : "retry";
       const usual = judge(error, service, this.#isEstablished);

@@ -5,7 +5,7 @@ import type { Leader } from "./lease.js";
 import type { Terms } from "./options.js";
 import type { Warn } from "./warnings.js";
 
-/** What a backend gets from its client. */
+/** What `Client` provides to its backend. */
 export interface Host {
   /** Aborted when the client is closed. */
   closed: Signal;
@@ -15,10 +15,10 @@ export interface Host {
 }
 
 export interface Backend {
-  /** Equal for clients that are known to share their locks. */
+  /** Identifies where the locks are stored. Clients with an equal `space` are known to share their locks. */
   readonly space: string;
   acquire(name: string, options: Terms): Promise<Grant>;
-  /** Yields each term, without end. The caller releases one before it asks for the next. */
+  /** Yields a grant for each term as leader, and never finishes. The caller releases a term before it asks for the next. */
   campaign(name: string, options: Terms): AsyncGenerator<Grant, void>;
   leader(name: string, signal: Signal): Promise<Leader | null>;
   /** Yields the current leader, and then each change, until it fails with the signal's reason. */
@@ -39,12 +39,12 @@ export interface Grant {
   readonly details?: object;
   /** How long the work may continue without another renewal. */
   remainingMs(): number;
-  /** Moves the maximum hold. A hold that has just ended stays so. */
+  /** Moves the end of the maximum hold to `durationMs` from now. It does not revive a hold that has just ended. */
   extend(durationMs: number): void;
-  /** Calls back when that may have changed. */
+  /** Calls `onChange` when the result of `remainingMs` may have changed. */
   watch(onChange: () => void): void;
-  /** Stops renewing once no time remains, and returns the cause. */
+  /** Called when `remainingMs` has reached 0. Stops the renewals, and returns the cause of the loss. */
   expire(): string;
-  /** Never rejects. Returns the cause of a loss that the release has revealed. */
+  /** Releases the locks, and never rejects. If the release reveals that a lock was already lost, it returns the cause. */
   release(hasFailed: boolean, wasStopped: boolean): Promise<string | undefined>;
 }

@@ -1,4 +1,5 @@
-// Merges the requests that wait for a connection. A batch is not retried: after a failure, each claim uses its own request.
+// Combines refreshes or releases that wait for a connection into one batch request. A batch is not retried: after a failure, each
+// claim is sent in a request of its own.
 
 import { Call } from "./call.js";
 import * as protocol from "./protocol.js";
@@ -36,7 +37,7 @@ async function send(service: Service, { verb, purpose, address }: BatchOptions, 
   const reply = await call.complete().catch(() => undefined);
   for (const [nth, { resolve }] of batch.entries()) {
     const answer = reply?.answer[nth];
-    // A missing claim may be the work of another copy of this request.
+    // If the batch was sent more than once, another copy may have removed the claim, so a missing claim proves no loss.
     if (answer && call.sends > 1) answer.wasMissing = false;
     resolve(reply && answer && { ...reply, answer });
   }

@@ -1,4 +1,4 @@
-// One request, repeated over the addresses until it has a final result.
+// Sends one request, with retries and failover between the service's addresses, until it succeeds or fails for good.
 
 import { LinkedController, type Signal } from "./abort.js";
 import { LeaseholdError } from "./errors.js";
@@ -9,24 +9,31 @@ import { Sleeper, Timer } from "./time.js";
 
 /** How long an attempt may take beyond its long poll. The service itself gives up on its engine after 5 s. */
 const ATTEMPT_TIMEOUT_MS = 10_000;
-/** The silence after which the next attempt starts, and the longest backoff. */
+/** How long an attempt may stay unanswered before another (a hedge) starts beside it. It is also the longest backoff. */
 export const HEDGE_MS = 1000;
 const BACKOFF_MIN_MS = 50;
 /** How often each address must have failed before the verdict `strike` ends a call. */
 const STRIKES = 3;
-/** How many answers of 421 count as one failure. Behind a load balancer they are normal, and the next connection may hit. */
+/**
+ * How many responses with status 421 (wrong replica) count as one failure. They are normal behind a load balancer, where the next
+ * connection may reach the right replica.
+ */
 const MISSES_PER_FAILURE = 8;
-/** Ends an attempt that the next one replaces. */
+/** The abort reason for an unanswered attempt that a newer one replaces. */
 const SILENCE = new Error("no answer in time");
 
-/** What a failure means: `throw` ends the call, and `strike` ends it once every address has failed in such a way. */
+/**
+ * What to do after a failed attempt. `retry` tries again, and `throw` ends the call. `strike` tries again too, but ends the call
+ * once every address has failed `STRIKES` times, most recently with this verdict.
+ */
 export type Verdict = "retry" | "strike" | "throw";
 
 /**
- * The usual verdict. A failure that wrong settings would explain is retried without limit only if those settings have worked.
+ * The default retry policy. A failure that wrong settings would explain is retried without limit only if those settings have
+ * worked before.
  *
- * `isEstablished` says whether the service has accepted this very wait, campaign or follower. A bearer token can be revoked, so
- * its refusal fails a new operation even if it has worked for earlier ones.
+ * `isEstablished` says whether the service has already accepted a request of this particular wait, campaign or follower. A bearer
+ * token can be revoked, so a refused token fails a new operation even if it has worked for earlier ones.
  */
 export function judge({ code }: LeaseholdError, service: Service, isEstablished: boolean): Verdict {
   switch (code) {
@@ -65,8 +72,9 @@ export interface CallOptions<T> {
 }
 
 /**
- * A silent attempt stays open while the next one starts, so a paused replica costs little time and a slow one still counts.
- * Such a hedge needs a slot of its own, and replaces the call's earlier hedge. A silent long poll is replaced too.
+ * A request and its attempts. An unanswered attempt stays open while the next one (a hedge) starts, so a paused replica costs
+ * little time, and a slow replica's reply is still used. A hedge needs a slot of its own, and aborts the call's earlier hedge. An
+ * unanswered long poll does not stay open: the next attempt replaces it.
  */
 export class Call<T> {
   /** The address of the latest attempt. */
@@ -97,7 +105,7 @@ export class Call<T> {
     }
   }
 
-  /** The same, but attempts stay open until `close`. */
+  /** Like `complete`, but unanswered attempts stay open until `close` is called. */
   async run(signal?: Signal): Promise<Reply<T>> {
     const { service } = this;
     const { hedgeMs = HEDGE_MS, purpose } = this.options;

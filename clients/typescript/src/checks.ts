@@ -1,4 +1,5 @@
-// Finds code that its lock may not protect. A fact may refuse, and a guess only warns; docs/checks.md lists them.
+// Detects application code that its lock may not protect. A check that is certain may throw, and one that guesses only warns by
+// default. docs/checks.md lists the checks.
 
 import { ChildProcess } from "node:child_process";
 import { Readable, Writable } from "node:stream";
@@ -13,16 +14,19 @@ import { environment } from "./settings.js";
 import { Timer } from "./time.js";
 import { type Warn, warning } from "./warnings.js";
 
-/** How long a call waits before a warning: for the work around it, and for a hold that may be its caller's. */
+/**
+ * How long a call waits before a deadlock warning. `CYCLE_MS` applies if the work that made the call holds or blocks the lock.
+ * `STALL_MS` applies if this thread holds the lock, and the holder may be the caller.
+ */
 const [CYCLE_MS, STALL_MS] = [1000, 60_000];
-/** The lock spaces whose engine may also be reached by its own URL. */
+/** Matches the URL of a service or a configuration file. Another client may reach the same locks through the engine's own URL. */
 const FORWARDED = /^(https?|leaseholds?|config):/;
 
 interface Hold {
   space: string;
-  /** Whether it came from `acquire`, so that its work is unknown. */
+  /** Whether the hold came from `acquire`. It then has no work function, so the code that runs under it is unknown. */
   isBare: boolean;
-  /** The calls that its work has started, and that still wait. */
+  /** The acquisitions that this hold's work has started, and that are still waiting. */
   waits: Set<Wait>;
 }
 
@@ -30,7 +34,7 @@ interface Wait {
   space: string;
   names: readonly string[];
   timeoutMs: number;
-  /** Whether it takes any permit or member, so that no single holder blocks it. */
+  /** Whether the call accepts any of several permits or pool members, so that no single holder blocks it. */
   takesAny: boolean;
 }
 
@@ -48,7 +52,7 @@ export class Checks {
     private readonly warn: Warn,
   ) {}
 
-  /** Returns nothing if they are switched off. */
+  /** Returns `undefined` if `LEASEHOLD_CHECKS` switches the checks off. */
   static create(warn: Warn): Checks | undefined {
     const mode = environment("LEASEHOLD_CHECKS") ?? "warn";
     if (!["warn", "off", "strict", reportedMode].includes(mode)) {
@@ -67,7 +71,10 @@ export class Checks {
       );
   }
 
-  /** A name or a job's key. It may contain any text on purpose. */
+  /**
+   * Checks a lock's name or a job's key for text such as `[object Object]` or `undefined`. This is only a guess, because a name
+   * may contain any text on purpose.
+   */
   name(name: string): void {
     const isObject = /\[object [A-Z][\w ]*\]/.test(name);
     if (!isObject && !/\bundefined($|[/:])/.test(name)) return;
@@ -79,7 +86,10 @@ export class Checks {
     if (this.#isFirst(found)) this.warn(warning(message));
   }
 
-  /** The result of some work. Returns the error if it is refused. */
+  /**
+   * Checks whether the work has returned something that runs after the release. Returns the error to throw if it refuses the
+   * result.
+   */
   result(result: unknown, held: Held): LeaseholdError | undefined {
     if (!this.#checksResults || typeof result !== "object" || result === null) return undefined;
     try {
@@ -102,7 +112,7 @@ export class Checks {
     return undefined;
   }
 
-  /** Remembers a hold until it ends, and warns if a fenced transaction around it has written meanwhile and is still open. */
+  /** Records a hold until it ends. Then warns if an enclosing fenced transaction has written during the hold and is still open. */
   hold(held: Held, space: string, isBare: boolean): void {
     const hold = { space, isBare, waits: new Set<Wait>() };
     for (const { name } of held.locks)
@@ -124,7 +134,10 @@ export class Checks {
     });
   }
 
-  /** Warns of a call that may wait for its own caller. It refuses none, because a call that is not awaited does get its turn. */
+  /**
+   * Warns if a call may be waiting for a lock that its own caller holds. It never refuses the call, because the call does get the
+   * lock if the holder does not await it.
+   */
   wait<T>(wait: Wait, call: Promise<T>): Promise<T> {
     if (wait.timeoutMs === 0 || holds.size === 0) return call;
     const outer = enclosing(Held).flatMap((held) => holds.get(held.locks[0].name)?.get(held) ?? []);
@@ -153,7 +166,7 @@ export class Checks {
     });
   }
 
-  /** A job that was skipped. The addon warns of the other reasons. */
+  /** Warns if a job was skipped while the enclosing work holds the job's lock. The addon warns about the other reasons to skip. */
   skip(name: string, reason: string): void {
     if (reason !== "done" && reason !== "unfinished") return;
     if (enclosing(Held).some(({ locks }) => locks.some((lock) => lock.name === name)))
@@ -175,7 +188,10 @@ export class Checks {
     });
   }
 
-  /** A guess warns once, because a correct program may cause it at every call. */
+  /**
+   * Returns true only the first time for each `kind`. A check that guesses warns once, because a correct program may trigger it
+   * at every call.
+   */
   #isFirst(kind: string): boolean {
     return this.#warned.size < this.#warned.add(kind).size;
   }
@@ -187,7 +203,7 @@ function holdersOf({ names, space }: Wait): Hold[] {
     .filter((hold) => hold.space === space || FORWARDED.test(space) || FORWARDED.test(hold.space));
 }
 
-/** The holds that must end before this wait does, if all work awaits its calls. */
+/** The holds that must end before this wait can, directly or through other waits, assuming that all work awaits its calls. */
 function blockersOf(wait: Wait): Set<Hold> {
   const [waits, found] = [new Set([wait]), new Set<Hold>()];
   for (const next of waits) {
@@ -207,11 +223,11 @@ function describeLazy(result: object): string | false {
 }
 
 function describeUnfinished(result: object): string | false {
-  // The queries of Knex, Prisma and Drizzle are no promises, and start only when they are awaited.
+  // The queries of Knex, Prisma and Drizzle are not promises, and start only when they are awaited.
   if (Array.isArray(result)) return result.some(isThenable) && "an array of promises or queries";
   if (result instanceof ChildProcess)
     return (result.exitCode ?? result.signalCode) === null && "a running process";
-  // The result of `source.pipe(file)`. Any other stream may be a buffer, a connection or a logger.
+  // Only a stream like the result of `source.pipe(file)` is reported. Any other may be a buffer, a connection or a logger.
   const isSink = result instanceof Writable && !(result instanceof Readable);
   return isSink && result.writable && result.listenerCount("unpipe") > 0 && "the target of a running pipe";
 }

@@ -13,14 +13,17 @@ import { Timer } from "./time.js";
 const RELEASE_MIN_MS = 5000;
 const RELEASE_MAX_MS = 60_000;
 
-/** One attempt to get a lock, under one key. It is plain data, so that a worker thread can receive it. */
+/**
+ * One attempt to get a lock. Its random `key` identifies it to the service. It is plain data, so that a worker thread can receive
+ * it.
+ */
 export interface Claim {
   readonly name: string;
   readonly key: string;
   readonly ttlMs: number;
   /** The replica that the claim is bound to. Empty if any replica serves it, or before the first answer. */
   home: string;
-  /** The address that its latest request went to. */
+  /** The index in `Settings.urls` of the address that its latest request went to. */
   address: number;
   /** Whether the service has answered a request for it. */
   isAccepted: boolean;
@@ -29,12 +32,15 @@ export interface Claim {
 }
 
 export function newClaim(service: Service, name: string, ttlMs: number): Claim {
-  // Copies of one memory image draw the same UUIDs, and two claims with one key would both hold the lock.
+  // Processes restored from one memory snapshot generate the same UUIDs, and two claims with one key would both hold the lock.
   const key = randomUUID() + (fromKernel() ?? `-${Date.now()}-${process.hrtime.bigint()}`);
   return { name, key, ttlMs, home: "", address: service.preferred, isAccepted: false, isUsed: false };
 }
 
-/** 128 random bits, unless the device is missing or may not be read. All generators of `node:crypto` keep state in the process. */
+/**
+ * Returns 128 random bits from `/dev/urandom`, or `undefined` if it cannot be read. The generators of `node:crypto` are no
+ * substitute, because they all keep state in the process.
+ */
 function fromKernel(): string | undefined {
   if (process.platform === "win32") return undefined;
   try {
@@ -54,12 +60,18 @@ export function fieldsOf({ name, key, home }: Claim): { name: string; key: strin
   return { name, key, home };
 }
 
-/** Where a request must go first: to the claim's home, or to the replica that runs its wait. */
+/**
+ * The address to try first for this claim: that of the replica to which it is bound, or on which it waits. Returns `undefined` if
+ * any address will do.
+ */
 export function addressOf(claim: Claim): number | undefined {
   return claim.home !== "" || !claim.isUsed ? claim.address : undefined;
 }
 
-/** Ends a claim. The result is `missing` only if a lock that was used had certainly ended before. */
+/**
+ * Ends a claim. The result is `missing` only if the application had received the lock, and the claim had certainly ended before
+ * this release.
+ */
 export async function release(
   service: Service,
   claim: Claim,

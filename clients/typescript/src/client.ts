@@ -52,7 +52,7 @@ export class Client implements AsyncDisposable {
   readonly #backend: Backend;
   readonly #warn: Warn;
   readonly #closed = new LinkedController();
-  /** The number of running operations, and the calls of `close` that wait for their end. */
+  /** The number of running operations. `#onIdle` holds the calls of `close` that wait for it to reach 0. */
   #operations = 0;
   readonly #onIdle: (() => void)[] = [];
   readonly #closeTimeoutMs: number;
@@ -293,8 +293,9 @@ export class Client implements AsyncDisposable {
   }
 
   /**
-   * Cancels all waits, aborts the signals of all locks, and waits for their release. The work of `withLock`, `runOnce` and `campaign`
-   * may take any time, and must not await it. A lock from `acquire` is released after `closeTimeoutMs`, with a warning.
+   * Cancels all waits, aborts the signals of all locks, and waits for their release. It waits without a time limit for the work
+   * of `withLock`, `runOnce` and `campaign`, so that work must not await `close`. A lock from `acquire` that is still held after
+   * `closeTimeoutMs` is released, with a warning.
    */
   async close(): Promise<void> {
     this.#closed.abort(new LeaseholdError("closed", "the client has been closed"));
@@ -309,7 +310,10 @@ export class Client implements AsyncDisposable {
     return this.close();
   }
 
-  /** An operation keeps the process alive, also while its work only waits for its signal. */
+  /**
+   * Runs an operation that `close` must wait for. It keeps the process alive meanwhile, even if the work only waits for its abort
+   * signal.
+   */
   async #run<T>(operation: () => Promise<T>): Promise<T> {
     const running = keepAlive(operation());
     this.#operations++;
@@ -407,7 +411,7 @@ export class Client implements AsyncDisposable {
       await held.release(true);
       const loss = held.loss();
       if (loss && held.mayStillCommit) loss.progress = "partial";
-      // The loss of an inner lock has cut this work short.
+      // The loss of an inner lock has cut this work short, so the error's `progress` must describe this outer work too.
       if (error instanceof LeaseholdError && error.progress && error !== loss) {
         if (error.progress === "finished" || held.commitsSent > 0) error.progress = "partial";
       }

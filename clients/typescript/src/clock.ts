@@ -1,4 +1,5 @@
-// The clock of all deadlines. Jest replaces `process.hrtime` and the global `performance`, but not the object of this module.
+// The clock for all deadlines. It imports `performance` from `node:perf_hooks`, because Jest's fake timers replace
+// `process.hrtime` and the global `performance`, but not that export.
 
 import { uptime } from "node:os";
 import { performance } from "node:perf_hooks";
@@ -20,13 +21,16 @@ export function now(): number {
   return time + suspendedMs;
 }
 
-/** The monotonic clock stops during a suspend. The wall clock measures it exactly but can be set, so the uptime must confirm it. */
+/**
+ * Adds the length of any suspend since the last sample to `suspendedMs`. The monotonic clock stops during a suspend. The wall
+ * clock measures a suspend exactly, but it can also be set, so the system's uptime must confirm the jump.
+ */
 function addSuspend(): void {
   const next = sample();
   const byWall = next.wallLead - last.wallLead;
   const byUptime = next.uptimeLead - last.uptimeLead;
   const error = next.errorMs + last.errorMs;
-  // Without an uptime, the comparison is false and the wall clock decides.
+  // If the uptime is unavailable (NaN), the comparison is false and the wall clock decides.
   if (Math.abs(byWall - byUptime) > error) suspendedMs += byUptime > error ? byUptime + error : 0;
   else if (byWall > JUMP_MS) suspendedMs += byWall;
   last = next;

@@ -24,14 +24,16 @@ export type ErrorCode =
 export class LeaseholdError extends Error {
   override name = "LeaseholdError";
   /**
-   * True if a lock was `lost`, or its work's result was refused, after a fenced transaction under it had committed. It is not true if
-   * the loss has rolled back another one. It is deprecated, because it cannot say whether to retry; use `progress`.
+   * True if a lock was `lost`, or its work's result was refused, after a fenced transaction under the lock had committed. It is
+   * not true if the loss has also rolled back another fenced transaction. This field is deprecated, because it cannot say whether
+   * to retry; use `progress`.
    */
   declare committed?: boolean;
   /**
-   * For `lost`: how far the work got. It is `finished` if the work returned, and no transaction under or around it is open, or was
-   * refused or rolled back by the loss. Otherwise it is `partial` if a commit was seen or sent, or if the work has ended while the
-   * fence of an inner lock can still commit. Only fences are seen.
+   * For `lost`: how far the work got. It is `finished` if the work returned, and no transaction under or around the lock is still
+   * open, or was refused or rolled back because of the loss. Otherwise it is `partial` if a commit was seen or sent, or if the
+   * work has ended while the fence of an inner lock can still commit. In all other cases it is `nothing-seen`. The client sees
+   * only the operations that go through `fence.pg` or `fence.ioredis`.
    */
   declare progress?: "finished" | "partial" | "nothing-seen";
 

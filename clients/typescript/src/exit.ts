@@ -6,7 +6,7 @@ import type { Settings } from "./settings.js";
 import { signals } from "./signals.js";
 import { startWorker } from "./thread.js";
 
-/** The longest delay of the exit. */
+/** How long the releases may delay the process's exit. */
 const EXIT_WAIT_MS = 3000;
 
 export interface Owner {
@@ -17,7 +17,7 @@ export interface Owner {
 
 const owners = new Map<Owner, Set<Claim>>();
 
-/** Has the claim released at exit, until the returned function is called. */
+/** Registers the claim for release at process exit. Returns a function that unregisters it. */
 export function releaseAtExit(owner: Owner, claim: Claim): () => void {
   signals.addCleanup(releaseAll);
   const claims = owners.get(owner) ?? new Set();

@@ -7,7 +7,7 @@ import type { Service } from "./service.js";
 import { type Slot, SPARE_LONG_POLLS } from "./slots.js";
 import { Sleeper } from "./time.js";
 
-/** The pause between the reads of a follower that has no long poll. */
+/** The polling interval of `follow` when it cannot use a long poll. */
 export const FOLLOW_MS = 1000;
 
 /** Reads the leader once. An outage is an error. */
@@ -31,7 +31,10 @@ export async function* followLeader(service: Service, name: string, signal: Sign
   }
 }
 
-/** The first holder's token, or 0. That holder is the leader unless it looks dead. */
+/**
+ * Reads the lock. `token` is its first holder's token, or 0 if it has no holder. That holder is the leader unless the service
+ * reports it as `looks_dead`.
+ */
 async function read(
   service: Service,
   request: () => ReturnType<typeof readLock>,

@@ -8,7 +8,10 @@ import { type Warn, warning } from "./warnings.js";
 
 /** How long a release is awaited before it continues in the background. */
 const RELEASE_WAIT_MS = 5000;
-/** The same for a lost lock, whose caller should learn of the loss soon although the service is probably down. */
+/**
+ * The same limit for a lost lock. It is shorter, because the service is probably down, and the caller should learn of the loss
+ * soon.
+ */
 const LOST_RELEASE_WAIT_MS = 1000;
 
 const COMMITTED = "; a fenced transaction under it has committed all the same, so do not repeat that work";
@@ -19,7 +22,10 @@ const bySignal = new WeakMap<AbortSignal, Held>();
 
 /** A lock from its grant to its release: it watches the deadline, and owns the signal of the work. */
 export class Held {
-  /** All leases share this getter. V8 would keep a closure, and its whole hold, until a full garbage collection. */
+  /**
+   * The getter of `signal`, which all leases share. With a closure for each lease, V8 would keep the closure, and the whole hold
+   * with it, until a full garbage collection.
+   */
   static readonly #signalProperty = {
     configurable: true,
     enumerable: true,
@@ -28,25 +34,28 @@ export class Held {
     },
   };
 
-  /** Whether a fenced transaction has committed under it. */
+  /** Whether a fenced transaction has committed under this lock. */
   hasCommitted = false;
-  /** Whether such a transaction had written. */
+  /** Whether one of those committed transactions had written data. */
   hasWritten = false;
-  /** How many commits and Redis writes have been sent under it, and not been refused by a fence. */
+  /** How many commits and Redis writes have been sent under this lock, not counting those that a fence refused. */
   commitsSent = 0;
-  /** How many fenced operations under it are running, or were refused or rolled back by its loss. */
+  /** How many fenced operations under this lock are running, or were refused or rolled back because the lock was lost. */
   unfinished = 0;
-  /** The locks of each fenced operation that is running under it. */
+  /** For each fenced operation that is running under this lock, the locks that the operation was given. */
   readonly fences = new Set<Held[]>();
-  /** Whether a fenced transaction was rolled back after its loss. */
+  /** Whether a fenced transaction was rolled back after this lock was lost. */
   #hasRolledBack = false;
-  /** Whether a stop has reached its work, which a job records. */
+  /**
+   * For a job: whether its work was asked to stop, by an abort or a signal to the process. The release passes this on to the
+   * job's record.
+   */
   wasStopped = false;
-  /** Run when it is lost, and when it is released. */
+  /** Callbacks that run when the lock is lost, and when it is released. */
   readonly onEnd = new Set<() => void>();
   readonly locks: Grant["locks"];
   #work: AbortController | undefined;
-  /** Gives the first reason why the work must stop. */
+  /** Returns the reason to abort the work's signal with. Only the first call of `interrupt` sets it. */
   #reason: (() => unknown) | undefined;
   #timer: Timer | undefined;
   #lost: LeaseholdError | undefined;
@@ -64,7 +73,10 @@ export class Held {
     return bySignal.get(signal);
   }
 
-  /** The signal is created when it is first read, because it and its watch are costly for a short hold. */
+  /**
+   * Builds the `Lease` for the work. Its signal is created when it is first read, because creating a signal and watching the
+   * deadline are costly for a short hold.
+   */
   lease({ name, token } = this.locks[0]): Lease {
     const lease = Object.defineProperty(this.withExtend({ name, token }), HELD, { value: this });
     return Object.assign(
@@ -92,7 +104,7 @@ export class Held {
     return this.#lost && this.withCommit(this.#lost);
   }
 
-  /** Adds to an error of this hold whether its work has committed. */
+  /** Updates the error's `progress`, `committed` and message with what the work under this lock has committed. */
   withCommit(error: LeaseholdError): LeaseholdError {
     if (error.progress === "nothing-seen" && this.commitsSent > 0) error.progress = "partial";
     if (!this.hasCommitted || error.committed === !this.#hasRolledBack) return error;
@@ -101,12 +113,15 @@ export class Held {
     return error;
   }
 
-  /** Whether a fence under it is running whose own locks are still held. */
+  /** Whether a fenced operation is running under this lock, and the locks that it was given are all still held. */
   get mayStillCommit(): boolean {
     return [...this.fences].some((locks) => locks.every((held) => !held.loss() && !held.#released));
   }
 
-  /** Notes that a fenced transaction under it will not commit. The work has seen any such failure before the loss. */
+  /**
+   * Records that a fenced transaction under this lock will not commit. It counts only after a loss, because the work has already
+   * seen any earlier failure. `isAtEntry` means that the transaction's own work had not started.
+   */
   noteRollback(isAtEntry: boolean): void {
     const loss = this.loss();
     if (!loss) return;
@@ -115,7 +130,7 @@ export class Held {
     this.withCommit(loss);
   }
 
-  /** Reports a doubt about the work under this lock. */
+  /** Emits a warning about the work under this lock. */
   warn(doubt: string): void {
     this.onWarning(warning(`${this.#subject()}: ${doubt}`));
   }
@@ -133,7 +148,7 @@ export class Held {
     this.check();
   };
 
-  /** Whether work that has read its signal was asked to stop, other than by the release. */
+  /** Whether the work has accessed its signal, and that signal was aborted for a reason other than the release. */
   get isInterrupted(): boolean {
     return !this.#released && !!this.#work?.signal.aborted;
   }
@@ -145,13 +160,16 @@ export class Held {
     this.#work?.abort(reason());
   }
 
-  /** A lost lock is released too, because the engine may still keep it for a while. Afterwards, `loss` has what the release found. */
+  /**
+   * Releases the lock, even a lost one, because the engine may still keep that for a while. Afterwards, `loss()` also returns a
+   * loss that the release has revealed.
+   */
   release(hasFailed = false): Promise<void> {
     const isLost = !!this.loss();
     if (this.#released) return this.#released;
     let end!: () => void;
     this.#released = new Promise((resolve) => (end = resolve));
-    // The listeners of the signal run before the lock can pass on.
+    // Abort the work's signal first, so that its listeners run before another holder can get the lock.
     this.interrupt(() => this.#releasedError());
     for (const callback of this.onEnd) callback();
     void this.grant.release(hasFailed || isLost, this.wasStopped && !isLost).then((cause) => {

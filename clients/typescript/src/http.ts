@@ -9,7 +9,10 @@ import { ResponseReader } from "./response.js";
 
 /** Below the idle timeouts of the service (75 s) and of common load balancers (60 s). */
 const IDLE_MS = 30_000;
-/** A new connection is in a server's backlog if a request that started this much later has overtaken it. */
+/**
+ * An unanswered new connection is assumed to be stuck in the server's accept backlog if a request that started this much later
+ * has already been answered.
+ */
 const OVERTAKEN_MS = 250;
 
 export interface HttpRequest {
@@ -28,14 +31,14 @@ export interface HttpResponse {
   status: number;
   /** Undefined unless the body is JSON. */
   body: unknown;
-  /** The positions of the claims that a batch of releases has found missing. */
+  /** For a batch of releases: the indexes of the claims that the service did not find. */
   missing: number[];
 }
 
 /** The connections to one URL. They never keep the process alive. */
 export class Connections {
   readonly #idle: Connection[] = [];
-  /** When the first answer on each new connection is due, apart from the latency. */
+  /** For each unanswered request on a new connection: when its response is due, not counting the network's latency. */
   readonly #unanswered = new Map<HttpRequest, number>();
   #refused = { count: 0, at: -Infinity };
   readonly #connect: () => net.Socket;
@@ -80,11 +83,14 @@ export class Connections {
     this.#refused = { count: this.#refused.count + 1, at: now() };
   }
 
-  /** Counts the connections that were refused or left waiting while a request succeeded. That shows a limit, and not an outage. */
+  /**
+   * Called when a request that started at `sent` has succeeded. Returns how many connections were refused or left waiting
+   * meanwhile, and resets that count. Refusals beside a success indicate a connection limit, and not an outage.
+   */
   takeRefusals(sent: number): number {
     let count = this.#refused.at > sent ? this.#refused.count : 0;
     this.#refused.count = 0;
-    // The handshakes take two more round trips.
+    // A new connection needs two more round trips, for the TCP and TLS handshakes.
     const overdue = sent - OVERTAKEN_MS - 2 * (now() - sent);
     for (const [request, due] of this.#unanswered)
       if (due < overdue && this.#unanswered.delete(request)) count += 1;
@@ -105,7 +111,10 @@ export class Connections {
   }
 }
 
-/** It has one request at a time, and is in `idle` between two. Anything unexpected closes it, so no request gets another's response. */
+/**
+ * A connection carries one request at a time, and is in `idle` between requests. Anything unexpected closes it, so that no
+ * request gets another's response.
+ */
 class Connection {
   #open:
     | {
@@ -175,7 +184,10 @@ class Connection {
   }
 }
 
-/** The header starts with the address that the service saw. If that is another, a proxy may have sent the request twice. */
+/**
+ * Parses the header `leasehold-missing`: the client's address as the service saw it, and then the indexes of the missing claims.
+ * If that address is not this socket's, a proxy may have sent the request twice, so the indexes are ignored.
+ */
 function missingClaims(header: string | undefined, socket: net.Socket): number[] {
   if (header === undefined) return [];
   const [peer = "", ...positions] = header.split(" ");

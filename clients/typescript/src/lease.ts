@@ -11,10 +11,11 @@ export interface Lease {
    */
   readonly signal: AbortSignal;
   /**
-   * Moves the limit of `atMostMs` to this long from now, unless it is later. Call it in each round of work that may hang. It does no
-   * I/O, and throws if the lock is lost or the term has ended. Locks that were taken together are extended together.
+   * Moves the limit of `atMostMs` to `durationMs` from now, unless the limit is already later. Call it in each round of work that
+   * may hang. It does no I/O, and throws if the lock is lost or the term has ended. Locks that were taken together are extended
+   * together.
    *
-   * Every lease of a `Client` has it. It is optional so that an application's own `Lease` objects need not.
+   * Every lease of a `Client` has this method. It is optional so that an application's own `Lease` objects can omit it.
    */
   readonly extend?: (durationMs: number) => void;
 }
@@ -22,8 +23,8 @@ export interface Lease {
 /** A held lock. It is renewed until it is released or lost. */
 export interface Lock extends Lease, AsyncDisposable {
   /**
-   * Releases the lock. It never rejects: if the service does not answer within 5 s, the client keeps trying in the background, and
-   * otherwise the lock expires. A loss that only the release reveals goes to `onWarning`.
+   * Releases the lock, and never rejects. If the service does not answer within 5 s, the call returns and the client keeps trying
+   * in the background. If that fails too, the lock expires. A loss that only the release reveals goes to `onWarning`.
    */
   release(): Promise<void>;
 }
@@ -48,8 +49,9 @@ export interface JobLease extends Lease {
 }
 
 /**
- * The result of `runOnce`. Only after `done` has the occurrence succeeded. After `busy` and `unfinished`, another run has the lock, and
- * may be dead. `failed` and `died` say how the only start under `atMostOnce` ended.
+ * The result of `runOnce`. Of the reasons for not running, only `done` means that this occurrence of the job has succeeded. With
+ * `busy` and `unfinished`, another run has the lock, and its process may be dead. With `failed` and `died`, an earlier run has
+ * failed or has lost the lock without recording its end, and `atMostOnce` forbids a second run.
  */
 export type JobResult<T> =
   { ran: true; result: T } | { ran: false; reason: "done" | "busy" | "unfinished" | "failed" | "died" };
@@ -58,7 +60,7 @@ export type JobResult<T> =
 export interface Run {
   owner: string;
   token: number;
-  /** Since 1970. */
+  /** When the run started, in milliseconds since the Unix epoch. */
   startedMs: number;
   durationMs: number | null;
   /** With a `schedule`, the time that the run was for. */
@@ -89,7 +91,7 @@ export interface LockInfo {
 
 /** The holder of an election's lock. */
 export interface Leader {
-  /** The number of its term. */
+  /** The fencing token of the leader's term. */
   token: number;
   /** The `address` of its campaign, or an empty string. */
   address: string;

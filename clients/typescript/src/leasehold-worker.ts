@@ -18,7 +18,8 @@ function report(message: Report): void {
 
 function serveRenewals(settings: Settings, hasTokenCallback: boolean): void {
   let bearerToken: string | undefined;
-  // The application's function runs in its own thread, which may be blocked. So its answer serves the next request.
+  // The `bearerToken` function runs in the application's thread, which may be blocked. So each request uses the latest known
+  // token, and asks for a fresh one for the next request.
   const latestToken = () => {
     report({ type: "wants-token" });
     return bearerToken;
@@ -28,7 +29,8 @@ function serveRenewals(settings: Settings, hasTokenCallback: boolean): void {
   const renewals = new Map<string, Renewing>();
   parentPort?.on("message", (command: Command) => {
     if (command.type === "start") {
-      // The command's delay makes this too small, which can only shorten a lease.
+      // How far the application's clock is ahead of this thread's. The message's time in transit makes this too small, which can
+      // only shorten a lease.
       const leadMs = command.sent - now();
       const hold = { ...command.hold, endsAt: command.hold.endsAt - leadMs };
       const renewAt = command.renewAt - leadMs;
@@ -52,7 +54,7 @@ function serveRenewals(settings: Settings, hasTokenCallback: boolean): void {
   report({ type: "ready" });
 }
 
-/** It does not wait for an outage to end, because that would delay the exit. */
+/** Releases the claims at exit, and then sets `done`. It does not wait for an outage to end, because that would delay the exit. */
 async function releaseAll(clients: ClaimsOfClient[], done: Int32Array): Promise<void> {
   const judge = ({ code }: LeaseholdError) => (code === "wrong-replica" ? "retry" : "strike");
   const releases = clients.flatMap(({ settings, claims }) => {

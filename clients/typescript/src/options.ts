@@ -27,11 +27,17 @@ export interface ClientOptions {
   releaseOnExit?: boolean | undefined;
   /** How long `close` waits for the locks from `acquire` before it warns and releases them. The default is 5000. */
   closeTimeoutMs?: number | undefined;
-  /** Declares for all jobs that work which returns has finished, even after a stop. The default is `LEASEHOLD_FINISHES_ON_STOP`. */
+  /**
+   * Declares for all jobs that a run has finished if its work returns, even if the work was asked to stop. The default is
+   * `LEASEHOLD_FINISHES_ON_STOP`.
+   */
   finishesOnStop?: boolean | undefined;
   /** For an engine's URL: records what `metrics()` returns. Patterns such as `stock/**` become values of the label `group`. */
   metrics?: boolean | readonly string[] | undefined;
-  /** Receives the failures that the client retries or ignores; equal ones once a minute. The default is `process.emitWarning`. */
+  /**
+   * Receives the failures that the client retries or ignores. Equal ones are reported at most once a minute. The default is
+   * `process.emitWarning`.
+   */
   onWarning?: ((warning: LeaseholdError) => void) | undefined;
 }
 
@@ -44,8 +50,8 @@ interface LeaseOptions {
   /** The length of the lease, and so about how long a crashed holder blocks the lock. At least 100; the default is 30000. */
   ttlMs?: number | undefined;
   /**
-   * How long before the end of a lease that cannot be renewed its `signal` is aborted, so that the work can stop in time. At most a
-   * third of the lease is used. The default is 0 for a lock, and a quarter of the TTL for a campaign.
+   * If the lease cannot be renewed, its `signal` is aborted this long before the lease ends, so that the work can stop in time.
+   * The value is capped at a third of the lease. The default is 0 for a lock, and a quarter of the TTL for a campaign.
    */
   graceMs?: number | undefined;
   /** Declares that the storage checks the fencing token, which a route may require. */
@@ -77,7 +83,7 @@ export interface LockOptions extends TryOptions {
 /** The options as a backend gets them. */
 export type Terms = Omit<LockOptions, "signal"> & {
   signal?: Signal | undefined;
-  /** Whether it is a campaign's term, whose grace period follows `atMostMs`. */
+  /** Whether the lock is a campaign's term. A term's grace period starts after `atMostMs`, instead of being part of it. */
   isTerm?: boolean;
 };
 
@@ -93,11 +99,11 @@ export interface PoolOptions extends MutexOptions {
 
 /** One of `perMs`, `schedule` and `key` says which calls are the same occurrence. `timeoutMs` is 0 by default. */
 export interface JobOptions extends MutexOptions {
-  /** The period of the calls. */
+  /** The interval at which the job is called. The job runs once for each such period. */
   perMs?: number | undefined;
-  /** The cron expression of the calls. */
+  /** The cron expression by which the job is called. */
   schedule?: string | undefined;
-  /** Its time zone. The default is this host's. */
+  /** The time zone of `schedule`. The default is this host's. */
   timezone?: string | undefined;
   /** Names the occurrence, such as an invoice's number. */
   key?: string | undefined;
@@ -105,7 +111,10 @@ export interface JobOptions extends MutexOptions {
   attempts?: number | undefined;
   /** Never starts an occurrence twice, even after a failure. */
   atMostOnce?: boolean | undefined;
-  /** Whether work that returns has finished, even after SIGTERM, `close` or an aborted `signal`. The default is the client's. */
+  /**
+   * Whether a run counts as finished if its work returns after SIGTERM, `close` or an aborted `signal`. The default is the
+   * client's option.
+   */
   finishesOnStop?: boolean | undefined;
   /** Declares that calls come between the times of the `schedule` on purpose, so that a late skip causes no warning. */
   polling?: boolean | undefined;
@@ -114,7 +123,7 @@ export interface JobOptions extends MutexOptions {
 export interface CampaignOptions extends LeaseOptions {
   /** What followers learn about the leader, such as `10.0.0.7:80`. */
   address?: string | undefined;
-  /** Ends a term after this long, unless its work calls `extend`. At least 100. The grace period follows. */
+  /** Ends a term after this long, unless its work calls `extend`. At least 100. The grace period starts after this time. */
   atMostMs?: number | undefined;
   /** Ends the campaign. It aborts the signal of a running term, and resigns when the work has returned. */
   signal?: AbortSignal | undefined;
@@ -125,10 +134,10 @@ export interface FollowOptions {
 }
 
 export const TTL_DEFAULT_MS = 30_000;
-/** The longest time that the addon takes. */
+/** The longest duration that the addon accepts. */
 export const DURATION_MAX_MS = 100 * 365 * 86_400_000;
 
-/** What a valid value is, and its test. */
+/** A description of the valid values, for the error message, and the function that tests a value. */
 type Rule = [expected: string, isValid: (value: unknown) => boolean];
 type Rules<T> = Record<keyof T, Rule>;
 

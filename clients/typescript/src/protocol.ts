@@ -12,7 +12,10 @@ export interface Request<T> {
   body?: object;
   /** How long the service may hold the request before it answers. */
   waitMs?: number;
-  /** Returns the answer of a successful response. A proxy's page is not one, whatever its status. */
+  /**
+   * Returns the parsed result of a successful response, or else `undefined`. A proxy's page is never a success, whatever its
+   * status.
+   */
   parse(response: HttpResponse): T | undefined;
 }
 
@@ -63,7 +66,7 @@ export function batch(verb: "refresh" | "leave", claims: object[]): Request<Batc
   return { path: `/v1/batch/${verb}`, body: { claims }, parse };
 }
 
-/** With `notToken`, it waits until the first holder's token is another. */
+/** Reads a lock's state. With `notToken`, the service waits up to `POLL_MS` for the first holder's token to differ from it. */
 export function readLock(name: string, notToken?: number): Request<Schemas["Lock"]> {
   const waitMs = notToken === undefined ? 0 : POLL_MS;
   const query = new URLSearchParams({ name, not_token: String(notToken ?? 0), wait_ms: String(waitMs) });
@@ -78,7 +81,10 @@ export function problemOf({ body }: HttpResponse): Schemas["Problem"] | undefine
   return has(body, "string", "code", "detail", "kind", "outcome") ? (body as Schemas["Problem"]) : undefined;
 }
 
-/** The error for a response that is not the answer. It does not quote a foreign page, which may echo the bearer token. */
+/**
+ * The error for a response that `parse` has rejected. It does not quote a page from another server, which may echo the bearer
+ * token.
+ */
 export function responseError(url: string, response: HttpResponse): LeaseholdError {
   const [problem, { status }] = [problemOf(response), response];
   if (problem?.code === "not-found") {

@@ -1,4 +1,5 @@
-// The local queue of each lock. Its first callers, the window, have claims at the service, and the backlog waits here.
+// The client's local queue for each lock. Only its first `WINDOW` callers (the window) are admitted to make claims at the
+// service. The others (the backlog) wait in the client.
 
 import { LeaseholdError } from "./errors.js";
 import { Sleeper } from "./time.js";
@@ -6,18 +7,24 @@ import { Sleeper } from "./time.js";
 const WINDOW = 16;
 const WAITERS_MAX = 10_000;
 
-/** One caller's place. Its sleeper is woken when it is admitted or refused, and when its turn may have come. */
+/**
+ * One caller's entry in the queue. The caller sleeps on it, and is woken when it is admitted or refused, and when its turn may
+ * have come.
+ */
 export class Ticket extends Sleeper {
   state: "backlog" | "refused" | "joining" | "queued" | "failing" = "backlog";
-  /** Whether its time is up, so that it only tries. */
+  /** Whether the caller's timeout has ended, so that it gets the lock only if it need not wait. */
   isTry = false;
-  /** Whether a release or a recheck since its last request suggests that it holds the lock. */
+  /** Whether a local release or a batched refresh since the caller's last request suggests that it has been granted the lock. */
   mayBeGranted = false;
-  /** How many callers had entered the queue when it entered, and later when it was admitted. */
+  /**
+   * The number of callers that have entered the queue, recorded when this ticket enters and again when it is admitted. `report`
+   * uses it to find the callers that entered before this ticket's request.
+   */
   serial = 0;
 
   constructor(
-    /** Equal for callers that ask for the same share of the lock. */
+    /** Equal for callers that pass the same `mode`, `permits` and `of`. */
     readonly share: string,
     readonly isShared: boolean,
   ) {
@@ -28,7 +35,7 @@ export class Ticket extends Sleeper {
 export class Queue {
   readonly #window: Ticket[] = [];
   readonly #backlog = new Set<Ticket>();
-  /** The part of the backlog whose time is up. */
+  /** The tickets in the backlog whose timeout has ended. */
   readonly #tries = new Set<Ticket>();
   #entered = 0;
 
@@ -64,7 +71,7 @@ export class Queue {
   report(ticket: Ticket, state: "queued" | "refused" | "failing"): void {
     ticket.state = state;
     for (const other of state === "failing" ? [] : this.#tries) {
-      // A refusal also holds for the equal calls that began before its request.
+      // A `busy` reply also applies to the tries that ask for the same share, and that entered before this ticket's request.
       const isAlike = other.share === ticket.share && other.serial <= ticket.serial;
       if (state === "queued" || isAlike) this.#dequeue(other, "refused");
     }
@@ -85,7 +92,10 @@ export class Queue {
     this.first.wake();
   }
 
-  /** Concurrent requests overtake each other, so only callers whose order does not matter join together. */
+  /**
+   * Moves tickets from the backlog into the window. Concurrent requests can overtake each other, so a ticket waits until earlier
+   * ones have had their first reply, unless their order does not matter: both are tries, or both ask for the same shared access.
+   */
   #admit(): void {
     for (const next of this.#backlog) {
       const precedes = ({ state, isTry, isShared, share }: Ticket) =>

@@ -26,7 +26,7 @@ export class Remote implements Backend {
   readonly #service: Service;
   readonly #context: Context;
   #thread: RenewalThread | undefined;
-  /** The number of acquisitions and holds. */
+  /** The number of pending acquisitions and unreleased holds. The renewal thread is idle while this is 0. */
   #uses = 0;
   #idle: Timer | undefined;
 
@@ -104,7 +104,7 @@ export class Remote implements Backend {
       this.#idle = new Timer(THREAD_IDLE_MS, () => void this.#thread?.close());
   }
 
-  /** Starts renewing. */
+  /** Starts renewing an acquired lock, and returns its `Grant`. */
   #keep({ hold, times, untrack }: Acquired, options: Terms): Grant {
     const { claim, token } = hold;
     const deadline = Deadline.at(times.deadline, { isShared: !!this.#thread });
@@ -124,7 +124,7 @@ export class Remote implements Backend {
       const result = await release(this.#service, claim);
       untrack();
       this.#context.queues.get(claim.name)?.noteRelease();
-      // After the deadline, the claim may have expired since the work ended.
+      // A missing claim proves a loss only before the deadline. After it, the claim may have expired since the work ended.
       return result === "missing" && deadline.remainingMs > 0
         ? "its release found that it had already ended"
         : undefined;

@@ -1,4 +1,5 @@
-// The deadline rule, and the loop that extends a lease. It runs in the application's thread or in the worker thread.
+// Computes a lease's deadline, and renews the lease in a loop. This code runs in the application's thread or in the worker
+// thread.
 
 import { abortable, LinkedController, type Signal } from "./abort.js";
 import { inBatch } from "./batch.js";
@@ -14,7 +15,10 @@ import { Timer } from "./time.js";
 
 /** The longest pause between two renewals. */
 const PAUSE_MAX_MS = 3_600_000;
-/** How far the last lease reaches beyond a maximum hold, so that it covers it despite the margin for clock drift. */
+/**
+ * How far the last lease extends beyond the end of a maximum hold, so that it covers the whole hold even after the margin for
+ * clock drift is subtracted.
+ */
 const OVERHANG_MS = 200;
 
 export interface Hold {
@@ -31,14 +35,17 @@ export interface LeaseTimes {
   renewAt: number;
 }
 
-/** `start` is the time before the request was sent, plus the time that it waited in the queue. */
+/**
+ * Computes a lease's deadline and its next renewal. `start` is the time just before the request was sent, plus the time that the
+ * request waited in the service's queue.
+ */
 export function leaseTimes(start: number, lease: protocol.Schemas["Lease"], hold: Hold): LeaseTimes {
   const deadline = start + lease.ttl_ms - Math.min(hold.graceMs, lease.ttl_ms / 3);
   if (deadline >= lastDeadline(hold)) return { deadline: lastDeadline(hold), renewAt: Infinity };
   return { deadline, renewAt: start + lease.renew_in_ms };
 }
 
-/** When a hold ends whose limit is `atMostMs` from now. */
+/** Returns the end of a maximum hold of `atMostMs` that starts now. For a campaign's term, the grace period is added. */
 export function endOfHold(atMostMs: number, { ttlMs }: Claim, { graceMs = 0, isTerm }: Terms): number {
   return now() + atMostMs + (isTerm ? Math.min(graceMs, ttlMs / 3) : 0);
 }
@@ -56,7 +63,10 @@ export function renewal(hold: Hold): protocol.Request<protocol.Schemas["Lease"]>
   return protocol.renew({ ...renewalFields(hold), token: hold.token });
 }
 
-/** Renews in a batch if a request of its own would have to wait. Otherwise, and if the batch fails, it calls `alone`. */
+/**
+ * Renews in a batch if a single request would have to wait for a slot. Otherwise, or if the batch does not confirm the hold, it
+ * calls `alone`, which sends a single request.
+ */
 export async function renewOnce(
   service: Service,
   hold: Hold,
@@ -69,10 +79,11 @@ export async function renewOnce(
   const batched = () =>
     abortable(inBatch(service, { verb: "refresh", purpose, address }, renewalFields(hold)), signal);
   let reply = await batched();
-  // After a refused connection, a whole batch of single requests would outlast the first leases.
+  // When confirming first leases, try a second batch. After a refused connection, one request for each claim of the batch would
+  // take longer than those short leases last.
   if (!reply && purpose === "handoff") reply = await batched();
   if (reply?.answer.state !== "held" || reply.answer.token !== hold.token) return alone();
-  // A batch leaves the margin for clock drift to its client.
+  // The TTL in a batch's reply has no margin for clock drift, so the client subtracts it.
   const ttlMs = reply.answer.ttl_ms * 0.998 - 2;
   return ttlMs > 0 ? { ...reply, answer: { ttl_ms: ttlMs, renew_in_ms: ttlMs / 3 } } : alone();
 }
@@ -83,7 +94,7 @@ const GONE = -1n;
 export class Deadline {
   constructor(
     readonly cell: BigInt64Array,
-    /** How far the application's clock is ahead of this thread's, at least. */
+    /** A lower bound on how far the application thread's clock is ahead of this thread's. */
     readonly leadMs = 0,
   ) {}
 
@@ -101,7 +112,7 @@ export class Deadline {
     return Atomics.load(this.cell, 0) === GONE;
   }
 
-  /** A deadline that has passed stays as it is, even if a renewal succeeds later. */
+  /** Moves the deadline forward to `time`. A deadline that has passed is not moved, even if a renewal succeeds later. */
   extend(time: number): void {
     const later = BigInt(Math.floor(time + this.leadMs));
     if (this.remainingMs > 0 && later > Atomics.load(this.cell, 0)) Atomics.store(this.cell, 0, later);
@@ -132,12 +143,15 @@ export function startRenewing(service: Service, task: Renewal): Renewing {
   const { hold, deadline } = task;
   let timer: Timer;
   let running: LinkedController | undefined;
-  /** While the lease covers the maximum hold: when to renew if that is extended. */
+  /**
+   * Set while no renewal is needed, because the lease reaches the end of the maximum hold: when to renew if `extend` moves that
+   * end.
+   */
   let resumeAt: number | undefined;
   const start = () => {
     if (deadline.remainingMs <= 0) return;
     [running, resumeAt] = [new LinkedController(), undefined];
-    // It fails only when it is stopped or the hold is gone, which `onResult` has reported.
+    // `renew` rejects only if it was stopped, or if the hold has ended, which `onResult` has already reported.
     renew(service, task, running.signal, schedule).catch(() => undefined);
   };
   const schedule = (renewAt: number) => {
@@ -159,14 +173,17 @@ export function startRenewing(service: Service, task: Renewal): Renewing {
   };
 }
 
-/** Renews once. It schedules the next renewal in the step that reads the maximum hold, so that no extension comes in between. */
+/**
+ * Renews once. It reads the end of the maximum hold and schedules the next renewal without an `await` in between, so that it
+ * cannot miss a call of `extend`.
+ */
 async function renew(
   service: Service,
   { hold, deadline, onResult }: Renewal,
   signal: Signal,
   schedule: (renewAt: number) => void,
 ) {
-  // After any other error nothing is known: the old deadline stands, and the next attempt may succeed.
+  // Only `gone` proves that the hold has ended. After any other error, the old deadline still applies, and a retry may succeed.
   const judge = ({ code, message }: LeaseholdError) => {
     if (code === "gone") deadline.markGone();
     onResult(message);

@@ -1,10 +1,10 @@
 // Reads one HTTP/1.1 response, as RFC 9112 frames it.
 
-/** Enough for a lock with a full queue and the longest labels. */
+/** The largest response. It is enough for a lock with a full queue and the longest labels. */
 const BYTES_MAX = 32 << 20;
 const LINE_BYTES_MAX = 64 << 10;
 
-/** The `code` of the error for bytes that are no response. */
+/** The `code` of the error for data that is not a valid HTTP response. */
 export const MALFORMED = "ERR_MALFORMED_RESPONSE";
 
 export class ResponseReader {
@@ -80,7 +80,7 @@ export class ResponseReader {
     expect(/^HTTP\/1\.[01] [1-9]\d\d\s/.test(text));
     this.#head = text.toLowerCase();
     this.status = Number(text.slice(9, 12));
-    // Another head follows an informational one.
+    // An informational (1xx) response is followed by another status line and headers.
     if (this.status < 200) return;
     if (this.status === 204 || this.status === 304) this.#next = "nothing";
     else if (this.header("transfer-encoding")?.endsWith("chunked")) this.#next = "chunk-size";

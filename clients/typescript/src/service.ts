@@ -10,14 +10,14 @@ import { parseBearerToken, type Settings } from "./settings.js";
 import { LIMITS, type Purpose, REQUESTS_MAX, Slots } from "./slots.js";
 import type { Warn } from "./warnings.js";
 
-/** How long an address is sent no `first_ttl_ms` after it has refused that field. */
+/** How long `first_ttl_ms` is omitted from the requests to an address whose replica has rejected that field as unknown. */
 const OLD_REPLICA_MS = 60_000;
-/** What the service or a proxy answers at its limit of connections. */
+/** The HTTP statuses with which the service or a proxy answers when it has reached its connection limit. */
 const REFUSALS = [429, 502, 503];
 
 export interface Reply<T> {
   answer: T;
-  /** A time before the request was sent, from which a lease counts. */
+  /** A time just before the request was sent. A lease is counted from it. */
   sent: number;
   /** The index of the address that answered. */
   address: number;
@@ -33,7 +33,7 @@ export class Service {
   preferred = 0;
   /** When the latest response came. */
   answeredAt = -Infinity;
-  /** How long the latest request took that did not wait for a lock. */
+  /** The duration of the latest request, not counting those that may wait for a lock. */
   latencyMs = 0;
   /** The latest error that was retried, unless a request has succeeded since. */
   failure: LeaseholdError | undefined;
@@ -65,7 +65,7 @@ export class Service {
         .catch((error: unknown) => {
           throw connectionError(connections.url, error);
         });
-    // Replicas from before `first_ttl_ms` refuse a request that has it, and change nothing.
+    // A replica that is too old to know `first_ttl_ms` rejects a request with that field, without any effect.
     const withoutFirstTtl = request.body && { ...request.body, first_ttl_ms: undefined };
     const sent = now();
     let response = await send(sent < address.isOldUntil ? withoutFirstTtl : request.body);
@@ -87,7 +87,10 @@ export class Service {
     return { answer, sent, address: index };
   }
 
-  /** The current bearer token. While its file or function fails, as it may during a rotation, that is the last one that it gave. */
+  /**
+   * Returns the current bearer token. If its file or function fails, as it may during a rotation, this warns and returns the
+   * previous token, or throws if there is none.
+   */
   async bearerToken(signal?: Signal): Promise<string | undefined> {
     const { settings, bearerTokenCallback: callback } = this;
     const file = settings.bearerTokenFile;
@@ -105,7 +108,10 @@ export class Service {
     return settings.bearerToken;
   }
 
-  /** Requests that may be bound to a replica have slots for each address, so that a silent replica does not delay the others. */
+  /**
+   * Returns the semaphore that limits the requests of this purpose. Requests that may be bound to a replica have one for each
+   * address, so that an unresponsive replica does not delay the requests to the others.
+   */
   slots(purpose: Purpose, address = this.preferred): Slots {
     const key = ["renewal", "handoff", "recheck"].includes(purpose) ? `${purpose} ${address}` : purpose;
     let slots = this.#slots.get(key);

@@ -18,7 +18,10 @@ export interface Settings {
   bearerTokenFile: string | undefined;
 }
 
-/** The URL, if it is an engine's. A host with a port only looks as if it had a scheme. */
+/**
+ * Returns the URL if it names an engine, and not the service's HTTP address. `host:port` is not an engine's URL, although `host:`
+ * looks like a scheme.
+ */
 export function engineUrl({ url = environment("LEASEHOLD_URL") }: ClientOptions): string | undefined {
   const [first = "", ...others] = [url].flat();
   return others.length === 0 && /^(?!https?:)[a-z][\w+.-]*:(?!\d+([,/]|$))/i.test(first.trim())
@@ -51,13 +54,19 @@ export function resolveSettings(options: ClientOptions): Settings {
   };
 }
 
-/** The variables that are set among those from which the command and the other languages take their engine. */
+/**
+ * Returns the environment variables by which the `leasehold` command and the other languages select their engine, if they are
+ * set.
+ */
 export function engineVariables(): Record<string, string | undefined> {
   const names = ["LEASEHOLD_ENGINE", "LEASEHOLD_ENGINE_FILE", "LEASEHOLD_CONFIG"].filter(environment);
   return Object.fromEntries(names.map((name) => [name, environment(name)]));
 }
 
-/** The warning for a client without `url`, unless those variables name one of its replicas. */
+/**
+ * For a client without `url`: returns a warning if one of the `engineVariables`, which this client ignores, names something other
+ * than one of the client's replicas.
+ */
 export function ignoredEngine({ urls }: Settings): string | undefined {
   const isReplica = (value = "") =>
     urls.includes(value.replace(/^leasehold/, "http").replace(/\/?([,?].*)?$/, ""));

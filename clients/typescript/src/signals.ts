@@ -33,8 +33,9 @@ export const signals = sharedByCopies("signals", {
   },
 
   /**
-   * Gives the signals their default action back, unless a client still needs them. It does so only once, because Node drops a signal
-   * that arrives just before its listener is removed, and a server may close a client for each request.
+   * Removes the signal listeners, which restores the default actions, unless a client still needs them. It does so at most once
+   * in a process, because Node drops a signal that arrives just before its listener is removed, and a server may close a client
+   * for each request.
    */
   async withdraw(): Promise<void> {
     const isDue = () => replacesSignals && !hasWithdrawn && cleanups.size + stopCallbacks.size === 0;
@@ -59,7 +60,8 @@ export const signals = sharedByCopies("signals", {
   },
 });
 
-// Jest empties the objects on `globalThis` after a test file, when the finalizer of a dropped client may still need this one.
+// After a test file, Jest empties the objects on `globalThis`. Freezing protects this one, which the finalizer of a dropped
+// client may still need.
 Object.freeze(signals);
 
 function cleanUp(): void {
@@ -68,8 +70,9 @@ function cleanUp(): void {
 }
 
 /**
- * Runs the event loop once more, so that a signal during the last synchronous work ends the process. That repeats the event
- * `beforeExit`, so it is left out if the application would see that.
+ * Runs the event loop once more, so that a signal that arrived during the last synchronous work is delivered and ends the
+ * process. Node then emits `beforeExit` again, so this is skipped if the application listens to that event, other than with
+ * `once`.
  */
 function deliverPending(): void {
   if (process.rawListeners("beforeExit").every((wrapper) => "listener" in wrapper)) void afterPoll();
@@ -79,7 +82,10 @@ function removeUnused(): void {
   for (const [signal, { stop }] of listeners) if (!replacesSignals || signal === "SIGQUIT") stop();
 }
 
-/** Listens to the stop signals that have a handler. It waits a moment, because `newListener` precedes the addition. */
+/**
+ * Listens to those stop signals for which the application has a handler. It waits for a microtask, because Node emits
+ * `newListener` before it adds the listener.
+ */
 function followHandlers(): void {
   queueMicrotask(() => {
     if (stopCallbacks.size > 0)
@@ -96,13 +102,13 @@ function listen(signal: NodeJS.Signals): void {
 /**
  * Replaces the default action of a signal, which would end the process without the event `exit`.
  *
- * If the application handles the signal, its work may continue, so nothing is released. This listener then withdraws until it is
- * the only one again, because libraries such as signal-exit end the process only if they see no other listener.
+ * If the application handles the signal, its work may continue, so nothing is released. This listener then removes itself until
+ * the signal has no other listener, because libraries such as signal-exit end the process only if they see no other listener.
  */
 function createListener(signal: NodeJS.Signals): Listener {
   const start = () => {
     process.off("removeListener", resume);
-    // It must run first, because a listener from `process.once` is no longer counted afterwards.
+    // `onSignal` must run first, because it counts the listeners, and one from `process.once` is removed when it runs.
     if (!process.listeners(signal).includes(onSignal)) process.prependListener(signal, onSignal);
   };
   const resume = (event: string | symbol) => {
@@ -120,7 +126,7 @@ function createListener(signal: NodeJS.Signals): Listener {
       return;
     }
     cleanUp();
-    // Another version of this package has resumed, and must get the signal too.
+    // A listener that exists now was just added again by another version of this package, which must get the signal too.
     const hasSuccessor = process.listenerCount(signal) > 0;
     // On Windows, `kill` runs no listener, and rejects SIGHUP.
     if (process.platform === "win32") process.emit(signal, signal);

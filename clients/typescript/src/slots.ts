@@ -2,7 +2,10 @@
 
 import { now } from "./clock.js";
 
-/** With a worker thread's renewals and their hedges, the sum is at most 64. */
+/**
+ * How many requests of each purpose may be open at once. Together with a worker thread's own `renewal` and `renewalHedge` slots,
+ * these add up to at most 64. A hedge is an extra attempt beside one that is still unanswered.
+ */
 export const LIMITS = {
   /** Acquisitions and reads that do not wait. This limit grows when answers are slow. */
   request: 12,
@@ -10,19 +13,19 @@ export const LIMITS = {
   /** Batches that refresh the waiters that have no long poll. */
   recheck: 2,
   renewal: 4,
-  /** Confirmations of first leases, and releases. */
+  /** Releases, and the renewals that confirm a new grant before its work starts. */
   handoff: 6,
   hedge: 3,
   renewalHedge: 3,
 };
 
-/** The most that slow answers raise the limit of `request` to. */
+/** The upper bound for the limit of `request`, which grows when responses are slow. */
 export const REQUESTS_MAX = 128;
-/** A limit that can grow allows this rate at the recent latency. */
+/** A limit that can grow is set to this rate times the recent latency, so that it allows this many requests per millisecond. */
 const REQUESTS_PER_MS = 1;
-/** The weight of the latest request in that latency. */
+/** The weight of the latest request in the moving average of the latency. */
 const SMOOTHING = 1 / 8;
-/** After refused connections, the upper bound regains one slot in this time. */
+/** After refused connections have lowered a limit's upper bound, that bound rises by one slot in each such interval. */
 const RECOVERY_MS = 250;
 
 /** Waits that are unlikely to end soon get a long poll only while fewer than this many are open. */
@@ -36,7 +39,10 @@ export interface Slot {
   free(): void;
 }
 
-/** A semaphore. It serves the oldest and the newest waiter in turn, so that a call after a burst does not wait for all of it. */
+/**
+ * A semaphore for open requests. It alternates between the oldest and the newest waiter, so that a call that follows a burst does
+ * not wait for the whole burst.
+ */
 export class Slots {
   #used = 0;
   /** The moving average of how long a slot is in use. */

@@ -1,4 +1,4 @@
-// The application's side of the worker thread, whose own side is leasehold-worker.ts.
+// Starts and controls the worker thread from the application's thread. The worker's own code is in leasehold-worker.ts.
 
 import { once } from "node:events";
 import { existsSync } from "node:fs";
@@ -23,7 +23,7 @@ export type Job =
   | { type: "release"; clients: ClaimsOfClient[]; done: Int32Array };
 
 export type Command =
-  /** Its times are on the application's clock, which read `sent` before the command was posted. */
+  /** The times are on the application thread's clock. `sent` is that clock's reading just before the command was posted. */
   | { type: "start"; hold: Hold; sent: number; renewAt: number; deadline: BigInt64Array }
   | { type: "extend"; key: string; endsAt: number }
   | { type: "stop"; key: string }
@@ -36,7 +36,8 @@ export type Report =
   | { type: "wants-token" };
 
 export function startWorker(job: Job): Worker {
-  // A bundle in ES module format has no `__dirname`. In other bundles it is the application's, so the name must be unique.
+  // A bundle in ES module format has no `__dirname`. In other bundles it is the application's directory, so the script needs a
+  // name that no file of the application has.
   const file = typeof __dirname === "string" ? join(__dirname, "leasehold-worker.js") : undefined;
   if (file === undefined || !existsSync(file)) {
     const message =
@@ -97,7 +98,7 @@ export class RenewalThread {
     } else if (report.type === "warning") {
       this.service.warn(new LeaseholdError(report.code, report.message));
     } else if (report.type === "wants-token") {
-      // It cannot fail, because the acquisition has already had a token.
+      // `bearerToken` cannot reject here, because it falls back to the token that the acquisition has already used.
       void this.service.bearerToken().then(() => this.#postToken());
     }
   }

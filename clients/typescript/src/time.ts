@@ -3,18 +3,19 @@ import timers from "node:timers";
 import { onAbort, type Signal } from "./abort.js";
 import { now } from "./clock.js";
 
-// The real ones, so that the fake timers of an application's tests do not stop renewals.
+// These come from `node:timers` instead of the globals, so that the fake timers of an application's tests do not stop renewals.
 const { clearTimeout, setImmediate, setInterval, setTimeout } = timers;
 
 /** Node's timers stop during a suspend, so a longer timer reads the clock this often. */
 const STEP_MAX_MS = 500;
-/** Into how many timers the slack is divided. */
+/** The number of consecutive timeouts into which a `Timer` divides its `slackMs`. */
 const SLACK_STEPS = 10;
 
 /**
  * A timer for any delay, including `Infinity`. It never fires early, and does not keep the process alive.
  *
- * `slackMs` follows the delay, and is time for a peer to answer. A blocked event loop uses up only one of its steps.
+ * `slackMs` is extra time after the delay, in which a peer can answer. It passes in `SLACK_STEPS` steps, so that a blocked event
+ * loop uses up only one step, however long it is blocked.
  */
 export class Timer {
   #timeout: NodeJS.Timeout | undefined;
@@ -66,9 +67,10 @@ let anchored = 0;
 /** Keeps the process alive until the promise has settled. */
 export function keepAlive<T>(promise: Promise<T>): Promise<T> {
   if (anchored++ === 0) anchor = setInterval(() => undefined, 2 ** 30);
-  // A timer that remained would keep this module, and under Jest its whole test file.
+  // The timer is cleared, and not kept for reuse, because it would keep this module in memory, and under Jest the whole test
+  // file.
   const end = () => {
-    // With `unref`, Node keeps its list for this delay, instead of creating one for each call.
+    // After `unref`, Node keeps its internal list of timers with this delay, instead of creating a new list for each call.
     if (--anchored === 0) clearTimeout(anchor?.unref());
   };
   promise.then(end, end);

@@ -1,6 +1,9 @@
-// Puts the fence's methods in front of those of its connection.
+// Intercepts the methods of a database connection, so that the fence can check what the work does with it.
 
-/** A view of `object` with other methods. Code that wraps or restores one of them changes only the view. */
+/**
+ * Returns a proxy of `object` in which `methods` override the object's own. Code that wraps or restores one of those methods
+ * changes only the proxy.
+ */
 export function viewWith<T extends object>(object: T, methods: object): T {
   const current = { ...methods };
   const home = (key: PropertyKey) => (Object.hasOwn(methods, key) ? current : object);

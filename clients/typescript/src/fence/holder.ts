@@ -21,7 +21,10 @@ export function holderOf(lease: Lease): Holder {
   return { ...lock, held };
 }
 
-/** Runs a fenced operation, and notes it for the `progress` of its holds and those around it. `commits` is how many it sends at once. */
+/**
+ * Runs a fenced operation, and records it in the holds of `holders` and in the enclosing holds, so that a `lost` error can report
+ * its `progress`. `commits` is how many commits the operation sends as soon as it starts, such as 1 for a Redis write.
+ */
 export async function tracked<T>(
   holders: Holder[],
   commits: number,

@@ -1,4 +1,4 @@
-// The fence for ioredis. Its check is the script of the Rust fence.
+// The fence for ioredis. It checks tokens with the same Lua script as the Rust fence.
 
 import { createHash } from "node:crypto";
 
@@ -23,7 +23,7 @@ interface Redis {
   evalsha(digest: string, keys: number, ...rest: string[]): Promise<unknown>;
 }
 
-/** Commands on the keys with one hash tag. Each rejects with `stale` once a later holder has entered. */
+/** Fenced commands for the keys that share one hash tag. Each rejects with `stale` once a later holder has raised the mark. */
 export interface FencedRedis {
   get(key: string): Promise<string | null>;
   set(key: string, value: Value, ...options: Value[]): Promise<string | null>;
@@ -33,7 +33,10 @@ export interface FencedRedis {
   script(code: string, keys?: readonly string[], args?: readonly Value[]): Promise<unknown>;
 }
 
-/** Raises the mark for `key` and the keys with the same hash tag, or rejects with `stale`. Read only afterwards. */
+/**
+ * Raises the mark for `key` and the keys with the same hash tag, or rejects with `stale`. Read those keys only after this call
+ * has succeeded.
+ */
 export async function ioredis(lease: Lease, redis: Redis, key: string): Promise<FencedRedis> {
   const holder = holderOf(lease);
   // A pipeline has no status, and would only queue the check.

@@ -73,7 +73,7 @@ export async function pg<T>(
   if (!held) throw invalid("a fence needs at least one lease");
   const { checks } = held;
   checks?.work(work);
-  // The order of the other languages, so that their transactions and ours cannot deadlock.
+  // Raise the marks in the same order as the other languages' fences, so that their transactions and ours cannot deadlock.
   holders.sort((a, b) => Buffer.compare(Buffer.from(a.name), Buffer.from(b.name)));
   // Another library's object may send each query on a different connection.
   if (!("totalCount" in Object(db) || "connectionParameters" in Object(db)))
@@ -126,12 +126,13 @@ async function transact<T>(
 ) {
   try {
     for (const holder of holders) await raise(transaction, table, holder);
-    // The triggers take one token for all rows.
+    // The triggers from `leasehold schema fence` check all rows against one declared token, so declare the highest.
     const writers = holders.filter(({ mode }) => mode === "exclusive");
     const declared = Math.max(...writers.map(({ token }) => token));
     if (writers.length > 0) await transaction.query(`SET LOCAL leasehold.token = '${declared}'`);
     const result = await run(transaction);
-    // They may have raised the other locks' marks to it, which would refuse the next holders of those.
+    // The triggers may have raised the other locks' marks to the declared token, which would reject the next holders of those
+    // locks. Set each such mark back to its own lock's token.
     for (const { name, token } of writers.filter(({ token }) => token < declared)) {
       await transaction.query(
         `UPDATE ${table} SET exclusive_token = ${token} WHERE name = $1 AND exclusive_token = ${declared}`,
@@ -145,7 +146,10 @@ async function transact<T>(
   }
 }
 
-/** The two times are equal only in the message that starts a transaction. */
+/**
+ * Begins the transaction, and throws if the connection was already in one. `transaction_timestamp()` equals
+ * `statement_timestamp()` only in the query message that starts a transaction.
+ */
 async function begin(db: Database, holders: Holder[], giveBack?: () => void): Promise<Transaction> {
   const results = await db.query(
     "BEGIN; SELECT current_setting('standard_conforming_strings') AS standard WHERE transaction_timestamp() = statement_timestamp()",

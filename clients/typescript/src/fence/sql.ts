@@ -2,7 +2,10 @@
 
 import { FUNCTIONS } from "./functions.js";
 
-/** A comment or its start, a string of each kind, a quoted name, a word, or any other character. */
+/**
+ * Matches one SQL token: a line comment, the start of a block comment, a string of any kind, a quoted name, a word, or any other
+ * character.
+ */
 const TOKEN =
   /--[^\n\r]*|\/\*|[eE]'[^'\\]*(?:(?:\\.|''|'[ \t\f]*[\n\r]\s*')[^'\\]*)*'|'[^']*'|"[^"]*"|(\$(?!\d)[\w\x80-\uffff]*\$).*?\1|[\w$\x80-\uffff]+|\S/gs;
 /** Without `standard_conforming_strings`, a backslash escapes in every string. */
@@ -21,7 +24,7 @@ const SELECTS_CALL = new RegExp(
   `^(?=SELECT|WITH).*\\b(SELECT|FROM) (\\S+ \\. )?(?!${READS})[\\w?]+ \\(`,
   "i",
 );
-/** The name of each call, with its schema. A name after AS is a type or an alias. */
+/** Matches the name of each called function, with its schema. A name after AS is skipped, because it is a type or an alias. */
 const CALLED = new RegExp(
   `(?<!\\S| AS )(?:PG_CATALOG \\. )?(?!${READS})(?<name>(?:\\S+ \\. )?[\\w?]+) \\(`,
   "gi",

@@ -1,4 +1,4 @@
-// An open transaction of node-postgres that its work can neither end nor outlive.
+// Wraps an open node-postgres transaction, so that the work can neither end it nor send queries after it has ended.
 
 import { connect } from "node:net";
 
@@ -10,7 +10,10 @@ import { within } from "../time.js";
 import { replaceQuery, viewWith } from "./guard.js";
 import { endsTransaction, isWrite } from "./sql.js";
 
-/** How long a rollback waits behind a running statement before it cancels that, and then before it closes the connection. */
+/**
+ * A rollback waits `CANCEL_AFTER_MS` for a running statement, and then cancels that statement. If the rollback has not finished
+ * `CLOSE_AFTER_MS` later, the connection is closed.
+ */
 const [CANCEL_AFTER_MS, CLOSE_AFTER_MS] = [200, 2000];
 const CANCEL_REQUEST_CODE = 80877102;
 const REMEDY = "return to commit, throw to roll back, and use savepoints instead of inner transactions";
@@ -42,7 +45,7 @@ export class Transaction {
   #isAtEntry = true;
   /** Whether the server has reported that no transaction is open. Other code may have begun another since. */
   #wasIdle = false;
-  /** The holds whose errors report its outcome. */
+  /** The fence's locks and the enclosing holds. Their `lost` errors report whether this transaction has committed. */
   readonly #holds: Held[];
   /** Why no further statement may run. */
   #ended: Error | undefined;
@@ -50,19 +53,20 @@ export class Transaction {
   #isClosed = false;
   readonly #send: Database["query"];
 
-  /** The end of any of the locks rolls it back. */
+  /** The transaction is rolled back as soon as any of `locks` is lost or released. */
   constructor(
     private readonly db: Connection,
     private readonly locks: Held[],
     private readonly hasStandardStrings: boolean,
-    /** For a pool's connection: returns it after a rollback, even if the work hangs. */
+    /** Set for a pooled connection. It returns the connection to the pool after a rollback, even if the work hangs. */
     private readonly giveBack?: () => void,
   ) {
     this.#send = db.query.bind(db);
     this.#holds = [...locks, ...enclosing(Held)];
     db.connection?.prependListener("readyForQuery", this.#onReady);
     for (const held of locks) {
-      // An earlier loss must not interrupt the check of the marks, which reports a later holder.
+      // Detect an existing loss before subscribing to `onEnd`. Otherwise it would interrupt the check of the marks, which reports
+      // a later holder as `stale`.
       held.loss();
       held.onEnd.add(this.#refusal);
     }
@@ -87,7 +91,7 @@ export class Transaction {
     const leave = () => {
       throw this.#refuse("the work of a fence cannot release or end its connection");
     };
-    // The work can also reach a client that its caller has passed.
+    // If the caller passed a `Client` instead of a `Pool`, the work can use that object directly, so its `query` is guarded too.
     const restore = this.giveBack ? undefined : replaceQuery(db, query);
     try {
       return await work(viewWith(db, { query, release: leave, end: leave }));
@@ -97,9 +101,11 @@ export class Transaction {
   }
 
   async commit(): Promise<void> {
-    // A loss could not withdraw a COMMIT that is queued behind an unawaited statement or an open cursor.
+    // Wait until the connection is idle. A COMMIT that is queued behind an unawaited statement or an open cursor could not be
+    // taken back if the lock were lost meanwhile.
     while (this.db.readyForQuery === false && !this.#ended) await this.query(";");
-    // pg-native may report neither its queue nor the server's status. This statement fails outside of a sound transaction.
+    // pg-native may report neither its queue nor the server's status, so probe with a SAVEPOINT. It fails if no transaction is
+    // open, or if the transaction has failed.
     if (!this.db.connection)
       await this.query("SAVEPOINT leasehold").catch((error: unknown) => {
         this.#wasIdle = (error as { code?: string }).code === "25P01";
@@ -118,15 +124,16 @@ export class Transaction {
   }
 
   /**
-   * Rolls back after an error, and returns the one to throw. If the fence has ended the transaction, as after a loss, the driver's
-   * error becomes the cause of that reason. The error of a COMMIT stays, because its outcome may be unknown.
+   * Rolls back after `error`, and returns the error to throw. If the fence itself has ended the transaction, as after a lost
+   * lock, it returns the fence's reason, with the driver's error as its `cause`. The error of a COMMIT is returned unchanged,
+   * because the commit's outcome may be unknown.
    */
   async fail(error: unknown): Promise<unknown> {
     this.#refusal();
     const reason = this.#rollback && this.#ended;
     await this.#rollBack();
     if (!reason || error instanceof LeaseholdError) return error;
-    // A query builder may have wrapped it.
+    // A query builder may have wrapped the original error.
     const { cause = error } = Object(error) as Error;
     if (cause === reason) return reason;
     if (!this.#isClosed && !("severity" in Object(cause))) return error;
@@ -148,7 +155,8 @@ export class Transaction {
       () => true,
       () => false,
     );
-    // A cancellation that is still on its way could hit the connection's next user.
+    // Wait for the cancel request to end, because one that is still in flight could cancel a statement of the connection's next
+    // user.
     const afterCancel = async () => (await cancel(this.db)) && within(CLOSE_AFTER_MS, succeeds);
     if ((await within(CANCEL_AFTER_MS, succeeds)) ?? (await afterCancel())) return;
     this.#isClosed = true;
@@ -168,7 +176,7 @@ export class Transaction {
     if (typeof text === "string" && !/^\s*select\b/i.test(text)) this.writes += 1;
     const refusal = this.#refusal();
     if (!refusal) return this.#noteWrite(text, Reflect.apply(this.#send, undefined, args));
-    // A cursor or a stream has no promise.
+    // A query for a cursor or a stream returns no promise that could be rejected, so throw.
     if (config.submit) throw refusal;
     const callback = [...args, config.callback].find((argument) => typeof argument === "function");
     if (!callback) return Promise.reject(refusal);
@@ -176,7 +184,10 @@ export class Transaction {
     return undefined;
   };
 
-  /** A query with a callback, or a cursor, has no promise that gives its row count. */
+  /**
+   * Records whether a query has written. A query with a callback, or a cursor, has no promise that gives its row count, so it is
+   * judged by its text alone.
+   */
   #noteWrite(text: unknown, result: unknown): unknown {
     const note = (reply?: { rowCount?: number | null }) => {
       this.#hasWritten ||= typeof text !== "string" || isWrite(text, reply?.rowCount ?? -1);

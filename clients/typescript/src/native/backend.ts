@@ -23,16 +23,19 @@ import { shareCas } from "./trust.js";
 
 /** How long closing a client or ending a campaign waits for the engine. */
 const END_WAIT_MS = 5000;
-/** This many open clients of one server cause a warning, because the garbage collector may come too late for dropped ones. */
+/**
+ * This many open clients of one server cause a warning, because the garbage collector may be too slow to close the connections of
+ * clients that the application has dropped.
+ */
 const MANY_CLIENTS = 10;
-/** The URL of a `TestEngine` is this and its handle. */
+/** The URL of a `TestEngine` is this prefix, followed by the engine's handle. */
 export const TEST_URL = "memory:test-engine/";
 
 type Skip = Extract<JobResult<never>, { ran: false }>["reason"];
 type Answer = Granted | { status: "busy"; message: string };
 
 export class Native implements Backend, Listener {
-  /** The URL, and from the first use its normal form. */
+  /** The engine's URL. At the client's first use, it is replaced by its normalized form. */
   space: string;
   #handle: number | undefined;
 
@@ -121,7 +124,7 @@ export class Native implements Backend, Listener {
     yield known;
     for (;;) {
       try {
-        // `nextLeader` does not report a vacancy, so a read follows each timeout.
+        // `nextLeader` does not report that there is no leader any more, so the leader is read again after each timeout.
         const next = { what: "nextLeader", name, after: known?.token, timeoutMs: known && FOLLOW_MS };
         const leader: Leader | null =
           (await this.query<Leader | null>(next, signal)) ?? (await this.leader(name, signal));

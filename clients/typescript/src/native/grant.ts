@@ -10,12 +10,15 @@ export interface Granted {
   scheduledMs: number | null;
 }
 
-/** A hold in the addon, which keeps its deadline. Only a message releases it, so the garbage collector never does. */
+/**
+ * A hold in the addon, which tracks the deadline. It takes an explicit message to release the hold, so garbage collection never
+ * releases it.
+ */
 export class NativeGrant implements Grant {
   readonly locks: Grant["locks"];
   readonly details: object;
   protected readonly hold: number;
-  /** The longest lease so far, of which the grace period takes at most a third. */
+  /** The longest remaining time seen so far, as an estimate of the lease. The grace period is at most a third of it. */
   #leaseMs = 0;
 
   constructor(
@@ -41,7 +44,7 @@ export class NativeGrant implements Grant {
     try {
       session().send({ op: "extend", hold: this.hold, durationMs });
     } catch (error) {
-      // The caller reports a loss, with what it knows of the work.
+      // If the lock is lost, `Held` throws instead, because its error can include the work's progress.
       if (this.remainingMs() > 0) throw error;
     }
   }
@@ -57,7 +60,7 @@ export class NativeGrant implements Grant {
     } catch (error) {
       return messageOf(error);
     }
-    // A late renewal must not keep a lock that the application takes for lost.
+    // A late renewal must not keep a lock that the application considers lost.
     if (this.graceMs > 0) session().send({ op: "abandon", hold: this.hold });
     return "its lease is about to end, and the grace period has begun";
   }
@@ -73,7 +76,7 @@ export class NativeGrant implements Grant {
   }
 }
 
-/** The addon applies the grace period of a term. */
+/** A leader's term. The addon applies its grace period, so this class only asks whether the term is still current. */
 export class Term extends NativeGrant {
   override remainingMs(): number {
     return session().raw.isCurrent(this.hold) ? Infinity : 0;

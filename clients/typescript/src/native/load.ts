@@ -42,7 +42,7 @@ export function loadAddon(): Addon {
 function find(): Addon | undefined {
   // A bundler cannot include a native library, and must not recognize this as an import.
   const createRequire = Reflect.get(modules, "createRequire");
-  // In a bundle, this file's name is missing or made up.
+  // In a bundle, `__filename` is missing or is not a real path, so the main script and the working directory are tried too.
   for (const origin of [typeof __filename === "string" && __filename, process.argv[1], "index.js"]) {
     try {
       if (origin) return createRequire(resolve(/* turbopackIgnore: true */ origin))(PACKAGE) as Addon;

@@ -38,12 +38,13 @@ export interface Listener {
   exit(isSignalled: boolean): void;
 }
 
-/** The lock space of each open client, by its handle. */
+/** The `Backend.space` (the engine's location) of each open client, by the client's handle. */
 const spaces = sharedByCopies("spaces", new Map<number, string>());
 
 /**
- * The asynchronous context of the first import. The addon's callback keeps the context in which it is created, and that of a call can
- * refer to a whole request or test file. It is stored on Node's class, because Jest gives each file its own `globalThis`.
+ * The asynchronous context of this package's first import, in which the session is created. The addon's callback keeps alive the
+ * context in which it is created, and a caller's context can refer to a whole request or test file. The value is stored on the
+ * class `AsyncResource`, because Jest gives each test file its own `globalThis`.
  */
 const origin = sharedByCopies("origin", captureContext(), AsyncResource);
 
@@ -86,7 +87,7 @@ class Session {
     this.raw.flush();
   };
 
-  /** Returns the number of open clients in that space. */
+  /** Registers a client. Returns the number of open clients with the same `space`, including this one. */
   addClient(handle: number, client: Listener, space: string, releaseOnExit: boolean): number {
     this.#clients.set(handle, new WeakRef(client));
     this.#dropped.register(client, handle);
@@ -109,7 +110,10 @@ class Session {
     return ok;
   }
 
-  /** A lock stays in the addon until its result is taken, so a signal that comes first always releases it. */
+  /**
+   * Sends a message whose response may come later, and cancels the call when one of `signals` is aborted. The addon owns a
+   * granted lock until the response is fetched, so an abort before then always releases the lock.
+   */
   call<T>(message: object, ...signals: (Signal | undefined)[]): Promise<T> {
     return new Promise((resolve, reject) => {
       for (const signal of signals) signal?.throwIfAborted();
@@ -151,7 +155,8 @@ class Session {
 
   #dispatch(): void {
     const [responses, events] = JSON.parse(this.raw.events()) as [[number, Response][], Event[]];
-    // First, because their locks are delivered, and the application's handler of an event could abort a call.
+    // Settle the responses first. The addon has already handed over their locks, which would leak if the application's handler of
+    // an event aborted one of those calls.
     for (const [call, response] of responses) {
       if (response.pending === undefined) this.#calls.get(call)?.callback?.(response);
     }

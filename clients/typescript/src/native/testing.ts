@@ -9,7 +9,10 @@ export class TestEngine implements Disposable {
   /** The `url` of its clients, which must be in this thread. */
   readonly url = `${TEST_URL}${this.#handle}`;
 
-  /** Gives the lock to another owner. A call with a timeout is busy at once, and one without waits for `restore`. */
+  /**
+   * Gives the lock to another owner. A call with a timeout fails with `busy` at once, and one without a timeout waits for
+   * `restore`.
+   */
   makeBusy(name: string): Promise<void> {
     return this.#set(name, "busy");
   }

@@ -23,7 +23,7 @@ function oldDefaults(): readonly string[] {
   try {
     return file ? [...bundled, readFileSync(file, "utf8")] : bundled;
   } catch {
-    // Node has warned of that file at its start.
+    // Node has already warned about the unreadable file at start-up.
     return bundled;
   }
 }
