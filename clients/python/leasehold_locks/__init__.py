@@ -88,7 +88,7 @@ __all__ = [
     "current_guard",
 ]
 
-# Tracebacks and pickles then name the public module.
+# With this, tracebacks and pickles name the public module instead of the private one that defines an object.
 for _name in __all__:
     globals()[_name].__module__ = __name__
 
@@ -104,7 +104,7 @@ if TYPE_CHECKING:
 else:
 
     def __getattr__(name: str) -> object:
-        # These are imported at their first use, because they import asyncio or a framework.
+        # These submodules are imported at their first use, because they import asyncio or a framework.
         if name in ("aio", "django", "fence", "prometheus", "testing", "until_commit"):
             return importlib.import_module(f"{__name__}.{name}")
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

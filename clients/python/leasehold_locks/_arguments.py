@@ -23,7 +23,8 @@ class Options(TypedDict, total=False):
         at_least: Keeps the lock taken this long, even if it is released or the process dies earlier.
         at_most: Ends the hold this long after it began, even if the holder hangs; see `Guard.extend`.
         payload: Text that `inspect` shows beside the owner, of at most 1,024 bytes.
-        fenced: Declares that the storage checks the token, as a route with mandatory fencing requires.
+        fenced: Declares that the storage checks the fencing token. A route that is configured with
+            `fencing = "required"` refuses a lock without this declaration.
         reentrant: If the caller already holds the lock through this client, shares that hold and its token
             instead of waiting. The last release frees the lock. Not for semaphores, pools and jobs.
     """
@@ -57,7 +58,11 @@ def terms(options: Options) -> Terms:
 
 
 def refuse_reentrant(what: str, options: Options) -> None:
-    """Refuses the option where a second request asks for something else than the first."""
+    """Raises an error if `options` has `reentrant`, which `what` does not support.
+
+    This is for semaphores, pools and jobs. There, a second request by the same caller asks for something new,
+    such as a further permit, so it cannot share the first hold.
+    """
     if options.get("reentrant"):
         raise ValueError(f"{what} cannot be reentrant; leave that option out, or use a mutex")
 

@@ -15,7 +15,11 @@ from ._waiters import Waiters
 
 
 class _LoopWaiters(Waiters):
-    """Only its loop keeps it alive, through the reader, so its descriptors close with the loop."""
+    """The native calls that one asyncio loop waits for.
+
+    The loop keeps this object alive through the reader callback, and `_loops` refers to it only weakly. Its
+    file descriptors therefore close when the loop does.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__()
@@ -24,7 +28,8 @@ class _LoopWaiters(Waiters):
 
 
 _loops: WeakValueDictionary[int, _LoopWaiters] = WeakValueDictionary()
-# The tasks that are in `committing`, each with the cancellations that it has put off.
+# The tasks that are inside a `committing` block, each with the cancellations that are postponed until that
+# block ends.
 _deferred: dict[object, list[Callable[[], None]]] = {}
 _watches: WeakValueDictionary[tuple[int, int], "_LossWatch"] = WeakValueDictionary()
 
@@ -51,7 +56,11 @@ def _wake(future: asyncio.Future[None]) -> None:
 
 
 async def wait(call: _native.Call | None, default: Any = None) -> Any:
-    """Returns a call's result. A guard stays in Rust until the task resumes, so cancelling releases it."""
+    """Awaits a native call and returns its result, or `default` if `call` is `None`.
+
+    If the result is a guard, it stays in Rust until this task resumes. A task that is cancelled before then
+    therefore releases the lock instead of leaking it.
+    """
     if call is None:
         return default
     key = None
@@ -77,7 +86,10 @@ async def acquire(request: _native.Request) -> Any:
 
 @contextmanager
 def committing() -> Iterator[None]:
-    """Keeps a lost lock from cancelling this task meanwhile, which would leave a commit's outcome unknown."""
+    """Postpones the cancellation of this task for a lost lock until the block ends.
+
+    Use it around a commit, because cancelling a commit would leave its outcome unknown.
+    """
     task = asyncio.current_task()
     is_outermost = task not in _deferred
     _deferred.setdefault(task, [])
@@ -90,7 +102,11 @@ def committing() -> Iterator[None]:
 
 @contextmanager
 def cancelling_on_loss(guard: Holder) -> Iterator[None]:
-    """Cancels the block and raises `Lost` when the lock is lost, unless an `async with` does that."""
+    """Cancels the block and raises `Lost` when the guard's lock is lost.
+
+    It does nothing if the same lock is already watched for this task, as it is inside the lock's
+    `async with`.
+    """
     task = asyncio.current_task()
     watch = None if task is None or (id(guard._hold), id(task)) in _watches else _LossWatch(guard, task)
     try:
@@ -147,7 +163,8 @@ class Scope:
                 with watch.uncommitted:
                     await wait(release)
             except Lost as late:
-                # A block that has caught its cancellation was cut short.
+                # If the loss cancelled the block, the block does not count as having returned, even if it
+                # caught the cancellation.
                 watch.guard._leave_block(late, has_returned=loss is None)
                 raise
         if isinstance(exception, Lost):
@@ -187,14 +204,15 @@ class _LossWatch:
             _deferred[self._task].append(self._cancel)
             return
         try:
-            # The task's context has its transactions, which the cancellation will roll back.
+            # Check in the task's context, because that has the task's transactions. The error must account
+            # for them, since the cancellation will roll them back.
             self._context.run(self._check)
         except Lost as loss:
             self._loss = loss
             self._task.cancel()
 
     def stop(self) -> Lost | None:
-        """Returns the loss if it is the only reason why the task was cancelled."""
+        """Stops watching. Returns the `Lost` error if the task was cancelled only because of the loss."""
         _watches.pop((id(self.hold), id(self._task)), None)
         ended, self._ended = self._ended, None
         if ended is not None:
@@ -206,6 +224,7 @@ class _LossWatch:
             try:
                 self._check()
             except Lost as loss:
-                # This one also knows of a commit that was noted since.
+                # Prefer the new error to `self._loss`, because it also reflects any commit that was recorded
+                # after the cancellation.
                 return loss
         return self._loss if is_only_reason else None

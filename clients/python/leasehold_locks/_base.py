@@ -1,4 +1,4 @@
-"""What clients and lock handles of both APIs have in common."""
+"""The base classes that the blocking API and the asyncio API share for clients and lock handles."""
 
 import os
 import re
@@ -20,7 +20,11 @@ _TOKEN_MAX = 2**53 - 1
 
 
 def _with_absolute_path(url: str) -> str:
-    """A client connects later, and again in each child. Another directory would then give it other locks."""
+    """Makes a relative path in a `sqlite:` or `config:` URL absolute.
+
+    A client connects only at its first use, and again in each forked child. If the working directory has
+    changed by then, a relative path would lead to a different set of locks.
+    """
     scheme, _, rest = url.partition(":")
     path = rest.removeprefix("//")
     if (
@@ -35,7 +39,10 @@ def _with_absolute_path(url: str) -> str:
 
 
 def _warn_if_meant_as_relative(url: str) -> None:
-    """After three slashes, SQLAlchemy and dj-database-url read a relative path."""
+    """Warns if the path in a `sqlite:///PATH` URL was probably meant to be relative.
+
+    leasehold reads that path as absolute, but SQLAlchemy and dj-database-url read it as relative.
+    """
     if not (match := re.match(r"sqlite(\+\w+)?:///([^/?]+)([^?]*)", url)):
         return
     driver, first, rest = match.groups()
@@ -49,9 +56,9 @@ def _warn_if_meant_as_relative(url: str) -> None:
 
 
 class BaseClient:
-    """A configuration, and its connection in this process."""
+    """The base of both `Client` classes: the client's configuration, and its connection in this process."""
 
-    # A client that an earlier release has pickled lacks it.
+    # This default is for clients that were pickled by an earlier release, which lack the attribute.
     _finishes_on_stop: Declaration = None
 
     def __init__(self, native: _native.Client, engine: str, finishes_on_stop: Declaration = None) -> None:
@@ -148,8 +155,9 @@ class BaseClient:
             timeout: How long a call waits for the lock. By default it waits without a limit, and with
                 `on_busy="skip"` not at all.
             on_busy: Whether a call raises `Busy` or is skipped when the timeout ends. By default it raises,
-                unless another run of the same occurrence has the lock. That run may be dead, so give
-                `"raise"` for a task that must not be dropped: it raises until the occurrence is finished.
+                but it is skipped if another run of the same occurrence (the same scheduled time, period or
+                key) has the lock. That run may have died, so pass `"raise"` explicitly for a task that must
+                not be dropped. Calls then raise until the occurrence is finished.
             schedule: Skips a call if any host has run the function for the latest time of this cron
                 expression, such as `"0 20 * * 1-5"`. `current_guard().scheduled` is that time.
             timezone: The zone of `schedule`, such as `"Europe/Berlin"`; by default this host's.
@@ -157,11 +165,14 @@ class BaseClient:
                 this period, from 1 second to 31 days. Something else, such as cron, must make the calls.
             once_for: Skips a call if any host has run the function for this key, among the last 1,000 keys.
                 It is a template too.
-            attempts: Starts an occurrence at most this often. If none succeeds, later calls raise `Refused`.
+            attempts: Starts an occurrence at most this often. If no attempt succeeds, later calls for that
+                occurrence raise `Refused`.
             at_most_once: Never starts an occurrence twice. By default the next call retries a run that
                 raised an exception, was stopped, or whose host died.
-            polling: Declares that calls come between the times of `schedule`, so a late skip is no warning.
-            record: Keeps a `history` without `schedule`, `once_per` or `once_for`, which always keep one.
+            polling: Declares that the function is also called between the times of `schedule`. A call that is
+                skipped long after the scheduled time then logs no warning.
+            record: Records the runs for `history`. With `schedule`, `once_per` or `once_for`, they are always
+                recorded.
             finishes_on_stop: Whether the function returns only when its work is done. If not, a run fails if
                 SIGTERM, SIGINT, SIGQUIT or a cancellation arrives meanwhile. The default is the client's.
             options: See `Options`.
@@ -193,7 +204,10 @@ class BaseClient:
 
 
 class Handle:
-    """Names and options. A handle has no state, so threads and tasks can share it, and it can be pickled."""
+    """The names and options of a lock, from which requests are created.
+
+    A handle has no other state, so threads and tasks can share it, and it can be pickled.
+    """
 
     def __init__(self, client: _native.Client, names: list[str], options: Options) -> None:
         self._client = client
@@ -220,7 +234,8 @@ class Handle:
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {', '.join(map(repr, self._names))}>"
 
-    # Type checkers report this mistake by themselves.
+    # These methods only explain the mistake of using a handle in `with`. They are hidden from type checkers,
+    # so that those still report the mistake.
     if not TYPE_CHECKING:
 
         def __enter__(self, *_: object) -> None:

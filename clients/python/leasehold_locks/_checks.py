@@ -1,7 +1,11 @@
-"""All checks for code that its lock may not protect. No lock depends on them.
+"""Checks that detect application code which its lock may not protect. Locking works without them.
 
-A fact may refuse, and a guess only warns. `LEASEHOLD_CHECKS=strict` also refuses the guesses that use
-`_suspect`, and `off` runs nothing here. A check returns its refusal, because one that raises has failed.
+A check that is certain of a mistake may raise an error, and one that only suspects a mistake logs a warning.
+With `LEASEHOLD_CHECKS=strict`, the suspicions that go through `_suspect` raise an error too. With `off`, no
+check runs.
+
+A check returns the exception for the application, and `_check` raises it. If a check itself raises, it counts
+as broken and is switched off.
 """
 
 import os
@@ -32,10 +36,12 @@ _QUOTES = '"`;,)'
 # Methods of the objects that Celery, Dramatiq and Huey make of a function.
 _TASK_METHODS = ("apply_async", "send_with_options", "call_local")
 
-# The driver's connection and the task of each open fence. A list is emptied at the end, for copied contexts.
+# One `[driver's connection, task]` list for each fence that is open in this context. A fence empties its list
+# when it ends, so that copies of the context also see that it has ended.
 fences: ContextVar[tuple[list[object], ...]] = ContextVar("leasehold_locks.fences", default=())
 _jobs: WeakValueDictionary[object, Any] = WeakValueDictionary()
-# The lock under which a transaction has last read each table, and those whose tables it has then changed.
+# For each transaction: a map from each table to the lock under which the transaction last read it, and the
+# set of locks under which it read a table that it later changed.
 _reads: "WeakKeyDictionary[Transaction, tuple[dict[str, Lock], set[Lock]]]" = WeakKeyDictionary()
 
 
@@ -44,9 +50,11 @@ class Notes:
 
     place = ""
     has_committed = False
-    # The generator that made it, and the line that resumed that.
+    # If a generator made the request: the id of that generator's frame, and the code, line and thread that
+    # resumed it.
     generator: tuple[int, object] | None = None
-    # Under a job: the transactions that have written, and the sessions that were used.
+    # Set only for a job's lock: the transactions that have written under it, and the SQLAlchemy sessions that
+    # were used under it.
     work: "WeakSet[Any] | None" = None
 
 
@@ -82,7 +90,10 @@ def _package(frame: Any) -> str:
 
 @_check
 def decorator_order(function: object, place: str) -> Exception | None:
-    """The caller may also wrap a task on purpose, for a direct call."""
+    """Detects `@exclusive` above a task framework's decorator, where the framework's calls bypass the lock.
+
+    This is only a suspicion, because the application may wrap a task on purpose in order to call it directly.
+    """
     if not any(hasattr(function.__class__, method) for method in _TASK_METHODS):
         return None
     return _suspect(
@@ -94,7 +105,11 @@ def decorator_order(function: object, place: str) -> Exception | None:
 
 @_check
 def collection_in_name(cls: Any, template: str, value: object = None) -> Exception | None:
-    """A tuple is a composite key, and another collection may be one."""
+    """Detects a collection in a lock's name template, which yields one name instead of a lock for each item.
+
+    A tuple is accepted as a composite key. Another collection may be meant as one too, so this is only a
+    suspicion.
+    """
     has_own_text = cls.__str__ is not object.__str__ or cls.__format__ is not object.__format__
     is_collection = issubclass(cls, Sized) and issubclass(cls, Iterable) and not issubclass(cls, tuple)
     if not ((is_collection and not has_own_text) or (hasattr(cls, "ndim") and getattr(value, "ndim", False))):
@@ -108,7 +123,10 @@ def collection_in_name(cls: Any, template: str, value: object = None) -> Excepti
 
 @_check
 def shared_job(engine: object, name: str, key: str, job: Any) -> Exception | None:
-    """Two functions for the same occurrences may be two ways to start the same work."""
+    """Detects two functions that are declared as the same job, so that only one runs for each occurrence.
+
+    This is only a suspicion, because they may be two ways to start the same work.
+    """
     first, second = _jobs.setdefault((engine, name, key), job).description, job.description
     is_local = first.rpartition("<locals>")[0] != second.rpartition("<locals>")[0]
     if first == second or is_local or "<lambda>" in first + second:
@@ -132,7 +150,8 @@ def lazy_result(result: Any, function: Any, place: str, is_awaited: bool) -> Exc
             "which runs after its lock is released; put @exclusive directly on the `async def`, return a "
             "list, or use `with` inside"
         )
-        # If the result is the function's own body, none of that has run under the lock.
+        # If the result is a generator or coroutine of the decorated function itself, none of the function's
+        # body has run under the lock, so the mistake is certain.
         body = getattr(result, "gen", result)
         codes = [getattr(body, name) for name in ("gi_code", "ag_code", "cr_code") if hasattr(body, name)]
         is_body = getattr(inspect.unwrap(function), "__code__", None) in codes
@@ -163,7 +182,12 @@ def locate(lock: "Lock", place: str | None) -> None:
 
 @_check
 def interleaved_generators(lock: "Lock", held: "list[Lock]") -> Exception | None:
-    """A line that resumes two generators in turn may be a scheduler. Context managers and fixtures nest."""
+    """Detects two generators that run in turn and share one reentrant lock.
+
+    If the same line of code resumes both, that line may be a scheduler whose tasks are generators, and these
+    tasks would not exclude each other. Generators that implement context managers or pytest fixtures are
+    ignored, because they nest.
+    """
     for frame, _ in walk_stack(sys._getframe(1)):
         if frame.f_code.co_flags & _CO_GENERATOR and frame.f_code.co_name != "<genexpr>":
             caller = frame.f_back
@@ -171,7 +195,8 @@ def interleaved_generators(lock: "Lock", held: "list[Lock]") -> Exception | None
                 lock.generator = id(frame), (id(caller.f_code), caller.f_lineno, get_ident())
     if not (own := lock.generator):
         return None
-    # The first one is the holder. A re-entry counts as held for as long as that is.
+    # The first entry of `held` with this name is the request that acquired the lock. Later entries are
+    # re-entries, which stay in `held` for as long as the first does.
     first = next((other.generator for other in held if other.name == lock.name), None)
     if not first or first[0] == own[0] or first[1] != own[1]:
         return None
@@ -184,7 +209,8 @@ def interleaved_generators(lock: "Lock", held: "list[Lock]") -> Exception | None
 
 @_check
 def note_read(transaction: "Transaction", statement: str, held: "list[Lock]") -> None:
-    # A read after the commit, such as a refresh, prepares no write.
+    # Ignore a read that follows a commit under the lock, such as an ORM's refresh of an object, because it
+    # does not prepare a write.
     if held and not held[-1].has_committed:
         tables, _ = _reads.setdefault(transaction, ({}, set()))
         tables.update((table.strip(_QUOTES), held[-1]) for table in _TABLES.findall(statement))
@@ -193,7 +219,8 @@ def note_read(transaction: "Transaction", statement: str, held: "list[Lock]") ->
 @_check
 def note_write(transaction: "Transaction", table: str, held: "list[Lock]") -> None:
     _note_work(transaction, held)
-    # A session sends its changes at the commit, which may follow the release.
+    # A SQLAlchemy session sends its changes only at the commit, which may follow the release. So attribute
+    # the write to the lock under which the table was read.
     tables, changed = _reads.get(transaction, ({}, set()))
     if lock := tables.get(table.strip(_QUOTES)):
         changed.add(lock)
@@ -229,7 +256,10 @@ def note_job(held: "Callable[[], list[Lock]]") -> None:
 @cache
 @_check
 def _watch_sessions(held: "Callable[[], list[Lock]]") -> None:
-    """A session's unsent changes show in no statement."""
+    """Wraps SQLAlchemy's `Session` to record which sessions are used under a job's lock.
+
+    Watching statements is not enough, because a session can have changes that it has not sent yet.
+    """
     from sqlalchemy.orm import Session
 
     note = _check(_note_work)
@@ -260,7 +290,7 @@ def uncommitted_job(place: str, held: "list[Lock]") -> None:
 @_check
 def uncommitted_argument(place: str, arguments: list[Any], is_job: bool) -> None:
     for value in arguments:
-        # A connection that has been closed may refuse the question.
+        # A closed connection may raise an error when it is asked for its transaction state.
         if (module := str(type(value).__module__)).startswith(("psycopg", "sqlite3", "asyncpg")):
             with suppress(Exception):
                 # psycopg also begins a transaction for a read, so only its explicit blocks count.
@@ -292,7 +322,11 @@ def in_fence(driver: object, watch_orms: Callable[[], object]) -> Iterator[None]
 
 @_check
 def write_around_fence(write: str, driver: object) -> None:
-    """A task that the block has started may have work of its own."""
+    """Warns about a write that runs inside a fenced block, but on a connection that is not fenced.
+
+    Writes of other asyncio tasks are ignored, because a task that the block has started may do unrelated
+    work.
+    """
     if not (around := [fence for fence in map(tuple, fences.get()) if fence]):
         return
     drivers, tasks = zip(*around, strict=True)
@@ -305,5 +339,8 @@ def write_around_fence(write: str, driver: object) -> None:
 
 @_check
 def late_task(refusal: Exception) -> Exception | None:
-    """A task that uses a fence's connection after the block may have work of its own."""
+    """Reports a task that uses a fence's connection after the fenced block has ended.
+
+    This is only a suspicion, because the task may do unrelated work.
+    """
     return _suspect(refusal)

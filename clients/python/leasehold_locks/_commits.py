@@ -1,7 +1,8 @@
-"""Notes the commits of Django and SQLAlchemy under a lock, for `Lost.committed` and `Lost.progress`.
+"""Records the commits of Django and SQLAlchemy under a lock, for `Lost.committed` and `Lost.progress`.
 
-It wraps methods of an ORM that the application has imported. SQLAlchemy's events would not do: none follows a
-commit, any listener slows all queries, and adding one fails the queries that are running the others.
+This module wraps methods of each ORM that the application has imported. SQLAlchemy's events are not suitable:
+no event fires after a commit, any listener slows all queries, and adding a listener fails the queries that
+are calling the existing listeners at that moment.
 """
 
 import gc
@@ -17,7 +18,8 @@ from weakref import ref
 from . import _checks, _hosts, _native, _progress
 from ._errors import Lost
 
-# Bounds the cost of a statement for a caller that holds many locks.
+# How many locks are tracked in one context. The limit bounds the overhead of each SQL statement for a caller
+# that holds many locks.
 _LOCKS_MAX = 8
 _MYSQL_DEADLOCK = 1213
 _CONNECTION_ERRORS = ("OperationalError", "InterfaceError", "DBAPIError")
@@ -25,9 +27,10 @@ _WRITE = re.compile(
     r"\s*(?:/\*.*?\*/\s*)?((?:INSERT|UPDATE|DELETE|REPLACE|MERGE)\s+(?:INTO |FROM )?(\S+))", re.I
 )
 _CONTROL = re.compile(r"\s*(SAVEPOINT|RELEASE|ROLLBACK|COMMIT)\b(?:.*\s([^\s;]+))?", re.I)
-# The attribute of an ORM's connection that has its `Transaction`.
+# The name of the attribute in which an ORM's connection stores its `Transaction`.
 _STATE = "_leasehold_writes"
-# The methods of a driver's cursor that bypass `execute`, and the statement of those that are not given one.
+# The methods of a driver's cursor that bypass `execute`. Each maps to the SQL to assume for it, or to `None`
+# if its first argument is the SQL.
 _BYPASSES = {"copy": None, "copy_expert": None, "executescript": None, "copy_from": "INSERT"}
 _DIALECTS = {"sqlite": "sqlite", "mysql": "mysql", "mariadb": "mysql"}
 
@@ -36,12 +39,13 @@ _installed: dict[str, object] = {}
 
 
 class Lock(_checks.Notes):
-    """A request in this context."""
+    """A lock request of the current `contextvars` context, and the transactions that wrote under it."""
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.trace = _native.Trace()
-        # Unlike a `WeakSet`, this can be copied while another thread changes it.
+        # A plain set of weak references, because a `WeakSet` cannot be copied while another thread changes
+        # it.
         self.writers: set[ref[Transaction]] = set()
 
 
@@ -49,11 +53,12 @@ class Transaction:
     """The locks under which a transaction has changed rows."""
 
     def __init__(self) -> None:
-        # Its start, and each savepoint since.
+        # One level for the start of the transaction, and one for each savepoint since. Each has the
+        # savepoint's name and the locks under which rows were changed at that level.
         self._levels: list[tuple[str | None, set[Lock]]] = [("", set())]
         self.is_aborted = self.has_aborted_copy = self.has_committed = False
         self.fence: _progress.Fence | None = None
-        # The holds under which it may have written.
+        # The `Work` of each hold under which this transaction may have written.
         self.works: set[_progress.Work] = set()
 
     def note_sent(self) -> None:
@@ -71,7 +76,8 @@ class Transaction:
             lock.writers.add(ref(self))
 
     def control(self, verb: str, savepoint: str | None = None) -> None:
-        # An unknown savepoint is older than all of the writes.
+        # A savepoint that is not in `_levels` was created before all recorded writes, so it counts as level
+        # 0.
         level = max((at for at, (name, _) in enumerate(self._levels) if name == savepoint), default=0)
         if verb == "SAVEPOINT":
             self._levels.append((savepoint, set()))
@@ -94,13 +100,18 @@ class Transaction:
 
 
 class Uncommitted:
-    """Work that a loss rolls back. It makes `Lost.committed` false, even after an earlier commit."""
+    """Tracks the transactions of a hold that a loss of the lock rolls back.
+
+    As a context manager, it updates a `Lost` error that passes through it. It sets `progress`, and if such a
+    transaction exists, it makes `committed` false, even after an earlier commit.
+    """
 
     def __init__(self, hold: _native.Hold, work: _progress.Work) -> None:
         self._hold, self._work = hold, work
         # The transactions of fences and of `until_commit` that are open, or that the loss has ended.
         self.own: set[object] = set()
-        # Those that had changed rows when the loss was reported. They may still commit.
+        # The ORM transactions that had changed rows under the lock when the loss was reported. They may still
+        # commit.
         self._writers: set[Transaction] = set()
 
     def __enter__(self) -> None:
@@ -119,7 +130,7 @@ class Uncommitted:
             undone = [each for each in undone if not isinstance(each, _progress.Fence) or each.is_admitted]
         if undone:
             loss.committed = False
-            # The native module has put its advice last.
+            # The native module's message ends with the advice not to repeat the work. Replace that part.
             reason = str(loss).rpartition("; ")[0]
             loss.args = (
                 f"{reason}; its latest work has not committed, but another transaction under it has",
@@ -127,7 +138,10 @@ class Uncommitted:
 
 
 def watch(name: str, is_reentrant: bool, place: str | None) -> _native.Trace | None:
-    """Returns the trace for a request, if anything follows its lock."""
+    """Starts tracking a lock request in this context, and returns the `Trace` that reports its state.
+
+    Returns `None` if no tracking is needed, because no ORM is watched and the lock is not reentrant.
+    """
     if not install() and not is_reentrant:
         return None
     lock, outer = Lock(name), held()
@@ -144,7 +158,7 @@ def held() -> list[Lock]:
 
 
 def install() -> bool:
-    """Returns whether the application has imported an ORM that is watched."""
+    """Wraps the methods of each imported ORM, unless hooks are off. Returns whether any ORM is wrapped."""
     for orm in _ORMS if _hosts.may_patch() else ():
         if orm.module not in _installed and orm.module in sys.modules:
             orm.safely(orm.install)
@@ -169,23 +183,27 @@ class _Orm:
         raise NotImplementedError
 
     def install(self) -> None:
-        # The fences import this module.
+        # Imported here to avoid a cycle, because the `fence` package imports this module.
         from .fence._writes import writes
 
         self._writes = writes
         methods = self.methods()
         _hosts.require_known(self.name)
-        # Another thread may be here too.
+        # Two threads may get here at once. Only the one whose `setdefault` wins wraps the methods.
         if _installed.setdefault(self.module, methods) is methods:
             for cls, name, around in methods:
                 if around in (self.commit, self.roll_back):
                     _hosts.wrap(cls, name, around)
                 else:
-                    # These return the wrapper itself, which saves calls in every query.
+                    # Here `around` takes the method and returns its wrapper. Compared with `_hosts.wrap`,
+                    # that saves function calls in every query.
                     setattr(cls, name, wraps(method := getattr(cls, name))(around(method)))
 
     def _unless_idle(self, method: Callable[..., Any]) -> Callable[..., Any]:
-        """Every query of the process passes through this, so it avoids further calls."""
+        """Wraps an ORM's method so that it goes through `execute` only while there is something to track.
+
+        Every query of the process passes through the wrapper, so it makes as few function calls as possible.
+        """
         locks, works, fences = _locks.get, _progress.works.get, _checks.fences.get
 
         def execute(*args: Any, **kwargs: Any) -> Any:
@@ -211,9 +229,13 @@ class _Orm:
         return result
 
     def _failed(self, connection: Any, error: BaseException) -> None:
-        """The application may catch the error, and commit what the server has already rolled back."""
+        """Records what a failed statement has done to its transaction.
+
+        The application may catch the error and then commit. If the server has already rolled the transaction
+        back, that must not count as a commit.
+        """
         is_unanswered = not isinstance(error, Exception) or type(error).__name__ in _CONNECTION_ERRORS
-        # Under autocommit, a statement is its own commit.
+        # Under autocommit, each statement commits by itself, so one that got no answer may have committed.
         if is_unanswered and _hosts.is_set_to_autocommit(connection):
             for work in _progress.current():
                 work.may_have_committed = True
@@ -222,7 +244,8 @@ class _Orm:
             if cause.args[:1] == (_MYSQL_DEADLOCK,) or _hosts.in_transaction(driver) is False:
                 transaction.control("ROLLBACK")
             elif _hosts.is_aborted(driver) or hasattr(driver, "is_in_transaction"):
-                # asyncpg cannot tell, but only the server's errors have a severity.
+                # asyncpg does not report whether the transaction is aborted. An error from the server aborts
+                # it, and only such errors have a `severity`.
                 transaction.is_aborted |= bool(
                     _hosts.is_aborted(driver) or getattr(cause.__cause__, "severity", None)
                 )
@@ -261,7 +284,8 @@ class _Orm:
         if not (transaction := getattr(connection, _STATE, None)):
             return method(connection, *args, **kwargs)
         aio = sys.modules.get("leasehold_locks._asyncio") if _hosts.current_task() else None
-        # A fence can still refuse this commit, and notes it itself.
+        # In a fenced transaction, the fence can still refuse this commit, so the fence calls `note_sent`
+        # itself.
         if not transaction.fence:
             transaction.note_sent()
         try:
@@ -303,7 +327,7 @@ class _Django(_Orm):
         ]
 
     def _begin(self, method: Callable[..., Any]) -> Callable[..., Any]:
-        """`atomic` begins its transaction by turning autocommit off."""
+        """Wraps `set_autocommit`, because `atomic` begins its transaction by turning autocommit off."""
 
         def call(connection: Any, /, *args: Any, **kwargs: Any) -> None:
             method(connection, *args, **kwargs)
@@ -330,7 +354,10 @@ class _Django(_Orm):
 
     @contextmanager
     def _copying(self, block: Any, cursor: Any, sql: object) -> Iterator[Any]:
-        """psycopg's `copy` returns a context manager, and its rows are stored only if that ends normally."""
+        """Wraps the context manager that psycopg's `copy` returns.
+
+        The write is recorded only if the block ends normally, because otherwise its rows are not stored.
+        """
         try:
             with block as copy:
                 yield copy
@@ -357,7 +384,8 @@ class _SqlAlchemy(_Orm):
     def methods(self) -> list[tuple[type, str, Callable[..., Any]]]:
         from sqlalchemy.engine import Connection
 
-        # The first lock may be inside a transaction, and SQLAlchemy has no list of its connections.
+        # The process may take its first lock inside a transaction that began before these wrappers existed.
+        # SQLAlchemy has no list of its connections, so find them through the garbage collector.
         for each in gc.get_referrers(Connection, *Connection.__subclasses__()):
             if issubclass(type(each), Connection) and getattr(each, "_transaction", None):
                 _progress.note_begin(each)
@@ -390,7 +418,7 @@ class _SqlAlchemy(_Orm):
 
 
 class _Sessions(_SqlAlchemy):
-    """A session can have unsent changes without a connection."""
+    """Tracks SQLAlchemy's sessions, because a session can have unsent changes without a connection."""
 
     module = "sqlalchemy.orm"
 

@@ -34,7 +34,10 @@ _guard: ContextVar[Lease] = ContextVar("leasehold_locks.guard")
 
 
 class _Omitted(str):
-    """The default of `on_busy`. It equals "raise", but skips an occurrence that another run has started."""
+    """The type of the default value of `on_busy`, which tells it apart from an explicit "raise".
+
+    The default equals "raise", but a call is skipped if another run has started the same occurrence.
+    """
 
 
 RAISE_BY_DEFAULT: Any = _Omitted("raise")
@@ -138,13 +141,14 @@ class Exclusive:
 
         if not callable(function) or isinstance(function, staticmethod | type):
             raise TypeError("exclusive decorates a function; put it below @classmethod or @staticmethod")
-        # For an object, what matters is its `__call__`.
+        # For a callable object, its `__call__` method decides whether it is a generator or a coroutine.
         forms = (function, type(function).__call__)
         if any(inspect.isgeneratorfunction(form) or inspect.isasyncgenfunction(form) for form in forms):
             raise TypeError("a generator would run after its lock is released; use `with` inside it instead")
         locked = _Locked(self, function)
 
-        # cloudpickle copies these with the globals that they name, so they name none.
+        # cloudpickle copies these two functions together with every global that they refer to, so they must
+        # not refer to any.
         def call(*args: Any, **kwargs: Any) -> Any:
             return locked.call(args, kwargs)
 
@@ -155,12 +159,12 @@ class Exclusive:
 
 
 def _describe(function: Any) -> str:
-    """Names the work of a callable, in the same way after a reload of its module."""
+    """Returns the name and file of the function behind a callable, stable across module reloads."""
     import inspect
 
     while isinstance(function := inspect.unwrap(function), functools.partial):
         function = function.func
-    # A notebook's cells have different file names, but one module.
+    # Use the module's file or name, not the code's file name, which differs between the cells of a notebook.
     file = getattr(function, "__globals__", {}).get("__file__") or getattr(function, "__module__", None)
     name = getattr(function, "__qualname__", type(function).__qualname__)
     line = f":{function.__code__.co_firstlineno}" if name.endswith("<lambda>") else ""
@@ -216,11 +220,13 @@ class _Locked:
                 _checks.uncommitted_job(self._place, _commits.held())
             else:
                 yield
-            # After a re-entry, the outer hold may cover the commit.
+            # Skip this check for a reentrant lock (`_terms[5]`), because an outer hold of the same lock may
+            # last until the commit.
             if not self._options._terms[5]:
                 _checks.uncommitted_argument(self._place, arguments, bool(stops))
         finally:
-            # A coroutine that is collected with its closed loop ends in another context.
+            # If a coroutine is garbage-collected after its loop has closed, this runs in another context,
+            # where `reset` raises `ValueError`.
             with suppress(ValueError):
                 _guard.reset(outer)
 

@@ -21,22 +21,25 @@ class Lost(Error):
     committed: bool = False
     """Deprecated, because it cannot say whether to retry; use `progress`.
 
-    It says whether work under the lock has taken effect all the same. That is a fence's commit, a write that
-    Django or SQLAlchemy has committed, or any command but GET through a Redis fence. It is false if the loss
+    It says whether work under the lock has taken effect despite the loss: a fence has committed, Django or
+    SQLAlchemy has committed a write, or a Redis fence has run any command but GET. It is false if the loss
     rolls a transaction back, even after an earlier commit.
     """
 
     @cached_property
     def progress(self) -> Literal["finished", "partial", "nothing-seen"]:
-        """How far the work got. Confirm only `finished`, and retry only `nothing-seen`.
+        """How far the work got. Treat it as done only if `finished`, and retry it only if `nothing-seen`.
 
-        `finished`: the block returned, and no transaction under or around it is open, or was refused or
-        rolled back by the loss. Otherwise `partial` if a commit was seen or sent. It is also `partial` while
-        another thread has a statement or a transaction of this work that can still commit. Only fences,
-        Django and SQLAlchemy are seen, and a thread that is between two statements is not. With
-        `LEASEHOLD_HOOKS=off`, it is always `partial` if Django or SQLAlchemy has been imported.
+        `finished` means that the lock's block returned, and that no transaction inside or around the block is
+        still open, or was refused or rolled back because of the loss. Otherwise the value is `partial` if a
+        commit was seen or sent. It is also `partial` while another thread has a statement or a transaction of
+        this work that can still commit.
+
+        leasehold sees only work that goes through fences, Django and SQLAlchemy, and it does not see a thread
+        that is between two statements. With `LEASEHOLD_HOOKS=off`, the value is always `partial` if Django or
+        SQLAlchemy has been imported.
         """
-        # That module needs the native one, which imports this one.
+        # Imported here to avoid a cycle: `_hosts` needs the native module, which imports this module.
         from ._hosts import has_unseen_orm
 
         return "partial" if self.committed or has_unseen_orm() else "nothing-seen"
@@ -48,7 +51,7 @@ class Stale(Error):
     token: int
     """The token that was refused."""
     seen: int
-    """The storage's mark, which the token had to reach."""
+    """The highest token that the storage has seen (its mark). It refuses lower tokens."""
 
 
 class InvalidInput(Error, ValueError):

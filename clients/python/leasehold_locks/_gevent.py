@@ -1,4 +1,4 @@
-"""Waits for a native call in a greenlet. The native module imports this when its thread has a hub."""
+"""Waits for a native call in a greenlet. The native module imports this in a thread with a gevent hub."""
 
 from typing import Any
 from weakref import WeakKeyDictionary

@@ -1,4 +1,4 @@
-"""What the package must do differently beside green threads. It imports neither gevent nor eventlet."""
+"""Adapts the package to the green threads of gevent and eventlet, without loading either library itself."""
 
 import sys
 from collections import deque
@@ -14,7 +14,11 @@ register_at_fork(after_in_child=_pending.clear)
 
 
 def refuse_eventlet(*, waits: bool) -> None:
-    """eventlet would make the logging thread a green one, and a wait would stop the lock's holder."""
+    """Raises `Unsupported` if eventlet has patched threads, or if the caller `waits` in a green thread.
+
+    Patching would turn this package's logging thread into a green thread. A wait would block all green
+    threads, including the one that holds the lock.
+    """
     if "eventlet.patcher" not in sys.modules:
         return
     import eventlet
@@ -46,9 +50,10 @@ def note_hub() -> None:
 
 
 def spawn(work: Callable[[], object]) -> bool:
-    """Has a greenlet of the main thread do `work`, if gevent has patched the locks. Returns whether it does.
+    """Schedules `work` in a greenlet of the main thread, if gevent has patched `threading`.
 
-    Those locks, such as a log handler's, can miss a wakeup if a real thread uses them too.
+    Returns false if it has not scheduled `work`, which the caller must then run. A greenlet is needed because
+    gevent's patched locks, such as a log handler's, can miss a wakeup if a real thread uses them too.
     """
     if _main_hub is None or _main_hub.loop is None:
         return False
@@ -58,7 +63,11 @@ def spawn(work: Callable[[], object]) -> bool:
 
 
 def in_thread(function: Callable[[Any], Any], argument: object) -> Any:
-    """Moves work from a greenlet of `spawn` to a real thread. Without gevent, the caller already is one."""
+    """Calls `function(argument)` in a real thread, and returns its result.
+
+    A greenlet that `spawn` has started uses gevent's thread pool. Any other caller is already a real thread,
+    and calls the function directly.
+    """
     if _main_hub is None or not sys.modules["gevent"].get_hub().main_hub:
         return function(argument)
     return _main_hub.threadpool.apply(function, (argument,))

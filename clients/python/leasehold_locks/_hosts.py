@@ -1,4 +1,7 @@
-"""What the package asks of the application's libraries, and how it contains its own failures there."""
+"""Helpers that inspect and wrap the application's libraries, such as ORMs and database drivers.
+
+`contained` keeps a failure of such code from reaching the application.
+"""
 
 import os
 import re
@@ -13,7 +16,8 @@ from . import _service, _system
 P = ParamSpec("P")
 R = TypeVar("R")
 
-# The oldest release of each library whose methods are wrapped, and the newest major version.
+# For each library whose methods are wrapped: the oldest supported release, and the newest supported major
+# version.
 _VERSIONS = {"django": ((3, 2), 6), "sqlalchemy": ((1, 4), 2)}
 _PQTRANS_INERROR = 3
 
@@ -33,7 +37,11 @@ def has_unseen_orm() -> bool:
 
 
 def contained(feature: str) -> Callable[[Callable[P, R]], Callable[P, R | None]]:
-    """Makes a function's failure switch its feature off, instead of reaching the application."""
+    """Returns a decorator that keeps a function's exceptions from reaching the application.
+
+    After the first exception it logs a warning, and all functions of this `feature` do nothing and return
+    `None`. An exception from a signal handler still propagates.
+    """
 
     def decorate(function: Callable[P, R]) -> Callable[P, R | None]:
         def call(*args: P.args, **kwargs: P.kwargs) -> R | None:
@@ -52,7 +60,11 @@ def contained(feature: str) -> Callable[[Callable[P, R]], Callable[P, R | None]]
 
 
 def is_from_signal_handler(error: BaseException) -> bool:
-    """Looks for a stop signal's handler, or any function that got the interrupted frame as an argument."""
+    """Whether a signal handler raised `error`, as far as its traceback shows.
+
+    A frame counts as a handler if it runs the current handler of a stop signal, or if it got its caller's
+    frame as an argument, because Python passes the interrupted frame to a handler.
+    """
     import signal
 
     handlers = (signal.getsignal(getattr(signal, name)) for name in _system.STOP_SIGNALS)
@@ -80,14 +92,19 @@ class _Block:
         try:
             self._steps.throw(error)
         except BaseException as raised:
-            # A generator turns `StopIteration` into another error.
+            # A generator turns a `StopIteration` that is thrown into it into a `RuntimeError`. That still
+            # counts as the original error.
             if raised is not error and not (isinstance(error, StopIteration) and raised.__cause__ is error):
                 raise
             error.with_traceback(traceback)
 
 
 def block(function: Callable[P, Generator[None]]) -> Callable[P, _Block]:
-    """A `contextmanager` that suppresses nothing. The standard one fails on an exception that is frozen."""
+    """Like `contextlib.contextmanager`, but the block's exception is never suppressed.
+
+    The standard decorator assigns to the exception's `__traceback__`, which fails if the exception is
+    immutable, such as a frozen dataclass.
+    """
     return lambda *args, **kwargs: _Block(function(*args, **kwargs))
 
 
@@ -105,14 +122,17 @@ def require_known(library: str) -> None:
 
 
 def wrap(target: object, name: str, around: Callable[..., Any]) -> None:
-    """Has a method call `around(method, ...)`. Unlike adding a listener, that is safe while it runs."""
+    """Replaces the method `name` of `target` with one that calls `around(method, ...)`.
+
+    Unlike adding an event listener, this is safe while another thread runs the method.
+    """
     method = getattr(target, name)
     setattr(target, name, wraps(method)(lambda *args, **kwargs: around(method, *args, **kwargs)))
 
 
 @block
 def wrapped(instance: object, name: str, around: Callable[..., Any]) -> Generator[None]:
-    """Wraps one object's method for a block."""
+    """Wraps a method of one object, as `wrap` does, until the `with` block ends."""
     previous = getattr(instance, name)
     wrap(instance, name, around)
     try:
@@ -135,7 +155,10 @@ def _status(driver: Any) -> int | None:
 
 
 def in_transaction(driver: Any) -> bool | None:
-    """Asks a driver's connection, without I/O. MySQL's drivers cannot tell."""
+    """Whether a driver's connection is in a transaction, without I/O.
+
+    The result is `None` if the driver does not report that, as MySQL's drivers do not.
+    """
     if (status := _status(driver)) is not None:
         return bool(status)
     if hasattr(driver, "is_in_transaction"):
@@ -144,7 +167,10 @@ def in_transaction(driver: Any) -> bool | None:
 
 
 def is_aborted(driver: Any) -> bool | None:
-    """Whether an error has made PostgreSQL's COMMIT a rollback. Only psycopg can tell."""
+    """Whether an error has aborted a PostgreSQL transaction, so that COMMIT would roll it back.
+
+    Only psycopg reports this. The result is `None` for other drivers.
+    """
     return None if (status := _status(driver)) is None else status == _PQTRANS_INERROR
 
 
@@ -162,7 +188,10 @@ def autocommits(connection: Any) -> bool | None:
 
 
 def is_set_to_autocommit(connection: Any) -> bool:
-    """Asks a connection of either ORM, whose driver's connection may be broken."""
+    """Whether a Django or SQLAlchemy connection is configured for autocommit.
+
+    This reads the ORM's setting, because the driver's connection may be broken.
+    """
     return bool(
         connection.autocommit if hasattr(connection, "vendor") else connection._is_autocommit_isolation()
     )
@@ -172,5 +201,6 @@ def test_blocks(connection: Any) -> int:
     """Counts the open `atomic` blocks of Django's `TestCase`, which never commit."""
     if hasattr(connection, "atomic_blocks"):
         return sum(block._from_testcase for block in connection.atomic_blocks)
-    # Before Django 4.1 they have no mark. There is one for the class, and one for the test.
+    # Before Django 4.1, these blocks are not marked. A running `TestCase` turns `_ensure_durability` off, and
+    # has two blocks: one for the class and one for the test.
     return 0 if sys.modules["django.db.transaction"].Atomic._ensure_durability else 2

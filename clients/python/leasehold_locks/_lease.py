@@ -1,6 +1,6 @@
-"""What guards, terms and campaigns of both APIs have in common. None of it does I/O.
+"""The base classes of guards, terms and campaigns, for the blocking and the asyncio API. They do no I/O.
 
-The native module creates these classes and then sets `_hold`, so they must not define `__init__`.
+The native module instantiates them and then sets `_hold`, so they must not define `__init__`.
 """
 
 from collections.abc import Sequence
@@ -22,7 +22,11 @@ class Holder:
 
     @cached_property
     def _work(self) -> Work:
-        """A lock gets its own at the grant. That of a term sees only fences."""
+        """The record of the work under this hold, for `Lost.progress`.
+
+        For a lock, `GuardFactory` sets this attribute at the grant. This default is for an election's term,
+        and it records only the transactions of fences.
+        """
         return Work(_native.Trace(), [])
 
     @cached_property
@@ -30,7 +34,10 @@ class Holder:
         return Uncommitted(self._hold, self._work)
 
     def _leave_block(self, loss: Lost, has_returned: bool) -> None:
-        """Called after the release, also by the native module, with an error that leaves the block."""
+        """Sets the final `progress` of a `Lost` error that propagates out of the lock's block.
+
+        `Scope` and the native module call this after the release.
+        """
         self._work.report(loss, has_returned=has_returned and not self._is_reentry)
 
 
@@ -55,9 +62,10 @@ class Validity(Holder):
             self._hold.check(self._index)
 
     def extend(self, duration: _arguments.Seconds) -> None:
-        """Moves the limit of `at_most` to this long from now, unless it is later. It does no I/O.
+        """Moves the end of the maximum hold (`at_most`) to `duration` from now, unless it is already later.
 
-        Call it in each round of work that may hang. Without `at_most`, it only checks the lock.
+        Call it in each round of work that may hang. It does no I/O. Without `at_most`, it only checks the
+        lock.
 
         Raises:
             Lost: The hold or the term has ended.
@@ -165,5 +173,8 @@ class BaseCampaign(Holder):
     """A candidacy, which runs in the background."""
 
     def stand(self) -> None:
-        """Stands again after `resign`, or after a term with `at_most`, at the end of the queue."""
+        """Becomes a candidate again, at the end of the queue.
+
+        Call it after `resign`, or after a term with `at_most`.
+        """
         self._hold.stand()

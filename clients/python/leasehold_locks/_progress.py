@@ -10,7 +10,8 @@ from weakref import ref
 from . import _hosts, _native
 from ._errors import Lost
 
-# Bounds the cost of a statement for a caller that holds many locks.
+# How many holds are tracked in one context. The limit bounds the overhead of each SQL statement for a caller
+# that holds many locks.
 _WORKS_MAX = 16
 
 works: ContextVar[tuple["Work", ...]] = ContextVar("leasehold_locks.works", default=())
@@ -27,14 +28,19 @@ class Work:
         self.trace, self.names = trace, names
         self._around = _handles.get()
         self.handles: set[ref[Any]] = set()
-        # The handles on which a statement is running.
+        # The sessions, connections and fences on which a statement of this work is running.
         self.running: list[object] = []
 
     def report(self, loss: Lost, *, has_returned: bool = False) -> None:
-        """Sets the progress. An error of an inner block keeps what that block has done."""
-        # The error will roll an open transaction back.
+        """Sets `loss.progress` from what is known of this work.
+
+        If the error comes from an inner lock's block that has made progress, it is not reset to
+        `nothing-seen`.
+        """
+        # If a transaction is open, or that is unknown, assume that the error will roll it back.
         self.was_refused |= self._is_in_transaction() is not False
-        # This comes first, because a thread notes its commit before its statement counts as ended.
+        # Check other threads before reading `may_have_committed`. A thread records its commit before its
+        # statement counts as ended, so in this order no commit is missed.
         if self._continues_in_another_thread() or _hosts.has_unseen_orm():
             loss.progress = "partial"
         elif has_returned and not self.was_refused:
@@ -66,10 +72,14 @@ class Work:
 
 
 class Fence:
-    """A fence's transaction, which counts for its own holds and for those around it."""
+    """The state of a fence's transaction.
+
+    It counts as work of the holds that the fence checks, and of all other holds of the current context.
+    """
 
     is_open = is_admitted = has_written = False
-    # Only while it is open, because a connection keeps its last fence.
+    # The leases that the fence checks. They are cleared when the transaction ends, because a connection keeps
+    # a reference to its last fence.
     leases: Sequence[Any] = ()
 
     def __init__(self, own: list[Work]) -> None:
@@ -122,7 +132,7 @@ def current() -> list[Work]:
 
 @_hosts.contained("the detection of open transactions")
 def note_use(handle: Any, under: list[Work]) -> None:
-    # A released hold counts too, because its error is reported after the release.
+    # Include released holds (`works.get()`), because a hold's `Lost` error is reported after its release.
     handle._leasehold_user = threading.get_ident(), (*under, *works.get())
     for work in under:
         work.handles.add(ref(handle, work.handles.discard))
@@ -130,7 +140,10 @@ def note_use(handle: Any, under: list[Work]) -> None:
 
 @_hosts.block
 def statement(handle: object, under: list[Work]) -> Generator[None]:
-    """Surrounds a statement and the noting of its result."""
+    """Marks a statement as running on `handle` for each work in `under`.
+
+    The block must both run the statement and record its result.
+    """
     note_use(handle, under)
     for work in under:
         work.running.append(handle)
@@ -138,7 +151,8 @@ def statement(handle: object, under: list[Work]) -> Generator[None]:
         yield
     finally:
         for work in under:
-            # The result is not noted for a hold that has been released meanwhile.
+            # If the hold was released while the statement ran, the result was not recorded for it, so assume
+            # that the statement may have committed.
             if work.trace.released:
                 work.may_have_committed = True
             work.running.remove(handle)
@@ -146,7 +160,10 @@ def statement(handle: object, under: list[Work]) -> Generator[None]:
 
 @_hosts.contained("the detection of open transactions")
 def note_begin(handle: Any) -> None:
-    """Remembers a handle also for the locks that this context takes later."""
+    """Records that a session, connection or fence begins a transaction.
+
+    Locks that this context takes later also see it, as a transaction around them.
+    """
     if ref(handle) not in (known := _handles.get()):
         _handles.set((*[each for each in known if (old := each()) and old.in_transaction()], ref(handle)))
     if works.get():

@@ -18,7 +18,7 @@ class Claim(NamedTuple):
     weight: int
     """How much of the lock's capacity it takes."""
     token: int | None
-    """`None` for a waiter, and for a lock of another program's client."""
+    """The fencing token. It is `None` for a waiter, and for a lock that was taken without leasehold."""
     age: float | None
     """The seconds since it joined the queue, if the engine knows them."""
     ttl_left: float | None
@@ -33,7 +33,10 @@ class Claim(NamedTuple):
 
 
 class _DeadClaim(Claim):
-    """A subclass, because a further field would break callers that unpack a `Claim`."""
+    """A claim whose `looks_dead` is true.
+
+    This is a subclass because a further field would break callers that unpack a `Claim`.
+    """
 
     __slots__ = ()
 
@@ -70,11 +73,14 @@ class Run(NamedTuple):
     owner: str
     token: int
     started: datetime
-    """On the clock of the host that ran it."""
+    """When the run started, on the clock of the host that ran it."""
     duration: float | None
-    """In seconds; `None` if no end is recorded."""
+    """How long the run took, in seconds; `None` if no end is recorded."""
     end: str | None
-    """`succeeded`, `failed`, `stopped`, `lock lost`, `exit N` or `signal N`; `None` if it runs or died."""
+    """How the run ended: `succeeded`, `failed`, `stopped`, `lock lost`, `exit N` or `signal N`.
+
+    It is `None` if the run is still in progress, or if its process died.
+    """
     succeeded: bool
     key: str | None
     """Its `once_for` key."""
@@ -86,7 +92,10 @@ class Run(NamedTuple):
 
 
 class _ScheduledRun(Run):
-    """A subclass, because a further field would break callers that unpack a `Run`."""
+    """A run that has a `scheduled` time.
+
+    This is a subclass because a further field would break callers that unpack a `Run`.
+    """
 
     _scheduled: datetime
 
@@ -95,7 +104,7 @@ class _ScheduledRun(Run):
 
 
 def ask(client: _native.Client, what: str, **fields: object) -> _native.Call:
-    """Starts a query, whose answer one of the following functions reads."""
+    """Starts a native query. Its answer is JSON, which one of the functions below parses."""
     return client.query(json.dumps({"what": what, **fields}))
 
 

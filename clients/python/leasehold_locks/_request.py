@@ -1,4 +1,4 @@
-"""Creates the native request for a lock, after the checks of its surroundings."""
+"""Creates the native request for a lock, and sets up the checks and the tracking of commits for it."""
 
 from typing import Any, Literal, TypeAlias
 
@@ -20,7 +20,8 @@ def create(
     skips: str | None = None,
 ) -> _native.Request:
     _green.refuse_eventlet(waits=timeout != 0)
-    # Permits limit a load and readers change nothing, so neither has to outlast a commit.
+    # A permit only limits load, and a reader changes nothing. Neither has to be held until a transaction
+    # commits, so `_commits` does not track them.
     trace = None if kind[0] in ("permits", "read") else _commits.watch(names[0], terms[5], place)
     if trace is None:
         _commits.install()

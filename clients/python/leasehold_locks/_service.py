@@ -25,12 +25,18 @@ _warned: set[str] = set()
 
 
 def register_exit_handler() -> None:
-    """Registers it at import, so that it runs after the handlers that the application registers later."""
+    """Registers the `atexit` handler that releases this process's locks.
+
+    The package calls this when it is imported. Exit handlers run in reverse order, so this one runs after
+    those that the application registers later.
+    """
     atexit.register(_release_at_exit)
 
 
 def _release_at_exit() -> None:
-    # Only daemon threads are left beside this one. Their identifiers are real ones, even under gevent.
+    # Python has already joined the non-daemon threads, so all other threads are daemons. They may still be
+    # working under their locks, so those locks are not released. `sys._current_frames` returns the
+    # identifiers of real threads, even under gevent.
     this = sys._getframe()
     _native.release_at_exit({thread for thread, frame in sys._current_frames().items() if frame is not this})
     _green.run_pending()
@@ -63,7 +69,7 @@ def start() -> None:
     _green.refuse_eventlet(waits=False)
     _green.note_hub()
     _started_in = os.getpid()
-    # Python refuses new threads during its exit. Locks work without these.
+    # Python refuses to start threads while it exits. Locks work without these threads.
     with suppress(RuntimeError):
         _start_thread(_serve, logging.getLogger("leasehold_locks"))
         for work in _repeated:
@@ -71,7 +77,7 @@ def start() -> None:
 
 
 def _start_thread(function: Callable[..., object], argument: object) -> None:
-    """Starts a daemon thread that is no greenlet."""
+    """Starts a real daemon thread, even if gevent has patched threads to be greenlets."""
     _green.original("_thread", "start_new_thread")(function, (argument,))
 
 
@@ -86,7 +92,8 @@ def _serve(logger: logging.Logger) -> None:
     while True:
         events = _native.next_events()[::-1]
         while events:
-            # A handler or filter that fails must not end the thread. A dropped request fails its login.
+            # A logging handler or filter that raises must not end this thread. If an error drops a
+            # `LoginRequest` unanswered, that login fails.
             with suppress(Exception):
                 _handle(logger, events.pop())
 
@@ -124,7 +131,8 @@ def _resolve(result: Any, loop: "AbstractEventLoop | None") -> Any:
 
     if loop is not None and loop.is_running():
         return asyncio.run_coroutine_threadsafe(run(), loop).result()
-    # All greenlets of a thread would see this loop as theirs.
+    # Run the new loop in a real thread. In a greenlet, all other greenlets of the same thread would see it as
+    # their running loop.
     return _green.in_thread(asyncio.run, run())
 
 

@@ -1,4 +1,7 @@
-"""Tells whether a signal or a cancellation has reached a job's function, which then may not have finished."""
+"""Detects stops: signals such as SIGTERM, and cancellations of an asyncio task.
+
+A job's function that returns after a stop may not have finished its work.
+"""
 
 import os
 import sys
@@ -24,7 +27,8 @@ def declared_by_environment() -> bool | None:
 
 @cache
 def _count_signals() -> None:
-    # Every form of `signal.signal` calls this module, and replaces the native handler that counts.
+    # Installing a Python signal handler replaces the native handler that counts stops. Every form of
+    # `signal.signal` goes through the module `_signal`, so wrap it there to reinstall the counter.
     module: Any = import_module("_signal")
     install = module.signal
 
@@ -40,13 +44,18 @@ def _count_signals() -> None:
 
 
 class Stops:
-    """The stops since a call began. One during its wait for the lock counts, because the work may heed it."""
+    """Counts the stop signals and cancellations since a call of a job began.
+
+    A stop that arrives while the call waits for the lock counts too, because the job's function may see it
+    and return early.
+    """
 
     def __init__(self, of_job: bool | None, of_client: bool | None, task: "Task[Any] | None") -> None:
-        """Takes the declarations that a return means finished."""
+        """`of_job` and `of_client` are the `finishes_on_stop` settings of the job and of its client."""
         declared = of_client if of_job is None else of_job
         self.finishes = declared_by_environment() if declared is None else declared
-        # A job's own declaration does not cover `sys.exit(0)` after a signal, so it needs the count.
+        # `finishes_on_stop=True` on the job itself covers a return, but not `sys.exit(0)` after a signal, so
+        # signals must still be counted in that case.
         self._counts_signals = bool(of_job or not self.finishes)
         if self._counts_signals:
             _count_signals()
@@ -59,7 +68,10 @@ class Stops:
         return signals + (self._task.cancelling() if self._task else 0)
 
     def _cancel(self, cancel: Callable[..., bool], *args: Any, **kwargs: Any) -> bool:
-        """Before Python 3.13, a `TaskGroup` that fails in its exit leaves its task marked as cancelled."""
+        """Wraps the task's `cancel`, so that an exiting `TaskGroup` does not count as a stop.
+
+        Before Python 3.13, a `TaskGroup` that fails in its exit leaves its task marked as cancelled.
+        """
         frame = sys._getframe(1)
         while frame.f_back and frame.f_globals.get("__package__") == __package__:
             frame = frame.f_back
@@ -90,7 +102,8 @@ class Stops:
                 "finishes_on_stop=True, and if the work gave up, raise an exception or pass "
                 "finishes_on_stop=False"
             )
-        # A process may also survive a signal, and must then be able to finish its jobs.
+        # A signal that arrived before this call began only causes a warning, because a process may survive a
+        # signal, and must then be able to finish its jobs.
         elif self._is_in_doubt and not is_stopped:
             _service.warn_once(
                 f"the job under {place} began after this process was asked to stop, and counts as done; if "

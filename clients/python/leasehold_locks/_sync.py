@@ -116,7 +116,8 @@ class Mutex(BaseMutex):
 class RwLock(Handle):
     """A lock for many readers or one writer.
 
-    A reader queues behind a waiting writer, so a thread that reads within its own read can deadlock.
+    A reader queues behind a waiting writer, so a thread that asks for a read lock while it already holds it
+    can deadlock.
     """
 
     def read(self, timeout: Seconds | None = None) -> AbstractContextManager[Guard, None]:
@@ -204,7 +205,10 @@ class Term(BaseTerm):
 
 
 class Campaign(BaseCampaign):
-    """A candidacy. It retries through outages, and without `at_most` stands again after each loss."""
+    """A candidacy in an election, which retries through outages.
+
+    Without `at_most`, it becomes a candidate again each time that it loses the leadership.
+    """
 
     @property
     def term(self) -> Term | None:
@@ -217,7 +221,10 @@ class Campaign(BaseCampaign):
         return term
 
     def resign(self) -> None:
-        """Gives up the lead or the place in the queue until `stand`. Stop the leader's work first."""
+        """Gives up the leadership, or leaves the queue, until `stand` is called.
+
+        Stop the leader's work first.
+        """
         self._hold.resign().wait()
 
 
@@ -293,10 +300,11 @@ class Client(BaseClient):
             grace: How long before the end of its lease a leader steps down if it cannot renew it. The default
                 is a quarter of the TTL, and the limit is half.
             fenced: See `Options`.
-            keep_trying: Makes a campaign wait for an engine that is unreachable at its start. Once it has
-                worked, it also retries `Denied` and `Corrupt`.
+            keep_trying: Makes a campaign wait for an engine that is unreachable at its start. After its first
+                success, the campaign also retries the errors `Denied` and `Corrupt`.
             at_most: Ends a term after this long, unless the leader calls `extend`. The grace period follows.
-                After any term, the campaign then stands again only on `stand` or `elected`.
+                With this option, the campaign becomes a candidate again after a term only when you call
+                `stand` or `elected`.
         """
         return Election(
             self._native, name, grace, keep_trying, {"ttl": ttl, "fenced": fenced, "at_most": at_most}

@@ -24,7 +24,10 @@ def has_windows_root(path: str) -> bool:
 
 
 def add_reader(loop: "AbstractEventLoop", descriptor: int, callback: Callable[[], None]) -> None:
-    """Runs `callback` whenever bytes arrive on a socket, until the loop closes. It may consume them."""
+    """Runs `callback` whenever bytes arrive on a socket, until the loop closes.
+
+    On Windows' default loop, some of the bytes have already been read and discarded when `callback` runs.
+    """
     try:
         loop.add_reader(descriptor, callback)
     except NotImplementedError:
@@ -32,9 +35,10 @@ def add_reader(loop: "AbstractEventLoop", descriptor: int, callback: Callable[[]
 
 
 class _ProactorReader:
-    """Windows' default loop can only receive from a socket.
+    """Emulates `add_reader` on Windows' default loop, which can receive from a socket but cannot watch one.
 
-    This runs `sock_recv` without a task, because a shutdown cancels all tasks and then awaits their releases.
+    It drives `sock_recv` without a task. A shutdown cancels all tasks and then waits while they release their
+    locks, and this reader must still be running to report those releases.
     """
 
     def __init__(self, loop: "AbstractEventLoop", descriptor: int, callback: Callable[[], None]) -> None:

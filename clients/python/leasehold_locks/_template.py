@@ -70,7 +70,11 @@ class Template(Formatter):
         return self._check(value, format(value, format_spec))
 
     def _check(self, value: object, text: str) -> str:
-        """Looks for the object's own address, and for any other in Python's usual form. A str is data."""
+        """Returns `text`, the formatted `value`, or raises `TypeError` if it contains a memory address.
+
+        It looks for the address of `value` itself, and for any address in Python's usual form, `at 0x...`. A
+        str, bytes or int is not checked, because its text is the caller's data.
+        """
         if not isinstance(value, str | bytes | int) and (
             f"{id(value):x}" in text.lower() or re.search(rf"\b{id(value)}\b", text) or _ADDRESS.search(text)
         ):
@@ -82,7 +86,11 @@ class Template(Formatter):
 
 
 class NameTemplate(Template):
-    """A lock's name. Unlike a key, a name with a collection looks as if it locked each item."""
+    """The template of a lock's name, which also checks for collections among its values.
+
+    A name that contains a collection looks as if it locked each item, but it is one lock. A job's key cannot
+    be misread in that way, so `Template` has no such check.
+    """
 
     def __init__(self, text: str, signature: inspect.Signature) -> None:
         super().__init__(text, signature)

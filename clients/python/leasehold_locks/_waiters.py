@@ -15,7 +15,10 @@ class Waiters:
         self._keys = count()
 
     def add(self, call: _native.Call, callback: Callable[[], object]) -> int | None:
-        """Runs `callback` in the loop when the call finishes. Returns a key; `None` if it already has."""
+        """Arranges for the loop to run `callback` when the call finishes, and returns its key in `callbacks`.
+
+        If the call has already finished, it returns `None`, and `callback` does not run.
+        """
         key = next(self._keys)
         if call.poll(self.port, key):
             return None
@@ -23,7 +26,11 @@ class Waiters:
         return key
 
     def dispatch(self) -> None:
-        """Runs the callbacks of the calls that have finished. In a forked child, all of them have failed."""
+        """Runs the callbacks of the calls that have finished.
+
+        In a forked child it runs all callbacks, because every call that was inherited from the parent has
+        failed.
+        """
         for key in list(self.callbacks) if self.port.inherited else self.port.drain():
             if callback := self.callbacks.pop(key, None):
                 callback()

@@ -49,8 +49,8 @@ def connect(
 ) -> "Client":
     """Returns a client; see `leasehold_locks.connect`. It does no I/O, so it is not awaited.
 
-    A coroutine of `credentials` runs on the event loop that calls this, as long as that loop runs, and
-    otherwise on a loop of its own.
+    If `credentials` is a coroutine function, it runs on the event loop that calls `connect`. If there is no
+    such loop, or it has stopped, it runs on a new loop.
     """
     if callable(credentials):
         credentials = OnLoop(credentials, asyncio._get_running_loop())
@@ -117,7 +117,8 @@ class Mutex(BaseMutex):
 class RwLock(Handle):
     """A lock for many readers or one writer.
 
-    A reader queues behind a waiting writer, so a task that reads within its own read can deadlock.
+    A reader queues behind a waiting writer, so a task that asks for a read lock while it already holds it
+    can deadlock.
     """
 
     def read(self, timeout: Seconds | None = None) -> AbstractAsyncContextManager[Guard, None]:
@@ -205,7 +206,10 @@ class Term(BaseTerm):
 
 
 class Campaign(BaseCampaign):
-    """A candidacy. It retries through outages, and without `at_most` stands again after each loss."""
+    """A candidacy in an election, which retries through outages.
+
+    Without `at_most`, it becomes a candidate again each time that it loses the leadership.
+    """
 
     @property
     def term(self) -> Term | None:
@@ -218,7 +222,10 @@ class Campaign(BaseCampaign):
         return term
 
     async def resign(self) -> None:
-        """Gives up the lead or the place in the queue until `stand`. Stop the leader's work first."""
+        """Gives up the leadership, or leaves the queue, until `stand` is called.
+
+        Stop the leader's work first.
+        """
         await wait(self._hold.resign())
 
 

@@ -59,7 +59,7 @@ def connect(alias: str = "default", *, schema: str | None = None) -> Client:
     Args:
         alias: A key of `DATABASES`.
         schema: The schema of the lock tables on PostgreSQL. It has no effect on SQLite, and MySQL refuses it.
-            All calls for one alias must name the same.
+            All calls for one alias must name the same schema.
     """
     _require_alias(alias)
     _check_schema(schema)
@@ -150,7 +150,8 @@ def _login(settings: Mapping[str, Any]) -> Options:
 def _postgres(settings: Mapping[str, Any]) -> Options:
     found: Options = {"dbname": settings["NAME"], **settings["OPTIONS"], **_login(settings)}
     if "service" not in found:
-        # libpq reads these even if a host is named. The engine does not, and would use other locks.
+        # libpq reads these environment variables even if a host is named. The engine does not, so without
+        # them it would keep the locks in a different place than Django's data.
         for name, variable in ("service", "PGSERVICE"), ("port", "PGPORT"), ("options", "PGOPTIONS"):
             if os.environ.get(variable):
                 found.setdefault(name, os.environ[variable])
@@ -205,7 +206,7 @@ def _option_file(path: str | None, group: str) -> Options:
     try:
         parser.read_string(Path(path).expanduser().read_text())
     except (OSError, ParseError) as error:
-        # The parser's message may quote the password.
+        # Do not show the parser's message, because it may quote the password.
         reason = error.strerror if isinstance(error, OSError) else "it is not a list of groups and options"
         raise ImproperlyConfigured(f"cannot read OPTIONS['read_default_file'], {path}: {reason}") from None
     found = {}
@@ -223,7 +224,10 @@ def _sqlite(name: str) -> str:
 
 
 def _disconnecting(method: Any) -> Any:
-    """Wraps a step of a test runner, after which the clients must connect to another database."""
+    """Wraps a test runner's method that creates, clones or destroys a database, to close all clients first.
+
+    At their next use, the clients connect to the database that the settings then name.
+    """
 
     @wraps(method)
     def wrapper(*args: Any, **kwargs: Any) -> Any:
@@ -235,12 +239,17 @@ def _disconnecting(method: Any) -> Any:
 
 
 def _on_connection(connection: Any, **_: object) -> None:
-    """Except on SQLite, each of those steps first connects to the server under this alias."""
+    """Closes all clients when Django connects under the alias `__no_db__`.
+
+    This replaces `_disconnecting` under `LEASEHOLD_HOOKS=off`. Except on SQLite, a test runner connects under
+    that alias before it creates, clones or destroys a database.
+    """
     for client in list(_clients.values()) if connection.alias == "__no_db__" else ():
         client.close()
 
 
-# Django has no signal for these steps, and PostgreSQL neither copies nor drops a database that is in use.
+# The clients must disconnect before these steps, because PostgreSQL neither copies nor drops a database that
+# is in use. Django has no signal for them.
 if _hosts.may_patch():
     for _step in "create_test_db", "clone_test_db", "destroy_test_db":
         setattr(BaseDatabaseCreation, _step, _disconnecting(getattr(BaseDatabaseCreation, _step)))

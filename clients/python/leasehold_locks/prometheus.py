@@ -27,7 +27,7 @@ def enable(groups: Iterable[str] = (), *, registry: CollectorRegistry = REGISTRY
     Args:
         groups: Patterns such as `"stock/*"`. The label `group` is the first that matches a lock's name, or
             else `other`.
-        registry: Where to export them without that directory.
+        registry: The registry that exports the metrics if `PROMETHEUS_MULTIPROC_DIR` is not set.
     """
     global _groups
     if isinstance(groups, str | bytes) or not isinstance(groups, Iterable):
@@ -63,7 +63,11 @@ def _families() -> Iterable[Metric]:
 
 
 def _samples(series: Any, *, cumulative: bool) -> Iterator[tuple[str, dict[str, str], float]]:
-    """In the files, each value is in one bucket only, and the collector derives the count."""
+    """Yields the name suffix, the extra labels and the value of each sample of a series.
+
+    `cumulative` is false for the files of the multiprocess mode. There, each observation of a histogram is
+    counted in one bucket only, and `MultiProcessCollector` derives `_count`.
+    """
     if series["type"] != "histogram":
         yield "", {}, series["value"]
         return
@@ -105,7 +109,8 @@ class _Files:
                 for series in json.loads(_native.read_metrics(only_changes=True)):
                     self._write(series)
             except OSError as error:
-                # Without a number it comes from a signal handler, such as a TimeoutError.
+                # An `OSError` without an errno, such as a `TimeoutError`, was raised by a signal handler and
+                # not by the write.
                 if error.errno is None:
                     raise
                 _service.warn_once(f"cannot write metrics: {error.strerror}; check PROMETHEUS_MULTIPROC_DIR")
@@ -121,7 +126,8 @@ class _Files:
             if series["type"] == "gauge":
                 cell.set(value)
             else:
-                # An earlier process with the same id may have counted here.
+                # Add the difference instead of setting the value, because an earlier process with the same
+                # PID may have counted in this file.
                 cell.inc(value - (last or 0))
             self._written[identity, index] = cell, value
 

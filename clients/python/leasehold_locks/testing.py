@@ -26,14 +26,15 @@ _isolations = count(1)
 class IsolatedLocks(Client):
     """A client of a test's engine, which also causes faults; see `isolated`.
 
-    A fault begins with the call, and lasts until the end of its `with` block, or else of the test.
+    A fault begins when you call its method. It lasts until the end of the `with` block if you use the result
+    in one, and otherwise until the end of the test.
     """
 
     _isolation: int | None
     _faults: dict[str | None, _Fault | None]
 
     def busy(self, name: str) -> AbstractContextManager[object]:
-        """Has another client take this lock over. A wait with any timeout then ends at once."""
+        """Makes another client take this lock over. A wait for it with any timeout then ends at once."""
         return self._begin(_arguments.name(name), "busy")
 
     def lost(self, name: str) -> AbstractContextManager[object]:
@@ -61,8 +62,8 @@ class IsolatedLocks(Client):
 def isolated() -> Iterator[IsolatedLocks]:
     """Sends every client of this process to one new engine in memory, whatever its URL.
 
-    That includes clients and decorators from the import of a module. The engine's locks and job records end
-    with the block. Other processes do not see them.
+    That includes clients and decorators that were created earlier, when a module was imported. The engine's
+    locks and job records are discarded when the block ends. Other processes do not see them.
     """
     isolation, locks = next(_isolations), IsolatedLocks._create("memory:", None, None, None, None)
     locks._isolation, locks._faults = isolation, {}

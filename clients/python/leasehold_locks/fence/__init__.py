@@ -1,7 +1,7 @@
 """Fences, with which the storage refuses a holder that has lost its lock.
 
-They keep the same marks as the Rust crate `leasehold-fence`. Each imports its library when it is first
-called.
+A fence stores the highest token that it has seen for each lock, the lock's mark. These fences use the same
+marks as the Rust crate `leasehold-fence`. Each function imports its database library at its first call.
 
 An SQL fence is a transaction. Entering begins it and raises the lock's mark, or raises `Stale`. Leaving
 commits it, or rolls it back after an exception. It must be the outermost transaction, so that the commit
@@ -9,7 +9,8 @@ precedes the release. A statement that would end it earlier raises `RuntimeError
 transaction is rolled back at once, and the next statement or the end of the block raises `Lost`; see also
 `Lost.progress`. A write of Django or SQLAlchemy through another connection is not fenced, and is logged.
 
-The fence lets its exclusive guards pass the triggers of `leasehold schema fence`.
+If a table has the triggers of `leasehold schema fence`, an SQL fence declares the token of an exclusive guard
+to them, so that they accept its writes.
 """
 
 from __future__ import annotations
@@ -103,7 +104,8 @@ def redis(
 def redis(guard: Holder, client: object, key: str | bytes) -> object:
     """Returns fenced access to `key` and the keys with the same hash tag, for `with` or `async with`.
 
-    Entering raises the mark. Each command checks it again and takes effect at once: there is no transaction.
+    Entering raises the lock's mark to the guard's token. Each command checks the token against the mark again
+    and takes effect at once: there is no transaction.
     """
     from ._redis import enter
 

@@ -38,7 +38,7 @@ def transaction(marks: Marks, alias: str) -> Iterator[None]:
             if reset := _triggers.declare(fence, connection.connection):
                 stack.callback(_reset, connection, reset)
         monitor = Monitor(marks, connection.vendor, connection.connection, connection.connection)
-        # A `TestCase` has begun the real transaction.
+        # Under a `TestCase`, the real transaction belongs to the test, so a loss must not roll it back.
         aborting = monitor.aborting(
             lambda: not connection.closed_in_transaction and not test_blocks(connection)
         )
@@ -54,7 +54,10 @@ def transaction(marks: Marks, alias: str) -> Iterator[None]:
 
 
 def _run(cursor: Any, statement: str, values: Mapping[str, object]) -> None:
-    """Before Django 4.2, SQLite has no named placeholders."""
+    """Runs a statement after converting its named placeholders to positional ones.
+
+    Before Django 4.2, the SQLite backend does not support named placeholders.
+    """
     parts = re.split(r"%\((\w+)\)s", statement)
     cursor.execute("%s".join(parts[::2]), [values[name] for name in parts[1::2]])
 
@@ -75,6 +78,6 @@ def _reset(connection: Any, statement: str) -> None:
         with connection.wrap_database_errors:
             _triggers.run(statement, connection.connection)
     except BaseException:
-        # It must not be used again with the token.
+        # The connection may still have the token declared to the triggers, so it must not be reused.
         connection.close()
         raise

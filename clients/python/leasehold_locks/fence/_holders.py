@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from .._lease import Lease
 
-# A guard, the term of an election, or the sequencer of one.
+# A guard, the term of an election, or the text in the `sequencer` property of either.
 Holder = Lease | str
 Holders = Holder | Iterable[Holder]
 

@@ -1,4 +1,4 @@
-"""Keeps the statements of a fenced block inside its transaction, and ends that transaction with the lock."""
+"""Keeps the statements of a fenced block inside its transaction, and rolls that back if the lock is lost."""
 
 import _thread
 from collections.abc import Callable, Generator, Iterator
@@ -29,7 +29,8 @@ class Monitor:
         self._marks = marks
         self._driver = driver
         self._dialect = dialect_of(database)
-        # If the driver cannot tell, a missing savepoint shows that the transaction has ended.
+        # Some drivers cannot tell whether a transaction is open. For those, set a savepoint now: if it is
+        # missing in `finish`, the transaction has ended early.
         self._with_savepoint = dbapi if self._dialect == "mysql" or in_transaction(driver) is None else None
         if self._with_savepoint:
             _triggers.run("SAVEPOINT leasehold_fence", dbapi)
@@ -42,7 +43,8 @@ class Monitor:
             return
         if words := _statements.ending(statement, self._dialect, self._driver):
             raise _left(f"`{words}` would end the fence's transaction")
-        # In this order, the background thread either sees the statement or has it refused.
+        # Set `_is_running` before checking the lock. After a loss, either the check refuses the statement, or
+        # the background thread sees it running and does not roll back beneath it.
         try:
             self._is_running = True
             self._check()
@@ -54,7 +56,11 @@ class Monitor:
         self._is_running = False
 
     def noting_write(self, operation: Any, statement: object, cursor: object) -> Generator[Any, Any, Any]:
-        """Wraps an operation of psycopg. The hooks of an ORM note its writes, unless they are off."""
+        """Wraps an operation of psycopg, to record whether its statement has written.
+
+        For an ORM, the wrappers in `_commits` record the writes. If those are off, the ORM's fence calls
+        `note_write` itself.
+        """
         result = yield from operation
         self.note_write(statement, cursor)
         return result
@@ -64,7 +70,7 @@ class Monitor:
         state.has_written = state.has_written or bool(writes(statement, cursor, self._dialect, self._driver))
 
     def _ended_early(self) -> RuntimeError:
-        # It may have been committed.
+        # The statement that ended the transaction may have committed it.
         self._marks.state.note_sent()
         return _left("the fence's transaction has been ended inside its block")
 
@@ -74,13 +80,20 @@ class Monitor:
             raise self._ended_early()
 
     def stop(self) -> None:
-        """Leaves the connection alone from now on, because it may return to its pool."""
+        """Stops the monitor from using the connection, which may now return to its pool.
+
+        If the background thread is using the connection, this waits until it has finished.
+        """
         self._is_stopped = True
         with self._mutex:
             pass
 
     def finish(self) -> bool:
-        """Returns false if COMMIT will roll back, after an error that the block has caught."""
+        """Stops the monitor, and checks that the locks are held and the transaction is still open.
+
+        Returns false if COMMIT will roll back, because the block has caught an error that aborted the
+        transaction.
+        """
         self.stop()
         self._check()
         if self._with_savepoint:
@@ -92,7 +105,10 @@ class Monitor:
 
     @contextmanager
     def reporting_loss(self) -> Iterator[None]:
-        """Turns a driver's error into `Lost`, except that of a commit, whose outcome may be unknown."""
+        """Turns a driver's error into `Lost` if a lock has been lost.
+
+        An error from the commit is left unchanged, because the commit's outcome may be unknown.
+        """
         self._marks.note_begin()
         try:
             yield
@@ -108,7 +124,7 @@ class Monitor:
 
     @contextmanager
     def cancelling(self) -> Iterator[None]:
-        """For asyncio: a loss cancels the block, which then rolls back."""
+        """Cancels the block if a lock is lost, which rolls the transaction back. This is for asyncio."""
         from .._asyncio import cancelling_on_loss
 
         with self.reporting_loss(), ExitStack() as stack:
@@ -118,7 +134,10 @@ class Monitor:
 
     @contextmanager
     def aborting(self, is_ours: Callable[[], bool] = lambda: True) -> Iterator[None]:
-        """For a thread, which cannot be cancelled: after a loss, another one rolls the transaction back."""
+        """Starts a background thread that rolls the transaction back if a lock is lost during the block.
+
+        This is for blocking code, because a thread cannot be cancelled as an asyncio task can.
+        """
         open_block = _thread.allocate_lock()
         try:
             with self.reporting_loss(), open_block:
@@ -151,7 +170,10 @@ class Monitor:
 
 
 def _roll_back(driver: Any) -> None:
-    """Leaves an empty transaction open, so that a statement that bypasses the library does not commit."""
+    """Rolls the transaction back, and leaves a new, empty one open.
+
+    A later statement that is sent directly to the driver, bypassing the monitor, then cannot autocommit.
+    """
     if hasattr(driver, "pgconn"):
         # psycopg refuses `rollback` inside its `transaction` block.
         with driver.lock:

@@ -34,9 +34,10 @@ def _require_idle(connection: Connection[Any] | AsyncConnection[Any]) -> None:
 
 
 class _Wait:
-    """Replaces a connection's `wait`, through which all its operations pass, because psycopg has no hook.
+    """Replaces a connection's `wait` method in order to see its statements.
 
-    It stays for as long as a block is open, or a task that was started in one exists.
+    psycopg has no hook for statements, but all operations of a connection pass through `wait`. The
+    replacement stays installed while a fenced block is open, or while a task that was started in one exists.
     """
 
     def __init__(self, connection: Any) -> None:
@@ -84,7 +85,7 @@ def _hooked(marks: Marks, connection: Any) -> Iterator[None]:
 @contextmanager
 def _monitored(marks: Marks, connection: Any) -> Iterator[None]:
     wait = connection.wait
-    # The marks have been raised by now.
+    # The fence has already run its own statements to raise the marks, so `_Wait` must have seen some.
     if not wait.sees_statements:
         raise RuntimeError(
             "the fence cannot see the statements of this version of psycopg; upgrade leasehold-locks"

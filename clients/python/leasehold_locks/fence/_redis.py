@@ -125,7 +125,8 @@ def enter(holder: object, client: object, key: Key) -> object:
     import redis
     import redis.asyncio
 
-    # A pipeline is a client too, but only queues the check.
+    # Refuse a pipeline, which has `execute`. It is a subclass of the client, but it would only queue the
+    # fence's check instead of running it.
     if not hasattr(client, "execute"):
         if isinstance(client, redis.Redis | redis.RedisCluster):
             return _sync(FencedRedis(holder, client, key))

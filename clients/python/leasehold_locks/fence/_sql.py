@@ -12,7 +12,7 @@ from ._holders import listed, sequencer
 
 TABLE = "leasehold_fence"
 
-# The names of the databases in Django, SQLAlchemy and the command, and the dialect of each.
+# Maps each name that Django, SQLAlchemy or the `leasehold` command uses for a database to its SQL dialect.
 _DIALECTS = {
     "postgresql": "postgres",
     "postgres": "postgres",
@@ -39,7 +39,7 @@ def nested(remedy: str) -> RuntimeError:
 
 
 class Marks:
-    """The marks that one transaction raises."""
+    """The locks whose marks one fenced transaction raises, and the state of that transaction."""
 
     def __init__(self, holders: object, table: str) -> None:
         holders = listed(holders)
@@ -50,7 +50,7 @@ class Marks:
 
     @_hosts.block
     def watching(self, driver: object, orm_connection: Any = None) -> Generator[None]:
-        """Surrounds the transaction's statements."""
+        """Registers the fence as open during the block, for `Lost.progress` and for `_checks`."""
         self.state.is_open, self.state.leases = True, self.leases
         _progress.note_begin(self.state)
         _progress.note_use(self.state, self.state.works)
@@ -66,11 +66,16 @@ class Marks:
         finally:
             self.state.is_open, self.state.leases = False, ()
             if orm_connection:
-                # Django ends the transaction only after this, but its outcome has been noted.
+                # Django ends the transaction only after this block. Its outcome is already recorded, so other
+                # threads need not count the connection as still working.
                 orm_connection._leasehold_user = None
 
     def check(self, *, commits: bool = False) -> None:
-        """Call this last before the commit, so that a `Lost` normally means that nothing has committed."""
+        """Raises `Lost` if a lock has been lost. `commits` says that the caller sends COMMIT next.
+
+        Call this as the last step before the commit, so that a `Lost` normally means that nothing has
+        committed.
+        """
         for lease in self.leases:
             lease._check_before_commit(self.state)
         if commits:

@@ -33,7 +33,8 @@ def transaction(marks: Marks, target: object) -> object:
         target = target()
     if isinstance(target, Session | Connection):
         return _sync(marks, target)
-    # Importing the extension needs greenlet, which a program without it may not have.
+    # Do not import SQLAlchemy's asyncio extension here. It needs greenlet, which a program that does not use
+    # the extension may lack.
     if aio := sys.modules.get("sqlalchemy.ext.asyncio"):
         if isinstance(target, aio.async_scoped_session):
             target = target()
@@ -52,7 +53,7 @@ def _sync(marks: Marks, target: Session | Connection) -> Iterator[None]:
             stack.enter_context(_enter(target, marks, stack).aborting())
             yield
     except (Lost, RuntimeError):
-        # A connection stays unusable after a refused `commit()` inside the block.
+        # After a refused `commit()` inside the block, a connection is unusable until it is rolled back.
         target.rollback()
         raise
 
@@ -64,7 +65,7 @@ async def _async(marks: Marks, target: "AsyncSession | AsyncConnection") -> Asyn
         with Block(await target.run_sync(lambda inner: inner)), ExitStack() as stack:
             async with target.begin():
                 monitor = await target.run_sync(_enter, marks, stack)
-                # This also covers the last flush.
+                # Entered on `stack`, so that it also covers the flush that the commit performs.
                 stack.enter_context(monitor.reporting_loss())
                 with monitor.cancelling():
                     yield
@@ -109,7 +110,10 @@ def _enter(target: Session | Connection, marks: Marks, stack: ExitStack) -> Moni
 
 
 def _listen(target: Session | Connection) -> None:
-    """These listeners stay on their object, because a task of the block may use it later."""
+    """Adds the fence's event listeners to a session or connection, once.
+
+    They are never removed, because a task that was started in the fenced block may use the object afterwards.
+    """
     if target in _hooked:
         return
     _hooked.add(target)
@@ -138,7 +142,11 @@ def _after_statement(conn: Connection, context: Any, statement: str, cursor: obj
 
 @contextmanager
 def _ending(connection: Connection, marks: Marks, fence: SqlFence, monitor: Monitor) -> Iterator[None]:
-    """Acts on the connection's events, which follow the last flush and include a commit inside the block."""
+    """Runs the fence's final steps when the connection commits or rolls back.
+
+    It uses the connection's events, because they fire after a session's last flush, and also for a commit
+    inside the block.
+    """
     reset, commits = _triggers.declare(fence, connection.connection.dbapi_connection), False
 
     has_failed = False
@@ -158,7 +166,8 @@ def _ending(connection: Connection, marks: Marks, fence: SqlFence, monitor: Moni
             try:
                 _triggers.run(reset, connection.connection.dbapi_connection)
             except BaseException:
-                # It must not return to the pool with the token.
+                # The connection may still have the token declared to the triggers, so it must not return to
+                # the pool.
                 connection.invalidate()
                 raise
 
@@ -171,7 +180,7 @@ def _ending(connection: Connection, marks: Marks, fence: SqlFence, monitor: Moni
                 connection.execute(text(statement), {"name": name})
             marks.check(commits=will_commit)
         except BaseException:
-            # SQLAlchemy assumes that a failed commit has ended the transaction.
+            # Roll back here, because SQLAlchemy assumes that a failed commit has ended the transaction.
             if not connection.invalidated:
                 connection.connection.rollback()
             raise
@@ -182,7 +191,8 @@ def _ending(connection: Connection, marks: Marks, fence: SqlFence, monitor: Moni
     event.listen(connection, "commit", before_commit)
     event.listen(connection, "rollback", withdraw_token)
     try:
-        # The event `handle_error` exists only for a whole engine.
+        # Wrap this private method, because the event `handle_error` exists only for a whole SQLAlchemy
+        # engine, not for one connection.
         with _hosts.wrapped(connection, "_handle_dbapi_exception", on_error):
             yield
     except Lost as loss:
@@ -197,7 +207,10 @@ def _ending(connection: Connection, marks: Marks, fence: SqlFence, monitor: Moni
 
 
 def _accepts_statements(connection: Connection) -> bool:
-    """asyncpg does not tell whether an error has aborted the transaction."""
+    """Runs a trivial query, and returns false if it fails.
+
+    This detects a transaction that an error has aborted, because asyncpg does not report that state.
+    """
     try:
         _triggers.run("SELECT 1", connection.connection.dbapi_connection)
     except connection.dialect.loaded_dbapi.Error:

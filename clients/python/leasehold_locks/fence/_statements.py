@@ -1,4 +1,4 @@
-"""Finds statements that would end a transaction. The cases are in clients/binding/statements.json."""
+"""Finds statements that would end a transaction. Test cases are in clients/binding/statements.json."""
 
 import re
 from collections.abc import Iterator
@@ -32,7 +32,8 @@ _ENDS = {
     r"|OPTIMIZE|REPAIR|ANALYZE (\w+ )?TABLES?|(CREATE|DROP)(?! (OR REPLACE )?TEMPORARY | PREPARE )"
     r"|SET(?= (.* , )?(@ @ )?((SESSION|LOCAL) (\. )?)?AUTOCOMMIT (: )?= (?!(0|OFF|FALSE) (,|$)))",
 }
-# A body has statements of its own, and then END.
+# Matches the start of a function or trigger definition with a body. The body's own statements, and the END
+# that closes it, do not end the transaction.
 _BODY = re.compile(r"CREATE (.* BEGIN ATOMIC (?!END )|(TEMP\w* )?TRIGGER .* BEGIN )")
 
 

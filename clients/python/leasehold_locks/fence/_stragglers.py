@@ -1,4 +1,7 @@
-"""Finds tasks that outlive a fenced block, as the others of `asyncio.gather` do when one fails."""
+"""Detects asyncio tasks that outlive the fenced block in which they were started.
+
+For example, when one task of `asyncio.gather` fails, the block ends while the other tasks keep running.
+"""
 
 from contextvars import ContextVar
 from typing import Any
@@ -12,7 +15,10 @@ _blocks: ContextVar[tuple["Block", ...]] = ContextVar("leasehold_locks.blocks", 
 
 
 def _loans(handle: Any) -> object:
-    """A value that changes when a pool of psycopg lends a connection; `None` unless it has lent this one."""
+    """Returns statistics of the connection's psycopg pool, which change when the pool lends a connection.
+
+    Returns `None` unless `handle` is a connection that such a pool has lent out.
+    """
     pool = getattr(handle, "_pool", None)
     return (
         tuple(map(pool.get_stats().get, ("requests_num", "usage_ms")))
@@ -40,7 +46,9 @@ class Block:
             _blocks.reset(self._token)
             _blocks.set(others)
         except ValueError:
-            # The block ends in another context, so the one that entered it would look like a task's.
+            # The block is ending in a different context than it began in, so it cannot be removed from the
+            # original one. Disable it, or `refuse_straggler` would mistake that context for a task that has
+            # outlived the block.
             self.handle = None
 
 
@@ -59,7 +67,8 @@ def refuse_straggler(handle: object) -> None:
         "context=contextvars.Context()"
     )
     may_have_borrowed = _loans(handle) not in (None, block.loans)
-    # The rest of the block's work has been rolled back.
+    # The failed block's other work has been rolled back, so this task's part must not take effect. Refuse it,
+    # unless the task may have borrowed the connection from the pool anew.
     if block.has_failed and not may_have_borrowed:
         raise refusal
     if not may_have_borrowed or current_task() in block.users:

@@ -9,7 +9,11 @@ _FUNCTIONS = "SELECT name FROM pragma_function_list WHERE name IN ('leasehold_to
 
 
 def declare(fence: SqlFence, connection: Any) -> str | None:
-    """Returns the statement that must `run` before the connection is used again, if there is one."""
+    """Declares the fence's token to the triggers.
+
+    Returns the statement that withdraws the token, if one is needed. The caller must `run` it before the
+    connection is used again.
+    """
     if fence.declare is not None:
         run(fence.declare, connection)
     elif fence.token is not None and _define_functions(connection):
@@ -25,9 +29,10 @@ def run(statement: str, connection: Any) -> list[Any]:
 
 
 def _define_functions(connection: Any) -> bool:
-    """Gives SQLite a variable for the token. Returns false if the application has its own function for it.
+    """Defines two SQL functions that set and read the token, because SQLite has no session variables.
 
-    They are defined once, because SQLite cannot replace a function while any cursor is open.
+    Returns false if the application has defined its own `leasehold_token`. The functions are defined only
+    once for each connection, because SQLite cannot replace a function while any cursor is open.
     """
     if defined := run(_FUNCTIONS, connection):
         return len(defined) > 1

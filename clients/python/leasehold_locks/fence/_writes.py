@@ -1,4 +1,4 @@
-"""Finds statements that write. The cases are in clients/binding/losses.json."""
+"""Finds statements that write. Test cases are in clients/binding/losses.json."""
 
 import re
 
@@ -17,7 +17,8 @@ _WRITE = re.compile(
     r"|(WITH|EXPLAIN (\( )?ANALYZE)\b.* (INSERT|DELETE|(?<!FOR )(?<!KEY )UPDATE)) "
 )
 _SELECTS_CALL = re.compile(rf"(?=SELECT|WITH).*\b(SELECT|FROM) (\S+ \. )?(?!{_READS})[\w?]+ \(")
-# The name of each call, with its schema. A name after AS is a type or an alias.
+# Matches the name of each called function, with its schema. A name after AS is skipped, because it is a type
+# or an alias.
 _CALLED = re.compile(rf"(?<!\S)(?<! AS )(?:PG_CATALOG \. )?(?!{_READS})(?P<name>(?:\S+ \. )?[\w?]+) \(")
 
 

@@ -4,7 +4,8 @@
 
 Each function takes what `lock()`, `read()` or `write()` returns, in place of `with`. A transaction that asks
 for the same lock again gets the same guard. If a lock is lost, the commit raises `Lost` and commits nothing.
-A pause between that check and the commit goes unnoticed; only a fence excludes it.
+A lock that is lost during a pause between that check and the commit goes unnoticed. Only a fence protects the
+data in that case.
 """
 
 from __future__ import annotations
@@ -46,7 +47,8 @@ def sqlalchemy(lock: object, session: object) -> object:
     """Acquires a lock, and holds it until the session's transaction has ended. Await it for an async session.
 
     It begins a transaction if there is none. It flushes and expires the session's objects, because they were
-    read before the lock. If the session has joined a connection's transaction, the lock outlasts that too.
+    read before the lock. If the session has joined a connection's transaction, the lock is held until that
+    transaction has ended too.
 
     Raises:
         RuntimeError: Under MySQL's REPEATABLE READ, if the transaction has already used the database.

@@ -9,8 +9,9 @@ from .._hosts import test_blocks
 from ..django import _connection
 from ._guards import Guards, old_snapshot, request_of
 
-# The methods that can end a transaction, and for a commit the one that undoes it. Under a `TestCase`, the
-# application's outermost block is a savepoint.
+# The connection's methods that can end a transaction. Each commit method maps to the rollback method to call
+# instead if a lock is lost. The savepoint methods are included because, under a `TestCase`, the application's
+# outermost block is a savepoint.
 _ENDINGS = {
     "commit": "rollback",
     "savepoint_commit": "savepoint_rollback",

@@ -9,14 +9,15 @@ from .._lease import Lease
 
 
 def request_of(lock: object) -> _native.Request:
-    """Returns the request in a context manager of either API."""
+    """Returns the native request behind the result of `lock()`, from the blocking or the asyncio API."""
     request = getattr(lock, "_request", lock)
     if not isinstance(request, _native.Request):
         raise TypeError(
             f'expected a lock such as locks.mutex("a").lock(timeout=5), not {type(lock).__name__}'
         )
     request.dismiss()
-    # A connection's own wrappers would bypass any that its class gets later.
+    # Wrap the ORM's classes first. The wrappers that `until_commit` puts on a connection call the methods as
+    # they are at that time, so they would bypass class wrappers that are added later.
     _commits.install()
     return request
 
@@ -29,7 +30,7 @@ def old_snapshot(remedy: str) -> RuntimeError:
 
 class Guards:
     def __init__(self) -> None:
-        # With each guard, the transactions that it must outlast.
+        # Maps each guard to the ids of the transactions (`Guards`) that must end before it is released.
         self._guards: dict[Any, set[int]] = {}
         # By client and name: the guard, and the names of all its locks.
         self._locks: dict[tuple[object, str], tuple[Any, list[str]]] = {}
@@ -41,7 +42,10 @@ class Guards:
         return iter(tuple(self._guards))
 
     def find(self, request: _native.Request) -> Any:
-        """Returns a guard if the transaction has the request's locks. Raises `Lost` if it has ended."""
+        """Returns a guard if this transaction already holds the requested locks, and otherwise `None`.
+
+        Raises `Lost` if that hold has ended.
+        """
         if request.key is None:
             return None
         client, names, is_read = request.key

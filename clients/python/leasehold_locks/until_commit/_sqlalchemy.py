@@ -22,7 +22,8 @@ class _Outer(Guards):
     def __init__(self, connection: Any, wait: Callable[[_native.Call], object]) -> None:
         super().__init__()
         self._connection, self._wait = connection, wait
-        # No event follows a commit.
+        # Wrap the connection's private methods, because SQLAlchemy has no event that fires after a
+        # connection's commit.
         with ExitStack() as stack:
             for kind in "", "_twophase":
                 stack.enter_context(
@@ -36,7 +37,7 @@ class _Outer(Guards):
         try:
             self.check()
         except Lost:
-            # SQLAlchemy assumes that a failed commit has ended the transaction.
+            # Roll back here, because SQLAlchemy assumes that a failed commit has ended the transaction.
             self._connection._rollback_impl()
             raise
         self._end(commit, *args, **kwargs)
@@ -62,7 +63,8 @@ class _Transaction(Guards):
 
     def _before_commit(self, session: Session) -> None:
         if self:
-            # The commit would flush after this check, and a flush can wait for long.
+            # Flush first. Otherwise the commit would flush after the check, and the lock could be lost while
+            # that flush waits.
             session.flush()
             self.check()
 
@@ -88,7 +90,8 @@ class _Transaction(Guards):
 
 def acquire(lock: object, session: Any) -> object:
     request = request_of(lock)
-    # Importing the extension needs greenlet, which a program without it may not have.
+    # Do not import SQLAlchemy's asyncio extension here. It needs greenlet, which a program that does not use
+    # the extension may lack.
     aio = sys.modules.get("sqlalchemy.ext.asyncio")
     if isinstance(session, scoped_session) or (aio and isinstance(session, aio.async_scoped_session)):
         session = session()
@@ -133,7 +136,11 @@ def _acquire(
 
 
 def _refuse_old_snapshot(transaction: SessionTransaction) -> None:
-    """MySQL lets a transaction overwrite a row that has changed since its snapshot. PostgreSQL does not."""
+    """Raises an error if the transaction has already used a MySQL connection under REPEATABLE READ.
+
+    Its snapshot may then be older than the lock, and MySQL lets a transaction overwrite a row that has
+    changed since its snapshot. PostgreSQL refuses such a write, so it needs no check.
+    """
     for connection, *_ in set(transaction._connections.values()):
         if (
             connection.dialect.name in ("mysql", "mariadb")
