@@ -1,4 +1,5 @@
-//! A fence for data in this process's memory, and for services.
+//! A fence for data in this process's memory.
+//! The `tower` module also uses it to fence HTTP and gRPC services.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

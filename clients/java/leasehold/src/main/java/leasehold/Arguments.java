@@ -7,7 +7,10 @@ import java.util.Collection;
 import java.util.List;
 import org.jspecify.annotations.Nullable;
 
-/** Checks what the native library cannot see. It checks all ranges itself. */
+/**
+ * Checks arguments for faults that the native library cannot see, such as null. The native library
+ * checks all ranges itself.
+ */
 final class Arguments {
   private static final Duration TIMEOUT_MAX = Duration.ofDays(99 * 365);
 

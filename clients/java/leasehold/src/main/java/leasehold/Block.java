@@ -4,13 +4,19 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
 import org.jspecify.annotations.Nullable;
 
-/** Runs work under a guard, and releases the guard when that work has ended. */
+/**
+ * Runs a block: the work that is passed to a lock's {@code call}, {@code run} or {@code callAsync}.
+ * The lock's guard is released when that work has ended.
+ */
 final class Block {
   private static final ThreadLocal<Integer> DEPTH = ThreadLocal.withInitial(() -> 0);
 
   private Block() {}
 
-  /** The number of this thread's frames for which {@link #isStart} is true. */
+  /**
+   * The number of nested blocks that this thread is running, which is the number of its frames for
+   * which {@link #isStart} is true.
+   */
   static int depth() {
     return DEPTH.get();
   }
@@ -26,8 +32,9 @@ final class Block {
     T result = begin(guard, work);
     if (result instanceof CompletionStage<?> stage) {
       CompletableFuture<?> released = releaseAfter(guard, stage);
-      // The JDK's only public stage is CompletableFuture. A stage of another class cannot be
-      // replaced.
+      // Return the future that also waits for the release, if it fits the caller's type. It fits
+      // for the JDK's stages, because CompletableFuture is the only public one. A stage of another
+      // class is returned unchanged.
       return stage.getClass().getModule().isNamed()
               && stage.getClass().getModule().getName().startsWith("java.")
           ? (T) released
@@ -90,7 +97,10 @@ final class Block {
     }
   }
 
-  /** The result is not a dependent stage, because cancelling one would skip the release. */
+  /**
+   * Releases the guard when the stage completes, and returns a future that completes after the
+   * release. That future is not a dependent stage, because cancelling one would skip the release.
+   */
   private static <T extends @Nullable Object> CompletableFuture<T> releaseAfter(
       Guard guard, CompletionStage<T> stage) {
     var result = new CompletableFuture<T>();

@@ -6,7 +6,10 @@ import java.util.Collections;
 import java.util.List;
 import java.util.Set;
 
-/** Tells apart the tasks of one thread, for which Java has no identity. */
+/**
+ * A snapshot of a thread's stack. Comparing snapshots tells apart the tasks that run on one thread,
+ * because Java gives a task no identity.
+ */
 final class CallStack {
   private static final StackWalker WALKER = StackWalker.getInstance();
   private static final Set<String> TASK_METHODS =
@@ -25,7 +28,7 @@ final class CallStack {
   private static final Set<String> ACQUIRERS =
       Set.of(Lockable.class.getName(), LockView.class.getName());
 
-  /** The outermost first. */
+  /** The stack's frames, the outermost first. */
   private final List<StackFrame> frames;
 
   /** How a thread got from one stack to a later one. */
@@ -33,7 +36,8 @@ final class CallStack {
     /** A method of the same task has moved on to another call. */
     CONTINUED,
     /**
-     * A loop or another callback of the same task, or a later task that starts in the same code.
+     * The stacks do not show whether the task is the same. The later one may be from a loop or
+     * another callback of the same task, or from a later task that starts in the same code.
      */
     AMBIGUOUS,
     /** The earlier task has ended. */
@@ -51,7 +55,10 @@ final class CallStack {
     return new CallStack(frames);
   }
 
-  /** The frames above the running block with this {@link Block#depth}. */
+  /**
+   * Returns the frames from the start of the running {@code Block} that has this {@link
+   * Block#depth}, or the whole stack if there is no such block.
+   */
   CallStack insideBlock(int depth) {
     int seen = 0;
     for (int i = 0; i < frames.size(); i++) {
@@ -89,7 +96,10 @@ final class CallStack {
     return frames.stream().anyMatch(frame -> frame.getClassName().equals(COROUTINE));
   }
 
-  /** Decides by the outermost frame that differs. */
+  /**
+   * Classifies how the thread got from this stack to {@code later}, by the outermost frame in which
+   * they differ.
+   */
   Step stepTo(CallStack later) {
     for (int i = 0; i < Math.min(frames.size(), later.frames.size()); i++) {
       StackFrame before = frames.get(i);

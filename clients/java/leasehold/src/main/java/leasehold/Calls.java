@@ -11,24 +11,32 @@ import org.jspecify.annotations.Nullable;
 /** Sends messages to the native library, and waits for their results. */
 final class Calls {
   /**
-   * How long a platform thread does its own I/O, which saves thread switches. It then waits in
-   * Java, where it can be interrupted.
+   * How long a platform thread stays in the native library and does its call's I/O itself, which
+   * saves thread switches. The thread then waits in Java, where it can be interrupted.
    */
   private static final int NATIVE_WAIT_MILLIS = 20;
 
   private static final @Nullable Method IS_VIRTUAL = findIsVirtual();
 
-  /** What the event `done` completes, for each pending call. */
+  /**
+   * For each pending call, the future to complete when the native library sends the event `done`.
+   */
   private static final Map<Long, CompletableFuture<Boolean>> SIGNALS = new ConcurrentHashMap<>();
 
   private Calls() {}
 
-  /** Waits for the result, and leaves an interrupt pending. */
+  /**
+   * Sends the message and waits for its result. An interrupt does not end the wait, and the
+   * thread's interrupt flag stays set.
+   */
   static Json run(Json message) {
     return await(message, Signal::awaitUninterruptibly);
   }
 
-  /** An interrupt cancels the call, which releases a lock that has not been taken from it. */
+  /**
+   * Sends the message and waits for its result. An interrupt cancels the call. If the call has
+   * already acquired a lock that the caller has not received, that lock is released.
+   */
   static Json runInterruptibly(Json message) throws InterruptedException {
     if (Thread.interrupted()) {
       throw new InterruptedException();
@@ -59,7 +67,8 @@ final class Calls {
   }
 
   /**
-   * Starts a call. Completing the future in any other way cancels it, or passes its value to {@code
+   * Starts a call, and returns a future of its result. If other code completes or cancels the
+   * future first, the call is cancelled, and a value that still arrives is passed to {@code
    * unused}.
    */
   static <T> CompletableFuture<T> start(
@@ -101,7 +110,10 @@ final class Calls {
     }
   }
 
-  /** Registers the signal first, because the event can come before the response. */
+  /**
+   * Asks for a call's result. If the call is still pending, its event `done` completes {@code
+   * signal}. The signal is registered first, because that event can come before the response.
+   */
   private static Json take(long call, CompletableFuture<Boolean> signal) {
     SIGNALS.put(call, signal);
     Json response = send(Json.of("op", "take", "call", call), 0);
@@ -123,7 +135,7 @@ final class Calls {
     }
   }
 
-  /** Makes every pending call look for its result. */
+  /** Makes every pending call poll for its result, in case its event was lost. */
   static void wakeAll() {
     SIGNALS.keySet().forEach(Calls::onDone);
   }

@@ -9,11 +9,11 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 
 /**
- * A candidacy. It retries through outages, and without {@link Election#atMost} stands again after
- * each loss.
+ * A candidacy in an election. It retries through outages. Without {@link Election#atMost}, it
+ * rejoins the queue of candidates each time it loses the lead.
  */
 public final class Campaign implements AutoCloseable {
-  /** Keeps their clients from being collected. */
+  /** The open campaigns, which are kept here so that their clients are not garbage-collected. */
   private static final Set<Campaign> OPEN = ConcurrentHashMap.newKeySet();
 
   private final Request request;
@@ -37,8 +37,8 @@ public final class Campaign implements AutoCloseable {
   }
 
   /**
-   * Waits until this candidate leads. When the timeout ends, it returns nothing and remains a
-   * candidate.
+   * Waits until this candidate leads. If the timeout ends first, the result is empty and the
+   * candidacy continues.
    */
   public Optional<Term> elected(Duration timeout) throws InterruptedException {
     return Calls.runInterruptibly(message("elected").with("timeoutMs", Arguments.timeout(timeout)))
@@ -51,13 +51,17 @@ public final class Campaign implements AutoCloseable {
   }
 
   /**
-   * Gives up the lead or the place in the queue until {@link #stand}. Stop the leader's work first.
+   * Gives up the lead, or leaves the queue of candidates, until {@link #stand} is called. Stop the
+   * leader's work first.
    */
   public void resign() {
     Calls.run(message("resign"));
   }
 
-  /** Stands again after {@link #resign} or a limited term, at the end of the queue. */
+  /**
+   * Rejoins the queue of candidates at its end, after {@link #resign} or after a term in an
+   * election with {@link Election#atMost}.
+   */
   public void stand() {
     Calls.run(message("stand"));
   }
@@ -76,7 +80,10 @@ public final class Campaign implements AutoCloseable {
     return Json.of("op", op, "hold", handle);
   }
 
-  /** Keeps one handle for each term, because callers do not close terms. */
+  /**
+   * Returns the known {@code Term} for this result if there is one, and frees the duplicate native
+   * handle. It also frees the terms that have ended, because callers do not close terms.
+   */
   private Term keep(Json held) {
     Term fresh = new Term(held);
     synchronized (terms) {

@@ -13,7 +13,8 @@ import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
 /**
- * A client's checks for code that its locks may not protect. All are guesses, so they only warn.
+ * A client's checks for application code that its locks may not protect. All are heuristics, so
+ * they only log warnings.
  */
 final class Checks {
   private static final boolean IS_ON = readMode();
@@ -24,12 +25,18 @@ final class Checks {
           "java\\.util\\.(Spliterators\\$\\dAdapter|stream\\.BaseStream)|.*(Flow\\$|reactivestreams\\.)Publisher"
               + "|io\\.(reactivex|smallrye\\.mutiny)\\..*|kotlin.*\\.(Sequence|Flow|Job)");
 
-  /** A stream without operations, and publishers of values that exist already. */
+  /**
+   * Types that look lazy but have no work left: a stream without operations, and publishers of
+   * values that exist already.
+   */
   private static final Pattern FINISHED_TYPES =
       Pattern.compile(
           "java\\.util\\.stream\\.\\w+\\$Head|(reactor|io)\\..*(Just|Empty|Array|Iterable|KnownItem)");
 
-  /** Whether a result of this class may do its work only when it is used. A lambda's is hidden. */
+  /**
+   * Whether a result of this class may do its work only when it is used. That includes a lambda
+   * that implements Runnable, Callable or Supplier, which is recognized by its hidden class.
+   */
   private static final ClassValue<Boolean> IS_LAZY =
       new ClassValue<>() {
         @Override
@@ -59,7 +66,11 @@ final class Checks {
     return !mode.equals("off");
   }
 
-  /** Starts to watch earlier reads, unless another lock of the thread may have covered them. */
+  /**
+   * Starts to watch whether the work uses data that an ORM read before the lock was taken. Returns
+   * null if there is nothing to watch, as when another lock of this thread may have covered those
+   * reads.
+   */
   @Nullable Supplier<Optional<String>> acquired(Request request) {
     return run(
         STALE_READS,
@@ -89,7 +100,7 @@ final class Checks {
                 : null);
   }
 
-  /** The work has ended normally, on the thread that acquired the guard. */
+  /** Runs the checks for work that has ended normally, on the thread that acquired the guard. */
   void closed(Guard guard, Request request, @Nullable Supplier<Optional<String>> staleReads) {
     if (staleReads != null) {
       warn(
@@ -101,7 +112,9 @@ final class Checks {
   }
 
   /**
-   * A transaction that has committed under the lock, as with REQUIRES_NEW, is taken for its work.
+   * Describes the problem if the guard is released inside an open writing transaction, or returns
+   * null. If another transaction has committed under the lock, as with REQUIRES_NEW, that one is
+   * assumed to be the lock's work, and there is no warning.
    */
   private static @Nullable String openTransaction(Guard guard, Request request) {
     if (request.isUntilCommit()
@@ -129,7 +142,10 @@ final class Checks {
     }
   }
 
-  /** A try has no exception that could name the remedy. */
+  /**
+   * Warns that a caller was refused a lock because its own thread holds it. The remedy is logged,
+   * because a failed {@code tryAcquire} throws no exception that could name it.
+   */
   void keptOut(ThreadHolds.Entry holder, String obstacle) {
     if (holder.source() == ThreadHolds.Source.REENTRANT_GUARD) {
       warn("re-entry", holder.guard(), () -> "is busy, because " + obstacle);

@@ -26,12 +26,15 @@ public final class Claim {
     return fields.get("payload").optional(Json::text);
   }
 
-  /** Returns how much of the lock's capacity it takes. */
+  /** Returns how much of the lock's capacity this claim takes, such as its number of permits. */
   public int weight() {
     return (int) fields.get("weight").integer();
   }
 
-  /** Returns its token; a waiter and a client of another library have none. */
+  /**
+   * Returns its fencing token. The result is empty for a waiter, and for a claim that another
+   * locking library has made.
+   */
   public Optional<Long> token() {
     return fields.get("token").optional(Json::integer);
   }

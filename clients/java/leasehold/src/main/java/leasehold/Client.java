@@ -78,13 +78,14 @@ public final class Client implements AutoCloseable {
     return new Election(request("campaign", name));
   }
 
-  /** Returns the job with this name, which is also that of its mutex. */
+  /** Returns the job with this name. The job runs under the mutex of the same name. */
   public Job job(String name) {
     return new Job(request("job", name, "skips", name));
   }
 
   /**
-   * Lists the locks that have holders or waiters and whose names start with the prefix, by name.
+   * Lists the locks that have holders or waiters and whose names start with the prefix, sorted by
+   * name.
    */
   public List<LockState> inspect(String prefix) {
     return query("what", "inspect", "prefix", Arguments.text("the prefix", prefix))

@@ -5,16 +5,22 @@ import leasehold.Transactions.Event;
 import org.jspecify.annotations.Nullable;
 
 /**
- * What a hold and its re-entries know for a {@link LostException}. For {@code committed}, the
- * hold's last own transaction decides: that of a fence, of {@code untilCommit} or of a locked
- * method. Without one, the last transaction of the acquiring thread does. A rollback counts only if
- * the loss may have caused it.
+ * Tracks the transactions under one hold and its re-entries, so that a {@link LostException} can
+ * say how far the work got.
+ *
+ * <p>An <em>own transaction</em> is one that is tied to the hold: that of a fence, of {@code
+ * untilCommit} or of a {@code @Locked} method. The last own transaction decides the exception's
+ * {@code committed}. If there is none, the last transaction of the acquiring thread decides. A
+ * rollback counts only if the loss of the lock may have caused it.
  */
 final class Commits {
   private final Thread acquirer = Thread.currentThread();
   private final boolean isInOlderTransaction = isWriting();
 
-  /** The time after which a commit of the thread counts; null if only {@link #end} does. */
+  /**
+   * A commit by the acquiring thread after this {@code nanoTime} counts as the hold's. Null if only
+   * commits that are reported to {@link #end} count.
+   */
   private @Nullable Long observesSince = System.nanoTime();
 
   private boolean isOpen;
@@ -24,19 +30,24 @@ final class Commits {
   private final long acquiredNanos = System.nanoTime();
   private ThreadTransactions worker = ThreadTransactions.current();
 
-  /** When the application could first react to the loss. */
+  /** When the application could first react to the loss of the lock; null before that. */
   private @Nullable Long lossKnownNanos;
 
-  /** When the latest fence that has written was about to commit. */
+  /** When the latest fenced transaction that wrote data was about to commit. */
   private @Nullable Long fencedNanos;
 
-  /** The state before the latest own transaction, which an unrelated rollback restores. */
+  /**
+   * This field and the next save the state from before the latest own transaction. That state is
+   * restored if the transaction rolls back for a reason other than the loss.
+   */
   private boolean hadCommitted;
 
   private boolean wasObserving;
   private long begunNanos;
 
-  /** The own transactions that have not ended, including those that have joined another. */
+  /**
+   * The number of own transactions that have not ended, including those that have joined another.
+   */
   private int unended;
 
   private boolean hasFencedWrite;
@@ -48,7 +59,7 @@ final class Commits {
     return Fence.isInside() || Guard.transactions.isOpen() && !Guard.transactions.isReadOnly();
   }
 
-  /** Begins an own transaction, and returns whether it is the outermost one. */
+  /** Notes the start of an own transaction, and returns whether it is the outermost one. */
   synchronized boolean begin() {
     unended++;
     if (isOpen) {
@@ -64,7 +75,10 @@ final class Commits {
     return true;
   }
 
-  /** The application's callbacks can run between the commit and {@link #end}. */
+  /**
+   * Counts a commit by the acquiring thread after this time as the hold's, without waiting for
+   * {@link #end}, because the application's callbacks can run between the commit and that call.
+   */
   synchronized void expectCommitAfter(long nanoTime) {
     observesSince = nanoTime;
   }
@@ -93,7 +107,10 @@ final class Commits {
     }
   }
 
-  /** Whether the loss may have caused a rollback, or an outcome since this time is unknown. */
+  /**
+   * Whether the work's thread has rolled a transaction back since the loss became known, or has
+   * ended one with an unknown outcome since {@code sinceNanos}.
+   */
   private boolean isUndone(long sinceNanos) {
     return worker.has(Event.ROLLED_BACK, lossKnownNanos) || worker.has(Event.UNKNOWN, sinceNanos);
   }
@@ -103,7 +120,10 @@ final class Commits {
     worker = ThreadTransactions.current();
   }
 
-  /** Notes that the caller learns of the loss, which can roll its transactions back. */
+  /**
+   * Notes that the application can now know of the loss, which may therefore be the cause of any
+   * later rollback.
+   */
   synchronized void revealLoss() {
     wasRefused |= ThreadTransactions.current().isOpen();
     if (lossKnownNanos == null) {
@@ -112,8 +132,9 @@ final class Commits {
   }
 
   /**
-   * Notes that a fence or a re-entry was refused, and returns whether an earlier fence's write
-   * stands. With {@code isManaged}, the thread's open transaction is the refused one.
+   * Notes that a fence or a re-entry was refused. Returns whether the work still counts as
+   * committed, because an earlier fenced transaction has committed a write. With {@code isManaged},
+   * a framework began the thread's open transaction, and that is the transaction that was refused.
    */
   synchronized boolean refuseEntry(boolean isManaged) {
     wasRefused = true;
@@ -131,7 +152,10 @@ final class Commits {
     return stands;
   }
 
-  /** Whether no transaction is open, or was refused or rolled back by the loss. */
+  /**
+   * Whether no transaction is still open, and the loss has caused none to be refused or rolled
+   * back.
+   */
   synchronized boolean isSettled() {
     return !wasRefused
         && unended <= 0
@@ -140,7 +164,10 @@ final class Commits {
         && !worker.has(Event.ROLLED_BACK, lossKnownNanos);
   }
 
-  /** Also remembers the commits of this thread, which may have been passed the guard. */
+  /**
+   * Whether any commit was seen or sent since the lock was acquired. It also checks the calling
+   * thread, to which the guard may have been passed, and remembers a positive answer.
+   */
   synchronized boolean mayHaveCommitted() {
     mayHaveCommitted |=
         hasAnyCommitted
@@ -172,7 +199,8 @@ final class Commits {
 
   synchronized LostException explain(LostException loss, boolean isCommitted) {
     if (!hasAnyCommitted) {
-      // Only an own transaction checks the lock before it commits.
+      // Only an own transaction checks the lock before it commits, so any other that is open on the
+      // work's thread may still commit.
       boolean mayStillCommit =
           worker != ThreadTransactions.current() && worker.isOpen() && unended <= 0;
       return mayStillCommit || mayHaveCommitted() ? loss.with(Progress.PARTIAL) : loss;

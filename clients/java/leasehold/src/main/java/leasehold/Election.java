@@ -30,8 +30,9 @@ public final class Election {
 
   /**
    * Returns a copy whose terms end after this long, unless the leader {@linkplain Term#extend
-   * extends} them. The grace period follows. After any term, the campaign then stands again only on
-   * {@link Campaign#stand} or {@link Campaign#elected()}.
+   * extends} them. The grace period follows. With this option, a campaign whose term has ended for
+   * any reason rejoins the queue only on a call of {@link Campaign#stand} or {@link
+   * Campaign#elected()}.
    */
   public Election atMost(Duration time) {
     return with("atMostMs", Arguments.required("the maximum hold", time));
@@ -43,15 +44,17 @@ public final class Election {
   }
 
   /**
-   * Returns a copy whose campaign waits for an engine that is unreachable at its start. Once it has
-   * worked, it also retries after denied access and corrupt data.
+   * Returns a copy whose campaign waits for an engine that is unreachable when the campaign starts.
+   * After its first successful request, the campaign also retries after denied access and corrupt
+   * data.
    */
   public Election keepTrying() {
     return with("keepTrying", true);
   }
 
   /**
-   * Stands for election until the result is closed. Others see the address, of at most 1,024 bytes.
+   * Becomes a candidate until the returned campaign is closed. While this candidate leads, {@code
+   * leader()} shows other clients its address, which has at most 1,024 bytes.
    */
   public Campaign campaign(String address) {
     Json held =
@@ -68,8 +71,8 @@ public final class Election {
   }
 
   /**
-   * Waits for a leader whose token is not {@code after}; with 0, for any. Returns nothing when the
-   * timeout ends.
+   * Waits for a leader whose token is not {@code after}, or for any leader if {@code after} is 0.
+   * The result is empty if the timeout ends first.
    */
   public Optional<Leader> nextLeader(long after, Duration timeout) throws InterruptedException {
     if (after < 0) {

@@ -9,8 +9,8 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.ReentrantLock;
 
 /**
- * The thread that fetches the native library's events. It never ends, and so keeps the JVM from
- * unloading the library under the thread that renews.
+ * The thread that fetches the native library's events. It never ends, which keeps the JVM from
+ * unloading the library while the library's own thread is renewing locks.
  */
 final class Events {
   static final System.Logger LOG = System.getLogger("leasehold");
@@ -33,12 +33,13 @@ final class Events {
     try {
       Runtime.getRuntime().addShutdownHook(daemon("leasehold-exit", Events::printUnlogged));
     } catch (IllegalStateException expected) {
-      // The first use is in another hook.
+      // The JVM is already shutting down, because leasehold is first used in a shutdown hook.
     }
   }
 
   /**
-   * Warns from the caller's thread. During the JVM's shutdown, the logger may already be closed.
+   * Logs a warning on the caller's thread. During the JVM's shutdown it also prints the warning to
+   * stderr, because the logger may already be closed.
    */
   static void warn(String message) {
     LOG.log(Level.WARNING, message);
@@ -60,18 +61,25 @@ final class Events {
         });
   }
 
-  /** A short program can exit before its warnings are logged, and loggers close at the exit. */
+  /**
+   * Prints the warnings that may not have been logged to stderr. A short program can exit before
+   * its warnings are logged, and loggers close at the exit.
+   */
   private static void printUnlogged() {
     fetch(0);
     UNLOGGED.forEach(message -> System.err.println("leasehold: " + message));
   }
 
-  /** Runs a task that calls the application. */
+  /**
+   * Runs a task that may call application code on a background thread, so that it cannot block the
+   * event thread.
+   */
   static void execute(Runnable task) {
     try {
       CALLBACKS.execute(task);
     } catch (OutOfMemoryError e) {
-      // No thread can start, and without the task a lock might never be released.
+      // No new thread can start. Run the task here, because without it a lock might never be
+      // released.
       task.run();
     }
   }
@@ -99,8 +107,8 @@ final class Events {
           FencedTransaction.rollBackLost();
         }
       } catch (RuntimeException | Error e) {
-        // The heap is full or the logger has failed, so nothing can be logged. Events may be
-        // missing.
+        // The heap is full or the logger has failed, so nothing can be logged. Events may have been
+        // lost, so the next iteration wakes all pending calls.
         hasFailed = true;
       }
     }

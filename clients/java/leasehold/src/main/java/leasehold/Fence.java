@@ -8,8 +8,9 @@ import org.jspecify.annotations.Nullable;
 
 /**
  * Runs transactions that PostgreSQL, MySQL, MariaDB or SQLite admits only if it has seen no later
- * holder of the lock. Its marks are the same as those of the fences in other languages. Except on
- * SQLite, it also declares the token to leasehold's triggers.
+ * holder of the lock. The database stores the highest token that it has seen for each lock, called
+ * a mark, in the same form as for the fences in other languages. Except on SQLite, the fence also
+ * declares the token to leasehold's triggers.
  */
 public final class Fence {
   /** The default table of marks. */
@@ -34,7 +35,7 @@ public final class Fence {
 
   /** Returns a copy that keeps its marks in this table, which may have a schema. */
   public Fence table(String name) {
-    // Validates the name, which is the same in every dialect.
+    // This call only validates the name. The rules for it are the same in every dialect.
     schema("postgres", Arguments.text("the table", name));
     return new Fence(source, name);
   }
@@ -65,8 +66,9 @@ public final class Fence {
 
   /**
    * Runs the work in a new transaction, and commits it. Read inside the work, because earlier reads
-   * may be out of date. Only the given connection is fenced. It refuses to end the transaction, and
-   * refuses all queries after the work or a loss.
+   * may be out of date. Only the connection that is passed to the work is fenced. That connection
+   * refuses to commit or roll back, and refuses all queries once the work has ended or the lock is
+   * lost.
    *
    * @throws StaleException before the work, if a later holder has entered
    * @throws LostException after a rollback, if the lock was lost before the commit; its cause is
@@ -88,7 +90,7 @@ public final class Fence {
           IS_INSIDE.set(true);
           result = work.apply(fenced.handle);
         } catch (Exception e) {
-          // An unwrapped object of the driver throws its own error.
+          // If the work has unwrapped a driver's object, a loss reaches it as the driver's error.
           if (e instanceof SQLException cause) {
             transaction.checkLease(cause);
           }
@@ -145,8 +147,8 @@ public final class Fence {
   }
 
   /**
-   * Returns the auto-commit mode. JDBC cannot ask whether a transaction is open, so this tries what
-   * an open one forbids.
+   * Throws if the connection is in a transaction, and otherwise returns its auto-commit mode. JDBC
+   * cannot ask whether a transaction is open, so this tries an operation that an open one forbids.
    */
   private static boolean requireIdle(Connection connection) throws SQLException {
     if (connection.getAutoCommit()) {

@@ -16,13 +16,16 @@ import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
 /**
- * The connection that the work of a {@link Fence} gets, with its statements and results. None of
- * them can end the transaction, or be used after it.
+ * Proxies for the connection that the work of a {@link Fence} gets, and for its statements and
+ * result sets. None of them can end the transaction, or be used after it has ended.
  */
 final class FencedConnection implements AutoCloseable {
   private static final int MYSQL_DEADLOCK = 1213;
 
-  /** Methods that write, or allow it, without showing a statement. */
+  /**
+   * JDBC methods that write, or give access for writing, without passing SQL text that this class
+   * could inspect.
+   */
   private static final Set<String> UNSEEN_WRITES =
       Set.of(
           "executeBatch executeLargeBatch insertRow updateRow deleteRow unwrap getCopyAPI"
@@ -69,7 +72,10 @@ final class FencedConnection implements AutoCloseable {
     calls.unlock();
   }
 
-  /** A prepared statement has its {@code sql}. */
+  /**
+   * Returns a proxy for a JDBC object. If that object is a prepared statement, {@code sql} is its
+   * text.
+   */
   private Object wrap(Class<?> type, Object target, @Nullable String sql) {
     InvocationHandler handler =
         (proxy, method, arguments) ->
@@ -161,7 +167,10 @@ final class FencedConnection implements AutoCloseable {
     return rows > 0 || new SqlScanner(sql, dialect, dialect.equals("mysql")).isWrite(rows);
   }
 
-  /** Whether an error has rolled back. The driver does not notice that, and would auto-commit. */
+  /**
+   * Returns whether SQLite has rolled the transaction back after an error, and if so begins a new
+   * one. The driver does not notice such a rollback, so later statements would auto-commit.
+   */
   private boolean restartSqlite() {
     try {
       FencedTransaction.execute(connection, "BEGIN");

@@ -17,9 +17,9 @@ import leasehold.Transactions.Event;
 import org.jspecify.annotations.Nullable;
 
 /**
- * The fence of a transaction that a framework manages; otherwise use {@link Fence}. Enter it before
- * the first read, call {@link #prepareCommit} before the commit, and close it before the connection
- * returns to its pool. Release the lock last.
+ * The fence of a transaction that a framework manages; for other transactions, use {@link Fence}.
+ * Enter the fence before the first read, call {@link #prepareCommit} before the commit, and close
+ * the fence before the connection returns to its pool. Release the lock last.
  *
  * <p>If the lock is lost before {@link #prepareCommit}, a background thread rolls the transaction
  * back, so that it does not block the next holder.
@@ -31,7 +31,10 @@ public final class FencedTransaction implements AutoCloseable {
   /** The statement in progress, if it is known. */
   volatile @Nullable Statement running;
 
-  /** A framework's statements are not seen, so its transaction counts as a write. */
+  /**
+   * Whether the transaction has written. It is always true for a framework's transaction, whose
+   * statements this library cannot see.
+   */
   volatile boolean hasWritten;
 
   private final Consumer<Event> events = Transactions.track();
@@ -42,13 +45,19 @@ public final class FencedTransaction implements AutoCloseable {
   private volatile boolean isSettled;
   private volatile @Nullable Long preparedNanos;
 
-  /** Keeps a rollback from reaching the connection's next user. */
+  /**
+   * Held during a background rollback, so that the connection cannot pass to its next user
+   * meanwhile.
+   */
   private final ReentrantLock rollback = new ReentrantLock();
 
-  /** Does the same for a cancellation that is sent while a rollback waits. */
+  /**
+   * Held while a statement that blocks the background rollback is cancelled, so that the
+   * cancellation cannot hit the connection's next user.
+   */
   private final ReentrantLock cancellation = new ReentrantLock();
 
-  /** A statement that fails in any transaction but the one of {@link #markStart}. */
+  /** A statement that succeeds only in the transaction in which {@link #markStart} was called. */
   private @Nullable String continuityCheck;
 
   private FencedTransaction(Lease lease, Connection connection, Json plan) {
@@ -59,7 +68,8 @@ public final class FencedTransaction implements AutoCloseable {
   }
 
   /**
-   * Raises the lease's marks in a table such as {@link Fence#TABLE}. After any exception, roll the
+   * Checks the lease's tokens against a table of marks, such as {@link Fence#TABLE}, and raises the
+   * marks to them. A mark is the highest token seen for a lock. After any exception, roll the
    * transaction back.
    *
    * @throws StaleException if a later holder has entered
@@ -125,7 +135,8 @@ public final class FencedTransaction implements AutoCloseable {
    */
   public void markStart() throws SQLException {
     if (dialect(connection).equals("postgres")) {
-      // The driver's `cleanupSavepoints` would release a savepoint.
+      // Use a setting instead of a savepoint, which the driver's option `cleanupSavepoints` would
+      // release.
       execute(connection, "SET LOCAL leasehold.fenced = 1");
       continuityCheck = "SELECT current_setting('leasehold.fenced')::int";
     } else {
@@ -135,7 +146,8 @@ public final class FencedTransaction implements AutoCloseable {
   }
 
   /**
-   * Ends the work. An ORM must have flushed its writes.
+   * Ends the work, and checks that the transaction may commit. An ORM must have flushed its writes
+   * before this call.
    *
    * @throws LostException if the lock is no longer held
    */
@@ -155,7 +167,8 @@ public final class FencedTransaction implements AutoCloseable {
           e.getSQLState(),
           e);
     }
-    // With several locks, triggers may have raised each mark to the highest token.
+    // With several locks, triggers may have raised each mark to the highest of the tokens, so set
+    // the marks back.
     for (Json restore : plan.get("restore").list()) {
       try (PreparedStatement update = connection.prepareStatement(restore.list().get(0).text())) {
         update.setString(1, restore.list().get(1).text());
@@ -178,7 +191,10 @@ public final class FencedTransaction implements AutoCloseable {
     }
   }
 
-  /** After a loss, the cancellation or the rollback may have caused the driver's error. */
+  /**
+   * If the lock is lost, throws {@code LostException} with the driver's error as its cause, because
+   * the background cancellation or rollback may have produced that error.
+   */
   void checkLease(SQLException cause) {
     try {
       checkLease();
@@ -196,7 +212,10 @@ public final class FencedTransaction implements AutoCloseable {
     rollback.unlock();
   }
 
-  /** Each call cancels and rolls back again, because continuing work can take new row locks. */
+  /**
+   * Rolls back every unfinished transaction whose lock is lost. Each call cancels and rolls back
+   * again, because work that continues can take new row locks.
+   */
   static void rollBackLost() {
     for (FencedTransaction transaction : WORKING) {
       if (!transaction.lease.isValid()) {
@@ -205,7 +224,10 @@ public final class FencedTransaction implements AutoCloseable {
     }
   }
 
-  /** Auto-commit stays off, so later statements are in a transaction that never commits. */
+  /**
+   * Cancels the running statement and rolls back. Auto-commit stays off, so the work's later
+   * statements are in a transaction that never commits.
+   */
   void rollBack() {
     if (!rollback.tryLock()) {
       unblockRollback();
@@ -252,7 +274,10 @@ public final class FencedTransaction implements AutoCloseable {
     }
   }
 
-  /** Hibernate rolls back and restores auto-commit before the fence is closed. */
+  /**
+   * Whether the framework has already ended the transaction. Hibernate rolls back and restores
+   * auto-commit before the fence is closed.
+   */
   private boolean hasEnded() {
     try {
       return connection.getAutoCommit();
@@ -261,7 +286,10 @@ public final class FencedTransaction implements AutoCloseable {
     }
   }
 
-  /** JDBC cannot cancel an unknown statement, but the drivers of PostgreSQL and MariaDB can. */
+  /**
+   * Cancels the statement, or if it is null, whichever one the connection is running. JDBC has no
+   * method for the latter, but the drivers of PostgreSQL and MariaDB do.
+   */
   private void cancelStatement(@Nullable Statement statement) {
     try {
       if (statement != null) {
@@ -272,7 +300,7 @@ public final class FencedTransaction implements AutoCloseable {
       String name = dialect(physical).equals("postgres") ? "cancelQuery" : "cancelCurrentQuery";
       physical.getClass().getMethod(name).invoke(physical);
     } catch (SQLException | ReflectiveOperationException expected) {
-      // The rollback then waits for the statement.
+      // If the statement cannot be cancelled, the rollback waits for it to end.
     }
   }
 
@@ -284,16 +312,16 @@ public final class FencedTransaction implements AutoCloseable {
   }
 
   /**
-   * Withdraws the token from the connection. A failure is only logged, because the transaction may
-   * have committed.
+   * Removes the token that was declared to leasehold's triggers from the connection. A failure is
+   * only logged, because the transaction may have committed.
    */
   @Override
   public void close() {
     endWork();
     if (!isSettled) {
       isSettled = true;
-      // A loss rolls back until the commit is sent. After that, a broken connection hides the
-      // outcome.
+      // Before prepareCommit(), a lost lock causes a rollback. After it, the commit may have been
+      // sent, so a broken connection leaves the outcome unknown.
       lease.commits.end(isOutermost, false, preparedNanos == null ? !lease.isValid() : isBroken());
       events.accept(Event.CLOSED);
       if (isOutermost && preparedNanos != null) {
@@ -319,7 +347,10 @@ public final class FencedTransaction implements AutoCloseable {
     }
   }
 
-  /** Reads the marks back, because MariaDB counts a row for a stale token too. */
+  /**
+   * Raises one lock's marks, and returns their stored values. It reads them back instead of using
+   * the update count, because MariaDB counts a row for a stale token too.
+   */
   private static @Nullable List<Long> raise(Connection connection, Json step) throws SQLException {
     String sql = step.get("update").text();
     try (PreparedStatement update = connection.prepareStatement(sql);

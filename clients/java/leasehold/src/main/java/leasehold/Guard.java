@@ -17,7 +17,10 @@ import org.jspecify.annotations.Nullable;
 public final class Guard extends Lease implements AutoCloseable {
   static volatile Transactions transactions = new Transactions() {};
 
-  /** Whether a caller has re-entered it that may have been a later task of its thread. */
+  /**
+   * Whether the lock was re-entered by a caller that may have been a later, unrelated task on the
+   * same thread.
+   */
   volatile boolean mayHaveAdmittedLaterTask;
 
   private final Request request;
@@ -28,10 +31,16 @@ public final class Guard extends Lease implements AutoCloseable {
   private final Thread acquirer = Thread.currentThread();
   private final @Nullable Supplier<Optional<String>> staleReads;
 
-  /** What the release waits for: the close, and with {@code untilCommit} the transaction's end. */
+  /**
+   * The number of events that must still happen before the release: the closing of this guard, and
+   * with {@code untilCommit} the end of the transaction.
+   */
   private final AtomicInteger pending = new AtomicInteger(1);
 
-  /** A job that begins during the JVM's shutdown, as in a hook, is not stopped by it. */
+  /**
+   * Whether the JVM's shutdown counts as a request to stop this job. It does not for a job that
+   * begins during the shutdown, as in a shutdown hook.
+   */
   private final boolean stopsAtShutdown;
 
   private volatile boolean closesWithTransaction;
@@ -134,12 +143,19 @@ public final class Guard extends Lease implements AutoCloseable {
     }
   }
 
-  /** Notes that its block has returned. After a re-entry, the hold's work continues. */
+  /**
+   * Notes that the work under this guard has returned. If the guard is a re-entry, the hold's work
+   * is not finished, because the outer call continues.
+   */
   void returned() {
     isFinished = !held.get("reentered").isTrue() && commits.isSettled();
   }
 
-  /** Notes that an error has cut its block short. That may be the loss of an inner lock. */
+  /**
+   * Notes that the work under this guard has failed. If the error is a {@code LostException},
+   * possibly of an inner lock, its progress becomes {@code PARTIAL} if it was {@code FINISHED} or
+   * if a transaction under this guard may have committed.
+   */
   void failed(Throwable error) {
     if ((error instanceof CompletionException ? error.getCause() : error)
             instanceof LostException loss
@@ -199,7 +215,9 @@ public final class Guard extends Lease implements AutoCloseable {
     return pending.decrementAndGet() == 0;
   }
 
-  /** What the job, or else its client, declares; null if neither does. */
+  /**
+   * Returns the job's option {@code finishesOnStop}, or else the client's; null if neither is set.
+   */
   private @Nullable Boolean finishesOnStop() {
     return request
         .spec()
@@ -213,7 +231,10 @@ public final class Guard extends Lease implements AutoCloseable {
     return isJob() && !Boolean.TRUE.equals(finishesOnStop());
   }
 
-  /** Whether to record a stop. It warns if that is only the default's reading of a return. */
+  /**
+   * Returns whether to record the job's run as stopped. It warns if the work returned normally
+   * after a request to stop, and counts as stopped only because {@code finishesOnStop} is not set.
+   */
   private boolean settleStop() {
     if (!isStopRequested || isStopped || isFailed) {
       return isStopped || isStopRequested;
@@ -328,7 +349,7 @@ public final class Guard extends Lease implements AutoCloseable {
     return !isClosed.getAndSet(true);
   }
 
-  /** Makes it belong to this thread. */
+  /** Registers this guard as held by the calling thread. */
   Guard bind(ThreadHolds.Source source) {
     binding = ThreadHolds.add(this, source);
     return this;
@@ -362,19 +383,25 @@ public final class Guard extends Lease implements AutoCloseable {
     return request.client() == client;
   }
 
-  /** Whether it has one of the request's names, through any client. */
+  /**
+   * Whether this guard holds one of the request's names, even if the request is from another
+   * client.
+   */
   boolean overlaps(Request other) {
     return other.names().stream().anyMatch(this::has);
   }
 
-  /** Whether it has all locks of the request, in a sufficient mode. */
+  /**
+   * Whether this guard holds all locks of the request, through the same client and in a sufficient
+   * mode.
+   */
   boolean covers(Request other) {
     return isOn(other.client())
         && other.names().stream().allMatch(this::has)
         && (!isShared() || other.kind().equals("read"));
   }
 
-  /** Whether it was acquired by the same request, apart from options. */
+  /** Whether this guard was acquired by the same request, apart from options. */
   boolean isFrom(Request other) {
     return covers(other)
         && request.kind().equals(other.kind())

@@ -5,9 +5,9 @@ import java.nio.channels.spi.AbstractInterruptibleChannel;
 import org.jspecify.annotations.Nullable;
 
 /**
- * Stops a job at an interrupt, even if its work catches that and returns. The JDK reports
- * interrupts only to the channel that a thread is using, so blocking I/O on another channel ends
- * the watch.
+ * Tells a job's guard when its thread is interrupted, even if the work catches the interrupt and
+ * returns. This class is a channel because the JDK reports interrupts only to the channel that a
+ * thread is using. Blocking I/O on another channel therefore ends the watch.
  */
 final class InterruptWatch extends AbstractInterruptibleChannel {
   private static final ThreadLocal<InterruptWatch> INNERMOST = new ThreadLocal<>();
@@ -33,7 +33,7 @@ final class InterruptWatch extends AbstractInterruptibleChannel {
       try {
         watch.end(true);
       } catch (AsynchronousCloseException expected) {
-        // The job has been marked.
+        // An interrupt has closed this channel, and implCloseChannel() has told the job.
       }
       INNERMOST.set(watch.outer);
       if (watch.outer != null) {

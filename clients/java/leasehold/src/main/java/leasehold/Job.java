@@ -8,9 +8,9 @@ import java.util.Locale;
 import org.jspecify.annotations.Nullable;
 
 /**
- * Work that runs under a mutex, once for each occurrence on any host. Something else, such as a
- * scheduler, must make the calls. Without a schedule, a period or a key, every call runs and is
- * recorded.
+ * Work that runs under a mutex, once for each occurrence across all hosts. An occurrence is a
+ * scheduled time, a period or a key. A job does not start itself: a scheduler or other code must
+ * call it. Without a schedule, a period or a key, every call runs and is recorded.
  */
 public final class Job extends Options<Job> {
   Job(Request request) {
@@ -23,8 +23,8 @@ public final class Job extends Options<Job> {
   }
 
   /**
-   * Returns a copy that runs once for each time of a cron expression, which has five fields, or six
-   * with the second first.
+   * Returns a copy that runs once for each time of a cron expression. The expression has five
+   * fields, or six if it starts with a field for seconds.
    */
   public Job schedule(String cron, ZoneId zone) {
     return withJob(
@@ -39,14 +39,14 @@ public final class Job extends Options<Job> {
     return withJob("oncePerMs", Arguments.required("the period", period));
   }
 
-  /** Returns a copy that runs once for this key, among the job's last 1,000 keys. */
+  /** Returns a copy that runs once for this key. The job remembers its last 1,000 keys. */
   public Job onceFor(String key) {
     return withJob("onceFor", Arguments.text("the key", key));
   }
 
   /**
-   * Returns a copy that starts an occurrence at most this often, after which calls are refused. Set
-   * the schedule, period or key first.
+   * Returns a copy that starts each occurrence at most {@code limit} times. If none of those runs
+   * succeeds, later calls are refused. Set the schedule, period or key first.
    */
   public Job attempts(int limit) {
     return withJob("attempts", limit);
@@ -66,8 +66,8 @@ public final class Job extends Options<Job> {
   }
 
   /**
-   * Returns a copy that declares whether work that returns after an interrupt or a shutdown has
-   * finished. If not, that run is a failed attempt. The default is {@linkplain
+   * Returns a copy that declares whether the work has finished if it returns normally after an
+   * interrupt or a shutdown. With false, such a run is a failed attempt. The default is {@linkplain
    * Leasehold.Builder#finishesOnStop the client's}.
    */
   public Job finishesOnStop(boolean finishes) {
@@ -75,8 +75,9 @@ public final class Job extends Options<Job> {
   }
 
   /**
-   * Returns a copy that is called between its scheduled times on purpose, so that a late skip does
-   * not warn. Set the schedule first.
+   * Returns a copy that declares that the job is called between its scheduled times on purpose.
+   * Otherwise, a call that is skipped long after its scheduled time logs a warning. Set the
+   * schedule first.
    */
   public Job polling() {
     return withJob("polling", true);
@@ -89,8 +90,8 @@ public final class Job extends Options<Job> {
   }
 
   /**
-   * Runs the work as {@link Lockable#call(Duration, Work)} does, unless another run has this
-   * occurrence. An exception is recorded as a failure, and rethrown.
+   * Runs the work as {@link Lockable#call(Duration, Work)} does, unless another run has completed
+   * this occurrence or is working on it. An exception is recorded as a failure, and rethrown.
    */
   public <T extends @Nullable Object, E extends Throwable> Result<T> call(
       Duration timeout, Work<Guard, T, E> work) throws E, InterruptedException {
@@ -138,7 +139,10 @@ public final class Job extends Options<Job> {
     return new Result<>(Status.valueOf(status.toUpperCase(Locale.ROOT)), null);
   }
 
-  /** IANA names the offsets of whole hours, with the opposite sign. */
+  /**
+   * Returns the zone's IANA name. A fixed offset of whole hours has one too, with the opposite
+   * sign: UTC+2 is {@code Etc/GMT-2}.
+   */
   private static String ianaName(ZoneId zone) {
     if (zone.normalized() instanceof ZoneOffset offset && offset.getTotalSeconds() % 3600 == 0) {
       int hours = offset.getTotalSeconds() / 3600;
@@ -149,13 +153,13 @@ public final class Job extends Options<Job> {
 
   /** Whether a call ran its work, or why not. */
   public enum Status {
-    /** This call ran it. */
+    /** This call ran the work. */
     RAN,
     /** An earlier run has succeeded. */
     DONE,
     /**
-     * Another run still has the lock. It may be dead, so call again if the work must not be
-     * dropped.
+     * Another run still has the lock. Its process may have died, so call again if the work must not
+     * be dropped.
      */
     UNFINISHED,
     /** The job runs at most once for each occurrence, and that run has failed. */

@@ -14,11 +14,14 @@ import java.util.Optional;
 import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
 
-/** An immutable JSON value in a message of the shared binding. A missing field reads as null. */
+/**
+ * An immutable JSON value in a message to or from the native library; clients/binding defines the
+ * messages. A missing field reads as null.
+ */
 record Json(@Nullable Object value) {
   private static final Json EMPTY = new Json(Map.of());
 
-  /** An object, from keys and values in turn. */
+  /** Creates an object from alternating keys and values. */
   static Json of(@Nullable Object... fields) {
     return EMPTY.with(fields);
   }
@@ -88,7 +91,7 @@ record Json(@Nullable Object value) {
     return list(item -> item);
   }
 
-  /** Encodes it. A duration becomes its milliseconds. */
+  /** Encodes this value as UTF-8 JSON. A duration becomes its number of milliseconds. */
   byte[] bytes() {
     StringBuilder out = new StringBuilder(160);
     write(value, out);

@@ -68,7 +68,8 @@ final class JsonParser {
       case "true" -> true;
       case "false" -> false;
       default -> {
-        // An unlimited time exceeds a long, and saturates as a double.
+        // An unlimited time is too large for a long. It is read as a double, which later converts
+        // to Long.MAX_VALUE.
         if (word.contains(".") || word.contains("e") || word.length() > 18) {
           yield Double.valueOf(word);
         }

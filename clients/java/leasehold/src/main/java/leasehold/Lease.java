@@ -10,7 +10,10 @@ import org.jspecify.annotations.Nullable;
 
 /** A view of a held lock, or of several that were locked together. None of its methods does I/O. */
 public abstract sealed class Lease permits Guard, Term {
-  /** Also keeps the clients of held locks from being collected. */
+  /**
+   * The open leases, by native handle. This map also keeps the clients of held locks from being
+   * garbage-collected.
+   */
   private static final Map<Long, Lease> OPEN = new ConcurrentHashMap<>();
 
   final long handle;
@@ -68,7 +71,8 @@ public abstract sealed class Lease permits Guard, Term {
   }
 
   /**
-   * Returns the name, token and mode of each lock as one text, for a fence in another process.
+   * Returns one string for each lock, with its name, token and mode, to send to a fence in another
+   * process.
    *
    * @throws IllegalArgumentException for the permits of a semaphore
    */
@@ -109,8 +113,9 @@ public abstract sealed class Lease permits Guard, Term {
   }
 
   /**
-   * Moves the limit of {@code atMost} to this long from now, unless it is later. Call it in each
-   * round of work that may hang. Without {@code atMost}, it only checks the lock.
+   * Moves the limit of {@code atMost} to this long from now, unless the limit is already later.
+   * Call this method in each round of work that may hang. Without {@code atMost}, it only checks
+   * the lock.
    *
    * @throws LostException if the hold or the term has ended
    */
@@ -125,7 +130,10 @@ public abstract sealed class Lease permits Guard, Term {
     }
   }
 
-  /** Like {@link #check}, for work that the exception rolls back. */
+  /**
+   * Like {@link #check}, but the exception reports the work as not committed, because throwing it
+   * rolls the transaction back.
+   */
   void checkUncommitted() {
     try {
       checkHandle();
@@ -140,8 +148,9 @@ public abstract sealed class Lease permits Guard, Term {
   }
 
   /**
-   * Returns a future whose value is the reason, once the lock is lost or the term has ended. After
-   * a normal release, it fails with a {@link CancellationException} as the cause.
+   * Returns a future that completes when the lock is lost or the term has ended, with the reason as
+   * its value. After a normal release, the future fails with a {@link CancellationException} as the
+   * cause.
    */
   public CompletableFuture<LostException> lost() {
     if (!isWatched) {

@@ -69,9 +69,10 @@ public final class Leasehold {
     }
 
     /**
-     * Sets a source of short-lived passwords. It runs on a background thread: before the first
-     * connection, after the server has refused its result, and for a new connection if that result
-     * is older than 30 seconds. Errors show the text of its exceptions.
+     * Sets a callback that supplies short-lived passwords. It runs on a background thread: before
+     * the first connection, after the server has refused its result, and for a new connection if
+     * that result is older than 30 seconds. If the callback throws, its exception's text appears in
+     * leasehold's error.
      */
     public Builder credentials(Callable<Login> callback) {
       credentials = Arguments.required("the callback", callback);
@@ -89,9 +90,9 @@ public final class Leasehold {
     }
 
     /**
-     * Sets {@link Job#finishesOnStop(boolean)} for all jobs. The default is {@code
-     * LEASEHOLD_FINISHES_ON_STOP}. Without either, a run that returns after a stop has failed, and
-     * warns.
+     * Sets {@link Job#finishesOnStop(boolean)} for all jobs. The default is the environment
+     * variable {@code LEASEHOLD_FINISHES_ON_STOP}. If neither is set, a run that returns after an
+     * interrupt or a shutdown counts as failed, and logs a warning.
      */
     public Builder finishesOnStop(boolean finishes) {
       finishesOnStop = finishes;
@@ -104,8 +105,8 @@ public final class Leasehold {
     }
 
     /**
-     * Records {@linkplain Leasehold#metrics metrics}. Each pattern, such as {@code stock/**}, is a
-     * value of the label {@code group}.
+     * Records {@linkplain Leasehold#metrics metrics}. Each group is a pattern of lock names, such
+     * as {@code stock/**}, and becomes the label {@code group} of the locks that match it.
      */
     public Builder metrics(Collection<String> groups) {
       return set("metricGroups", Arguments.texts("a group", groups));
@@ -117,8 +118,9 @@ public final class Leasehold {
     }
 
     /**
-     * Returns a warning if {@code LEASEHOLD_ENGINE} or a related variable names other locks. It is
-     * for frameworks that choose a URL by default.
+     * Returns a warning if {@code LEASEHOLD_ENGINE} or a related variable points to a different
+     * location for the locks than this builder's URL. This method is for frameworks that choose a
+     * URL by default.
      */
     public Optional<String> conflictWith(Map<String, String> environment) {
       Map<String, String> variables =

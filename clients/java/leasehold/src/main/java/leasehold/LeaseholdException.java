@@ -74,11 +74,11 @@ public class LeaseholdException extends RuntimeException {
 
   /** Whether a failed request took effect. */
   public enum Outcome {
-    /** It did not. */
+    /** The request did not take effect. */
     NOT_APPLIED,
-    /** It did. */
+    /** The request took effect. */
     APPLIED,
-    /** It may have. */
+    /** The request may have taken effect. */
     UNKNOWN
   }
 }

@@ -15,7 +15,7 @@ public final class LockState {
     return fields.get("name").text();
   }
 
-  /** Returns the total weight that can hold it at once. */
+  /** Returns the limit on the total weight of its holders, such as the permits of a semaphore. */
   public int capacity() {
     return (int) fields.get("capacity").integer();
   }

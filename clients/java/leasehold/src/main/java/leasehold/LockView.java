@@ -33,7 +33,8 @@ record LockView(Request request) implements Lock {
     boolean isHeld = false;
     try {
       Request.Reply reply = acquire.apply(request);
-      // A call without a timeout cannot return false, so its guard() throws.
+      // A call without a timeout cannot return false, so if it did not get the lock, guard() throws
+      // BusyException.
       if (reply.isHeld() || !request.spec().has("timeoutMs")) {
         reply.guard().bind(ThreadHolds.Source.LOCK);
         isHeld = true;

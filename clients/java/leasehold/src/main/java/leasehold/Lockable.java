@@ -24,10 +24,11 @@ public abstract sealed class Lockable<S> extends Options<S>
   }
 
   /**
-   * Returns a copy that a task can take again while it holds it, with the same token. Re-entering a
-   * lost lock throws {@link LostException}. Its guards belong to the thread that acquired them, and
-   * expire if that thread ends. Asynchronous calls never re-enter, nor do tasks that the thread
-   * runs inside the holder. To re-enter in a loop on a pool's thread, prefer {@link #asLock}.
+   * Returns a copy that a task can take again while it holds the lock, with the same token.
+   * Re-entering a lost lock throws {@link LostException}. The copy's guards belong to the thread
+   * that acquired them, and expire if that thread ends. Asynchronous calls never re-enter. Neither
+   * do other tasks that the thread runs in the middle of the holder's task, as a ForkJoinPool may.
+   * To re-enter in a loop on a pool's thread, prefer {@link #asLock}.
    *
    * @throws IllegalArgumentException for a semaphore or a pool
    */
@@ -36,8 +37,8 @@ public abstract sealed class Lockable<S> extends Options<S>
   }
 
   /**
-   * Returns a copy for a caller that drops the named work if the lock is busy. It logs a warning if
-   * the holder is known not to be doing that same work.
+   * Returns a copy for a caller that skips its work if the lock is busy; {@code work} names that
+   * work. A busy lock then logs a warning if its holder is known not to be doing the same work.
    */
   public S skipping(String work) {
     return with("skips", Arguments.text("the work's name", work));
@@ -73,9 +74,9 @@ public abstract sealed class Lockable<S> extends Options<S>
   }
 
   /**
-   * Like {@link #acquire(Duration)}, without blocking. {@code cancel} and {@code orTimeout} on this
-   * future withdraw the claim. On a dependent stage they do not, and the guard is then never
-   * closed, so prefer {@link #callAsync}.
+   * Like {@link #acquire(Duration)}, without blocking. Calling {@code cancel} or {@code orTimeout}
+   * on the returned future withdraws the claim. Calling them on a dependent stage does not, and the
+   * guard is then never closed, so prefer {@link #callAsync}.
    */
   public CompletableFuture<Guard> acquireAsync(Duration timeout) {
     return request.timeout(timeout).acquireAsync();
@@ -129,9 +130,10 @@ public abstract sealed class Lockable<S> extends Options<S>
   }
 
   /**
-   * Returns a {@linkplain #reentrant reentrant} view without conditions, which belongs to the
-   * thread that locked it. All views of one lock and client are interchangeable. {@link
-   * Guard#current} gives the token, and {@code unlock()} throws {@link LostException} after a loss.
+   * Returns this lock as a {@linkplain #reentrant reentrant} {@code Lock}, which belongs to the
+   * thread that locked it and does not support {@code newCondition()}. All such views of one lock
+   * and client are interchangeable. {@link Guard#current} gives the token, and {@code unlock()}
+   * throws {@link LostException} after a loss.
    *
    * @throws IllegalArgumentException for a semaphore or a pool
    */
@@ -150,8 +152,8 @@ public abstract sealed class Lockable<S> extends Options<S>
   /**
    * Returns whether this thread has taken the lock through {@code call}, {@code run}, {@link
    * #asLock} or {@link #reentrant}, and has not released it. That stays true after a loss; see
-   * {@link Guard#isValid}. It is false in a task that runs inside the holder and was refused the
-   * {@code Lock}.
+   * {@link Guard#isValid}. If the thread runs another task in the middle of the holder's task, and
+   * that task has tried and failed to take the {@code Lock}, the result is false in that task.
    */
   public boolean isHeldByCurrentThread() {
     return ThreadHolds.isHeld(request);

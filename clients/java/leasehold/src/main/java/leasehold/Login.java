@@ -9,7 +9,7 @@ import org.jspecify.annotations.Nullable;
  * @param password the password or token
  */
 public record Login(@Nullable String user, String password) {
-  /** Checks the texts. */
+  /** Checks that the password is not null, and that the user and password are valid Unicode. */
   public Login {
     Arguments.text("the user", user == null ? "" : user);
     Arguments.text("the password", password);

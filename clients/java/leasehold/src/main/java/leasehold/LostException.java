@@ -11,7 +11,7 @@ public final class LostException extends LeaseholdException {
 
   private final boolean committed;
 
-  /** Null in an exception that an earlier release has serialized. */
+  /** Null if an earlier version of this library serialized the exception. */
   private volatile @Nullable Progress progress = Progress.NOTHING_SEEN;
 
   LostException(String message, boolean committed) {
@@ -28,8 +28,9 @@ public final class LostException extends LeaseholdException {
    * lock. It is false if the loss has rolled a transaction back, even after an earlier one
    * committed.
    *
-   * <p>It is deprecated, because it cannot say whether to retry; use {@link #progress}. It has no
-   * annotation, so that builds that refuse warnings keep working.
+   * <p>This method is deprecated, because it cannot say whether to retry; use {@link #progress}. It
+   * has no {@code @Deprecated} annotation, so that builds that treat warnings as errors keep
+   * working.
    */
   public boolean committed() {
     return committed;
@@ -48,13 +49,15 @@ public final class LostException extends LeaseholdException {
   /** How far the work under a lost lock got. */
   public enum Progress {
     /**
-     * The block returned, and no transaction under or around it is open, or was refused or rolled
-     * back by the loss. {@code close()} and {@code unlock()} never report this.
+     * The work that was passed to the lock has returned. No transaction inside or around it is
+     * still open, and the loss has caused none to be refused or rolled back. {@code close()} and
+     * {@code unlock()} never report this.
      */
     FINISHED,
     /**
-     * It may not have finished, and a commit was seen or sent, or the holder's transaction on
-     * another thread can still commit. Neither confirm nor retry it.
+     * The work may not have finished, but part of it may be committed: a commit was seen or sent,
+     * or the holder's transaction on another thread can still commit. Do not report the work as
+     * done, and do not retry it.
      */
     PARTIAL,
     /** No commit was seen or sent. Retry the work if it has no other effects. */

@@ -10,9 +10,9 @@ public final class Mutex extends Lockable<Mutex> {
   }
 
   /**
-   * Takes the lock for this long without a guard, and returns its fencing token; nothing if it is
-   * busy. Nothing renews a reservation, and it outlasts this JVM and any transaction. The engine
-   * must have minimum holds.
+   * Takes the lock for this long without a guard, and returns its fencing token, or an empty result
+   * if the lock is busy. A reservation is not renewed, and it outlasts this JVM and any
+   * transaction. The engine must support minimum holds ({@code Options.atLeast}).
    */
   public OptionalLong reserve(Duration time) {
     Arguments.required("the reservation", time);

@@ -6,10 +6,13 @@ package leasehold;
 final class Native {
   private Native() {}
 
-  /** Opens the session. Returns why that failed, or no bytes. */
+  /**
+   * Opens this JVM's session with the native library. Returns an error message, or an empty array
+   * on success.
+   */
   static native byte[] open();
 
-  /** Runs a message of the shared binding, and returns the response. */
+  /** Handles a JSON message, as clients/binding defines it, and returns the response. */
   static native byte[] request(byte[] message, int waitMillis);
 
   static native byte[] events(int waitMillis);

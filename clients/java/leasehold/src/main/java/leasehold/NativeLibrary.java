@@ -16,7 +16,10 @@ import org.jspecify.annotations.Nullable;
 final class NativeLibrary {
   private static final String PREFIX = "leasehold-jni-";
 
-  /** A younger copy may belong to a JVM that is about to load it. */
+  /**
+   * The age from which a temporary copy of the library may be deleted. A younger copy may belong to
+   * a JVM that is about to load it.
+   */
   private static final Duration STALE_AGE = Duration.ofMinutes(10);
 
   private static boolean isLoaded;
@@ -24,7 +27,10 @@ final class NativeLibrary {
 
   private NativeLibrary() {}
 
-  /** Not a static initializer, which would explain a failure only to the first caller. */
+  /**
+   * Loads and starts the library, unless that is done. This is not a static initializer, because
+   * one would explain a failure only to the first caller.
+   */
   static synchronized void start() {
     if (!isLoaded) {
       load();
@@ -101,7 +107,10 @@ final class NativeLibrary {
     }
   }
 
-  /** Windows cannot delete a loaded library, so each JVM deletes those of JVMs that have ended. */
+  /**
+   * Deletes old temporary copies of the library. Windows cannot delete a loaded library, so each
+   * JVM deletes the copies of JVMs that have ended.
+   */
   static void deleteStaleCopies(File parent, String name) {
     long limit = System.currentTimeMillis() - STALE_AGE.toMillis();
     File[] stale =
@@ -122,7 +131,10 @@ final class NativeLibrary {
         + (usesMusl() ? "-musl" : "");
   }
 
-  /** Looks at this process, because a system can have both C libraries. */
+  /**
+   * Whether this JVM uses musl. It checks the process's memory map, because a system can have both
+   * musl and glibc.
+   */
   private static boolean usesMusl() {
     try {
       String maps = Files.readString(Path.of("/proc/self/maps"), ISO_8859_1);

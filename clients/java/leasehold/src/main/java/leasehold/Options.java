@@ -49,8 +49,8 @@ public abstract sealed class Options<S> permits Lockable, RwLock, Job {
   }
 
   /**
-   * Returns a copy that declares that the storage checks the token, as a route with mandatory
-   * fencing requires.
+   * Returns a copy that declares that the protected storage checks the fencing token. A route in
+   * the configuration file can require this declaration for its locks.
    */
   public S fenced() {
     return with("fenced", true);

@@ -6,7 +6,10 @@ import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import org.jspecify.annotations.Nullable;
 
-/** A client, and the binding's description of a lock. */
+/**
+ * A request for a lock: the client, and the JSON description of the lock ({@code spec}) that is
+ * sent to the native library.
+ */
 record Request(Client client, Json spec, boolean isUntilCommit) {
   Request(Client client, Json spec) {
     this(client, spec, false);
@@ -68,7 +71,9 @@ record Request(Client client, Json spec, boolean isUntilCommit) {
     long owner = obstacle.isPresent() ? ThreadHolds.newOwner() : held.owner();
     Json result;
     try {
-      // The owner may still have a hold that has left the thread with its stage.
+      // Ask for re-entry only if this thread's guard covers the request. The same owner number may
+      // have another hold, which no longer belongs to this thread because its work returned a
+      // CompletionStage.
       result = send.apply((wantsReentry ? this : with("reentrant", null)).message(owner));
     } catch (LostException e) {
       throw held.commits.explain(
@@ -81,7 +86,10 @@ record Request(Client client, Json spec, boolean isUntilCommit) {
     return new Reply(this, owner, result, result.get("reentered").isTrue() ? held : null);
   }
 
-  /** A semaphore usually limits load, and a pool assigns resources. */
+  /**
+   * Whether this kind of lock is assumed to protect data. Semaphores and pools are not: a semaphore
+   * usually limits load, and a pool assigns resources.
+   */
   boolean guardsData() {
     return !kind().equals("permits") && !kind().equals("pool");
   }
@@ -98,7 +106,10 @@ record Request(Client client, Json spec, boolean isUntilCommit) {
         Guard::discard);
   }
 
-  /** The result of an acquisition. Take its guard once. */
+  /**
+   * The result of an acquisition. Call {@code guard()} or {@code optional()} only once, because
+   * each call creates a new guard.
+   */
   record Reply(Request request, long owner, Json result, @Nullable Guard reentered) {
     boolean isHeld() {
       return result.has("hold");

@@ -38,7 +38,8 @@ public final class Run {
   }
 
   /**
-   * Returns its end, such as {@code failed} or {@code exit 0}; nothing while it runs or if it died.
+   * Returns how the run ended, such as {@code failed} or {@code exit 0}. The result is empty while
+   * it runs, or if it died without recording its end.
    */
   public Optional<String> end() {
     return fields.get("end").optional(Json::text);

@@ -20,8 +20,9 @@ public final class RwLock extends Options<RwLock> {
   }
 
   /**
-   * Returns both {@linkplain Lockable#asLock views}. A reader cannot become a writer. A writer may
-   * also lock for reading, and then excludes others until it has unlocked both.
+   * Returns the read and write locks as {@linkplain Lockable#asLock views} that implement {@code
+   * Lock}. A reader cannot become a writer. A writer may also lock for reading, and then excludes
+   * others until it has unlocked both.
    */
   public ReadWriteLock asReadWriteLock() {
     return new Views(read().asLock(), write().asLock());

@@ -24,12 +24,13 @@ final class Signal implements ForkJoinPool.ManagedBlocker {
     }
   }
 
-  /** Leaves an interrupt pending. */
+  /** Waits even if the thread is interrupted, and then sets its interrupt flag again. */
   void awaitUninterruptibly() {
     boolean isInterrupted = false;
     while (!isReleasable()) {
       try {
-        // A pool that is stopping interrupts every managed wait.
+        // After an interrupt, wait without the pool, because a pool that is stopping interrupts
+        // every managed wait.
         if (isInterrupted) {
           block();
         } else {

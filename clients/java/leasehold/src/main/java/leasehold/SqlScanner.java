@@ -14,7 +14,10 @@ import java.util.Set;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
-/** Finds statements that end a transaction, or that write. clients/binding has its cases. */
+/**
+ * Finds SQL statements that end a transaction, or that write. Its test cases are in
+ * clients/binding/statements.json.
+ */
 final class SqlScanner {
   private static final Pattern DOLLAR_TAG = Pattern.compile("\\$(?!\\d)[\\w\\P{ASCII}]*+\\$");
   private static final Pattern WORD = Pattern.compile("[\\w$\\P{ASCII}]++");
@@ -46,7 +49,10 @@ final class SqlScanner {
   private static final Pattern SQLITE_BODY =
       Pattern.compile("(?i)CREATE\\s+(TEMP\\w*\\s+)?TRIGGER\\b");
 
-  /** The lists of functions that do not write, by their names in the file that has them. */
+  /**
+   * The lists of SQL functions that do not write, keyed by each list's name in the resource {@code
+   * _functions.py}, which is shared with the Python client.
+   */
   private static final Map<String, Set<String>> FUNCTIONS = readFunctions();
 
   private static final String READS =
@@ -62,7 +68,10 @@ final class SqlScanner {
       Pattern.compile(
           "(?i)(?=SELECT|WITH).*\\b(SELECT|FROM) (\\S+ \\. )?(?!" + READS + ")[\\w']+ \\(");
 
-  /** The name of each call, with its schema. A name after AS is a type or an alias. */
+  /**
+   * Matches the name of each called function, with its schema. A name after AS is skipped, because
+   * it is a type or an alias.
+   */
   private static final Pattern CALLED =
       Pattern.compile(
           "(?<!\\S| AS )(?:PG_CATALOG \\. )?(?!" + READS + ")((?:\\S+ \\. )?[\\w']+) \\(");
@@ -100,7 +109,10 @@ final class SqlScanner {
     return false;
   }
 
-  /** Whether it has written, given its row count or -1. */
+  /**
+   * Whether the executed SQL counts as a write. {@code rows} is its update count, or -1 if it has
+   * none.
+   */
   boolean isWrite(long rows) {
     String[] statements = code().replaceAll("\\s*+(\\w+|\\S)\\s*", "$1 ").split("; ");
     if (rows == 0 && statements.length == 1 && statements[0].matches("(?i)(UPDATE|DELETE) .*")) {
@@ -119,7 +131,10 @@ final class SqlScanner {
             .anyMatch(call -> !catalog.contains(call.group(call.groupCount())));
   }
 
-  /** A repackaged jar may lack the file. Fences still work then, and more calls count as writes. */
+  /**
+   * Reads the lists of functions that do not write. A repackaged jar may lack the file. Fences
+   * still work then, but more function calls count as writes.
+   */
   private static Map<String, Set<String>> readFunctions() {
     try (InputStream file = SqlScanner.class.getResourceAsStream("_functions.py")) {
       return Pattern.compile("(?s)(\\w+) = r?\"{3}\\s*(.*?)\"{3}")
@@ -188,7 +203,10 @@ final class SqlScanner {
     return true;
   }
 
-  /** A doubled quote reads as two adjacent tokens. */
+  /**
+   * Skips a quoted string or identifier. A doubled quote inside it needs no special case, because
+   * it reads as two adjacent tokens.
+   */
   private void skipQuoted(char end, boolean escapes) {
     position++;
     while (position < sql.length() && sql.charAt(position) != end) {

@@ -7,8 +7,8 @@ public final class Term extends Lease {
   }
 
   /**
-   * Returns whether the candidate still leads. It turns false one grace period before the lease
-   * ends. Start work only while it is true, and finish that work while the term {@linkplain
+   * Returns whether the candidate still leads. The result turns false one grace period before the
+   * lease ends. Start work only while it is true, and finish that work while the term {@linkplain
    * #isValid is valid}.
    */
   public boolean isCurrent() {

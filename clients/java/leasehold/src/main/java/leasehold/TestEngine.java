@@ -3,9 +3,9 @@ package leasehold;
 import org.jspecify.annotations.Nullable;
 
 /**
- * Locks and job records for one test. They are in memory, and only this engine's clients see them.
- * A fault takes effect at once, and lasts until {@link #restore}. As a bean, it replaces the engine
- * of the Spring Boot starter.
+ * An in-memory engine for one test. Only its own clients see its locks and job records. A fault
+ * that a {@code make} method injects takes effect at once, and lasts until {@link #restore}. As a
+ * bean, it replaces the engine of the Spring Boot starter.
  */
 public final class TestEngine implements AutoCloseable {
   private final long handle;
@@ -27,8 +27,8 @@ public final class TestEngine implements AutoCloseable {
   }
 
   /**
-   * Gives the lock to another client. A wait with a timeout fails at once, and one without lasts as
-   * long as the fault.
+   * Makes the lock behave as if another client held it. A wait with a timeout fails at once, and a
+   * wait without one lasts until the lock is restored.
    */
   public void makeBusy(String name) {
     set(Arguments.text("the name", name), "busy");

@@ -11,11 +11,12 @@ import java.util.function.Predicate;
 import org.jspecify.annotations.Nullable;
 
 /**
- * The guards that belong to each thread, latest first. A thread has an entry only while it has one.
+ * The guards that belong to each thread, latest first. A thread is in the map only while it has a
+ * guard.
  *
- * <p>The native library decides on re-entry and deadlock by an owner's number. A thread gets a new
- * number for each lock, so that a hold can outlive its block without the thread's next task
- * re-entering it.
+ * <p>The native library detects re-entry and deadlock by comparing owner numbers, which this class
+ * issues. A thread gets a new number for each lock, so that a hold can outlive the {@code call}
+ * that took it without the thread's next task re-entering it.
  */
 final class ThreadHolds {
   private static final Map<Thread, Deque<Entry>> THREADS = new ConcurrentHashMap<>();
@@ -32,8 +33,10 @@ final class ThreadHolds {
   }
 
   /**
-   * A block needs no stack of its own, because it is still on that of any later caller. {@code
-   * refused} has the latest refused call for each number of nested tasks.
+   * One guard of a thread. {@code stack} is the call stack at the acquisition. It is null for a
+   * semaphore or a pool, and for a {@code Block}, whose frames are still on the stack of any caller
+   * inside it. {@code refused} has the stack of the latest {@code Lock} call that failed to
+   * acquire, for each number of nested tasks.
    */
   record Entry(
       Thread thread,
@@ -42,7 +45,9 @@ final class ThreadHolds {
       int depth,
       @Nullable CallStack stack,
       Map<Long, CallStack> refused) {
-    /** Whether the caller is another task, which the thread runs inside the holder's. */
+    /**
+     * Whether the caller is another task, which the thread runs in the middle of the holder's task.
+     */
     boolean isForeign(CallStack caller) {
       if (stack == null) {
         return source == Source.BLOCK && caller.insideBlock(depth).tasks() > 0;
@@ -67,7 +72,10 @@ final class ThreadHolds {
                       != CallStack.Step.CONTINUED);
     }
 
-    /** Whether it ends before its task leaves the thread. */
+    /**
+     * Whether this entry is certain to be removed before the thread finishes the task that took the
+     * lock.
+     */
     boolean isScoped() {
       return source == Source.BLOCK || source == Source.TRANSACTION;
     }
@@ -77,7 +85,10 @@ final class ThreadHolds {
     return OWNERS.incrementAndGet();
   }
 
-  /** This thread's hold on one of the request's locks; if possible, one that it could re-enter. */
+  /**
+   * Finds this thread's hold on one of the request's locks, preferring one that the request could
+   * re-enter.
+   */
   static Optional<Entry> holder(Request request) {
     return first(entry -> entry.guard.covers(request))
         .or(
@@ -87,8 +98,8 @@ final class ThreadHolds {
   }
 
   /**
-   * Why the caller is another owner than its thread's holder, with the remedy; nothing if it
-   * re-enters.
+   * Returns why the caller may not re-enter the lock that its thread holds, with the remedy. The
+   * result is empty if the caller may re-enter.
    */
   static Optional<String> obstacle(Entry holder, Request request) {
     CallStack caller = CallStack.capture();
@@ -109,8 +120,10 @@ final class ThreadHolds {
     if (step == CallStack.Step.CONTINUED || has(request, entry -> entry.source == Source.LOCK)) {
       return Optional.empty();
     }
-    // A guard can be passed on, and a loop looks like a pool's next task. Programs that pass one
-    // on rely on a try or a timeout to keep that task out. In a loop, an endless wait would hang.
+    // The caller may be the holder in a loop, or the pool's next task after the guard was passed to
+    // another thread; their stacks look alike. On a pool's thread, a try or a wait with a timeout
+    // does not re-enter, because programs that pass a guard on rely on that to keep the next task
+    // out. A wait without a timeout does, because in a loop it would otherwise hang.
     if (!caller.isPooled() && caller.tasks() == holder.stack.tasks()
         || step == CallStack.Step.AMBIGUOUS && !request.spec().has("timeoutMs")) {
       holder.guard.mayHaveAdmittedLaterTask = true;
@@ -132,7 +145,11 @@ final class ThreadHolds {
     }
   }
 
-  /** Every task of its thread can unlock a {@code Lock}, so it counts in all but a refused one. */
+  /**
+   * Whether the caller holds the request's locks. Any task on the holder's thread can unlock a
+   * {@code Lock}, so a {@code Lock} counts as held in all of them, except in a task that has tried
+   * and failed to acquire it.
+   */
   static boolean isHeld(Request request) {
     return has(
         request,
@@ -146,7 +163,7 @@ final class ThreadHolds {
     return first(entry -> entry.guard.covers(request) && condition.test(entry)).isPresent();
   }
 
-  /** Finds an entry of any task on this thread. */
+  /** Finds this thread's latest entry that meets the condition, whichever task it belongs to. */
   static Optional<Entry> first(Predicate<Entry> condition) {
     Deque<Entry> entries = THREADS.get(Thread.currentThread());
     return entries == null ? Optional.empty() : entries.stream().filter(condition).findFirst();

@@ -31,7 +31,7 @@ final class ThreadTransactions {
     };
   }
 
-  /** A suspended transaction counts too. */
+  /** Whether the thread has an open transaction, including a suspended one. */
   boolean isOpen() {
     return !open.isEmpty();
   }

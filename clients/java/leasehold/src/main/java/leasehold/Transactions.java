@@ -20,7 +20,7 @@ public interface Transactions {
     return ThreadTransactions.current().begin();
   }
 
-  /** What happens to a transaction. Each but the first ends it. */
+  /** What happens to a transaction. Every event except {@code COMMIT_SENT} ends it. */
   enum Event {
     /** Its commit is about to be sent. */
     COMMIT_SENT,
@@ -57,8 +57,9 @@ public interface Transactions {
   }
 
   /**
-   * Called when a lock is taken. At its release, the result says whether the work has used such
-   * reads.
+   * Called when a lock is taken. The returned supplier is called at the lock's release, and gives
+   * the cause and the remedy if the work has used data that an ORM cached before the lock was
+   * taken.
    */
   default Supplier<Optional<String>> watchStaleReads() {
     Optional<String> cause = staleReads();
@@ -66,8 +67,9 @@ public interface Transactions {
   }
 
   /**
-   * Adds callbacks to the open transaction. An exception of the first must roll it back. The second
-   * runs after its end, with true if it is known to have committed.
+   * Adds callbacks to the open transaction. An exception from {@code beforeCommit} must roll the
+   * transaction back. {@code afterEnd} runs after the transaction has ended, with true if it is
+   * known to have committed.
    */
   default void enlist(Runnable beforeCommit, Consumer<Boolean> afterEnd) {
     throw new IllegalStateException("there is no transaction; begin one first");

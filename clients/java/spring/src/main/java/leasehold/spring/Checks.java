@@ -29,8 +29,9 @@ import org.springframework.core.env.Environment;
 import org.springframework.util.ClassUtils;
 
 /**
- * The starter's checks for code that {@link Locked} does not protect. A fact refuses. A guess
- * warns, and some refuse under {@code LEASEHOLD_CHECKS=strict}.
+ * The starter's checks for code that {@link Locked} does not protect. A check that is certain of a
+ * problem throws. A heuristic one logs a warning, and some of those throw under {@code
+ * LEASEHOLD_CHECKS=strict}.
  */
 final class Checks {
   private static final String ENTITIES = "earlier entities";
@@ -45,7 +46,9 @@ final class Checks {
   private final Set<String> broken = ConcurrentHashMap.newKeySet();
   private final Map<String, LockedMethod> jobs = new ConcurrentHashMap<>();
 
-  /** The library reports an unknown mode. */
+  /**
+   * Reads the mode without validating it, because {@code leasehold.Checks} warns of an unknown one.
+   */
   Checks(Environment environment) {
     mode = environment.getProperty("LEASEHOLD_CHECKS", "").strip().toLowerCase(Locale.ROOT);
   }
@@ -154,7 +157,11 @@ final class Checks {
         () -> methods.forEach(method -> methods.forEach(other -> skippedBy(method, other))));
   }
 
-  /** Without a job's record, a skip cannot tell what another instance holds the lock for. */
+  /**
+   * Warns if a scheduled method that is not a job shares its lock with another method. Only a job
+   * records its runs, so this method is skipped even when the lock is held for the other method's
+   * work.
+   */
   private void skippedBy(LockedMethod method, LockedMethod other) {
     if (!method.scheduled.isEmpty()
         && !method.isJob()
@@ -170,7 +177,9 @@ final class Checks {
     }
   }
 
-  /** Finds collections that the declared types did not reveal. */
+  /**
+   * Checks a call's arguments for collections in lock names that the declared types did not reveal.
+   */
   void arguments(LockedMethod method, @Nullable Object[] arguments) {
     run(
         "collections in names",
@@ -203,7 +212,11 @@ final class Checks {
     }
   }
 
-  /** The library warns later if the method has changed one of the earlier entities. */
+  /**
+   * Checks for entities that were loaded before the lock. If the method has no transaction of its
+   * own, only strict mode checks here; otherwise {@code leasehold.Checks} warns at the release if
+   * the method has changed such an entity.
+   */
   void entities(LockedMethod method) {
     atCall(
         ENTITIES,
@@ -227,7 +240,10 @@ final class Checks {
         });
   }
 
-  /** Finds deferred work that the declared type did not reveal. */
+  /**
+   * Checks a call's result for work that may run after the release, which the declared type did not
+   * reveal.
+   */
   void returned(LockedMethod method, @Nullable Object result) {
     atCall(
         "deferred results",
@@ -242,7 +258,11 @@ final class Checks {
         });
   }
 
-  /** The library warns of streams, futures and publishers, and only of those with work left. */
+  /**
+   * Reports a result whose work may run after the release. Except in strict mode, it leaves
+   * streams, futures and publishers to {@code leasehold.Checks}, which warns only of those that
+   * have work left.
+   */
   private void suspectResult(LockedMethod method, Class<?> type) {
     if (mode.equals("strict")
         || !(BaseStream.class.isAssignableFrom(type)
@@ -252,7 +272,10 @@ final class Checks {
     }
   }
 
-  /** A retry within the minimum hold is skipped and returns normally, which hides the exception. */
+  /**
+   * Logs the failure of a method whose retry would be skipped during the minimum hold. Such a retry
+   * returns normally, which would hide the exception.
+   */
   void failed(LockedMethod method, Exception failure) {
     if (method.skips
         && method.atLeast.filter(time -> time.compareTo(method.timeout) > 0).isPresent()) {
@@ -328,7 +351,10 @@ final class Checks {
     }
   }
 
-  /** Tells a check's verdict from its own failure. */
+  /**
+   * Thrown by a check that rejects the application's code. Any other exception means that the check
+   * itself has failed.
+   */
   static final class Refusal extends RuntimeException {
     private static final long serialVersionUID = 1;
 

@@ -4,7 +4,7 @@ import org.springframework.context.ApplicationListener;
 import org.springframework.context.event.ContextClosedEvent;
 import org.springframework.core.Ordered;
 
-/** Is notified before all other listeners when the context closes. */
+/** A listener that is notified before all others when the context closes. */
 interface CloseListener extends ApplicationListener<ContextClosedEvent>, Ordered {
   @Override
   default int getOrder() {

@@ -27,7 +27,7 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
  * lock until the transaction ends.
  */
 record CommitInterceptor(LockedMethods methods) implements MethodInterceptor {
-  /** A chain of causes can be circular. */
+  /** The most causes of an exception to examine, because a chain of causes can be circular. */
   private static final int CAUSES_MAX = 20;
 
   @Override
@@ -40,7 +40,7 @@ record CommitInterceptor(LockedMethods methods) implements MethodInterceptor {
       if (isFenced) {
         TransactionSynchronizationManager.registerSynchronization(completion);
       }
-      // A re-entry, so it does no I/O.
+      // LockInterceptor already holds these locks, so this re-enters them without I/O.
       Guard guard =
           methods
               .client
@@ -73,7 +73,10 @@ record CommitInterceptor(LockedMethods methods) implements MethodInterceptor {
     return call.proceed();
   }
 
-  /** Reports a database's error as the loss, whose cancellation or rollback may have caused it. */
+  /**
+   * If the failure is a database error and the lock is lost, throws {@code LostException} instead,
+   * because the cancellation or rollback that follows a loss may have caused the error.
+   */
   private static void checkLoss(Guard guard, Exception failure) {
     Throwable cause =
         Stream.<Throwable>iterate(failure, Objects::nonNull, Throwable::getCause)
@@ -116,7 +119,10 @@ record CommitInterceptor(LockedMethods methods) implements MethodInterceptor {
       Jdbc.run(fence, FencedTransaction::prepareCommit);
     }
 
-    /** The token is withdrawn only now, because other listeners may write before the commit. */
+    /**
+     * Closes the fence, which removes its token from the connection. That must wait until now,
+     * because other listeners may write before the commit.
+     */
     @Override
     public void afterCompletion(int status) {
       if (fence != null) {
@@ -125,7 +131,9 @@ record CommitInterceptor(LockedMethods methods) implements MethodInterceptor {
     }
   }
 
-  /** A class of its own, because spring-jdbc is optional. */
+  /**
+   * The code that uses spring-jdbc. It is a separate class, because that dependency is optional.
+   */
   private static final class Jdbc {
     static FencedTransaction enter(Guard guard, String table) {
       try {

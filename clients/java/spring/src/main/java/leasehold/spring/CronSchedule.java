@@ -53,8 +53,9 @@ final class CronSchedule {
   }
 
   /**
-   * Gives the job its schedule, which monitoring and other languages understand. If only Spring can
-   * evaluate it, the latest scheduled time is the job's key instead.
+   * Gives the job this cron schedule, which monitoring and other languages understand. If only
+   * Spring can evaluate the schedule, the job runs once for a key instead, which is the latest
+   * scheduled time.
    */
   Job apply(Job job, boolean isPolling) {
     Cron first = crons.get(0);
@@ -63,7 +64,8 @@ final class CronSchedule {
         Job scheduled = job.schedule(first.unambiguous(), first.zone);
         return isPolling ? scheduled.polling() : scheduled;
       } catch (IllegalArgumentException expected) {
-        // Such as `L-3`, or a zone without an IANA name.
+        // leasehold rejects this schedule, for example for `L-3` or a zone without an IANA name.
+        // Use a key instead.
       }
     }
     Instant now = Instant.now().plus(EARLY);
@@ -76,7 +78,10 @@ final class CronSchedule {
   }
 
   private record Cron(String text, CronExpression expression, ZoneId zone) {
-    /** In a bounded search, each expression in turn advances to the other's next time. */
+    /**
+     * Whether both expressions fire at some common time. In a bounded search, each in turn advances
+     * to its first time at or after the other's.
+     */
     boolean sharesTimeWith(Cron other) {
       ZonedDateTime time = expression.next(ZonedDateTime.now(zone));
       for (int step = 0; step < SEARCH_STEPS && time != null; step++) {
@@ -91,18 +96,27 @@ final class CronSchedule {
       return false;
     }
 
-    /** Instances of 0.3 record a step of weekdays by key, and must find the same occurrences. */
+    /**
+     * False if the weekday field has a step, as in {@code 1/2}. Instances that run leasehold 0.3
+     * record such a job by key, and all instances must identify its occurrences in the same way.
+     */
     boolean isPortable() {
       return !text.substring(text.lastIndexOf(' ') + 1).contains("/");
     }
 
-    /** Respells what other schedulers read differently, because this one is known to be Spring. */
+    /**
+     * Rewrites the parts of the expression that other schedulers read differently, so that they
+     * keep the meaning that they have in Spring.
+     */
     String unambiguous() {
       return text.replaceFirst("(?i)(?<=\\s)(\\S+,)?(SUN|7)-(SUN|7)(,\\S+)?$", "*")
           .replaceFirst("\\?(?=\\s+\\S+\\s+(\\S+,)?\\d\\S*$)", "*");
     }
 
-    /** Spring can only search forward, so this looks ever further back. */
+    /**
+     * Returns the latest scheduled time up to {@code now}. Spring can only search forward, so this
+     * searches from ever earlier starting points.
+     */
     Instant latest(Instant now) {
       Instant latest = Instant.MIN;
       for (long back = 1; back < LOOK_BACK_SECONDS && latest.equals(Instant.MIN); back *= 2) {

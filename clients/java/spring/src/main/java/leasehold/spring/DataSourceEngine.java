@@ -24,8 +24,8 @@ import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.util.ClassUtils;
 
 /**
- * Finds the database behind a data source. It reads the bean, because properties miss service
- * connections and custom pools.
+ * Finds the database behind a data source. It inspects the bean, because the application's
+ * properties do not describe Spring Boot's service connections or custom pools.
  */
 final class DataSourceEngine {
   private static final boolean HAS_HIKARI =
@@ -33,7 +33,7 @@ final class DataSourceEngine {
 
   private DataSourceEngine() {}
 
-  /** The one data source that all of these are or wrap, if there is one. */
+  /** Returns the first data source if all of them are, or wrap, the same one. */
   static Optional<DataSource> single(ObjectProvider<DataSource> sources) {
     List<DataSource> targets = sources.stream().map(DataSourceEngine::target).distinct().toList();
     return targets.size() == 1 ? sources.stream().findFirst() : Optional.empty();
@@ -133,7 +133,7 @@ final class DataSourceEngine {
         : builder;
   }
 
-  /** MariaDB's own data source hides its password, but its connections have it. */
+  /** Reads the password from a connection, because MariaDB's own data source hides it. */
   private static Optional<String> mariaDbPassword(DataSource source) throws SQLException {
     try (Connection connection = source.getConnection()) {
       return read(new BeanWrapperImpl(connection.unwrap(Connection.class)), "context.conf")
@@ -142,8 +142,8 @@ final class DataSourceEngine {
   }
 
   /**
-   * The locks get their own file, because two copies of SQLite in one process can corrupt a shared
-   * one.
+   * Returns the URL of a file for the locks next to the application's SQLite database. They need
+   * their own file, because two copies of SQLite in one process can corrupt a shared one.
    */
   private static String besideSqlite(String location) throws IOException {
     String path = location.replaceFirst("^file:", "").replaceFirst("\\?.*", "");
@@ -156,8 +156,8 @@ final class DataSourceEngine {
   }
 
   /**
-   * A pool's schema is an exact name. Its lower-case form comes first, because 0.3 has its locks
-   * there if that exists.
+   * Turns a pool's schema, which is a case-sensitive name, into a search path. The lower-case form
+   * comes first, because leasehold 0.3 keeps its locks in that schema if it exists.
    */
   private static String searchPath(String schema) {
     return schema.matches("[^\"]*[A-Z][^\"]*")

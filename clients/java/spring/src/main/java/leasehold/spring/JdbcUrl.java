@@ -21,7 +21,8 @@ import javax.net.ssl.X509TrustManager;
 import org.springframework.util.ResourceUtils;
 
 /**
- * Turns a JDBC URL and its properties into an engine URL that means what they mean to the driver.
+ * Turns a JDBC URL and its properties into an engine URL, keeping the meaning that they have for
+ * the JDBC driver.
  */
 final class JdbcUrl {
   /**
@@ -62,7 +63,7 @@ final class JdbcUrl {
     for (String option : parts.length > 1 ? parts[1].split("&") : new String[0]) {
       String[] pair = option.split("=", 2);
       String value = pair.length > 1 ? pair[1] : "";
-      // MariaDB's driver does not decode.
+      // MariaDB's driver does not percent-decode values.
       options.put(pair[0], isMariaDb ? value : URLDecoder.decode(value, UTF_8));
     }
   }
@@ -99,7 +100,8 @@ final class JdbcUrl {
         "disableSslHostnameVerification",
         "trustStore",
         "trustCertificateKeyStoreUrl");
-    // The engine warns once of `no-verify`.
+    // For the drivers, `require` means TLS without verification. The engine calls that `no-verify`,
+    // and warns of it once.
     options.put("sslmode", mode.matches("(?i)required?") ? "no-verify" : mode);
     String query =
         options.entrySet().stream()
@@ -131,7 +133,10 @@ final class JdbcUrl {
         : mode;
   }
 
-  /** The older options override {@code sslMode} in MariaDB's driver, and yield to it in MySQL's. */
+  /**
+   * Returns the TLS mode for MySQL or MariaDB. Older options such as {@code useSSL} override {@code
+   * sslMode} in MariaDB's driver, but {@code sslMode} overrides them in MySQL's.
+   */
   private String mysqlMode() {
     if (isMariaDb && isOn("useSSL")) {
       return isOn("trustServerCertificate")

@@ -38,8 +38,9 @@ import org.springframework.core.type.AnnotationMetadata;
 import org.springframework.transaction.interceptor.BeanFactoryTransactionAttributeSourceAdvisor;
 
 /**
- * Sets up {@link Locked}, and a {@link Client} unless the application has its own. Its engine is a
- * {@link TestEngine} bean, {@code leasehold.url}, or the data source.
+ * Sets up {@link Locked}, and a {@link Client} unless the application has its own. That client uses
+ * the first of these that exists: a {@link TestEngine} bean, {@code leasehold.url}, or the data
+ * source.
  */
 @AutoConfiguration(
     afterName = {
@@ -61,7 +62,10 @@ public final class LeaseholdAutoConfiguration {
 
   LeaseholdAutoConfiguration() {}
 
-  /** It follows the migrations, because Flyway refuses a schema that already has tables. */
+  /**
+   * Creates the client after the database migrations have run, because the client creates tables
+   * and Flyway refuses a schema that already has some.
+   */
   @Bean(destroyMethod = "")
   @Lazy(false)
   @ConditionalOnMissingBean
@@ -119,7 +123,7 @@ public final class LeaseholdAutoConfiguration {
       builder
           .conflictWith(variables)
           .ifPresent(risk -> Log.warn(risk + "; set leasehold.url to choose"));
-      // Unlike a ping, this needs the right to write.
+      // Test the engine by taking a lock, because unlike a ping that needs the right to write.
       client.mutex("leasehold/start").tryAcquire().ifPresent(Guard::close);
       return client;
     } catch (IllegalArgumentException | LeaseholdException | SQLException | IOException e) {
@@ -149,7 +153,10 @@ public final class LeaseholdAutoConfiguration {
     return new LockedMethods(beans, environment);
   }
 
-  /** Precedes the application's listeners, which may tell a job to return early. */
+  /**
+   * Tells running jobs that the context is closing. It runs before the application's listeners,
+   * which may make a job return early.
+   */
   @Bean
   @Role(BeanDefinition.ROLE_INFRASTRUCTURE)
   static CloseListener leaseholdJobStopper(LockedMethods methods) {
@@ -157,8 +164,8 @@ public final class LeaseholdAutoConfiguration {
   }
 
   /**
-   * Directly outside the transaction's advisor, so that by default security checks precede the
-   * lock.
+   * The advisor that takes the lock. It is ordered directly outside the transaction's advisor, so
+   * that by default security checks run before the lock is taken.
    */
   @Bean
   @Role(BeanDefinition.ROLE_INFRASTRUCTURE)
@@ -176,8 +183,9 @@ public final class LeaseholdAutoConfiguration {
   }
 
   /**
-   * Of two advisors with the same order, the later bean is the inner one. That is why this class
-   * follows the transactions' configuration.
+   * The advisor that runs inside the transaction. Of two advisors with the same order, the later
+   * bean is the inner one, so this class is configured after Spring Boot's transaction
+   * auto-configuration.
    */
   @Bean
   @Role(BeanDefinition.ROLE_INFRASTRUCTURE)

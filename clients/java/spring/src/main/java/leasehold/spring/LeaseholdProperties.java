@@ -38,7 +38,10 @@ record LeaseholdProperties(
     @DefaultValue(Fence.TABLE) String fenceTable,
     @DefaultValue List<String> metricGroups) {
 
-  /** The property precedes LEASEHOLD_FINISHES_ON_STOP, which Spring would bind in its place. */
+  /**
+   * Returns {@code leasehold.finishes-on-stop}, giving the property priority over the variable
+   * LEASEHOLD_FINISHES_ON_STOP. Spring's own binding would prefer the variable.
+   */
   Optional<Boolean> finishesOnStop(Environment environment) {
     var binder =
         new Binder(
@@ -47,7 +50,11 @@ record LeaseholdProperties(
         binder.bind("leasehold.finishes-on-stop", Boolean.class).orElse(finishesOnStop));
   }
 
-  /** Environment variables are left out, because the command has others with this prefix. */
+  /**
+   * Returns the properties under {@code leasehold} that the starter does not know. Environment
+   * variables are left out, because the {@code leasehold} command reads others with the same
+   * prefix.
+   */
   static List<ConfigurationPropertyName> unknown(Environment environment) {
     List<String> known = new ArrayList<>(List.of("library", "tmpdir"));
     Stream.of(LeaseholdProperties.class.getRecordComponents())

@@ -22,7 +22,8 @@ record LockInterceptor(LockedMethods methods) implements MethodInterceptor {
     Lockable<?> lock = method.lock(methods.client.get(), call.getArguments());
     methods.checks.arguments(method, call.getArguments());
     Runnable outer = SpringTransactions.PRECONDITION.get();
-    // The library must not take the caller's transaction for the method's.
+    // If the method will suspend the caller's transaction, hide that transaction, so that the
+    // lock's checks do not mistake it for the method's own.
     var suspended =
         SpringTransactions.current().filter(state -> state.isOpen && method.suspendsTransaction());
     try {
@@ -53,7 +54,8 @@ record LockInterceptor(LockedMethods methods) implements MethodInterceptor {
             return result;
           } catch (Exception e) {
             methods.checks.failed(method, e);
-            // The cancellation after a loss can also hit Spring's rollback.
+            // After a loss, the fence cancels the running statement, which can be Spring's
+            // rollback. Report the loss rather than that failure.
             if (e instanceof TransactionSystemException rollback
                 && rollback.getApplicationException() instanceof LostException loss) {
               loss.addSuppressed(e);

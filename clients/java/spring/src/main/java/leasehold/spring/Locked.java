@@ -47,8 +47,8 @@ public @interface Locked {
   String[] name() default {};
 
   /**
-   * How long to wait before {@link BusyException}: by default without a limit, and for a method
-   * that skips not at all.
+   * How long to wait for the lock before throwing {@link BusyException}. By default the wait has no
+   * limit, but a method that skips its call when the lock is busy does not wait at all.
    */
   String timeout() default "";
 
@@ -61,8 +61,8 @@ public @interface Locked {
   boolean fenced() default false;
 
   /**
-   * Allows a call within the caller's transaction, and holds the lock until that ends. What the
-   * transaction has read before may be out of date, and so may its snapshot.
+   * Allows a call within the caller's transaction, and holds the lock until that transaction ends.
+   * Data that the transaction read before the lock may be out of date, and so may its snapshot.
    */
   boolean joinTransaction() default false;
 
@@ -79,15 +79,16 @@ public @interface Locked {
   boolean atMostOnce() default false;
 
   /**
-   * Makes the method a job that runs once in this period on all instances together. Give the {@code
-   * fixedRate} or {@code fixedDelay} of its {@code @Scheduled}. See {@link Job#oncePer}.
+   * Makes the method a job that runs once in this period across all instances. Use the same value
+   * as for the {@code fixedRate} or {@code fixedDelay} of its {@code @Scheduled}. See {@link
+   * Job#oncePer}.
    */
   String oncePer() default "";
 
   /**
-   * See {@link Job#finishesOnStop(boolean)}. Closing the application context stops its running
-   * jobs. False leaves the choice to {@code leasehold.finishes-on-stop}; {@link #failsOnStop}
-   * overrides that.
+   * See {@link Job#finishesOnStop(boolean)}. Closing the application context counts as a stop for
+   * its running jobs. If this attribute is false, the property {@code leasehold.finishes-on-stop}
+   * decides, unless {@link #failsOnStop} is set.
    */
   boolean finishesOnStop() default false;
 

@@ -119,8 +119,8 @@ final class LockedMethods
   }
 
   /**
-   * A post-processor is destroyed after the application's beans, which may take locks while they
-   * stop.
+   * Makes this bean close the client when it is destroyed. As a post-processor, it is destroyed
+   * after the application's beans, which may take locks while they stop.
    */
   Client closeLast(Client opened) {
     owned = opened;
@@ -128,8 +128,8 @@ final class LockedMethods
   }
 
   /**
-   * Waits for running calls, because not every scheduler does. It releases no lock of a thread that
-   * outlives the context.
+   * Closes the client, and waits up to 5 seconds for running locked calls, because not every
+   * scheduler does. A thread that outlives the context keeps its locks.
    */
   @Override
   public void destroy() {
@@ -165,7 +165,10 @@ final class LockedMethods
     return methods.get(key);
   }
 
-  /** The checks that need other beans. For a lazy bean, they precede its first call. */
+  /**
+   * Runs the checks and setup that need other beans, once for each method. For a lazy bean, that
+   * happens before the method's first call.
+   */
   private void prepare(LockedMethod method) {
     if (prepared.contains(method)) {
       return;
@@ -186,7 +189,10 @@ final class LockedMethods
     prepared.add(method);
   }
 
-  /** With several data sources, it is unknown which of them need the table. */
+  /**
+   * Creates the fence's table if there is one data source. With several, it is unknown which of
+   * them need the table.
+   */
   private void createFenceTable() {
     Optional<DataSource> source = DataSourceEngine.single(beans.getBeanProvider(DataSource.class));
     if (source.isEmpty()) {

@@ -58,7 +58,10 @@ final class Meters implements MeterBinder, CloseListener, AutoCloseable {
     copies.forEach(Runnable::run);
   }
 
-  /** Boot closes the registries on this event, and they then publish for the last time. */
+  /**
+   * Copies the metrics once more, because Boot closes the registries on this event, and they then
+   * publish for the last time.
+   */
   @Override
   public void onApplicationEvent(ContextClosedEvent event) {
     copyAll();
@@ -128,7 +131,7 @@ final class Meters implements MeterBinder, CloseListener, AutoCloseable {
       List<Long> cumulative = new ArrayList<>(metric.buckets().values());
       cumulative.add(metric.count());
       long[] added = new long[recorded.length];
-      // What the new times exceed their buckets' lower bounds by, in all.
+      // The total by which the new observations exceed the lower bounds of their buckets.
       long excess = nanos(metric.value() - recordedSum);
       recordedSum = metric.value();
       for (int i = 0; i < added.length; i++) {

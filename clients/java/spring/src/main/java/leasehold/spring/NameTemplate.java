@@ -63,7 +63,7 @@ final class NameTemplate {
     return parts.stream().map(part -> part.apply(arguments)).collect(Collectors.joining());
   }
 
-  /** A short name of this form, for checks at the start. */
+  /** Returns the name with 0 in each field, for the checks at start-up. */
   String sample() {
     return sample.toString();
   }

@@ -14,8 +14,9 @@ import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 /**
- * Under open-in-view, a locked method gets the entities that its request loaded before the lock,
- * and a fence cannot notice that.
+ * Detects Hibernate entities that were loaded before a lock was taken. With {@code
+ * spring.jpa.open-in-view}, a locked method gets the entities that its request loaded earlier, and
+ * a fence cannot notice that.
  */
 final class OpenEntityManager {
   static final String PROBLEM =
@@ -34,7 +35,8 @@ final class OpenEntityManager {
   }
 
   /**
-   * The result names the problem once one of the latest entities differs from its present state.
+   * Takes a snapshot of the most recently loaded entities. The returned supplier gives {@code
+   * PROBLEM} if one of them has changed since.
    */
   static Supplier<Optional<String>> watchLatest() {
     BooleanSupplier hasChanged =
@@ -42,7 +44,10 @@ final class OpenEntityManager {
     return () -> hasChanged.getAsBoolean() ? Optional.of(PROBLEM) : Optional.empty();
   }
 
-  /** The result is true once any entity differs from the state that it was loaded with. */
+  /**
+   * Returns a supplier that is true if any entity that is loaded now differs from the state that it
+   * was loaded with.
+   */
   static BooleanSupplier watchAll() {
     return watch(Integer.MAX_VALUE, (entity, entry) -> entry.getLoadedState().clone());
   }
@@ -59,13 +64,13 @@ final class OpenEntityManager {
       for (int i = Math.max(0, entries.length - limit); i < entries.length; i++) {
         Object entity = entries[i].getKey();
         EntityEntry entry = entries[i].getValue();
-        // A version or a row lock protects the entity.
+        // Skip an entity that a version or a row lock protects.
         if (entry.getVersion() == null
             && entry.getLoadedState() != null
             && !entry.getLockMode().greaterThan(LockMode.READ)) {
           Object[] before = baseline.apply(entity, entry);
           var persister = entry.getPersister();
-          // A reload replaces the entity's entry.
+          // An entity that is reloaded under the lock gets a new entry, and no longer counts.
           changes.add(
               () ->
                   session.isOpen()

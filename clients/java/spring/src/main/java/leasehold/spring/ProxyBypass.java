@@ -73,7 +73,10 @@ final class ProxyBypass {
     }
   }
 
-  /** Post-processors and their dependencies can be created before any proxy is. */
+  /**
+   * Refuses {@link Locked} on a post-processor, or on a dependency of one, that has no proxy.
+   * Spring can create such beans before it is able to create proxies.
+   */
   static void checkEarlyBeans(ConfigurableListableBeanFactory beans) {
     List<String> names = new ArrayList<>();
     for (Class<?> type : List.of(BeanPostProcessor.class, BeanFactoryPostProcessor.class)) {
@@ -97,7 +100,10 @@ final class ProxyBypass {
     }
   }
 
-  /** Reads the class file. It only warns, because the caller may have the lock already. */
+  /**
+   * Searches the class file for calls of locked methods on {@code this}. It only warns, because the
+   * caller may have the lock already.
+   */
   static void warnOfCallsOnThis(Checks checks, Class<?> type, List<LockedMethod> methods) {
     Map<String, LockedMethod> locked = new HashMap<>();
     methods.forEach(
@@ -133,14 +139,18 @@ final class ProxyBypass {
   }
 
   /**
-   * A call is on {@code this} unless the method has obtained another reference of its own class.
+   * Scans one method's bytecode for calls of locked methods. It assumes that a call is on {@code
+   * this} unless the method has obtained another reference of its own class.
    */
   private static final class Caller extends MethodVisitor {
     private final Checks checks;
     private final String self;
     private final String name;
 
-    /** The methods under whose locks it may run: itself, or for a private method any. */
+    /**
+     * The locked methods whose locks may be held while the scanned method runs: that method itself
+     * if it is locked, or all of the class's if it is private.
+     */
     private final List<LockedMethod> holders;
 
     private final Map<String, LockedMethod> locked;

@@ -83,7 +83,10 @@ final class SpringTransactions implements Transactions, TransactionExecutionList
   public void enlist(Runnable check, Consumer<Boolean> afterEnd) {
     TransactionSynchronizationManager.registerSynchronization(
         new TransactionSynchronization() {
-          /** The savepoints since this registration. Any other one precedes the work. */
+          /**
+           * The savepoints that were set after this registration. A rollback to any other savepoint
+           * undoes the work under the lock.
+           */
           private final Set<Object> later = new HashSet<>();
 
           private boolean isUndone;
@@ -110,7 +113,10 @@ final class SpringTransactions implements Transactions, TransactionExecutionList
         });
   }
 
-  /** Runs before the application's callbacks, which may release a lock. */
+  /**
+   * The state of one transaction. Its callbacks run before the application's, which may release a
+   * lock.
+   */
   static final class State implements TransactionSynchronization {
     /** False after the commit, and around a locked method that suspends the transaction. */
     boolean isOpen = true;
@@ -134,7 +140,8 @@ final class SpringTransactions implements Transactions, TransactionExecutionList
       isOpen = false;
       if (!INSTANCE.isReadOnly()) {
         LAST_COMMIT.set(System.nanoTime());
-        // A manager that is no bean has no listener.
+        // Report COMMIT_SENT here too, because a transaction manager that is not a bean has no
+        // listener that reports it.
         events.accept(Event.COMMIT_SENT);
         events.accept(Event.COMMITTED);
       }
