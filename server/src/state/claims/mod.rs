@@ -286,7 +286,11 @@ impl Claims {
     }
 
     /// Removes the records of claims that are missing from the snapshot, although the engine confirmed them before the scan began.
+    /// A truncated snapshot removes nothing, because it also misses live claims.
     pub(crate) fn forget_unlisted(&self, snapshot: &Snapshot, now: Moment) {
+        if snapshot.truncated {
+            return;
+        }
         let alive: HashSet<ClaimId> =
             snapshot.queues.iter().flat_map(|queue| &queue.claims).map(|claim| claim.id).collect();
         lock(&self.table).retain(now, |id, record| record.confirmed >= snapshot.began || alive.contains(id));
@@ -307,4 +311,21 @@ pub(crate) fn other_shape(first: Shape, asked: Shape) -> Problem {
         describe(asked)
     );
     Problem::new(Code::Conflict, detail)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_complete_scan_ends_the_claims_that_it_misses() {
+        for truncated in [false, true] {
+            let (claims, principal, id) = (Claims::new(10), Arc::from("ci"), ClaimId(1));
+            claims.mark_single_use(&principal, id);
+            claims.confirm(&principal, id, Token::new(1), Moment::BOOT, TOMBSTONE_TTL);
+            let began = Moment::BOOT + Duration::from_secs(1);
+            claims.forget_unlisted(&Snapshot { began, queues: Vec::new(), truncated }, began);
+            assert_eq!(claims.has_ended(id), !truncated);
+        }
+    }
 }
