@@ -173,8 +173,9 @@ impl Handoff {
         entry.held
     }
 
-    /// [`waits_after`](Self::waits_after) for a caller that does not know the request. It assumes a `join` with the shortest
-    /// TTL, so fewer releases hand the lock on.
+    /// Like [`waits_after`](Self::waits_after), for a caller that does not know the request. It assumes a `join` with the shortest
+    /// TTL. The claim's position is then trusted only briefly, and a later release hands the lock on only if the successor's reply
+    /// has shown the claim as first.
     pub fn waits(&self, id: ClaimId, behind: Option<QueuePosition>, now: Moment) -> Option<Token> {
         self.waits_after(WaitRequest { is_join: true, sent: now, ttl: TTL_MIN }, id, behind, now)
     }

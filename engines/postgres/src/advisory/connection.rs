@@ -41,9 +41,11 @@ const HELD_KEYS: &str = "
      WHERE locktype = 'advisory' AND granted AND pid = $1
        AND database = (SELECT oid FROM pg_database WHERE datname = current_database())";
 
-/// Whether the wait of the session `$1` blocks a statement, or is going to. That is so if a statement waits for this session's
-/// transaction to end, or if it began to wait for another advisory waiter's transaction after this session began to wait.
-/// The second case counts because `CREATE INDEX CONCURRENTLY` waits for older snapshots one by one, and will reach this one.
+/// Whether the session `$1`, which waits for an advisory lock, blocks another session's statement or is going to.
+///
+/// A waiting session keeps a transaction and its snapshot open, and `CREATE INDEX CONCURRENTLY` waits for all older snapshots,
+/// one at a time. So `$1` obstructs a statement that waits for the transaction of `$1`. It also obstructs a statement that waits for
+/// the transaction of another advisory waiter, if `$1` began to wait before that statement did, because `$1` is then still to come.
 const OBSTRUCTS: &str = "
     WITH waits AS (SELECT * FROM pg_locks WHERE NOT granted)
     SELECT EXISTS (SELECT FROM waits ours, waits waiter, waits blocked

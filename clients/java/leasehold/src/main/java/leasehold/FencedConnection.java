@@ -52,7 +52,10 @@ final class FencedConnection implements AutoCloseable {
   private final FencedTransaction transaction;
   private final String dialect;
 
-  /** Held during each call, so that another thread's statement cannot follow the commit. */
+  /**
+   * Held during each call, and while the connection is closed to further calls. So another thread
+   * cannot send a statement after the fenced transaction has committed.
+   */
   private final ReentrantLock calls = new ReentrantLock();
 
   private boolean isClosed;
