@@ -1,11 +1,12 @@
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import { test } from "node:test";
 
 import type { Client, Lease, Lock } from "leasehold";
 
 import { extendAndHang } from "./support/limits.js";
 import { sqlite } from "./support/native.js";
-import { blockEventLoop } from "./support/process.js";
+import { blockEventLoop, eventually } from "./support/process.js";
 import { client, Service, warns } from "./support/service.js";
 
 test("extended holds and terms end when their work hangs", async (t) => {
@@ -79,10 +80,15 @@ test("another client ends a reservation, but no lock", async (t) => {
 });
 
 test("closing a client withdraws a reservation whose token it has not delivered", async (t) => {
-  const url = sqlite(t);
+  const service = await Service.start(t);
+  const [url, { child }] = [service.url.replace("http", "leasehold"), service.process];
   const [locks, other] = [client(t, { url }), client(t, { url })];
   await locks.withLock("m", () => undefined);
+  // If the engine answered before `reserve` has returned its promise, the token would be delivered at once.
+  child.kill("SIGSTOP");
+  await eventually(() => readFileSync(`/proc/${child.pid}/stat`, "utf8").includes(") T "));
   const reserved = assert.rejects(locks.reserve("m", 600_000), { code: "closed" });
+  child.kill("SIGCONT");
   // The engine answers meanwhile.
   blockEventLoop(500);
   await Promise.all([locks.close(), reserved]);
