@@ -24,9 +24,14 @@ const STEP: Duration = Duration::from_millis(100);
 async fn pass(world: &World, span: Duration) {
     for _ in 0..span.as_millis() / STEP.as_millis() {
         world.advance(STEP);
-        for _ in 0..8 {
-            tokio::task::yield_now().await;
-        }
+        settle().await;
+    }
+}
+
+/// Lets the background tasks do what is due.
+async fn settle() {
+    for _ in 0..8 {
+        tokio::task::yield_now().await;
     }
 }
 
@@ -117,8 +122,14 @@ async fn a_term_ends_at_its_limit_and_its_grace_period_follows() {
         pass(&world, most - STEP).await;
         // A short extension must not wait for the usual renewal either.
         term.extend(SECOND).unwrap();
-        tokio::task::yield_now().await;
-        pass(&world, SECOND - STEP).await;
+        // If a renewal has just been sent, the next is due after a third of the remaining step. A whole step would jump past it and
+        // past the end of the term.
+        for _ in 0..2 {
+            settle().await;
+            world.advance(STEP / 2);
+        }
+        settle().await;
+        pass(&world, SECOND - 2 * STEP).await;
         assert!(term.is_current(), "{most:?}");
         world.advance(STEP);
         let standby = world.client.election("e").unwrap().campaign("b").unwrap();
