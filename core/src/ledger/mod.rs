@@ -110,6 +110,11 @@ impl Ledger {
         &mut self.mint
     }
 
+    /// The queue of one lock, if the ledger has one. It can still contain expired claims.
+    pub fn queue(&self, name: &Name) -> Option<&Queue> {
+        self.queues.get(name.as_str())
+    }
+
     /// Lists holders and waiters, ordered by lock name.
     pub fn inspect(&self, now: Moment, query: &Query) -> Page {
         let mut names: Vec<&Name> = self

@@ -116,7 +116,11 @@ impl SlowServer {
 
     /// The number of live claims in a queue.
     pub(super) fn queue_length(&self, name: &Name) -> usize {
-        self.page(&Query::exactly(name)).queue(name).map_or(0, |queue| queue.claims.len())
+        let (state, now) = (lock(&self.state), Moment::from_nanos(self.executor.now()));
+        state
+            .ledger
+            .queue(name)
+            .map_or(0, |queue| queue.entries().filter(|entry| entry.deadline > now).count())
     }
 
     fn page(&self, query: &Query) -> Page {
