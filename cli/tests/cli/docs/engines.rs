@@ -1,4 +1,5 @@
 //! Runs the `sh` blocks of docs/engines on real servers. Only addresses, logins and absolute paths are replaced.
+//! It also checks the examples in each page's table of options, without connecting.
 
 use std::fs;
 
@@ -12,6 +13,7 @@ use leasehold_testkit::redis::{self, Redis, Servers};
 use leasehold_testkit::s3::{self, S3};
 use leasehold_testkit::zookeeper::ZooKeeper;
 
+use super::examples::root;
 use super::guides::{Terminal, shell_blocks};
 
 /// Follows an engine's page, which must run a script under a lock.
@@ -21,6 +23,56 @@ fn follow(terminal: &Terminal, engine: &str, replacements: &[(&str, String)]) {
     }
     terminal.follow(&format!("docs/engines/{engine}.md"), replacements);
     assert!(terminal.world.read("token").trim().parse::<u64>().is_ok(), "{engine}");
+}
+
+/// The last cell of each row in the first table of a page's section "Options".
+fn option_examples(page: &str) -> Vec<String> {
+    let text = fs::read_to_string(root().join(format!("docs/engines/{page}.md"))).unwrap();
+    let lines = text.split_once("\n## Options\n").unwrap().1.lines();
+    let table = lines.skip_while(|line| !line.starts_with('|')).take_while(|line| line.starts_with('|'));
+    table.skip(2).map(|row| row.rsplit('`').nth(1).unwrap().to_owned()).collect()
+}
+
+#[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
+fn the_examples_of_options_are_accepted() {
+    let terminal = Terminal::new();
+    for (file, text) in
+        [(".pg_service.conf", "[locks]\n"), ("consul.token", "secret"), ("locks.token", "secret")]
+    {
+        fs::write(terminal.world.path(file), text).unwrap();
+    }
+    // `leasehold check` parses the URL, and connects to nothing.
+    let check = |url: &str| {
+        let config = format!("engines.a.url = '{url}'\n[[routes]]\npattern = '**'\nengine = 'a'\n");
+        fs::write(terminal.world.path("leasehold.toml"), config).unwrap();
+        terminal.start("leasehold check").end()
+    };
+    for (page, url) in [
+        ("README", "redis://a"),
+        ("consul", "consuls://a"),
+        ("dynamodb", "dynamodb://locks"),
+        ("etcd", "etcd://a"),
+        ("kubernetes", "kubernetes://locks"),
+        ("mysql", "mysql://app@a/leasehold"),
+        ("mysql-getlock", "mysql+getlock://app@a"),
+        ("postgres", "postgres://app@a/app"),
+        ("postgres-advisory", "postgres+advisory://app@a/app"),
+        ("redis", "redis+sentinel://a,b,c/main"),
+        ("redlock", "redlock://a,b,c"),
+        ("s3", "s3://my-bucket/leasehold"),
+        ("service", "leasehold://a"),
+        ("sqlite", "sqlite:locks.db"),
+        ("zookeeper", "zookeeper://a/locks"),
+    ] {
+        let examples = option_examples(page);
+        assert!(!examples.is_empty(), "{page} has no options");
+        for example in examples {
+            let ended = check(&format!("{url}?{example}"));
+            assert_eq!(ended.code(), 0, "{page}: {example}: {ended:?}");
+        }
+        assert_ne!(check(&format!("{url}?unknown=1")).code(), 0, "{page}");
+    }
 }
 
 #[test]
