@@ -5,6 +5,7 @@ use std::fs;
 use leasehold_testkit::redis::Redis;
 use serde_json::{Value, json};
 
+use crate::docs::examples::root;
 use crate::looking::watching;
 use crate::support::{Ended, Running, World};
 
@@ -93,6 +94,33 @@ fn check_validates_without_connecting() {
     }
     assert!(!world.path("bank.db").exists());
     assert_eq!(parsed(&ran(&world, "check --json")), json!({"ok": true, "problems": [], "connections": []}));
+}
+
+#[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
+fn the_examples_of_the_reference_form_a_valid_file() {
+    let page = fs::read_to_string(root().join("docs/reference/configuration.md")).unwrap();
+    let mut file = String::new();
+    for entry in page.split("\n### `").skip(1) {
+        let (key, text) = entry.split_once('`').unwrap();
+        let example = text.split("```").nth(1).and_then(|block| block.strip_prefix("toml")).unwrap();
+        assert!(text.contains("**Default:**") && example.contains(&format!("\n{key} = ")), "{key}");
+        file += example;
+    }
+    assert_eq!(page.matches("```toml").count(), page.matches("\n### `").count());
+
+    let world = configured(&file);
+    fs::create_dir(world.path("secrets")).unwrap();
+    fs::write(world.path("secrets/redis-eu"), "redis://127.0.0.1").unwrap();
+    fs::write(world.path("secrets/redis-password"), "secret").unwrap();
+    let variables = [("DATABASE_URL", "postgres://app@127.0.0.1/app"), ("REDIS_PASSWORD", "secret")];
+    let checked = ran_with(&world, &variables, "check");
+    assert_eq!(
+        (checked.code(), &*checked.out, &*checked.err),
+        (0, "leasehold.toml is valid: 5 engines, 10 routes, region eu\n", "")
+    );
+    let routed = ran_with(&world, &variables, "--config leasehold.toml route reports/shop/daily-sales");
+    assert!(routed.out.contains("reports/*/daily-*"), "{routed:?}");
 }
 
 #[test]
