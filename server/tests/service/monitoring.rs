@@ -136,12 +136,12 @@ async fn the_metrics_count_by_group_and_are_documented() {
     let emitted: BTreeSet<_> =
         scrape.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
     let read = |file| fs::read_to_string(format!("{}/../{file}", env!("CARGO_MANIFEST_DIR"))).unwrap();
-    let manual = read("docs/monitoring.md");
+    let manual = read("docs/reference/metrics.md");
     let section = manual.split_once("## The lock service").unwrap().1;
     for metric in &emitted {
         assert!(section.contains(&format!("`{metric}`")), "{metric} is not documented");
     }
-    let text = read("monitoring/dashboard.json") + &manual;
+    let text = read("monitoring/dashboard.json") + &read("docs/monitoring.md") + &manual;
     for word in text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_') {
         assert!(!word.starts_with("leasehold_service_") || emitted.contains(word), "{word} is not emitted");
     }

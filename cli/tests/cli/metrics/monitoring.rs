@@ -18,6 +18,8 @@ use crate::support::World;
 /// The prefix of the metrics that only the lock service has. Its own tests check them.
 const SERVICE: &str = "leasehold_service_";
 
+const REFERENCE: &str = "docs/reference/metrics.md";
+
 pub(super) fn path(file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(file)
 }
@@ -71,7 +73,7 @@ fn the_rules_the_dashboard_and_the_manual_name_only_emitted_metrics() {
     facade::with_local_recorder(&recorder, lead);
     let exported = textfile_of_a_run(&World::new()) + &recorder.handle().render();
     let emitted = words(&exported, "leasehold_");
-    for file in ["monitoring/alerts.yml", "monitoring/dashboard.json", "docs/monitoring.md"] {
+    for file in ["monitoring/alerts.yml", "monitoring/dashboard.json", "docs/monitoring.md", REFERENCE] {
         let text = read(file);
         let named = &words(&text, "leasehold_") - &words(&text, SERVICE);
         assert!(
@@ -80,9 +82,9 @@ fn the_rules_the_dashboard_and_the_manual_name_only_emitted_metrics() {
             named.difference(&emitted).collect::<Vec<_>>()
         );
     }
-    let manual = read("docs/monitoring.md");
+    let manual = read(REFERENCE);
     for metric in exported.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
-        assert!(manual.contains(&format!("`{metric}`")), "{metric} is not documented");
+        assert!(manual.contains(&format!("### `{metric}`")), "{metric} has no entry in {REFERENCE}");
     }
 }
 
@@ -98,6 +100,23 @@ fn every_alert_is_tested_and_documented() {
 #[ignore = "long: needs promtool"]
 fn every_alert_fires_and_stays_quiet() {
     assert_succeeds(promtool().unwrap().args(["test", "rules"]).arg(path("monitoring/alerts.test.yml")));
+}
+
+#[test]
+#[ignore = "long: needs promtool"]
+fn promtool_accepts_the_example_query_of_each_metric() {
+    let (world, page) = (World::new(), read(REFERENCE));
+    let rule = |(at, entry): (usize, &str)| {
+        let (metric, text) = entry.split_once('`').unwrap();
+        let query = text.split_once("**Example:**").unwrap().1.split('`').nth(1).unwrap();
+        assert!(query.contains(metric), "the example of {metric} is {query}");
+        serde_json::json!({"record": format!("example_{at}"), "expr": query})
+    };
+    let rules: Vec<_> = page.split("\n### `").skip(1).enumerate().map(rule).collect();
+    assert!(rules.len() >= 30, "only {} examples were found", rules.len());
+    let file = serde_json::json!({"groups": [{"name": "examples", "rules": rules}]});
+    fs::write(world.path("rules.yml"), file.to_string()).unwrap();
+    assert_succeeds(promtool().unwrap().args(["check", "rules"]).arg(world.path("rules.yml")));
 }
 
 #[test]
