@@ -79,7 +79,7 @@ def test_celery(load: Load, postgres: str, server: Server, locks: lh.Client) -> 
         page.deliver(delivery, 42)
     assert sql(postgres, "SELECT quantity FROM stock") == [12]
 
-    [entry] = page.app.conf.beat_schedule.values()
+    [entry] = [each for each in page.app.conf.beat_schedule.values() if each["task"].endswith("digest")]
     digest = page.app.tasks[entry["task"]]
     assert digest() != digest()
     assert {run.scheduled.hour for run in locks.history("digest")} == entry["schedule"].hour
@@ -89,7 +89,7 @@ def test_celery(load: Load, postgres: str, server: Server, locks: lh.Client) -> 
 
 def test_every_recipe_has_a_test() -> None:
     tested = "Recipes", "Migrations at start-up", "APScheduler", "A cache stampede"
-    tested += "Carrying on during an outage", "Resizing a semaphore"
+    tested += ("Carrying on during an outage",)
     assert examples(*tested, page="recipes") == examples(page="recipes")
 
 
@@ -156,15 +156,3 @@ def test_carrying_on_during_an_outage(load: Load) -> None:
         with faults.unreachable():
             page.run_unless_busy("a", lambda: ran.append("down"))
     assert ran == [True, "down"]
-
-
-def test_resizing_a_semaphore(load: Load, capsys: pytest.CaptureFixture[str]) -> None:
-    page = load("recipes", "Recipes", "Resizing a semaphore")
-    assert capsys.readouterr().out == "refused\nboth run\n"
-    assert all(page.PERMITS // (page.PERMITS // limit) == limit for limit in range(1, 101))
-    for limits in [3] * 3, [5] * 5, [3, 5, 5, 5]:
-        with lh.testing.isolated(), ExitStack() as holders:
-            for limit in limits:
-                holders.enter_context(page.export_slot(limit, timeout=0))
-            with pytest.raises(lh.Busy):
-                holders.enter_context(page.export_slot(5, timeout=0))
