@@ -1,13 +1,18 @@
-"""The examples of docs/python.md and docs/django.md run. That of the metrics is in test_frameworks.py."""
+"""Runs the examples of docs/python.md, docs/reference/python.md and docs/django.md.
+
+That of the metrics is in test_frameworks.py.
+"""
 
 import json
 import os
 import re
 import shutil
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from pathlib import Path
 from threading import get_ident
+from typing import Any
 
 import pytest
 import redis
@@ -16,6 +21,7 @@ from django.db.transaction import atomic
 from programs import APPS, ROOT, examples, python
 from sqlalchemy import Column, Integer, Table
 from sqlalchemy.orm import Session, registry
+from support import claims, eventually
 
 import leasehold_locks as lh
 
@@ -26,7 +32,6 @@ def test_every_example_is_under_a_heading_that_a_test_runs() -> None:
     headings = (
         "Python",
         "Locks",
-        "Owners",
         "Fences",
         "Transactions",
         "Decorators",
@@ -39,11 +44,34 @@ def test_every_example_is_under_a_heading_that_a_test_runs() -> None:
     assert tested == (ROOT / "docs/python.md").read_text().count("```python")
 
 
+def test_the_examples_of_the_reference(locks: lh.Client) -> None:
+    blocks = examples(page="reference/python")
+    assert len(blocks) == 2
+    for block in blocks:
+        names: dict[str, Any] = {"locks": locks}
+        exec(block, names)
+        assert names["inner"].token == names["outer"].token
+
+
+def test_a_nested_read_lock_succeeds_unless_a_writer_waits(locks: lh.Client, other: lh.Client) -> None:
+    config = locks.rwlock("config")
+    with ThreadPoolExecutor(1) as pool:
+        with config.read():
+            with config.read():
+                assert len(claims(locks)) == 2
+            writer = pool.submit(other.rwlock("config").acquire_write)
+            eventually(lambda: len(claims(locks)) == 2)
+            assert config.acquire_read(timeout=0) is None
+            with locks.rwlock("config", reentrant=True).read(timeout=0):
+                assert not writer.done()
+        writer.result().release()
+
+
 def test_locks_and_fences(server: Server, tmp_path: Path, name: str) -> None:
     sql(server("postgres"), f"CREATE DATABASE {name}")
     postgres, redis_url = f"{server('postgres').rsplit('/', 1)[0]}/{name}", server("redis")
     sql(postgres, "CREATE TABLE stock AS SELECT 42 AS id, 5 AS quantity")
-    program = "".join(examples("Python", "Locks", "Owners", "Fences")).replace("timeout=5", "timeout=60")
+    program = "".join(examples("Python", "Locks", "Fences")).replace("timeout=5", "timeout=60")
     printed = python("-c", program, DATABASE_URL=postgres, REDIS_URL=redis_url, XDG_STATE_HOME=str(tmp_path))
     assert re.fullmatch(r"locked, with token \d+\n.*'config'.*\n0 \d+\n\[\d+, \d+\]", printed)
     assert sql(postgres, "SELECT quantity FROM stock") == [4]
