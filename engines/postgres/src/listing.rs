@@ -26,6 +26,10 @@ const PAGE_QUEUES_MAX: usize = 1024;
 /// After a statement that takes this long, listings get their own connection, so that they do not delay locks.
 const SLOW: Duration = Duration::from_millis(200);
 
+/// How long a page waits for that connection before it uses the main one. A full pooler does not refuse a connection, but leaves
+/// it unanswered until the timeout.
+const CONNECTION_WAIT: Duration = Duration::from_millis(250);
+
 /// Reads one page of the queues that match `query`.
 pub(crate) async fn page(inner: &Arc<Inner>, query: &Query, handle: Option<&ListingHandle>) -> Result<Page> {
     let mut reader = Reader::open(inner, query).await?;
@@ -68,8 +72,14 @@ impl<'a> Reader<'a> {
                     .await?
                     .iter()
                     .any(|row| row.try_get(0).unwrap_or(true)));
-        if is_long && let Some(session) = inner.pool.optional(Purpose::SlowListings).await {
-            reader.session = session;
+        if is_long {
+            // The attempt runs in a task, so that a later page can use a connection that opens too late for this one.
+            let (pool, context) = (Arc::clone(&inner.pool), &inner.context);
+            let opening = context.runtime.spawn(async move { pool.optional(Purpose::SlowListings).await });
+            let until = context.env.now() + CONNECTION_WAIT;
+            if let Some(Ok(Some(session))) = context.env.clock.in_time(until, opening).await {
+                reader.session = session;
+            }
         }
         Ok(reader)
     }

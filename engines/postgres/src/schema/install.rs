@@ -79,6 +79,7 @@ const SURVEY: &str = "
     SELECT current_setting('server_encoding') AS encoding, current_setting('server_version_num') AS server_version,
            current_setting('standard_conforming_strings') = 'on' AS standard_strings,
            current_setting('search_path') AS search_path,
+           has_table_privilege('pg_catalog.pg_database', 'SELECT') AS may_read_databases,
            (SELECT relnamespace::regnamespace FROM pg_class WHERE oid = to_regclass('leasehold_schema')) AS schema,
            (SELECT relnamespace::regnamespace FROM pg_class WHERE oid = to_regclass('distributed_locks')) AS locks_schema,
            (SELECT seqcache = 1 AND seqincrement > 0 AND NOT seqcycle FROM pg_sequence
@@ -181,13 +182,15 @@ pub(crate) async fn prepare<'a>(
     client: &Client,
     survey: Survey,
 ) -> Result<(Installed<'a>, Limits)> {
-    let check = survey.session.text("locks_schema").map(|_| locks_table::check(db, client));
-    let (found, version) = join(OptionFuture::from(check), survey.version(db, client)).await;
+    let may_read_databases = survey.session.is("may_read_databases");
+    let check = || locks_table::check(db, client, may_read_databases);
+    let early_check = survey.session.text("locks_schema").map(|_| check());
+    let (found, version) = join(OptionFuture::from(early_check), survey.version(db, client)).await;
     let found = found.transpose()?;
     let installed = install(db, client, survey, version, Needs::Everything).await?;
     match found {
         Some(limits) => Ok((installed, limits)),
-        None => Ok((installed, locks_table::check(db, client).await?)),
+        None => Ok((installed, check().await?)),
     }
 }
 

@@ -18,8 +18,7 @@ const COLUMNS: &str = "
            (SELECT collname FROM pg_collation WHERE oid = attcollation AND collname NOT IN ('default', 'C')) AS collation
       FROM pg_attribute WHERE attrelid = 'distributed_locks'::regclass AND attnum > 0 AND NOT attisdropped";
 
-/// Reads the table's properties. The locale provider `b` is PostgreSQL's built-in one, which always sorts by code points. The
-/// column `datlocprovider` is read through JSON, because it exists only since PostgreSQL 15.
+/// Reads the table's properties.
 const TABLE: &str = "
     SELECT EXISTS (
         SELECT FROM pg_index i JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = i.indkey[0]
@@ -27,10 +26,14 @@ const TABLE: &str = "
            AND i.indimmediate AND i.indisvalid AND a.attname = 'lock_name') AS keyed,
            (SELECT relpersistence = 'p' FROM pg_class WHERE oid = 'distributed_locks'::regclass) AS logged,
            (SELECT collname = 'C' FROM pg_attribute JOIN pg_collation c ON c.oid = attcollation
-             WHERE attrelid = 'distributed_locks'::regclass AND attname = 'lock_name')
-           OR (SELECT coalesce(to_jsonb(d) ->> 'datlocprovider', 'c') = 'b'
-                      OR coalesce(to_jsonb(d) ->> 'datlocprovider', 'c') = 'c' AND datcollate IN ('C', 'POSIX')
-                 FROM pg_database d WHERE datname = current_database()) AS byte_ordered";
+             WHERE attrelid = 'distributed_locks'::regclass AND attname = 'lock_name') AS has_c_collation";
+
+/// A column that says whether the database's default collation sorts by bytes. The locale provider `b` is PostgreSQL's built-in
+/// one, which always sorts by code points. `datlocprovider` is read through JSON, because it exists only since PostgreSQL 15.
+const DEFAULT_ORDER: &str = "
+    (SELECT coalesce(to_jsonb(d) ->> 'datlocprovider', 'c') = 'b'
+            OR coalesce(to_jsonb(d) ->> 'datlocprovider', 'c') = 'c' AND datcollate IN ('C', 'POSIX')
+       FROM pg_catalog.pg_database d WHERE datname = current_database()) AS has_byte_order";
 
 /// Finds changes to any of the tables that break locking: partitioning, row-level security, and publication without a
 /// replica identity. Row-level security is accepted if it provably hides nothing.
@@ -61,9 +64,12 @@ pub(crate) struct Limits {
 }
 
 /// Checks the table's definition, and returns its columns' limits. It never alters the table.
-pub(crate) async fn check(db: &Database, client: &Client) -> Result<Limits> {
+///
+/// A server with several tenants may hide `pg_database`. The default collation then counts as not sorting by bytes.
+pub(crate) async fn check(db: &Database, client: &Client, may_read_databases: bool) -> Result<Limits> {
     let address = &db.address;
-    let rows = db.query(client, &format!("{COLUMNS}; {HAZARDS}; {TABLE}")).await;
+    let default_order = if may_read_databases { DEFAULT_ORDER } else { "false AS has_byte_order" };
+    let rows = db.query(client, &format!("{COLUMNS}; {HAZARDS}; {TABLE}, {default_order}")).await;
     let mut rows = rows.map_err(|e| error::request("connect", address, e))?;
     let table = rows.pop().unwrap_or_default();
     if let Some((kind, message)) = rows.iter().find_map(hazard) {
@@ -97,7 +103,7 @@ pub(crate) async fn check(db: &Database, client: &Client) -> Result<Limits> {
     Ok(Limits {
         name: limit_of("lock_name"),
         owner: limit_of("owner_id"),
-        is_byte_ordered: table.is("byte_ordered"),
+        is_byte_ordered: table.is("has_c_collation") || table.is("has_byte_order"),
     })
 }
 

@@ -3,6 +3,7 @@
 use leasehold_core::{Engine, ListingHandle, Name, Query};
 use leasehold_postgres::Postgres;
 use leasehold_testkit::postgres::{Pooler, Postgres as Server};
+use sqlx::{Connection, PgConnection};
 
 use crate::support::*;
 
@@ -83,10 +84,33 @@ async fn an_english_database_lists_in_byte_order_behind_a_pooler() {
 async fn only_a_listing_of_a_large_table_gets_its_own_connection() {
     let (server, _) = shop("").await;
     until_query(&server, CONNECTIONS, "0").await;
-    let (large, small) = (open(&in_shop(&server.url())).await, open(&server.url()).await);
+    let large = try_open_in(&in_shop(&server.url()), without_time_outs()).await.unwrap();
+    let small = open(&server.url()).await;
     large.inspect(Query::exactly(&Name::new("B1").unwrap())).await.unwrap();
     assert_eq!(list(&small, "", None).await, [""; 0]);
     until_query(&server, CONNECTIONS, "2").await;
     large.inspect(Query { limit: 10, ..Query::default() }).await.unwrap();
     assert_eq!(server.sql(CONNECTIONS).unwrap(), "3");
+}
+
+#[tokio::test]
+async fn a_listing_does_not_wait_for_a_place_in_a_full_pooler() {
+    let (server, names) = shop("").await;
+    let settings = "pool_mode = session\ndefault_pool_size = 2\nquery_wait_timeout = 0\n\
+                    ignore_startup_parameters = extra_float_digits";
+    let pooler = Pooler::with(&server, settings).unwrap();
+    let url = in_shop(&pooler.url());
+    let engine = open(&format!("{url}timeout=10m")).await;
+    let mut other = PgConnection::connect(&url).await.unwrap();
+    sqlx::raw_sql("SELECT").execute(&mut other).await.unwrap();
+    let page = within("the page", engine.inspect(Query { limit: 1, ..Query::default() })).await.unwrap();
+    assert_eq!(page.queues[0].name.as_str(), names[0]);
+}
+
+#[tokio::test]
+async fn a_role_that_cannot_read_pg_database_connects_and_lists_in_byte_order() {
+    let (server, names) = shop(ENGLISH).await;
+    let rights = format!("CREATE USER app; {}", grants("app").concat());
+    server.sql_in("shop", &format!("{rights} REVOKE SELECT ON pg_database FROM PUBLIC")).unwrap();
+    assert_eq!(list(&open(&in_shop(&server.url_of("app"))).await, "", None).await, names);
 }
