@@ -139,7 +139,8 @@ pub(crate) fn size(voters: Option<usize>) -> Finding {
 }
 
 /// Names the limit on removing empty lock nodes, which no server reports. `empty` is the estimated number of them under `top`.
-/// The server looks for them once a minute, so it warns only of more than two minutes' removals.
+/// The server looks for them once a minute, so only more than two minutes' removals are reported. The severity is
+/// `Unknown`, because the operator may have raised the limit.
 pub(crate) fn empty_nodes(empty: usize, top: &str) -> Finding {
     let limit = "ZooKeeper removes at most `znode.container.maxPerMinute` empty lock nodes a minute, by default 10,000, \
                  which is about 165 new names a second";
@@ -148,7 +149,7 @@ pub(crate) fn empty_nodes(empty: usize, top: &str) -> Finding {
     }
     let message = format!("about {empty} nodes under `{top}` are empty, and may be piling up; {limit}");
     let remedy = "if the number keeps growing, reuse lock names, or start every server with `-Dznode.container.maxPerMinute=60000`";
-    Finding::new("limits", Severity::Warning, message, remedy)
+    Finding::new("limits", Severity::Unknown, message, remedy)
 }
 
 /// Checks that locks stay available if one server fails, given that the URL reaches `serving` of the `voters`.
@@ -212,10 +213,10 @@ mod tests {
     }
 
     #[test]
-    fn more_empty_nodes_than_two_minutes_remove_get_a_warning() {
+    fn many_empty_nodes_are_reported_without_a_warning() {
         assert_eq!(
             [20_000, 20_001].map(|empty| empty_nodes(empty, "/").severity),
-            [Severity::Fine, Severity::Warning]
+            [Severity::Fine, Severity::Unknown]
         );
     }
 
