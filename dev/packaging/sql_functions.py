@@ -18,12 +18,15 @@ import pymysql  # type: ignore[import-untyped]
 
 TARGET = Path(__file__).parents[2] / "clients/python/leasehold_locks/fence/_functions.py"
 EXTENSIONS = "citext cube earthdistance fuzzystrmatch hstore intarray ltree pg_trgm pgcrypto unaccent"
-# A function that writes must be volatile and unsafe for parallel queries. A query cannot call the others
-# that are left out here. Reserved words are included because a parenthesis can follow them.
+# A function that writes must be volatile and unsafe for parallel queries. The functions behind operators are
+# left out, because a query that calls `charge` means the application's function, and not `>=` for "char".
+# A query cannot call the others that are left out. Reserved words are included because a parenthesis can
+# follow them.
 POSTGRES = """
     SELECT proname FROM pg_proc
     WHERE pronamespace::regnamespace::text IN ('pg_catalog', 'public') AND proname !~ '^binary_upgrade_'
         AND NOT (proargtypes::regtype[] || prorettype::regtype) && '{internal,cstring,trigger}'
+        AND (coalesce(obj_description(oid, 'pg_proc'), '') !~ '^implementation of' OR proname = 'starts_with')
     GROUP BY proname HAVING bool_and(provolatile <> 'v' OR proparallel <> 'u')
     UNION SELECT word FROM pg_get_keywords() WHERE catcode <> 'U'"""
 # The built-in functions of these categories change no table. MariaDB's SETVAL is not among them.
