@@ -15,14 +15,17 @@ pub fn is_same_lock(claim: &Claim, current: u32) -> bool {
 /// The error for a claim that the engine has refused.
 pub fn refused(claim: &Claim, why: &Refusal) -> Error {
     let (kind, message) = match why {
-        Refusal::Capacity { current } => (
-            ErrorKind::Refused,
-            format!(
+        Refusal::Capacity { current } => {
+            let mut message = format!(
                 "the lock is in use as {}, but it was asked for as {}; all users of a name must agree",
                 kind_of(*current),
                 kind_of(claim.capacity)
-            ),
-        ),
+            );
+            if [*current, claim.capacity].iter().all(|capacity| (2..CAPACITY_MAX).contains(capacity)) {
+                message.push_str("; docs/semaphores.md shows how to change a limit that is in use");
+            }
+            (ErrorKind::Refused, message)
+        }
         Refusal::QueueFull { max } => {
             (ErrorKind::QueueFull, format!("the lock's queue is full at {max} claims; retry later"))
         }
