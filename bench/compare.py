@@ -12,10 +12,12 @@ import shutil
 import subprocess
 import sys
 import time
-from contextlib import ExitStack, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from itertools import groupby
 from pathlib import Path
 from statistics import median
+from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -23,6 +25,8 @@ ROUNDS, ROUND_SECONDS = 11, 0.2
 # The holds of each worker before the first round. A JIT compiler counts calls, so a fixed time would
 # leave the slower library colder.
 WARM_UP_HOLDS = {"Python": 500, "Java": 10_000, "Node": 10_000}
+# What a simulated network adds to each reply of a server, and to each of its flushes.
+REPLY_MICROS, FLUSH_MICROS = 500, 1000
 
 Command = list[str | Path]
 Process = subprocess.Popen[str]
@@ -97,6 +101,32 @@ def reply(process: Process, label: str) -> list[str]:
     sys.exit(f"report: a process exited with {process.wait()} before it printed `{label}`")
 
 
+@contextmanager
+def running(programs: Path, servers: str, network: bool) -> Iterator[tuple[Process, str]]:
+    """Starts new servers, and yields their parent process and their URL."""
+    command: Command = [programs / "leasehold-bench", "servers", servers]
+    with ExitStack() as stack:
+        if network:
+            library = Path(stack.enter_context(TemporaryDirectory()), "slow_flush.so")
+            # Some servers run as another user.
+            library.parent.chmod(0o755)
+            run(
+                "cc",
+                "-shared",
+                "-fPIC",
+                f"-DFLUSH_MICROS={FLUSH_MICROS}",
+                "-o",
+                library,
+                "bench/slow_flush.c",
+            )
+            command = ["env", f"LD_PRELOAD={library}", *command, f"--reply-delay={REPLY_MICROS / 1000}ms"]
+        server = stack.enter_context(started(*command))
+        # Its output must stay open until it exits.
+        stack.callback(server.communicate)
+        [url] = reply(server, "url:")
+        yield server, url
+
+
 def cpu_nanos(pid: int) -> dict[str, int]:
     """The CPU time of each thread of a process and its descendants, except PgBouncer."""
     threads = {}
@@ -131,15 +161,19 @@ def measure(team: list[Process], server: Process, seconds: float) -> tuple[float
 
 
 def compare(
-    programs: Path, scale: float, language: str, servers: str, peer: str, tasks: int = 1, processes: int = 1
+    programs: Path,
+    scale: float,
+    language: str,
+    servers: str,
+    peer: str,
+    tasks: int = 1,
+    processes: int = 1,
+    network: bool = False,
 ) -> Comparison:
     """One process locks a new name each time, and several processes compete for one name."""
     command, teams, rounds = worker_command(programs, language), [], []
     with ExitStack() as stack:
-        server = stack.enter_context(started(programs / "leasehold-bench", "servers", servers))
-        # Its output must stay open until it exits.
-        stack.callback(server.communicate)
-        [url] = reply(server, "url:")
+        server, url = stack.enter_context(running(programs, servers, network))
         for side, library in enumerate(["leasehold", peer]):
             arguments = [library, url, f"order{side}/" if processes == 1 else f"stock{side}", str(tasks)]
             teams.append([stack.enter_context(started(*command, *arguments)) for _ in range(processes)])

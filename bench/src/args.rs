@@ -132,7 +132,12 @@ pub(crate) enum Role {
     Worker(Worker),
     /// The servers of bench/compare.py
     #[command(hide = true)]
-    Servers { what: Start },
+    Servers {
+        what: Start,
+        /// Delay each reply by this much
+        #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+        reply_delay: Option<Duration>,
+    },
     /// The lock service of the cases `service`, `polls` and `fleet`
     #[command(hide = true)]
     Serve {

@@ -55,20 +55,33 @@ impl Clients {
 
 /// Starts a proxy that adds this round trip for each loopback address in the URL. Returns the URL with the proxies' addresses.
 pub(crate) fn delayed(url: &str, round_trip: Duration) -> io::Result<(String, Vec<Proxy>)> {
-    let mut parts = url.split(LOOPBACK);
-    let (mut url, mut proxies) = (parts.next().unwrap_or_default().to_owned(), Vec::new());
-    for part in parts {
-        let (port, rest) = part.split_at(part.find(|c: char| !c.is_ascii_digit()).unwrap_or(part.len()));
-        let server = SocketAddr::from((Ipv4Addr::LOCALHOST, port.parse().map_err(io::Error::other)?));
+    let mut proxies = Vec::new();
+    let url = replace_addresses(url, |server| {
         let proxy = Proxy::before(server, 0)?;
         proxy.delay(round_trip / 2, Duration::ZERO);
-        url = format!("{url}{}{rest}", proxy.addr());
+        let address = proxy.addr();
         proxies.push(proxy);
-    }
-    if proxies.is_empty() {
+        Ok(address)
+    })?;
+    Ok((url, proxies))
+}
+
+/// Replaces each loopback address in the URL. It is an error if the URL has none.
+pub(crate) fn replace_addresses(
+    url: &str,
+    mut replace: impl FnMut(SocketAddr) -> io::Result<SocketAddr>,
+) -> io::Result<String> {
+    if !url.contains(LOOPBACK) {
         return Err(io::Error::other(format!(
             "the engine's URL needs an address of the form {LOOPBACK}PORT"
         )));
     }
-    Ok((url, proxies))
+    let mut parts = url.split(LOOPBACK);
+    let mut url = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let (port, rest) = part.split_at(part.find(|c: char| !c.is_ascii_digit()).unwrap_or(part.len()));
+        let server = SocketAddr::from((Ipv4Addr::LOCALHOST, port.parse().map_err(io::Error::other)?));
+        url = format!("{url}{}{rest}", replace(server)?);
+    }
+    Ok(url)
 }

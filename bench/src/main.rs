@@ -13,6 +13,7 @@ mod features;
 mod fleet;
 mod link;
 mod listing;
+mod network;
 mod overload;
 mod pool;
 mod processes;
@@ -46,7 +47,9 @@ fn main() -> ExitCode {
     let args = Args::parse();
     let said = runtime().and_then(|runtime| match &args.role {
         Some(Role::Worker(worker)) => runtime.block_on(processes::work(worker)),
-        Some(Role::Servers { what }) => Servers::start(*what, false)?.lend().map(|()| String::new()),
+        Some(Role::Servers { what, reply_delay }) => {
+            Servers::start(*what, false)?.lend(*reply_delay).map(|()| String::new())
+        }
         Some(Role::Serve { engine }) => {
             runtime.block_on(service::process::serve(engine)).map(|()| String::new())
         }

@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::io::{self, Write};
+use std::time::Duration;
 
 use leasehold_core::{Error, ErrorKind, Result};
 use leasehold_testkit::consul::{self, Consul};
@@ -15,6 +16,8 @@ use leasehold_testkit::s3::{self, S3};
 use leasehold_testkit::zookeeper::{Ensemble, ZooKeeper};
 
 use crate::args::Start;
+use crate::clients::replace_addresses;
+use crate::network;
 
 /// Servers that run until this is dropped.
 pub(crate) struct Servers {
@@ -32,11 +35,16 @@ impl Servers {
     }
 
     /// Prints their URL, and keeps them running until standard input is closed.
-    pub(crate) fn lend(self) -> Result<()> {
-        let ended = writeln!(io::stdout(), "url: {}", self.url)
+    pub(crate) fn lend(self, reply_delay: Option<Duration>) -> Result<()> {
+        let url = match reply_delay {
+            Some(delay) => replace_addresses(&self.url, |server| network::delay_replies(server, delay)),
+            None => Ok(self.url.clone()),
+        };
+        let ended = url
+            .and_then(|url| writeln!(io::stdout(), "url: {url}"))
             .and_then(|()| io::copy(&mut io::stdin(), &mut io::sink()));
         ended.map(drop).map_err(|e| {
-            Error::new(ErrorKind::Unexpected, "bench", "a standard stream failed").with_source(e)
+            Error::new(ErrorKind::Unexpected, "bench", "cannot offer the servers").with_source(e)
         })
     }
 
