@@ -14,7 +14,8 @@ use crate::view::{View, kept_for, look};
 /// Revoke a lock from its holders
 ///
 /// The lock can no longer be renewed, its holder is notified, and the next waiter acquires it when the holder releases
-/// it or the TTL expires. Work that blocks goes on without the lock, so stop the holder's process instead if you can.
+/// it or the TTL expires. A holder that does not react to the notification keeps working without the lock, so
+/// stop the holder's process instead if you can.
 /// Without --token, all holders are revoked. Waiters keep their positions.
 #[derive(Debug, clap::Args)]
 pub(crate) struct UnlockArgs {

@@ -46,14 +46,15 @@ nav:
   - docs/concepts.md
   - Safety: docs/safety.md
   - Tasks:
-      - docs/scheduled-jobs.md
+      - docs/lost-locks.md
       - docs/fencing.md
+      - docs/scheduled-jobs.md
+      - docs/semaphores.md
       - docs/election.md
       - docs/testing.md
       - docs/migrating.md
       - docs/recipes.md
   - Interfaces:
-      - docs/languages.md
       - docs/command.md
       - docs/rust.md
       - docs/python.md
@@ -68,7 +69,6 @@ nav:
       - docs/celery.md
       - docs/nestjs.md
       - docs/node-orms.md
-      - docs/checks.md
   - Engines:
       - docs/choosing-an-engine.md
       - URLs, TLS and options: docs/engines/README.md
@@ -94,6 +94,22 @@ nav:
       - docs/service-access.md
       - docs/monitoring.md
       - docs/troubleshooting.md
+  - Reference:
+      - docs/reference/locks.md
+      - docs/reference/jobs.md
+      - docs/reference/command.md
+      - docs/reference/run.md
+      - docs/reference/json.md
+      - docs/reference/environment.md
+      - docs/reference/configuration.md
+      - docs/reference/metrics.md
+      - docs/languages.md
+      - docs/reference/rust.md
+      - docs/reference/python.md
+      - docs/reference/java.md
+      - docs/reference/spring.md
+      - docs/reference/typescript.md
+      - docs/checks.md
   - API references:
       - All languages: docs/api.md
       - Python: python/locks.md

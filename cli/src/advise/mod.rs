@@ -35,7 +35,7 @@ use tree::Needs;
 /// It connects to nothing.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AdviseArgs {
-    /// What would do instead of a lock; any of the next three options implies `none`
+    /// A technique that you could use instead of a lock; --second-holder, --speed and --running imply `none`
     #[arg(long, value_name = "WHAT", ignore_case = true)]
     alternative: Option<Alternative>,
 

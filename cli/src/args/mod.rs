@@ -2,6 +2,8 @@
 
 #[cfg(test)]
 mod documented;
+#[cfg(test)]
+mod reference;
 mod tips;
 
 use std::ffi::OsString;
@@ -48,7 +50,7 @@ pub(crate) struct Cli {
     #[arg(short, long, global = true, help_heading = GLOBAL)]
     pub(crate) verbose: bool,
 
-    /// Print only errors on stderr, for example under cron; overrides -v
+    /// Print only errors and the most important warnings on stderr, for example under cron; overrides -v
     #[arg(short, long, global = true, help_heading = GLOBAL)]
     pub(crate) quiet: bool,
 

@@ -28,17 +28,21 @@ pub(crate) struct ElectArgs {
     #[arg(long, value_parser = parse_address)]
     pub(super) address: String,
 
-    /// Time to live: how long a leader goes unreplaced after its last renewal if its machine fails [default: 30s, or the
-    /// route's TTL]
+    /// Time to live: how long after its last renewal a leader is replaced if its machine fails [default: 30s, or the TTL
+    /// that the configuration file gives for NAME]
     #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
     pub(super) ttl: Option<Duration>,
 
-    /// Time between SIGTERM and SIGKILL when the lead is lost [default: 5s; a quarter of a TTL under 12s]
+    /// Grace period: the time between SIGTERM and SIGKILL when this process is no longer the leader [default: 5s]
+    ///
+    /// If the TTL is under 12s, the default is a quarter of the TTL instead.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
     pub(super) grace: Option<Duration>,
 
-    /// Once this process has led or waited, also retry if the engine denies access or its data is corrupt, as during the rotation
-    /// of a password or a restore
+    /// Keep retrying if the engine denies access or has corrupt data, as during a password rotation or a restore
+    ///
+    /// Such an error at the start, before this process has become the leader or a waiting candidate, still ends
+    /// `leasehold`.
     #[arg(long)]
     pub(super) keep_trying: bool,
 

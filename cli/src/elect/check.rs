@@ -37,7 +37,7 @@ pub(super) struct Check {
     #[arg(allow_hyphen_values = true, requires = "check", help_heading = HEADING)]
     interval: Duration,
 
-    /// Time after CMD's start in which failures do not count, unless a check has passed
+    /// Ignore failed checks for this long after CMD starts, or until the first check passes
     #[arg(long = "check-start-period", value_name = "TIME", value_parser = parse_duration, default_value = "0s")]
     #[arg(allow_hyphen_values = true, requires = "check", help_heading = HEADING)]
     start_period: Duration,

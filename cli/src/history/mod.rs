@@ -31,13 +31,15 @@ pub(crate) struct HistoryArgs {
     /// Name of the job [default: all jobs]
     pub(crate) name: Option<String>,
 
-    /// List only the jobs whose names start with this; a NAME that ends in `/` and is no job does the same
+    /// List only the jobs whose names start with this text
+    ///
+    /// A NAME that ends in `/` is treated as a prefix too, unless a job has exactly that name.
     #[arg(long, value_name = "TEXT", conflicts_with_all = ["name", "forget"])]
     prefix: Option<String>,
 
     /// Exit with code 1 unless every listed job has had a success that ended within this time, such as 25h or 1w
     ///
-    /// A named job without a record counts as overdue, and so does an engine without any job.
+    /// The exit code is also 1 if the job NAME has no record, or if there is no job at all.
     #[arg(long, value_name = "TIME", value_parser = parse_long_duration, allow_hyphen_values = true)]
     max_age: Option<Duration>,
 
@@ -47,8 +49,9 @@ pub(crate) struct HistoryArgs {
 
     /// List the jobs under --prefix that have not run for this long, such as 30d; with --yes, remove their records
     ///
-    /// A job without a record runs again, also for a key that it has done. A job is kept while its period or scheduled time has
-    /// not passed, while its lock is busy, and if its record has changed since the listing.
+    /// Once its record is removed, a job can run again for the keys that it has already done. A record is kept if the job's
+    /// period or next scheduled time has not passed yet, if its lock is busy, or if the record changes while this command
+    /// runs.
     #[arg(long, value_name = "TIME", value_parser = parse_long_duration, allow_hyphen_values = true)]
     #[arg(requires = "prefix", conflicts_with_all = ["name", "forget", "max_age"])]
     forget_older_than: Option<Duration>,

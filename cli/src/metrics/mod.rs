@@ -36,13 +36,14 @@ pub(crate) struct MetricsArgs {
 
     /// Write metrics and the exit code to this .prom file, for node_exporter's textfile collector
     ///
-    /// A start that is skipped leaves the metrics of other runs unchanged. A full disk is only a warning.
+    /// A call that does not run CMD leaves the metrics of earlier runs in the file. If the disk is full, `leasehold` only
+    /// warns.
     #[arg(id = "metrics_file", long = "metrics-file", value_name = "PATH", value_parser = parse_file)]
     #[arg(value_hint = ValueHint::FilePath, group = "metrics_output", help_heading = HEADING)]
     file: Option<PathBuf>,
 
-    /// Label the metrics with this pattern if it matches NAME, such as 'jobs/*'; repeatable [default: the configuration's
-    /// groups, else `other`]
+    /// Use this pattern, such as 'jobs/*', as the metrics' `group` label if it matches NAME; repeatable [default: the
+    /// groups of the configuration file, or else `other`]
     #[arg(id = "metrics_group", long = "metrics-group", value_name = "PATTERN", value_parser = Pattern::new)]
     #[arg(requires = "metrics_output", help_heading = HEADING)]
     groups: Vec<Pattern>,

@@ -36,11 +36,15 @@ pub(crate) struct MoveArgs {
     #[arg(long)]
     region: Option<String>,
 
-    /// Check every region and shard, then switch the tokens to the new engines; safe to repeat
+    /// Perform the cut-over, after which the new engines issue the route's fencing tokens
+    ///
+    /// It checks every region and shard first, and it is safe to repeat.
     #[arg(long)]
     cut_over: bool,
 
-    /// Forget where earlier moves put the route, after an engine was lost; tokens may fall, so stop its clients first
+    /// Delete the record of the route's earlier moves, which is needed after one of its engines was lost
+    ///
+    /// Fencing tokens may then start from a lower value, so stop the route's clients first.
     #[arg(long, requires = "pattern", conflicts_with = "cut_over")]
     forget: bool,
 

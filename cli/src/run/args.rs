@@ -43,8 +43,8 @@ pub(crate) struct RunArgs {
     #[arg(short, long, visible_alias = "nonblock", aliases = ["nb", "nonblocking"], conflicts_with = "wait")]
     pub(crate) no_wait: bool,
 
-    /// Wait at most this long for the lock and for an unreachable engine [default: no limit for the lock, 1 min for the
-    /// engine]
+    /// Give up after this time if the lock is still busy or the engine is still unreachable [default: no limit for a busy
+    /// lock, and 1 min for an unreachable engine]
     #[arg(short, long, visible_alias = "timeout", value_name = "TIME", value_parser = parse_duration)]
     #[arg(allow_hyphen_values = true)]
     pub(crate) wait: Option<Duration>,
@@ -68,18 +68,19 @@ pub(crate) struct RunArgs {
 
     /// Take any free member of a pool, such as 0,1,2,3 or 0-3, and give it to CMD in LEASEHOLD_MEMBER
     ///
-    /// Each of up to 1,024 members is the lock NAME/MEMBER; hold that lock to take the member out of service. A pool and
-    /// --permits on the same NAME do not exclude each other.
+    /// A pool has up to 1,024 members. Each member is an ordinary lock named NAME/MEMBER, so you can hold that lock to take
+    /// the member out of service. A pool and --permits on the same NAME do not exclude each other.
     #[arg(long, value_name = "LIST", value_parser = Members::parse, conflicts_with_all = ["shared", "permits"])]
     pub(crate) one_of: Option<Members>,
 
-    /// Time to live: how long the lock stays taken after its last renewal if this machine fails [default: 30s, or the
-    /// route's TTL]
+    /// Time to live: how long the lock stays taken after its last renewal if this machine fails [default: 30s, or the TTL
+    /// that the configuration file gives for NAME]
     #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
     pub(crate) ttl: Option<Duration>,
 
-    /// Time between SIGTERM and SIGKILL when CMD must be stopped [default: 5s; a quarter of a TTL under 12s or of an
-    /// --at-most under 7s]
+    /// Grace period: the time between SIGTERM and SIGKILL when CMD must be stopped [default: 5s]
+    ///
+    /// If the TTL is under 12s, or --at-most is under 7s, the default is a quarter of that value instead.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
     pub(crate) grace: Option<Duration>,
 
@@ -87,8 +88,10 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
     pub(crate) at_least: Option<Duration>,
 
-    /// Maximum hold: end the hold after this long. This includes the grace period: CMD gets SIGTERM that much, plus up to 0.5 s,
-    /// earlier
+    /// Maximum hold: stop CMD and release the lock after this long
+    ///
+    /// The limit includes the grace period. With `--at-most 1m` and the default grace period, CMD gets SIGTERM after 54.5
+    /// s.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
     pub(crate) at_most: Option<Duration>,
 
@@ -105,7 +108,9 @@ pub(crate) struct RunArgs {
     #[command(flatten)]
     pub(crate) metrics: crate::metrics::MetricsArgs,
 
-    /// Declare that CMD runs until it is stopped, so that its long hold or wait raises no alert; it stays in the foreground
+    /// Declare that CMD runs until it is stopped, so that the alerts for long holds and long waits ignore it
+    ///
+    /// This only changes the metrics. `leasehold` stays in the foreground.
     #[arg(long, help_heading = crate::metrics::HEADING)]
     pub(crate) daemon: bool,
 }

@@ -7,14 +7,16 @@ use clap::{Args, ValueHint};
 // This is not a doc comment, because clap would use a doc comment as the description of the subcommand.
 #[derive(Debug, Args)]
 pub(crate) struct CommandArgs {
-    /// Declare that CMD has its storage check LEASEHOLD_TOKEN; a route with mandatory fencing requires this
+    /// Declare that CMD sends LEASEHOLD_TOKEN to a storage that rejects lower tokens
+    ///
+    /// This option checks nothing itself. It is required where the configuration file demands fencing for the lock.
     #[arg(long)]
     pub(crate) fenced: bool,
 
     /// Send SIGKILL without a grace period if the engine reports that the lock is lost
     ///
-    /// After `unlock --force`, a lost database session or lost data, the next holder may already be running. A lock that
-    /// only cannot be renewed still leaves CMD its grace period.
+    /// After `unlock --force`, a lost database session or lost data, the next holder may already be running. If the engine
+    /// is only unreachable, the lease is still valid, and CMD still gets its grace period.
     #[arg(long)]
     pub(crate) kill_on_loss: bool,
 

@@ -13,10 +13,13 @@ const HEADING: &str = "Scheduled jobs";
 pub(crate) struct JobArgs {
     /// Run CMD once for each time of this cron expression, such as '0 20 * * 1-5' or @daily
     ///
-    /// Start the same command line on every host, for example from cron. The first caller runs CMD. The others wait, and
-    /// exit with 0 once it has succeeded; if it fails or its host dies, the next one runs it. A call belongs to the latest
-    /// scheduled time, and may be 1 min early, or a quarter of the gap if that is less. With six fields, the first is the
-    /// second.
+    /// `leasehold` is not a scheduler: start the same command line on every host, for example from cron. The first caller
+    /// runs CMD. The others wait, and exit with 0 once it has succeeded. If it fails or its host dies, the next caller runs
+    /// it.
+    ///
+    /// A call counts as the run of the latest scheduled time that has passed. To allow for a fast clock, a call up to 1 min
+    /// before a scheduled time counts as the run of that time. If the times are under 4 min apart, this margin is a quarter
+    /// of their interval. In an expression with six fields, the first field gives the seconds.
     #[arg(long, value_name = "CRON", help_heading = HEADING)]
     pub(crate) schedule: Option<String>,
 
@@ -24,37 +27,44 @@ pub(crate) struct JobArgs {
     #[arg(long, value_name = "ZONE", requires = "schedule", help_heading = HEADING)]
     pub(crate) timezone: Option<String>,
 
-    /// Declare that calls come between the times of --schedule on purpose
+    /// Declare that you call this command more often than --schedule on purpose, for example to retry a failed run
     ///
-    /// Otherwise a call that is skipped an hour after its scheduled time, or half of the gap if that is less, warns once for each
-    /// occurrence, even with --quiet.
+    /// Without this option, `leasehold` warns when it skips a call that came long after the scheduled time, because the
+    /// scheduler may use another schedule or time zone. "Long" is an hour, or half of the interval between two scheduled
+    /// times if that is less. The warning appears even with --quiet.
     #[arg(long, requires = "schedule", help_heading = HEADING)]
     pub(crate) polling: bool,
 
-    /// Run CMD once for each occurrence of a schedule with this period, such as 15m, 1d, 1w or 1mo (30 days)
+    /// Run CMD once in each period of this length, such as 15m, 1d, 1w or 1mo (30 days)
     ///
-    /// Use it instead of --schedule if the calls have no fixed times. A run settles the calls of the next half period. Clock
-    /// skew and the delay of a start must each stay under a quarter of the period. The period is 1s to 31d.
+    /// Use it instead of --schedule if the calls have no fixed times. After a successful run, calls are skipped for at
+    /// least half a period. No run is doubled or missed while the hosts' clocks differ by less than a quarter of the
+    /// period, and no call is later than that. The period can be from 1s to 31d.
     #[arg(long, value_name = "PERIOD", value_parser = parse_period, allow_hyphen_values = true)]
     #[arg(help_heading = HEADING)]
     pub(crate) once_per: Option<Duration>,
 
-    /// Run CMD once for this key, such as a date or a migration's version, among the job's last 1,000 keys
+    /// Run CMD once for this key, such as a date or a migration's version
+    ///
+    /// A job remembers only its last 1,000 keys. CMD runs again for an older key. A key has at most 100 bytes.
     #[arg(long, value_name = "KEY", value_parser = parse_key, help_heading = HEADING)]
     pub(crate) once_for: Option<String>,
 
-    /// Start an occurrence or a key at most N times; if none succeeds, later callers exit with 64 [default: no limit]
+    /// Start CMD at most N times for one scheduled time, period or key [default: no limit]
+    ///
+    /// If none of these attempts succeeds, later callers exit with 64. N can be up to 1,000.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(ATTEMPTS_MAX)))]
     #[arg(allow_hyphen_values = true, conflicts_with = "at_most_once", help_heading = HEADING)]
     pub(crate) attempts: Option<u32>,
 
-    /// Never start an occurrence or a key again, even if its run failed or its host died
+    /// Never start CMD a second time for one scheduled time, period or key, even if the run failed or its host died
     #[arg(long, help_heading = HEADING)]
     pub(crate) at_most_once: bool,
 
     /// Declare that CMD exits with 0 only if its work is finished, even after SIGTERM, SIGINT or SIGQUIT
     ///
-    /// Otherwise such a run is recorded as stopped, and counts as a failed attempt.
+    /// Without this option, a run that received one of these signals counts as a failed attempt even if CMD exits with 0,
+    /// so the next caller repeats it.
     ///
     /// LEASEHOLD_FINISHES_ON_STOP=1 declares this for all jobs.
     #[arg(long, help_heading = HEADING)]

@@ -27,8 +27,8 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7421", value_parser = parse_listen)]
     pub(super) listen: SocketAddr,
 
-    /// Label the metrics of matching names with this pattern, such as 'jobs/*'; repeatable [default: the configuration's
-    /// groups, else `other`]
+    /// Use this pattern, such as 'jobs/*', as the metrics' `group` label for the locks that it matches; repeatable
+    /// [default: the groups of the configuration file, or else `other`]
     #[arg(long = "metrics-group", value_name = "PATTERN", value_parser = Pattern::new)]
     pub(super) groups: Vec<Pattern>,
 
@@ -48,22 +48,22 @@ pub(crate) struct ServeArgs {
     #[arg(long, help_heading = ACCESS)]
     pub(super) behind_proxy: bool,
 
-    /// Longest TTL and minimum hold
+    /// The longest TTL or minimum hold that a caller may request
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_max_ttl)]
     #[arg(allow_hyphen_values = true, help_heading = LIMITS)]
     pub(super) max_ttl: Duration,
 
-    /// Most open requests of one principal, other than renewals and releases
+    /// The most requests that one principal (the name on a bearer token) may have open, not counting renewals and releases
     #[arg(long, value_name = "N", default_value = "4096", value_parser = parse_count)]
     #[arg(allow_hyphen_values = true, help_heading = LIMITS)]
     pub(super) max_polls: usize,
 
-    /// Most locks that one principal holds or waits for
+    /// The most locks that one principal may hold or wait for
     #[arg(long, value_name = "N", default_value = "100000", value_parser = parse_count)]
     #[arg(allow_hyphen_values = true, help_heading = LIMITS)]
     pub(super) max_claims: usize,
 
-    /// Most open connections; a quarter of them is kept for renewals and releases
+    /// The most connections that may be open; a quarter of them is kept for renewals and releases
     #[arg(long, value_name = "N", default_value = "16384", value_parser = parse_count)]
     #[arg(allow_hyphen_values = true, help_heading = LIMITS)]
     pub(super) max_connections: usize,
@@ -112,7 +112,7 @@ pub(super) struct CreateArgs {
     #[arg(long, value_name = "RIGHTS", value_delimiter = ',', default_value = "read,lock")]
     pub(super) rights: Vec<Right>,
 
-    /// Longest TTL and minimum hold [default: the service's]
+    /// The longest TTL or minimum hold that this bearer token may request [default: the limit of the service]
     #[arg(long, value_name = "TIME", value_parser = parse_max_ttl, allow_hyphen_values = true)]
     pub(super) max_ttl: Option<Duration>,
 }

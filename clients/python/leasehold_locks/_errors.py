@@ -21,9 +21,9 @@ class Lost(Error):
     committed: bool = False
     """Deprecated, because it cannot say whether to retry; use `progress`.
 
-    It says whether work under the lock has taken effect despite the loss: a fence has committed, Django or
-    SQLAlchemy has committed a write, or a Redis fence has run any command but GET. It is false if the loss
-    rolls a transaction back, even after an earlier commit.
+    It is true if a fence has committed, Django or SQLAlchemy has committed a statement that looks like a
+    write, or a Redis fence has run any command but GET. So it can be true although nothing was stored. It is
+    false if the loss rolls a transaction back, even after an earlier commit.
     """
 
     @cached_property

@@ -24,6 +24,18 @@ pub(crate) const GUIDES: &[(&str, &[&str])] = &[
     ("docs/scheduled-jobs.md", &["sh", "crontab", "ini", "rust"]),
     ("docs/service-access.md", &["sh", "json"]),
     ("docs/troubleshooting.md", &["sh"]),
+    ("docs/reference/locks.md", &["sh"]),
+    // cli/tests/cli/docs/run.rs, for these five
+    ("docs/command.md", &["sh", "ini"]),
+    ("docs/reference/environment.md", &["sh"]),
+    ("docs/reference/jobs.md", &["sh"]),
+    ("docs/reference/json.md", &["sh"]),
+    ("docs/reference/run.md", &["sh"]),
+    // clients/python/tests/servers/test_lock_guides.py, for these two
+    ("docs/lost-locks.md", &["python"]),
+    ("docs/semaphores.md", &["python", "sh"]),
+    // cli/tests/cli/config.rs
+    ("docs/reference/configuration.md", &["toml"]),
     // clients/python/tests/servers/test_tutorial.py
     ("docs/tutorial.md", &["python"]),
     // cli/tests/cli/service/clients.rs

@@ -12,7 +12,7 @@
 //!     locks.mutex("inventory/42")?.lock().await?.release().await
 //! }
 //! ```
-//! `docs/monitoring.md` in the repository lists the metrics and their labels.
+//! `docs/reference/metrics.md` in the repository lists the metrics and their labels.
 
 mod ages;
 mod engine;

@@ -10,7 +10,7 @@
 //!     locks.mutex("inventory/42")?.lock().await?.release().await
 //! }
 //! ```
-//! Everything has the target `leasehold`. `docs/monitoring.md` in the repository lists the spans, the logs and their fields.
+//! Everything has the target `leasehold`. `docs/reference/metrics.md` in the repository lists the spans, the logs and their fields.
 
 mod holds;
 #[cfg(test)]

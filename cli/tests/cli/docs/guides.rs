@@ -19,6 +19,8 @@ fn readme() {
     let terminal = Terminal::new();
     // `.ci/install` runs the first command with the real Cargo, and `cargo quicktest` is what runs this test.
     terminal.script("bin/cargo", r#"[ "$*" = quicktest ] || exec "$@""#);
+    // `.ci/python wheels` builds and installs the package.
+    terminal.script("bin/python", &format!(r#"test -f "{}/$4/pyproject.toml""#, root().display()));
     terminal.follow("README.md", &[]);
 }
 
@@ -29,14 +31,26 @@ fn choosing_an_engine() {
 }
 
 #[test]
-#[ignore = "needs postgres"]
 fn concepts() {
+    let terminal = Terminal::new();
+    terminal.follow("docs/concepts.md", &[]);
+    assert_eq!(terminal.world.read("stock"), "8\n");
+}
+
+#[test]
+fn reference_of_locks() {
+    Terminal::new().follow("docs/reference/locks.md", &[]);
+}
+
+#[test]
+#[ignore = "needs postgres"]
+fn recipes() {
     let (terminal, server) = (Terminal::new(), Postgres::start().unwrap());
     // `migrations.rs` runs the real Alembic.
     terminal.script("bin/alembic", "echo $LEASEHOLD_NAME >> ran");
     terminal.script("server", "echo server >> ran");
-    terminal.follow("docs/concepts.md", &[("postgres://app@db.example.com/app", server.url())]);
-    assert_eq!([terminal.world.read("stock"), terminal.world.read("ran")], ["8\n", "migrate\nserver\n"]);
+    terminal.follow("docs/recipes.md", &[("postgres://app@db.example.com/app", server.url())]);
+    assert_eq!(terminal.world.read("ran"), "migrate\nserver\n");
 }
 
 #[test]

@@ -13,7 +13,7 @@ const PORT: u16 = 6379;
 const SENTINEL_PORT: u16 = 26379;
 
 impl Config {
-    /// Parses one of these URLs. `docs/engines/README.md` and [the crate's page](crate#urls) list their options.
+    /// Parses one of these URLs. `docs/engines/redis.md` and [the crate's page](crate#urls) list their options.
     ///
     /// - `redis://[[USER]:PASSWORD@]HOST[:PORT][/DB]`, or `rediss://…` for TLS
     /// - `redis+unix:PATH`
