@@ -14,7 +14,9 @@ use crate::support::{Running, World};
 #[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn the_documented_command_lines_run() {
     let mut count = 0;
-    for page in ["docs/command.md", "docs/scheduled-jobs.md", "docs/reference/run.md", "docs/reference/jobs.md"] {
+    for page in
+        ["docs/command.md", "docs/scheduled-jobs.md", "docs/reference/run.md", "docs/reference/jobs.md"]
+    {
         for arguments in examples::of_page(&examples::root().join(page)) {
             // These run until interrupted, take many seconds, or need a leader or a DynamoDB URL.
             let has = |word: &str| arguments.iter().any(|argument| argument == word);
