@@ -36,8 +36,8 @@ pub(crate) struct MetricsArgs {
 
     /// Write metrics and the exit code to this .prom file, for node_exporter's textfile collector
     ///
-    /// A call that does not run CMD leaves the metrics of earlier runs in the file. If the disk is full, `leasehold` only
-    /// warns.
+    /// A call that is skipped, for example because another host has run the job, leaves the metrics of earlier runs in the
+    /// file. If the disk is full, `leasehold` only warns.
     #[arg(id = "metrics_file", long = "metrics-file", value_name = "PATH", value_parser = parse_file)]
     #[arg(value_hint = ValueHint::FilePath, group = "metrics_output", help_heading = HEADING)]
     file: Option<PathBuf>,

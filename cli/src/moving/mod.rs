@@ -42,7 +42,7 @@ pub(crate) struct MoveArgs {
     #[arg(long)]
     cut_over: bool,
 
-    /// Delete the record of the route's earlier moves, which is needed after one of its engines was lost
+    /// Delete the record of the route's earlier moves; use this after one of its engines was lost
     ///
     /// Fencing tokens may then start from a lower value, so stop the route's clients first.
     #[arg(long, requires = "pattern", conflicts_with = "cut_over")]

@@ -80,7 +80,8 @@ pub(crate) struct RunArgs {
 
     /// Grace period: the time between SIGTERM and SIGKILL when CMD must be stopped [default: 5s]
     ///
-    /// If the TTL is under 12s, or --at-most is under 7s, the default is a quarter of that value instead.
+    /// If the TTL is under 12s, the default is a quarter of the TTL instead. A short --at-most, which is under 7s for the
+    /// usual TTL, lowers the default to a quarter of --at-most.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
     pub(crate) grace: Option<Duration>,
 

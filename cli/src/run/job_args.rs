@@ -37,9 +37,10 @@ pub(crate) struct JobArgs {
 
     /// Run CMD once in each period of this length, such as 15m, 1d, 1w or 1mo (30 days)
     ///
-    /// Use it instead of --schedule if the calls have no fixed times. After a successful run, calls are skipped for at
-    /// least half a period. No run is doubled or missed while the hosts' clocks differ by less than a quarter of the
-    /// period, and no call is later than that. The period can be from 1s to 31d.
+    /// Use it instead of --schedule if the calls have no fixed times. Once a run has succeeded, further calls are skipped
+    /// until at least half a period after the call that first attempted it. No run is doubled or missed while the hosts'
+    /// clocks differ by less than a quarter of the period, and no call is delayed by more than that. The period can be from
+    /// 1s to 31d.
     #[arg(long, value_name = "PERIOD", value_parser = parse_period, allow_hyphen_values = true)]
     #[arg(help_heading = HEADING)]
     pub(crate) once_per: Option<Duration>,

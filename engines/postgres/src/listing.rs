@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use leasehold_core::clock::Moment;
 use leasehold_core::engine::{ClaimView, ListingHandle, Page, Query};
 use leasehold_core::kit::listing::{kept_names, page_names};
 use leasehold_core::kit::sql_table::Pager;
@@ -26,8 +27,8 @@ const PAGE_QUEUES_MAX: usize = 1024;
 /// After a statement that takes this long, listings get their own connection, so that they do not delay locks.
 const SLOW: Duration = Duration::from_millis(200);
 
-/// How long a page waits for that connection before it uses the main one. A full pooler does not refuse a connection, but leaves
-/// it unanswered until the timeout.
+/// How long a page waits for that connection before it uses the main one, unless a listing has already been slow. A full pooler
+/// does not refuse a connection, but leaves it unanswered until the timeout.
 const CONNECTION_WAIT: Duration = Duration::from_millis(250);
 
 /// Reads one page of the queues that match `query`.
@@ -65,18 +66,17 @@ impl<'a> Reader<'a> {
     /// lock always uses the main one, so that it does not wait behind a listing.
     async fn open(inner: &'a Inner, query: &Query) -> Result<Self> {
         let mut reader = Self { inner, session: inner.pool.main().await?, was_slow: false };
-        let is_long = query.first().is_none()
-            && (inner.listing_is_slow.load(Ordering::Relaxed)
-                || reader
-                    .rows(|sql| &sql.is_large, &[])
-                    .await?
-                    .iter()
-                    .any(|row| row.try_get(0).unwrap_or(true)));
-        if is_long {
+        if query.first().is_some() {
+            return Ok(reader);
+        }
+        let is_slow = inner.listing_is_slow.load(Ordering::Relaxed);
+        if is_slow
+            || reader.rows(|sql| &sql.is_large, &[]).await?.iter().any(|row| row.try_get(0).unwrap_or(true))
+        {
             // The attempt runs in a task, so that a later page can use a connection that opens too late for this one.
             let (pool, context) = (Arc::clone(&inner.pool), &inner.context);
             let opening = context.runtime.spawn(async move { pool.optional(Purpose::SlowListings).await });
-            let until = context.env.now() + CONNECTION_WAIT;
+            let until = if is_slow { Moment::NEVER } else { context.env.now() + CONNECTION_WAIT };
             if let Some(Ok(Some(session))) = context.env.clock.in_time(until, opening).await {
                 reader.session = session;
             }
