@@ -17,13 +17,15 @@ use crate::signals::{Blocked, Either};
 
 /// Measure the engine's throughput and latency
 ///
-/// `pair`: 1 task, then 64 tasks, each acquiring and releasing its own lock in a loop.
+/// The benchmark has three cases. In `pair`, each task acquires and releases its own lock in a loop. It runs with 1 task,
+/// and then with 64.
 ///
-/// `handoff`: 8 tasks, then 16 tasks, contending for one lock. It counts changes of holder, because with an empty
-/// critical section a count of acquisitions would favour engines whose waiters poll.
+/// In `handoff`, 8 tasks and then 16 tasks compete for one lock. It counts how often the lock passes to another task. It
+/// does not count acquisitions, because if tasks release the lock at once, that count would favour engines whose waiters
+/// poll.
 ///
-/// `renew`: holds 10,000 locks and counts the requests that renew them. On DynamoDB every lock leaves an item that
-/// stores its token, so there `renew` runs only with `--case renew`.
+/// `renew` holds 10,000 locks, and counts the requests that renew them. On DynamoDB, Kubernetes and S3, this case is
+/// skipped unless you pass `--case renew`, because it would leave 10,000 records in the engine.
 ///
 /// The benchmark runs in one process and uses its own lock names. Wait times are measured from request to acquisition.
 /// Fairness is Jain's index: 1 if all n tasks acquired the lock equally often, 1/n if only one task did.
@@ -33,15 +35,15 @@ pub(crate) struct BenchArgs {
     #[arg(long)]
     case: Option<Case>,
 
-    /// Number of tasks; for `renew`, number of locks
+    /// Number of concurrent tasks; in the case `renew`, the number of locks
     #[arg(long, value_name = "N", value_parser = parse_tasks, allow_hyphen_values = true)]
     tasks: Option<usize>,
 
-    /// Hold each lock this long [default: 0, and for `handoff` also 1ms]
+    /// Hold each lock this long [default: 0; the case `handoff` runs once with 0 and once with 1ms]
     #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
     hold: Option<Duration>,
 
-    /// Seconds to measure each row [default: 2; `renew` takes at least 10]
+    /// How many seconds to measure for each row of the results [default: 2; the case `renew` takes at least 10]
     #[arg(long, value_name = "S", value_parser = parse_seconds, allow_hyphen_values = true)]
     seconds: Option<Duration>,
 

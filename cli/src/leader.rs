@@ -16,18 +16,19 @@ const NO_LEADER: u8 = 3;
 
 /// Print the leader of an election
 ///
-/// Prints one line with the leader's address, term and owner, separated by tabs.
+/// Prints one line with three fields, separated by tabs: the leader's address, its term (the fencing token with which it
+/// leads), and its owner label, which is usually `host:pid`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = include_str!("help/leader.txt"))]
 pub(crate) struct LeaderArgs {
     /// Name of the election
     pub(crate) name: String,
 
-    /// Print each new leader until interrupted; waits for an engine that is unreachable
+    /// Print each new leader until interrupted; if the engine is unreachable, wait for it
     #[arg(short, long)]
     follow: bool,
 
-    /// Print one JSON object per line; its address, term and owner are null while there is no leader
+    /// Print one JSON object per line; its fields `address`, `term` and `owner` are null while there is no leader
     #[arg(long)]
     json: bool,
 }

@@ -7,7 +7,8 @@ use crate::view::{Listing, UNLISTED_WAITERS, View, look_tiers, nothing_found, ow
 
 /// List the locks that have a holder or a waiter
 ///
-/// With a configuration file, lists all of its engines. If one is down, lists the others and exits with code 69.
+/// With a configuration file, lists the locks of all engines in that file. If one engine is down, lists the locks of the
+/// others, and exits with code 69.
 #[derive(Debug, clap::Args)]
 pub(crate) struct LsArgs {
     /// List only locks whose names start with this prefix

@@ -13,20 +13,24 @@ use crate::output::{data, note, printable, span};
 
 /// Delete the Kubernetes Leases of locks that have long been free
 ///
-/// Prints the name of each lock whose Lease it deletes. It is safe while clients lock, and tokens keep rising. It keeps
-/// Leases with a holder or a waiter, those of other programs, job records and settings. It needs the verbs `list` and
-/// `delete`. With a configuration file, it covers each of its Kubernetes engines.
+/// On the Kubernetes engine, every lock name that was ever used leaves a Lease object behind. This command deletes the
+/// unused ones, and prints the names of their locks. You can run it while clients are taking locks, and fencing tokens keep
+/// rising afterwards.
+///
+/// It never deletes a Lease that has a holder or a waiter, that belongs to another program, or that stores a job's record
+/// or leasehold's own settings. It needs the Kubernetes permissions `list` and `delete` on Leases. With a configuration
+/// file, it prunes every Kubernetes engine in that file.
 #[derive(Debug, clap::Args)]
 pub(crate) struct PruneArgs {
     /// Prune only locks whose names start with this prefix
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
 
-    /// How long a lock must have been unused; at least 10s
+    /// Prune only locks that have been unused for this long; the minimum is 10s
     #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = parse_long_duration)]
     older_than: Duration,
 
-    /// Print the names, and delete nothing
+    /// Print the names of the locks that would be pruned, and delete nothing
     #[arg(long)]
     dry_run: bool,
 }

@@ -33,10 +33,11 @@ enum Schema {
     Postgres,
 }
 
-/// Print the commands that create the table of the DynamoDB engine, or create it
+/// Print the commands that create the DynamoDB engine's table, or create the table with --apply
 ///
-/// The engine URL names the table, as in `--engine 'dynamodb://locks?region=eu-central-1'`. With a configuration
-/// file, this covers each of its DynamoDB engines. The table is billed per request.
+/// The engine URL names the table, as in `--engine 'dynamodb://locks?region=eu-central-1'`. With a configuration file, the
+/// command handles every DynamoDB engine in that file. The table uses DynamoDB's on-demand mode, so AWS bills it per
+/// request.
 #[cfg(feature = "dynamodb")]
 #[derive(Debug, clap::Args)]
 struct SchemaDynamodbArgs {
@@ -45,25 +46,26 @@ struct SchemaDynamodbArgs {
     apply: bool,
 }
 
-/// Print the table of a fence, and triggers that reject writes with a missing or stale token
+/// Print the SQL that creates a fence, which rejects the writes of former holders
 ///
-/// With --table and --lock, the database itself rejects any program's write to that table if it has no fencing token,
-/// or one that is lower than a later holder's. Comments in the output explain how to declare a token.
+/// The SQL creates a table that stores the highest fencing token that the fence has seen for each lock. With --table and
+/// --lock, it also creates triggers on your own table. The database then rejects a write from any program if the write has
+/// no token, or a lower token than the stored one. Comments in the output explain how a transaction passes its token.
 #[derive(Debug, clap::Args)]
 struct SchemaFenceArgs {
     /// SQL dialect: postgres, mysql (also for MariaDB) or sqlite
     #[arg(long, value_name = "NAME")]
     dialect: String,
 
-    /// The table to protect
+    /// Your table, whose writes the fence's triggers will check
     #[arg(long, requires = "lock")]
     table: Option<String>,
 
-    /// Name of the lock that protects a row, with columns in braces: `inventory/{id}`
+    /// Name of the lock that protects a row, such as `inventory/{id}`, where `{id}` is the value of the row's column `id`
     #[arg(long, value_name = "NAME", requires = "table", allow_hyphen_values = true)]
     lock: Option<String>,
 
-    /// The table that stores the highest token of each lock
+    /// The table in which the fence stores the highest token that it has seen for each lock
     #[arg(long, value_name = "TABLE", default_value = "leasehold_fence")]
     marks: String,
 }

@@ -14,13 +14,15 @@ use crate::view::{View, holds, look, owner_of, span_if_known};
 
 /// Show the holders and waiters of one lock
 ///
-/// A hold is `ending` if it is no longer renewed: `unlock` has revoked it, or it was released and only its minimum hold
-/// remains. A program with more than 16 waiters for the lock can keep the rest in a local queue, which is not shown.
+/// A hold has the state `ending` if it is no longer renewed, for example because `leasehold unlock` has revoked it, or
+/// because it was released before its minimum hold (`run --at-least`) was over. If one program has more than 16 waiters for
+/// the lock, it can keep the others in its own memory, and those are not shown.
 ///
-/// AGE counts from the request, so it includes a holder's wait. TTL LEFT says "at most" where the server cannot tell.
+/// The column AGE is the time since the caller asked for the lock, so it includes the time that a holder spent waiting. The
+/// column TTL LEFT is the time until the lease expires. It says "at most" if the engine gives only an upper bound.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ShowArgs {
-    /// Name of the lock or pool
+    /// Name of the lock, or of a pool of `leasehold run --one-of`
     pub(crate) name: String,
 
     /// Print JSON

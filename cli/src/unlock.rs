@@ -13,16 +13,16 @@ use crate::view::{View, kept_for, look};
 
 /// Revoke a lock from its holders
 ///
-/// The lock can no longer be renewed, its holder is notified, and the next waiter acquires it when the holder releases
-/// it or the TTL expires. A holder that does not react to the notification keeps working without the lock, so
-/// stop the holder's process instead if you can.
-/// Without --token, all holders are revoked. Waiters keep their positions.
+/// The holder is notified, and can no longer renew the lock. The next waiter gets the lock when the holder releases it, or
+/// when the TTL expires. A holder that ignores the notification then keeps working without the lock. So if you can, stop
+/// the holder's process instead of using this command. Without --token, all holders are revoked. Waiters keep their
+/// positions.
 #[derive(Debug, clap::Args)]
 pub(crate) struct UnlockArgs {
     /// Name of the lock
     pub(crate) name: String,
 
-    /// End only the hold with this token, as `leasehold show` prints it
+    /// End only the hold that has this fencing token; `leasehold show` prints the tokens
     ///
     /// If that hold is over, nothing is changed, and the exit code is still 0.
     #[arg(long, value_name = "TOKEN")]
@@ -30,9 +30,12 @@ pub(crate) struct UnlockArgs {
 
     /// Free the lock immediately, although the old holder may still be working
     ///
-    /// Prints how long the old holder may consider its lease valid, and the token to which you must raise the fence
-    /// so that the storage rejects the old holder's writes. On `postgres+advisory` and `mysql+getlock` this terminates
-    /// the holder's database session, which releases all locks of that session.
+    /// Prints how long the old holder may still believe that it has the lock. It also prints a fencing token. If your
+    /// storage has a fence, raise the fence's mark (the highest token that it has seen) to that token, so that it rejects
+    /// the old holder's writes.
+    ///
+    /// On the engines `postgres+advisory` and `mysql+getlock`, this option terminates the holder's database session, which
+    /// releases all locks of that session.
     #[arg(long)]
     force: bool,
 

@@ -29,7 +29,7 @@ pub(crate) struct WatchArgs {
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
 
-    /// Poll interval; each poll costs as much as `ls`, which on DynamoDB scans the whole table
+    /// Time between two listings of the locks; on DynamoDB, each listing scans the whole table
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_duration)]
     #[arg(allow_hyphen_values = true)]
     every: Duration,

@@ -30,12 +30,14 @@ use tree::Needs;
 
 /// Decide whether you need a lock, and on which engine
 ///
-/// Asks up to four questions on stderr and reads one answer per line from stdin; an option answers its question in
-/// advance. The result is an alternative to locking, or an engine URL with a TTL, the reasons and lines to start with.
-/// It connects to nothing.
+/// Asks up to four questions on stderr, and reads one answer per line from stdin. Each question also has an option, with
+/// which you can answer it in advance. The command then recommends either an alternative to locking, or an engine URL and a
+/// TTL, with its reasons and some code to start with. It connects to nothing.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AdviseArgs {
-    /// A technique that you could use instead of a lock; --second-holder, --speed and --running imply `none`
+    /// A technique that you could use instead of a lock
+    ///
+    /// If you leave this option out, and pass --second-holder, --speed or --running, the answer is `none`.
     #[arg(long, value_name = "WHAT", ignore_case = true)]
     alternative: Option<Alternative>,
 
@@ -47,7 +49,7 @@ pub(crate) struct AdviseArgs {
     #[arg(long, ignore_case = true)]
     speed: Option<Speed>,
 
-    /// What you run already, separated by commas
+    /// The servers that you already run, separated by commas
     #[arg(long, value_name = "SERVERS", value_delimiter = ',', ignore_case = true)]
     running: Vec<Server>,
 

@@ -46,7 +46,7 @@ pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) engine: EngineArgs,
 
-    /// Log the engine, the token, each renewal and the release on stderr
+    /// Log on stderr which engine is used, the fencing token, each renewal and the release
     #[arg(short, long, global = true, help_heading = GLOBAL)]
     pub(crate) verbose: bool,
 

@@ -16,16 +16,18 @@ const DEFAULT_FILE: &str = "leasehold.toml";
 
 /// Validate a configuration file
 ///
-/// Reports every problem with its line and column. It reads the secrets that the file names, and connects to nothing
-/// without --connect.
+/// Reports every problem with its line and column. It also reads the variables and files that contain the engines' URLs and
+/// passwords. It connects to the engines only if you pass --connect.
 #[derive(Debug, clap::Args)]
 #[command(after_help = include_str!("../help/check.txt"))]
 pub(crate) struct CheckArgs {
-    /// The file [default: that of --config or LEASEHOLD_CONFIG, otherwise ./leasehold.toml]
+    /// The configuration file to check [default: the file that --config or LEASEHOLD_CONFIG names, otherwise
+    /// ./leasehold.toml]
     #[arg(value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     path: Option<PathBuf>,
 
-    /// Also connect to each route's engines, and check their guarantees and their agreement with other clients
+    /// Also connect to the engines, check the guarantees that the routes require, and compare the routes with those of
+    /// running clients
     #[arg(long)]
     connect: bool,
 

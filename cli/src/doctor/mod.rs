@@ -34,17 +34,18 @@ const EXIT_CODES: &str = "Exit codes:
 
 /// Examine the engine's set-up, and say what to change
 ///
-/// Checks the connection, the server's settings and the round trip against the TTL. Then it takes a lock of its own,
-/// hands it over to a second connection, releases it, and checks the tokens. With a configuration it examines every
-/// engine and every route. It changes no settings, and is safe to run in production.
+/// Checks the connection and the server's settings, and whether the TTL is long enough for the time that a request takes.
+/// Then it takes a trial lock, hands it over to a second connection, releases it, and checks that the fencing tokens have
+/// risen. With a configuration file, it examines every engine and every route. It changes no settings, and is safe to run
+/// in production.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXIT_CODES)]
 pub(crate) struct DoctorArgs {
-    /// The TTL of your locks [default: 30s, or the TTLs of the routes]
+    /// Check the engine for locks with this TTL [default: 30s, or the TTLs in the configuration file]
     #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
     ttl: Option<Duration>,
 
-    /// Give up on a step after this time: connecting, reading the settings, or the trial lock
+    /// Time limit for each step: connecting, reading the server's settings, and taking a trial lock
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
     #[arg(allow_hyphen_values = true)]
     timeout: Duration,

@@ -12,10 +12,11 @@ const LONG_HELP: &str = concat!(include_str!("../help/environment.txt"), include
 const USAGE: &str = "leasehold elect [OPTIONS] <NAME> --address <ADDRESS> [--] <CMD>...\n       \
                      leasehold elect [OPTIONS] <NAME> --address <ADDRESS> -c <STRING>";
 
-/// Stand for election, and run a command while leading
+/// Take part in a leader election, and run a command while leading
 ///
-/// Waits until this process is the leader, then runs CMD as `leasehold run` does: LEASEHOLD_TOKEN is the term, and CMD is
-/// stopped before its lease ends. When CMD exits or the lead is lost, it resigns and stands again.
+/// Waits until this process is the leader, then runs CMD as `leasehold run` does, and stops CMD before the leader's lease
+/// ends. CMD gets the leader's fencing token, which is called its term, in LEASEHOLD_TOKEN. When CMD exits or the lock is
+/// lost, this process stops leading, and waits to be elected again.
 ///
 /// A TIME is a number of seconds, or has units: 30, 500ms, 1.5s, '5 min', 1h30m, 1d.
 #[derive(Debug, clap::Args)]
@@ -28,12 +29,12 @@ pub(crate) struct ElectArgs {
     #[arg(long, value_parser = parse_address)]
     pub(super) address: String,
 
-    /// Time to live: how long after its last renewal a leader is replaced if its machine fails [default: 30s, or the TTL
-    /// that the configuration file gives for NAME]
+    /// Time to live: if the leader's machine fails, the leader is replaced this long after its last renewal [default: 30s,
+    /// or the TTL that the configuration file gives for NAME]
     #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
     pub(super) ttl: Option<Duration>,
 
-    /// Grace period: the time between SIGTERM and SIGKILL when this process is no longer the leader [default: 5s]
+    /// Grace period: the time that CMD gets between SIGTERM and SIGKILL when this process stops leading [default: 5s]
     ///
     /// If the TTL is under 12s, the default is a quarter of the TTL instead.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
@@ -41,12 +42,12 @@ pub(crate) struct ElectArgs {
 
     /// Keep retrying if the engine denies access or has corrupt data, as during a password rotation or a restore
     ///
-    /// Such an error at the start, before this process has become the leader or a waiting candidate, still ends
-    /// `leasehold`.
+    /// `leasehold` still exits if such an error happens at the start, before this process has become the leader or a
+    /// waiting candidate.
     #[arg(long)]
     pub(super) keep_trying: bool,
 
-    /// Never exit because of SIGHUP, SIGUSR1 or SIGUSR2: forward them while CMD runs, and ignore them otherwise
+    /// Never exit because of SIGHUP, SIGUSR1 or SIGUSR2: forward them to CMD while it runs, and ignore them otherwise
     #[arg(long)]
     pub(super) survive_reload: bool,
 

@@ -27,17 +27,17 @@ const BACKSTOP: Duration = Duration::from_secs(1);
 // This is not a doc comment, because clap would use a doc comment as the description of the subcommand.
 #[derive(Debug, clap::Args)]
 pub(super) struct Check {
-    /// Run this string with `/bin/sh -c` while CMD runs; after 3 failures in a row, stop CMD and resign
+    /// Health check that `/bin/sh -c` runs regularly while CMD runs; after 3 failures in a row, stop CMD and stop leading
     #[arg(id = "check", long = "check", value_name = "STRING", value_parser = parse_script)]
     #[arg(value_hint = ValueHint::CommandString, help_heading = HEADING)]
     script: Option<String>,
 
-    /// Time between checks, and the timeout of each
+    /// Time between two runs of --check, which is also the timeout of each run
     #[arg(long = "check-interval", value_name = "TIME", value_parser = parse_interval, default_value = "5s")]
     #[arg(allow_hyphen_values = true, requires = "check", help_heading = HEADING)]
     interval: Duration,
 
-    /// Ignore failed checks for this long after CMD starts, or until the first check passes
+    /// Ignore failures of --check for this long after CMD starts; the first check that passes ends this period early
     #[arg(long = "check-start-period", value_name = "TIME", value_parser = parse_duration, default_value = "0s")]
     #[arg(allow_hyphen_values = true, requires = "check", help_heading = HEADING)]
     start_period: Duration,

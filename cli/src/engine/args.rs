@@ -13,28 +13,29 @@ pub(crate) const GLOBAL: &str = "Global options";
 pub(crate) struct EngineArgs {
     /// URL of the engine that stores the locks [env: LEASEHOLD_ENGINE] [default: `sqlite:`, per user on this machine]
     ///
-    /// The default is a file in your state directory, so it does not exclude other users or other machines.
-    /// `sqlite:/path/to/locks.db` shares locks between users, and a server such as `postgres://USER@HOST/DATABASE`
-    /// shares them between machines. `leasehold engines` lists all engines.
+    /// The default is a SQLite file of your own, usually ~/.local/state/leasehold/locks.db, so its locks do not exclude
+    /// other users or other machines. `sqlite:/path/to/locks.db` shares locks between users, and a server such as
+    /// `postgres://USER@HOST/DATABASE` shares them between machines. `leasehold engines` lists all engines.
     ///
     /// Other users can read this argument with `ps`. If the URL contains a password, use --engine-file or
     /// LEASEHOLD_ENGINE instead.
     #[arg(long = "engine", global = true, value_name = "URL", help_heading = GLOBAL)]
     pub(crate) url: Option<String>,
 
-    /// Read the engine URL from a file, which hides its password from `ps` [env: LEASEHOLD_ENGINE_FILE]
+    /// Read the engine URL from a file, so that `ps` does not show the password [env: LEASEHOLD_ENGINE_FILE]
     #[arg(long = "engine-file", global = true, value_name = "FILE", help_heading = GLOBAL)]
     #[arg(value_hint = ValueHint::FilePath)]
     pub(crate) file: Option<PathBuf>,
 
-    /// Route locks to several engines by this configuration file [env: LEASEHOLD_CONFIG]
+    /// Use this configuration file, which chooses an engine for each lock by its name [env: LEASEHOLD_CONFIG]
     #[arg(long, global = true, value_name = "FILE", help_heading = GLOBAL, value_hint = ValueHint::FilePath)]
     pub(crate) config: Option<PathBuf>,
 
-    /// Get the engine's password or token from this shell command [env: LEASEHOLD_PASSWORD_COMMAND]
+    /// Get the engine's password or access token from this shell command [env: LEASEHOLD_PASSWORD_COMMAND]
     ///
-    /// It prints one line, or a JSON object with `username` and `password`, within 30s. It runs again when the server
-    /// refuses its result, and for a new connection after 30s.
+    /// The command must finish within 30s, and print either the password on one line, or a JSON object with `username` and
+    /// `password`. `leasehold` runs it again when the server refuses the login. It also runs it before opening a new
+    /// connection, if the last result is over 30s old.
     #[arg(long, global = true, value_name = "SHELL", help_heading = GLOBAL, value_hint = ValueHint::CommandString)]
     pub(crate) password_command: Option<OsString>,
 }

@@ -22,9 +22,12 @@ const TIMESTAMP_MAX: Duration = Duration::from_secs(253_402_300_799);
 
 /// Print the recorded runs of a job, or the last run of each job
 ///
-/// `leasehold run` records its runs with --schedule, --once-per, --once-for or --record. A job keeps its last 20 runs, its last
-/// success, and the last run of each of its last 50 keys. The newest run comes first. Times are in UTC, by the clock of
-/// the host that ran the job. For a job with --schedule, a second table has its next due time and the times that it missed.
+/// `leasehold run` records a run if you pass --schedule, --once-per, --once-for or --record. The runs under one lock name
+/// form a job. A job's record keeps its last 20 runs, its last success, and the last run for each of its last 50 keys of
+/// --once-for.
+///
+/// The newest run is printed first. Times are in UTC, by the clock of the host that ran the job. For a job with --schedule,
+/// a second table shows when the job is next due, and which scheduled times it has missed.
 #[derive(Debug, clap::Args)]
 #[command(after_help = include_str!("../help/history.txt"))]
 pub(crate) struct HistoryArgs {
@@ -33,25 +36,25 @@ pub(crate) struct HistoryArgs {
 
     /// List only the jobs whose names start with this text
     ///
-    /// A NAME that ends in `/` is treated as a prefix too, unless a job has exactly that name.
+    /// `leasehold history shop/` also lists by prefix, because its NAME ends in `/`, unless a job has exactly that name.
     #[arg(long, value_name = "TEXT", conflicts_with_all = ["name", "forget"])]
     prefix: Option<String>,
 
-    /// Exit with code 1 unless every listed job has had a success that ended within this time, such as 25h or 1w
+    /// Exit with code 1 if any listed job has not finished a successful run within this time, such as 25h or 1w
     ///
     /// The exit code is also 1 if the job NAME has no record, or if there is no job at all.
     #[arg(long, value_name = "TIME", value_parser = parse_long_duration, allow_hyphen_values = true)]
     max_age: Option<Duration>,
 
-    /// Remove the record of the job NAME, even a damaged one, so that its next caller runs it
+    /// Remove the record of the job NAME, even if it is damaged, so that the next call runs the job again
     #[arg(long, requires = "name", conflicts_with = "max_age")]
     forget: bool,
 
     /// List the jobs under --prefix that have not run for this long, such as 30d; with --yes, remove their records
     ///
-    /// Once its record is removed, a job can run again for the keys that it has already done. A record is kept if the job's
-    /// period or next scheduled time has not passed yet, if its lock is busy, or if the record changes while this command
-    /// runs.
+    /// Once its record is removed, a job can run again for a key of --once-for that it has already done. An old job keeps
+    /// its record in three cases: its period has not passed or its next scheduled time has not come, its lock is busy, or
+    /// its record changes while this command runs.
     #[arg(long, value_name = "TIME", value_parser = parse_long_duration, allow_hyphen_values = true)]
     #[arg(requires = "prefix", conflicts_with_all = ["name", "forget", "max_age"])]
     forget_older_than: Option<Duration>,

@@ -36,14 +36,14 @@ pub(crate) struct MetricsArgs {
 
     /// Write metrics and the exit code to this .prom file, for node_exporter's textfile collector
     ///
-    /// A call that is skipped, for example because another host has run the job, leaves the metrics of earlier runs in the
-    /// file. If the disk is full, `leasehold` only warns.
+    /// If a call does not run CMD, for example because another host has run the job, the file keeps the metrics of earlier
+    /// runs. If the disk is full, `leasehold` only warns.
     #[arg(id = "metrics_file", long = "metrics-file", value_name = "PATH", value_parser = parse_file)]
     #[arg(value_hint = ValueHint::FilePath, group = "metrics_output", help_heading = HEADING)]
     file: Option<PathBuf>,
 
     /// Use this pattern, such as 'jobs/*', as the metrics' `group` label if it matches NAME; repeatable [default: the
-    /// groups of the configuration file, or else `other`]
+    /// patterns from the configuration file; if no pattern matches, the label is `other`]
     #[arg(id = "metrics_group", long = "metrics-group", value_name = "PATTERN", value_parser = Pattern::new)]
     #[arg(requires = "metrics_output", help_heading = HEADING)]
     groups: Vec<Pattern>,

@@ -22,29 +22,32 @@ use report::{EngineRow, Report};
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Show how far a route's move has got, and perform its cut-over
+/// Show or advance the move of a route to another engine
 ///
-/// Needs a configuration file: use --config or LEASEHOLD_CONFIG. Without options it changes nothing, and prints the state of
-/// each engine and the next safe step.
+/// Needs a configuration file: use --config or LEASEHOLD_CONFIG. You start a move by adding the key `move` to a route in
+/// that file. Without options, this command changes nothing, and prints the state of each engine and the next safe step.
+/// With --cut-over, it makes the new engine issue the route's fencing tokens.
 #[derive(Debug, clap::Args)]
 #[command(after_help = include_str!("../help/move.txt"))]
 pub(crate) struct MoveArgs {
-    /// Pattern of the route, as in the file [default: every route that has a `move`, or all if none has]
+    /// Select the route that has this `pattern` in the configuration file [default: every route that has a `move`, or all
+    /// routes if none is moving]
     pattern: Option<String>,
 
-    /// Only this region of a regional route [default: all]
+    /// If the route has `regions`, act only on this region [default: all regions]
     #[arg(long)]
     region: Option<String>,
 
     /// Perform the cut-over, after which the new engines issue the route's fencing tokens
     ///
-    /// It checks every region and shard first, and it is safe to repeat.
+    /// Run this once every client has `phase = "both"` in the route's `move`. The command first checks the engines of every
+    /// region and shard of the route. It is safe to repeat.
     #[arg(long)]
     cut_over: bool,
 
-    /// Delete the record of the route's earlier moves; use this after one of its engines was lost
+    /// Delete the record of the route's earlier moves; use this if one of its engines is lost for good
     ///
-    /// Fencing tokens may then start from a lower value, so stop the route's clients first.
+    /// New fencing tokens may then be lower than earlier ones, so stop the route's clients first.
     #[arg(long, requires = "pattern", conflicts_with = "cut_over")]
     forget: bool,
 

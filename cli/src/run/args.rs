@@ -35,8 +35,8 @@ const USAGE: &str =
 pub(crate) struct RunArgs {
     /// Name of the lock: 1 to 255 bytes without control characters
     ///
-    /// It is a name in the engine, not a file: `leasehold run /run/job.lock` and `flock /run/job.lock` do not exclude
-    /// each other.
+    /// The name never refers to a file, even if it looks like a path. So `leasehold run /run/job.lock` and
+    /// `flock /run/job.lock` do not exclude each other.
     pub(crate) name: String,
 
     /// Exit with code 75 instead of waiting if the lock is busy
@@ -49,11 +49,11 @@ pub(crate) struct RunArgs {
     #[arg(allow_hyphen_values = true)]
     pub(crate) wait: Option<Duration>,
 
-    /// Exit code if the lock is busy; with 0, no error is printed
+    /// Exit with this code if the lock is busy; if N is 0, no error is printed
     #[arg(short = 'E', long, value_name = "N", default_value_t = crate::exit::BUSY, allow_hyphen_values = true)]
     pub(crate) conflict_exit_code: u8,
 
-    /// Take a write lock, which excludes all other holders (the default)
+    /// Take a write lock, which excludes all other holders [default: on, unless you pass --shared or --permits]
     #[arg(short = 'x', short_alias = 'e', long, overrides_with = "shared", conflicts_with = "permits")]
     exclusive: bool,
 
@@ -66,10 +66,11 @@ pub(crate) struct RunArgs {
     #[arg(allow_hyphen_values = true)]
     pub(crate) permits: Option<Permits>,
 
-    /// Take any free member of a pool, such as 0,1,2,3 or 0-3, and give it to CMD in LEASEHOLD_MEMBER
+    /// Lock any one free member of this list, such as 0,1,2,3 or 0-3, and pass it to CMD in LEASEHOLD_MEMBER
     ///
-    /// A pool has up to 1,024 members. Each member is an ordinary lock named NAME/MEMBER, so you can hold that lock to take
-    /// the member out of service. A pool and --permits on the same NAME do not exclude each other.
+    /// The list is called a pool, and has up to 1,024 members, such as the numbers of your GPUs. Each member is an ordinary
+    /// lock named NAME/MEMBER, so you can hold that lock to take the member out of service. A caller with --one-of and a
+    /// caller with --permits do not exclude each other, even if they use the same NAME.
     #[arg(long, value_name = "LIST", value_parser = Members::parse, conflicts_with_all = ["shared", "permits"])]
     pub(crate) one_of: Option<Members>,
 
@@ -80,19 +81,19 @@ pub(crate) struct RunArgs {
 
     /// Grace period: the time between SIGTERM and SIGKILL when CMD must be stopped [default: 5s]
     ///
-    /// If the TTL is under 12s, the default is a quarter of the TTL instead. A short --at-most, which is under 7s for the
-    /// usual TTL, lowers the default to a quarter of --at-most.
+    /// If the TTL is under 12s, the default is a quarter of the TTL instead. If --at-most is too short for the default
+    /// grace period, the default is a quarter of --at-most. With a TTL of 30s, that happens when --at-most is under 7s.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
     pub(crate) grace: Option<Duration>,
 
-    /// Minimum hold: keep the lock this long, even if CMD exits earlier or --at-most stops it
+    /// Minimum hold: keep the lock taken for at least this long, even if CMD exits earlier or is stopped by --at-most
     #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
     pub(crate) at_least: Option<Duration>,
 
     /// Maximum hold: stop CMD and release the lock after this long
     ///
-    /// The limit includes the grace period. With `--at-most 1m` and the default grace period, CMD gets SIGTERM after 54.5
-    /// s.
+    /// The limit includes the grace period. With `--at-most 1m` and the default grace period, CMD gets SIGTERM after 54.5s.
+    /// That leaves 5s of grace, and a safety margin of 0.5s.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
     pub(crate) at_most: Option<Duration>,
 
@@ -109,7 +110,7 @@ pub(crate) struct RunArgs {
     #[command(flatten)]
     pub(crate) metrics: crate::metrics::MetricsArgs,
 
-    /// Declare that CMD runs until it is stopped, so that the alerts for long holds and long waits ignore it
+    /// Declare that CMD runs until it is stopped, so that the Prometheus alerts on long holds and long waits ignore it
     ///
     /// This only changes the metrics. `leasehold` stays in the foreground.
     #[arg(long, help_heading = crate::metrics::HEADING)]

@@ -7,24 +7,26 @@ use clap::{Args, ValueHint};
 // This is not a doc comment, because clap would use a doc comment as the description of the subcommand.
 #[derive(Debug, Args)]
 pub(crate) struct CommandArgs {
-    /// Declare that CMD sends LEASEHOLD_TOKEN to a storage that rejects lower tokens
+    /// Declare that CMD sends its fencing token, LEASEHOLD_TOKEN, to a storage that rejects outdated tokens
     ///
-    /// This option checks nothing itself. It is required where the configuration file demands fencing for the lock.
+    /// This option checks nothing itself. You must pass it if the lock's route in the configuration file has
+    /// `fencing = "required"`.
     #[arg(long)]
     pub(crate) fenced: bool,
 
-    /// Send SIGKILL without a grace period if the engine reports that the lock is lost
+    /// Send CMD SIGKILL without a grace period if the engine reports that the lock is lost
     ///
-    /// After `unlock --force`, a lost database session or lost data, the next holder may already be running. If the engine
-    /// is only unreachable, the lease is still valid, and CMD still gets its grace period.
+    /// The engine reports that after `leasehold unlock --force`, after the holder's database session has ended, or after it
+    /// has lost its data. The next holder may then already be running, so CMD should stop at once. If the engine is only
+    /// unreachable, the lease is still valid, and CMD still gets its grace period.
     #[arg(long)]
     pub(crate) kill_on_loss: bool,
 
     /// Keep the engine's URL and credentials out of CMD's environment
     ///
-    /// Removes LEASEHOLD_ENGINE_FILE, every variable whose value is the URL, and the credential variables of the engine
-    /// in use, such as PGPASSWORD. LEASEHOLD_ENGINE is set to the empty string, so a `leasehold` inside CMD fails
-    /// unless it names an engine.
+    /// Removes LEASEHOLD_ENGINE_FILE, every variable whose value is the URL, and the credential variables of the engine in
+    /// use, such as PGPASSWORD. LEASEHOLD_ENGINE is set to the empty string. If CMD itself calls `leasehold`, that call
+    /// therefore fails unless it names an engine.
     #[arg(long)]
     pub(crate) no_engine_env: bool,
 

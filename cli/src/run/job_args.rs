@@ -11,54 +11,60 @@ const HEADING: &str = "Scheduled jobs";
 // This is not a doc comment, because clap would use a doc comment as the description of the subcommand.
 #[derive(Debug, clap::Args)]
 pub(crate) struct JobArgs {
-    /// Run CMD once for each time of this cron expression, such as '0 20 * * 1-5' or @daily
+    /// Run CMD once for each time that this cron expression schedules, such as '0 20 * * 1-5' or @daily
     ///
-    /// `leasehold` is not a scheduler: start the same command line on every host, for example from cron. The first caller
-    /// runs CMD. The others wait, and exit with 0 once it has succeeded. If it fails or its host dies, the next caller runs
-    /// it.
+    /// `leasehold` does not start itself at these times. Start the same command line on every host, for example from cron.
+    /// The first caller runs CMD. The others wait, and exit with 0 once CMD has succeeded. If CMD fails or its host dies,
+    /// the next caller runs CMD again.
     ///
-    /// A call counts as the run of the latest scheduled time that has passed. To allow for a fast clock, a call up to 1 min
-    /// before a scheduled time counts as the run of that time. If the times are under 4 min apart, this margin is a quarter
-    /// of their interval. In an expression with six fields, the first field gives the seconds.
+    /// Each call belongs to the most recent scheduled time: with '0 3 * * *', a call at 17:00 runs CMD only if that day's
+    /// run of 03:00 has not succeeded. Because a host's clock may be fast, a call in the last minute before a scheduled
+    /// time already belongs to that time. If the scheduled times are under 4 min apart, that margin is a quarter of their
+    /// interval instead of a minute. In an expression with six fields, the first field gives the seconds.
     #[arg(long, value_name = "CRON", help_heading = HEADING)]
     pub(crate) schedule: Option<String>,
 
-    /// Time zone of --schedule, such as Europe/Berlin [default: this host's]
+    /// Time zone of --schedule, such as Europe/Berlin [default: this host's time zone]
     #[arg(long, value_name = "ZONE", requires = "schedule", help_heading = HEADING)]
     pub(crate) timezone: Option<String>,
 
-    /// Declare that you call this command more often than --schedule on purpose, for example to retry a failed run
+    /// Declare that you also call `leasehold run` between the times of --schedule, for example to retry a failed run
     ///
-    /// Without this option, `leasehold` warns when it skips a call that came long after the scheduled time, because the
-    /// scheduler may use another schedule or time zone. "Long" is an hour, or half of the interval between two scheduled
-    /// times if that is less. The warning appears even with --quiet.
+    /// This option turns off a warning. Normally, `leasehold` warns when it skips a call that came over an hour after the
+    /// scheduled time, even with --quiet. Such a call suggests that your scheduler, such as cron, has another schedule or
+    /// time zone. If the scheduled times are under two hours apart, the limit is half of their interval instead of an hour.
     #[arg(long, requires = "schedule", help_heading = HEADING)]
     pub(crate) polling: bool,
 
     /// Run CMD once in each period of this length, such as 15m, 1d, 1w or 1mo (30 days)
     ///
-    /// Use it instead of --schedule if the calls have no fixed times. Once a run has succeeded, further calls are skipped
-    /// until at least half a period after the call that first attempted it. No run is doubled or missed while the hosts'
-    /// clocks differ by less than a quarter of the period, and no call is delayed by more than that. The period can be from
-    /// 1s to 31d.
+    /// Use it instead of --schedule if the calls have no fixed times. The period can be from 1s to 31d. Once a run has
+    /// succeeded, further calls skip CMD for at least half a period, counted from that run's first attempt. With 1d, a
+    /// successful run at 03:00 makes all calls skip CMD until at least 15:00.
+    ///
+    /// CMD runs exactly once in each period as long as two things each stay under a quarter of the period: the difference
+    /// between the hosts' clocks, and the delay with which a call starts.
     #[arg(long, value_name = "PERIOD", value_parser = parse_period, allow_hyphen_values = true)]
     #[arg(help_heading = HEADING)]
     pub(crate) once_per: Option<Duration>,
 
     /// Run CMD once for this key, such as a date or a migration's version
     ///
-    /// A job remembers only its last 1,000 keys. CMD runs again for an older key. A key has at most 100 bytes.
+    /// Once CMD has succeeded, later calls with the same NAME and key skip it. Only the last 1,000 keys of each NAME are
+    /// remembered, so a call with an older key runs CMD again. A key has at most 100 bytes.
     #[arg(long, value_name = "KEY", value_parser = parse_key, help_heading = HEADING)]
     pub(crate) once_for: Option<String>,
 
-    /// Start CMD at most N times for one scheduled time, period or key [default: no limit]
+    /// Start CMD at most N times for one time of --schedule, period of --once-per or key of --once-for [default: no limit]
     ///
     /// If none of these attempts succeeds, later callers exit with 64. N can be up to 1,000.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(ATTEMPTS_MAX)))]
     #[arg(allow_hyphen_values = true, conflicts_with = "at_most_once", help_heading = HEADING)]
     pub(crate) attempts: Option<u32>,
 
-    /// Never start CMD a second time for one scheduled time, period or key, even if the run failed or its host died
+    /// Never repeat a run of CMD, even if it failed or its host died
+    ///
+    /// CMD is started at most once for each time of --schedule, period of --once-per or key of --once-for.
     #[arg(long, help_heading = HEADING)]
     pub(crate) at_most_once: bool,
 
@@ -67,7 +73,7 @@ pub(crate) struct JobArgs {
     /// Without this option, a run that received one of these signals counts as a failed attempt even if CMD exits with 0,
     /// so the next caller repeats it.
     ///
-    /// LEASEHOLD_FINISHES_ON_STOP=1 declares this for all jobs.
+    /// To declare this for all jobs, set the environment variable LEASEHOLD_FINISHES_ON_STOP=1.
     #[arg(long, help_heading = HEADING)]
     pub(crate) finishes_on_stop: bool,
 

@@ -13,11 +13,12 @@ const LIMITS: &str = "Limits of this replica";
 
 /// Serve locks over HTTP, for programs in any language
 ///
-/// Without an engine option, the locks are in a SQLite file of the service's own, in your state directory. Several
-/// replicas can share one engine. The dashboard is at `/`, and `/openapi.json` describes the routes. Other `leasehold`
-/// commands use the service with `--engine leasehold://HOST`.
+/// If you name no engine, the service keeps the locks in its own SQLite file, usually ~/.local/state/leasehold/service.db.
+/// Several replicas of the service can share one engine. The dashboard is at `/`, and `/openapi.json` describes the HTTP
+/// API. Other `leasehold` commands use the service with `--engine leasehold://HOST`.
 ///
-/// Manual unlocks and other warnings of the running service are logged on stderr, even with --quiet.
+/// The running service logs its warnings on stderr, even with --quiet. They include each lock that an administrator
+/// unlocks.
 #[derive(Debug, Args)]
 #[command(after_long_help = include_str!("../help/serve.txt"))]
 pub(crate) struct ServeArgs {
@@ -28,11 +29,12 @@ pub(crate) struct ServeArgs {
     pub(super) listen: SocketAddr,
 
     /// Use this pattern, such as 'jobs/*', as the metrics' `group` label for the locks that it matches; repeatable
-    /// [default: the groups of the configuration file, or else `other`]
+    /// [default: the patterns from the configuration file; if no pattern matches, the label is `other`]
     #[arg(long = "metrics-group", value_name = "PATTERN", value_parser = Pattern::new)]
     pub(super) groups: Vec<Pattern>,
 
-    /// Require a bearer token from this file, which `leasehold token create` writes [default: every caller has all rights]
+    /// Require callers to send one of the bearer tokens in this file, which `leasehold token create` writes [default: every
+    /// caller has all rights]
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, help_heading = ACCESS)]
     pub(super) tokens: Option<PathBuf>,
 
@@ -40,7 +42,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, requires = "tls_key", help_heading = ACCESS)]
     pub(super) tls_cert: Option<PathBuf>,
 
-    /// The certificate's PEM private key
+    /// The PEM private key for the certificate of --tls-cert
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, requires = "tls_cert", help_heading = ACCESS)]
     pub(super) tls_key: Option<PathBuf>,
 
@@ -48,7 +50,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, help_heading = ACCESS)]
     pub(super) behind_proxy: bool,
 
-    /// The longest TTL or minimum hold that a caller may request
+    /// The longest TTL or minimum hold (`run --at-least`) that a caller may request
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_max_ttl)]
     #[arg(allow_hyphen_values = true, help_heading = LIMITS)]
     pub(super) max_ttl: Duration,
@@ -58,7 +60,7 @@ pub(crate) struct ServeArgs {
     #[arg(allow_hyphen_values = true, help_heading = LIMITS)]
     pub(super) max_polls: usize,
 
-    /// The most locks that one principal may hold or wait for
+    /// The most locks that one principal (the name on a bearer token) may hold or wait for
     #[arg(long, value_name = "N", default_value = "100000", value_parser = parse_count)]
     #[arg(allow_hyphen_values = true, help_heading = LIMITS)]
     pub(super) max_claims: usize,
@@ -71,7 +73,7 @@ pub(crate) struct ServeArgs {
 
 /// Create, revoke and list the bearer tokens of the lock service
 ///
-/// A running service reloads the file when it changes.
+/// The bearer tokens are kept in the file that you name with --tokens. A running service reloads that file when it changes.
 #[derive(Debug, Args)]
 pub(crate) struct TokenArgs {
     #[command(subcommand)]
@@ -94,11 +96,12 @@ pub(super) struct TokenFile {
 
 /// Create a bearer token, and print its secret
 ///
-/// Only the secret is printed on stdout. It cannot be shown again, because the file stores its hash. The file is
-/// created if it is missing.
+/// Adds the bearer token to the file that --tokens names, and creates that file if it is missing. The secret, which the
+/// client sends to the service, is the only output on stdout. It cannot be shown again, because the file stores only its
+/// hash.
 #[derive(Debug, Args)]
 pub(super) struct CreateArgs {
-    /// The principal: the program or person that uses the bearer token
+    /// Name of the program or person that uses the bearer token; this name is called the principal
     pub(super) name: String,
 
     #[command(flatten)]
@@ -112,7 +115,7 @@ pub(super) struct CreateArgs {
     #[arg(long, value_name = "RIGHTS", value_delimiter = ',', default_value = "read,lock")]
     pub(super) rights: Vec<Right>,
 
-    /// The longest TTL or minimum hold that this bearer token may request [default: the limit of the service]
+    /// The longest TTL or minimum hold (`run --at-least`) that this bearer token allows [default: the service's --max-ttl]
     #[arg(long, value_name = "TIME", value_parser = parse_max_ttl, allow_hyphen_values = true)]
     pub(super) max_ttl: Option<Duration>,
 }
@@ -127,12 +130,12 @@ pub(super) enum Right {
     Admin,
 }
 
-/// Revoke one bearer token, or all of a principal
+/// Revoke one bearer token, or all that have the same name
 ///
-/// Locks that are held with it stay taken until their TTL expires.
+/// Locks that were acquired with a revoked bearer token stay taken until their TTL expires.
 #[derive(Debug, Args)]
 pub(super) struct RevokeArgs {
-    /// A principal's name, or an id from `leasehold token list`
+    /// The id of one bearer token from `leasehold token list`, or a name, to revoke all bearer tokens with that name
     pub(super) name_or_id: String,
 
     #[command(flatten)]

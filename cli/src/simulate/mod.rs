@@ -15,11 +15,12 @@ use crate::output::{json, styled};
 
 /// Show step by step how a lock behaves, in simulated time
 ///
-/// Two clients, A and B, contend for one lock. The clients, their renewals, the nodes and the fence are leasehold's
-/// real code. Time is simulated: work is instantaneous, and each message takes half of --latency. No engine is needed.
+/// Two clients, A and B, contend for one lock. The simulation runs leasehold's real code for the clients, the servers that
+/// store the lock (the nodes) and the fence. Time is simulated: computing takes no time, and each message between a client
+/// and a node takes half of --latency. No engine is needed.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SimulateArgs {
-    /// The scenario
+    /// The scenario to simulate
     #[arg(value_name = "SCENARIO")]
     walk: Walk,
 
@@ -28,11 +29,12 @@ pub(crate) struct SimulateArgs {
     #[arg(allow_hyphen_values = true)]
     ttl: Duration,
 
-    /// Number of nodes: 1 is a single server, 3 or more is Redlock [default: 5 for normal and partition, otherwise 1]
+    /// Number of simulated servers; with 3 or more, a lock needs a majority of them, as in Redlock [default: 5 for the
+    /// scenarios `normal` and `partition`, otherwise 1]
     #[arg(long, value_name = "N", allow_hyphen_values = true)]
     nodes: Option<usize>,
 
-    /// Round-trip time of a request to a node
+    /// Round-trip time of a request to a simulated server
     #[arg(long, value_name = "TIME", default_value = "1ms", value_parser = parse_duration)]
     #[arg(allow_hyphen_values = true)]
     latency: Duration,
@@ -41,7 +43,7 @@ pub(crate) struct SimulateArgs {
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
 
-    /// Print JSON, including every message
+    /// Print JSON, including every message between the simulated clients and servers
     #[arg(long)]
     json: bool,
 }

@@ -28,15 +28,15 @@ const TICK: Duration = Duration::from_secs(1);
 
 /// Show the most contended locks, live
 ///
-/// Lists the locks by their number of waiters and their longest wait, with their holders. Press q or Ctrl-C to quit.
-/// It needs a terminal; in scripts, use `leasehold watch` or `leasehold ls --json`.
+/// Lists the locks and their holders. The locks with the most waiters come first, and the longest wait breaks a tie. Press
+/// q or Ctrl-C to quit. It needs a terminal; in scripts, use `leasehold watch` or `leasehold ls --json`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct TopArgs {
     /// Show only locks whose names start with this prefix
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
 
-    /// Poll interval; each poll costs as much as `ls`, which on DynamoDB scans the whole table
+    /// Time between two listings of the locks; on DynamoDB, each listing scans the whole table
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_duration)]
     #[arg(allow_hyphen_values = true)]
     every: Duration,
