@@ -39,17 +39,18 @@ fn one_with_tls_wants_a_certificate() {
     let port = url.trim_start_matches("zookeeper://127.0.0.1:").split('?').next().unwrap();
     let certificates = zookeeper.certificates().unwrap();
     let (certificate, key) = certificates.client();
-    let connect = |identity: &str| {
+    let connect = |identity: &str, seconds: u32| {
         let script = format!(
             "from kazoo.client import KazooClient\nzk = KazooClient('127.0.0.1:{port}', use_ssl=True, ca={:?}{identity})\n\
-             try:\n  zk.start(3)\n  print(zk.exists('/zookeeper') is not None)\nexcept Exception as e: print(type(e).__name__)",
+             try:\n  zk.start({seconds})\n  print(zk.exists('/zookeeper') is not None)\nexcept Exception as e: print(type(e).__name__)",
             certificates.authority()
         );
         let output = Command::new(python().unwrap()).args(["-c", &script]).output().unwrap();
         String::from_utf8_lossy(&output.stdout).trim().to_owned()
     };
-    assert_eq!(connect(&format!(", certfile={certificate:?}, keyfile={key:?}")), "True");
-    assert_eq!(connect(""), "KazooTimeoutError");
+    assert_eq!(connect(&format!(", certfile={certificate:?}, keyfile={key:?}"), 120), "True");
+    // kazoo retries a refused handshake until its timeout, so only this call has a short one.
+    assert_eq!(connect("", 3), "KazooTimeoutError");
 }
 
 #[test]

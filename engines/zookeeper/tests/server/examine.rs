@@ -44,7 +44,7 @@ async fn other_chroots_missing_rights_and_a_nearly_full_server_are_found() {
 
 #[tokio::test]
 #[ignore = "long: creates 42,000 nodes"]
-async fn a_pile_of_empty_lock_nodes_gets_a_warning_and_as_many_job_records_do_not() {
+async fn many_empty_lock_nodes_are_reported_but_job_records_are_not() {
     let server = Server::start().unwrap();
     let bare = bare(&server.url()).await;
     let mode = CreateMode::Persistent.with_acls(Acls::anyone_all());
@@ -59,7 +59,7 @@ async fn a_pile_of_empty_lock_nodes_gets_a_warning_and_as_many_job_records_do_no
         }
     }
     let findings = Findings::of(&open(&format!("{}&timeout=60s", url(&server, "/locks"))).await).await;
-    findings.has("limits", Warning, "about 21000 nodes under `/locks` are empty");
+    findings.has("limits", Unknown, "about 21000 nodes under `/locks` are empty");
     let findings = Findings::of(&open(&format!("{}&timeout=60s", url(&server, "/jobs"))).await).await;
     findings.has("limits", Fine, "`znode.container.maxPerMinute`");
 }
