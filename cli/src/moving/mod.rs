@@ -40,8 +40,9 @@ pub(crate) struct MoveArgs {
 
     /// Perform the cut-over, after which the new engines issue the route's fencing tokens
     ///
-    /// Run this once every client has `phase = "both"` in the route's `move`. The command first checks the engines of every
-    /// region and shard of the route. It is safe to repeat.
+    /// First set `phase = "both"` in the route's `move` setting, in the configuration file of every client. When all clients use
+    /// that setting, run this command. The command first checks the engines of every region and shard of the route. It is
+    /// safe to repeat.
     #[arg(long)]
     cut_over: bool,
 
