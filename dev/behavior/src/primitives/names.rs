@@ -78,9 +78,13 @@ async fn names_that_look_alike_are_different_locks(setup: Setup) -> Verdict {
     let unseen: Vec<_> =
         guards.iter().filter(|g| !shown.iter().any(|name| name == g.name().as_str())).collect();
     ensure!(shown == held, "inspect shows {shown:?}\nand not {unseen:?}");
-    for name in ALIKE {
+    for (name, guard) in ALIKE.iter().zip(&guards) {
         let busy = client.mutex(&setup.name(name))?.try_lock().await?.is_none();
-        ensure!(busy, "`{name}` is held, and was had once more");
+        ensure!(
+            busy,
+            "`{name}` is held, and was had once more; checking its first holder gives {:?}",
+            guard.check()
+        );
     }
     drop(guards);
     setup.emptied(&client).await

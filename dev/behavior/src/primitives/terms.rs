@@ -113,9 +113,18 @@ async fn busy_is_none_and_leaves_nothing(setup: Setup) -> Verdict {
     let guard = one.mutex(&name)?.lock().await?;
     let lock = two.mutex(&name)?;
     for _ in 0..5 {
-        ensure!(lock.try_lock().await?.is_none(), "a held lock was had by trying");
+        let tried = lock.try_lock().await?;
+        ensure!(
+            tried.is_none(),
+            "a held lock was had by trying; checking its first holder gives {:?}",
+            guard.check()
+        );
         let waited = briefly(async |timeout| lock.lock_timeout(timeout).await).await?;
-        ensure!(waited.is_none(), "a held lock was had by waiting a little");
+        ensure!(
+            waited.is_none(),
+            "a held lock was had by waiting a little; checking its first holder gives {:?}",
+            guard.check()
+        );
     }
     setup.thinned(&two, 1).await?;
     ensure!(guard.is_valid(), "the holder was disturbed");
