@@ -70,16 +70,18 @@ impl<'a> Reader<'a> {
             return Ok(reader);
         }
         let is_slow = inner.listing_is_slow.load(Ordering::Relaxed);
-        if is_slow
-            || reader.rows(|sql| &sql.is_large, &[]).await?.iter().any(|row| row.try_get(0).unwrap_or(true))
-        {
-            // The attempt runs in a task, so that a later page can use a connection that opens too late for this one.
-            let (pool, context) = (Arc::clone(&inner.pool), &inner.context);
-            let opening = context.runtime.spawn(async move { pool.optional(Purpose::SlowListings).await });
-            let until = if is_slow { Moment::NEVER } else { context.env.now() + CONNECTION_WAIT };
-            if let Some(Ok(Some(session))) = context.env.clock.in_time(until, opening).await {
-                reader.session = session;
-            }
+        let is_long = is_slow
+            || reader.rows(|sql| &sql.is_large, &[]).await?.iter().any(|row| row.try_get(0).unwrap_or(true));
+        if is_long && let Some(opening) = inner.pool.open_optional(Purpose::SlowListings) {
+            // The main session can be lost or replaced during the wait.
+            drop(reader.session);
+            let env = &inner.context.env;
+            let until = if is_slow { Moment::NEVER } else { env.now() + CONNECTION_WAIT };
+            reader.session = match env.clock.in_time(until, opening).await {
+                Some(Ok(Some(session))) => session,
+                // A later page can use a connection that opens too late for this one.
+                _ => inner.pool.main().await?,
+            };
         }
         Ok(reader)
     }

@@ -1,11 +1,12 @@
 //! The table engine's connections: the main one, and optional ones that stay open only while they are needed.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use leasehold_core::{Error, ErrorKind, Moment, Outcome, Result};
+use tokio::task::JoinHandle;
 
 use crate::connection::stall::REPLICATION;
 use crate::connection::{Context, Session};
@@ -35,6 +36,7 @@ pub(crate) enum Purpose {
     SlowListings,
 }
 
+/// An optional connection. Its tasks refer to this and not to the pool, so that they do not keep the main connection open.
 struct Optional {
     slot: ConnectionSlot,
     /// When the connection was last needed, in nanoseconds.
@@ -43,10 +45,61 @@ struct Optional {
     retry_at: tokio::sync::Mutex<Moment>,
 }
 
+impl Optional {
+    /// The session, which is opened first unless an attempt has failed recently.
+    async fn session(
+        self: Arc<Self>,
+        purpose: Purpose,
+        checked: Checked,
+        main_lost: impl Future<Output = ()> + Send + 'static,
+    ) -> Option<Arc<Session>> {
+        let env = &self.slot.context.env;
+        // A listing waits for another caller's attempt to connect, because it would otherwise run on the main connection.
+        let mut retry_at = match purpose {
+            Purpose::SecondLane => self.retry_at.try_lock().ok()?,
+            Purpose::SlowListings => self.retry_at.lock().await,
+        };
+        if self.slot.open().is_none() && env.now() >= *retry_at {
+            match self.slot.connect_beside_main(Some(checked)).await {
+                Some(session) => self.close_later(purpose, &session, main_lost),
+                None => *retry_at = env.now() + IDLE,
+            }
+        }
+        self.slot.open()
+    }
+
+    /// Retires a session when it is idle. The session for listings is also retired when the main connection ends, because at a
+    /// connection limit the new main connection needs its place. The second lane's session stays, because it serves locks.
+    fn close_later(
+        self: &Arc<Self>,
+        purpose: Purpose,
+        session: &Arc<Session>,
+        main_lost: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let (optional, session) = (Arc::downgrade(self), Arc::downgrade(session));
+        let clock = self.slot.context.env.clock.clone();
+        self.slot.context.runtime.spawn(async move {
+            let (mut main_lost, mut must_close) = (pin!(main_lost), false);
+            while let Some((optional, session)) = optional.upgrade().zip(session.upgrade()) {
+                let until = Moment::from_nanos(optional.needed_at.load(Ordering::Relaxed)) + IDLE;
+                if must_close || clock.now() >= until {
+                    optional.slot.retire(&session);
+                    return;
+                }
+                drop((optional, session));
+                tokio::select! {
+                    () = clock.sleep_until(until) => {}
+                    () = &mut main_lost, if matches!(purpose, Purpose::SlowListings) => must_close = true,
+                }
+            }
+        });
+    }
+}
+
 pub(crate) struct Pool {
     context: Arc<Context>,
     main: ConnectionSlot,
-    optional: [Optional; 2],
+    optional: [Arc<Optional>; 2],
     in_flight: [AtomicUsize; LANES],
     /// When the current load window began, and the overlaps in it.
     overlaps: Mutex<(Moment, u32)>,
@@ -62,19 +115,21 @@ impl Drop for InFlight<'_> {
 }
 
 impl Pool {
-    pub(crate) fn new(context: &Arc<Context>, pooled: bool, main: Arc<Session>) -> Arc<Self> {
+    pub(crate) fn new(context: &Arc<Context>, pooled: bool, main: Arc<Session>) -> Self {
         let slot = |session| ConnectionSlot::new(Arc::clone(context), pooled, session);
-        Arc::new(Self {
+        Self {
             context: Arc::clone(context),
             main: slot(Some(main)),
-            optional: std::array::from_fn(|_| Optional {
-                slot: slot(None),
-                needed_at: AtomicU64::new(0),
-                retry_at: tokio::sync::Mutex::new(Moment::BOOT),
+            optional: std::array::from_fn(|_| {
+                Arc::new(Optional {
+                    slot: slot(None),
+                    needed_at: AtomicU64::new(0),
+                    retry_at: tokio::sync::Mutex::new(Moment::BOOT),
+                })
             }),
             in_flight: Default::default(),
             overlaps: Mutex::new((Moment::BOOT, 0)),
-        })
+        }
     }
 
     /// The main session, which is reopened if it was lost.
@@ -97,10 +152,9 @@ impl Pool {
     }
 
     /// Counts a lane's batch, and starts to open the second lane's connection if the load is sustained.
-    pub(crate) fn begin(self: &Arc<Self>, lane: usize) -> InFlight<'_> {
+    pub(crate) fn begin(&self, lane: usize) -> InFlight<'_> {
         if self.in_flight[1 - lane].load(Ordering::Relaxed) > 0 && self.count_overlap() {
-            let pool = Arc::clone(self);
-            self.context.runtime.spawn(async move { drop(pool.optional(Purpose::SecondLane).await) });
+            self.open_optional(Purpose::SecondLane);
         }
         self.in_flight[lane].fetch_add(1, Ordering::Relaxed);
         InFlight(&self.in_flight[lane])
@@ -115,61 +169,34 @@ impl Pool {
         count >= OVERLAPS && (LOAD_WINDOW..2 * LOAD_WINDOW).contains(&age)
     }
 
-    /// An optional session, which is opened if the configuration and the server allow it.
-    pub(crate) async fn optional(self: &Arc<Self>, purpose: Purpose) -> Option<Arc<Session>> {
-        let (optional, env) = (&self.optional[purpose as usize], &self.context.env);
-        if purpose as usize + 2 > self.context.config.max_connections {
-            return None;
-        }
-        optional.needed_at.store(env.now().as_nanos(), Ordering::Relaxed);
-        // A listing waits for another caller's attempt to connect, because it would otherwise run on the main connection.
-        let mut retry_at = match purpose {
-            Purpose::SecondLane => optional.retry_at.try_lock().ok()?,
-            Purpose::SlowListings => optional.retry_at.lock().await,
-        };
-        if optional.slot.open().is_none() && env.now() >= *retry_at {
-            match self.connect(&optional.slot).await {
-                Some(session) => self.close_when_idle(purpose, &session),
-                None => *retry_at = env.now() + IDLE,
+    /// Starts a task that returns an optional session, and opens it first if necessary and if the server allows it. Returns
+    /// `None` if the configuration does not allow that session, or if the main connection is not open.
+    pub(crate) fn open_optional(&self, purpose: Purpose) -> Option<JoinHandle<Option<Arc<Session>>>> {
+        let optional = Arc::clone(&self.optional[purpose as usize]);
+        // This comes first, so that a busy second lane stays open while the main connection is down.
+        optional.needed_at.store(self.context.env.now().as_nanos(), Ordering::Relaxed);
+        let main =
+            self.main.open().filter(|_| purpose as usize + 2 <= self.context.config.max_connections)?;
+        let main_lost = main.connection.lost();
+        let session = optional.session(purpose, main.checked.clone(), main.connection.lost());
+        // An attempt can wait in the queue of a full pooler. It ends with the main connection, because it would otherwise get
+        // that connection's place, and renewals could not reconnect.
+        Some(self.context.runtime.spawn(async move {
+            tokio::select! {
+                biased;
+                () = main_lost => None,
+                session = session => session,
             }
-        }
-        optional.slot.open()
-    }
-
-    fn close_when_idle(self: &Arc<Self>, purpose: Purpose, session: &Arc<Session>) {
-        let (pool, session, clock) =
-            (Arc::downgrade(self), Arc::downgrade(session), self.context.env.clock.clone());
-        self.context.runtime.spawn(async move {
-            while let Some((pool, session)) = pool.upgrade().zip(session.upgrade()) {
-                let optional = &pool.optional[purpose as usize];
-                let until = Moment::from_nanos(optional.needed_at.load(Ordering::Relaxed)) + IDLE;
-                if clock.now() >= until {
-                    optional.slot.retire(&session);
-                    return;
-                }
-                drop((pool, session));
-                clock.sleep_until(until).await;
-            }
-        });
-    }
-
-    /// Opens a new session in `slot`, reusing the main session's check of the database.
-    async fn connect(&self, slot: &ConnectionSlot) -> Option<Arc<Session>> {
-        // Checking the database again would wait for the disk, behind every other client that is connecting. Skipping it is
-        // safe, because each request detects a changed database itself.
-        let connected = slot.reconnect(self.main.open().map(|main| main.checked.clone())).await;
-        if connected.as_ref().is_err_and(error::is_full) {
-            self.context.warn_of_limit();
-        }
-        connected.ok()
+        }))
     }
 
     /// Moves all later requests to a new main connection, because the open connections may have died silently. Returns
     /// whether a new one was opened.
     pub(crate) async fn reconnect(&self) -> bool {
-        let is_new = self.connect(&self.main).await.is_some();
-        for Optional { slot, .. } in self.optional.iter().filter(|_| is_new) {
-            slot.open().map(|session| slot.retire(&session));
+        let is_new =
+            self.main.connect_beside_main(self.main.open().map(|main| main.checked.clone())).await.is_some();
+        for optional in self.optional.iter().filter(|_| is_new) {
+            optional.slot.open().map(|session| optional.slot.retire(&session));
         }
         is_new
     }
@@ -273,6 +300,18 @@ impl ConnectionSlot {
                 Err(why)
             }
         }
+    }
+
+    /// Opens a new session that the client can do without, so a failure is no error. `checked` is the main session's check of
+    /// the database.
+    async fn connect_beside_main(&self, checked: Option<Checked>) -> Option<Arc<Session>> {
+        // Checking the database again would wait for the disk, behind every other client that is connecting. Skipping it is
+        // safe, because each request detects a changed database itself.
+        let connected = self.reconnect(checked).await;
+        if connected.as_ref().is_err_and(error::is_full) {
+            self.context.warn_of_limit();
+        }
+        connected.ok()
     }
 
     /// Opens a new session for later requests. On failure, the current one stays. `checked` is as for [`Session::set_up`].

@@ -24,7 +24,7 @@ use crate::connection::pool::Pool;
 /// The state that the table engine shares with its background tasks and its requests in flight.
 pub(crate) struct Inner {
     pub(crate) context: Arc<Context>,
-    pub(crate) pool: Arc<Pool>,
+    pub(crate) pool: Pool,
     /// Whether the connections go through a transaction pooler.
     pub(crate) pooled: bool,
     /// Whether this engine can use `LISTEN` to learn of grants.

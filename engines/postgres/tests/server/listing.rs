@@ -1,8 +1,10 @@
 //! Listing many locks: the order of names, the rows that it reads, and the connection that it uses.
 
-use leasehold_core::{Engine, ListingHandle, Name, Query};
+use leasehold_core::clock::BootClock;
+use leasehold_core::{Engine, ListingHandle, Name, Query, Standing};
 use leasehold_postgres::Postgres;
 use leasehold_testkit::postgres::{Pooler, Postgres as Server};
+use leasehold_testkit::time::Timers;
 use sqlx::{Connection, PgConnection};
 
 use crate::support::*;
@@ -93,18 +95,80 @@ async fn only_a_listing_of_a_large_table_gets_its_own_connection() {
     assert_eq!(server.sql(CONNECTIONS).unwrap(), "3");
 }
 
+/// A session pooler with two places. Further clients wait in its queue without a time limit.
+fn small_pooler(server: &Server) -> Pooler {
+    let settings = "pool_mode = session\ndefault_pool_size = 2\nquery_wait_timeout = 0\n\
+                    ignore_startup_parameters = extra_float_digits";
+    Pooler::with(server, settings).unwrap()
+}
+
+/// Occupies one of the pooler's places until the connection is dropped.
+async fn take_place(pooler: &Pooler) -> PgConnection {
+    let mut connection = PgConnection::connect(&in_shop(&pooler.url())).await.unwrap();
+    sqlx::raw_sql("SELECT").execute(&mut connection).await.unwrap();
+    connection
+}
+
+/// An engine whose timeouts are longer than any test.
+async fn open_behind(pooler: &Pooler) -> Postgres {
+    open(&format!("{}timeout=10m", in_shop(&pooler.url()))).await
+}
+
+/// Tries a lock after the test has ended the main connection. Requests can fail until both sides have noticed that.
+async fn try_after_reconnecting(engine: &Postgres, name: &str) -> Standing {
+    ask(async || engine.try_claim(&[claim(name, 9999)]).await.remove(0)).await
+}
+
+async fn first_name(engine: &Postgres) -> String {
+    let page = within("the page", engine.inspect(Query { limit: 1, ..Query::default() })).await.unwrap();
+    page.queues[0].name.to_string()
+}
+
 #[tokio::test]
 async fn a_listing_does_not_wait_for_a_place_in_a_full_pooler() {
     let (server, names) = shop("").await;
-    let settings = "pool_mode = session\ndefault_pool_size = 2\nquery_wait_timeout = 0\n\
-                    ignore_startup_parameters = extra_float_digits";
-    let pooler = Pooler::with(&server, settings).unwrap();
-    let url = in_shop(&pooler.url());
-    let engine = open(&format!("{url}timeout=10m")).await;
-    let mut other = PgConnection::connect(&url).await.unwrap();
-    sqlx::raw_sql("SELECT").execute(&mut other).await.unwrap();
-    let page = within("the page", engine.inspect(Query { limit: 1, ..Query::default() })).await.unwrap();
-    assert_eq!(page.queues[0].name.as_str(), names[0]);
+    let pooler = small_pooler(&server);
+    let (engine, _other) = (open_behind(&pooler).await, take_place(&pooler).await);
+    assert_eq!(first_name(&engine).await, names[0]);
+}
+
+#[tokio::test]
+async fn an_engine_that_is_dropped_after_a_listing_frees_its_place_in_a_full_pooler() {
+    let (server, _) = shop("").await;
+    let pooler = small_pooler(&server);
+    let (engine, _other) = (open_behind(&pooler).await, take_place(&pooler).await);
+    first_name(&engine).await;
+    drop(engine);
+    within("the engine's place is free", take_place(&pooler)).await;
+}
+
+#[tokio::test]
+async fn a_listing_does_not_take_the_main_connections_place_in_a_full_pooler() {
+    let (server, names) = shop("").await;
+    let pooler = small_pooler(&server);
+    // This clock ends a listing's wait for its connection, but never closes an idle connection.
+    let engine = try_open_in(&in_shop(&pooler.url()), Timers::UpTo(SECOND).on(BootClock)).await.unwrap();
+    let mut other = take_place(&pooler).await;
+    first_name(&engine).await;
+    let end_main = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = 'shop' AND pid <> pg_backend_pid()";
+    sqlx::raw_sql(end_main).execute(&mut other).await.unwrap();
+    assert_eq!(try_after_reconnecting(&engine, &names[0]).await, BUSY);
+}
+
+#[tokio::test]
+async fn the_connection_for_listings_does_not_keep_the_main_one_from_reconnecting() {
+    let (server, names) = shop("").await;
+    until_query(&server, CONNECTIONS, "0").await;
+    server.sql_in("shop", &format!("CREATE USER app; {}", grants("app").concat())).unwrap();
+    // With this clock, a connection is never closed for being idle.
+    let engine = try_open_in(&in_shop(&server.url_of("app")), without_time_outs()).await.unwrap();
+    until_query(&server, CONNECTIONS, "1").await;
+    let main = server.sql("SELECT pid FROM pg_stat_activity WHERE usename = 'app'").unwrap();
+    first_name(&engine).await;
+    assert_eq!(server.sql(CONNECTIONS).unwrap(), "2");
+    server.sql(&format!("ALTER USER app CONNECTION LIMIT 1; SELECT pg_terminate_backend({main})")).unwrap();
+    until_query(&server, CONNECTIONS, "0").await;
+    assert_eq!(try_after_reconnecting(&engine, &names[0]).await, BUSY);
 }
 
 #[tokio::test]
