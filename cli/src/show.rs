@@ -22,7 +22,7 @@ use crate::view::{View, holds, look, owner_of, span_if_known};
 /// column TTL LEFT is the time until the lease expires. It says "at most" if the engine gives only an upper bound.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ShowArgs {
-    /// Name of the lock, or of a pool of `leasehold run --one-of`
+    /// Name of the lock, or of a pool that is used with `leasehold run --one-of`
     pub(crate) name: String,
 
     /// Print JSON
