@@ -88,7 +88,8 @@ def run_tests(*arguments: str) -> str:
 
 def main() -> None:
     shutil.rmtree(CRATE / "src", ignore_errors=True)
-    os.environ.setdefault("LEASEHOLD_HANDOFF_SEEDS", "1000")
+    # Without `position_has_not_expired`, the first violation comes only after about 4,000 seeds.
+    os.environ.setdefault("LEASEHOLD_HANDOFF_SEEDS", "5000")
     for name, (guard, replacement) in GUARDS.items():
         write_copy(name, guard, replacement)
     (CRATE / "src/lib.rs").write_text(
