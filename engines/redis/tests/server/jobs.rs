@@ -29,6 +29,23 @@ async fn each_prefix_has_its_records_under_the_documented_acl() {
 }
 
 #[tokio::test]
+async fn a_listing_needs_only_one_of_hscan_and_hkeys() {
+    let server = Server::start().unwrap();
+    let engine = open(&format!("{}?timeout=60s", server.url())).await;
+    create(&open(&format!("{}?timeout=60s&prefix=other:", server.url())).await, "a1", "record").await;
+    for name in ["a2", "b"] {
+        create(&engine, name, "record").await;
+    }
+    let (store, query) = (engine.jobs().unwrap(), Query { prefix: "a".into(), limit: 9, ..Query::default() });
+    for rights in ["-hkeys", "+hkeys -hscan"] {
+        server.ask(&format!("ACL SETUSER default {rights}"));
+        assert_eq!(store.list(&query).await.unwrap().records, [(Name::new("a2").unwrap(), "record".into())]);
+    }
+    server.ask("ACL SETUSER default -hkeys");
+    assert_eq!(store.list(&query).await.unwrap_err().kind(), ErrorKind::Denied);
+}
+
+#[tokio::test]
 async fn a_listing_fails_on_a_wrong_type_or_a_replica() {
     let server = Server::start().unwrap();
     let store = open(&format!("{}?timeout=60s", server.url())).await.jobs().unwrap();
