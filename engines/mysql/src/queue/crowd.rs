@@ -35,7 +35,13 @@ impl Inner {
             return Ok(answers);
         }
         let result = self.context.timed("request", pin!(survey::read(&mut session.conn, items))).await;
-        let found = self.finish_fast_path(session, result)?.unwrap_or_default();
+        let has_timed_out = result.is_err();
+        let found = match self.finish_fast_path(session, result) {
+            // Further requests would add load to a server that is already too slow.
+            Err(error) if has_timed_out => return Err(error),
+            // The read has changed nothing, so after any other failure the items go the general way at once.
+            found => found.ok().flatten().unwrap_or_default(),
+        };
         let is_any_taken =
             items.iter().zip(&found).any(|(item, found)| item.claim().is_some() && found.has_row);
         let with_groups = by_lock(items).flat_map(|group| group.iter().map(move |item| (item, group)));

@@ -1,20 +1,25 @@
 //! On a crowded server, a batch saves calls of the general procedure.
 
+use std::sync::Arc;
+
 use leasehold_core::engine::{Left, Refusal};
 use leasehold_core::{Claim, Engine, Standing};
 use leasehold_mysql::MySql;
+use leasehold_testkit::fast_paths::{Fault, Filter};
 use leasehold_testkit::mariadb::{Flavour, MariaDb as Server};
 use mysql_async::prelude::Queryable;
 
 use crate::support::*;
 use crate::tries::BUSY;
 
-/// A server with a stopped clock, another client, and an engine that has just found a row locked.
-async fn crowded(flavour: Flavour) -> (Server, MySql, MySql) {
+/// A server with a stopped clock, another client, and an engine that has just found a row locked. The filter can break its reads.
+async fn crowded(flavour: Flavour) -> (Server, MySql, MySql, Arc<Filter>) {
     let server = Server::builder().flavour(flavour).fake_clock().start().unwrap();
     server.stop_clock().unwrap();
-    let url = format!("{}?listen=off&timeout=60s", server.url());
-    let (other, engine, mut conn) = (open(&url).await, open(&url).await, connect(&server).await);
+    let filter = Filter::before(server.addr(), "SELECT l.lock_name IS NOT NULL");
+    let url = |addr| format!("mysql://root@{addr}/leasehold?sslmode=disable&listen=off&timeout=60s");
+    let (other, engine) = (open(&url(server.addr())).await, open(&url(filter.addr)).await);
+    let mut conn = connect(&server).await;
     conn.query_drop("BEGIN; INSERT INTO distributed_locks VALUES ('locked', '', NOW(6), NOW(6))")
         .await
         .unwrap();
@@ -23,7 +28,7 @@ async fn crowded(flavour: Flavour) -> (Server, MySql, MySql) {
         conn.query_drop("ROLLBACK").await.unwrap();
     };
     drop(tokio::join!(engine.join(&[permit("beside", 901), permit("locked", 902)]), unlock));
-    (server, other, engine)
+    (server, other, engine, filter)
 }
 
 fn permit(name: &str, id: u128) -> Claim {
@@ -35,7 +40,7 @@ fn claims(names: &[&str], first_id: u128) -> Vec<Claim> {
 }
 
 async fn requests_without_an_effect_call_no_procedure(flavour: Flavour) {
-    let (server, other, engine) = crowded(flavour).await;
+    let (server, other, engine, _) = crowded(flavour).await;
     let (names, mut conn) = (["a", "b", "c", "d"], connect(&server).await);
     other.join(&claims(&names, 1)).await;
     ahead(&other.join_one(claim("a", 5)).await);
@@ -56,7 +61,7 @@ async fn requests_without_an_effect_call_no_procedure(flavour: Flavour) {
 }
 
 async fn requests_with_an_effect_are_applied(flavour: Flavour) {
-    let (server, other, engine) = crowded(flavour).await;
+    let (server, other, engine, _) = crowded(flavour).await;
     let held = claims(&["expired", "expired queue", "own", "released", "set back", "waiting", "wider"], 1);
     other.join(&held).await;
     other.join(&[claim("expired queue", 10), claim("waiting", 11), permit("permit", 12)]).await;
@@ -80,6 +85,20 @@ async fn requests_with_an_effect_are_applied(flavour: Flavour) {
     let unchanged = "SELECT (SELECT COUNT(*) FROM leasehold_claim WHERE NOT held)
                           + (SELECT COUNT(*) FROM distributed_locks WHERE expires_at > NOW() + INTERVAL 12 HOUR)";
     assert_eq!(server.run(unchanged).unwrap(), "0");
+}
+
+#[tokio::test]
+async fn a_broken_read_fails_no_request() {
+    for fault in [Fault::Refuse, Fault::Answer(b"")] {
+        let (_server, other, engine, filter) = crowded(Flavour::MariaDb).await;
+        other.join(&claims(&["a", "b", "c"], 1)).await;
+        filter.set(Some(fault));
+        let tried = engine.try_claim(&claims(&["a", "b", "c", "free"], 10)).await;
+        let tried: Vec<_> = tried.into_iter().map(Result::unwrap).collect();
+        assert_eq!(tried[..3], [BUSY, BUSY, BUSY], "{fault:?}");
+        token(&tried[3]);
+        assert_eq!(filter.set(None), 1, "{fault:?}");
+    }
 }
 
 async fn all_cases(flavour: Flavour) {
