@@ -42,8 +42,10 @@ impl Inner {
             // The read has changed nothing, so after any other failure the items go the general way at once.
             found => found.ok().flatten().unwrap_or_default(),
         };
-        let is_any_taken =
-            items.iter().zip(&found).any(|(item, found)| item.claim().is_some() && found.has_row);
+        let would_fail = |(item, found): (&Item<'_>, &survey::Found)| {
+            item.claim().is_some() && item.is_fast_path() && found.has_row
+        };
+        let saves_fast_path = self.has_fast_batches && items.iter().zip(&found).any(would_fail);
         let with_groups = by_lock(items).flat_map(|group| group.iter().map(move |item| (item, group)));
         for (((item, group), found), answer) in with_groups.zip(found).zip(&mut answers) {
             // The read does not show the effect of the batch's other items.
@@ -65,7 +67,7 @@ impl Inner {
                 Item::Refresh(_) => {}
             }
         }
-        self.is_crowded.store(is_any_taken || answers.iter().any(Option::is_some), Relaxed);
+        self.is_crowded.store(saves_fast_path || answers.iter().any(Option::is_some), Relaxed);
         Ok(answers)
     }
 }

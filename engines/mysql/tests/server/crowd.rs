@@ -87,6 +87,19 @@ async fn requests_with_an_effect_are_applied(flavour: Flavour) {
     assert_eq!(server.run(unchanged).unwrap(), "0");
 }
 
+/// The procedure is the only way for these claims, so a read cannot choose a better one.
+async fn permits_of_held_semaphores_end_the_reads(flavour: Flavour) {
+    let (_server, other, engine, filter) = crowded(flavour).await;
+    let permits = |first_id: u128| -> Vec<Claim> {
+        ["a", "b", "c", "d"].iter().zip(first_id..).map(|(name, id)| share(name, id, (1, 3))).collect()
+    };
+    other.join(&permits(1)).await;
+    for first_id in [10, 20] {
+        engine.join(&permits(first_id)).await.iter().for_each(|held| _ = token(held.as_ref().unwrap()));
+    }
+    assert_eq!(filter.set(None), 1);
+}
+
 #[tokio::test]
 async fn a_broken_read_fails_no_request() {
     for fault in [Fault::Refuse, Fault::Answer(b"")] {
@@ -104,6 +117,7 @@ async fn a_broken_read_fails_no_request() {
 async fn all_cases(flavour: Flavour) {
     requests_without_an_effect_call_no_procedure(flavour).await;
     requests_with_an_effect_are_applied(flavour).await;
+    permits_of_held_semaphores_end_the_reads(flavour).await;
 }
 
 #[tokio::test]
