@@ -181,6 +181,26 @@ async fn a_refused_try_does_not_take_the_lock_later() {
 }
 
 #[tokio::test]
+async fn evictions_wait_for_an_unanswered_last_try() {
+    let (link, client) = Link::connect(Fault::None);
+    // Only a caller behind a long queue makes a last try, shortly before its timeout.
+    let permits = client.semaphore("m", 100).unwrap();
+    let holders = futures_util::future::try_join_all((0..100).map(|_| permits.acquire())).await.unwrap();
+    link.wire.lock().unwrap().fault = Fault::Resends;
+    let hang_next_try = async {
+        link.pass(Duration::from_millis(250)).await;
+        link.wire.lock().unwrap().fault = Fault::Hangs;
+    };
+    let waiter = permits.acquire_timeout(Duration::from_millis(751));
+    assert!(link.run(async { tokio::join!(waiter, hang_next_try).0 }).await.unwrap().is_none());
+    assert_eq!(link.wire.lock().unwrap().held_back.len(), 2, "the join's copy and the last try");
+    link.pass(Duration::from_secs(3)).await;
+    assert_eq!(link.take_leaves(), []);
+    drop(holders);
+    link.recovers().await;
+}
+
+#[tokio::test]
 async fn a_minimum_hold_is_kept_and_does_not_come_back() {
     let (link, client) = Link::connect(Fault::Fails(Outcome::Unknown));
     drop(link.run(client.mutex("m").unwrap().at_least(MINUTE).lock()).await.unwrap());
