@@ -148,8 +148,11 @@ public final class Leasehold {
     }
 
     private Json joinedUrl() {
-      Json used = settings.has("testEngine") ? Json.of() : options;
-      return Calls.run(Json.of("op", "joinUrl", "url", settings.get("url"), "options", used));
+      // `leasehold.library` may name an earlier release's library, which lacks this operation.
+      if (options.fields().isEmpty() || settings.has("testEngine")) {
+        return settings.get("url");
+      }
+      return Calls.run(Json.of("op", "joinUrl", "url", settings.get("url"), "options", options));
     }
 
     /** Checks the settings, and returns a client that connects at its first use. */
