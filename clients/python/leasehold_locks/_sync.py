@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Any, Self, Unpack, overload
+from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from . import _arguments, _native, _records
 from ._arguments import EngineOptions, Options, Seconds
@@ -257,10 +257,6 @@ class Election(BaseElection):
         """Returns the current leader, if there is one. The answer may be out of date when it arrives."""
         return _records.leader(self._leader().wait())
 
-    @overload
-    def next_leader(self, after: int | None = None, timeout: None = None) -> Leader: ...
-    @overload
-    def next_leader(self, after: int | None = None, timeout: Seconds | None = None) -> Leader | None: ...
     def next_leader(self, after: int | None = None, timeout: Seconds | None = None) -> Leader | None:
         """Waits for a leader whose token is not `after`. Returns `None` after `timeout`."""
         return _records.leader(self._next_leader(after, timeout).wait())

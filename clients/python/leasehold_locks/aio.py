@@ -11,7 +11,7 @@ cancelled while it waits leaves no claim. If a lock is lost, `async with` cancel
 import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import AbstractAsyncContextManager
-from typing import Self, Unpack, overload
+from typing import Self, Unpack
 
 from . import _arguments, _records
 from ._arguments import EngineOptions, Options, Seconds
@@ -245,12 +245,6 @@ class Election(BaseElection):
         """Returns the current leader, if there is one. The answer may be out of date when it arrives."""
         return _records.leader(await wait(self._leader()))
 
-    @overload
-    async def next_leader(self, after: int | None = None, timeout: None = None) -> Leader: ...
-    @overload
-    async def next_leader(
-        self, after: int | None = None, timeout: Seconds | None = None
-    ) -> Leader | None: ...
     async def next_leader(self, after: int | None = None, timeout: Seconds | None = None) -> Leader | None:
         """Waits for a leader whose token is not `after`. Returns `None` after `timeout`."""
         return _records.leader(await wait(self._next_leader(after, timeout)))
