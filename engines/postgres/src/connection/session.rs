@@ -18,7 +18,7 @@ use crate::wire::request::Statements;
 
 /// The session settings that the SQL routines rely on. Behind a pooler, `leasehold_pooled` applies them to each transaction.
 /// The planner settings force index scans, because the tables may be empty when a plan is cached and large when it is used.
-/// The keepalives end a session whose reset was lost in an outage, which would otherwise occupy a connection for two hours.
+/// The crate's `docs.md` explains the keepalives. `OFFSET 0` makes the server read their settings before it changes them.
 const SETTINGS: &str = "
     SET default_transaction_isolation = 'read committed'; SET TimeZone = 'UTC';
     SET standard_conforming_strings = on; SET row_security = on; SET exit_on_error = off; SET client_min_messages = warning;
@@ -28,8 +28,12 @@ const SETTINGS: &str = "
     SELECT set_config('synchronous_commit', coalesce(nullif(current_setting('synchronous_commit'), 'off'), 'on'), false);
     SELECT set_config(name, '0', false) FROM unnest(ARRAY['idle_session_timeout', 'transaction_timeout']) name
      WHERE current_setting(name, true) IS NOT NULL;
-    SELECT set_config(name, '10', false) FROM unnest(ARRAY['tcp_keepalives_idle', 'tcp_keepalives_interval']) name
-     WHERE current_setting(name, true) !~ '^[1-9]$'";
+    SELECT set_config('tcp_keepalives_idle', pause::text, false), set_config('tcp_keepalives_interval', pause::text, false),
+           set_config('tcp_keepalives_count', (total / pause)::text, false)
+      FROM (SELECT ARRAY(SELECT substring(current_setting('tcp_keepalives_' || name, true), '^[1-9][0-9]{0,4}$')::bigint
+                           FROM unnest(ARRAY['idle', 'interval', 'count']) name) OFFSET 0) server (was),
+           LATERAL (SELECT was[1] + was[2] * was[3]) silence (total), LATERAL (SELECT greatest(10, total / 127 + 1)) probes (pause)
+     WHERE total > 0 AND pause < was[1] AND current_setting('tcp_user_timeout', true) = '0'";
 
 /// How long a statement waits for a locked row. It is short, because the requests for all other locks wait behind it.
 const LOCK_TIMEOUT: &str = "SET lock_timeout = '20ms'";

@@ -56,15 +56,30 @@ async fn an_unanswered_release_beside_a_join_is_not_reset() {
     assert_eq!(link.ending().await.0, Ending::Closed);
 }
 
-/// Otherwise the server would keep a session for hours if the reset is lost.
+/// Without earlier probes, the server would keep a session for hours if its reset is lost. A frozen client answers no probe, and
+/// must still keep its session for as long as the server's own settings allow.
 #[tokio::test]
-async fn the_server_probes_an_idle_session() {
-    let server = Server::builder().option("tcp_keepalives_interval", "3").start().unwrap();
-    let engine = open(&server.url()).await;
-    let note = "RAISE LOG 'probes: % %.', current_setting('tcp_keepalives_idle'), current_setting('tcp_keepalives_interval')";
-    before_each("INSERT", &server, note);
-    token(&engine.join_one(claim("m", 1)).await);
-    assert_says(&server.log(), "probes: 10 3.");
+async fn the_server_probes_an_idle_session_sooner_and_gives_up_no_sooner() {
+    for ([idle, interval, count, user_timeout], expected) in [
+        (["7200", "75", "9", "0"], "63 63 125"),
+        (["300", "30", "2", "0"], "10 10 36"),
+        (["5", "3", "2", "0"], "5 3 2"),
+        (["7200", "75", "9", "30000"], "7200 75 9"),
+    ] {
+        let server = Server::builder()
+            .option("tcp_keepalives_idle", idle)
+            .option("tcp_keepalives_interval", interval)
+            .option("tcp_keepalives_count", count)
+            .option("tcp_user_timeout", user_timeout)
+            .start()
+            .unwrap();
+        let engine = open(&server.url()).await;
+        let note = "RAISE LOG 'probes: % % %.', current_setting('tcp_keepalives_idle'),
+                    current_setting('tcp_keepalives_interval'), current_setting('tcp_keepalives_count')";
+        before_each("INSERT", &server, note);
+        token(&engine.join_one(claim("m", 1)).await);
+        assert_says(&server.log(), &format!("probes: {expected}."));
+    }
 }
 
 #[tokio::test]
