@@ -195,8 +195,10 @@ fn refuse_commands(is_refused: &str, error: &str) -> String {
     format!(
         "local real, refusal = redis, [[{error}]]
         local function is_refused(...) {is_refused} end
+        -- Before Redis 7, an error must be a string.
+        local raised = real.REDIS_VERSION and {{ err = refusal }} or refusal
         local redis = setmetatable({{
-          call = function(...) if is_refused(...) then error({{ err = refusal }}) end return real.call(...) end,
+          call = function(...) if is_refused(...) then error(raised, 0) end return real.call(...) end,
           pcall = function(...) if is_refused(...) then return {{ err = refusal }} end return real.pcall(...) end,
         }}, {{ __index = real }})\n"
     )
