@@ -8,11 +8,11 @@ use std::sync::atomic::Ordering;
 use futures_util::future::{try_join, try_join3};
 use leasehold_core::Result;
 
-use crate::connection::{Connection, Context};
+use crate::connection::{Connection, Context, external_pooler};
 use crate::error;
-use crate::schema::Checked;
 use crate::schema::install::{self, Installed, Survey};
 use crate::schema::tokens::Baseline;
+use crate::schema::{Checked, sql};
 use crate::wire::listing;
 use crate::wire::request::Statements;
 
@@ -35,6 +35,10 @@ const SETTINGS: &str = "
            LATERAL (SELECT was[1] + was[2] * was[3]) silence (total), LATERAL (SELECT greatest(10, total / 127 + 1)) probes (pause)
      WHERE total > 0 AND pause < was[1] AND current_setting('tcp_user_timeout', true) = '0'";
 
+/// Returns a row if the server probes this session after at most two idle minutes. A server on Windows can report -1.
+const IS_PROBED: &str = "SELECT 1 AS probed
+     WHERE substring(current_setting('tcp_keepalives_idle', true), '^[1-9][0-9]{0,2}$')::int <= 120";
+
 /// How long a statement waits for a locked row. It is short, because the requests for all other locks wait behind it.
 const LOCK_TIMEOUT: &str = "SET lock_timeout = '20ms'";
 
@@ -44,6 +48,8 @@ pub(crate) struct Session {
     pub(crate) statements: Statements,
     pub(crate) listing: listing::Statements,
     pub(crate) checked: Checked,
+    /// Whether the server would soon notice a reset that the network has lost.
+    pub(crate) is_probed: bool,
 }
 
 impl Session {
@@ -62,32 +68,37 @@ impl Session {
             let client = &connection.client;
             let timeout = format!("SET statement_timeout = {}", context.db.timeout_millis);
             let configure = || async {
-                if !pooled {
-                    try_join(client.batch_execute(&timeout), client.batch_execute(SETTINGS)).await?;
+                if pooled {
+                    return Ok(false);
                 }
-                Ok(())
+                let settings = try_join(client.batch_execute(&timeout), client.batch_execute(SETTINGS));
+                let (_, probed) = try_join(settings, sql::rows(client, IS_PROBED)).await?;
+                Ok(!probed.is_empty() && external_pooler::is_direct(&connection).await)
             };
             match checked {
-                Some(checked) => error::retry_cancelled(configure).await.map(|()| checked).map_err(fail),
+                Some(checked) => Ok((error::retry_cancelled(configure).await.map_err(fail)?, checked)),
                 None => {
                     // The survey depends on the settings, so a retry repeats both.
                     let both =
                         error::retry_cancelled(|| try_join(configure(), Survey::of(&context.db, client)));
-                    let ((), survey) = both.await.map_err(fail)?;
+                    let (is_probed, survey) = both.await.map_err(fail)?;
                     let (Installed { location, has_procedure, has_single }, limits) =
                         install::prepare(&context.db, client, survey).await?;
                     let baseline = Baseline::raise(&context.db, client, location).await.map_err(fail)?;
                     let locks = location.locks.clone();
                     let claims = location.qualified("leasehold_claim");
                     let has_fast_paths = has_procedure && has_single;
-                    Ok(Checked { limits, baseline, locks, claims, has_procedure, has_fast_paths })
+                    Ok((
+                        is_probed,
+                        Checked { limits, baseline, locks, claims, has_procedure, has_fast_paths },
+                    ))
                 }
             }
         };
         let ready = context.await_reply(&connection, pin!(ready)).await;
-        let checked = ready.map_err(|stall| stall.error("connect", &context.address))??;
+        let (is_probed, checked) = ready.map_err(|stall| stall.error("connect", &context.address))??;
         let statements = Statements::new(&checked, context.db.location.get().filter(|_| pooled));
-        Ok(Self { connection, statements, listing: listing::Statements::new(&checked), checked })
+        Ok(Self { connection, statements, listing: listing::Statements::new(&checked), checked, is_probed })
     }
 
     /// Sets `search_path` and `lock_timeout`, and prepares the statements. Does nothing behind a pooler. All these requests

@@ -379,7 +379,8 @@ impl Inner {
         loop {
             let session = replacement.as_ref().unwrap_or(session);
             let args = (kind, is_single, channel, self.context.db.highest_token());
-            let answered = fate.map(|fate| session.connection.unanswered.add(fate));
+            let answered =
+                fate.filter(|_| session.is_probed).map(|fate| session.connection.unanswered.add(fate));
             let answer = {
                 let work = pin!(request::send(&session.connection.client, &session.statements, args, items));
                 self.pool.await_reply("request", session, work).await?

@@ -7,7 +7,7 @@ use leasehold_core::Manner;
 use leasehold_core::kit::socket::{Fate, Socket, Unanswered};
 use leasehold_postgres::Postgres;
 use leasehold_testkit::link::{Ending, Link};
-use leasehold_testkit::postgres::Postgres as Server;
+use leasehold_testkit::postgres::{Pooler, Postgres as Server};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 
@@ -35,6 +35,35 @@ async fn an_unanswered_join_is_reset() {
     let (link, engine) = cut_off(&server).await;
     engine.try_join(claim("m", 3)).await.unwrap_err();
     assert_eq!(link.ending().await.0, Ending::Reset);
+}
+
+/// If an outage lost the reset, a server that does not probe the session would keep it for hours.
+#[tokio::test]
+async fn an_unanswered_join_is_reset_only_if_the_server_probes_the_session() {
+    for (idle, expected) in [("7200", Ending::Closed), ("120", Ending::Reset)] {
+        // With this timeout, the session leaves the server's keepalive settings as they are.
+        let server = Server::builder().option("tcp_user_timeout", "30000");
+        let server = server.option("tcp_keepalives_idle", idle).start().unwrap();
+        let (link, engine) = cut_off(&server).await;
+        engine.try_join(claim("m", 3)).await.unwrap_err();
+        assert_eq!(link.ending().await.0, expected, "tcp_keepalives_idle = {idle}");
+    }
+}
+
+/// The server's probes reach only the pooler.
+#[tokio::test]
+async fn an_unanswered_join_is_not_reset_behind_a_pooler() {
+    let server = Server::start().unwrap();
+    for mode in ["transaction", "session"] {
+        let pooler = Pooler::with(&server, &format!("pool_mode = {mode}")).unwrap();
+        let link = Link::before(pooler.addr()).unwrap();
+        let url = pooler.url().replace(&pooler.addr().to_string(), &link.addr().to_string());
+        let engine = open(&format!("{url}?timeout=2s")).await;
+        token(&engine.join_one(claim(mode, 1)).await);
+        link.cut();
+        engine.try_join(claim("m", 2)).await.unwrap_err();
+        assert_eq!(link.ending().await.0, Ending::Closed, "{mode}");
+    }
 }
 
 #[tokio::test]
