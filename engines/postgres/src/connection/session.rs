@@ -19,6 +19,7 @@ use crate::wire::request::Statements;
 /// The session settings that the SQL routines rely on. Behind a pooler, `leasehold_pooled` applies them to each transaction.
 /// The planner settings force index scans, because the tables may be empty when a plan is cached and large when it is used.
 /// The crate's `docs.md` explains the keepalives. `OFFSET 0` makes the server read their settings before it changes them.
+/// The patterns skip the values 0 and -1, with which a server reports an unknown setting.
 const SETTINGS: &str = "
     SET default_transaction_isolation = 'read committed'; SET TimeZone = 'UTC';
     SET standard_conforming_strings = on; SET row_security = on; SET exit_on_error = off; SET client_min_messages = warning;
@@ -33,11 +34,8 @@ const SETTINGS: &str = "
       FROM (SELECT ARRAY(SELECT substring(current_setting('tcp_keepalives_' || name, true), '^[1-9][0-9]{0,4}$')::bigint
                            FROM unnest(ARRAY['idle', 'interval', 'count']) name) OFFSET 0) server (was),
            LATERAL (SELECT was[1] + was[2] * was[3]) silence (total), LATERAL (SELECT greatest(10, total / 127 + 1)) probes (pause)
-     WHERE total > 0 AND pause < was[1] AND current_setting('tcp_user_timeout', true) = '0'";
-
-/// Returns a row if the server probes this session after at most two idle minutes. A server on Windows can report -1.
-const IS_PROBED: &str = "SELECT 1 AS probed
-     WHERE substring(current_setting('tcp_keepalives_idle', true), '^[1-9][0-9]{0,2}$')::int <= 120";
+     WHERE total > 0 AND pause < was[1] AND current_setting('tcp_user_timeout', true) = '0';
+    SELECT substring(current_setting('tcp_keepalives_idle', true), '^[1-9][0-9]{0,2}$')::int <= 120 AS probed";
 
 /// How long a statement waits for a locked row. It is short, because the requests for all other locks wait behind it.
 const LOCK_TIMEOUT: &str = "SET lock_timeout = '20ms'";
@@ -48,7 +46,7 @@ pub(crate) struct Session {
     pub(crate) statements: Statements,
     pub(crate) listing: listing::Statements,
     pub(crate) checked: Checked,
-    /// Whether the server would soon notice a reset that the network has lost.
+    /// Whether the server probes the session within two idle minutes, and so notices a reset that the network has lost.
     pub(crate) is_probed: bool,
 }
 
@@ -71,9 +69,10 @@ impl Session {
                 if pooled {
                     return Ok(false);
                 }
-                let settings = try_join(client.batch_execute(&timeout), client.batch_execute(SETTINGS));
-                let (_, probed) = try_join(settings, sql::rows(client, IS_PROBED)).await?;
-                Ok(!probed.is_empty() && external_pooler::is_direct(&connection).await)
+                let ((), rows) =
+                    try_join(client.batch_execute(&timeout), sql::rows(client, SETTINGS)).await?;
+                let is_probed = rows.last().is_some_and(|row| row.is("probed"));
+                Ok(is_probed && external_pooler::is_direct(&connection).await)
             };
             match checked {
                 Some(checked) => Ok((error::retry_cancelled(configure).await.map_err(fail)?, checked)),
