@@ -4,6 +4,7 @@ use std::io;
 use std::process::{Child, Command};
 use std::sync::{LazyLock, mpsc};
 
+use nix::errno::Errno;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
@@ -26,6 +27,14 @@ pub(crate) fn pause(pid: Pid) -> io::Result<()> {
 /// Lets a paused process go on.
 pub(crate) fn resume(pid: Pid) -> io::Result<()> {
     Ok(kill(pid, Signal::SIGCONT)?)
+}
+
+/// Signals a server's own children. The server reaps them, so any of them may have ended since they were listed.
+pub(crate) fn signal_remaining(pids: &[Pid], signal: Signal) -> io::Result<()> {
+    pids.iter().try_for_each(|pid| match kill(*pid, signal) {
+        Err(Errno::ESRCH) => Ok(()),
+        sent => Ok(sent?),
+    })
 }
 
 /// Lets this process and those that it starts open as many files as the system allows: who is no administrator begins with
@@ -66,4 +75,21 @@ pub(crate) fn mortal(program: &std::path::Path) -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL", "--"]).arg(program);
     command
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt;
+
+    use super::*;
+
+    #[test]
+    fn a_process_that_has_ended_does_not_keep_the_signal_from_the_others() {
+        let mut ended = Command::new("true").spawn().unwrap();
+        let mut running = Command::new("sleep").arg("60").spawn().unwrap();
+        ended.wait().unwrap();
+        let sent = signal_remaining(&[pid(&ended), pid(&running)], Signal::SIGTERM);
+        assert_eq!(running.wait().unwrap().signal(), Some(Signal::SIGTERM as i32));
+        sent.unwrap();
+    }
 }

@@ -93,10 +93,7 @@ impl Postgres {
     pub fn kill(&self) -> io::Result<()> {
         let backends = self.backends();
         self.server.kill()?;
-        for backend in &backends {
-            // It may have gone with its parent.
-            let _ = kill(*backend, Signal::SIGKILL);
-        }
+        process::signal_remaining(&backends, Signal::SIGKILL)?;
         until(format_args!("all processes of {self:?} were gone"), || {
             match backends.iter().find(|backend| kill(**backend, None).is_ok()) {
                 Some(backend) => Asked::NotYet(format!("process {backend} is there")),
@@ -132,7 +129,7 @@ impl Postgres {
     pub fn pause(&self) -> io::Result<()> {
         // First the one that could start others.
         self.server.pause()?;
-        self.backends().into_iter().try_for_each(|backend| Ok(kill(backend, Signal::SIGSTOP)?))
+        process::signal_remaining(&self.backends(), Signal::SIGSTOP)
     }
 
     /// Lets them go on.
@@ -140,7 +137,7 @@ impl Postgres {
     /// # Errors
     /// If it is not running.
     pub fn resume(&self) -> io::Result<()> {
-        self.backends().into_iter().try_for_each(process::resume)?;
+        process::signal_remaining(&self.backends(), Signal::SIGCONT)?;
         self.server.resume()
     }
 
