@@ -55,7 +55,7 @@ pub mod ordered;
 pub mod record;
 pub mod retry;
 pub mod session_lock;
-#[cfg(feature = "tls")]
+#[cfg(feature = "http")]
 #[doc(hidden)]
 pub mod socket;
 pub mod sql_table;

@@ -2,6 +2,8 @@
 //!
 //! After an ordinary close, the kernel retransmits for minutes. A join that the client has given up in an outage could then arrive
 //! behind its own withdrawal, and take the lock. But a release needs that retransmission, because its process may have ended.
+//!
+//! An outage can lose the reset, so use this only with a server that closes idle connections by itself.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use leasehold_core::kit::socket;
 use leasehold_core::url::EngineUrl;
+use tokio::net::TcpStream;
 use tokio_postgres::config::{Config, Host};
 use tokio_util::either::Either;
 
@@ -14,9 +14,9 @@ use tokio_util::either::Either;
 pub(crate) const SOCKET_DIRECTORIES: [&str; 2] = ["/var/run/postgresql", "/tmp"];
 
 #[cfg(unix)]
-pub(crate) type Socket = Either<socket::Socket, tokio::net::UnixStream>;
+pub(crate) type Socket = Either<TcpStream, tokio::net::UnixStream>;
 #[cfg(windows)]
-pub(crate) type Socket = Either<socket::Socket, tokio::io::Empty>;
+pub(crate) type Socket = Either<TcpStream, tokio::io::Empty>;
 
 /// libpq's default for `PGSYSCONFDIR` is compiled in; this is Debian's.
 pub(crate) const CONFIG_DIRECTORY: Option<&str> =

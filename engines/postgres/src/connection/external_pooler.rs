@@ -28,7 +28,7 @@ const REPLY_WAIT: Duration = Duration::from_millis(300);
 /// A pooler with one place left refuses the second connection, closes it or keeps it waiting. If that connection fails in any way
 /// or is not open by `until`, this returns `true` and records the cause in [`Context::unknown_pooler`].
 pub(crate) async fn detect(context: &Arc<Context>, first: &mut Connection, until: Moment) -> Result<bool> {
-    if is_direct(first).await {
+    if announced_backend(&first.client).await == Some(first.pid) {
         return Ok(false);
     }
     if context.config.max_connections == 1 {
@@ -113,11 +113,6 @@ async fn share_sessions(context: &Context, one: &Connection, two: &Connection) -
 async fn backend(connection: &Connection, statements: &str) -> PgResult<i64> {
     let rows = sql::rows(&connection.client, &format!("{statements}SELECT pg_backend_pid() AS pid")).await?;
     Ok(rows.last().map_or(0, |row| row.number("pid")))
-}
-
-/// Whether the connection leads to the server without any pooler. This sends no request.
-pub(super) async fn is_direct(connection: &Connection) -> bool {
-    announced_backend(&connection.client).await == Some(connection.pid)
 }
 
 /// The process id that the server announced at login. The driver reveals it only inside a cancel request, so this writes

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::kit::Work;
-use leasehold_core::kit::socket::Unanswered;
 use leasehold_core::tls::{Fallback, Mode, Setup, Tls, libpq_advice};
 use leasehold_core::warnings::Reporter;
 use leasehold_core::{Error, ErrorKind, Result};
@@ -97,7 +96,6 @@ impl Connector {
         mut server: tokio_postgres::Config,
         address: &str,
         is_serial: &Arc<AtomicBool>,
-        unanswered: &Unanswered,
     ) -> Result<(Client, Driver)> {
         let is_socket = matches!(server.get_hosts(), [host] if crate::system::is_socket(host));
         let attempts = if is_socket { std::slice::from_ref(&self.plain) } else { &self.tcp };
@@ -105,7 +103,7 @@ impl Connector {
         let (mut failures, mut tls_failure) = (Vec::new(), None);
         for attempt in attempts {
             let started = Arc::new(AtomicBool::new(false));
-            let socket = match transport::open(&server, unanswered.clone()).await {
+            let socket = match transport::open(&server).await {
                 Ok(socket) => Transport::new(socket, Arc::clone(is_serial)),
                 Err(cause) => {
                     let error = error::not_reached(&format!("error connecting to server: {cause}"));

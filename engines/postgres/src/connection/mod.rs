@@ -29,7 +29,6 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use leasehold_core::Error;
-use leasehold_core::kit::socket::Unanswered;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio_postgres::{AsyncMessage, Client};
@@ -54,8 +53,6 @@ pub(crate) struct Connection {
     pub(crate) pid: i64,
     /// Whether its [`transport`] sends one request at a time.
     is_serial: Arc<AtomicBool>,
-    /// Advisory locks count nothing here, because a reset could end them before their holders' deadlines.
-    pub(crate) unanswered: Unanswered,
     /// Why the connection ended. It is kept here because the driver reports the reason only once, and tells later requests
     /// only that the connection is closed.
     reason: Arc<OnceLock<String>>,
@@ -72,7 +69,6 @@ impl Connection {
         client: Client,
         mut socket: Driver,
         is_serial: Arc<AtomicBool>,
-        unanswered: Unanswered,
     ) -> Self {
         let (alive, closed) = watch::channel(());
         let reason = Arc::new(OnceLock::new());
@@ -105,7 +101,7 @@ impl Connection {
             // Drop the socket before `_alive`, so that a task that `closed` wakes already finds the client closed.
             drop(socket);
         });
-        Self { client, endpoint, pid: 0, is_serial, unanswered, reason, closed, task: task.abort_handle() }
+        Self { client, endpoint, pid: 0, is_serial, reason, closed, task: task.abort_handle() }
     }
 
     /// Converts the error of a request on this connection, adding why the connection ended if it has.

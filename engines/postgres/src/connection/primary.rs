@@ -126,19 +126,19 @@ impl Context {
     }
 
     async fn attempt(self: &Arc<Self>, endpoint: Endpoint) -> Result<Connection> {
-        let (address, is_serial, unanswered) = (endpoint.address(), Arc::default(), Default::default());
+        let (address, is_serial) = (endpoint.address(), Arc::default());
         let mut login = self.config.logins.for_connection(&self.env).await?;
         let (client, socket) = loop {
             self.warn_of_other_database(&login);
-            let server = endpoint.options(&self.config, &login);
-            let result = self.connector.connect(server, &address, &is_serial, &unanswered).await;
+            let result =
+                self.connector.connect(endpoint.options(&self.config, &login), &address, &is_serial).await;
             if !login.retry_after(Verdict::of(&result)).await? {
                 break result?;
             }
         };
         // Check for CockroachDB before the first query, because that query may already fail there.
         look_alike::check(socket.parameter("crdb_version"), false, &address)?;
-        let mut connection = Connection::spawn(self, endpoint, client, socket, is_serial, unanswered);
+        let mut connection = Connection::spawn(self, endpoint, client, socket, is_serial);
         let server =
             self.identify(&connection).await.map_err(|e| connection.error("connect", &address, e))?;
         look_alike::check(server.text("product"), server.is("silenced"), &address)?;

@@ -8,18 +8,16 @@ use std::sync::atomic::Ordering;
 use futures_util::future::{try_join, try_join3};
 use leasehold_core::Result;
 
-use crate::connection::{Connection, Context, external_pooler};
+use crate::connection::{Connection, Context};
 use crate::error;
+use crate::schema::Checked;
 use crate::schema::install::{self, Installed, Survey};
 use crate::schema::tokens::Baseline;
-use crate::schema::{Checked, sql};
 use crate::wire::listing;
 use crate::wire::request::Statements;
 
 /// The session settings that the SQL routines rely on. Behind a pooler, `leasehold_pooled` applies them to each transaction.
 /// The planner settings force index scans, because the tables may be empty when a plan is cached and large when it is used.
-/// The crate's `docs.md` explains the keepalives. `OFFSET 0` makes the server read their settings before it changes them.
-/// The patterns skip the values 0 and -1, with which a server reports an unknown setting.
 const SETTINGS: &str = "
     SET default_transaction_isolation = 'read committed'; SET TimeZone = 'UTC';
     SET standard_conforming_strings = on; SET row_security = on; SET exit_on_error = off; SET client_min_messages = warning;
@@ -28,14 +26,7 @@ const SETTINGS: &str = "
     SET max_parallel_workers_per_gather = 0;
     SELECT set_config('synchronous_commit', coalesce(nullif(current_setting('synchronous_commit'), 'off'), 'on'), false);
     SELECT set_config(name, '0', false) FROM unnest(ARRAY['idle_session_timeout', 'transaction_timeout']) name
-     WHERE current_setting(name, true) IS NOT NULL;
-    SELECT set_config('tcp_keepalives_idle', pause::text, false), set_config('tcp_keepalives_interval', pause::text, false),
-           set_config('tcp_keepalives_count', (total / pause)::text, false)
-      FROM (SELECT ARRAY(SELECT substring(current_setting('tcp_keepalives_' || name, true), '^[1-9][0-9]{0,4}$')::bigint
-                           FROM unnest(ARRAY['idle', 'interval', 'count']) name) OFFSET 0) server (was),
-           LATERAL (SELECT was[1] + was[2] * was[3]) silence (total), LATERAL (SELECT greatest(10, total / 127 + 1)) probes (pause)
-     WHERE total > 0 AND pause < was[1] AND current_setting('tcp_user_timeout', true) = '0';
-    SELECT substring(current_setting('tcp_keepalives_idle', true), '^[1-9][0-9]{0,2}$')::int <= 120 AS probed";
+     WHERE current_setting(name, true) IS NOT NULL";
 
 /// How long a statement waits for a locked row. It is short, because the requests for all other locks wait behind it.
 const LOCK_TIMEOUT: &str = "SET lock_timeout = '20ms'";
@@ -46,8 +37,6 @@ pub(crate) struct Session {
     pub(crate) statements: Statements,
     pub(crate) listing: listing::Statements,
     pub(crate) checked: Checked,
-    /// Whether the server probes the session within two idle minutes, and so notices a reset that the network has lost.
-    pub(crate) is_probed: bool,
 }
 
 impl Session {
@@ -66,38 +55,32 @@ impl Session {
             let client = &connection.client;
             let timeout = format!("SET statement_timeout = {}", context.db.timeout_millis);
             let configure = || async {
-                if pooled {
-                    return Ok(false);
+                if !pooled {
+                    try_join(client.batch_execute(&timeout), client.batch_execute(SETTINGS)).await?;
                 }
-                let ((), rows) =
-                    try_join(client.batch_execute(&timeout), sql::rows(client, SETTINGS)).await?;
-                let is_probed = rows.last().is_some_and(|row| row.is("probed"));
-                Ok(is_probed && external_pooler::is_direct(&connection).await)
+                Ok(())
             };
             match checked {
-                Some(checked) => Ok((error::retry_cancelled(configure).await.map_err(fail)?, checked)),
+                Some(checked) => error::retry_cancelled(configure).await.map(|()| checked).map_err(fail),
                 None => {
                     // The survey depends on the settings, so a retry repeats both.
                     let both =
                         error::retry_cancelled(|| try_join(configure(), Survey::of(&context.db, client)));
-                    let (is_probed, survey) = both.await.map_err(fail)?;
+                    let ((), survey) = both.await.map_err(fail)?;
                     let (Installed { location, has_procedure, has_single }, limits) =
                         install::prepare(&context.db, client, survey).await?;
                     let baseline = Baseline::raise(&context.db, client, location).await.map_err(fail)?;
                     let locks = location.locks.clone();
                     let claims = location.qualified("leasehold_claim");
                     let has_fast_paths = has_procedure && has_single;
-                    Ok((
-                        is_probed,
-                        Checked { limits, baseline, locks, claims, has_procedure, has_fast_paths },
-                    ))
+                    Ok(Checked { limits, baseline, locks, claims, has_procedure, has_fast_paths })
                 }
             }
         };
         let ready = context.await_reply(&connection, pin!(ready)).await;
-        let (is_probed, checked) = ready.map_err(|stall| stall.error("connect", &context.address))??;
+        let checked = ready.map_err(|stall| stall.error("connect", &context.address))??;
         let statements = Statements::new(&checked, context.db.location.get().filter(|_| pooled));
-        Ok(Self { connection, statements, listing: listing::Statements::new(&checked), checked, is_probed })
+        Ok(Self { connection, statements, listing: listing::Statements::new(&checked), checked })
     }
 
     /// Sets `search_path` and `lock_timeout`, and prepares the statements. Does nothing behind a pooler. All these requests

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 
-use leasehold_core::kit::socket::{self, Unanswered};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -25,7 +24,7 @@ const REPLY_ENDS: &[u8] = b"Z";
 
 /// Connects to the only address of `server`, which must be resolved. The socket is opened here because one that the driver
 /// opens cannot be wrapped in a [`Transport`].
-pub(crate) async fn open(server: &Config, unanswered: Unanswered) -> io::Result<Socket> {
+pub(crate) async fn open(server: &Config) -> io::Result<Socket> {
     let port = server.get_ports()[0];
     if let Some(socket) = crate::system::connect_socket(server).await? {
         return Ok(socket);
@@ -42,7 +41,7 @@ pub(crate) async fn open(server: &Config, unanswered: Unanswered) -> io::Result<
         let probes = server.get_keepalives_retries().into_iter().fold(probes, TcpKeepalive::with_retries);
         SockRef::from(&stream).set_tcp_keepalive(&probes)?;
     }
-    Ok(Either::Left(socket::Socket::new(stream, unanswered)))
+    Ok(Either::Left(stream))
 }
 
 /// A position in a stream of messages. Each begins with its type and a length that includes the length's four bytes.

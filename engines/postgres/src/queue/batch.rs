@@ -10,7 +10,6 @@ use hashbrown::{HashMap, HashSet};
 use leasehold_core::claim::WAITING_TTL_MAX;
 use leasehold_core::kit::backoff::Backoff;
 use leasehold_core::kit::handoff::WaitRequest;
-use leasehold_core::kit::socket::Fate;
 use leasehold_core::kit::sql_table::{Answer, MISSING, Op, Request};
 use leasehold_core::{Batch, Claim, ClaimId, Error, ErrorKind, Moment, Name, Outcome, Result, Standing};
 
@@ -372,22 +371,14 @@ impl Inner {
     ) -> Result<PgResult<Reply>> {
         let channel = if self.can_listen { self.context.channel.as_str() } else { "" };
         let is_single = matches!(items, [item] if !self.waiters().is_contended(item.name()));
-        let has_join = items.iter().any(|item| !matches!(item, Item::Refresh(_) | Item::Leave(_)));
-        let fate =
-            items.iter().any(Item::is_leave).then_some(Fate::Deliver).or(has_join.then_some(Fate::Discard));
         let mut replacement = None;
         loop {
             let session = replacement.as_ref().unwrap_or(session);
             let args = (kind, is_single, channel, self.context.db.highest_token());
-            let answered =
-                fate.filter(|_| session.is_probed).map(|fate| session.connection.unanswered.add(fate));
             let answer = {
                 let work = pin!(request::send(&session.connection.client, &session.statements, args, items));
                 self.pool.await_reply("request", session, work).await?
             };
-            if answer.as_ref().err().is_none_or(|e| e.as_db_error().is_some()) {
-                answered.into_iter().for_each(|answered| answered());
-            }
             match answer {
                 Err(e) if error::needs_reconnect(&e) => {
                     let error = self.failure(session, e);

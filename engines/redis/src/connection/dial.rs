@@ -11,7 +11,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::select_ok;
 use leasehold_core::kit::failover;
-use leasehold_core::kit::socket::{Socket, Unanswered};
 use leasehold_core::{Env, Result};
 use redis::aio::{AsyncPushSender, ConnectionLike, MultiplexedConnection};
 use redis::{AsyncConnectionConfig, Cmd, Pipeline, RedisError, RedisFuture, RedisResult, Value};
@@ -34,7 +33,6 @@ pub(crate) struct Connection {
     inner: MultiplexedConnection,
     /// In a cluster, counts the commands that get no reply.
     pub(crate) failures: Option<Arc<AtomicU64>>,
-    pub(crate) unanswered: Unanswered,
     _driver: Arc<AbortOnDrop>,
 }
 
@@ -118,12 +116,14 @@ impl Endpoint<'_> {
     pub(crate) async fn open_with(&self, settings: &AsyncConnectionConfig) -> RedisResult<Connection> {
         let tls = &self.tls();
         let attempt = |login| async move {
-            let unanswered = Unanswered::default();
-            let stream = self.stream(tls.as_ref(), unanswered.clone()).await?;
+            let stream = self.stream(tls.as_ref()).await?;
             let (inner, driver) =
                 MultiplexedConnection::new_with_config(&login, stream, settings.clone()).await?;
-            let driver = Arc::new(AbortOnDrop(tokio::spawn(driver).abort_handle()));
-            Ok(Connection { inner, failures: None, unanswered, _driver: driver })
+            Ok(Connection {
+                inner,
+                failures: None,
+                _driver: Arc::new(AbortOnDrop(tokio::spawn(driver).abort_handle())),
+            })
         };
         let opening = Box::pin(login::first_accepted(&self.config.access, self.env, attempt));
         let opened = self.env.clock.in_time(self.env.now() + self.config.timeout, opening).await;
@@ -134,14 +134,13 @@ impl Endpoint<'_> {
         self.config.access.tls_setup.as_ref().map(|setup| TlsConnector::from(Arc::new(setup.config())))
     }
 
-    async fn stream(&self, tls: Option<&TlsConnector>, counts: Unanswered) -> RedisResult<Box<dyn Stream>> {
+    async fn stream(&self, tls: Option<&TlsConnector>) -> RedisResult<Box<dyn Stream>> {
         let (address, ip) = match &self.location {
             Location::Socket(path) => return Ok(Box::new(crate::system::connect_socket(path).await?)),
             Location::Tcp(address, ip) => (address, *ip),
         };
         let tcp = tcp(address, ip).await?;
         tcp.set_nodelay(true)?;
-        let tcp = Socket::new(tcp, counts);
         let Some(tls) = tls else { return Ok(Box::new(tcp)) };
         let name = ServerName::try_from(address.host.clone())
             .map_err(|_| invalid(format!("`{}` is not a valid host name for TLS", address.host)))?;

@@ -8,7 +8,6 @@ use std::time::Duration;
 use leasehold_core::Moment;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::Batcher;
-use leasehold_core::kit::socket::Fate;
 use redis::aio::ConnectionLike;
 use redis::cluster_routing::{RoutingInfo, SingleNodeRoutingInfo};
 use redis::{Cmd, RedisError, RedisResult, ServerErrorKind, Value, cmd};
@@ -170,14 +169,6 @@ impl Session {
     /// a cluster. If the counter is the same before and after a request, that request ran at most once.
     pub(crate) fn possible_resends(&self) -> u64 {
         self.registration.as_ref().map_or(0, |registration| registration.failures.load(Ordering::SeqCst))
-    }
-
-    /// Counts a join or a leave as unanswered. Call the result with the request's error, if it has one. In a cluster, redis-rs
-    /// chooses the connection, so nothing is counted or reset.
-    pub(crate) fn begin(&self, fate: Fate) -> impl FnOnce(Option<&RedisError>) + use<> {
-        let answered =
-            if let Transport::Single(it) = &self.transport { Some(it.unanswered.add(fate)) } else { None };
-        move |error| answered.filter(|_| error.is_none_or(|it| it.code().is_some())).map_or((), |call| call())
     }
 
     /// Sends a command.
@@ -349,10 +340,8 @@ pub(crate) fn replica_batcher(
             cmds.into_iter().chain([wait]).for_each(|cmd| {
                 batch.add_command(cmd);
             });
-            let answered = connection.unanswered.add(Fate::Discard);
             match connection.send_packed_commands(&batch, 0, count + 1).await {
                 Ok(mut answers) => {
-                    answered();
                     let acks = match answers.pop().map(into_result) {
                         Some(Ok(Value::Int(acks))) => Ok(acks.try_into().unwrap_or(0)),
                         Some(Err(error)) if error::has_code(&error, "NOPERM") => Err(error),

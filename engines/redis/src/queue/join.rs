@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use leasehold_core::engine::{Batch, Reply, Standing};
-use leasehold_core::kit::socket::Fate;
 use leasehold_core::{Claim, Result};
 use redis::Value;
 
@@ -51,7 +50,6 @@ impl Inner {
         // The batch script raises the counter to the server's clock only for claims that propose no token. So a claim
         // with a proposal is batched only if this connection has already raised the counter.
         let may_batch = fast_path && (raised || claim.raise.is_none());
-        let ended = session.begin(Fate::Discard);
         let answer = if may_batch && session.replicated.is_none() {
             session.run_batched(self.scripts, &join).await.map(|value| (value, 0))
         } else {
@@ -59,7 +57,6 @@ impl Inner {
             let cmd = wire::Join::cmd(script, std::slice::from_ref(&join));
             Box::pin(self.run_with_replicas(&session, script, &cmd)).await
         };
-        ended(answer.as_ref().err());
         if session.possible_resends() != resends {
             self.resent.add(claim.id);
         }

@@ -8,7 +8,6 @@ use std::task::Poll;
 use leasehold_core::Result;
 use leasehold_core::claim::{Leave, Manner};
 use leasehold_core::engine::{Hint, Left};
-use leasehold_core::kit::socket::Fate;
 use redis::Value;
 
 use crate::state::Inner;
@@ -32,7 +31,7 @@ impl Inner {
         if self.keyspace_events {
             self.watch_foreign(&session, lock_key, id, false);
         }
-        let (resends, ended) = (session.possible_resends(), session.begin(Fate::Deliver));
+        let resends = session.possible_resends();
         let mut leaving = pin!(async {
             if self.fast_path.is_some()
                 && let Some(answer) = Box::pin(self.leave_fast(&session, &leave)).await
@@ -54,7 +53,6 @@ impl Inner {
                 if let Poll::Ready(answer) = answer { answer } else { leaving.await }
             }
         };
-        ended(answer.as_ref().err());
         match answer {
             Ok(Value::Int(0)) => {
                 // The server did not have the claim. If it has lost its data, the waiters are gone too, so their
