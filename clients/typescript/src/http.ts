@@ -23,8 +23,6 @@ export interface HttpRequest {
   signal: Signal;
   /** How long the service may delay its answer. */
   waitMs?: number | undefined;
-  /** Whether the request must not be delivered after its abort. */
-  resetsOnAbort?: boolean;
   /** Called when the request has a connection, and so may take effect. */
   onSent: () => void;
 }
@@ -148,12 +146,9 @@ class Connection {
     });
   }
 
-  exchange(text: string, { signal, onSent, resetsOnAbort }: HttpRequest): Promise<HttpResponse> {
+  exchange(text: string, { signal, onSent }: HttpRequest): Promise<HttpResponse> {
     return new Promise((resolve, reject) => {
-      const unsubscribe = onAbort(signal, () => {
-        if (resetsOnAbort && !this.#isNew) this.#reset();
-        this.close(signal.reason);
-      });
+      const unsubscribe = onAbort(signal, () => this.close(signal.reason));
       this.#open = { reader: new ResponseReader(), resolve, reject, unsubscribe };
       const write = () => {
         this.#isNew = false;
@@ -172,15 +167,6 @@ class Connection {
     this.#open?.unsubscribe();
     this.#open?.reject(error ?? Object.assign(new Error("socket hang up"), { code: "ECONNRESET" }));
     this.#open = undefined;
-  }
-
-  /** Makes the kernel drop what it has not delivered yet. */
-  #reset(): void {
-    try {
-      if (this.socket.writable) this.socket.resetAndDestroy();
-    } catch {
-      // Node cannot reset a TLS socket, and other runtimes may lack the method.
-    }
   }
 
   #finish(): void {

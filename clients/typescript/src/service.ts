@@ -64,13 +64,13 @@ export class Service {
     const { connections } = address;
     const bearerToken = await this.bearerToken(control.signal, control.warn);
     const { path, waitMs, tally = { unanswered: 0 } } = request;
-    const [{ signal }, resetsOnAbort] = [control, request.tally !== undefined];
+    const { signal } = control;
     const onSent = () => {
       tally.unanswered += 1;
       control.onSent?.();
     };
     const send = (body: object | undefined) =>
-      connections.send({ signal, onSent, resetsOnAbort, path, waitMs, body, bearerToken }).then(
+      connections.send({ signal, onSent, path, waitMs, body, bearerToken }).then(
         (response) => {
           if (!isOutcomeUnknown(response)) tally.unanswered -= 1;
           return response;

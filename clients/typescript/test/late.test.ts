@@ -107,7 +107,8 @@ describe("late requests", { concurrency: true }, () => {
     assert.ok(seen.cancels <= 2, String(seen.cancels));
   });
 
-  test("the connection of an aborted request to acquire is reset, and that of its withdrawal is not", async (t) => {
+  // An outage can lose a reset, and a proxy would then keep the connection until its idle timeout.
+  test("the connections of an aborted request to acquire and of its withdrawal are not reset", async (t) => {
     const requests: { route: string | undefined; end?: string }[] = [];
     const server = net.createServer((socket) => {
       socket.unref().once("data", (data) => {
@@ -125,7 +126,7 @@ describe("late requests", { concurrency: true }, () => {
     stop.abort();
     await assert.rejects(waiting, { name: "AbortError" });
     const endOf = (path: string) => eventually(() => requests.find(({ route }) => route === path)?.end);
-    assert.deepEqual([await endOf("/v1/acquire"), await endOf("/v1/release")], ["reset", "closed"]);
+    assert.deepEqual([await endOf("/v1/acquire"), await endOf("/v1/release")], ["closed", "closed"]);
   });
 
   test("the removals do not keep the process alive", async (t) => {

@@ -4,34 +4,28 @@
 //! is responsible for timeouts, retries and [`failover`].
 
 use std::error::Error as StdError;
-use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fmt, io, iter, vec};
 
 use futures_util::stream::BoxStream;
-use futures_util::{StreamExt, TryFutureExt, TryStreamExt};
+use futures_util::{StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, Full, Limited};
+use hyper::Request;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::DATE;
-use hyper::http::Extensions;
 use hyper::http::response::Parts;
-use hyper::{Request, Uri};
 use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::connect::dns::Name;
-use hyper_util::client::legacy::connect::{
-    CaptureConnection, Connected, Connection, HttpConnector, HttpInfo, capture_connection,
-};
+use hyper_util::client::legacy::connect::{CaptureConnection, HttpConnector, HttpInfo, capture_connection};
 use hyper_util::client::legacy::{Builder, Client};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 
 use super::retry::Attempts;
-use super::socket::{Fate, Socket, Unanswered};
 use super::{Work, failover};
 
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
@@ -61,33 +55,7 @@ impl tower_service::Service<Name> for Resolver {
     }
 }
 
-/// Opens TCP connections that are reset if a join is abandoned.
-#[derive(Clone, Debug)]
-struct Tcp(HttpConnector<Resolver>);
-
-impl tower_service::Service<Uri> for Tcp {
-    type Response = TokioIo<Socket>;
-    type Error = <HttpConnector<Resolver> as tower_service::Service<Uri>>::Error;
-    type Future = Work<Result<Self::Response, Self::Error>>;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        self.0.poll_ready(cx)
-    }
-
-    fn call(&mut self, uri: Uri) -> Self::Future {
-        Box::pin(
-            self.0.call(uri).map_ok(|tcp| TokioIo::new(Socket::new(tcp.into_inner(), Unanswered::default()))),
-        )
-    }
-}
-
-impl Connection for Socket {
-    fn connected(&self) -> Connected {
-        self.stream.connected().extra(self.unanswered.clone())
-    }
-}
-
-type Https = HttpsConnector<Tcp>;
+type Https = HttpsConnector<HttpConnector<Resolver>>;
 
 /// Opens connections. A request's scheme decides whether TLS is used.
 #[derive(Clone, Debug)]
@@ -104,7 +72,7 @@ impl Connector {
         if let Some(name) = server_name {
             https = https.with_server_name_resolver(FixedServerNameResolver::new(name));
         }
-        Self(https.enable_http1().wrap_connector(Tcp(tcp)))
+        Self(https.enable_http1().wrap_connector(tcp))
     }
 
     /// A new pool, which closes a connection that has been idle for `idle_max`.
@@ -150,19 +118,7 @@ impl Pool {
     /// If the future is dropped, the request may still be applied, and the attempt stays unsettled.
     pub async fn send(&self, mut request: Request<Bytes>, attempts: &Attempts) -> Result<Response, Failure> {
         let connection = capture_connection(&mut request);
-        let fate = if attempts.is_join { Fate::Discard } else { Fate::Deliver };
-        let (mut response, mut answered) = (pin!(self.start(request, attempts)), None);
-        let response = poll_fn(|cx| {
-            let polled = response.as_mut().poll(cx);
-            // Any poll can choose another connection, because hyper moves an unsent request if its connection closes.
-            let mut extras = Extensions::new();
-            connection.connection_metadata().iter().for_each(|chosen| chosen.get_extras(&mut extras));
-            let earlier = std::mem::replace(&mut answered, extras.get::<Unanswered>().map(|it| it.add(fate)));
-            earlier.into_iter().for_each(|answered| answered());
-            polled
-        });
-        let (head, body) = response.await?.into_parts();
-        answered.into_iter().for_each(|answered| answered());
+        let (head, body) = self.start(request, attempts).await?.into_parts();
         let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(Failure::Broken)?;
         Ok(Response { head, body: body.to_bytes(), connection })
     }

@@ -55,9 +55,6 @@ pub mod ordered;
 pub mod record;
 pub mod retry;
 pub mod session_lock;
-#[cfg(feature = "http")]
-#[doc(hidden)]
-pub mod socket;
 pub mod sql_table;
 pub mod thread;
 pub mod wrapper;

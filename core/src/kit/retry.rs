@@ -17,9 +17,6 @@ pub struct Attempts {
     refused: AtomicU32,
     refused_max: Option<u32>,
     is_stopped: AtomicBool,
-    /// Whether the operation has a join or a try, and no leave. If an attempt over HTTP is dropped, its connection is then reset.
-    #[doc(hidden)]
-    pub is_join: bool,
 }
 
 impl Attempts {

@@ -1,15 +1,12 @@
-//! A relay that shows what a client does with a connection on which it gets no reply. It needs Linux, and no privilege.
+//! A relay that shows what a client does with a connection on which it gets no reply.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::{fs, thread};
+use std::thread;
 
-use leasehold_core::Clock;
-use leasehold_core::clock::BootClock;
-
-use crate::events::{SECOND, until};
+use crate::events::until;
 
 /// How a client has ended a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,8 +21,8 @@ pub enum Ending {
 struct Connection {
     client: TcpStream,
     is_cut: AtomicBool,
-    /// What the client has sent since the connection was cut.
-    swallowed: Mutex<Vec<u8>>,
+    /// Whether the client has sent something since the connection was cut.
+    has_swallowed: AtomicBool,
     ending: OnceLock<Ending>,
 }
 
@@ -47,8 +44,8 @@ impl Link {
         let all = Arc::downgrade(&link.connections);
         thread::spawn(move || {
             while let (Ok((client, _)), Some(all)) = (listener.accept(), all.upgrade()) {
-                let (is_cut, swallowed, ending) = Default::default();
-                let connection = Arc::new(Connection { client, is_cut, swallowed, ending });
+                let (is_cut, has_swallowed, ending) = Default::default();
+                let connection = Arc::new(Connection { client, is_cut, has_swallowed, ending });
                 all.lock().unwrap().push(Arc::clone(&connection));
                 thread::spawn(move || connection.relay(&TcpStream::connect(server)?));
             }
@@ -66,50 +63,17 @@ impl Link {
         self.connections.lock().unwrap().iter().for_each(|it| it.is_cut.store(true, Ordering::SeqCst));
     }
 
-    /// Waits for the end of a connection that was [cut](Self::cut) and on which the client then sent something. Returns how it
-    /// ended, and those bytes.
+    /// Waits for the end of a connection that was [cut](Self::cut) and on which the client then sent something. Returns how it ended.
     ///
     /// # Cancel safety
     /// It only waits.
-    pub async fn ending(&self) -> (Ending, Vec<u8>) {
-        let ended = |it: &Arc<Connection>| Some((*it.ending.get()?, it.swallowed.lock().unwrap().clone()));
-        let find = || self.connections.lock().unwrap().iter().filter_map(ended).find(|it| !it.1.is_empty());
+    pub async fn ending(&self) -> Ending {
+        let ended = |it: &Arc<Connection>| {
+            it.ending.get().copied().filter(|_| it.has_swallowed.load(Ordering::SeqCst))
+        };
+        let find = || self.connections.lock().unwrap().iter().find_map(ended);
         until("the client ends the connection", async || find().is_some()).await;
         find().unwrap()
-    }
-
-    /// Makes the kernel discard the clients' packets without acknowledging them, or ends that.
-    #[cfg(target_os = "linux")]
-    pub fn lose_packets(&self, is_lost: bool) {
-        const RETURN: u16 = 0x06;
-        let accept = [socket2::SockFilter::new(RETURN, 0, 0, if is_lost { 0 } else { u32::MAX })];
-        for connection in &*self.connections.lock().unwrap() {
-            socket2::SockRef::from(&connection.client).attach_filter(&accept).unwrap();
-        }
-    }
-
-    /// Waits until the kernel has discarded the bytes that are under way. It must do so long before it would by default, which is
-    /// after about 100 s.
-    ///
-    /// # Cancel safety
-    /// It only waits.
-    pub async fn sender_gives_up(&self) {
-        let default_is_near = BootClock.now() + 60 * SECOND;
-        until("the kernel gives up", async || {
-            assert!(BootClock.now() < default_is_near, "the kernel still retransmits");
-            !self.has_bytes_under_way()
-        })
-        .await;
-    }
-
-    /// Whether the kernel has bytes for this relay that it will still send, also from a socket that was closed.
-    pub fn has_bytes_under_way(&self) -> bool {
-        let port = format!(":{:04X}", self.addr.port());
-        fs::read_to_string("/proc/net/tcp").unwrap().lines().any(|line| {
-            let fields: Vec<&str> = line.split_whitespace().collect();
-            // The end of the stream counts as one byte.
-            fields[2].ends_with(&port) && u32::from_str_radix(&fields[4][..8], 16).unwrap() > 1
-        })
     }
 }
 
@@ -131,8 +95,8 @@ impl Connection {
                 match (&self.client).read(&mut buffer) {
                     Ok(0) => break Ending::Closed,
                     Err(_) => break Ending::Reset,
-                    Ok(count) if self.is_cut.load(Ordering::SeqCst) => {
-                        self.swallowed.lock().unwrap().extend(&buffer[..count]);
+                    Ok(_) if self.is_cut.load(Ordering::SeqCst) => {
+                        self.has_swallowed.store(true, Ordering::SeqCst)
                     }
                     Ok(count) => drop(server.write_all(&buffer[..count])),
                 }

@@ -108,10 +108,10 @@ impl<S: Store> LockQueue<S> {
         let commands: Vec<Command> = pending.iter().flat_map(|(commands, _)| commands).cloned().collect();
         // An earlier flush may already have taken all pending commands.
         let Some(first) = commands.first() else { return };
-        let has_leave = commands.iter().any(|command| matches!(command, Command::Leave(_)));
-        let mut attempts =
-            if has_leave { Attempts::default() } else { Attempts::refused_at_most(REFUSALS_MAX) };
-        attempts.is_join = !has_leave && commands.iter().any(|command| command.claim().is_some());
+        let attempts = match commands.iter().any(|command| matches!(command, Command::Leave(_))) {
+            true => Attempts::default(),
+            false => Attempts::refused_at_most(REFUSALS_MAX),
+        };
         let (started, operation) = (context.env.now(), first.operation());
         self.state().pushed = None;
         let write = Write { name: &self.name, operation, attempts: &attempts, is_for_holder: false };

@@ -18,7 +18,7 @@ async fn an_unanswered_join_is_not_reset() {
     let engine = open(&url(&server, &link)).await;
     link.cut();
     engine.try_join(claim("m", 1)).await.unwrap_err();
-    assert_eq!(link.ending().await.0, Ending::Closed);
+    assert_eq!(link.ending().await, Ending::Closed);
 }
 
 #[tokio::test]
@@ -30,5 +30,5 @@ async fn a_session_of_advisory_locks_is_not_reset() {
     link.cut();
     engine.try_join(claim("m", 2)).await.unwrap_err();
     drop(engine);
-    assert_eq!(link.ending().await.0, Ending::Closed);
+    assert_eq!(link.ending().await, Ending::Closed);
 }

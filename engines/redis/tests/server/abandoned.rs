@@ -13,5 +13,5 @@ async fn an_unanswered_join_is_not_reset() {
     let engine = open(&format!("redis://{}", link.addr())).await;
     link.cut();
     engine.try_join(claim("m", 1)).await.unwrap_err();
-    assert_eq!(link.ending().await.0, Ending::Closed);
+    assert_eq!(link.ending().await, Ending::Closed);
 }

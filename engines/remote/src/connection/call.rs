@@ -22,9 +22,13 @@ pub(crate) struct Call {
 
 impl Call {
     pub(crate) fn get(operation: &'static str, path: impl Into<String>) -> Self {
-        let mut attempts = Attempts::default();
-        attempts.is_join = operation == "join";
-        Self { operation, path: path.into(), body: None, attempts, missing: OnceLock::new() }
+        Self {
+            operation,
+            path: path.into(),
+            body: None,
+            attempts: Attempts::default(),
+            missing: OnceLock::new(),
+        }
     }
 
     pub(crate) fn post(operation: &'static str, path: &str, body: &impl Serialize) -> Self {

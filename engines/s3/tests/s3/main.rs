@@ -1,6 +1,5 @@
 //! The engine on a mock of S3, and on MinIO, moto and rclone. Every URL has its own key and endpoint, so nothing reaches AWS.
 
-mod abandoned;
 mod bad_input;
 mod mock;
 mod responses;
