@@ -1,5 +1,5 @@
 // Repeats the removal of claims whose request may still reach a replica, and would then block the lock for its minimum hold. The
-// schedule and the limits are those of core/src/client/evictions.rs, and ADR 85 gives the reasons.
+// pauses and the limits are those of core/src/client/evictions.rs, and ADR 85 gives the reasons.
 
 import { LinkedController, type Signal } from "./abort.js";
 import { HEDGE_MS } from "./call.js";

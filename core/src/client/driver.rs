@@ -198,16 +198,16 @@ impl Driver {
         }
     }
 
-    /// Sends the [evictions](super::evictions) that are due, unless other requests are waiting to be sent. Their answers are
-    /// ignored, because each is repeated in any case.
+    /// Sends the [evictions](super::evictions) that are due, unless other requests are waiting to be sent.
     fn evict(&self, now: Moment) {
         let most =
             if self.shared.gate.lock().is_holding_back() { 0 } else { self.shared.info.batch_max.max(1) };
-        let leaves = self.shared.registry.take_evictions(now, most);
-        if !leaves.is_empty() && (self.shared.rules.leaves)() {
+        if let Some(batch) = self.shared.registry.take_evictions(now, most)
+            && (self.shared.rules.leaves)()
+        {
             let shared = Arc::clone(&self.shared);
             self.calls.push(Box::pin(async move {
-                shared.env.clock.in_time(now + WAITING_TTL_MAX, shared.engine.leave(&leaves)).await;
+                batch.send(&*shared.engine, &*shared.env.clock, WAITING_TTL_MAX).await;
                 Done::Applied
             }));
         }

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use crate::claim::{ClaimId, Leave};
-use crate::client::evictions::{Evictions, LateJoin};
+use crate::claim::ClaimId;
+use crate::client::evictions::{EvictionBatch, Evictions, LateJoin};
 use crate::client::hold::Hold;
 use crate::client::leave::Leaving;
 use crate::client::runtime::FreeWorker;
@@ -255,7 +255,7 @@ impl Registry {
     }
 
     /// See [`Evictions::take`]. A closed client has none.
-    pub(super) fn take_evictions(&self, now: Moment, most: usize) -> Vec<Leave> {
+    pub(super) fn take_evictions(&self, now: Moment, most: usize) -> Option<EvictionBatch> {
         let mut inner = self.lock();
         if self.is_closed() {
             inner.evictions = Evictions::default();

@@ -6,8 +6,8 @@ use std::time::Duration;
 use leasehold_core::engine::Left;
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{
-    Claim, ClaimId, ClaimRef, Client, Engine, Env, Error, ErrorKind, Leave, Manner, Memory, Name, Outcome,
-    Reply, Standing,
+    Claim, ClaimId, ClaimRef, Client, Clock, Engine, Env, Error, ErrorKind, Leave, Manner, Memory, Moment,
+    Name, Outcome, Reply, Standing,
 };
 
 use crate::common::queue_lengths;
@@ -36,6 +36,11 @@ struct Wire {
     held_back: Vec<Claim>,
     resent: Option<ClaimId>,
     leaves: Vec<Manner>,
+    /// How long the engine needs for each leave. It serves them one after another, and is busy until `busy_until`.
+    leave_time: Duration,
+    busy_until: Moment,
+    /// How far ahead `busy_until` has been at most.
+    backlog_max: Duration,
 }
 
 /// A memory engine behind a link that holds joins back.
@@ -111,6 +116,14 @@ impl Link {
         assert!(self.is_free().await);
     }
 
+    /// Makes 500 tries fail in an outage, so that each leaves a claim to evict.
+    async fn fail_many(&self, client: &Client) {
+        let mutexes: Vec<_> = (0..500).map(|n| client.mutex(&format!("m{n}")).unwrap().ttl(HOUR)).collect();
+        let tries = futures_util::future::join_all(mutexes.iter().map(|mutex| mutex.try_lock()));
+        assert!(self.run(tries).await.iter().all(Result::is_err));
+        self.pass(Duration::from_secs(1)).await;
+    }
+
     async fn is_free(&self) -> bool {
         queue_lengths(&self.memory).await.is_empty()
     }
@@ -134,8 +147,19 @@ impl Wrapper for Link {
     }
 
     fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
-        self.wire.lock().unwrap().leaves.extend(claims.iter().map(|leave| leave.manner));
-        self.memory.leave_checked(claims)
+        let (mut wire, now) = (self.wire.lock().unwrap(), self.clock.now());
+        wire.leaves.extend(claims.iter().map(|leave| leave.manner));
+        let reply = self.memory.leave_checked(claims);
+        if wire.leave_time.is_zero() {
+            return reply;
+        }
+        let done = wire.busy_until.max(now) + wire.leave_time * u32::try_from(claims.len()).unwrap();
+        (wire.busy_until, wire.backlog_max) = (done, wire.backlog_max.max(done.since(now)));
+        let clock = Arc::clone(&self.clock);
+        Reply::later(async move {
+            clock.sleep_until(done).await;
+            reply.await
+        })
     }
 
     fn was_resent(&self, _name: &Name, id: ClaimId) -> bool {
@@ -242,6 +266,34 @@ async fn nothing_is_repeated_if_no_request_can_arrive_late() {
         link.run(client.mutex("m").unwrap().lock()).await.unwrap().release().await.unwrap();
         link.pass(MINUTE).await;
         assert_eq!(link.take_leaves(), [Manner::Release], "{fault:?}");
+    }
+}
+
+/// Kubernetes allows 20 requests a second by default, and refuses an acquisition behind a backlog of 1.5 s.
+#[tokio::test]
+async fn evictions_leave_room_on_a_slow_engine_and_keep_up_on_a_fast_one() {
+    for (leave_time, rates) in [(Duration::from_millis(50), 1..10), (Duration::ZERO, 30..65)] {
+        let (link, client) = Link::connect(Fault::Outage);
+        link.fail_many(&client).await;
+        link.wire.lock().unwrap().leave_time = leave_time;
+        link.pass(Duration::from_secs(10)).await;
+        link.wire.lock().unwrap().backlog_max = Duration::ZERO;
+        link.take_leaves();
+        link.pass(MINUTE).await;
+        let (rate, backlog) = (link.take_leaves().len() / 60, link.wire.lock().unwrap().backlog_max);
+        assert!(rates.contains(&rate) && backlog <= Duration::from_secs(1), "{rate} a second, {backlog:?}");
+    }
+}
+
+#[tokio::test]
+async fn only_a_claim_that_outlasts_the_longest_pause_is_evicted_for_long() {
+    for (seconds, is_evicted) in [(30, false), (31, true)] {
+        let (link, client) = Link::connect(Fault::Outage);
+        link.run(client.mutex("m").unwrap().ttl(Duration::from_secs(seconds)).try_lock()).await.unwrap_err();
+        link.pass(MINUTE * 3).await;
+        link.take_leaves();
+        link.pass(MINUTE).await;
+        assert_eq!(link.take_leaves().contains(&Manner::Evict), is_evicted, "a TTL of {seconds} s");
     }
 }
 

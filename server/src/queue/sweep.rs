@@ -50,14 +50,12 @@ impl Service {
         let evict = async {
             loop {
                 self.env.clock.sleep_until(self.env.now() + SWEEP_INTERVAL).await;
-                let mut leaves =
-                    lock(&self.evictions).take(self.env.now(), self.engine.info().batch_max.max(1));
-                leaves.retain(|leave| !self.limiter(&leave.claim.name).is_holding_back());
-                if !leaves.is_empty() {
-                    // This has a task of its own, so that an engine that hangs delays no other engine's evictions.
-                    let (clock, reply) = (Arc::clone(&self.env.clock), self.engine.leave(&leaves));
-                    tokio::spawn(async move { clock.in_time(clock.now() + ENGINE_TIMEOUT, reply).await });
-                }
+                let most = self.engine.info().batch_max.max(1);
+                let Some(mut batch) = lock(&self.evictions).take(self.env.now(), most) else { continue };
+                batch.leaves.retain(|leave| !self.limiter(&leave.claim.name).is_holding_back());
+                // This has a task of its own, so that an engine that hangs does not stop other engines' evictions.
+                let (engine, clock) = (Arc::clone(&self.engine), Arc::clone(&self.env.clock));
+                tokio::spawn(async move { batch.send(&*engine, &*clock, ENGINE_TIMEOUT).await });
             }
         };
         tokio::join!(expire, compare, evict);

@@ -26,9 +26,9 @@ impl Shared {
         let id = id_of(key.id, generation);
         // A process that forwards claims may use an id again, and an eviction would then remove a holder's vote.
         if may_join_late(&*self.nodes[node].engine, (&key.name, id), answers.first()) && !is_forwarding() {
-            // A quorum has no minimum holds, so no claim is more important than another.
+            // A quorum has no minimum holds, so no claim is more important than another. Its TTL may be long.
             let claim = ClaimRef { name: key.name.clone(), id };
-            let late = LateJoin { claim, since: self.env.now(), blocks_for: Duration::ZERO };
+            let late = LateJoin { claim, since: self.env.now(), blocks_for: Duration::MAX };
             self.leftovers.late_joins().insert((key.id, node, generation), late);
             self.leftovers.has_late_joins.notify_one();
         }
@@ -49,10 +49,10 @@ impl Shared {
                 .extract_if(.., |&(id, node, generation), _| !self.claims.wants(id, node, generation))
                 .for_each(|((_, node, _), late)| evictions[node].add(late, now));
             let calls = self.nodes.iter().zip(&mut evictions).filter_map(|(node, evictions)| {
-                let leaves = evictions.take(now, node.engine.info().batch_max);
-                (!leaves.is_empty() && (self.config.rules.leaves)()).then(|| node.engine.leave(&leaves))
+                let batch = evictions.take(now, node.engine.info().batch_max)?;
+                (self.config.rules.leaves)().then(|| batch.send(&*node.engine, &**clock, INTERVAL))
             });
-            clock.in_time(now + INTERVAL, join_all(calls)).await;
+            join_all(calls).await;
         }
     }
 }
