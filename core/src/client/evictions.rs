@@ -16,14 +16,13 @@ use crate::name::Name;
 
 /// How long a request may be on its way. By default, Linux retransmits for a little over 15 minutes.
 pub const LATE_MAX: Duration = Duration::from_secs(16 * 60);
-/// The pause between two removals of a claim is a quarter of its request's age, within these bounds. Two batches are also at least
-/// `PAUSE_MIN` apart.
+/// The pause between two removals of a claim is a quarter of its request's age, within these bounds. They also bound the pause
+/// between two batches.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// After a batch that succeeds within this time, the next may be twice as large, and at least `BATCH_START`. After any other, the
-/// next has one removal.
+/// After a batch that succeeds within this time, the next may be twice as large, and follows after `PAUSE_MIN`. After any other,
+/// the next has one removal, and the pause doubles.
 const PROMPT: Duration = Duration::from_millis(250);
-const BATCH_START: usize = 4;
 const BATCH_MAX: usize = 64;
 const CLAIMS_MAX: usize = 1024;
 
@@ -48,13 +47,24 @@ pub struct LateJoin {
     pub blocks_for: Duration,
 }
 
+impl LateJoin {
+    /// Until when an arrival of the request must be followed by a removal. A short claim needs none once the pauses are as long
+    /// as its TTL.
+    fn watched_until(&self) -> Moment {
+        self.since + if self.blocks_for <= PAUSE_MAX { 4 * PAUSE_MAX } else { LATE_MAX }
+    }
+}
+
 /// The schedule of the removals. It does no I/O and reads no clock. Not part of the stable API.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Evictions {
     due: BTreeMap<(Moment, ClaimId), LateJoin>,
-    paused_until: Moment,
-    /// How many removals the next batch may have. The previous batch raises it.
-    allowance: Arc<AtomicUsize>,
+    /// When the latest batch was taken.
+    taken: Moment,
+    /// The pause that preceded the latest batch.
+    pause: Duration,
+    /// The latest batch's size once it has succeeded promptly, and otherwise 0.
+    served: Arc<AtomicUsize>,
 }
 
 /// Removals that are due. Not part of the stable API.
@@ -63,11 +73,11 @@ pub struct EvictionBatch {
     /// They are evictions, because a release can hand the lock to a local waiter, which is wrong if the claim has been queued again
     /// behind another holder.
     pub leaves: Vec<Leave>,
-    allowance: Arc<AtomicUsize>,
+    served: Arc<AtomicUsize>,
 }
 
 impl EvictionBatch {
-    /// Sends the removals, and waits up to `timeout`. The answers decide only the next batch's size, because each removal is
+    /// Sends the removals, and waits up to `timeout`. The answers decide only the next batch's size and time, because each removal is
     /// repeated in any case.
     ///
     /// # Cancel safety
@@ -79,14 +89,8 @@ impl EvictionBatch {
         let sent = clock.now();
         let answers = clock.in_time(sent + timeout, engine.leave(&self.leaves)).await;
         if answers.is_some_and(|all| all.iter().all(Result::is_ok)) && clock.now().since(sent) <= PROMPT {
-            self.allowance.store((2 * self.leaves.len()).clamp(BATCH_START, BATCH_MAX), Relaxed);
+            self.served.store(self.leaves.len(), Relaxed);
         }
-    }
-}
-
-impl Default for Evictions {
-    fn default() -> Self {
-        Self { due: BTreeMap::new(), paused_until: Moment::BOOT, allowance: Arc::new(BATCH_START.into()) }
     }
 }
 
@@ -103,16 +107,20 @@ impl Evictions {
     }
 
     fn schedule(&mut self, late: LateJoin, now: Moment, pause: Duration) {
-        // Once the pause has grown to its maximum, a short claim would expire as soon as it is removed.
-        let age_max = if late.blocks_for <= PAUSE_MAX { 4 * PAUSE_MAX } else { LATE_MAX };
-        if now.since(late.since) <= age_max {
+        if now <= late.watched_until() {
             self.due.insert((now + pause, late.claim.id), late);
         }
     }
 
     /// When to call [`take`](Self::take) next.
     pub fn next_due(&self) -> Moment {
-        self.due.first_key_value().map_or(Moment::NEVER, |((at, _), _)| self.paused_until.max(*at))
+        self.due
+            .first_key_value()
+            .map_or(Moment::NEVER, |((at, _), _)| (self.taken + self.next_pause()).max(*at))
+    }
+
+    fn next_pause(&self) -> Duration {
+        if self.served.load(Relaxed) > 0 { PAUSE_MIN } else { (2 * self.pause).clamp(PAUSE_MIN, PAUSE_MAX) }
     }
 
     /// Returns up to `most` removals, if any are due.
@@ -120,8 +128,11 @@ impl Evictions {
         if now < self.next_due() {
             return None;
         }
-        self.paused_until = now + PAUSE_MIN;
-        let (mut leaves, most) = (Vec::new(), most.min(self.allowance.swap(1, Relaxed)));
+        (self.taken, self.pause) = (now, self.next_pause());
+        // While the batches back off, a claim's last removal may never get its turn.
+        self.due.retain(|_, late| now <= late.watched_until() + 2 * PAUSE_MAX);
+        let most = most.min((2 * self.served.swap(0, Relaxed)).clamp(1, BATCH_MAX));
+        let mut leaves = Vec::new();
         while leaves.len() < most
             && let Some(entry) = self.due.first_entry().filter(|entry| entry.key().0 <= now)
         {
@@ -130,7 +141,7 @@ impl Evictions {
             let pause = (now.since(late.since) / 4).clamp(PAUSE_MIN, PAUSE_MAX);
             self.schedule(late, now, pause);
         }
-        Some(EvictionBatch { leaves, allowance: Arc::clone(&self.allowance) })
+        Some(EvictionBatch { leaves, served: Arc::clone(&self.served) })
     }
 }
 
@@ -143,11 +154,13 @@ mod tests {
         LateJoin { claim, since: Moment::BOOT, blocks_for: Duration::from_secs(seconds) }
     }
 
-    /// Every batch with its time, until none is due any more.
-    fn batches(mut evictions: Evictions) -> Vec<(Moment, Vec<Leave>)> {
+    /// Every batch with its time, until none is due any more. Each succeeds promptly if `is_prompt` says so for its time.
+    fn batches(mut evictions: Evictions, is_prompt: impl Fn(Moment) -> bool) -> Vec<(Moment, Vec<Leave>)> {
         let next = || {
             let at = Some(evictions.next_due()).filter(|at| *at != Moment::NEVER)?;
-            Some((at, evictions.take(at, usize::MAX)?.leaves))
+            let EvictionBatch { leaves, served } = evictions.take(at, usize::MAX)?;
+            served.store(if is_prompt(at) { leaves.len() } else { 0 }, Relaxed);
+            Some((at, leaves))
         };
         std::iter::from_fn(next).collect()
     }
@@ -156,7 +169,8 @@ mod tests {
     fn a_claim_is_removed_until_its_request_can_no_longer_arrive() {
         let mut evictions = Evictions::default();
         evictions.add(late(1, 60), Moment::BOOT);
-        let times: Vec<_> = batches(evictions).into_iter().map(|(at, _)| at.since(Moment::BOOT)).collect();
+        let times: Vec<_> =
+            batches(evictions, |_| true).into_iter().map(|(at, _)| at.since(Moment::BOOT)).collect();
         assert_eq!((times[0], times.len()), (PAUSE_MIN, 48));
         assert!(times.windows(2).all(|pair| pair[1] - pair[0] <= PAUSE_MAX));
         assert!(times[46] <= LATE_MAX && times[47] > LATE_MAX);
@@ -170,14 +184,33 @@ mod tests {
     }
 
     #[test]
+    fn batches_back_off_in_an_outage_and_grow_after_it() {
+        let mut evictions = Evictions::default();
+        (0..100).for_each(|id| evictions.add(late(id, 60), Moment::BOOT));
+        let batches = batches(evictions, |at| at.since(Moment::BOOT) > 2 * PAUSE_MAX);
+        let first =
+            batches.iter().take(9).map(|(at, leaves)| (at.since(Moment::BOOT).as_secs(), leaves.len()));
+        let expected = [(1, 1), (3, 1), (7, 1), (15, 1), (31, 1), (61, 1), (62, 2), (63, 4), (64, 8)];
+        assert_eq!(first.collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn the_removals_end_although_the_engine_keeps_failing() {
+        let mut evictions = Evictions::default();
+        (0..100).for_each(|id| evictions.add(late(id, 60), Moment::BOOT));
+        let (last, _) = batches(evictions, |_| false).pop().unwrap();
+        assert!(last.since(Moment::BOOT) <= LATE_MAX + 3 * PAUSE_MAX);
+    }
+
+    #[test]
     fn many_claims_are_paced_and_do_not_displace_a_long_one() {
         let mut evictions = Evictions::default();
         evictions.add(late(0, 3600), Moment::BOOT);
         (1..5000).for_each(|id| evictions.add(late(id, 30), Moment::BOOT));
         assert_eq!(evictions.due.len(), CLAIMS_MAX);
-        let batches = batches(evictions);
+        let batches = batches(evictions, |_| true);
         assert_eq!(batches[0].1[0].claim.id, ClaimId(0));
-        assert!(batches[1..].iter().all(|(_, leaves)| leaves.len() == 1), "no batch is answered");
+        assert_eq!(batches.iter().map(|(_, leaves)| leaves.len()).max(), Some(BATCH_MAX));
         assert!(batches.windows(2).all(|pair| pair[1].0.since(pair[0].0) >= PAUSE_MIN));
     }
 }

@@ -116,12 +116,17 @@ impl Link {
         assert!(self.is_free().await);
     }
 
-    /// Makes 500 tries fail in an outage, so that each leaves a claim to evict.
-    async fn fail_many(&self, client: &Client) {
-        let mutexes: Vec<_> = (0..500).map(|n| client.mutex(&format!("m{n}")).unwrap().ttl(HOUR)).collect();
+    /// Makes 480 tries of so many clients fail in an outage, so that each leaves a claim to evict. Returns the clients.
+    async fn fail_many(&self, count: usize) -> Vec<Client> {
+        let env = Env { clock: self.clock.clone(), ..Env::system() };
+        let connect = |_| Client::builder(self.clone()).env(env.clone()).spawn().unwrap();
+        let clients: Vec<_> = (0..count).map(connect).collect();
+        let mutexes: Vec<_> =
+            (0..480).map(|n| clients[n % count].mutex(&format!("m{n}")).unwrap().ttl(HOUR)).collect();
         let tries = futures_util::future::join_all(mutexes.iter().map(|mutex| mutex.try_lock()));
         assert!(self.run(tries).await.iter().all(Result::is_err));
         self.pass(Duration::from_secs(1)).await;
+        clients
     }
 
     async fn is_free(&self) -> bool {
@@ -272,16 +277,18 @@ async fn nothing_is_repeated_if_no_request_can_arrive_late() {
 /// Kubernetes allows 20 requests a second by default, and refuses an acquisition behind a backlog of 1.5 s.
 #[tokio::test]
 async fn evictions_leave_room_on_a_slow_engine_and_keep_up_on_a_fast_one() {
-    for (leave_time, rates) in [(Duration::from_millis(50), 1..10), (Duration::ZERO, 30..65)] {
-        let (link, client) = Link::connect(Fault::Outage);
-        link.fail_many(&client).await;
-        link.wire.lock().unwrap().leave_time = leave_time;
+    // Each case has the number of clients, the milliseconds for a leave, the evictions a second, and the longest backlog.
+    for (clients, millis, rates, seconds) in [(1, 50, 1..10, 1), (40, 50, 1..10, 3), (1, 0, 30..65, 0)] {
+        let (link, _) = Link::connect(Fault::Outage);
+        let _clients = link.fail_many(clients).await;
+        link.wire.lock().unwrap().leave_time = Duration::from_millis(millis);
         link.pass(Duration::from_secs(10)).await;
         link.wire.lock().unwrap().backlog_max = Duration::ZERO;
         link.take_leaves();
         link.pass(MINUTE).await;
         let (rate, backlog) = (link.take_leaves().len() / 60, link.wire.lock().unwrap().backlog_max);
-        assert!(rates.contains(&rate) && backlog <= Duration::from_secs(1), "{rate} a second, {backlog:?}");
+        let is_fine = rates.contains(&rate) && backlog <= Duration::from_secs(seconds);
+        assert!(is_fine, "{clients} clients, {millis} ms: {rate} a second, and a backlog of {backlog:?}");
     }
 }
 
