@@ -1,5 +1,5 @@
-// Repeats the removal of claims whose request may still reach a replica, and would then block the lock for its minimum hold. The
-// pauses and the limits are those of core/src/client/evictions.rs, and ADR 85 gives the reasons.
+// Repeats the removal of claims whose request may still reach a replica, and would then block the lock for its minimum hold. It
+// follows core/src/client/evictions.rs, and ADR 85 gives the reasons.
 
 import { LinkedController, type Signal } from "./abort.js";
 import { HEDGE_MS } from "./call.js";
@@ -11,6 +11,7 @@ import { Sleeper, Timer } from "./time.js";
 
 const LATE_MAX_MS = 16 * 60_000;
 const [PAUSE_MIN_MS, PAUSE_MAX_MS] = [1000, 30_000];
+const PROMPT_MS = 250;
 const [ROUND_MAX, CLAIMS_MAX] = [64, 1024];
 
 export class Evictions {
@@ -32,26 +33,26 @@ export class Evictions {
   }
 
   /**
-   * Sends one request at a time. A failure ends the round, and the next round tries another address. That round starts later
-   * each time, because a lookup of the host that hangs keeps the process alive.
+   * Sends one request at a time. A slow answer or a failure ends the round and doubles the pause, so that the removals cannot
+   * overload the service, and a lookup of the host that hangs does not keep the process alive. After a failure, the next round
+   * tries another address.
    */
   async #run(): Promise<void> {
     const { service, closed } = this;
-    let [address, failedSince] = [service.preferred, Infinity];
+    let [address, pauseMs] = [service.preferred, PAUSE_MIN_MS];
     while (this.#late.length > 0 && !closed.aborted) {
-      const pauseMs = Math.min((now() - failedSince) / 4, PAUSE_MAX_MS);
-      await new Sleeper().sleep(Math.max(pauseMs, PAUSE_MIN_MS), closed);
+      await new Sleeper().sleep(pauseMs, closed);
       const due = this.#late.filter(({ due }) => due <= now() && !closed.aborted);
       for (const late of due.sort((a, b) => a.due - b.due).slice(0, ROUND_MAX)) {
-        const age = now() - late.since;
-        late.due = age > LATE_MAX_MS ? Infinity : now() + Math.min(age / 4, PAUSE_MAX_MS);
+        const sent = now();
+        late.due = sent + Math.min((sent - late.since) / 4, PAUSE_MAX_MS);
         const isAnswered = await this.#evict(late.claim, address);
-        failedSince = isAnswered ? Infinity : Math.min(failedSince, now());
-        if (isAnswered) continue;
-        address = (address + 1) % service.settings.urls.length;
-        break;
+        const isPrompt = isAnswered && now() - sent <= PROMPT_MS;
+        pauseMs = isPrompt ? PAUSE_MIN_MS : Math.min(2 * pauseMs, PAUSE_MAX_MS);
+        if (!isAnswered) address = (address + 1) % service.settings.urls.length;
+        if (!isPrompt) break;
       }
-      this.#late = this.#late.filter(({ due }) => due < Infinity);
+      this.#late = this.#late.filter(({ since }) => now() - since <= LATE_MAX_MS + PAUSE_MAX_MS);
     }
   }
 

@@ -6,6 +6,7 @@ import net from "node:net";
 import { describe, test, type TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
+import { Evictions } from "../dist/evictions.js";
 import { evaluate, sqlite } from "./support/native.js";
 import { eventually } from "./support/process.js";
 import { type Answer, listen, problem, SILENCE } from "./support/proxy.js";
@@ -105,6 +106,23 @@ describe("late requests", { concurrency: true }, () => {
     await sleep(2 * QUIET_MS);
     // The withdrawal itself sends up to two.
     assert.ok(seen.cancels <= 2, String(seen.cancels));
+  });
+
+  test("the removals back off from a slow service, and not from a prompt one", async (t) => {
+    const removals = (delayMs: number) => {
+      const [seen, closed] = [{ count: 0 }, new AbortController()];
+      const send = () => ((seen.count += 1), sleep(delayMs, {}));
+      const service = { preferred: 0, latencyMs: 0, settings: { urls: [""] }, send };
+      const evictions = new Evictions(service as never, closed.signal);
+      for (let n = 0; n < 20; n++) evictions.add({ unanswered: 1 } as never, 600_000, performance.now());
+      t.after(() => closed.abort());
+      return seen;
+    };
+    const [slow, prompt] = [removals(300), removals(0)];
+    await eventually(() => slow.count > 0);
+    await sleep(QUIET_MS);
+    assert.ok(slow.count <= 2, String(slow.count));
+    await eventually(() => prompt.count >= 20);
   });
 
   // An outage can lose a reset, and a proxy would then keep the connection until its idle timeout.

@@ -72,7 +72,7 @@ pub struct Evictions {
 pub struct EvictionBatch {
     /// They are evictions, because a release can hand the lock to a local waiter, which is wrong if the claim has been queued again
     /// behind another holder.
-    pub leaves: Vec<Leave>,
+    leaves: Vec<Leave>,
     served: Arc<AtomicUsize>,
 }
 
@@ -123,7 +123,7 @@ impl Evictions {
         if self.served.load(Relaxed) > 0 { PAUSE_MIN } else { (2 * self.pause).clamp(PAUSE_MIN, PAUSE_MAX) }
     }
 
-    /// Returns up to `most` removals, if any are due.
+    /// Returns up to `most` removals, if any are due. An overloaded caller passes 0, and the batches then back off too.
     pub fn take(&mut self, now: Moment, most: usize) -> Option<EvictionBatch> {
         if now < self.next_due() {
             return None;

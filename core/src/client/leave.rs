@@ -57,6 +57,8 @@ pub(crate) struct Leaving {
     pub(crate) failures: u32,
     /// Whether this withdraws a claim whose `join` or try may still arrive.
     pub(super) may_join_late: bool,
+    /// How long that late request would block the lock.
+    blocks_for: Duration,
     /// Keeps a withdrawn claim counted in the window, the limit on this client's pending claims for the lock, until the engine
     /// answers or fails.
     slot: Option<Withdrawal>,
@@ -68,7 +70,16 @@ pub(crate) struct Leaving {
 
 impl Leaving {
     pub(super) fn new(leave: Leave, until: Moment) -> Self {
-        Self { leave, until, failures: 0, may_join_late: false, _release: None, slot: None, caller: None }
+        Self {
+            leave,
+            until,
+            failures: 0,
+            may_join_late: false,
+            blocks_for: Duration::MAX,
+            _release: None,
+            slot: None,
+            caller: None,
+        }
     }
 
     /// Records that the engine has answered or failed the request, and so is no longer working on it.
@@ -83,7 +94,8 @@ impl Leaving {
     /// Ends a claim whose caller never got the lock. No work was done under it, so its minimum hold does not apply.
     pub(super) fn withdrawal(claim: ClaimRef, (ttl, at_least): (Duration, Duration), now: Moment) -> Self {
         let manner = if at_least.is_zero() { Manner::Release } else { Manner::Evict };
-        Self::new(Leave { claim, manner }, now + ttl.max(at_least))
+        let blocks_for = ttl.max(at_least);
+        Self { blocks_for, ..Self::new(Leave { claim, manner }, now + blocks_for) }
     }
 
     pub(super) fn in_window(self, window: &Arc<Window>) -> Self {
@@ -192,7 +204,7 @@ impl Shared {
     pub(super) fn follow_up(&self, leaving: &Leaving) {
         if leaving.may_join_late {
             let (claim, now) = (leaving.leave.claim.clone(), self.env.now());
-            let late = LateJoin { claim, since: now, blocks_for: leaving.until.since(now) };
+            let late = LateJoin { claim, since: now, blocks_for: leaving.blocks_for };
             self.registry.evict_repeatedly(late, now);
         }
     }

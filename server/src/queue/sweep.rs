@@ -50,12 +50,14 @@ impl Service {
         let evict = async {
             loop {
                 self.env.clock.sleep_until(self.env.now() + SWEEP_INTERVAL).await;
-                let most = self.engine.info().batch_max.max(1);
-                let Some(mut batch) = lock(&self.evictions).take(self.env.now(), most) else { continue };
-                batch.leaves.retain(|leave| !self.limiter(&leave.claim.name).is_holding_back());
-                // This has a task of its own, so that an engine that hangs does not stop other engines' evictions.
-                let (engine, clock) = (Arc::clone(&self.engine), Arc::clone(&self.env.clock));
-                tokio::spawn(async move { batch.send(&*engine, &*clock, ENGINE_TIMEOUT).await });
+                for (evictions, limiter) in self.evictions.iter().zip(&self.limiters) {
+                    let most =
+                        if limiter.is_holding_back() { 0 } else { self.engine.info().batch_max.max(1) };
+                    let Some(batch) = lock(evictions).take(self.env.now(), most) else { continue };
+                    // This has a task of its own, so that an engine that hangs delays no other engine's evictions.
+                    let (engine, clock) = (Arc::clone(&self.engine), Arc::clone(&self.env.clock));
+                    tokio::spawn(async move { batch.send(&*engine, &*clock, ENGINE_TIMEOUT).await });
+                }
             }
         };
         tokio::join!(expire, compare, evict);

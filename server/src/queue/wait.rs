@@ -118,8 +118,10 @@ async fn run(service: Arc<Service>, waiter: Arc<Waiter>, wanted: Wait) {
     if !task.wanted.keyed
         && !matches!(end, End::Held { .. })
         && let Some(late) = lock(&task.late_join).take()
+        && let Some(evictions) =
+            service.lane_of(Some(&late.claim.name)).and_then(|lane| service.evictions.get(lane))
     {
-        lock(&service.evictions).add(late, service.env.now());
+        lock(evictions).add(late, service.env.now());
     }
     let outcome = match end {
         End::Held { .. } => Some("acquired"),

@@ -76,11 +76,12 @@ pub(crate) struct Service {
     pub(crate) access: Access,
     pub(crate) claims: Claims,
     /// The removals of claims whose key this replica has generated and given to no caller, and whose `join` may still arrive.
-    pub(crate) evictions: Mutex<Evictions>,
+    /// Each lane has its own, because they back off from an engine that fails.
+    pub(crate) evictions: Vec<Mutex<Evictions>>,
     pub(crate) load: Load,
     /// Limits the joins in flight. There is one limiter for each *lane*, a set of lock names that depend on the same servers, so
     /// that an engine that hangs delays no other engine.
-    limiters: Vec<Limiter>,
+    pub(crate) limiters: Vec<Limiter>,
     /// The outage state of each lane.
     health: Vec<Health>,
     pub(crate) waiters: Waiters,
@@ -120,7 +121,7 @@ impl Service {
         Ok(Self {
             home: if portable { String::new() } else { format!("{:016x}", env.rng.next() as u64) },
             claims: Claims::new(config.limits.claims),
-            evictions: Mutex::default(),
+            evictions: (0..lanes).map(|_| Mutex::default()).collect(),
             load: Load::new(&config.limits, &access, lanes),
             limiters: (0..lanes).map(|nth| Limiter::new(info(nth), Arc::clone(&env.clock))).collect(),
             health: (0..lanes).map(|_| Health::default()).collect(),

@@ -87,7 +87,7 @@ impl Service {
 
     /// The index of the name's *lane*, the set of lock names that depend on the same servers. Returns `None` if the service has
     /// routes, and the name is absent or matches none of them.
-    fn lane_of(&self, name: Option<&Name>) -> Option<usize> {
+    pub(crate) fn lane_of(&self, name: Option<&Name>) -> Option<usize> {
         self.engine.router().map_or(Some(0), |router| Some(router.route(name?).ok()?.lane))
     }
 }

@@ -14,10 +14,10 @@ use serde_json::json;
 use crate::support::{Service, eventually, new_key, within};
 use crate::tokens::TokensFile;
 
-/// A memory engine that holds back every `join` and try of the names that start with `late`.
+/// An engine that holds back every `join` and try of the names that start with `late`, and fails the leaves of `late/dead`.
 #[derive(Debug)]
 struct Link {
-    memory: Memory,
+    engine: Arc<dyn Engine>,
     info: EngineInfo,
     held_back: Mutex<Vec<Claim>>,
     /// The names of the locks that have had an eviction.
@@ -26,10 +26,13 @@ struct Link {
 
 impl Link {
     fn new() -> Arc<Self> {
-        let memory = Memory::new(Env::system());
-        let mut info = memory.info().clone();
+        Self::over(Arc::new(Memory::new(Env::system())))
+    }
+
+    fn over(engine: Arc<dyn Engine>) -> Arc<Self> {
+        let mut info = engine.info().clone();
         (info.reach, info.portable_claims) = (Reach::Network, true);
-        Arc::new(Self { memory, info, held_back: Mutex::default(), evicted: Mutex::default() })
+        Arc::new(Self { engine, info, held_back: Mutex::default(), evicted: Mutex::default() })
     }
 
     fn hold_back(&self, claims: &[Claim]) -> Option<Reply<Standing>> {
@@ -48,15 +51,15 @@ impl Link {
     async fn recovers(&self, name: &str) {
         eventually(async || (self.evictions(name) > 0).then_some(())).await;
         let claim = self.held_back.lock().unwrap().iter().find(|claim| claim.name.as_str() == name).cloned();
-        assert!(matches!(self.memory.join(&[claim.unwrap()]).await[..], [Ok(Standing::Held { .. })]));
-        let mutex = Client::new(self.memory.clone()).unwrap().mutex(name).unwrap();
+        assert!(matches!(self.engine.join(&[claim.unwrap()]).await[..], [Ok(Standing::Held { .. })]));
+        let mutex = Client::builder_dyn(self.engine.clone()).spawn().unwrap().mutex(name).unwrap();
         within(mutex.lock()).await.unwrap().release().await.unwrap();
     }
 }
 
 impl Wrapper for Link {
     fn inner(&self) -> &dyn Engine {
-        &self.memory
+        &*self.engine
     }
 
     fn info(&self) -> &EngineInfo {
@@ -64,15 +67,19 @@ impl Wrapper for Link {
     }
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
-        self.hold_back(claims).unwrap_or_else(|| self.memory.join(claims))
+        self.hold_back(claims).unwrap_or_else(|| self.engine.join(claims))
     }
 
     fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
-        self.hold_back(claims).unwrap_or_else(|| self.memory.try_claim(claims))
+        self.hold_back(claims).unwrap_or_else(|| self.engine.try_claim(claims))
     }
 
     fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
-        let reply = self.memory.leave_checked(claims);
+        if claims.iter().any(|leave| leave.claim.name.as_str().starts_with("late/dead")) {
+            let error = Error::new(ErrorKind::Unavailable, "leave", "the engine is down");
+            return Reply::ready(claims.iter().map(|_| Err(error.clone())).collect());
+        }
+        let reply = self.engine.leave_checked(claims);
         let evictions = claims.iter().filter(|leave| leave.manner == Manner::Evict);
         self.evicted.lock().unwrap().extend(evictions.map(|leave| leave.claim.name.to_string()));
         reply
@@ -88,6 +95,21 @@ async fn a_replica_removes_a_late_claim_only_if_it_has_generated_the_key() {
     service.http.post("/v1/acquire", json!({"name": "late/m", "ttl_ms": 600_000})).await.expect(503);
     link.recovers("late/m").await;
     assert_eq!(link.evictions("late/keyed"), 0, "its caller may join again at another replica");
+}
+
+#[tokio::test]
+async fn an_engine_that_is_down_does_not_delay_the_evictions_of_another() {
+    let folder = leasehold_testkit::scratch().unwrap();
+    let file = folder.path().join("leasehold.toml");
+    let routes = "engines = { a.url = 'sqlite:a.db', b.url = 'sqlite:b.db' }
+                  routes = [{ pattern = 'late/dead/*', engine = 'a' }, { pattern = '**', engine = 'b' }]";
+    std::fs::write(&file, routes).unwrap();
+    let link = Link::over(leasehold_server::open(&format!("config:{}", file.display())).await.unwrap());
+    let service = Service::over(link.clone(), |_| {}).await;
+    for name in (0..20).map(|n| format!("late/dead/{n}")).chain(["late/m".to_owned()]) {
+        service.http.post("/v1/acquire", json!({"name": name, "ttl_ms": 600_000})).await.expect(503);
+    }
+    link.recovers("late/m").await;
 }
 
 #[tokio::test]

@@ -32,6 +32,8 @@ use crate::world::watch::Watch;
 /// When all tasks are done, everything must have been left this soon: a failed `leave` is repeated after a second
 /// at the most.
 const CLEAN_AFTER: Duration = Duration::from_secs(3);
+/// After a storm, a client's evictions pause for up to 30 s, and their batches then need 6 s to regain their full size.
+const EVICTIONS_RESUME: Duration = Duration::from_secs(36);
 
 /// More steps than this are no run any more, but somebody who spins.
 const STEPS_MAX: u64 = 1_000_000;
@@ -340,10 +342,13 @@ impl World {
         self.servers.iter().try_for_each(|server| leaks::late(&server.page()))
     }
 
-    /// Waits for the minimum holds and for one pause between removals, checks those removals, and then drops the clients.
+    /// Waits for the minimum holds, for the back-off of the removals and for one pause between them, checks those removals, and then drops the clients.
     fn close_after_evictions(&self) -> Result<(), Violation> {
         let now = self.executor.now();
-        self.until(now + now / 4 + nanos(self.plan.unit * 101 / 100 + CLEAN_AFTER), |_| false)?;
+        self.until(
+            now + now / 4 + nanos(self.plan.unit * 101 / 100 + EVICTIONS_RESUME + CLEAN_AFTER),
+            |_| false,
+        )?;
         let (open, clients): (_, Vec<_>) = (lock(&self.running).homes.iter_mut().enumerate())
             .filter_map(|(node, home)| Some(((node, home.life), home.client.take()?)))
             .unzip();
