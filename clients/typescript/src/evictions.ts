@@ -1,6 +1,8 @@
 // Repeats the removal of claims whose request may still reach a replica, and would then block the lock for its minimum hold. It
 // follows core/src/client/evictions.rs, and ADR 85 gives the reasons.
 
+import dns from "node:dns/promises";
+
 import { LinkedController, type Signal } from "./abort.js";
 import { HEDGE_MS } from "./call.js";
 import { type Claim, fieldsOf } from "./claim.js";
@@ -34,8 +36,7 @@ export class Evictions {
 
   /**
    * Sends one request at a time. A slow answer or a failure ends the round and doubles the pause, so that the removals cannot
-   * overload the service, and a lookup of the host that hangs does not keep the process alive. After a failure, the next round
-   * tries another address.
+   * overload the service. After a failure, the next round tries another address.
    */
   async #run(): Promise<void> {
     const { service, closed } = this;
@@ -64,6 +65,12 @@ export class Evictions {
     const reply = await this.service.send(address, request, { signal, warn: ignore }).catch(ignore);
     timer.clear();
     signal.dispose();
+    // The request's lookup of the host may hang, which keeps the process alive. This one ends at about the same time, so the
+    // process can exit before the next request starts another.
+    const url = this.service.settings.urls[address];
+    if (!reply && url && !this.closed.aborted) {
+      await dns.lookup(new URL(url).hostname.replace(/[[\]]/g, "")).catch(ignore);
+    }
     return !!reply;
   }
 }

@@ -1,6 +1,7 @@
 // Requests to acquire that reach the service after their claim has ended.
 
 import assert from "node:assert/strict";
+import dns from "node:dns/promises";
 import { once } from "node:events";
 import net from "node:net";
 import { describe, test, type TestContext } from "node:test";
@@ -48,6 +49,17 @@ async function setUp(t: TestContext, fail?: () => Answer | Promise<Answer>) {
 }
 /** Makes a late claim outlast the test. */
 const LATE = { at_least_ms: LONG.ttlMs, first_ttl_ms: undefined };
+
+/** Has 20 claims removed at a service that answers with `answer`, and counts the requests. */
+function removals(t: TestContext, answer: () => Promise<object>, url = "http://127.0.0.1") {
+  const [seen, closed] = [{ count: 0 }, new AbortController()];
+  const send = () => ((seen.count += 1), answer());
+  const service = { preferred: 0, latencyMs: 0, settings: { urls: [url] }, send };
+  const evictions = new Evictions(service as never, closed.signal);
+  for (let n = 0; n < 20; n++) evictions.add({ unanswered: 1 } as never, 600_000, performance.now());
+  t.after(() => closed.abort());
+  return seen;
+}
 
 describe("late requests", { concurrency: true }, () => {
   for (const [name, fail] of Object.entries(FAILURES)) {
@@ -109,20 +121,25 @@ describe("late requests", { concurrency: true }, () => {
   });
 
   test("the removals back off from a slow service, and not from a prompt one", async (t) => {
-    const removals = (delayMs: number) => {
-      const [seen, closed] = [{ count: 0 }, new AbortController()];
-      const send = () => ((seen.count += 1), sleep(delayMs, {}));
-      const service = { preferred: 0, latencyMs: 0, settings: { urls: [""] }, send };
-      const evictions = new Evictions(service as never, closed.signal);
-      for (let n = 0; n < 20; n++) evictions.add({ unanswered: 1 } as never, 600_000, performance.now());
-      t.after(() => closed.abort());
-      return seen;
-    };
-    const [slow, prompt] = [removals(300), removals(0)];
+    const [slow, prompt] = [removals(t, () => sleep(300, {})), removals(t, () => sleep(0, {}))];
     await eventually(() => slow.count > 0);
-    await sleep(QUIET_MS);
+    await sleep(2 * QUIET_MS);
     assert.ok(slow.count <= 2, String(slow.count));
     await eventually(() => prompt.count >= 20);
+  });
+
+  // Lookups cannot be cancelled, so overlapping ones would keep the process alive.
+  test("a failed removal is not repeated while a lookup of the host hangs", async (t) => {
+    const dnsIsBack = new AbortController();
+    t.mock.method(dns, "lookup", (host: string) =>
+      host === "hangs" ? once(dnsIsBack.signal, "abort") : sleep(0),
+    );
+    const seen = removals(t, () => Promise.reject(new Error("no answer")), "http://hangs");
+    await eventually(() => seen.count > 0);
+    await sleep(QUIET_MS);
+    assert.equal(seen.count, 1);
+    dnsIsBack.abort();
+    await eventually(() => seen.count > 1);
   });
 
   // An outage can lose a reset, and a proxy would then keep the connection until its idle timeout.
