@@ -1,6 +1,7 @@
 """An exception between a grant and its caller's receiving the guard undoes the acquisition."""
 
 import asyncio  # noqa: F401  # The statements in WAYS use it.
+import gc
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -36,11 +37,15 @@ def interrupting(step: int, is_armed: Callable[[], object]) -> Iterator[None]:
         if kind in ("call", "c_return") and is_ours and is_armed() and next(steps) == step:
             raise Interrupt
 
+    # An earlier interrupt can leave a suspended generator in a cycle. Its finalizer would receive this one,
+    # and cannot raise it.
+    gc.disable()
     sys.setprofile(profile)
     try:
         yield
     finally:
         sys.setprofile(None)
+        gc.enable()
 
 
 def in_own_context(test: Callable[..., None]) -> Callable[..., None]:
