@@ -5,30 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
-use leasehold_core::clock::{Clock, Moment, Sleep};
+use leasehold_core::clock::Sleep;
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{
     Claim, Client, Engine, EngineInfo, Env, ErrorKind, Guard, Memory, Page, Query, Reply, Result, Standing,
 };
-use tokio::sync::watch;
 
-#[derive(Debug, Default)]
-struct Time(watch::Sender<Moment>);
-
-impl Clock for Time {
-    fn now(&self) -> Moment {
-        *self.0.borrow()
-    }
-
-    fn wall_micros(&self) -> u64 {
-        self.now().as_nanos() / 1000
-    }
-
-    fn sleep_until(&self, at: Moment) -> Sleep {
-        let mut time = self.0.subscribe();
-        Box::pin(async move { drop(time.wait_for(|now| *now >= at).await) })
-    }
-}
+use crate::together::ManualClock;
 
 /// Answers new claims late, and must not be listed.
 #[derive(Clone, Debug)]
@@ -42,14 +25,14 @@ struct Distant {
 
 impl Distant {
     fn new(delay_ms: u64) -> Self {
-        let time = Arc::new(Time::default());
+        let time = Arc::new(ManualClock::default());
         let env = Env { clock: time.clone(), ..Env::system() };
         tokio::spawn(async move {
             loop {
                 for _ in 0..20 {
                     tokio::task::yield_now().await;
                 }
-                time.0.send_modify(|now| *now = *now + Duration::from_millis(50));
+                time.advance(Duration::from_millis(50));
             }
         });
         let (memory, delay) = (Memory::new(env.clone()), Duration::from_millis(delay_ms));

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use leasehold_core::clock::{BootClock, Clock, Env, Moment, Sleep};
-use tokio::sync::watch;
+use tokio::sync::Notify;
 
 /// An environment with this clock and the system's randomness.
 pub fn env(clock: &Arc<impl Clock>) -> Env {
@@ -16,20 +16,27 @@ pub fn env(clock: &Arc<impl Clock>) -> Env {
 /// A clock that moves only when the test moves it. By default, both of its readings start at zero.
 #[derive(Debug, Default)]
 pub struct ManualClock {
-    now: watch::Sender<Moment>,
+    nanos: Arc<AtomicU64>,
     wall_micros: AtomicU64,
+    /// A `watch` channel would wake the sleepers in a random order.
+    moved: Arc<Notify>,
 }
 
 impl ManualClock {
     /// A clock with these readings.
     pub fn new(now: Moment, wall_micros: u64) -> Self {
-        Self { now: watch::Sender::new(now), wall_micros: wall_micros.into() }
+        Self {
+            nanos: Arc::new(now.as_nanos().into()),
+            wall_micros: wall_micros.into(),
+            moved: Arc::default(),
+        }
     }
 
     /// Advances both readings, and ends the sleeps that are due.
     pub fn advance(&self, span: Duration) {
         self.wall_micros.fetch_add(span.as_micros() as u64, SeqCst);
-        self.now.send_modify(|now| *now = *now + span);
+        self.nanos.fetch_add(span.as_nanos() as u64, SeqCst);
+        self.moved.notify_waiters();
     }
 
     /// Advances by a second, and lets the tasks of a single-threaded runtime do what is due.
@@ -43,7 +50,8 @@ impl ManualClock {
 
     /// Sets only the time since boot. An earlier time simulates a reboot.
     pub fn set_uptime(&self, uptime: Duration) {
-        self.now.send_replace(Moment::BOOT + uptime);
+        self.nanos.store(uptime.as_nanos() as u64, SeqCst);
+        self.moved.notify_waiters();
     }
 
     /// Sets only the wall clock.
@@ -54,7 +62,7 @@ impl ManualClock {
 
 impl Clock for ManualClock {
     fn now(&self) -> Moment {
-        *self.now.borrow()
+        Moment::from_nanos(self.nanos.load(SeqCst))
     }
 
     fn wall_micros(&self) -> u64 {
@@ -62,11 +70,14 @@ impl Clock for ManualClock {
     }
 
     fn sleep_until(&self, at: Moment) -> Sleep {
-        let mut now = self.now.subscribe();
+        let (nanos, moved) = (Arc::clone(&self.nanos), Arc::clone(&self.moved));
         Box::pin(async move {
-            if now.wait_for(|now| *now >= at).await.is_err() {
-                // The clock was dropped, so it never reaches `at`.
-                pending().await
+            loop {
+                let next = moved.notified();
+                if nanos.load(SeqCst) >= at.as_nanos() {
+                    return;
+                }
+                next.await;
             }
         })
     }
