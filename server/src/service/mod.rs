@@ -173,8 +173,7 @@ impl Service {
     /// The limiter for requests to the engine that serves this name. A name that matches no route gets the first limiter; the
     /// engine rejects its request anyway.
     pub(crate) fn limiter(&self, name: &Name) -> &Limiter {
-        let route = self.target(name).ok().and_then(|target| target.route);
-        route.and_then(|route| self.limiters.get(route.lane)).unwrap_or(&self.limiters[0])
+        self.lane_of(Some(name)).and_then(|lane| self.limiters.get(lane)).unwrap_or(&self.limiters[0])
     }
 
     /// Awaits an engine request for at most [`ENGINE_TIMEOUT`].
