@@ -1,8 +1,6 @@
 // Repeats the removal of claims whose request may still reach a replica, and would then block the lock for its minimum hold. It
 // follows core/src/client/evictions.rs, and ADR 85 gives the reasons.
 
-import dns from "node:dns/promises";
-
 import { LinkedController, type Signal } from "./abort.js";
 import { HEDGE_MS } from "./call.js";
 import { type Claim, fieldsOf } from "./claim.js";
@@ -62,15 +60,10 @@ export class Evictions {
     const timer = new Timer(HEDGE_MS + 2 * this.service.latencyMs, () => signal.abort());
     const request = protocol.release({ ...fieldsOf(claim), cancel: true });
     const ignore = () => undefined;
-    const reply = await this.service.send(address, request, { signal, warn: ignore }).catch(ignore);
+    const control = { signal, warn: ignore, isUnawaited: true };
+    const reply = await this.service.send(address, request, control).catch(ignore);
     timer.clear();
     signal.dispose();
-    // The request's lookup of the host may hang, which keeps the process alive. This one ends at about the same time, so the
-    // process can exit before the next request starts another.
-    const url = this.service.settings.urls[address];
-    if (!reply && url && !this.closed.aborted) {
-      await dns.lookup(new URL(url).hostname.replace(/[[\]]/g, "")).catch(ignore);
-    }
     return !!reply;
   }
 }

@@ -5,6 +5,7 @@ import tls from "node:tls";
 
 import { onAbort, type Signal } from "./abort.js";
 import { now } from "./clock.js";
+import { lookUpAlone } from "./lookup.js";
 import { ResponseReader } from "./response.js";
 
 /** Below the idle timeouts of the service (75 s) and of common load balancers (60 s). */
@@ -23,6 +24,8 @@ export interface HttpRequest {
   signal: Signal;
   /** How long the service may delay its answer. */
   waitMs?: number | undefined;
+  /** Whether no caller awaits the request. Its new connection uses `lookUpAlone`, so a failure is no sign of a connection limit. */
+  isUnawaited?: boolean | undefined;
   /** Called when the request has a connection, and so may take effect. */
   onSent: () => void;
 }
@@ -41,7 +44,7 @@ export class Connections {
   /** For each unanswered request on a new connection: when its response is due, not counting the network's latency. */
   readonly #unanswered = new Map<HttpRequest, number>();
   #refused = { count: 0, at: -Infinity };
-  readonly #connect: () => net.Socket;
+  readonly #connect: (options: { lookup?: net.LookupFunction }) => net.Socket;
   readonly #host: string;
   readonly #prefix: string;
 
@@ -53,7 +56,10 @@ export class Connections {
     const isSecure = protocol === "https:";
     const target = { host: hostname.replace(/[[\]]/g, ""), port: Number(port || (isSecure ? 443 : 80)) };
     const servername = net.isIP(target.host) ? undefined : target.host;
-    this.#connect = () => (isSecure ? tls.connect({ ...target, ...pem, servername }) : net.connect(target));
+    this.#connect = (options) =>
+      isSecure
+        ? tls.connect({ ...target, ...pem, servername, ...options })
+        : net.connect({ ...target, ...options });
     this.#host = host;
     this.#prefix = url.slice(origin.length);
   }
@@ -62,16 +68,18 @@ export class Connections {
     for (;;) {
       request.signal.throwIfAborted();
       const reused = this.#idle.pop();
-      if (!reused) this.#unanswered.set(request, now() + (request.waitMs ?? 0));
+      const options = request.isUnawaited ? { lookup: lookUpAlone } : {};
+      const probesLimit = !reused && !request.isUnawaited;
+      if (probesLimit) this.#unanswered.set(request, now() + (request.waitMs ?? 0));
       try {
-        return await (reused ?? new Connection(this.#connect(), this.#idle)).exchange(
+        return await (reused ?? new Connection(this.#connect(options), this.#idle)).exchange(
           this.#format(request),
           request,
         );
       } catch (error) {
         // The peer may close an idle connection at any moment. All requests of this client are safe to repeat.
         const { code } = error as NodeJS.ErrnoException;
-        if (!reused && !request.signal.aborted) this.noteRefusal();
+        if (probesLimit && !request.signal.aborted) this.noteRefusal();
         if (!reused || (code !== "ECONNRESET" && code !== "EPIPE")) throw error;
       } finally {
         this.#unanswered.delete(request);

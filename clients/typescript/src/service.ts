@@ -25,7 +25,7 @@ export interface Reply<T> {
   address: number;
 }
 
-type Control = Pick<HttpRequest, "signal"> & { onSent?: () => void; warn?: Warn };
+type Control = Pick<HttpRequest, "signal" | "isUnawaited"> & { onSent?: () => void; warn?: Warn };
 
 /** The addresses of the service, and what a thread knows about them. */
 export class Service {
@@ -64,13 +64,13 @@ export class Service {
     const { connections } = address;
     const bearerToken = await this.bearerToken(control.signal, control.warn);
     const { path, waitMs, tally = { unanswered: 0 } } = request;
-    const { signal } = control;
+    const { signal, isUnawaited } = control;
     const onSent = () => {
       tally.unanswered += 1;
       control.onSent?.();
     };
     const send = (body: object | undefined) =>
-      connections.send({ signal, onSent, path, waitMs, body, bearerToken }).then(
+      connections.send({ signal, isUnawaited, onSent, path, waitMs, body, bearerToken }).then(
         (response) => {
           if (!isOutcomeUnknown(response)) tally.unanswered -= 1;
           return response;

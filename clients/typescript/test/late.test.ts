@@ -1,7 +1,6 @@
 // Requests to acquire that reach the service after their claim has ended.
 
 import assert from "node:assert/strict";
-import dns from "node:dns/promises";
 import { once } from "node:events";
 import net from "node:net";
 import { describe, test, type TestContext } from "node:test";
@@ -50,15 +49,14 @@ async function setUp(t: TestContext, fail?: () => Answer | Promise<Answer>) {
 /** Makes a late claim outlast the test. */
 const LATE = { at_least_ms: LONG.ttlMs, first_ttl_ms: undefined };
 
-/** Has 20 claims removed at a service that answers with `answer`, and counts the requests. */
-function removals(t: TestContext, answer: () => Promise<object>, url = "http://127.0.0.1") {
-  const [seen, closed] = [{ count: 0 }, new AbortController()];
-  const send = () => ((seen.count += 1), answer());
-  const service = { preferred: 0, latencyMs: 0, settings: { urls: [url] }, send };
-  const evictions = new Evictions(service as never, closed.signal);
+/** Has 20 claims removed at a service that answers after `delayMs`, and collects the times of the requests. */
+function removals(t: TestContext, delayMs: number): number[] {
+  const [times, closed] = [[] as number[], new AbortController()];
+  const send = () => (times.push(performance.now()), sleep(delayMs, {}));
+  const evictions = new Evictions({ preferred: 0, latencyMs: 0, send } as never, closed.signal);
   for (let n = 0; n < 20; n++) evictions.add({ unanswered: 1 } as never, 600_000, performance.now());
   t.after(() => closed.abort());
-  return seen;
+  return times;
 }
 
 describe("late requests", { concurrency: true }, () => {
@@ -121,25 +119,11 @@ describe("late requests", { concurrency: true }, () => {
   });
 
   test("the removals back off from a slow service, and not from a prompt one", async (t) => {
-    const [slow, prompt] = [removals(t, () => sleep(300, {})), removals(t, () => sleep(0, {}))];
-    await eventually(() => slow.count > 0);
-    await sleep(2 * QUIET_MS);
-    assert.ok(slow.count <= 2, String(slow.count));
-    await eventually(() => prompt.count >= 20);
-  });
-
-  // Lookups cannot be cancelled, so overlapping ones would keep the process alive.
-  test("a failed removal is not repeated while a lookup of the host hangs", async (t) => {
-    const dnsIsBack = new AbortController();
-    t.mock.method(dns, "lookup", (host: string) =>
-      host === "hangs" ? once(dnsIsBack.signal, "abort") : sleep(0),
-    );
-    const seen = removals(t, () => Promise.reject(new Error("no answer")), "http://hangs");
-    await eventually(() => seen.count > 0);
-    await sleep(QUIET_MS);
-    assert.equal(seen.count, 1);
-    dnsIsBack.abort();
-    await eventually(() => seen.count > 1);
+    const [slow, prompt] = [removals(t, 300), removals(t, 0)];
+    await eventually(() => slow.length >= 3 && prompt.length >= 20);
+    // The pauses are 2 s and 4 s, and a stall can only lengthen them.
+    const [first = 0, , third = 0] = slow;
+    assert.ok(third - first >= 6000, String(slow));
   });
 
   // An outage can lose a reset, and a proxy would then keep the connection until its idle timeout.
