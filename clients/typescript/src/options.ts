@@ -11,8 +11,8 @@ export interface ClientOptions {
   /** Options of the URL, such as `{ schema: "leasehold" }`. One that is unknown or contradicts the URL is refused. */
   options?: Readonly<Record<string, string | number | boolean>> | undefined;
   /**
-   * The bearer token, or a function that returns the current one and is called for each request. The default is
-   * `LEASEHOLD_BEARER_TOKEN`.
+   * The bearer token, or a function that returns the current one and is called for each request, except for the removals of
+   * late claims. The default is `LEASEHOLD_BEARER_TOKEN`.
    */
   bearerToken?: string | (() => string | Promise<string>) | undefined;
   /** A file with the bearer token. It is read for each request, so it may change. */

@@ -62,7 +62,11 @@ export class Service {
     const address = this.#addresses[index];
     if (!address) throw new RangeError(`no address ${index}`);
     const { connections } = address;
-    const bearerToken = await this.bearerToken(control.signal, control.warn);
+    // The application's function may start timers or sockets, which would keep a finished program alive.
+    const bearerToken =
+      control.isUnawaited && this.bearerTokenCallback
+        ? this.settings.bearerToken
+        : await this.bearerToken(control.signal, control.warn);
     const { path, waitMs, tally = { unanswered: 0 } } = request;
     const { signal, isUnawaited } = control;
     const onSent = () => {

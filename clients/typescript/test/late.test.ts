@@ -148,6 +148,20 @@ describe("late requests", { concurrency: true }, () => {
     assert.deepEqual([await endOf("/v1/acquire"), await endOf("/v1/release")], ["closed", "closed"]);
   });
 
+  test("the removals send the latest bearer token, and do not call its function", async (t) => {
+    let calls = 0;
+    const [tokens, stop] = [[] as unknown[], new AbortController()];
+    const url = await listen(t, ({ route, request }) => {
+      if (route !== "release") return (stop.abort(), SILENCE);
+      tokens.push(request.headers.authorization);
+      return { status: 204, body: "" };
+    });
+    const locks = client(t, { url, bearerToken: () => `t${(calls += 1)}` });
+    await assert.rejects(locks.acquire("a", { ...KEPT, signal: stop.signal }), { name: "AbortError" });
+    await eventually(() => tokens.length > 1 && tokens.at(-1) === tokens.at(-2));
+    assert.equal(tokens.at(-1), `Bearer t${calls}`);
+  });
+
   test("the removals do not keep the process alive", async (t) => {
     const { url } = await setUp(t, FAILURES["a reset"]);
     const code = `import { Client } from "leasehold"; await new Client().withLock("a", { atLeastMs: 1 }, () => {});`;
