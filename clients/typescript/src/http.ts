@@ -5,8 +5,8 @@ import tls from "node:tls";
 
 import { onAbort, type Signal } from "./abort.js";
 import { now } from "./clock.js";
-import { lookUpAlone } from "./lookup.js";
 import { ResponseReader } from "./response.js";
+import { type Connect, connectUnawaited } from "./unawaited.js";
 
 /** Below the idle timeouts of the service (75 s) and of common load balancers (60 s). */
 const IDLE_MS = 30_000;
@@ -24,7 +24,7 @@ export interface HttpRequest {
   signal: Signal;
   /** How long the service may delay its answer. */
   waitMs?: number | undefined;
-  /** Whether no caller awaits the request. Its new connection uses `lookUpAlone`, so a failure is no sign of a connection limit. */
+  /** Whether no caller awaits the request. `connectUnawaited` may refuse it, so a failure is no sign of a connection limit. */
   isUnawaited?: boolean | undefined;
   /** Called when the request has a connection, and so may take effect. */
   onSent: () => void;
@@ -44,7 +44,7 @@ export class Connections {
   /** For each unanswered request on a new connection: when its response is due, not counting the network's latency. */
   readonly #unanswered = new Map<HttpRequest, number>();
   #refused = { count: 0, at: -Infinity };
-  readonly #connect: (options: { lookup?: net.LookupFunction }) => net.Socket;
+  readonly #connect: Connect;
   readonly #host: string;
   readonly #prefix: string;
 
@@ -68,11 +68,11 @@ export class Connections {
     for (;;) {
       request.signal.throwIfAborted();
       const reused = this.#idle.pop();
-      const options = request.isUnawaited ? { lookup: lookUpAlone } : {};
+      const connect = () => (request.isUnawaited ? connectUnawaited(this.#connect) : this.#connect({}));
       const probesLimit = !reused && !request.isUnawaited;
       if (probesLimit) this.#unanswered.set(request, now() + (request.waitMs ?? 0));
       try {
-        return await (reused ?? new Connection(this.#connect(options), this.#idle)).exchange(
+        return await (reused ?? new Connection(connect(), this.#idle)).exchange(
           this.#format(request),
           request,
         );

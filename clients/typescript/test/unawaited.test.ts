@@ -1,8 +1,10 @@
-// The DNS lookups for the removal of late claims. These tests share the thread's one lookup, so they run in turn.
+// The connections for the removal of late claims. These tests share the thread's limits, so they run in turn.
 
 import assert from "node:assert/strict";
 import dns from "node:dns";
+import net from "node:net";
 import { test, type TestContext } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 
 import { Evictions } from "../dist/evictions.js";
 import { Connections } from "../dist/http.js";
@@ -61,4 +63,20 @@ test("only the failed lookup of an awaited request counts as a refused connectio
     await assert.rejects(connections.send(request as never), /no such host/);
     assert.equal(connections.takeRefusals(-Infinity), isUnawaited ? 0 : 1);
   }
+});
+
+test("while an attempt to connect hangs, only awaited requests start another", async (t) => {
+  const connect = t.mock.method(net, "connect", () => Object.assign(new net.Socket(), { connecting: true }));
+  const start = (isUnawaited: boolean, signal: AbortSignal) => {
+    const before = connect.mock.callCount();
+    const request = { signal, path: "/", isUnawaited };
+    void assert.rejects(new Connections("http://127.0.0.1", {}).send(request as never));
+    return connect.mock.callCount() > before;
+  };
+  const first = new AbortController();
+  assert.ok(start(true, first.signal));
+  await sleep(300);
+  const whileHanging = [start(true, t.signal), start(false, t.signal)];
+  first.abort();
+  assert.deepEqual([...whileHanging, start(true, t.signal)], [false, true, true]);
 });
