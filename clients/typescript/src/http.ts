@@ -139,6 +139,8 @@ class Connection {
     private readonly idle: Connection[],
   ) {
     socket.unref().setNoDelay().setKeepAlive(true, 1000);
+    // Node forgets the `unref` if it tries a further address of the host.
+    socket.once("connect", () => socket.unref());
     socket.setTimeout(IDLE_MS).on("timeout", () => {
       if (!this.#open) this.close();
     });

@@ -169,4 +169,17 @@ describe("late requests", { concurrency: true }, () => {
     await eventually(() => program.child.exitCode !== null);
     assert.equal(await program.ended, 0, program.output);
   });
+
+  test("neither does their connection to a host's second address", async (t) => {
+    const { url } = await setUp(t, FAILURES["a reset"]);
+    const code = `import dns from "node:dns";
+      import { Client } from "leasehold";
+      const addresses = ["127.0.0.2", "127.0.0.1"].map((address) => ({ address, family: 4 }));
+      dns.lookup = (_, __, done) => process.nextTick(done, null, addresses);
+      await new Client().withLock("a", { atLeastMs: 1 }, () => {});
+      console.log(process.getActiveResourcesInfo());`;
+    const program = evaluate(t, code, { LEASEHOLD_URL: url.replace("127.0.0.1", "a.test") });
+    assert.equal(await program.ended, 0, program.output);
+    assert.doesNotMatch(program.output, /TCP/);
+  });
 });
