@@ -86,7 +86,10 @@ test("closing a client withdraws a reservation whose token it has not delivered"
   await locks.withLock("m", () => undefined);
   // If the engine answered before `reserve` has returned its promise, the token would be delivered at once.
   child.kill("SIGSTOP");
-  await eventually(() => readFileSync(`/proc/${child.pid}/stat`, "utf8").includes(") T "));
+  const status = () => readFileSync(`/proc/${child.pid}/status`, "utf8");
+  await eventually(() => status().includes("State:\tT ")).catch(() =>
+    assert.fail(`the service did not stop:\n${status()}`),
+  );
   const reserved = assert.rejects(locks.reserve("m", 600_000), { code: "closed" });
   child.kill("SIGCONT");
   // The engine answers meanwhile.
