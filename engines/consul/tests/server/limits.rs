@@ -78,8 +78,7 @@ async fn a_client_in_a_queue_keeps_two_connections() {
     assert_eq!(watched.len(), 1, "only the first waiter watches: {watched:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_client_renews_and_locks_at_the_connection_limit() {
+async fn renew_and_lock_at_the_connection_limit(rounds: u128) {
     let server = Server::start().unwrap();
     let engine = open(&url(&server)).await;
     // Use up all connections. The client keeps the one that it has, and gets none for the listener of its first
@@ -87,16 +86,30 @@ async fn a_client_renews_and_locks_at_the_connection_limit() {
     let others = connect_up_to(&server, 1000);
     assert!(others.len() < 200);
     let session = engine.store().open(LONG).await.unwrap().id;
-    let work = async |task: u128| {
+    let work = async |round: u128, task: u128| {
         for turn in 0..5 {
-            let claim = claim(&format!("m{task}"), 1 + task * 10 + turn);
+            let claim = claim(&format!("m{task}"), 1 + round * 100 + task * 10 + turn);
             let (standing, beat) = join(engine.join_one(&claim), engine.store().beat(&session)).await;
             token(&standing);
             beat.unwrap();
             engine.release(&claim).await;
         }
     };
-    within("all requests are answered", join_all((0..8).map(work))).await;
+    for round in 0..rounds {
+        within("all requests are answered", join_all((0..8).map(|task| work(round, task)))).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_renews_and_locks_at_the_connection_limit() {
+    renew_and_lock_at_the_connection_limit(1).await;
+}
+
+/// In a few of these rounds, the server closes a refused connection just as the client hands a request to it.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: 20,000 locks"]
+async fn no_request_hangs_on_a_connection_that_closes() {
+    renew_and_lock_at_the_connection_limit(500).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
