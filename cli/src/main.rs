@@ -91,7 +91,8 @@ fn main() -> ExitCode {
     end.into()
 }
 
-fn execute(cli: Cli) -> Result<End, Failure> {
+fn execute(mut cli: Cli) -> Result<End, Failure> {
+    cli.engine.url = cli.engine.url.map(engine::hide_secret).transpose()?;
     if matches!(cli.command, Command::Run(_) | Command::Elect(_)) && rustix::process::getpid().is_init() {
         return run::as_init();
     }
@@ -109,6 +110,7 @@ fn execute(cli: Cli) -> Result<End, Failure> {
             metrics::exported(&metrics, &name, source(), |source| run::run(source, *args, called))
         }
         Command::Elect(args) => {
+            metrics::leader::declare_candidate();
             metrics::exported(&args.metrics, &args.name, source(), |source| elect::elect(source, &args))
         }
         Command::Leader(args) => leader::leader(&source()?, &args),

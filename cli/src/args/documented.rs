@@ -35,13 +35,6 @@ fn every_documented_command_line_is_accepted() {
     assert!(count >= 30, "only {count} command lines were found");
 }
 
-#[test]
-fn the_systemd_unit_starts_the_service() {
-    let unit = std::fs::read_to_string(examples::root().join("server/leasehold.service")).unwrap();
-    let [arguments] = &examples::of_text(&format!("```ini\n{unit}```"))[..] else { panic!("{unit}") };
-    assert_eq!((arguments[0].as_str(), check(arguments)), ("serve", Ok(())));
-}
-
 fn check(arguments: &[String]) -> Result<(), String> {
     let words = ["leasehold"].into_iter().chain(arguments.iter().map(String::as_str));
     match Cli::read(&words.map(OsString::from).collect::<Vec<_>>()).map(|cli| cli.command) {

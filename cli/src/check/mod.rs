@@ -78,7 +78,7 @@ fn path(engine: &EngineArgs, args: &CheckArgs) -> Result<PathBuf, Failure> {
             Err(Failure::new(USAGE, "FILE and `--config` were both given; use one of them"))
         }
         (Some(path), None) => Ok(path.clone()),
-        (None, _) => Ok(Source::find(engine)?.config_path().unwrap_or(DEFAULT_FILE.as_ref()).to_owned()),
+        (None, _) => Ok(Source::find_url(engine)?.config_path().unwrap_or(DEFAULT_FILE.as_ref()).to_owned()),
     }
 }
 

@@ -40,6 +40,7 @@ pub(crate) fn elect(source: Source, args: &ElectArgs) -> Result<End, Failure> {
         let message = "an election's name is published in metrics, and this one may hold a password; pass the URL with `--engine`";
         return Err(Failure::new(USAGE, message));
     }
+    source.require_named("an election")?;
     let times = Times { ttl: args.ttl, at_most: None, grace: args.grace };
     crate::metrics::register_election(&source, &Name::new(&args.name)?);
     let mut plan = Plan::new(source, &args.name, times, &args.command)?;

@@ -17,12 +17,11 @@ pub(crate) struct EngineArgs {
     /// other users or other machines. `sqlite:/path/to/locks.db` shares locks between users, and a server such as
     /// `postgres://USER@HOST/DATABASE` shares them between machines. `leasehold engines` lists all engines.
     ///
-    /// Other users can read this argument with `ps`. If the URL contains a password, use --engine-file or
-    /// LEASEHOLD_ENGINE instead.
+    /// Jobs and elections have no default. The default is also refused if LEASEHOLD_URL names another engine.
     #[arg(long = "engine", global = true, value_name = "URL", help_heading = GLOBAL)]
     pub(crate) url: Option<String>,
 
-    /// Read the engine URL from a file, so that `ps` does not show the password [env: LEASEHOLD_ENGINE_FILE]
+    /// Read the engine URL from a file [env: LEASEHOLD_ENGINE_FILE]
     #[arg(long = "engine-file", global = true, value_name = "FILE", help_heading = GLOBAL)]
     #[arg(value_hint = ValueHint::FilePath)]
     pub(crate) file: Option<PathBuf>,

@@ -2,6 +2,8 @@
 
 mod args;
 pub(crate) mod config;
+mod default;
+mod hidden;
 pub(crate) mod observers;
 mod password;
 pub(crate) mod samples;
@@ -19,6 +21,7 @@ use crate::signals::{Either, Signals};
 use crate::{output, verbose};
 
 pub(crate) use args::{EngineArgs, GLOBAL};
+pub(crate) use hidden::hide_secret;
 pub(crate) use source::Source;
 
 /// How long the engine gets to confirm the release of this process's claims.

@@ -14,13 +14,15 @@ use leasehold::url::{EngineUrl, has_comment};
 
 use super::args::EngineArgs;
 use super::config::{self, Configured};
-use super::password;
 use super::url::{abbreviated, is_engine_url, is_sqlite, location};
+use super::{default, hidden, password};
 use crate::exit::{Failure, USAGE};
 
-const ENGINE: &str = "LEASEHOLD_ENGINE";
+pub(super) const ENGINE: &str = "LEASEHOLD_ENGINE";
 const ENGINE_FILE: &str = "LEASEHOLD_ENGINE_FILE";
 const CONFIG: &str = "LEASEHOLD_CONFIG";
+/// The origin of an engine that no option or variable names.
+const DEFAULT: &str = "the default: per user, on this machine";
 /// Bounds the read of a file that was named by mistake.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
@@ -45,7 +47,15 @@ fn refuse<T>(message: impl Into<String>) -> Result<T, Failure> {
 impl Source {
     /// Finds the engine and the sources of its login.
     pub(crate) fn find(args: &EngineArgs) -> Result<Self, Failure> {
+        Self::find_for(args, false)
+    }
+
+    /// Like [`find`](Self::find), but `is_service` says whether this process is the lock service.
+    pub(crate) fn find_for(args: &EngineArgs, is_service: bool) -> Result<Self, Failure> {
         let mut source = Self::find_url(args)?;
+        if source.origin == DEFAULT {
+            default::check_library_url(&source.url, is_service)?;
+        }
         source.password_command = match &args.password_command {
             Some(command) if command.is_empty() => {
                 return refuse(
@@ -69,6 +79,11 @@ impl Source {
         Ok(source)
     }
 
+    /// Refuses the default engine for `what`, which must happen once among all hosts.
+    pub(crate) fn require_named(&self, what: &str) -> Result<(), Failure> {
+        if self.origin == DEFAULT { Err(default::unnamed(what)) } else { Ok(()) }
+    }
+
     /// Whether an option names a different engine than the environment does. The environment's password is then not meant
     /// for this engine.
     fn overrides_environment(&self) -> bool {
@@ -78,8 +93,8 @@ impl Source {
             && !self.is_inherited()
     }
 
-    /// Takes the URL from an option, else from the environment, else the default.
-    fn find_url(args: &EngineArgs) -> Result<Self, Failure> {
+    /// Takes the URL from an option, else from the environment, else the default. The result has no login.
+    pub(crate) fn find_url(args: &EngineArgs) -> Result<Self, Failure> {
         let options = [
             ("`--engine`", args.url.is_some()),
             ("`--engine-file`", args.file.is_some()),
@@ -108,10 +123,10 @@ impl Source {
             (_, Some(path), _) => Self::of_file(path.as_ref(), ENGINE_FILE),
             (.., Some(path)) => Self::of_config(path.as_ref(), CONFIG),
             (Some(url), ..) => match url.to_str() {
-                Some(url) => Self::of_url(url, ENGINE),
+                Some(url) => Self::of_url(url, if default::is_inherited(url) { DEFAULT } else { ENGINE }),
                 None => refuse(format!("{ENGINE} is not valid UTF-8; set it to an engine URL")),
             },
-            (None, None, None) => Self::of_url("sqlite:", "the default: per user, on this machine"),
+            (None, None, None) => Self::of_url(default::URL, DEFAULT),
         }
     }
 
@@ -228,11 +243,8 @@ impl Source {
             Some(words) => command.env(password::VARIABLE, words),
             None => command.env_remove(password::VARIABLE),
         };
-        if name == CONFIG {
-            // Set `LEASEHOLD_ENGINE` to the empty string, so that an older `leasehold` without support for configuration files
-            // fails instead of using the default engine.
-            command.env(ENGINE, "");
-        }
+        command.env_remove(hidden::VARIABLE);
+        default::export(command, (self.origin == DEFAULT).then(|| absolute(&self.url)));
     }
 
     /// Whether this process inherited the engine from a `leasehold run` that [exported](Self::export) the same one.
@@ -310,7 +322,7 @@ fn sqlite_path(url: &str) -> Option<PathBuf> {
 
 /// Makes the URL's path absolute, so that it names the same engine in a process with another working directory or home
 /// directory.
-fn absolute(url: &str) -> String {
+pub(super) fn absolute(url: &str) -> String {
     match sqlite_path(url).and_then(|path| std::path::absolute(path).ok()) {
         Some(path) => {
             let path = path.to_string_lossy().replace('%', "%25").replace('?', "%3F").replace('#', "%23");

@@ -24,6 +24,12 @@ pub(crate) fn is_engine_url(text: &str) -> bool {
         || has_keyword("host=") && ["dbname=", "user=", "password="].into_iter().any(has_keyword)
 }
 
+/// Whether a library's URL is that of a lock service: `leasehold://`, an HTTP URL, or `HOST:PORT`.
+pub(super) fn is_service_address(text: &str) -> bool {
+    let is_port = |rest: &str| rest.split([',', '/']).next().is_some_and(|port| port.parse::<u16>().is_ok());
+    split(text).is_none_or(|(scheme, rest)| scheme.starts_with("leasehold") || is_port(rest))
+}
+
 /// Whether a URL has a login or options, either of which can hold a secret.
 pub(crate) fn may_have_secret(url: &str) -> bool {
     url.contains(['@', '='])

@@ -102,6 +102,10 @@ impl Endpoint {
                 "/health" | "/healthz" => (StatusCode::OK, "OK".into()),
                 "/leader" if super::leader::is_leading() => (StatusCode::OK, "leader\n".into()),
                 "/leader" => (StatusCode::SERVICE_UNAVAILABLE, "not the leader\n".into()),
+                // A load balancer that checks the wrong path must not send traffic to a standby.
+                path if path != "/metrics" && super::leader::is_standby() => {
+                    (StatusCode::NOT_FOUND, "not found; use /leader, /healthz or /metrics\n".into())
+                }
                 _ => {
                     let samples = self.recorder.render();
                     if request.method() == Method::GET {

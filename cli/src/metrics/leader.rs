@@ -1,6 +1,6 @@
 //! Whether this process leads, for the thread that answers `/leader`.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use leasehold::Term;
@@ -9,9 +9,21 @@ use leasehold::Term;
 type Lead = Option<(Term, Arc<AtomicBool>)>;
 
 static LEAD: Mutex<Lead> = Mutex::new(None);
+static IS_CANDIDATE: AtomicBool = AtomicBool::new(false);
 
 fn lead() -> MutexGuard<'static, Lead> {
     LEAD.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Call this before the endpoint starts.
+pub(crate) fn declare_candidate() {
+    IS_CANDIDATE.store(true, Ordering::Relaxed);
+}
+
+/// Whether this process is a candidate that does not lead.
+#[cfg(feature = "metrics")]
+pub(super) fn is_standby() -> bool {
+    IS_CANDIDATE.load(Ordering::Relaxed) && !is_leading()
 }
 
 pub(crate) fn publish(new: Lead) {
@@ -23,7 +35,5 @@ pub(crate) fn publish(new: Lead) {
 #[cfg(feature = "metrics")]
 pub(super) fn is_leading() -> bool {
     let lead = lead();
-    lead.as_ref().is_some_and(|(term, running)| {
-        running.load(std::sync::atomic::Ordering::Relaxed) && term.is_current()
-    })
+    lead.as_ref().is_some_and(|(term, running)| running.load(Ordering::Relaxed) && term.is_current())
 }

@@ -126,6 +126,9 @@ impl Plan {
         };
         let wait = if args.no_wait { Duration::ZERO } else { args.wait.unwrap_or(Duration::MAX) };
         let job = JobPlan::check(args.job, mode, called)?;
+        if job.is_some() {
+            plan.engine.require_named("a job")?;
+        }
         if job.is_some() && !members.is_empty() {
             let message = "a job needs a lock of its own, not `--one-of`; make `leasehold run POOL --one-of LIST CMD` the job's command";
             return Err(Failure::new(USAGE, message));

@@ -24,7 +24,7 @@ const STOP_SIGNALS: [Signal; 3] = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGQ
 
 /// Serves until a signal stops it.
 pub(crate) fn serve(engine: &EngineArgs, args: &ServeArgs) -> Result<End, Failure> {
-    let source = Source::find(engine)?;
+    let source = Source::find_for(engine, true)?;
     let mut config = config(args);
     // Read the configuration file, if there is one, even when its metric groups are not needed, so that its problems are
     // reported in the same way as by the other subcommands.

@@ -1,11 +1,16 @@
 //! `leasehold token`: edits and lists the file of bearer tokens.
 
+use std::fs::{File, Permissions};
+use std::io::{self, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::PermissionsExt;
+
 use leasehold::engine::word;
 use leasehold::url::format_duration;
 use leasehold_server::tokens::{self, Entry, Grant};
 
 use super::args::{Action, CreateArgs, ListArgs, RevokeArgs, Right, TokenArgs};
-use crate::exit::{End, Failure};
+use crate::exit::{CANNOT_CREATE, End, Failure};
 use crate::output::{data, json, note, table};
 
 pub(crate) fn token(args: &TokenArgs) -> Result<End, Failure> {
@@ -29,9 +34,30 @@ fn create(args: &CreateArgs) -> Result<(), Failure> {
         rights: rights.collect(),
         max_ttl: args.max_ttl,
     };
-    data(tokens::create(&args.file.path, &grant)?)?;
+    tokens::create(&args.file.path, &grant, |secret| {
+        print_secret(&secret).map_err(|error| {
+            let message = format!(
+                "cannot print the secret privately: {error}; no bearer token was created; redirect the output into a new file after \
+                 `umask 077`"
+            );
+            Failure::new(CANNOT_CREATE, message)
+        })
+    })?;
     note(format_args!("created a bearer token for `{}`; its secret cannot be shown again", args.name));
     Ok(())
+}
+
+/// Writes the secret to stdout. A file that other users can read is made private first. Unlike with other output, a closed pipe is an
+/// error.
+fn print_secret(secret: &str) -> io::Result<()> {
+    let mut stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    let metadata = stdout.metadata()?;
+    let mode = metadata.permissions().mode();
+    if metadata.is_file() && mode & 0o004 != 0 {
+        stdout.set_permissions(Permissions::from_mode(mode & 0o700))?;
+    }
+    stdout.write_all(format!("{secret}\n").as_bytes())?;
+    if metadata.is_file() { stdout.sync_all() } else { Ok(()) }
 }
 
 fn revoke(args: &RevokeArgs) -> Result<(), Failure> {

@@ -85,6 +85,33 @@ fn secrets_reach_neither_the_log_nor_a_command_that_must_not_have_them() {
 }
 
 #[test]
+#[ignore = "needs redis"]
+fn a_password_in_the_arguments_leaves_the_process_list() {
+    let (world, server) =
+        (World::new(), Redis::builder().user("me", "on >sesame ~* &* +@all").start().unwrap());
+    let url = format!("redis://me:sesame@{}", server.addr());
+    let script = "cat /proc/$(cut -d ' ' -f 4 /proc/$PPID/stat)/cmdline /proc/$PPID/cmdline; env > env; $LEASEHOLD run -n job true";
+    fs::write(world.path("script"), script).unwrap();
+    for line in [
+        "run --engine URL job",
+        "--engine=URL run job",
+        "run job --engine URL",
+        "--engine URL run --engine URL job",
+    ] {
+        let ended = ran(&world, &[], &format!("{} -- sh script", line.replace("URL", &url)));
+        // The nested call finds the lock busy, so the whole URL was used.
+        assert!(ended.code() == 75 && ended.out.contains("redis://..."), "{line}: {ended:?}");
+        assert!(!ended.out.contains("sesame"), "{line}: {ended:?}");
+        assert_eq!(world.read("env").matches("sesame").count(), 1, "only LEASEHOLD_ENGINE has the URL");
+    }
+    let ended = ran(&world, &[], &format!("run --engine {url} --no-engine-env job -- env"));
+    assert!(ended.code() == 0 && !ended.out.contains("sesame"), "{ended:?}");
+    // The command's own arguments stay as they are.
+    let ended = ran(&world, &[], &format!("run --engine {url} job -- echo --engine {url}"));
+    assert_eq!(ended.out, format!("--engine {url}\n"));
+}
+
+#[test]
 fn a_url_in_place_of_a_name_gets_a_warning_without_its_secret() {
     let world = World::new();
     let url = "postgres://me:sesame@127.0.0.1/db";

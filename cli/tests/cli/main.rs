@@ -13,6 +13,7 @@ mod bench;
 mod config;
 mod consul;
 mod dead_connections;
+mod default_engine;
 mod docs;
 mod doctor;
 mod dynamodb;

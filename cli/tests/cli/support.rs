@@ -58,6 +58,7 @@ impl World {
             .env_remove("LEASEHOLD_NAME")
             .env_remove("LEASEHOLD_ENGINE_FILE")
             .env_remove("LEASEHOLD_CONFIG")
+            .env_remove("LEASEHOLD_URL")
             .env_remove("LEASEHOLD_FINISHES_ON_STOP")
             .env_remove("LEASEHOLD_PASSWORD_COMMAND")
             .env_remove("LEASEHOLD_REGION")

@@ -42,15 +42,22 @@ impl Edit {
         }
     }
 
-    pub(super) fn commit(self, text: &str) -> Result<()> {
+    /// Writes the new contents beside the file.
+    pub(super) fn stage(&self, text: &str) -> Result<NamedTempFile> {
         if text.len() > FILE_BYTES_MAX {
             let (path, max) = (self.path.display(), FILE_BYTES_MAX >> 20);
             return Err(refusal(&format!("`{path}` would be larger than {max} MiB; revoke unused tokens")));
         }
-        self.replace(text).map_err(|error| unwritable(&self.path, &error))
+        self.write(text).map_err(|error| unwritable(&self.path, &error))
     }
 
-    fn replace(&self, text: &str) -> io::Result<()> {
+    /// Replaces the file with the staged one.
+    pub(super) fn commit(&self, staged: NamedTempFile) -> Result<()> {
+        let replaced = staged.persist(&self.path).map_err(io::Error::from);
+        replaced.and_then(|_| self.directory.sync_all()).map_err(|error| unwritable(&self.path, &error))
+    }
+
+    fn write(&self, text: &str) -> io::Result<NamedTempFile> {
         // A temporary file is created with mode 0600, so a new tokens file is private.
         let mut new = NamedTempFile::new_in(directory_of(&self.path))?;
         if let Ok(old) = fs::metadata(&self.path) {
@@ -59,8 +66,7 @@ impl Edit {
         }
         new.write_all(text.as_bytes())?;
         new.as_file().sync_all()?;
-        new.persist(&self.path)?;
-        self.directory.sync_all()
+        Ok(new)
     }
 }
 

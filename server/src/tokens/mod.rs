@@ -10,7 +10,7 @@
 //! use leasehold_server::tokens::{self, Grant};
 //!
 //! let grant = Grant { name: "shop".into(), prefixes: vec!["shop/".into()], rights: vec![Right::Lock], max_ttl: None };
-//! let secret = tokens::create(Path::new("tokens.json"), &grant)?;
+//! let secret = tokens::create(Path::new("tokens.json"), &grant, Ok::<_, leasehold::Error>)?;
 //! # Ok::<(), leasehold::Error>(())
 //! ```
 
@@ -22,7 +22,7 @@ pub(crate) mod secret;
 
 use std::path::Path;
 
-use leasehold::Result;
+use leasehold::{Error, Result};
 use serde::Serialize;
 
 use crate::config::files::refusal;
@@ -41,18 +41,26 @@ pub struct Entry {
     pub grant: Grant,
 }
 
-/// Adds a bearer token to the file, and returns its secret, which cannot be recovered later. Creates the file if it is missing.
+/// Adds a bearer token to the file, and creates the file if it is missing. `deliver` gets the secret, which cannot be recovered
+/// later, so the token is stored only if `deliver` succeeds.
 ///
 /// # Errors
-/// [`InvalidInput`](leasehold::ErrorKind::InvalidInput) if the grant is invalid, or the file cannot be read or replaced.
-pub fn create(path: &Path, grant: &Grant) -> Result<String> {
+/// That of `deliver`, or [`InvalidInput`](leasehold::ErrorKind::InvalidInput) if the grant is invalid, or the file cannot be read or
+/// replaced.
+pub fn create<T, E: From<Error>>(
+    path: &Path,
+    grant: &Grant,
+    deliver: impl FnOnce(String) -> Result<T, E>,
+) -> Result<T, E> {
     grant.check().map_err(|why| refusal(&why))?;
     let edit = Edit::begin(path)?;
     let mut records = if edit.is_new() { Vec::new() } else { format::read(path)? };
     let secret = secret::generate();
     records.push(Record { sha256: secret::hash(&secret), grant: grant.clone() });
-    edit.commit(&format::write(&records))?;
-    Ok(secret)
+    let staged = edit.stage(&format::write(&records))?;
+    let delivered = deliver(secret)?;
+    edit.commit(staged)?;
+    Ok(delivered)
 }
 
 /// Removes all bearer tokens of the principal with this name, or the single token with this id or secret. Returns the removed
@@ -77,7 +85,7 @@ pub fn revoke(path: &Path, name_or_id: &str) -> Result<Vec<Entry>> {
             path.display()
         )));
     }
-    edit.commit(&format::write(&kept))?;
+    edit.commit(edit.stage(&format::write(&kept))?)?;
     Ok(revoked.into_iter().map(Entry::new).collect())
 }
 

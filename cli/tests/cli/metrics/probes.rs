@@ -78,6 +78,7 @@ async fn a_leader_that_cannot_renew_answers_503_after_a_pause_and_counts_one_los
     let (mut a, endpoint) = candidate(&world, &["-v", "--engine", &redis.url(), "--ttl", "6s"], script);
     assert_eq!(steps.line(), "up");
     await_leader_status(&endpoint, 200).await;
+    assert_eq!(status(send(&endpoint, "GET /")), 200);
     redis.kill().unwrap();
     a.says("unless it is renewed");
     a.signal(Signal::SIGSTOP);
@@ -99,9 +100,10 @@ fn the_probes_and_the_series_exist_while_the_engine_is_down() {
     for (options, engine) in [(["--engine", &url], "redis"), (["--config", "leasehold.toml"], "cache")] {
         let (mut a, endpoint) = candidate(&world, &options, "true");
         a.says("retrying");
+        let paths = ["/healthz", "/leader", "/leaders", "/", "/metrics/"];
         assert_eq!(
-            ["GET /healthz", "GET /leader"].map(|request| status(send(&endpoint, request))),
-            [200, 503]
+            paths.map(|path| status(send(&endpoint, &format!("GET {path}")))),
+            [200, 503, 404, 404, 200]
         );
         let (metrics, engine) = (endpoint.scrape().unwrap(), format!(r#"engine="{engine}""#));
         for name in

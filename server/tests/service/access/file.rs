@@ -113,7 +113,7 @@ fn a_bad_file_is_refused_and_left_unchanged() {
     ] {
         fs::write(&file.path, &bytes).unwrap();
         messages.push(file.message(config.check()));
-        assert!(tokens::create(&file.path, &grant("a", &[], &[Right::Lock])).is_err());
+        assert!(tokens::create(&file.path, &grant("a", &[], &[Right::Lock]), leasehold::Result::Ok).is_err());
         assert!(fs::read(&file.path).unwrap() == bytes);
     }
     messages.push(file.message(tokens::list(file.directory.path())));
@@ -135,9 +135,9 @@ fn a_bad_grant_is_refused() {
         grant("a", &[], &[]),
         Grant { max_ttl: Some(Duration::from_micros(10)), ..grant("a", &[], lock) },
     ];
-    let mut messages = grants.map(|grant| file.message(tokens::create(&file.path, &grant))).to_vec();
+    let mut messages = grants.map(|grant| file.message(tokens::create(&file.path, &grant, Ok))).to_vec();
     messages.push(file.message("write".parse::<Right>()));
-    messages.push(file.message(tokens::create(&file.path.join("tokens.json"), &grant("a", &[], lock))));
+    messages.push(file.message(tokens::create(&file.path.join("tokens.json"), &grant("a", &[], lock), Ok)));
     assert!(!file.path.exists());
     insta::assert_snapshot!(messages.join("\n"));
 }
