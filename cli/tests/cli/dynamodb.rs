@@ -412,11 +412,28 @@ fn busy_names_the_takeover_option_if_the_holder_looks_dead() {
     assert_eq!(run(&url).code(), 75);
 }
 
+#[test]
+#[ignore = "needs dynamodb"]
+fn a_route_that_requires_proven_validity_needs_the_mark_turned_off() {
+    let (world, server) = (World::new(), DynamoDb::start().unwrap());
+    let file = world.path("leasehold.toml");
+    for (option, is_proven) in [("", false), ("&takeover_margin=5s", false), ("&takeover_margin=off", true)] {
+        let url = format!("{}&timeout=60s{option}", server.url());
+        let route = "pattern = '**'\nengine = 'main'\nrequire = ['proven-validity']";
+        fs::write(&file, format!("[engines.main]\nurl = '{url}'\n[[routes]]\n{route}\n")).unwrap();
+        for command in [&["check", "leasehold.toml"][..], &["run", "job", "true"]] {
+            let ended = world.ran(&[&["--engine", &format!("config:{}", file.display())], command].concat());
+            let names_remedy = format!("{}{}", ended.out, ended.err).contains("`takeover_margin=off`");
+            assert_eq!((ended.code() == 0, names_remedy), (is_proven, !is_proven), "{ended:?}");
+        }
+    }
+}
+
 /// The released client rewrites all claims with every change, including a renewal.
 #[test]
 #[ignore = "long: needs the released binary"]
 fn a_released_client_reads_an_observed_claim_and_its_write_clears_the_observation() {
-    let released = leasehold_testkit::released("0.1.0").unwrap();
+    let released = leasehold_testkit::released().unwrap();
     let (world, server) = (World::new(), DynamoDb::start().unwrap());
     let url = format!("{}&timeout=60s", server.url());
     store_holder(&server, LONG_AGO, Some(LONG_AGO));

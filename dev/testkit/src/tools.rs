@@ -79,15 +79,15 @@ pub fn flyway() -> io::Result<PathBuf> {
     if jars.is_dir() { Ok(jars) } else { Err(missing("Flyway")) }
 }
 
-/// The `leasehold` binary of a released commit. `.ci/released` builds it the first time, which takes several minutes.
+/// The `leasehold` binary of the last release. `.ci/released` builds it the first time, which takes several minutes.
 ///
 /// # Errors
 /// If the script fails. It prints the reason.
-pub fn released(commit: &str) -> io::Result<PathBuf> {
+pub fn released() -> io::Result<PathBuf> {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../.ci/released");
-    let output = Command::new(script).arg(commit).stderr(Stdio::inherit()).output()?;
+    let output = Command::new(script).stderr(Stdio::inherit()).output()?;
     if !output.status.success() {
-        return Err(io::Error::other(format!("`.ci/released {commit}` failed")));
+        return Err(io::Error::other("`.ci/released` failed"));
     }
     Ok(String::from_utf8_lossy(&output.stdout).trim_end().into())
 }

@@ -162,25 +162,6 @@ fn without_an_engine_it_serves_a_sqlite_file_of_its_own() {
 }
 
 #[test]
-#[ignore = "long: needs the released binary"]
-fn the_released_binary_refuses_the_sqlite_file() {
-    let released = leasehold_testkit::released("0.1.0").unwrap();
-    let world = World::new();
-    let service = Service::start(&world, &["--engine", "sqlite:service.db"]);
-    let hold = service.hold("job");
-    let assert_refused = || {
-        let mut command = Command::new(&released);
-        world.at_home(command.args(["--engine", "sqlite:service.db", "run", "-n", "free", "touch", "ran"]));
-        let ended = Running::start(command).end();
-        assert!([64, 69].contains(&ended.code()) && !world.path("ran").exists(), "{ended:?}");
-    };
-    assert_refused();
-    service.stop(Signal::SIGTERM);
-    assert_refused();
-    assert_eq!(Service::start(&world, &["--engine", "sqlite:service.db"]).post("renew", &hold).0, 200);
-}
-
-#[test]
 fn a_configuration_gives_the_routes_and_the_metric_groups() {
     let world = World::new();
     let file = format!(

@@ -1,4 +1,4 @@
-//! A released binary and the current one side by side, and the checks of their locks.
+//! The released binary and the current one side by side, and the checks of their locks.
 
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -17,10 +17,6 @@ pub(super) const MUTEX: &[&str] = &["--permits", "1/1"];
 const READER: &[&str] = &["--shared"];
 const ONE_OF_TWO: &[&str] = &["--permits", "1/2"];
 
-/// The oldest comes first.
-pub(super) const RELEASES: [&str; 8] =
-    ["0.1.0", "0.1.0-2", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"];
-
 /// How many times each of the four contenders takes the lock.
 const ROUNDS: usize = 8;
 
@@ -36,7 +32,6 @@ pub(super) const ORDERS: [(Version, Version); 2] = [(Released, Current), (Curren
 /// Both binaries in one directory.
 pub(super) struct Fleet {
     pub(super) world: World,
-    pub(super) release: &'static str,
     released: PathBuf,
     /// The engine URL of each [`Version`].
     pub(super) urls: [String; 2],
@@ -63,16 +58,13 @@ impl Holder {
 }
 
 impl Fleet {
-    /// Builds the binary of `release` if it is not in the cache.
-    pub(super) fn new(release: &'static str) -> Self {
-        let released = leasehold_testkit::released(release).unwrap();
-        Self { world: World::new(), release, released, urls: Default::default() }
-    }
-
-    /// Whether the released binary is this release or a later one.
-    pub(super) fn is_at_least(&self, release: &str) -> bool {
-        let position = |release| RELEASES.iter().position(|known| *known == release).unwrap();
-        position(self.release) >= position(release)
+    /// Builds the released binary if it is not in the cache.
+    pub(super) fn new() -> Self {
+        Self {
+            world: World::new(),
+            released: leasehold_testkit::released().unwrap(),
+            urls: Default::default(),
+        }
     }
 
     pub(super) fn start(&self, version: Version, arguments: &[&str]) -> Running {
@@ -208,8 +200,7 @@ impl Fleet {
     }
 }
 
-/// Whether the engine has semaphores and can store a token offset. Session locks and Redlock do neither, and `engines --json`
-/// of 0.1.0 has no key that says so.
+/// Whether the engine has semaphores and can store a token offset. Session locks and Redlock do neither.
 pub(super) fn is_full_featured(info: &Value) -> bool {
     info["own_queues"] == false && info["engine"] != "redlock"
 }

@@ -18,19 +18,14 @@ fn outcomes(fleet: &Fleet, version: Version, name: &str) -> Vec<Value> {
     job["runs"].as_array().unwrap().iter().map(|run| run["outcome"].clone()).collect()
 }
 
-/// If the release has jobs, each version continues the other's job record.
+/// Each version continues the other's job record.
 pub(super) fn share_runs(fleet: &Fleet) {
-    if fleet.is_at_least("0.2.0") {
-        ORDERS.into_iter().for_each(|order| continues_record(fleet, order));
-        retries_stopped_run(fleet, (Version::Current, Version::Released));
-        continues_after_warnings(fleet);
+    for order in ORDERS {
+        continues_record(fleet, order);
+        retries_stopped_run(fleet, order);
+        continues_schedule(fleet, order);
     }
-    if fleet.is_at_least("0.3.0") {
-        ORDERS.into_iter().for_each(|order| continues_schedule(fleet, order));
-    }
-    if fleet.is_at_least("0.4.0") {
-        retries_stopped_run(fleet, (Version::Released, Version::Current));
-    }
+    continues_after_warnings(fleet);
 }
 
 /// The released binary opens a lock space with a job's record, locks the job's name, and leaves the record alone.
@@ -94,9 +89,7 @@ fn retries_stopped_run(fleet: &Fleet, (first, second): (Version, Version)) {
     assert_eq!(outcomes(fleet, second, name), ["failed"]);
     assert!(runs(fleet, second, name, &options) && !runs(fleet, first, name, &options));
     assert_eq!(outcomes(fleet, first, name), ["succeeded", "failed"]);
-    if fleet.is_at_least("0.4.0") {
-        assert_eq!(fleet.json(second, &["history", name, "--json"])["runs"][1]["stopped"], true);
-    }
+    assert_eq!(fleet.json(second, &["history", name, "--json"])["runs"][1]["stopped"], true);
 }
 
 /// The companion record notes the warnings about an ambiguous schedule and a late skip. The released binary still reads and writes the job.
@@ -111,13 +104,10 @@ fn continues_after_warnings(fleet: &Fleet) {
     }
 
     assert_eq!(outcomes(fleet, old, name), ["succeeded"]);
-    // 0.2.0 lists a companion as a job, so it parses that too.
     let listed = fleet.start(old, &["history"]).end();
     assert!(listed.code() == 0 && listed.out.contains(name) && !listed.err.contains(name), "{listed:?}");
-    if fleet.is_at_least("0.3.0") {
-        assert_eq!(fleet.json(old, &["history", name, "--json"])["schedule"]["expression"], options[2]);
-        assert!(!runs(fleet, old, name, &options));
-    }
+    assert_eq!(fleet.json(old, &["history", name, "--json"])["schedule"]["expression"], options[2]);
+    assert!(!runs(fleet, old, name, &options));
     assert!(runs(fleet, old, name, &["--record"]) && !runs(fleet, new, name, &options));
     assert_eq!(outcomes(fleet, new, name), ["succeeded"; 2]);
 }
@@ -156,30 +146,5 @@ pub(super) fn share_old_keys(mut fleet: Fleet, url: &str) {
             let has_run = runs(&fleet, version, "keys", &["--once-for", &key.to_string()]);
             assert_eq!(has_run, is_new, "{version:?}, key {key}");
         }
-    }
-}
-
-/// Schedules, attempts and older keys survive the writes of a release that knows none of them.
-pub(super) fn share_companions(mut fleet: Fleet, url: &str) {
-    fleet.urls = [url; 2].map(str::to_owned);
-    let (old, new) = (Version::Released, Version::Current);
-    let runs = |version, name, options: &[&str]| runs(&fleet, version, name, options);
-    let (schedule, period) = (["--schedule", "0 12 29 2 *"], ["--once-per", "1w"]);
-    assert!(runs(old, "first", &period) && !runs(new, "first", &schedule));
-    assert!(runs(new, "second", &schedule) && !runs(old, "second", &period));
-    assert!(runs(old, "second", &["--record"]) && !runs(new, "second", &schedule));
-    assert_eq!(fleet.json(new, &["history", "second", "--json"])["schedule"]["expression"], schedule[1]);
-
-    let key = |version, key: usize| runs(version, "keys", &["--once-for", &key.to_string()]);
-    assert!((0..56).all(|nth| key([new, old][nth % 2], nth)));
-    assert!((0..8).all(|nth| !key(new, nth)) && !key(old, 54));
-    assert_eq!(fleet.start(old, &["history", "--max-age", "1h"]).end().code(), 0);
-    assert_eq!(fleet.start(old, &["history", "--forget", "keys"]).end().code(), 0);
-    assert!(key(old, 0) && key(new, 1) && key(new, 2), "a forgotten key has come back");
-
-    let limited = ["--once-for", "v1", "--attempts", "2"];
-    for (version, options, code) in [(new, &limited[..], 3), (old, &limited[..2], 3), (new, &limited[..], 64)]
-    {
-        assert_eq!(fleet.run(version, "failing", options, "exit 3").end().code(), code);
     }
 }

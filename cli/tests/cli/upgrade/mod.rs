@@ -1,4 +1,4 @@
-//! Rolling upgrade: each released binary and the current one exclude each other on every engine, and their fencing tokens
+//! Rolling upgrade: the last released binary and the current one exclude each other on every engine, and their fencing tokens
 //! form one rising sequence.
 //!
 //! ```sh
@@ -38,14 +38,10 @@ fn rolling_upgrade(mut fleet: Fleet, engine: &str, url: &str) {
         jobs::lock_keeps_record(&fleet, &info);
         jobs::share_runs(&fleet);
     }
-    if fleet.is_at_least("0.3.0") {
-        pools::share(&fleet, &info);
-        keeps_minimum_hold(&fleet, &info);
-    }
-    if fleet.is_at_least("0.1.0-2") {
-        elects(&fleet, &info);
-        routes::check(&mut fleet, url, &info);
-    }
+    pools::share(&fleet, &info);
+    keeps_minimum_hold(&fleet, &info);
+    elects(&fleet, &info);
+    routes::check(&mut fleet, url, &info);
 }
 
 /// A minimum hold excludes the other version after its release. DynamoDB, Kubernetes and S3 store a mark on such a claim.
@@ -82,37 +78,22 @@ fn elects(fleet: &Fleet, info: &Value) {
     }
 }
 
-/// The release that a test is named after, as `from_0_3_0` is after 0.3.0.
-fn release_of(test: &str) -> &'static str {
-    let name = |release: &str| format!("from_{}", release.replace(['.', '-'], "_"));
-    fleet::RELEASES.into_iter().find(|release| name(release) == test).unwrap()
-}
-
-/// Defines a module for each check, with a test for each of the listed releases.
+/// Defines a test for each check.
 macro_rules! upgrades {
-    (@module [$($release:ident),*] $name:ident $check:expr) => {
-        mod $name {
-            use super::*;
-
-            const CHECK: fn(Fleet) = $check;
-
-            $(
-                #[test]
-                #[ignore = "long: needs the released binary"]
-                fn $release() {
-                    CHECK(Fleet::new($crate::upgrade::release_of(stringify!($release))));
-                }
-            )*
-        }
-    };
-    ($releases:tt $($name:ident: $check:expr,)*) => {
-        $(upgrades!(@module $releases $name $check);)*
+    ($($name:ident: $check:expr,)*) => {
+        $(
+            #[test]
+            #[ignore = "long: needs the released binary"]
+            fn $name() {
+                const CHECK: fn(Fleet) = $check;
+                CHECK(Fleet::new());
+            }
+        )*
     };
 }
 use upgrades;
 
 upgrades! {
-    [from_0_1_0, from_0_1_0_2, from_0_2_0, from_0_3_0, from_0_4_0, from_0_5_0, from_0_6_0, from_0_7_0]
     sqlite: |fleet| rolling_upgrade(fleet, "sqlite", "sqlite:locks.db"),
     redis: |fleet| on_redis(fleet, "redis", Kind::One),
     redis_sentinel: |fleet| on_redis(fleet, "redis", Kind::Sentinels),
@@ -126,33 +107,12 @@ upgrades! {
     zookeeper: on_zookeeper,
     consul: |fleet| rolling_upgrade(fleet, "consul", &Consul::start().unwrap().url()),
     dynamodb: |fleet| rolling_upgrade(fleet, "dynamodb", &DynamoDb::start().unwrap().url()),
-}
-
-upgrades! {
-    [from_0_2_0]
-    job_companions_on_redis: |fleet| jobs::share_companions(fleet, &Redis::start().unwrap().url()),
-}
-
-upgrades! {
-    [from_0_2_0, from_0_3_0, from_0_4_0, from_0_5_0, from_0_6_0, from_0_7_0]
     kubernetes: |fleet| rolling_upgrade(fleet, "kubernetes", &Kubernetes::start().unwrap().url()),
     s3: |fleet| rolling_upgrade(fleet, "s3", &S3::start_kind(Minio).unwrap().engine_url()),
-}
-
-upgrades! {
-    [from_0_3_0, from_0_4_0, from_0_5_0, from_0_6_0, from_0_7_0]
     job_keys_on_sqlite: |fleet| jobs::share_old_keys(fleet, "sqlite:locks.db"),
-}
-
-upgrades! {
-    [from_0_4_0, from_0_5_0, from_0_6_0, from_0_7_0]
     pause_on_postgres: |fleet| shares_pause(fleet, Postgres::start, Postgres::url, Postgres::sql),
     pause_on_mysql: |fleet| shares_pause(fleet, MariaDb::start, MariaDb::url, MariaDb::run),
-}
-
-// The other tests of `mysql://` run on MariaDB, whose fast path differs from MySQL's.
-upgrades! {
-    [from_0_6_0, from_0_7_0]
+    // The other tests of `mysql://` run on MariaDB, whose fast path differs from MySQL's.
     mysql_fast_path: |fleet| {
         let server = MariaDb::builder().flavour(Flavour::MySql).start().unwrap();
         rolling_upgrade(fleet, "mysql", &server.url());

@@ -26,16 +26,15 @@ pub(super) fn check(fleet: &mut Fleet, url: &str, info: &Value) {
 }
 
 upgrades! {
-    [from_0_1_0_2, from_0_2_0, from_0_3_0, from_0_4_0, from_0_5_0, from_0_6_0, from_0_7_0]
-    sqlite_renamed_engine: |fleet| renamed_engine(fleet.release),
+    sqlite_renamed_engine: |_| renamed_engine(),
     sqlite_moves: moves,
-    sqlite_announcements: |fleet| announcements(fleet.release),
+    sqlite_announcements: |_| announcements(),
 }
 
 /// Each version accepts the other's announcement of the same homes, although its engine has another name there.
-fn renamed_engine(release: &'static str) {
+fn renamed_engine() {
     for (first, second) in ORDERS {
-        let mut fleet = Fleet::new(release);
+        let mut fleet = Fleet::new();
         fleet.urls = ["a", "b"].map(|name| {
             let engines =
                 format!("engines = {{ common.url = 'sqlite:common.db', {name}.url = 'sqlite:jobs.db' }}");
@@ -79,9 +78,9 @@ fn moves(mut fleet: Fleet) {
 }
 
 /// Each version reads the routes that the other announces, and refuses a name that they place on different engines.
-fn announcements(release: &'static str) {
+fn announcements() {
     for (first, second) in ORDERS {
-        let mut fleet = Fleet::new(release);
+        let mut fleet = Fleet::new();
         fleet.urls = ["a", "b"].map(|engine| {
             let engines = "engines = { a.url = 'sqlite:a.db', b.url = 'sqlite:b.db' }";
             let file = format!("{engines}\nroutes = [{{ pattern = '**', engine = '{engine}' }}]");

@@ -28,9 +28,7 @@ fn rolling_upgrade(mut fleet: Fleet, engine: &str, engine_url: &str) {
     fleet.urls = [url(&new), url(&old)];
     fleet.check_locks("crossed", &info);
     jobs::share_runs(&fleet);
-    if fleet.is_at_least("0.3.0") {
-        pools::share(&fleet, &info);
-    }
+    pools::share(&fleet, &info);
 
     // A hold outlives its replica. The release takes effect only if the other version derives the same claim id from the key.
     for ((first, second), survivor) in ORDERS.into_iter().zip([new, old]) {
@@ -50,7 +48,6 @@ fn rolling_upgrade(mut fleet: Fleet, engine: &str, engine_url: &str) {
 }
 
 upgrades! {
-    [from_0_1_0_2, from_0_2_0, from_0_3_0, from_0_4_0, from_0_5_0, from_0_6_0, from_0_7_0]
     sqlite: |fleet| rolling_upgrade(fleet, "sqlite", "sqlite:service.db"),
     postgres: |fleet| rolling_upgrade(fleet, "postgres", &Postgres::start().unwrap().url()),
 }

@@ -13,18 +13,17 @@ import { evaluate, startServer } from "../support/native.js";
 import { defer, eventually, freePort } from "../support/process.js";
 import { aborted, CHECKOUT, client, LONG, Service } from "../support/service.js";
 
-const on = (kind: string, release?: string) => async (t: TestContext) => {
+const on = (kind: string, isReleased = false) => async (t: TestContext) => {
   const { url, stop } = await startServer(kind);
   defer(t, stop);
   const binary =
-    release && execFileSync(join(CHECKOUT, ".ci/released"), [release], { encoding: "utf8" }).trim();
+    isReleased ? execFileSync(join(CHECKOUT, ".ci/released"), { encoding: "utf8" }).trim() : undefined;
   return Service.start(t, { engine: url, binary });
 };
 
 testBursts("Redis", 2000, on("redis"));
 testBursts("etcd", 100, on("etcd"));
-for (const release of ["0.1.0-2", "0.2.0"])
-  testBursts(`the service of ${release}`, 100, on("redis", release));
+testBursts("the released service", 100, on("redis", true));
 
 for (const kind of ["redis", "etcd"]) {
   test(`${kind}: over a slow link, many holders keep their locks and many waiters their places`, async (t) => {

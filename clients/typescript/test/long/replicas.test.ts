@@ -34,7 +34,7 @@ async function twoReplicas(t: TestContext, engine: string, binary?: string): Pro
   return [await start(binary), await start()];
 }
 
-const released = () => execFileSync(join(CHECKOUT, ".ci/released"), ["0.1.0-2"], { encoding: "utf8" }).trim();
+const released = () => execFileSync(join(CHECKOUT, ".ci/released"), { encoding: "utf8" }).trim();
 
 for (const engine of [redis, etcd]) {
   test(`${engine.name}: processes lose no increment while the replicas are killed in turn`, async (t) => {

@@ -1,6 +1,4 @@
-//! The two compatibility promises of the released commits, as tests. See `dev/compat/README.md`.
+//! The HTTP API of the last release is still there, and what any release stored still opens. See `dev/compat/README.md`.
 
-mod api;
-mod extensions;
 mod openapi;
 mod stored;

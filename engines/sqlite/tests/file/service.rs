@@ -131,28 +131,6 @@ async fn each_mode_refuses_the_file_of_the_other_and_leaves_it_unchanged() {
 }
 
 #[tokio::test]
-#[ignore = "long: needs the released binary"]
-async fn the_released_binary_refuses_the_file_and_leaves_it_unchanged() {
-    let released = leasehold_testkit::released("0.1.0").unwrap();
-    let rig = Rig::for_service();
-    let engine = rig.open().await;
-    let held = token(&engine.join_one(claim("r", 1)).await);
-    cut_power(&rig, engine);
-    let before = files(&rig);
-    let url = format!("sqlite:{}", rig.path().display());
-    let output = std::process::Command::new(released)
-        .args(["--engine", &url, "run", "r", "--", "true"])
-        .output()
-        .unwrap();
-    assert!(
-        !output.status.success() && String::from_utf8_lossy(&output.stderr).contains("schema 1001"),
-        "{output:?}"
-    );
-    assert!(files(&rig) == before, "the files have changed");
-    assert_eq!(token(&rig.open().await.look(&key("r", 1)).await), held);
-}
-
-#[tokio::test]
 async fn losing_a_file_disables_the_service_until_it_is_reset() {
     for lost in ["locks.db", "locks.db-wal", "locks.db-shm", "replaced"] {
         let rig = Rig::for_service();
