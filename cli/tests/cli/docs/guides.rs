@@ -71,7 +71,7 @@ fn configuration() {
 
 #[test]
 fn election() {
-    let terminal = Terminal::new();
+    let terminal = Terminal::for_jobs("docs/election.md");
     let mut started = terminal.world.fifo("started");
     terminal.script("scheduler", "echo > started; exec sleep 600");
     let blocks = shell_blocks("docs/election.md");
@@ -124,7 +124,7 @@ fn service_access() {
 
 #[test]
 fn scheduled_jobs() {
-    Terminal::new().follow("docs/scheduled-jobs.md", &[]);
+    Terminal::for_jobs("docs/scheduled-jobs.md").follow("docs/scheduled-jobs.md", &[]);
 }
 
 #[test]
@@ -181,6 +181,7 @@ fn blocks_in(page: &str, language: &str) -> String {
 /// The shell of a new user, who has installed the command and uses its default engine.
 pub(crate) struct Terminal {
     pub(crate) world: World,
+    names_engine: bool,
 }
 
 impl Terminal {
@@ -188,7 +189,16 @@ impl Terminal {
         let world = World::new();
         fs::create_dir(world.path("bin")).unwrap();
         symlink(env!("CARGO_BIN_EXE_leasehold"), world.path("bin/leasehold")).unwrap();
-        Self { world }
+        Self { world, names_engine: false }
+    }
+
+    /// The shell of a reader who has named the engine, as this page tells its readers to.
+    pub(crate) fn for_jobs(page: &str) -> Self {
+        assert!(
+            fs::read_to_string(root().join(page)).unwrap().contains("`export LEASEHOLD_ENGINE=sqlite:`"),
+            "{page}"
+        );
+        Self { names_engine: true, ..Self::new() }
     }
 
     /// Creates a program that a page calls.
@@ -215,6 +225,7 @@ impl Terminal {
         self.world.at_home(command);
         command.env("PATH", format!("{}:/usr/bin:/bin", self.world.path("bin").display()));
         command.env_remove("LEASEHOLD_ENGINE").env_remove("KUBECONFIG").env_remove("KUBERNETES_SERVICE_HOST");
+        command.envs(self.names_engine.then_some(("LEASEHOLD_ENGINE", "sqlite:")));
     }
 
     /// Checks every shell block of a page. `hosts` has the address of the test's server for each host that the page names.

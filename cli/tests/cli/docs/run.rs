@@ -53,14 +53,16 @@ fn the_reference_of_run_locks_what_it_says() {
 
 #[test]
 fn the_other_references_print_what_they_show() {
-    for page in ["jobs", "environment", "json"] {
+    Terminal::for_jobs("docs/reference/jobs.md").follow("docs/reference/jobs.md", &[]);
+    for page in ["environment", "json"] {
         Terminal::new().follow(&format!("docs/reference/{page}.md"), &[]);
     }
 }
 
 #[test]
 fn only_the_right_example_repeats_a_stopped_job() {
-    let (terminal, blocks) = (Terminal::new(), shell_blocks("docs/scheduled-jobs.md"));
+    let (terminal, blocks) =
+        (Terminal::for_jobs("docs/scheduled-jobs.md"), shell_blocks("docs/scheduled-jobs.md"));
     let calls: Vec<_> =
         blocks.iter().flat_map(|block| block.code.lines()).filter(|line| line.contains("trap")).collect();
     let [wrong, right] = calls[..] else { panic!("{calls:?}") };
@@ -100,7 +102,7 @@ fn the_json_keys_of_locks_and_jobs_are_documented() {
     }
     let (terminal, page) = (Terminal::new(), read("docs/reference/json.md"));
     for line in ["run job --schedule @daily --timezone UTC -- leasehold ls", "history job"] {
-        let ended = terminal.start(&format!("leasehold {line} --json")).end();
+        let ended = terminal.start(&format!("leasehold --engine sqlite: {line} --json")).end();
         check(&serde_json::from_str(&ended.out).unwrap(), &page);
     }
 }

@@ -1,8 +1,8 @@
-//! The command lines of the releases from 0.1.0 to 0.7.0 still work: subcommands, flags, environment
-//! variables, URLs, exit codes, JSON keys, the configuration file and metrics.
+//! The documented command lines still work: subcommands, flags, environment variables, URLs, exit codes, JSON keys, the
+//! configuration file and metrics.
 //!
-//! The expectations here are frozen. They allow additions, and a failure means that a user's script breaks, so fix the
-//! command and not the test. See `dev/compat/README.md`.
+//! A failure means that a user's script breaks. Change a test only together with an upgrade step in the changelog. See
+//! `dev/compat/README.md`.
 
 mod config;
 mod environment;
