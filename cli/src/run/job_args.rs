@@ -50,8 +50,8 @@ pub(crate) struct JobArgs {
 
     /// Run CMD once for this key, such as a date or a migration's version
     ///
-    /// Once CMD has succeeded, later calls with the same NAME and key skip it. Only the last 1,000 keys of each NAME are
-    /// remembered, so a call with an older key runs CMD again. A key has at most 100 bytes.
+    /// Once CMD has succeeded, later calls with the same NAME and key skip it. A key is remembered until
+    /// `leasehold history` removes it, with --forget or --forget-older-than. A key has at most 100 bytes.
     #[arg(long, value_name = "KEY", value_parser = parse_key, help_heading = HEADING)]
     pub(crate) once_for: Option<String>,
 
