@@ -173,8 +173,7 @@ class BaseClient:
             timezone: The zone of `schedule`, such as `"Europe/Berlin"`; by default this host's.
             once_per: Skips a call if any host has run the function for this occurrence of a schedule with
                 this period, from 1 second to 31 days. Something else, such as cron, must make the calls.
-            once_for: Skips a call if any host has run the function for this key, among the last 1,000 keys.
-                It is a template too.
+            once_for: Skips a call if any host has run the function for this key. It is a template too.
             attempts: Starts an occurrence at most this often. If no attempt succeeds, later calls for that
                 occurrence raise `Refused`.
             at_most_once: Never starts an occurrence twice. By default the next call retries a run that
