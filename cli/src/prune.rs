@@ -75,10 +75,7 @@ fn configs(source: &Source) -> Result<Vec<Config>, Failure> {
             Some("s3") => {
                 remedy = "on S3, let a lifecycle rule expire `PREFIX/locks/` after two days or more"
             }
-            Some("dynamodb") => {
-                remedy =
-                    "on DynamoDB, the URL option `forget` deletes unused items, but restarts their tokens"
-            }
+            Some("dynamodb") => remedy = "on DynamoDB, the URL option `forget` deletes unused items",
             Some("remote") => remedy = "run it with the engine URL that the lock service itself uses",
             _ => {}
         }

@@ -267,6 +267,11 @@ impl EngineInfo {
                 Guarantee::Purpose(_) => format!("it is for {}", word(&self.purpose())),
                 Guarantee::Reach(_) => format!("it reaches as far as one {}", word(&self.reach)),
                 Guarantee::Durability(_) => format!("its durability is {}", word(&self.durability)),
+                Guarantee::ProvenValidity
+                    if self.keeps_dead_claims && self.durability != Durability::AsyncReplicated =>
+                {
+                    "its validity is an estimate unless the engine's URL has `takeover_margin=off`".into()
+                }
                 Guarantee::ProvenValidity => "its validity is an estimate".into(),
                 Guarantee::Push => "its waiters poll".into(),
                 Guarantee::AtLeast => "it has no at-least hold".into(),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use leasehold_core::credentials::Credentials;
+use leasehold_core::kit::record::TakeoverMargin;
 use leasehold_core::kit::{Work, forward};
 use leasehold_core::url::EngineUrl;
 use leasehold_core::{Engine, EngineInfo, Env, Result};
@@ -53,7 +54,11 @@ impl Connector for UrlConnector {
         let (url, factory) = self.resolve(parse(url)?)?;
         let mut info = (factory.info)();
         info.min_in_flight = url.min_in_flight().unwrap_or(0);
-        (factory.check)(url.clone()).map(|()| info).map_err(|error| url.explain(error))
+        (factory.check)(url.clone()).map_err(|error| url.explain(error))?;
+        if info.keeps_dead_claims {
+            info.validity = TakeoverMargin::take(&mut url.clone())?.validity(&info);
+        }
+        Ok(info)
     }
 
     fn open(&self, url: &str) -> Work<Result<Arc<dyn Engine>>> {

@@ -429,18 +429,25 @@ fn a_route_that_requires_proven_validity_needs_the_mark_turned_off() {
     }
 }
 
-/// The released client rewrites all claims with every change, including a renewal.
 #[test]
 #[ignore = "long: needs the released binary"]
-fn a_released_client_reads_an_observed_claim_and_its_write_clears_the_observation() {
-    let released = leasehold_testkit::released().unwrap();
+fn a_released_client_respects_a_marked_claim_and_can_rewrite_it() {
     let (world, server) = (World::new(), DynamoDb::start().unwrap());
     let url = format!("{}&timeout=60s", server.url());
-    store_holder(&server, LONG_AGO, Some(LONG_AGO));
-    let mut command = Command::new(released);
-    world.at_home(&mut command);
-    command.args(TRY_ONCE).env("LEASEHOLD_ENGINE", &url).process_group(0);
-    assert_eq!(Running::start(command).end().code(), 75);
-    let url = format!("{url}&takeover_margin=5s");
-    assert_eq!(world.ran(&[&["--engine", &url], &TRY_ONCE[..]].concat()).code(), 75);
+    let ours = || world.ran(&[&["--engine", &url], &TRY_ONCE[..]].concat()).code();
+    // The released client writes only if the claim has no observation yet.
+    for (observed, ours_after) in [(Some(LONG_AGO), 0), (None, 75)] {
+        store_holder(&server, LONG_AGO, observed);
+        let mark = json!({
+            "TableName": server.table(), "Key": { "lock_name": { "S": "job" } },
+            "UpdateExpression": "SET claims[0].margin_s = :margin",
+            "ExpressionAttributeValues": { ":margin": { "N": "300" } },
+        });
+        server.ask("UpdateItem", &mark).unwrap();
+        let mut command = Command::new(leasehold_testkit::released().unwrap());
+        world.at_home(&mut command);
+        command.args(TRY_ONCE).env("LEASEHOLD_ENGINE", &url).process_group(0);
+        assert_eq!(Running::start(command).end().code(), 75);
+        assert_eq!(ours(), ours_after);
+    }
 }

@@ -46,7 +46,7 @@ fn a_killed_job_and_a_minimum_hold_end(url: &str) {
 
     let retry = "run -q -n --once-for v1 job echo done";
     let strict = ran_on(&format!("{url}&strict_timeout=true"), retry);
-    assert!(strict.code() == 75 && strict.err.contains("`takeover_margin=5s`"), "{strict:?}");
+    assert!(strict.code() == 75 && strict.err.contains("that TTL and another 5m"), "{strict:?}");
     let ended = ran(retry);
     assert!(ended.out == "done\n" && ended.err.contains("looks dead; watching it"), "{ended:?}");
 

@@ -127,7 +127,8 @@ impl Client {
     pub fn clock_finding(&self, before: u64, dependents: &str) -> Finding {
         const SECOND: u64 = 1_000_000;
         let Some(server) = self.server_clock().map(|clock| clock.seconds().saturating_mul(SECOND)) else {
-            let message = "the responses have no `Date` header, so the clocks cannot be compared";
+            let message = "the responses have no `Date` header, so the clocks cannot be compared, and a try never \
+                           replaces a crashed holder";
             return Finding::new("clock", Severity::Unknown, message, "let the proxy forward that header");
         };
         // The header is rounded down to a second.

@@ -5,16 +5,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use leasehold_core::Result;
+use leasehold_core::kit::record::TakeoverMargin;
 use leasehold_core::tls::{self, Mode, Tls};
-use leasehold_core::url::{EngineUrl, decode, parse_duration};
+use leasehold_core::url::{EngineUrl, decode, format_duration, parse_duration};
 
 use crate::error::refuse;
 use crate::{CA_BUNDLE, Endpoint};
 
 /// Faster polling would add cost without finding a release sooner.
 const POLL_MIN: Duration = Duration::from_millis(10);
-/// The smallest `takeover_margin`.
-const MARGIN_MIN: Duration = Duration::from_secs(1);
 
 /// The URL options that all AWS engines share. A field is `None` if its option is not set.
 #[derive(Debug)]
@@ -36,7 +35,7 @@ pub struct Options {
     /// `timeout`.
     pub timeout: Option<Duration>,
     /// `takeover_margin`.
-    pub takeover_margin: Option<Duration>,
+    pub takeover_margin: TakeoverMargin,
 }
 
 impl Options {
@@ -53,7 +52,13 @@ impl Options {
         if profile.is_some() && has_key {
             return Err(refuse("the engine URL has both a key and `profile`; remove one of them"));
         }
-        let poll = at_least(url, "poll", POLL_MIN, ", because every poll is a request")?;
+        let poll = url.take("poll").as_deref().map(parse_duration).transpose()?;
+        if let Some(poll) = poll.filter(|poll| *poll < POLL_MIN) {
+            return Err(refuse(format!(
+                "`poll={}` is too short, because every poll is a request; write at least `poll={POLL_MIN:?}`",
+                format_duration(poll)
+            )));
+        }
         let timeout = url.take("timeout").as_deref().map(parse_duration).transpose()?;
         if timeout.is_some_and(|timeout| timeout.is_zero()) {
             return Err(refuse("a `timeout` of zero leaves no time for an answer; write `timeout=3s`"));
@@ -67,18 +72,8 @@ impl Options {
             profile,
             poll,
             timeout,
-            takeover_margin: at_least(url, "takeover_margin", MARGIN_MIN, " to cover clock errors")?,
+            takeover_margin: TakeoverMargin::take(url)?,
         })
-    }
-}
-
-fn at_least(url: &mut EngineUrl, option: &'static str, min: Duration, why: &str) -> Result<Option<Duration>> {
-    let Some(text) = url.take(option) else { return Ok(None) };
-    match parse_duration(&text)? {
-        span if span < min => {
-            Err(refuse(format!("`{option}={text}` is too short{why}; write at least `{option}={min:?}`")))
-        }
-        span => Ok(Some(span)),
     }
 }
 

@@ -52,7 +52,7 @@ fn replication(replication: &Replication) -> Finding {
             "replication",
             Severity::Unsafe,
             "the table is replicated to other regions with eventual consistency, so two regions may hold a lock at the same time",
-            "use it from one region only, or with strong consistency",
+            "give every client the same `region`, or use strong consistency",
         ),
         Replication::Unknown(reason) => Finding::new(
             "replication",
@@ -71,8 +71,7 @@ pub(crate) async fn all(http: &Http, config: &Config, table: &Table) -> Result<V
     let before = http.env.clock.wall_micros();
     let description = schema::check_or_probe(http, config).await?;
     let mut findings = at_open(http, config, &description);
-    let clock =
-        http.client.clock_finding(before, "`takeover_margin`, `forget` and the tokens of `layout=aws`");
+    let clock = http.client.clock_finding(before, "takeovers by a try, `forget` and the tokens of new items");
     findings.extend([clock, capacity(&description)]);
     findings.extend([time_to_live(http, table).await?, listing(http, table).await?]);
     Ok(findings)
@@ -105,8 +104,7 @@ async fn time_to_live(http: &Http, table: &Table) -> Result<Finding> {
     let request = json!({ "TableName": table.name });
     let answer = match http.send("DescribeTimeToLive", &request).await {
         Err(denied) if denied.has_mark(Mark::Forbidden) => {
-            let message =
-                "cannot check whether DynamoDB's Time to Live deletes items, and with them their tokens";
+            let message = "cannot check whether DynamoDB's Time to Live deletes the items of held locks";
             return Ok(Finding::new(
                 "eviction",
                 Severity::Unknown,
@@ -146,12 +144,9 @@ async fn time_to_live(http: &Http, table: &Table) -> Result<Finding> {
             ),
             "disable Time to Live on the table",
         ),
-        Some(FORGET) => Finding::new(
-            "eviction",
-            Severity::Warning,
-            "Time to Live deletes the unused locks of clients with `forget`; their tokens then restart, and a fence refuses them",
-            "if these locks are fenced, remove `forget` from all URLs and disable Time to Live",
-        ),
+        Some(FORGET) => {
+            Finding::fine("eviction", "Time to Live deletes only the unused locks of clients with `forget`")
+        }
         _ if table.forget.is_some() => Finding::new(
             "eviction",
             Severity::Warning,

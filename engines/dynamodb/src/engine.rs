@@ -5,12 +5,12 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use leasehold_core::claim::Refresh;
-use leasehold_core::engine::{Durability, Engine, EngineInfo, Reach, Reply, Standing, TokensRise, Validity};
+use leasehold_core::engine::{Durability, Engine, EngineInfo, Reach, Reply, Standing, TokensRise};
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::hedge::shortest_ttl;
-use leasehold_core::kit::record::{self, Options, RecordEngine};
+use leasehold_core::kit::record::{self, Options, RecordEngine, TakeoverMargin};
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{Env, ListingHandle, Page, Query, Result};
 
@@ -35,6 +35,8 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     // Long enough that one slow request does not lose a lock.
     info.ttl_min = Duration::from_millis(500);
     info.ttl_max = TTL_MAX;
+    // Only a new item starts at the clock. A restored item repeats its tokens, and an old one may be far behind the clock, which
+    // the offset of a moved route must allow for.
     info.tokens_rise = TokensRise::WithData;
     info.keeps_records = true;
     info.scans_are_billed = true;
@@ -50,7 +52,7 @@ pub fn info() -> &'static EngineInfo {
 fn info_of(config: &Config, replication: &Replication) -> EngineInfo {
     let mut info = INFO.clone();
     if !matches!(replication, Replication::Consistent) {
-        (info.durability, info.validity) = (Durability::AsyncReplicated, Validity::Estimated);
+        info.durability = Durability::AsyncReplicated;
     }
     if config.layout == Layout::Aws {
         info.tokens_rise = TokensRise::ClockAhead;
@@ -71,10 +73,11 @@ impl DynamoDb {
     /// Checks the table and opens the engine.
     ///
     /// # Errors
-    /// [`InvalidInput`](leasehold_core::ErrorKind::InvalidInput) if the table is missing or has other keys;
+    /// [`InvalidInput`](leasehold_core::ErrorKind::InvalidInput) if the table is missing or has other keys, or if it is an
+    /// eventually consistent global table and `config` does not name the region;
     /// [`Denied`](leasehold_core::ErrorKind::Denied) without credentials or permission;
     /// [`Unavailable`](leasehold_core::ErrorKind::Unavailable) if DynamoDB does not answer;
-    /// [`Unsupported`](leasehold_core::ErrorKind::Unsupported) with `takeover_margin` if its responses have no `Date` header.
+    /// [`Unsupported`](leasehold_core::ErrorKind::Unsupported) with a duration as `takeover_margin` if its responses have no `Date` header.
     ///
     /// # Panics
     /// Outside of a tokio runtime, or in one without its I/O driver.
@@ -84,7 +87,10 @@ impl DynamoDb {
     pub async fn open(config: Config, env: Env) -> Result<Self> {
         let http = Http::new(&config, env.clone())?;
         let table = schema::check_or_probe(&http, &config).await?;
-        if config.takeover_margin.is_some() {
+        if matches!(table.replication, Replication::Eventual) {
+            config.require_region(http.client.endpoint())?;
+        }
+        if matches!(config.takeover_margin, TakeoverMargin::Any(_)) {
             http.client.require_server_clock()?;
         }
         let mut info = info_of(&config, &table.replication);

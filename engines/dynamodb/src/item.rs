@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `lock_name` | S | the key |
 //! | `revision` | S | a random value that every change replaces; the next change is conditional on it |
-//! | `token` | N | the last token issued; it stays while the lock is free |
+//! | `token` | N | the last token issued, which starts at the clock; it stays while the lock is free |
 //! | `capacity` | N | the lock's capacity; absent when the queue is empty |
 //! | `claims` | L | the queue, with one map for each claim; absent when it is empty |
 //! | `forget_after` | N | only with the option `forget`: when DynamoDB may delete the item, in seconds since 1970 |
@@ -82,19 +82,21 @@ fn decode_claim(value: &Value, last: u64) -> Result<StoredClaim, String> {
     };
     let token = token.map(|token| Token::new(token).ok_or("a claim's token is too large")).transpose()?;
     let payload = value.get("payload").map(|_| text(value, "payload")).transpose()?;
-    let claim = StoredClaim {
+    let revoked = value.get("revoked").is_some();
+    Ok(StoredClaim {
         id: text(value, "id")?.parse().map_err(|_| "a claim's id is invalid")?,
         weight: number_u32(value, "weight")?,
         beat: number(value, "beat")?,
         life: Duration::from_millis(number(value, "life_ms")?),
         at_least: Duration::from_millis(optional(value, "at_least_ms", number)?),
         token,
-        revoked: value.get("revoked").is_some(),
+        revoked,
+        released: revoked && value["released"]["BOOL"] == true,
+        margin: number_u32(value, "margin_s").ok(),
         since: number(value, "since_ms")?,
         seen: number(value, "seen_s").ok(),
         meta: Meta { owner: Arc::from(text(value, "owner")?), payload: payload.map(Arc::from) },
-    };
-    Ok(claim.with_released(value["released"]["BOOL"] == true))
+    })
 }
 
 /// Encodes a claim. If `token` is given, it is stored instead of the claim's own token.
@@ -116,10 +118,13 @@ pub(crate) fn encode_claim(claim: &StoredClaim, token: Option<Value>) -> Value {
     if let Some(seen) = claim.seen {
         map.insert("seen_s".into(), number(seen));
     }
+    if let Some(margin) = claim.margin {
+        map.insert("margin_s".into(), number(margin.into()));
+    }
     if claim.revoked {
         map.insert("revoked".into(), json!({ "BOOL": true }));
     }
-    if claim.is_released() {
+    if claim.released {
         map.insert("released".into(), json!({ "BOOL": true }));
     }
     if let Some(payload) = &claim.meta.payload {

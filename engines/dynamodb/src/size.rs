@@ -12,8 +12,8 @@ const ITEM_BYTES_MAX: usize = 400 * 1024 - 1024;
 const ITEM_BYTES: usize = 2048;
 
 /// The size of a claim without its owner and payload: the names of its twelve attributes with one byte of overhead for
-/// each, its id, two flags, and seven numbers at their longest.
-const CLAIM_BYTES: usize = 180;
+/// each, its id, a flag, and eight numbers. A released claim has a second flag in place of its margin.
+const CLAIM_BYTES: usize = 184;
 
 /// Whether the item of this lock has room for these claims.
 pub(crate) fn fits<'a>(layout: Layout, name: &Name, claims: impl IntoIterator<Item = &'a Meta>) -> bool {

@@ -8,7 +8,7 @@ use leasehold_core::kit::record::{Read, Record, ServerClock, Store, StoredClaim,
 use leasehold_core::{Claim, Error, Meta, Name, Query, Result};
 use serde_json::Value;
 
-use crate::config::Config;
+use crate::config::{Config, Layout};
 use crate::connection::{Http, Reply};
 use crate::item::{ForeignVersion, Item};
 use crate::wire::Table;
@@ -89,7 +89,7 @@ impl Store for TableStore {
     }
 
     async fn enter(&self, write: Write<'_>, mut to: Record) -> Result<Option<Written<Self::Version>>> {
-        let request = self.table.enter(write.name, &to, self.wall());
+        let request = self.table.enter(write.name, &to, self.token_floor(0), self.wall());
         let stored = |response: &Value| {
             let token = Table::new_token(response).map_err(|why| error::malformed(write.operation, why))?;
             (to.token, to.claims[0].token) = (token.get(), Some(token));
@@ -121,8 +121,16 @@ impl Store for TableStore {
         error::too_large(claim.meta.owner.len())
     }
 
+    /// An item without a token starts at the clock, and so above the tokens of a deleted item.
     fn token_floor(&self, last: u64) -> u64 {
-        self.table.token_floor(last, self.wall())
+        if last > 0 {
+            return last;
+        }
+        let (env, wall) = (&self.http.env, self.http.env.clock.wall_micros());
+        // With `layout=aws`, a foreign client removes the token at each of its holds. Those can be shorter than the whole seconds
+        // of the server's clock, so only the local clock can order the tokens around them.
+        let clock = self.server_clock().filter(|_| self.table.layout == Layout::Own);
+        clock.map_or(wall, |clock| clock.token_floor(wall, env.now()))
     }
 
     fn server_clock(&self) -> Option<ServerClock> {

@@ -55,28 +55,18 @@ impl Table {
         }
     }
 
-    /// The value that the next token must exceed, given the item's last `token`. With `layout=aws`, a foreign client
-    /// removes the last token when it replaces the item. Tokens then restart from the wall clock, which keeps them above
-    /// the earlier ones as long as the clients' clocks agree.
-    pub(crate) fn token_floor(&self, token: u64, wall: Duration) -> u64 {
-        match self.layout {
-            Layout::Aws if token == 0 => u64::try_from(wall.as_micros()).unwrap_or(0),
-            _ => token,
-        }
-    }
-
     pub(crate) fn get(&self, key: &str) -> Value {
         json!({ "TableName": self.name, "Key": self.key(key), "ConsistentRead": true })
     }
 
     /// The request that adds the first claim to an empty queue, without reading the item first. DynamoDB increments the
-    /// last token, and returns the new one.
-    pub(crate) fn enter(&self, name: &Name, to: &Record, wall: Duration) -> Value {
+    /// last token, or `floor` if the item has none, and returns the new one.
+    pub(crate) fn enter(&self, name: &Name, to: &Record, floor: u64, wall: Duration) -> Value {
         let (revision, claim) = (&to.revision, &to.claims[0]);
         let mut update = Update::default();
         update.only_if("attribute_not_exists(#claims)".into());
         update.set("token", "if_not_exists(#token, :last) + :one");
-        update.value("last", json!({ "N": self.token_floor(0, wall).to_string() }));
+        update.value("last", json!({ "N": floor.to_string() }));
         update.value("one", json!({ "N": "1" }));
         update.put("revision", json!({ "S": revision }));
         update.put("capacity", json!({ "N": to.capacity.to_string() }));
@@ -185,6 +175,8 @@ mod tests {
             at_least: Duration::from_secs(u64::from(token)),
             token: Token::new(token.into()),
             revoked: token == 2,
+            released: token == 2,
+            margin: (token != 2).then_some(300),
             since: 12,
             seen: (token == 2).then_some(13),
             meta: Meta { owner: "me".into(), payload: (token == 2).then(|| "x".into()) },
@@ -193,7 +185,7 @@ mod tests {
             revision: "r".into(),
             token: 2,
             capacity: 5,
-            claims: [(1u128, 2u32), (2, 0)].map(|(id, token)| claim(id, token).with_released(true)).into(),
+            claims: [(1u128, 2u32), (2, 0)].map(|(id, token)| claim(id, token)).into(),
         };
         let item = Item { record, version: None };
         let request = table.change(&Name::new("n").unwrap(), &Item::default(), &item, Duration::ZERO);

@@ -4,14 +4,13 @@ use std::env;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use leasehold_core::url::{EngineUrl, format_duration, parse_duration};
+use leasehold_core::kit::record::TakeoverMargin;
+use leasehold_core::url::{EngineUrl, parse_duration};
 use leasehold_core::{Error, ErrorKind, Result};
 
 const RATE_DEFAULT: u32 = 20;
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 const TIMEOUT_MIN: Duration = Duration::from_millis(1);
-/// The smallest `takeover_margin`. A smaller one would not cover the rounding of the server's clock to whole seconds.
-const MARGIN_MIN: Duration = Duration::from_secs(1);
 
 /// The settings of a Kubernetes engine.
 ///
@@ -32,10 +31,8 @@ pub struct Config {
     pub rate: u32,
     /// How long a request and its retries may take before its outcome is unknown.
     pub timeout: Duration,
-    /// If set, a claim also expires once any client has observed it unchanged for its TTL plus this margin, measured on the
-    /// server's wall clock. A client that does not wait can then take the lock over from a dead holder, but a lease's validity
-    /// is only estimated instead of proven.
-    pub takeover_margin: Option<Duration>,
+    /// When a client that does not wait may replace a crashed holder.
+    pub takeover_margin: TakeoverMargin,
     /// If set, a call never waits beyond its timeout to find out whether a claim that looks dead has expired. This also applies
     /// to jobs and to the `leasehold` command.
     pub strict_timeout: bool,
@@ -72,7 +69,7 @@ impl Default for Config {
             service_account: None,
             rate: RATE_DEFAULT,
             timeout: TIMEOUT_DEFAULT,
-            takeover_margin: None,
+            takeover_margin: TakeoverMargin::default(),
             strict_timeout: false,
             variables: Variables::read(|name| env::var(name).ok().filter(|value| !value.is_empty())),
             warnings: Vec::new(),
@@ -99,7 +96,7 @@ impl Config {
             service_account: url.take("service_account").map(PathBuf::from),
             rate: url.take("rate").map_or(RATE_DEFAULT, |rate| rate.parse().unwrap_or(0)),
             timeout: url.take("timeout").map_or(Ok(TIMEOUT_DEFAULT), |text| parse_duration(&text))?,
-            takeover_margin: url.take("takeover_margin").as_deref().map(parse_duration).transpose()?,
+            takeover_margin: TakeoverMargin::take(&mut url)?,
             strict_timeout: url.take_either("strict_timeout", "true", "false")?.unwrap_or(false),
             variables: Variables::read(|name| url.variable(name)),
             warnings: url.finish()?,
@@ -130,16 +127,8 @@ impl Config {
         if self.rate == 0 {
             return refuse("`rate` must be a positive whole number of requests a second, as in `rate=20`");
         }
-        for (option, value, least) in [
-            ("timeout", Some(self.timeout), TIMEOUT_MIN),
-            ("takeover_margin", self.takeover_margin, MARGIN_MIN),
-        ] {
-            if value.is_some_and(|value| value < least) {
-                return refuse(&format!(
-                    "`{option}` is too short; write at least `{option}={}`",
-                    format_duration(least)
-                ));
-            }
+        if self.timeout < TIMEOUT_MIN {
+            return refuse("`timeout` is too short; write at least `timeout=1ms`");
         }
         Ok(())
     }

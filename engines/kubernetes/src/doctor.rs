@@ -63,7 +63,8 @@ async fn clock(connection: &Connection) -> Result<Finding> {
     let before = connection.env.clock.wall_micros();
     connection.send(&Call::discover()).await?;
     let Some(server) = connection.server_clock().map(|clock| clock.seconds().saturating_mul(SECOND)) else {
-        let message = "the responses have no `Date` header, so after a Lease is deleted its tokens depend on the clients' clocks";
+        let message = "the responses have no `Date` header, so a try never replaces a crashed holder, and after a Lease is \
+                       deleted its tokens depend on the clients' clocks";
         return Ok(Finding::new("clock", Severity::Unknown, message, "let the proxy forward that header"));
     };
     // The header is rounded down to a second.
@@ -71,7 +72,7 @@ async fn clock(connection: &Connection) -> Result<Finding> {
         Finding::clock(before.saturating_sub(SECOND), server, connection.env.clock.wall_micros());
     if finding.severity > Severity::Fine {
         finding.message = format!(
-            "the server's clock is about {} s {} this machine's. `takeover_margin`, and the tokens after a Lease is deleted, rely \
+            "the server's clock is about {} s {} this machine's. Takeovers by a try, and the tokens after a Lease is deleted, rely \
              on the server's clock",
             server.abs_diff(before) / SECOND,
             if server > before { "ahead of" } else { "behind" }

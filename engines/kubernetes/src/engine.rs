@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leasehold_core::engine::{Durability, Engine, EngineInfo, Reach, TokensRise, Wakeups};
 use leasehold_core::examine::Finding;
-use leasehold_core::kit::record::{self, Options, RecordEngine};
+use leasehold_core::kit::record::{self, Options, RecordEngine, TakeoverMargin};
 use leasehold_core::{Env, Error, ErrorKind, Result};
 
 use crate::config::Config;
@@ -54,7 +54,7 @@ pub async fn open(config: Config, env: Env) -> Result<impl Engine> {
     config.check()?;
     let connection = Arc::new(Connection::new(&config, env.clone()).await?);
     connection.send(&Call::discover()).await?;
-    if config.takeover_margin.is_some() && connection.server_clock().is_none() {
+    if matches!(config.takeover_margin, TakeoverMargin::Any(_)) && connection.server_clock().is_none() {
         let message = "`takeover_margin` needs the `Date` header, which the server's responses lack; remove the option from the \
                        engine URL, or let the proxy forward that header";
         return Err(Error::new(ErrorKind::Unsupported, "connect", message));

@@ -106,10 +106,10 @@ fn unused(object: Value, cutoff: Duration) -> Option<Unused> {
     let lease = Lease::parse(object)?;
     let key = lease.key().to_owned();
     let (name, stored) = lease.decode("prune").ok()?;
-    // The only claim that may be judged as ended by the server's clock is a minimum hold that has been released. A hold by
+    // The only claim that pruning judges as ended by the server's clock is a minimum hold that has been released. A hold by
     // another program also appears as a claim, so it keeps the Lease too.
     let has_ended = |claim: &StoredClaim| {
-        claim.is_released()
+        claim.released
             && claim.seen.is_some_and(|seen| Duration::from_secs(seen).saturating_add(claim.life) < cutoff)
     };
     let is_free = stored.record.claims.iter().all(has_ended) && !is_managed;

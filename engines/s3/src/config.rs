@@ -11,6 +11,7 @@ use leasehold_aws::{CA_BUNDLE, Endpoint, Options, Service, Settings, access_key,
 use leasehold_core::Result;
 use leasehold_core::credentials::Login;
 use leasehold_core::credentials::logins::Logins;
+use leasehold_core::kit::record::TakeoverMargin;
 use leasehold_core::tls::{Mode, Tls};
 use leasehold_core::url::{EngineUrl, decode};
 
@@ -45,9 +46,8 @@ pub struct Config {
     pub poll: Duration,
     /// How long a request and its retries may take before its outcome is unknown.
     pub timeout: Duration,
-    /// If set, a claim also expires once any client has observed it unchanged for its TTL plus this margin on the server's
-    /// wall clock. A client that does not wait can then get past a dead holder, and validity is only estimated.
-    pub takeover_margin: Option<Duration>,
+    /// When a client that does not wait may replace a crashed holder.
+    pub takeover_margin: TakeoverMargin,
     /// If set, no call waits beyond its timeout to confirm that a claim is dead. Otherwise jobs and the `leasehold` command
     /// may do so.
     pub strict_timeout: bool,
@@ -96,7 +96,7 @@ impl Config {
             profile: None,
             poll: POLL_DEFAULT,
             timeout: TIMEOUT_DEFAULT,
-            takeover_margin: None,
+            takeover_margin: TakeoverMargin::default(),
             strict_timeout: false,
             tls: Tls::default(),
             tls_mode: None,

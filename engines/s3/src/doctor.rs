@@ -55,7 +55,7 @@ pub(crate) async fn all(bucket: &Bucket) -> Result<Vec<Finding>> {
     findings.extend(written);
     let before = bucket.env.clock.wall_micros();
     findings.push(listing(bucket).await?);
-    findings.push(bucket.client.clock_finding(before, "`takeover_margin` and the tokens of deleted locks"));
+    findings.push(bucket.client.clock_finding(before, "takeovers by a try and the tokens of deleted locks"));
     Ok(findings)
 }
 

@@ -5,12 +5,12 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
 use leasehold_core::claim::Refresh;
-use leasehold_core::engine::{Durability, Engine, EngineInfo, Reach, Reply, Standing, TokensRise, Validity};
+use leasehold_core::engine::{Durability, Engine, EngineInfo, Reach, Reply, Standing, TokensRise};
 use leasehold_core::examine::Finding;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::hedge::shortest_ttl;
 use leasehold_core::kit::record::document::Cells;
-use leasehold_core::kit::record::{self, Options, RecordEngine};
+use leasehold_core::kit::record::{self, Options, RecordEngine, TakeoverMargin};
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{Env, ListingHandle, Page, Query, Result};
 
@@ -57,7 +57,7 @@ impl S3 {
     /// [`InvalidInput`](leasehold_core::ErrorKind::InvalidInput) if the bucket is missing or in another region;
     /// [`Denied`](leasehold_core::ErrorKind::Denied) without credentials or the permission to read;
     /// [`Unavailable`](leasehold_core::ErrorKind::Unavailable) if the store does not answer;
-    /// [`Unsupported`](leasehold_core::ErrorKind::Unsupported) if it mishandles conditions, or with `takeover_margin` if its
+    /// [`Unsupported`](leasehold_core::ErrorKind::Unsupported) if it mishandles conditions, or with a duration as `takeover_margin` if its
     /// responses have no `Date` header.
     ///
     /// # Panics
@@ -68,7 +68,7 @@ impl S3 {
     pub async fn open(config: Config, env: Env) -> Result<Self> {
         let bucket = Bucket::new(&config, env.clone())?;
         let checked = checks::check(&bucket).await?;
-        if config.takeover_margin.is_some() {
+        if matches!(config.takeover_margin, TakeoverMargin::Any(_)) {
             bucket.client.require_server_clock()?;
         }
         let mut findings: Vec<_> =
@@ -78,7 +78,7 @@ impl S3 {
         let mut info = INFO.clone();
         info.warnings = Finding::warnings(findings.iter().chain(&checked.findings));
         if checked.is_replicated {
-            (info.durability, info.validity) = (Durability::AsyncReplicated, Validity::Estimated);
+            info.durability = Durability::AsyncReplicated;
         } else if !bucket.client.endpoint().is_aws() {
             // The protocol does not reveal how a compatible store keeps its data.
             info.durability = Durability::SingleNode;

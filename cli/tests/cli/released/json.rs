@@ -155,9 +155,9 @@ fn engines() {
         engine             purpose      reach    durability        clock        wakeups  validity   tokens_rise
         memory             efficiency   process  volatile          server-boot  push     proven     clock-ahead
         consul             correctness  network  consensus         session      push     estimated  consensus
-        dynamodb           correctness  network  consensus         observed     poll     proven     with-data
+        dynamodb           correctness  network  consensus         observed     poll     estimated  with-data
         etcd               correctness  network  consensus         session      push     estimated  consensus
-        kubernetes         correctness  network  consensus         observed     push     proven     clock-ahead
+        kubernetes         correctness  network  consensus         observed     push     estimated  clock-ahead
         leasehold          efficiency   network  volatile          observed     poll     estimated  with-data
         mysql              correctness  network  single-node       server-wall  push     estimated  clock-ahead
         mysql+getlock      efficiency   network  volatile          session      push     estimated  clock-ahead
@@ -165,7 +165,7 @@ fn engines() {
         postgres+advisory  efficiency   network  volatile          session      push     estimated  clock-ahead
         redis              efficiency   network  async-replicated  server-wall  push     estimated  clock-ahead
         redlock            efficiency   network  quorum            server-wall  push     estimated  clock-ahead
-        s3                 correctness  network  consensus         observed     poll     proven     clock-ahead
+        s3                 correctness  network  consensus         observed     poll     estimated  clock-ahead
         sqlite             correctness  host     single-node       server-boot  push     proven     clock-ahead
         zookeeper          correctness  network  consensus         session      push     estimated  consensus";
     let engines = json(&World::new(), "engines --json");

@@ -149,10 +149,13 @@ fn etcd_options() {
 fn kubernetes_options() {
     let parse = |text: &str| leasehold::kubernetes::Config::from_url(url(text)).unwrap();
     let c = parse("kubernetes:");
-    assert_eq!((c.namespace, c.rate, c.takeover_margin), (None, 20, None));
+    assert_eq!((c.namespace, c.rate, c.takeover_margin), (None, 20, Default::default()));
     let c = parse("kubernetes://locks?kubeconfig=k&context=c&rate=7&timeout=7s&takeover_margin=7s");
     assert_eq!((c.namespace, c.kubeconfig, c.context), (some("locks"), Some("k".into()), some("c")));
-    assert_eq!((c.rate, c.timeout, c.takeover_margin), (7, SEVEN, Some(SEVEN)));
+    assert_eq!(
+        (c.rate, c.timeout, c.takeover_margin),
+        (7, SEVEN, leasehold_core::kit::record::TakeoverMargin::Any(SEVEN))
+    );
     assert_eq!(parse("kubernetes://?service_account=a").service_account, Some("a".into()));
 }
 
@@ -246,12 +249,18 @@ fn s3_options() {
     use leasehold::s3::{Addressing, Config};
     let parse = |text: &str| Config::from_url(url(text)).unwrap();
     let c = parse("s3://bucket");
-    assert_eq!((&*c.bucket, &*c.prefix, c.addressing, c.takeover_margin), ("bucket", "", None, None));
+    assert_eq!(
+        (&*c.bucket, &*c.prefix, c.addressing, c.takeover_margin),
+        ("bucket", "", None, Default::default())
+    );
     let c = parse(
         "s3://me:p%40ss@bucket/a/b/?region=r&endpoint=http://a:1/&poll=7s&timeout=7s&takeover_margin=7s",
     );
     assert_eq!((&*c.prefix, c.login, c.region, c.endpoint), ("a/b", login(), some("r"), some("http://a:1/")));
-    assert_eq!((c.poll, c.timeout, c.takeover_margin), (SEVEN, SEVEN, Some(SEVEN)));
+    assert_eq!(
+        (c.poll, c.timeout, c.takeover_margin),
+        (SEVEN, SEVEN, leasehold_core::kit::record::TakeoverMargin::Any(SEVEN))
+    );
     for (style, addressing) in [("path", Addressing::Path), ("virtual", Addressing::Virtual)] {
         let c = parse(&format!("s3://bucket?profile=work&addressing_style={style}&{FILES}"));
         assert_eq!((c.profile, c.addressing, Some(c.tls)), (some("work"), Some(addressing), files()));

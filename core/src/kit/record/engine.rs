@@ -12,8 +12,8 @@ use tokio::sync::oneshot;
 use super::command::{Command, by_lock};
 use super::queue::{Answers, LockQueue};
 use super::queues::LockQueues;
-use super::{Store, inspect, watch};
-use crate::engine::{Alarms, ClockKind, Left, Lifeline, Swap, Validity, Wakeups, no_alarms};
+use super::{Store, TakeoverMargin, inspect, watch};
+use crate::engine::{Alarms, ClockKind, Left, Lifeline, Swap, Wakeups, no_alarms};
 use crate::examine::Finding;
 use crate::job::JobStore;
 use crate::kit::Work;
@@ -34,7 +34,6 @@ pub fn info(engine: &'static str) -> EngineInfo {
     let mut info = EngineInfo::least(engine);
     info.clock = ClockKind::Observed;
     info.wakeups = Wakeups::Poll;
-    info.validity = Validity::Proven;
     info.batch_max = BATCH_MAX;
     info.shared = true;
     info.at_least = true;
@@ -51,9 +50,8 @@ pub struct Options {
     pub poll: Duration,
     /// How long a change is retried after conflicts.
     pub timeout: Duration,
-    /// If set, a claim also expires once any client has observed it unchanged for its TTL plus this margin on the
-    /// [server's clock](Store::server_clock). The engine then reports its validity as estimated.
-    pub takeover_margin: Option<Duration>,
+    /// When the server's clock expires a claim. It also decides the engine's [validity](TakeoverMargin::validity).
+    pub takeover_margin: TakeoverMargin,
     /// Sets [`EngineInfo::strict_timeout`].
     pub strict_timeout: bool,
     /// For a store with slow writes: the average interval between waiters' renewals on one lock, counting all waiters
@@ -64,9 +62,15 @@ pub struct Options {
 }
 
 impl Options {
-    /// The settings without a takeover margin or write spacing.
+    /// The settings with the default takeover margin, and without write spacing.
     pub fn new(poll: Duration, timeout: Duration) -> Self {
-        Self { poll, timeout, takeover_margin: None, strict_timeout: false, write_spacing: Duration::ZERO }
+        Self {
+            poll,
+            timeout,
+            takeover_margin: TakeoverMargin::default(),
+            strict_timeout: false,
+            write_spacing: Duration::ZERO,
+        }
     }
 }
 
@@ -146,9 +150,7 @@ impl<S: Store> RecordEngine<S> {
         env: Env,
         spawn: impl Fn(Work<()>) + Send + Sync + 'static,
     ) -> Self {
-        if options.takeover_margin.is_some() {
-            info.validity = Validity::Estimated;
-        }
+        info.validity = options.takeover_margin.validity(&info);
         info.strict_timeout = options.strict_timeout;
         let context = Context { store, options, inbox: Inbox::default(), resent: Resent::default(), env };
         Self { shared: Arc::new(Shared { context, queues: LockQueues::new() }), info, spawn: Box::new(spawn) }

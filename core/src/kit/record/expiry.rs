@@ -1,9 +1,8 @@
 //! Decides when a claim has expired, from how long this client has seen it unchanged.
 //!
-//! By default, only the local clock is used. Writes also store in the record when a claim's beat was first seen, by the
-//! server's clock. With `takeover_margin`, a client also counts from that stored time, and so continues the observation of a
-//! client that has exited. A client always does that for a [released](StoredClaim::is_released) claim that remains only for
-//! its minimum hold, because no work depends on such a claim.
+//! Writes also store in the record when a claim's beat was first seen, by the server's clock. If the claim has a
+//! [margin](super::TakeoverMargin), a client also counts from that stored time, and so continues the observation of a client
+//! that has exited.
 
 use std::time::Duration;
 
@@ -109,7 +108,7 @@ impl Expiry {
         // If this client has itself seen the claim being renewed recently, ignore the timestamp, which may come from a wrong
         // clock.
         let is_renewed = seen.absent.is_some_and(|absent| now < absent + claim.life);
-        let ends_unwatched = claim.is_released() && claim.seen.is_some();
+        let ends_unwatched = claim.released && claim.seen.is_some();
         !seen.own && !is_renewed && !ends_unwatched && is_overdue(claim, Duration::from_millis(hint_millis))
     }
 

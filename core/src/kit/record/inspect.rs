@@ -2,6 +2,7 @@
 
 use super::engine::Shared;
 use super::{Read, Store};
+use crate::url::format_duration;
 use crate::{Name, Page, Query, Result};
 
 /// Returns a page of queues. A store need not keep its records sorted, so this reads all matching records unless the query
@@ -23,13 +24,14 @@ pub(super) async fn page<S: Store>(shared: &Shared<S>, query: Query) -> Result<P
     Ok(Page { queues, next })
 }
 
-/// If a claim looks dead, returns a message that names its owner and says how to take the lock over. The advice is needed
-/// because a client that does not wait never sees a claim expire.
+/// If a claim looks dead, returns a message that names its owner and says how to take the lock over.
 pub(super) async fn explain_busy<S: Store>(shared: &Shared<S>, name: &Name) -> Option<String> {
-    let owner = shared.queue(name).dead_owner(&shared.context).await?;
-    let try_again = match shared.context.options.takeover_margin {
-        Some(_) => "or try again after that TTL and `takeover_margin`",
-        None => "or put `takeover_margin=5s` into the engine URL so that a later try takes over",
+    let context = &shared.context;
+    let dead = shared.queue(name).first_dead(context).await?;
+    let try_again = match context.options.takeover_margin.of(&dead) {
+        _ if context.store.server_clock().is_none() => String::new(),
+        Some(margin) => format!(", or try again after that TTL and another {}", format_duration(margin)),
+        None => ", or put `takeover_margin=5s` into the engine URL so that a later try takes over".into(),
     };
-    Some(format!("the claim of {owner} looks dead; wait for longer than its TTL, {try_again}"))
+    Some(format!("the claim of {} looks dead; wait for longer than its TTL{try_again}", dead.meta.owner))
 }

@@ -32,11 +32,11 @@
 //! counts its lease from before it sent the renewal, and the observer counts from after it saw the renewal, so the owner's
 //! lease ends first.
 //!
-//! A process that tries once and exits therefore never sees a claim expire. To help such a process, the beat is also the
+//! A process that tries once and exits never sees a claim expire in this way. It stores its observation instead, and a later
+//! client expires the claim by the server's clock, as [`TakeoverMargin`] describes. To take over sooner, the beat is also the
 //! time of the renewal, and a claim whose renewal is overdue by that time [looks
 //! dead](crate::engine::ClaimView::looks_dead). The caller can then [keep watching the claim](crate::Mutex::take_over_dead)
-//! until it expires. The server's clock expires a claim only if a [`takeover_margin`](Options::takeover_margin) is set, or
-//! after the claim's owner has [released](StoredClaim::is_released) it.
+//! until it expires.
 //!
 //! # Waiting
 //! A release grants the lock to the next claims in the same write. Waiters of the releasing client are notified at once.
@@ -55,6 +55,7 @@ pub mod document;
 mod engine;
 mod expiry;
 mod inspect;
+mod margin;
 pub mod memory;
 mod pacing;
 mod plan;
@@ -69,6 +70,7 @@ mod waiters;
 mod watch;
 
 pub use engine::{Options, RecordEngine, info};
+pub use margin::TakeoverMargin;
 pub use server_clock::ServerClock;
 pub use store::{Read, Store, Write, Written};
 pub use stored::{Record, StoredClaim, Versioned};

@@ -10,7 +10,7 @@ use super::expiry::Expiry;
 use super::pacing::{self, Renewals};
 use super::{Record, Store, StoredClaim};
 use crate::engine::{Left, Refusal};
-use crate::ledger::Queue;
+use crate::ledger::{Entry, Queue};
 use crate::{Claim, ClaimId, Leave, Manner, Mint, Moment, Standing};
 
 /// The result of applying commands to a record. The answers are valid only once the new record has been written.
@@ -35,7 +35,7 @@ pub(super) fn queue_of<S: Store>(
     let clock = context.store.server_clock();
     Queue::from_entries(record.claims.iter().map(|claim| {
         let since = if claim.is_foreign() { wall } else { Duration::from_millis(claim.since) };
-        let margin = claim.is_released().then_some(Duration::ZERO).or(context.options.takeover_margin);
+        let margin = context.options.takeover_margin.of(claim);
         expiry.entry(claim, capacity, now - wall.saturating_sub(since), clock.zip(margin))
     }))
 }
@@ -70,8 +70,14 @@ pub(super) fn plan<S: Store>(
     // Store the time of the first attempt as the renewal timestamp, because a client schedules its next renewal from when it
     // made the request. If the timestamp advanced with each retry, waiters would pause for that next renewal too late.
     let hint = time.saturating_sub(now.since(requested).as_millis() as u64);
-    let with_new_beat = |entry, beat_min: u64, since| {
-        StoredClaim::of(entry, beat_min.max(hint), now, since).with_released(released.contains(&entry.id))
+    let with_new_beat = |entry: &Entry, beat_min: u64, since| {
+        let released = entry.revoked && released.contains(&entry.id);
+        // The mark belongs to the client that has promised the lease. A client that only grants the lock keeps it as it is.
+        let margin = match renewed.contains(&entry.id) {
+            true => context.options.takeover_margin.mark(),
+            false => before.get(&entry.id).and_then(|(old, _)| old.margin).filter(|_| !released),
+        };
+        StoredClaim { released, margin, ..StoredClaim::of(entry, beat_min.max(hint), now, since) }
     };
     let claims = queue.entries().map(|entry| match before.get(&entry.id) {
         // The claim had expired, and one of the commands has added it again.

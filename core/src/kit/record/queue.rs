@@ -1,6 +1,6 @@
 //! One lock: its cached record, and the conditional writes that change it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use hashbrown::HashMap;
 use tokio::sync::oneshot;
@@ -39,8 +39,8 @@ pub(super) struct LockQueue<S: Store> {
 #[derive(Debug, Default)]
 struct State {
     expiry: Expiry,
-    /// The owner of the first claim that looked dead when the record was last observed.
-    dead_owner: Option<Arc<str>>,
+    /// The first claim that looked dead when the record was last observed.
+    first_dead: Option<StoredClaim>,
     /// The commands for the next write, grouped by caller.
     pending: Vec<(Vec<Command>, oneshot::Sender<Answers>)>,
     renewals: Renewals,
@@ -55,7 +55,7 @@ impl State {
     fn observe<S: Store>(&mut self, context: &Context<S>, record: &Record, now: Moment) {
         self.expiry.observe(record, now);
         let dead = self.dead(context, record, now).next();
-        self.dead_owner = dead.map(|claim| claim.meta.owner.clone());
+        self.first_dead = dead.cloned();
     }
 
     /// The claims of an observed record that look dead.
@@ -228,8 +228,8 @@ impl<S: Store> LockQueue<S> {
         commands: &[Command],
     ) -> Result<Option<Current<S::Version>>> {
         let revision = context.new_revision();
-        let claims =
-            vec![StoredClaim::first(claim, context.hint_millis(context.env.now()), context.wall_millis())];
+        let first = StoredClaim::first(claim, context.hint_millis(context.env.now()), context.wall_millis());
+        let claims = vec![StoredClaim { margin: context.options.takeover_margin.mark(), ..first }];
         let record = Record { revision: revision.clone(), token: 0, capacity: claim.capacity, claims };
         let Some(written) = context.store.enter(write, record).await? else { return Ok(None) };
         self.resolve(context, write, written, &revision, commands).await.map(Some)
@@ -387,13 +387,13 @@ impl<S: Store> LockQueue<S> {
         Some(view)
     }
 
-    /// The owner of a claim that looks dead. This reads the record only if no recent request has seen it.
-    pub(super) async fn dead_owner(&self, context: &Context<S>) -> Option<Arc<str>> {
+    /// A claim that looks dead. This reads the record only if no recent request has seen it.
+    pub(super) async fn first_dead(&self, context: &Context<S>) -> Option<StoredClaim> {
         let observed = self.state().expiry.observed;
         if observed.is_none_or(|observed| observed + WAITING_TTL_MAX < context.env.now()) {
             self.read(context, Read::look(&self.name), &[]).await.ok()?;
         }
-        self.state().dead_owner.clone()
+        self.state().first_dead.clone()
     }
 }
 

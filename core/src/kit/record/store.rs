@@ -71,7 +71,7 @@ pub trait Store: Debug + Send + Sync + 'static {
         last
     }
 
-    /// The latest reading of the server's clock, which [`takeover_margin`](super::Options::takeover_margin) needs.
+    /// The latest reading of the server's clock, without which a [try never takes over](super::TakeoverMargin).
     fn server_clock(&self) -> Option<ServerClock> {
         None
     }

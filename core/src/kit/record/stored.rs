@@ -10,10 +10,6 @@ const FOREIGN: ClaimId = ClaimId(0);
 /// A beat below this value is a counter that an older version of leasehold wrote, and not a time. As a time, this value is
 /// in 2001.
 const TIMED_BEAT_MIN: u64 = 1_000_000_000_000;
-/// A released claim is marked by making its `at_least` this much less than a whole number of milliseconds. The mark is not a
-/// field, because stores construct [`StoredClaim`] with struct literals, which a new field would break. A store that does
-/// not know about the mark removes it by rounding up.
-const RELEASED_MARK: Duration = Duration::from_nanos(1);
 
 /// The stored state of one lock. The default value stands for a lock that has no record yet.
 ///
@@ -57,6 +53,12 @@ pub struct StoredClaim {
     pub token: Option<Token>,
     /// Whether it can no longer be renewed.
     pub revoked: bool,
+    /// Whether its owner has released it, so that it is revoked, and remains only for its minimum hold. Such a claim expires
+    /// by the server's clock.
+    pub released: bool,
+    /// The mark by which the writer of the last renewal lets the server's clock expire the claim: this many seconds after
+    /// [`seen`](Self::seen) plus [`life`](Self::life). A client that does not know this field drops it, which is safe.
+    pub margin: Option<u32>,
     /// When the claim joined, in milliseconds since 1970 on its owner's wall clock. No deadline is computed from this. It
     /// distinguishes a claim that has joined again from the expired claim with the same id.
     pub since: u64,
@@ -87,6 +89,8 @@ impl StoredClaim {
             // Any token marks it as held.
             token: Token::new(1),
             revoked: false,
+            released: false,
+            margin: None,
             since: u64::MAX,
             seen: None,
             meta: Meta { owner: owner.into(), payload: None },
@@ -96,19 +100,6 @@ impl StoredClaim {
     /// Whether this is a [foreign](Self::foreign) holder.
     pub fn is_foreign(&self) -> bool {
         self.id == FOREIGN
-    }
-
-    /// Whether the claim's owner has released it, so that it remains only for its minimum hold. Such a claim expires by the
-    /// server's clock. A store saves this as an optional field, and restores it with [`with_released`](Self::with_released).
-    pub fn is_released(&self) -> bool {
-        self.revoked && whole_millis(self.at_least).checked_sub(RELEASED_MARK) == Some(self.at_least)
-    }
-
-    /// Sets [`is_released`](Self::is_released) of a revoked claim with a minimum hold.
-    #[must_use]
-    pub fn with_released(self, is_released: bool) -> Self {
-        let mark = if is_released && self.revoked { RELEASED_MARK } else { Duration::ZERO };
-        Self { at_least: whole_millis(self.at_least).saturating_sub(mark), ..self }
     }
 
     /// Roughly when the claim was last renewed, in milliseconds since 1970, if its writer has stored that.
@@ -129,6 +120,8 @@ impl StoredClaim {
             at_least: whole_millis(claim.at_least),
             token: None,
             revoked: false,
+            released: false,
+            margin: None,
             since,
             seen: None,
             meta: claim.meta.clone(),
@@ -145,6 +138,8 @@ impl StoredClaim {
             at_least: whole_millis(entry.at_least),
             token: entry.token,
             revoked: entry.revoked,
+            released: false,
+            margin: None,
             since,
             seen: None,
             meta: entry.meta.clone(),

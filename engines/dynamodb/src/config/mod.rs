@@ -10,6 +10,7 @@ use leasehold_aws::{CA_BUNDLE, Endpoint, Options, Service, Settings, access_key,
 use leasehold_core::Result;
 use leasehold_core::credentials::Login;
 use leasehold_core::credentials::logins::Logins;
+use leasehold_core::kit::record::TakeoverMargin;
 use leasehold_core::tls::{Mode, Tls};
 use leasehold_core::url::{EngineUrl, decode, parse_duration};
 
@@ -40,13 +41,12 @@ pub struct Config {
     pub poll: Duration,
     /// How long a request and its retries may take before its outcome is unknown.
     pub timeout: Duration,
-    /// How long after its last use DynamoDB may delete a lock's item, with its last token; by default never.
+    /// How long after its last use DynamoDB may delete a lock's item; by default never.
     pub forget: Option<Duration>,
     /// The layout of the items.
     pub layout: Layout,
-    /// If set, a claim also expires once any client has observed it unchanged for its TTL plus this margin on the server's
-    /// wall clock. A client that does not wait can then get past a dead holder, and validity is only estimated.
-    pub takeover_margin: Option<Duration>,
+    /// When a client that does not wait may replace a crashed holder.
+    pub takeover_margin: TakeoverMargin,
     /// If set, no call waits beyond its timeout to confirm that a claim is dead. Otherwise jobs and the `leasehold` command
     /// may do so.
     pub strict_timeout: bool,
@@ -94,7 +94,7 @@ impl Config {
             timeout: TIMEOUT_DEFAULT,
             forget: None,
             layout: Layout::Own,
-            takeover_margin: None,
+            takeover_margin: TakeoverMargin::default(),
             strict_timeout: false,
             tls: Tls::default(),
             tls_mode: None,
@@ -177,6 +177,20 @@ impl Config {
     /// account cannot reach a different table of the same name. Compatible servers may accept only a name.
     pub(crate) fn table_name(&self, endpoint: &Endpoint) -> String {
         self.arn().filter(|_| endpoint.is_aws()).unwrap_or_else(|| self.table.clone())
+    }
+
+    /// Checks that the settings themselves choose one replica of an eventually consistent global table. A region from the
+    /// environment is usually the host's own, so one URL would give each region its own locks.
+    pub(crate) fn require_region(&self, endpoint: &Endpoint) -> Result<()> {
+        // Each of AWS's endpoints serves one region.
+        if self.region.is_some() || self.endpoint.is_some() && endpoint.is_aws() {
+            return Ok(());
+        }
+        Err(refuse(format!(
+            "`{}` is a global table with eventual consistency, and the engine URL names no region, so clients in two regions \
+             could hold a lock at the same time; give every client the same region in its URL, as in `region={}`",
+            self.table, endpoint.region
+        )))
     }
 
     /// The table's ARN, if the URL gave one.

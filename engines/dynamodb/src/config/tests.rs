@@ -82,3 +82,13 @@ fn connection_forms() {
     }
     insta::assert_snapshot!(table);
 }
+
+#[test]
+fn an_endpoint_of_aws_in_the_url_chooses_a_replica() {
+    let endpoint =
+        Endpoint { url: "https://dynamodb.eu-west-1.amazonaws.com/".into(), region: "eu-west-1".into() };
+    Config::new("locks").require_region(&endpoint).unwrap_err();
+    Config { endpoint: Some(endpoint.url.clone()), ..Config::new("locks") }
+        .require_region(&endpoint)
+        .unwrap();
+}

@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use leasehold_core::engine::Durability;
+use leasehold_core::engine::{Durability, Validity};
 use leasehold_core::{Claim, Engine, ErrorKind, Meta, Query};
 use leasehold_testkit::dynamodb::DynamoDb as Server;
 use leasehold_testkit::requests::listed;
@@ -100,8 +100,32 @@ async fn throttled_requests_are_retried() {
     {
         relay.refuse_with(refusal);
     }
-    assert_eq!(token(&engine.join_one(&claim("m", 1)).await).get(), 1);
+    token(&engine.join_one(&claim("m", 1)).await);
     assert_eq!(relay.take_operations(), ["UpdateItem"; 4]);
+}
+
+#[tokio::test]
+async fn an_eventually_consistent_global_table_needs_its_region_in_the_url() {
+    let server = Server::start().unwrap();
+    let relay = Relay::before(server.addr());
+    let url = |table: &str| format!("{}&timeout=60s", server.url_of(table, relay.addr()));
+    let mut global = server.ask("DescribeTable", &json!({ "TableName": server.table() })).unwrap();
+    global["Table"]["Replicas"] = json!([{ "RegionName": "eu-west-1" }]);
+    let plain = url(server.table());
+    relay.reply_with(200, &global);
+    let error = try_open(&plain).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::InvalidInput, "{error}");
+    assert!(error.to_string().contains("the same region in its URL, as in `region="), "{error}");
+    assert_eq!(relay.take_operations(), ["DescribeTable"]);
+
+    let arn = format!("arn:aws:dynamodb:eu-central-1:123456789012:table/{}", server.table());
+    for (url, consistency) in
+        [(format!("{plain}&region=eu-central-1"), "EVENTUAL"), (url(&arn), "EVENTUAL"), (plain, "STRONG")]
+    {
+        global["Table"]["MultiRegionConsistency"] = consistency.into();
+        relay.reply_with(200, &global);
+        open(&url).await;
+    }
 }
 
 #[tokio::test]
@@ -117,8 +141,13 @@ async fn unsafe_or_unknown_replication_causes_a_warning() {
         let mut global = described.clone();
         global["Table"][key] = value;
         relay.reply_with(200, &global);
-        let info = open_without_time_outs(&url).await.info().clone();
-        assert_eq!(info.durability, Durability::AsyncReplicated, "{key}");
+        let pinned = format!("{url}&region=eu-central-1&takeover_margin=off");
+        let info = open_without_time_outs(&pinned).await.info().clone();
+        assert_eq!(
+            (info.durability, info.validity),
+            (Durability::AsyncReplicated, Validity::Estimated),
+            "{key}"
+        );
         assert!(info.warnings[0].contains("two regions may hold a lock"), "{info:?}");
     }
 

@@ -19,13 +19,13 @@ async fn each_misconfiguration_is_found_after_connecting() {
     let forgetful = open_without_time_outs(&format!("{url}&forget=48h")).await;
     assert_finds(&forgetful, &[("eviction", Warning, "never deleted")]).await;
 
-    for (attribute, severity, words) in
-        [("token", Unsafe, "reads `token`"), ("forget_after", Warning, "restart")]
+    for (attribute, expected) in
+        [("token", &[("eviction", Unsafe, "reads `token`")][..]), ("forget_after", &[])]
     {
         relay.forward(1);
         let described = json!({ "TimeToLiveStatus": "ENABLED", "AttributeName": attribute });
         relay.reply_with(200, &json!({ "TimeToLiveDescription": described }));
-        assert_finds(&engine, &[("eviction", severity, words)]).await;
+        assert_finds(&engine, expected).await;
     }
 
     let mut table = server.ask("DescribeTable", &json!({ "TableName": server.table() })).unwrap();

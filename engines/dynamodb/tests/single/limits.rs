@@ -11,6 +11,7 @@ use leasehold_testkit::dynamodb::DynamoDb as Server;
 use leasehold_testkit::time::{self, SkewedClock};
 use serde_json::json;
 
+use crate::relay::Relay;
 use crate::support::*;
 
 #[tokio::test]
@@ -83,7 +84,10 @@ async fn a_new_client_observes_a_dead_holder_for_a_whole_ttl() {
 #[tokio::test]
 async fn the_token_outlives_the_queue() {
     let server = Server::start().unwrap();
-    for turn in 1..=3 {
+    // A counter that is far behind the clock continues, as it must for the offset of a moved route.
+    let item = json!({ "lock_name": { "S": "m" }, "revision": { "S": "r" }, "token": { "N": "1" } });
+    server.ask("PutItem", &json!({ "TableName": server.table(), "Item": item })).unwrap();
+    for turn in 2..=4 {
         let (engine, claim) = (open(&server.url()).await, claim("m", turn));
         assert_eq!(u128::from(token(&engine.join_one(&claim).await).get()), turn);
         engine.release(&claim).await;
@@ -115,19 +119,38 @@ async fn a_client_without_forget_removes_the_deletion_time() {
     assert!(!has_date(), "when it renews");
 }
 
-/// Confirms the manual's warning that deleting an item breaks exclusion and the order of tokens.
+/// Confirms the manual's warning that deleting an item breaks exclusion.
 #[tokio::test]
-async fn deleting_an_item_loses_its_holder_and_its_token() {
+async fn deleting_an_item_loses_its_holder() {
     let server = Server::start().unwrap();
     let (ours, theirs) = (open(&server.url()).await, open(&server.url()).await);
     let [earlier, holder, other] = [1, 2, 3].map(|id| claim("m", id));
     ours.join_one(&earlier).await;
     ours.release(&earlier).await;
-    let held = token(&ours.join_one(&holder).await);
+    token(&ours.join_one(&holder).await);
     let key = json!({ "lock_name": { "S": "m" } });
     server.ask("DeleteItem", &json!({ "TableName": server.table(), "Key": key })).unwrap();
     let second = token(&theirs.join_one(&other).await);
-    assert!(second < held, "two hold it, and only a fence that has seen {held} refuses {second}");
     assert_eq!(ours.look(&holder).await, Standing::Gone, "at its next renewal the first one hears of it");
     assert_eq!(token(&theirs.look(&other).await), second);
+}
+
+#[tokio::test]
+async fn a_new_item_starts_its_tokens_at_the_servers_clock() {
+    let server = Server::start().unwrap();
+    let (relay, mut last) = (Relay::before(server.addr()), None);
+    let url = format!("{}&timeout=60s", server.url_of(server.table(), relay.addr()));
+    // One claim takes the fast path, and two are written after a read. The clients' clocks are years off, in both directions.
+    for (minute, (claims, years)) in
+        [(1, 0), (2, 0), (1, 20), (1, -20), (2, 20), (2, -20)].into_iter().enumerate()
+    {
+        relay.set_date(&format!("Thu, 01 Jan 2026 00:0{minute}:00 GMT"));
+        let clock = Arc::new(SkewedClock::with_wall_offset(years * 365 * 24 * 3600));
+        let config = Config::from_url(EngineUrl::parse(&url).unwrap()).unwrap();
+        let engine = DynamoDb::open(config, time::env(&clock)).await.unwrap();
+        let standing = engine.join(&[claim("m", 1), claim("m", 2)][..claims]).await.remove(0).unwrap();
+        assert!(last.replace(token(&standing)) < Some(token(&standing)), "{minute}");
+        let key = json!({ "lock_name": { "S": "m" } });
+        server.ask("DeleteItem", &json!({ "TableName": server.table(), "Key": key })).unwrap();
+    }
 }

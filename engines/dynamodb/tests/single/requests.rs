@@ -125,9 +125,11 @@ async fn a_retried_request_that_had_succeeded_is_applied_once() {
     for kind in [Kind::Dynalite, Kind::Moto] {
         let (_server, relay, engine) = open_with_relay(kind, open).await;
         let (holder, next) = (claim("m", 1), claim("m", 2));
+        let before = token(&engine.join_one(claim("m", 3)).await).get();
+        engine.release(&claim("m", 3)).await;
         relay.lose_answer_to("UpdateItem");
         let first = token(&engine.join_one(&holder).await);
-        assert_eq!(first.get(), 1, "{kind:?}: the token was given once");
+        assert_eq!(first.get(), before + 1, "{kind:?}: the token was given once");
         relay.lose_answer_to("UpdateItem");
         assert_eq!(ahead(&engine.join_one(&next).await), 1, "{kind:?}");
         assert_eq!(queue_len(&engine, &next).await, 2, "{kind:?}: nobody stands there twice");
@@ -136,6 +138,6 @@ async fn a_retried_request_that_had_succeeded_is_applied_once() {
         relay.lose_answer_to("UpdateItem");
         engine.release(&holder).await;
         let second = token(&engine.look(&next).await);
-        assert_eq!(second.get(), 2, "{kind:?}: it was handed over once");
+        assert_eq!(second.get(), before + 2, "{kind:?}: it was handed over once");
     }
 }

@@ -10,6 +10,7 @@ use crate::support::*;
 
 /// Claims last for an hour, so a takeover is due 70 minutes after an observation.
 const OPTION: &str = "&takeover_margin=10m";
+const OFF: &str = "&takeover_margin=off";
 
 struct Table {
     server: Server,
@@ -48,29 +49,91 @@ impl Table {
 }
 
 #[tokio::test]
-async fn a_later_try_takes_over_after_the_ttl_and_the_margin() {
+async fn by_default_a_later_try_takes_over_five_minutes_after_the_ttl() {
+    // The first claim enters an empty queue, and the others are written with the whole queue.
+    for (options, renews, waiters) in [("", false, 0), (OFF, false, 0), ("", true, 0), ("", false, 2)] {
+        let (table, dead, next) = (Table::start(), claim("m", 1), claim("m", 9));
+        let holder = open_without_time_outs(&table.url("")).await;
+        let first = token(&holder.join_one(&dead).await);
+        if renews {
+            token(&holder.look(&dead).await);
+        }
+        for id in 0..waiters {
+            holder.join_one(claim("m", 2 + id)).await;
+        }
+        assert!(!table.try_at("00:00", options, &next).await, "the first try only observes");
+        assert!(!table.try_at("01:04", options, &next).await, "the margin has not passed");
+        table.at("01:06");
+        let engine = open_without_time_outs(&table.url(options)).await;
+        assert!(token(&engine.join_one(&next).await) > first);
+        assert_eq!(holder.look(&dead).await, Standing::Gone);
+    }
+}
+
+#[tokio::test]
+async fn only_an_explicit_margin_takes_over_an_unmarked_claim() {
     let (table, dead, next) = (Table::start(), claim("m", 1), claim("m", 2));
-    let holder = open_without_time_outs(&table.url("")).await;
+    let holder = open_without_time_outs(&table.url(OFF)).await;
     let first = token(&holder.join_one(&dead).await);
     assert!(!table.try_at("05:00", OPTION, &next).await, "the first try only observes");
     assert!(!table.try_at("06:05", OPTION, &next).await, "the margin has not passed");
-    assert!(!table.try_at("06:15", "", &next).await, "only the option trusts the server's clock");
+    assert!(!table.try_at("23:00", "", &next).await, "the claim has no mark");
     let engine = open_without_time_outs(&table.url(OPTION)).await;
     assert!(token(&engine.join_one(&next).await) > first);
     assert_eq!(holder.look(&dead).await, Standing::Gone);
-    assert_eq!((holder.info().validity, engine.info().validity), (Validity::Proven, Validity::Estimated));
+    let default = open_without_time_outs(&table.url("")).await;
+    let validities = [holder, engine, default].map(|engine| engine.info().validity);
+    assert_eq!(validities, [Validity::Proven, Validity::Estimated, Validity::Estimated]);
+}
+
+#[tokio::test]
+async fn an_explicit_margin_lengthens_the_mark_but_never_shortens_it() {
+    for (options, early, late) in [(OPTION, "01:09", "01:11"), ("&takeover_margin=1s", "01:04", "01:06")] {
+        let (table, next) = (Table::start(), claim("m", 2));
+        token(&open_without_time_outs(&table.url(options)).await.join_one(claim("m", 1)).await);
+        for (time, is_taken) in [("00:00", false), (early, false), (late, true)] {
+            assert_eq!(table.try_at(time, "", &next).await, is_taken, "{options}, {time}");
+        }
+    }
+}
+
+/// Replicas of the lock service renew each other's claims.
+#[tokio::test]
+async fn the_last_renewal_decides_the_mark() {
+    for (joins, renews, is_taken) in [("", OFF, false), (OFF, "", true)] {
+        let (table, dead, next) = (Table::start(), claim("m", 1), claim("m", 2));
+        token(&open_without_time_outs(&table.url(joins)).await.join_one(&dead).await);
+        token(&open_without_time_outs(&table.url(renews)).await.look(&dead).await);
+        assert!(!table.try_at("00:00", "", &next).await);
+        assert_eq!(table.try_at("09:00", "", &next).await, is_taken, "{renews}");
+    }
+}
+
+/// The grant starts the waiter's minimum hold, so the releasing client rewrites that claim.
+#[tokio::test]
+async fn a_granted_minimum_hold_keeps_its_length_and_its_owners_mark() {
+    for (releases, waits, is_taken) in [("", OFF, false), (OFF, "", true)] {
+        let (table, first, next) = (Table::start(), claim("m", 1), claim("m", 3));
+        let holder = open_without_timers(&table.url(releases)).await;
+        token(&holder.join_one(&first).await);
+        let waiter = open_without_timers(&table.url(waits)).await;
+        assert_eq!(ahead(&waiter.join_one(Claim { at_least: 2 * LONG, ..claim("m", 2) }).await), 1);
+        holder.release(&first).await;
+        assert!(!table.try_at("02:04", "", &next).await);
+        assert_eq!(table.try_at("02:06", "", &next).await, is_taken, "{waits}");
+    }
 }
 
 #[tokio::test]
 async fn a_renewal_restarts_the_observation() {
     let (table, alive, next) = (Table::start(), claim("m", 1), claim("m", 2));
-    let holder = open_without_time_outs(&table.url(OPTION)).await;
+    let holder = open_without_time_outs(&table.url("")).await;
     token(&holder.join_one(&alive).await);
     for time in ["00:00", "02:00", "04:00"] {
-        assert!(!table.try_at(time, OPTION, &next).await, "{time}");
+        assert!(!table.try_at(time, "", &next).await, "{time}");
         token(&holder.look(&alive).await);
     }
-    assert!(!table.try_at("06:00", OPTION, &next).await);
+    assert!(!table.try_at("06:00", "", &next).await);
     // A client judges the expiry of its own claims by its own clock, whatever other clients have observed.
     table.at("08:00");
     token(&holder.look(&alive).await);
@@ -103,13 +166,13 @@ async fn an_at_least_hold_is_counted_from_its_release() {
 }
 
 #[tokio::test]
-async fn by_default_released_minimum_holds_expire_but_revoked_ones_stay() {
+async fn without_a_mark_released_minimum_holds_expire_but_revoked_ones_stay() {
     let table = Table::start();
     let job = |id| Claim { at_least: LONG, ..claim("m", id) };
-    assert!(table.try_at("00:00", "", &job(1)).await);
+    assert!(table.try_at("00:00", OFF, &job(1)).await);
     assert!(!table.try_at("00:59", "", &job(2)).await);
     table.at("01:01");
-    let engine = open_without_time_outs(&table.url("")).await;
+    let engine = open_without_time_outs(&table.url(OFF)).await;
     token(&engine.join_one(&job(3)).await);
     engine.leave(&[Leave { claim: job(3).key(), manner: Manner::Revoke }]).await.remove(0).unwrap();
     assert!(!table.try_at("09:00", "", &job(4)).await, "the revoked holder may still be working");
@@ -156,20 +219,25 @@ async fn a_foreign_holder_is_observed_by_its_version() {
 
 #[tokio::test]
 async fn a_busy_lock_is_explained_if_a_claim_looks_dead() {
-    let (table, dead) = (Table::start(), claim("m", 1));
-    token(&open_without_time_outs(&table.url("")).await.join_one(&dead).await);
-    assert!(!table.try_at("00:00", "", &claim("m", 2)).await);
-    for (time, looks_dead) in [("00:55", false), ("01:05", true)] {
-        table.at(time);
-        let advice = open_without_time_outs(&table.url("")).await.explain_busy(&dead.name).await;
-        assert_eq!(advice.is_some_and(|advice| advice.contains("takeover_margin")), looks_dead, "{time}");
+    for (options, remedy) in [("", "after that TTL and another 5m"), (OFF, "`takeover_margin=5s`")] {
+        let (table, dead) = (Table::start(), claim("m", 1));
+        token(&open_without_time_outs(&table.url(options)).await.join_one(&dead).await);
+        assert!(!table.try_at("00:00", "", &claim("m", 2)).await);
+        for (time, looks_dead) in [("00:55", false), ("01:03", true)] {
+            table.at(time);
+            let advice = open_without_time_outs(&table.url("")).await.explain_busy(&dead.name).await;
+            assert_eq!(advice.is_some_and(|advice| advice.contains(remedy)), looks_dead, "{time}");
+        }
     }
 }
 
 #[tokio::test]
-async fn the_option_is_refused_without_a_date_header() {
+async fn only_an_explicit_margin_is_refused_without_a_date_header() {
     let table = Table::start();
     table.relay.set_date("unknown");
+    for options in ["", OFF] {
+        open_without_time_outs(&table.url(options)).await;
+    }
     let error = try_open(&table.url(OPTION)).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unsupported, "{error}");
     assert!(error.to_string().contains("`Date` header"), "{error}");

@@ -14,6 +14,7 @@ async fn a_wrong_url_is_refused_with_a_remedy() {
         ("kubernetes://locks?rate=0", "as in `rate=20`"),
         ("kubernetes://locks?rate=fast", "as in `rate=20`"),
         ("kubernetes://locks?takeover_margin=10ms", "takeover_margin=1s"),
+        ("kubernetes://locks?takeover_margin=none", "takeover_margin=off"),
         ("kubernetes://locks?context=", "`context` is empty"),
         ("kubernetes://locks?contxt=a", "`context`"),
         ("kubernetes://locks?service_account=a&context=b", "remove one"),

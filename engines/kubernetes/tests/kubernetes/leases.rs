@@ -1,7 +1,7 @@
 //! What is stored in Leases, and what happens when they change or disappear.
 
 use futures_util::future::join;
-use leasehold_core::{ErrorKind, NAME_BYTES_MAX, Standing};
+use leasehold_core::{Engine, ErrorKind, NAME_BYTES_MAX, Standing};
 use leasehold_testkit::crash::holds_survive;
 use leasehold_testkit::events::{SECOND, until, within};
 use leasehold_testkit::jobs::belong_to_the_lock_space;
@@ -127,4 +127,31 @@ async fn no_acknowledged_hold_is_given_away_by_a_crash() {
     let cluster = Kubernetes::builder().durable().start().unwrap();
     let url = format!("{}&rate=1000", cluster.url());
     holds_survive(&cluster, async || open(&url).await).await;
+}
+
+/// The server's clock cannot be set, so the test moves the stored observation into the past.
+#[tokio::test]
+#[ignore = "long: needs kube-apiserver"]
+async fn a_later_try_takes_over_a_marked_claim() {
+    const ANNOTATION: &str = "leasehold/record";
+    let cluster = Kubernetes::start().unwrap();
+    for (name, option, is_marked) in [("marked", "", true), ("unmarked", "&takeover_margin=off", false)] {
+        token(&open(&(cluster.url() + option)).await.join_one(claim(name, 1)).await);
+        let is_taken = async || {
+            let standing = open(&cluster.url()).await.try_claim(&[claim(name, 2)]).await.remove(0).unwrap();
+            matches!(standing, Standing::Held { .. })
+        };
+        assert!(!is_taken().await);
+        for (seconds, expected) in [(3600, false), (360, is_marked)] {
+            let lease = cluster.lease(NAMESPACE, name).unwrap().unwrap();
+            let text = lease["metadata"]["annotations"][ANNOTATION].as_str().unwrap();
+            let mut record: serde_json::Value = serde_json::from_str(text).unwrap();
+            let seen = &mut record["claims"][0]["seen"];
+            *seen = (seen.as_u64().unwrap() - seconds).into();
+            cluster
+                .ctl(["annotate", "--overwrite", "lease", name, &format!("{ANNOTATION}={record}")])
+                .unwrap();
+            assert_eq!(is_taken().await, expected, "{name}, {seconds}");
+        }
+    }
 }

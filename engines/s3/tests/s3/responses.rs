@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use leasehold_core::engine::{Durability, Validity};
-use leasehold_core::{Engine, ErrorKind, Outcome, Query};
+use leasehold_core::{Engine, ErrorKind, Outcome, Query, Standing};
 use leasehold_testkit::events::within;
 use leasehold_testkit::mock::{header, response, response_with};
 use leasehold_testkit::requests::{One, token, without_hedges};
@@ -134,7 +134,7 @@ async fn replication_and_early_expiry_are_reported_when_the_engine_opens() {
     let mock = Mock::start();
     let info_with = async |header: (&'static str, String)| {
         mock.state().headers = vec![("last-modified", "Mon, 01 Jan 2024 12:00:00 GMT".into()), header];
-        open(&mock.url()).await.info().clone()
+        open(&format!("{}&takeover_margin=off", mock.url())).await.info().clone()
     };
     let expiry =
         |day| ("x-amz-expiration", format!("expiry-date=\"{day} Jan 2024 00:00:00 GMT\", rule-id=\"idle\""));
@@ -207,5 +207,23 @@ async fn only_writes_carry_the_checksum_and_configured_headers() {
         ("acl=public-read", "`private`"),
     ] {
         assert!(refused(&format!("{}&{options}", mock.url())).await.contains(words), "{options}");
+    }
+}
+
+#[tokio::test]
+async fn a_later_try_takes_over_a_marked_claim() {
+    for (option, is_marked) in [("", true), ("&takeover_margin=off", false)] {
+        let mock = Mock::start();
+        let set_clock =
+            |time| mock.state().headers = vec![("date", format!("Thu, 01 Jan 2026 {time}:00 GMT"))];
+        set_clock("00:00");
+        let holder = open(&(mock.url() + option)).await;
+        token(&holder.join_one(claim("m", 1)).await);
+        assert_eq!(holder.info().validity == Validity::Estimated, is_marked);
+        for (time, is_taken) in [("00:00", false), ("01:04", false), ("01:06", is_marked)] {
+            set_clock(time);
+            let standing = open(&mock.url()).await.try_claim(&[claim("m", 2)]).await.remove(0).unwrap();
+            assert_eq!(matches!(standing, Standing::Held { .. }), is_taken, "{option}, {time}");
+        }
     }
 }

@@ -21,7 +21,8 @@ use crate::{Error, ErrorKind, Meta, Name, Result, Token};
 
 /// The format version.
 const FORMAT: u32 = 1;
-/// Upper bounds of the bytes of a document and of a claim, apart from the name, the owner and the payload.
+/// Upper bounds of the bytes of a document and of a claim, apart from the name, the owner and the payload. A claim has
+/// `released` or `margin`, but never both.
 const DOCUMENT_BYTES: usize = 160;
 const CLAIM_BYTES: usize = 272;
 
@@ -55,6 +56,8 @@ struct Claim {
     released: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     seen: Option<u64>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    margin: Option<u32>,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -75,8 +78,9 @@ pub fn encode(name: &Name, record: &Record) -> String {
         token: claim.token.map(Token::get),
         at_least_ms: millis(claim.at_least),
         revoked: claim.revoked,
-        released: claim.is_released(),
+        released: claim.released,
         seen: claim.seen,
+        margin: claim.margin,
     });
     to_json(&Lock {
         leasehold: FORMAT,
@@ -117,11 +121,13 @@ fn stored(claim: Claim, capacity: u32, last_token: u64) -> Option<StoredClaim> {
         at_least: Duration::from_millis(claim.at_least_ms),
         token,
         revoked: claim.revoked,
+        released: claim.released && claim.revoked,
+        margin: claim.margin,
         since: claim.since_ms,
         seen: claim.seen,
         meta: Meta { owner: claim.owner, payload: claim.payload },
     };
-    (is_valid && !stored.is_foreign()).then(|| stored.with_released(claim.released))
+    (is_valid && !stored.is_foreign()).then_some(stored)
 }
 
 /// An upper bound of the bytes of a lock's document with these claims, for [`Store::fits`](super::Store::fits).

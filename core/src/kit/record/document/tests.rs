@@ -22,11 +22,13 @@ fn a_document_is_written_as_it_was_read() {
 }
 
 #[test]
-fn the_released_mark_is_stored_as_a_separate_field() {
+fn the_marks_are_optional_fields() {
     let released = STORED.replace(r#""revoked":true"#, r#""revoked":true,"released":true"#);
-    for (text, is_released) in [(STORED, false), (&released, true)] {
+    let marked = STORED.replace(r#""seen":9"#, r#""seen":9,"margin":300"#);
+    for (text, marks) in [(STORED, (false, None)), (&released, (true, None)), (&marked, (false, Some(300)))] {
         let (name, record) = decode("lock", "nightly", text.as_bytes()).unwrap();
-        assert_eq!((record.claims[0].is_released(), &*encode(&name, &record)), (is_released, text));
+        assert_eq!((record.claims[0].released, record.claims[0].margin), marks);
+        assert_eq!(encode(&name, &record), text);
     }
 }
 
@@ -59,12 +61,14 @@ fn size_is_an_upper_bound() {
         at_least: Duration::from_secs(1 << 32),
         token: Token::new(1 << 52),
         revoked: true,
+        released: false,
+        margin: Some(u32::MAX),
         since: u64::MAX,
         seen: Some(1 << 40),
         meta: Meta { owner: "\"\u{1}".into(), payload: Some("\n".into()) },
     };
     for count in [0, 1, 100] {
-        let claims = vec![claim.clone().with_released(true); count];
+        let claims = vec![claim.clone(); count];
         let record = Record { revision: "0".repeat(32), token: u64::MAX, capacity: u32::MAX, claims };
         let bound = size(&name("\""), record.claims.iter().map(|claim| &claim.meta));
         assert!(encode(&name("\""), &record).len() <= bound, "{count} claims");

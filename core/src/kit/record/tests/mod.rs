@@ -269,6 +269,6 @@ fn only_its_owners_release_marks_a_minimum_hold_as_released() {
         client.join(&kept);
         client.0.leave(&[Leave { claim: kept.key(), manner }]).now_or_never().unwrap().remove(0).unwrap();
         client.join(&claim(2));
-        assert_eq!(client.record().claims[0].is_released(), is_released, "{manner:?}");
+        assert_eq!(client.record().claims[0].released, is_released, "{manner:?}");
     }
 }
