@@ -207,6 +207,9 @@ def _mysql(settings: Mapping[str, Any], driver: str) -> tuple[str, Options]:
         found["socket"] = os.environ.get("MYSQL_UNIX_PORT") or next(
             filter(os.path.exists, _MYSQL_SOCKETS), None
         )
+    mode = found.pop("mode_of_flags", None)
+    if mode and not found.get("socket") and not found.get("ssl_ca"):
+        found.setdefault("sslmode", mode)
     server = "" if found.get("socket") else f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     return f"mysql://{server}/{quote(found.pop('database', ''), safe='')}", found
 
@@ -223,11 +226,19 @@ def _option_file(path: str | None, group: str) -> Options:
         reason = error.strerror if isinstance(error, OSError) else "it is not a list of groups and options"
         raise ImproperlyConfigured(f"cannot read OPTIONS['read_default_file'], {path}: {reason}") from None
     found = {}
+    is_on = {}
     for section in filter(parser.has_section, ("client", group)):
         for key, value in parser.items(section):
-            name = _MYSQL_NAMES.get(key.replace("-", "_"), key.replace("-", "_"))
+            name = key.replace("-", "_").removeprefix("loose_")
+            name = _MYSQL_NAMES.get(name, name)
+            is_on[name] = str(value).lower() not in ("", "0", "off", "false")
             if value and name in _MYSQL_FILE_OPTIONS:
                 found[name] = value[1:-1] if value[0] == value[-1] and value[0] in "'\"" else value
+    # MariaDB's clients have these flags in place of `ssl-mode`.
+    if is_on.get("ssl_verify_server_cert"):
+        found["mode_of_flags"] = "verify-full"
+    elif is_on.get("ssl"):
+        found["mode_of_flags"] = "no-verify"
     return found
 
 

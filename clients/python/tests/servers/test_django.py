@@ -39,7 +39,8 @@ def test_postgres_with_the_options_of_django_and_an_odd_database_name(server: Se
 
 
 def test_postgres_with_a_search_path_and_a_role(server: Server, name: str) -> None:
-    url = server("postgres")
+    sql(server("postgres"), f"CREATE DATABASE {name}")
+    url = f"{server('postgres').rsplit('/', 1)[0]}/{name}"
     sql(url, f'CREATE ROLE "{name} owner"', f'CREATE SCHEMA s{name} AUTHORIZATION "{name} owner"')
     alias = django_alias(url, OPTIONS={"options": f"-c search_path=s{name}", "assume_role": f"{name} owner"})
     assert_same_locks(alias, f"{url}?schema=s{name}")
@@ -139,6 +140,16 @@ def test_mysql_by_password_socket_and_option_file(
     monkeypatch.setenv("MYSQL_UNIX_PORT", socket)
     assert "socket=" in lh.django.url(alias)
     assert_same_locks(alias, url)
+
+
+@pytest.mark.parametrize(
+    ("line", "mode"),
+    [("ssl-verify-server-cert", "verify-full"), ("loose-ssl = 1", "no-verify"), ("ssl = 0", "")],
+)
+def test_mysql_keeps_the_tls_of_its_option_file(tmp_path: Path, line: str, mode: str) -> None:
+    (file := tmp_path / "my.cnf").write_text(f"[client]\npassword = secret\n{line}\n")
+    alias = django_alias("mysql://app@127.0.0.1/shop", OPTIONS={"read_default_file": str(file)})
+    assert lh.django.url(alias).partition("sslmode=")[2].partition("&")[0] == mode
 
 
 @pytest.mark.parametrize("form", [Path, "file:{}?mode=rwc".format])
