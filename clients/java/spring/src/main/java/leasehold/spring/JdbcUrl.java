@@ -49,9 +49,8 @@ final class JdbcUrl {
               + "|passwordCharacterEncoding=UTF-?8|socketFactory=com\\.mysql\\..*\\.StandardSocketFactory"
               + "|defaultAuthenticationPlugin=(mysql_native|caching_sha2)_password");
 
-  /** The engine cannot warn of this, because it never sees the value that contains it. */
-  private static final Pattern APPENDED =
-      Pattern.compile("(?i)\\?((current)?schema|search_path|options|dbname|database)=");
+  /** An option that follows a second `?`. The drivers also take `ssl` without a value. */
+  private static final Pattern APPENDED = Pattern.compile("\\?([\\w.%\\[\\]-]+(?==)|ssl$)");
 
   final Map<String, String> options = new TreeMap<>(String.CASE_INSENSITIVE_ORDER);
   final boolean isPostgres;
@@ -64,17 +63,30 @@ final class JdbcUrl {
     isPostgres = base.contains(":postgresql:");
     isMariaDb = base.contains(":mariadb:") || url.contains("permitMysqlScheme");
     base = base.replaceFirst(":postgresql:(?!//)/?", ":postgresql://localhost/");
-    if (parts.length > 1 && APPENDED.matcher(parts[1]).find()) {
-      Log.warn(
-          "exclusion at risk: the data source's URL has a second `?`, so the option after it is"
-              + " read as part of the one before it, and this client may use other locks than"
-              + " intended; replace that `?` with `&`, and correct all clients together");
-    }
     for (String option : parts.length > 1 ? parts[1].split("&") : new String[0]) {
+      refuseAppended(option);
       String[] pair = option.split("=", 2);
       String value = pair.length > 1 ? pair[1] : "";
       // MariaDB's driver does not percent-decode values.
       options.put(pair[0], isMariaDb ? value : URLDecoder.decode(value, UTF_8));
+    }
+  }
+
+  /**
+   * The engine cannot refuse a second `?` itself, because it gets the values encoded or not at all.
+   * A password may contain `?name=` by chance, so within one, only significant names count.
+   */
+  private void refuseAppended(String option) {
+    boolean isPassword = option.matches("(?i)[^=?]*password\\d?=.*");
+    if (APPENDED
+        .matcher(option)
+        .results()
+        .anyMatch(found -> !isPassword || isSignificant(found.group(1), "?"))) {
+      throw new IllegalArgumentException(
+          "its URL has a second `?`, so the option after it would not be applied; delete that"
+              + " option to keep the locks where they are, or write `&` to apply it, which for a"
+              + " schema moves the locks and must be done in all clients together (give a value"
+              + " that contains `?` as a property of the data source)");
     }
   }
 

@@ -1,6 +1,7 @@
 package leasehold.spring;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.zaxxer.hikari.HikariDataSource;
 import java.nio.file.Files;
@@ -140,13 +141,20 @@ class StartTest {
   }
 
   @Test
-  void aSecondQuestionMarkWarnsAndMovesNoLocks() throws Exception {
+  void aSecondQuestionMarkIsRefusedIfItSwallowsAnOption() throws Exception {
     String base = "jdbc:postgresql://127.0.0.1/shop";
-    try (var warnings = new Warnings()) {
-      new JdbcUrl(base + "?password=a?b=c&autosave=never%3Fschema=a&schema=a").translate();
-      assertThat(warnings.count("a second `?`")).isZero();
-      assertThat(new JdbcUrl(base + "?autosave=never?schema=a").translate()).isEqualTo(base);
-      assertThat(warnings.count("a second `?`")).isOne();
+    assertThat(new JdbcUrl(base + "?password=a?b=c&autosave=never%3Fschema=a").translate())
+        .isEqualTo(base + "?password=a%3Fb%3Dc");
+    for (String options :
+        new String[] {
+          "autosave=never?currentSchema=a",
+          "ApplicationName=web?sslmode=verify-full",
+          "ApplicationName=web?ssl",
+          "password=hunter2?ssl=true"
+        }) {
+      assertThatThrownBy(() -> new JdbcUrl(base + "?" + options))
+          .hasMessageContaining("a second `?`")
+          .hasMessageNotContaining("hunter2");
     }
   }
 
