@@ -71,7 +71,7 @@ fn configs(source: &Source) -> Result<Vec<Config>, Failure> {
     for url in urls {
         let url = EngineUrl::parse(&url)?;
         match leasehold::feature_of(url.scheme()) {
-            Some("kubernetes") => configs.push(Config::from_url(url.clone()).map_err(|e| url.explain(e))?),
+            Some("kubernetes") => configs.push(Config::from_url(url)?),
             Some("s3") => {
                 remedy = "on S3, let a lifecycle rule expire `PREFIX/locks/` after two days or more"
             }

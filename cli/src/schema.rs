@@ -119,7 +119,7 @@ fn dynamodb(url: &str, args: &SchemaDynamodbArgs) -> Result<(), Failure> {
         );
         return Err(Failure::new(USAGE, message));
     }
-    let config = Config::from_url(parsed.clone()).map_err(|error| parsed.explain(error))?;
+    let config = Config::from_url(parsed)?;
     if !args.apply {
         return data(dynamodb::schema(&config)?.trim_end());
     }

@@ -54,7 +54,7 @@ impl Connector for UrlConnector {
         let (url, factory) = self.resolve(parse(url)?)?;
         let mut info = (factory.info)();
         info.min_in_flight = url.min_in_flight().unwrap_or(0);
-        (factory.check)(url.clone()).map_err(|error| url.explain(error))?;
+        (factory.check)(url.clone())?;
         if info.keeps_dead_claims {
             info.validity = TakeoverMargin::take(&mut url.clone())?.validity(&info);
         }

@@ -153,7 +153,7 @@ pub async fn open_with(url: &str, credentials: Credentials, env: Env) -> Result<
 /// Opens an engine, and copies the URL's `min_in_flight` option, which is meant for the client, into the engine's info.
 pub(crate) async fn open_engine(factory: &Factory, url: EngineUrl, env: Env) -> Result<Arc<dyn Engine>> {
     let min_in_flight = url.min_in_flight();
-    let engine = (factory.open)(url.clone(), env).await.map_err(|error| url.explain(error))?;
+    let engine = (factory.open)(url, env).await?;
     let Some(min_in_flight) = min_in_flight else { return Ok(engine) };
     let mut info = engine.info().clone();
     info.min_in_flight = min_in_flight;
