@@ -35,7 +35,7 @@ const RUN_OPTIONS: &[(&[&str], &str)] = &[
     (&["--once", "--every"], "to run CMD on one host only, use '--once-per PERIOD' or '--once-for KEY'"),
     (&["-verbose"], "use '--verbose'"),
     (&["-u", "--unlock"], "the lock is released when CMD exits; 'leasehold unlock NAME' revokes it earlier"),
-    (&["-o", "--close"], "omit it: processes that CMD leaves running are stopped, and never keep the lock"),
+    (&["-o", "--close"], "omit it: a daemon that CMD starts never keeps the lock"),
     (&["-F", "--no-fork"], "omit it: leasehold must keep running to renew the lock"),
 ];
 

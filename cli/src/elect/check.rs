@@ -133,6 +133,8 @@ async fn run(script: &str, session: &Session, term: &Lease, deadline: Moment) ->
         grace: Duration::ZERO,
         margin: Duration::ZERO,
         group: 0,
+        stop_leftovers: true,
+        next_run: None,
     };
     let launched = launch.spawn(&session.plan, term, |guardian| {
         guardian.process_group(0).stdin(Stdio::null()).stdout(Stdio::null());
@@ -143,8 +145,7 @@ async fn run(script: &str, session: &Session, term: &Lease, deadline: Moment) ->
     let (_news, ending) = launched.split();
     match session.client.clock().in_time(deadline, tokio::spawn(ending)).await {
         Some(Ok(Some(Ending::Exited(0)))) => Ok(()),
-        Some(Ok(Some(Ending::Exited(code)))) => Err(format!("exited with code {code}")),
-        Some(Ok(Some(Ending::Killed(signal)))) => Err(format!("was terminated by signal {signal}")),
+        Some(Ok(Some(ending))) => Err(ending.to_string()),
         Some(_) => Err("could not run".into()),
         None => Err("timed out".into()),
     }

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use leasehold::{Campaign, ErrorKind, Name, Role, Term};
 use leasehold_core::kit::backoff::Backoff;
-use nix::sys::signal::Signal;
 
 use crate::engine::{Source, url};
 use crate::exit::{End, Failure, LOST, USAGE};
@@ -17,7 +16,7 @@ use crate::metrics::leader;
 use crate::outage::Outages;
 use crate::output::{note, printable, span, warning};
 use crate::run::{Plan, Session, Times, failed};
-use crate::signals::{Either, Signals};
+use crate::signals::{Either, STOPS, Signals};
 
 pub(crate) use args::ElectArgs;
 use check::Check;
@@ -65,7 +64,6 @@ fn start(session: &Session, args: &ElectArgs) -> leasehold::Result<Campaign> {
 
 /// Runs the command in each term.
 async fn serve(session: &Session, campaign: &Campaign, check: &Check) -> Result<End, Failure> {
-    session.warn_of_overlap();
     let (name, clock) = (&session.plan.name, session.client.clock());
     let (mut restart, mut outages) = (RESTART, Outages::default());
     loop {
@@ -152,7 +150,7 @@ async fn report_drain(session: &Session) -> Infallible {
 }
 
 fn must_stop(signals: &Signals) -> bool {
-    [Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM].iter().any(|&stop| signals.received().contains(stop))
+    STOPS.iter().any(|&stop| signals.received().contains(stop))
 }
 
 /// Whether this process exits, instead of standing for election again, after a term whose command ended with `end`.

@@ -18,10 +18,14 @@ pub(crate) enum Reaped {
     NoneLeft,
 }
 
-/// Collects the exit status of one child that has exited. Does not block.
-pub(crate) fn reap() -> io::Result<Reaped> {
+/// Collects the exit status of this child, or of any child, if it has exited. Does not block.
+pub(crate) fn reap(child: Option<Pid>) -> io::Result<Reaped> {
     loop {
-        return match rustix::process::wait(WaitOptions::NOHANG) {
+        let waited = match child {
+            Some(_) => rustix::process::waitpid(child, WaitOptions::NOHANG),
+            None => rustix::process::wait(WaitOptions::NOHANG),
+        };
+        return match waited {
             Ok(Some((pid, status))) => {
                 let code = status.exit_status().map(|code| Ending::Exited(code.to_le_bytes()[0]));
                 let signal =

@@ -1,12 +1,14 @@
 //! The guardian: the parent of the command that runs under a lock.
 //!
-//! The guardian is a small process with one thread, no async runtime and no engine, so that little can delay it.
+//! The guardian is a small process with no async runtime and no engine, so that little can delay it.
 //! `leasehold run` sends it each new deadline, and it ends the command before the latest deadline that it has received. It
 //! knows nothing about locks. If `leasehold` is suspended, no new deadline arrives, so the guardian ends the command before
 //! the last one. If `leasehold` is killed, the pipe closes, and the guardian kills the command at once.
 //!
 //! The guardian has its own process group and blocks every signal that can be blocked, so a signal that is meant for the
 //! command (from a key press, or a `kill` of the whole group) cannot kill the guardian.
+//!
+//! [`watch`] is its loop, [`schedule`] times a stop, and [`relay`] decides which signals the command still needs.
 
 mod children;
 #[cfg_attr(target_os = "linux", path = "linux/events.rs")]
@@ -18,10 +20,13 @@ mod inherited;
 #[path = "macos/tree.rs"]
 #[expect(dead_code)]
 mod macos_tree;
+mod process;
+mod relay;
 mod schedule;
 #[cfg_attr(target_os = "linux", path = "linux/tree.rs")]
 #[cfg_attr(target_os = "macos", path = "macos/tree.rs")]
 mod tree;
+mod watch;
 mod wire;
 
 use std::ffi::{OsStr, OsString};
@@ -37,22 +42,21 @@ use leasehold_core::clock::BootClock;
 use leasehold_core::{Clock, Moment};
 use nix::sys::signal::{SigSet, SigmaskHow, Signal as NixSignal};
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Pid;
 
 pub(crate) use children::{Reaped, reap};
 pub(crate) use inherited::LeftOpen;
-pub(crate) use schedule::MARGIN;
+pub(crate) use process::Denied;
+pub(crate) use schedule::{LOST_GRACE, MARGIN};
 pub(crate) use tree::{Bystanders, adopt_orphans};
 pub(crate) use wire::{Ending, Incoming, Message, News, Report};
 
 use events::Events;
-use schedule::{Order, Schedule};
+use schedule::Schedule;
+use watch::Guardian;
 
 /// How often to rescan for surviving processes while killing. The exit of a direct child wakes the guardian at once.
 pub(crate) const RESCAN: Duration = Duration::from_millis(10);
-/// After the command has exited, how long the processes that it left running get to finish before they are sent SIGTERM. A
-/// logger, for example, may still have lines in its pipe.
-const LINGER: Duration = Duration::from_secs(1);
 
 /// What `leasehold run` tells its guardian when it starts it.
 #[derive(Debug, clap::Args)]
@@ -80,12 +84,18 @@ pub(crate) struct Task {
     /// How long before the deadline the grace period ends.
     #[arg(long)]
     pub(crate) margin_ms: u64,
+    /// Stop all processes that the command leaves running.
+    #[arg(long)]
+    pub(crate) stop_leftovers: bool,
+    /// When the job's next occurrence is due, in nanoseconds since boot.
+    #[arg(long)]
+    pub(crate) next_run: Option<u64>,
     /// The command.
     #[arg(last = true, required = true)]
     pub(crate) command: Vec<OsString>,
 }
 
-/// Starts the command and supervises it until it and all its descendants have exited.
+/// Starts the command and supervises it until it has exited, with all its descendants that may not outlive the lock.
 pub(crate) fn guard(task: &Task) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     nix::sys::prctl::set_name(c"leasehold-guard")?;
@@ -103,19 +113,12 @@ pub(crate) fn guard(task: &Task) -> io::Result<()> {
         Ok(command) => command,
         Err(e) => return Report::NotStarted(e.raw_os_error().unwrap_or(0)).send(&mut reports),
     };
-    let watched = Guardian {
-        command: Some(command),
-        ending: None,
-        schedule,
-        news: Some(news),
-        incoming: Incoming::default(),
-        reports,
-        events,
-    }
-    .watch();
+    let watched = Guardian::new(task, command, schedule, events, (news, reports)).watch();
     if watched.is_err() {
         // After any failure, kill the command, because it must not keep running unsupervised.
-        while !Bystanders::default().kill_others()? {
+        let mut denied = Denied::default();
+        while let Some(others) = Bystanders::default().kill_others()? {
+            denied.warn(&others);
             std::thread::sleep(RESCAN);
         }
     }
@@ -168,101 +171,4 @@ fn by_shell(program: &OsStr) -> Option<Command> {
     shell.arg(path);
     // A NUL byte means that the file is not a script, but for example a binary for another architecture.
     (!start[..count].contains(&0)).then_some(shell)
-}
-
-/// The state of the supervision of one command.
-struct Guardian {
-    /// The command's process id. It is `None` once the command has been reaped, because the id may then be reused.
-    command: Option<Pid>,
-    ending: Option<Ending>,
-    schedule: Schedule,
-    /// The pipe from `leasehold`; `None` once `leasehold` has closed it.
-    news: Option<File>,
-    incoming: Incoming,
-    reports: File,
-    events: Events,
-}
-
-impl Guardian {
-    fn watch(mut self) -> io::Result<()> {
-        self.report(Report::Started);
-        loop {
-            if self.reap()? {
-                let ending = self.ending.unwrap_or(Ending::Killed(NixSignal::SIGKILL as u8));
-                self.report(Report::Ended(ending));
-                return Ok(());
-            }
-            self.act()?;
-            self.wait()?;
-        }
-    }
-
-    /// Reaps the children that have exited. Returns `true` if no process of the tree is left.
-    fn reap(&mut self) -> io::Result<bool> {
-        loop {
-            match reap()? {
-                Reaped::Child(pid, ending) if self.command == Some(pid) => {
-                    self.command = None;
-                    self.ending = Some(ending);
-                    self.report(Report::Exited);
-                    self.schedule.stop_by(BootClock.now() + LINGER);
-                }
-                Reaped::Child(..) => {}
-                Reaped::Nothing => return Ok(false),
-                Reaped::NoneLeft => return Ok(!tree::has_orphans()?),
-            }
-        }
-    }
-
-    /// Sends the signals that the schedule requires now.
-    fn act(&mut self) -> io::Result<()> {
-        if self.schedule.due(BootClock.now()) == Some(Order::Terminate) {
-            self.report(if self.command.is_some() { Report::Stopping } else { Report::LeftBehind });
-            tree::signal_all(Signal::TERM)?;
-            // A suspended process would not handle SIGTERM until it is resumed.
-            tree::signal_all(Signal::CONT)?;
-        }
-        if self.schedule.killing() {
-            tree::signal_all(Signal::KILL)?;
-        }
-        Ok(())
-    }
-
-    /// Waits for the next event and handles it.
-    fn wait(&mut self) -> io::Result<()> {
-        let wake = self.schedule.next().unwrap_or_else(|| BootClock.now() + RESCAN);
-        if self.events.wait(wake, self.news.as_ref())? {
-            self.listen()?;
-        }
-        Ok(())
-    }
-
-    fn listen(&mut self) -> io::Result<()> {
-        let Some(news) = &mut self.news else { return Ok(()) };
-        if !self.incoming.fill(news)? {
-            self.news = None;
-            self.schedule.kill();
-        }
-        while let Some(news) = self.incoming.next()? {
-            match news {
-                News::Deadline(deadline) => self.schedule.renew(deadline),
-                News::Stop => self.schedule.stop_by(Moment::BOOT),
-                News::Kill => self.schedule.kill(),
-                News::Signal(number) => self.pass_on(number),
-            }
-        }
-        Ok(())
-    }
-
-    fn pass_on(&self, number: u8) {
-        if let (Some(command), Some(signal)) = (self.command, Signal::from_named_raw(number.into())) {
-            // This fails if the command has exited or now belongs to another user, and then nothing more can be done.
-            let _ = kill_process(command, signal);
-        }
-    }
-
-    fn report(&mut self, report: Report) {
-        // If `leasehold` has exited, the report has no reader. The guardian's work does not depend on that.
-        let _ = report.send(&mut self.reports);
-    }
 }

@@ -12,6 +12,9 @@ use leasehold_core::Moment;
 /// shorter margin.
 pub(crate) const MARGIN: Duration = Duration::from_millis(500);
 
+/// The grace period once the engine has reported a loss, because the next holder may already be running.
+pub(crate) const LOST_GRACE: Duration = Duration::from_millis(500);
+
 /// Killing starts at least this long before the deadline, even if SIGTERM was sent late.
 pub(crate) const KILL_LEAD: Duration = Duration::from_millis(50);
 
@@ -37,15 +40,17 @@ pub(crate) struct Schedule {
     deadline: Moment,
     grace: Duration,
     margin: Duration,
-    /// When to stop the command, even if the deadline is later.
-    stop_by: Moment,
+    /// Whether to stop the command now, even if the deadline is later.
+    must_stop: bool,
+    /// When a loss ends the grace period.
+    cut_off: Moment,
     stage: Stage,
 }
 
 impl Schedule {
     /// Creates the schedule for a command that needs `grace` to shut down cleanly.
     pub(crate) fn new(deadline: Moment, grace: Duration, margin: Duration) -> Self {
-        Self { deadline, grace, margin, stop_by: Moment::NEVER, stage: Stage::Running }
+        Self { deadline, grace, margin, must_stop: false, cut_off: Moment::NEVER, stage: Stage::Running }
     }
 
     /// Extends the deadline after a renewal. The deadline never moves earlier.
@@ -53,9 +58,25 @@ impl Schedule {
         self.deadline = self.deadline.max(deadline);
     }
 
-    /// Starts the grace period at `latest`, unless the deadline requires it earlier.
-    pub(crate) fn stop_by(&mut self, latest: Moment) {
-        self.stop_by = self.stop_by.min(latest);
+    /// Starts the grace period now.
+    pub(crate) fn stop(&mut self) {
+        self.must_stop = true;
+    }
+
+    /// Starts the grace period, unless it has started, and ends it within [`LOST_GRACE`].
+    pub(crate) fn lose(&mut self, now: Moment) {
+        self.stop();
+        self.cut_off = self.cut_off.min(now + LOST_GRACE);
+    }
+
+    /// Restores the grace period that [`lose`](Self::lose) has shortened, unless that has ended.
+    pub(crate) fn restore_grace(&mut self) {
+        self.cut_off = Moment::NEVER;
+    }
+
+    /// Whether an [`Order`] has been given.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stage != Stage::Running
     }
 
     /// Kills the command now, without a grace period.
@@ -76,7 +97,7 @@ impl Schedule {
                 self.stage = Stage::Stopping { kill_at: (now + self.grace).min(self.kill_at_the_latest()) };
                 Some(Order::Terminate)
             }
-            Stage::Stopping { kill_at } if now >= kill_at => self.order_kill(),
+            Stage::Stopping { kill_at } if now >= kill_at.min(self.cut_off) => self.order_kill(),
             _ => None,
         }
     }
@@ -85,7 +106,7 @@ impl Schedule {
     pub(crate) fn next(&self) -> Option<Moment> {
         match self.stage {
             Stage::Running => Some(self.soft()),
-            Stage::Stopping { kill_at } => Some(kill_at),
+            Stage::Stopping { kill_at } => Some(kill_at.min(self.cut_off)),
             Stage::Killing => None,
         }
     }
@@ -96,7 +117,7 @@ impl Schedule {
     }
 
     fn soft(&self) -> Moment {
-        (self.deadline - self.grace - self.margin).min(self.stop_by)
+        if self.must_stop { Moment::BOOT } else { self.deadline - self.grace - self.margin }
     }
 
     fn kill_at_the_latest(&self) -> Moment {
@@ -140,7 +161,7 @@ mod tests {
         let mut schedule = Schedule::new(at(30.0), GRACE, MARGIN);
         assert_eq!(schedule.due(at(25.0)), Some(Order::Terminate));
         schedule.renew(at(60.0));
-        schedule.stop_by(Moment::BOOT);
+        schedule.stop();
         assert_eq!(schedule.due(at(29.0)), None);
         assert_eq!(schedule.due(at(30.0)), Some(Order::Kill), "its grace is over");
     }
@@ -153,27 +174,28 @@ mod tests {
         let mut slept = Schedule::new(at(30.0), GRACE, MARGIN);
         assert_eq!(slept.due(at(31.0)), Some(Order::Kill));
         let mut slept = Schedule::new(at(30.0), GRACE, MARGIN);
-        slept.stop_by(Moment::BOOT);
+        slept.stop();
         assert_eq!(slept.due(at(29.96)), Some(Order::Kill));
     }
 
     #[test]
     fn a_stop_gives_the_grace_from_now() {
         let mut schedule = Schedule::new(at(30.0), GRACE, MARGIN);
-        schedule.stop_by(Moment::BOOT);
+        schedule.stop();
         assert_eq!(schedule.next(), Some(Moment::BOOT), "at once");
         assert_eq!(schedule.due(at(10.0)), Some(Order::Terminate));
         assert_eq!(schedule.next(), Some(at(15.0)));
     }
 
     #[test]
-    fn a_later_stop_waits_but_not_beyond_what_the_deadline_allows() {
-        for (stop_by, stops) in [(11.0, 11.0), (26.0, 24.5)] {
-            let mut schedule = Schedule::new(at(30.0), GRACE, MARGIN);
-            schedule.stop_by(at(stop_by));
-            assert_eq!((schedule.due(at(10.0)), schedule.next()), (None, Some(at(stops))));
-            assert_eq!(schedule.due(at(stops)), Some(Order::Terminate));
-        }
+    fn a_loss_shortens_the_grace_unless_it_is_a_revocation() {
+        let mut schedule = Schedule::new(at(30.0), GRACE, MARGIN);
+        schedule.lose(at(10.0));
+        assert_eq!((schedule.due(at(10.0)), schedule.next()), (Some(Order::Terminate), Some(at(10.5))));
+        schedule.restore_grace();
+        assert_eq!((schedule.due(at(11.0)), schedule.next()), (None, Some(at(15.0))));
+        schedule.lose(at(12.0));
+        assert_eq!(schedule.due(at(12.5)), Some(Order::Kill), "also in a grace period that has begun");
     }
 
     #[test]

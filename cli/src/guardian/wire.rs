@@ -3,9 +3,12 @@
 //! A message is nine bytes: a tag and a number. That is far below the size that a pipe writes atomically, so a reader never
 //! sees half a message unless the writer's system is broken.
 
+use std::fmt;
 use std::io::{self, ErrorKind, Read, Write};
 
 use leasehold_core::Moment;
+
+use crate::signals::Came;
 
 const BYTES: usize = 9;
 
@@ -14,10 +17,14 @@ const BYTES: usize = 9;
 pub(crate) enum News {
     /// The lock is held until this time.
     Deadline(Moment),
-    /// Pass this signal on to the command.
-    Signal(u8),
+    /// `leasehold` has received this signal.
+    Signal(Came),
     /// End the command, with its grace period.
     Stop,
+    /// The hold is lost: end the command, with a short grace period.
+    Lost,
+    /// The lost hold is only revoked, and still excludes others: the command keeps its whole grace period.
+    Revoked,
     /// The hold is lost: kill the command without a grace period.
     Kill,
 }
@@ -33,11 +40,13 @@ pub(crate) enum Report {
     Started,
     /// The command itself has exited. Its descendants may still be running.
     Exited,
-    /// The command has been asked to exit before it finished.
+    /// The command, or a process that it left running as part of its work, has been asked to exit before it finished.
     Stopping,
     /// The command has exited, but some of its descendants have not. They have been asked to exit.
     LeftBehind,
-    /// The command and all that it started are gone.
+    /// The guardian was not permitted to signal a process, and has named it in a warning.
+    Denied,
+    /// The command and all that it started are gone, apart from detached processes that may stay. This is the run's result.
     Ended(Ending),
 }
 
@@ -48,6 +57,15 @@ pub(crate) enum Ending {
     Exited(u8),
     /// The command was killed by this signal.
     Killed(u8),
+}
+
+impl fmt::Display for Ending {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Exited(code) => write!(f, "exited with code {code}"),
+            Self::Killed(signal) => write!(f, "was terminated by signal {signal}"),
+        }
+    }
 }
 
 /// A message that fits into nine bytes.
@@ -75,7 +93,9 @@ impl Message for News {
     fn parts(self) -> (u8, u64) {
         match self {
             Self::Deadline(moment) => (b'd', moment.as_nanos()),
-            Self::Signal(signal) => (b's', signal.into()),
+            Self::Signal(came) => (if came.from_terminal { b't' } else { b's' }, came.number.into()),
+            Self::Lost => (b'l', 0),
+            Self::Revoked => (b'r', 0),
             Self::Stop => (b'x', 0),
             Self::Kill => (b'k', 0),
         }
@@ -84,7 +104,11 @@ impl Message for News {
     fn from_parts(tag: u8, number: u64) -> Option<Self> {
         match tag {
             b'd' => Some(Self::Deadline(Moment::from_nanos(number))),
-            b's' => u8::try_from(number).ok().map(Self::Signal),
+            b's' | b't' => {
+                Some(Self::Signal(Came { number: number.try_into().ok()?, from_terminal: tag == b't' }))
+            }
+            b'l' => Some(Self::Lost),
+            b'r' => Some(Self::Revoked),
             b'x' => Some(Self::Stop),
             b'k' => Some(Self::Kill),
             _ => None,
@@ -101,6 +125,7 @@ impl Message for Report {
             Self::Exited => (b'x', 0),
             Self::Stopping => (b's', 0),
             Self::LeftBehind => (b'l', 0),
+            Self::Denied => (b'd', 0),
             Self::Ended(Ending::Exited(code)) => (b'e', code.into()),
             Self::Ended(Ending::Killed(signal)) => (b'k', signal.into()),
         }
@@ -114,6 +139,7 @@ impl Message for Report {
             b'x' => Self::Exited,
             b's' => Self::Stopping,
             b'l' => Self::LeftBehind,
+            b'd' => Self::Denied,
             b'e' => Self::Ended(Ending::Exited(u8::try_from(number).ok()?)),
             b'k' => Self::Ended(Ending::Killed(u8::try_from(number).ok()?)),
             _ => return None,
@@ -177,7 +203,10 @@ mod tests {
     fn messages_survive_the_pipe() {
         round_trip(&[
             News::Deadline(Moment::from_nanos(u64::MAX - 1)),
-            News::Signal(15),
+            News::Signal(Came { number: 15, from_terminal: false }),
+            News::Signal(Came { number: 2, from_terminal: true }),
+            News::Lost,
+            News::Revoked,
             News::Stop,
             News::Kill,
         ]);
@@ -188,6 +217,7 @@ mod tests {
             Report::Exited,
             Report::Stopping,
             Report::LeftBehind,
+            Report::Denied,
             Report::Ended(Ending::Exited(255)),
             Report::Ended(Ending::Killed(9)),
         ]);

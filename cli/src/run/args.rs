@@ -101,6 +101,13 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub(crate) payload: Option<String>,
 
+    /// Stop all processes that CMD leaves running, including daemons, and exit with CMD's own code
+    ///
+    /// They get one second to finish, then SIGTERM, and SIGKILL after the grace period. Without this option, a process that has
+    /// detached into a session of its own keeps running, and `leasehold` waits for the others if CMD has exited with 0.
+    #[arg(long)]
+    pub(crate) stop_leftovers: bool,
+
     #[command(flatten)]
     pub(crate) command: CommandArgs,
 
@@ -112,7 +119,7 @@ pub(crate) struct RunArgs {
 
     /// Declare that CMD runs until it is stopped, so that the Prometheus alerts on long holds and long waits ignore it
     ///
-    /// This only changes the metrics. `leasehold` stays in the foreground.
+    /// This option implies --stop-leftovers. `leasehold` stays in the foreground.
     #[arg(long, help_heading = crate::metrics::HEADING)]
     pub(crate) daemon: bool,
 }

@@ -14,11 +14,11 @@ pub(crate) struct CommandArgs {
     #[arg(long)]
     pub(crate) fenced: bool,
 
-    /// Send CMD SIGKILL without a grace period if the engine reports that the lock is lost
+    /// Send CMD SIGKILL at once, without SIGTERM, if the engine reports that the lock is lost or revoked
     ///
-    /// The engine reports that after `leasehold unlock --force`, after the holder's database session has ended, or after it
-    /// has lost its data. The next holder may then already be running, so CMD should stop at once. If the engine is only
-    /// unreachable, the lease is still valid, and CMD still gets its grace period.
+    /// The engine reports a loss after `leasehold unlock --force`, after the holder's database session has ended, or after it
+    /// has lost its data. The next holder may then already be running, so even without this option SIGKILL follows SIGTERM
+    /// after 0.5s. If the engine is only unreachable, the lease is still valid, and CMD still gets its grace period.
     #[arg(long)]
     pub(crate) kill_on_loss: bool,
 

@@ -4,7 +4,7 @@
 //! The guardian ends the command without help from this process. This process steps in only if the guardian itself is killed
 //! or suspended, and then kills the command itself.
 
-use std::future::pending;
+use std::future::ready;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::pin::pin;
@@ -13,19 +13,22 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, Stream, StreamExt, stream};
 use leasehold::{Clock, Lease, Moment};
 use nix::sys::signal::Signal;
 use rustix::process::Pid;
 use tokio::net::unix::pipe::{Receiver, Sender};
 
 use super::launch::{Launch, Launched, NoWait};
-use super::plan::Plan;
+use super::plan::{JobPlan, Plan};
 use super::session::Session;
 use super::timing::Timing;
 use super::{loss, program};
 use crate::exit::{End, Failure, INTERNAL, LOST};
-use crate::guardian::{Bystanders, Ending, Incoming, LeftOpen, MARGIN, Message, News, RESCAN, Report};
+use crate::guardian::{
+    Bystanders, Denied, Ending, Incoming, LOST_GRACE, LeftOpen, MARGIN, Message, News, RESCAN, Report,
+};
+use crate::history::now;
 use crate::output::{error, note, span};
 use crate::signals::Signals;
 
@@ -33,6 +36,9 @@ use crate::signals::Signals;
 const TAKE_OVER: Duration = Duration::from_millis(25);
 /// How often the list of bystanders (descendants that the command did not start) is refreshed, if there are any.
 const RELIST: Duration = Duration::from_millis(200);
+
+/// Replaces the claim that the command was stopped or killed, if one of its processes could not be signalled.
+const DENIED: &str = "while a process was running that leasehold may not signal";
 
 /// A command under a lock, and its guardian.
 pub(super) struct Guarded<'a> {
@@ -62,6 +68,8 @@ pub(super) struct Guarded<'a> {
     /// The renewal error at the time when the command was told to stop. It is saved because a renewal that succeeds during the
     /// grace period clears the lease's own error.
     stop_cause: Option<String>,
+    /// Whether a warning has named a process that could not be signalled.
+    is_denied: bool,
     /// Whether a failure to kill the command has been reported.
     kill_failed: bool,
     /// Whether the command was ever started, as far as this process knows.
@@ -83,7 +91,11 @@ impl<'a> Guarded<'a> {
         let bystanders = Bystanders::list(None).map_err(failed("listing child processes"))?;
         let group = nix::unistd::getpgrp().as_raw();
         let Timing { grace, margin, .. } = plan.timing;
-        let launch = Launch { words: &plan.command, deadline: told, grace, margin, group };
+        let next_run = plan.job.as_ref().and_then(JobPlan::next_run);
+        let next_run =
+            next_run.map(|time| client.clock().now() + time.duration_since(now()).unwrap_or_default());
+        let (words, stop_leftovers) = (&plan.command, plan.stop_leftovers);
+        let launch = Launch { words, deadline: told, grace, margin, group, stop_leftovers, next_run };
         let Launched { guardian, news, news_end, reports } = launch.spawn(plan, lease, |guardian| {
             if group != 0 {
                 guardian.process_group(0);
@@ -107,6 +119,7 @@ impl<'a> Guarded<'a> {
             running: &session.running,
             stopped: false,
             stop_cause: None,
+            is_denied: false,
             kill_failed: false,
             ran: true,
             over: false,
@@ -124,11 +137,12 @@ impl<'a> Guarded<'a> {
         // Ask the engine about a revocation while the command is being stopped, because a revoked claim may expire during
         // the grace period.
         let is_revoked = lease.lost().then(|()| loss::is_revoked(session, lease)).shared();
-        let outcome = tokio::select! {
-            biased;
-            outcome = self.watch(&session.signals, stop) => outcome?,
-            never = is_revoked.clone().then(|_| pending()) => never,
-        };
+        let revocation =
+            stream::once(is_revoked.clone()).filter(|&is_revoked| ready(is_revoked)).flat_map(|_| {
+                let removal = loss::revoked_is_removed(session, lease).map(|()| News::Lost);
+                stream::iter([News::Revoked]).chain(stream::once(removal))
+            });
+        let outcome = self.watch(&session.signals, stop, revocation).await?;
         let when = match outcome {
             Outcome::NotStarted(errno) => {
                 return Err(program::not_started(&self.plan.command, &io::Error::from_raw_os_error(errno)));
@@ -141,11 +155,13 @@ impl<'a> Guarded<'a> {
                 return Ok(ending.into());
             }
             Outcome::TakenOver if self.has_time_left() => {
-                let message = "the guardian of the command died or was stopped, and the command was killed";
+                let when = if self.is_denied { DENIED } else { "and the command was killed" };
+                let message = format!("the guardian of the command died or was stopped, {when}");
                 return Err(Failure::new(INTERNAL, message));
             }
             Outcome::Ended(_) | Outcome::TakenOver => "and the command was killed",
         };
+        let when = if self.is_denied { DENIED } else { when };
         let is_revoked = !lease.is_valid() && is_revoked.await;
         if self.at_most_is_over() && !is_revoked {
             return Err(Failure::new(
@@ -157,9 +173,15 @@ impl<'a> Guarded<'a> {
         Err(loss::lost(lease, when, is_revoked.then_some(loss::REVOKED).or(cleared)))
     }
 
-    /// Passes deadlines and signals on to the guardian until all of the command's processes have exited.
-    async fn watch(&mut self, signals: &Signals, stop: impl Future<Output = ()>) -> Result<Outcome, Failure> {
-        let mut stop = pin!(stop);
+    /// Passes deadlines and signals on to the guardian until all of the command's processes have exited. `revocation`
+    /// yields what the engine shows of a claim after its loss.
+    async fn watch(
+        &mut self,
+        signals: &Signals,
+        stop: impl Future<Output = ()>,
+        revocation: impl Stream<Item = News>,
+    ) -> Result<Outcome, Failure> {
+        let (mut stop, mut revocation) = (pin!(stop), pin!(revocation.fuse()));
         loop {
             self.bystanders.update(Pid::from_child(&self.guardian));
             tokio::select! {
@@ -183,17 +205,13 @@ impl<'a> Guarded<'a> {
                     }
                 }
                 () = self.lease.lost(), if !self.lost => self.lose(),
+                Some(news) = revocation.next(), if self.lost => self.tell(news),
                 () = self.lease.renewed(self.told), if !self.lost => {
                     self.knows_more();
                     self.told = self.lease.deadline();
                     self.tell(News::Deadline(self.told));
                 }
-                came = signals.next() => {
-                    let came = came.map_err(Failure::internal("signals"))?;
-                    if !came.from_terminal {
-                        self.tell(News::Signal(came.number));
-                    }
-                }
+                came = signals.next() => self.tell(News::Signal(came.map_err(Failure::internal("signals"))?)),
                 () = &mut stop, if !self.dismissed => {
                     self.dismissed = true;
                     self.tell(News::Stop);
@@ -218,7 +236,7 @@ impl<'a> Guarded<'a> {
 
     fn lose(&mut self) {
         self.lost = true;
-        self.tell(if self.plan.kill_on_loss { News::Kill } else { News::Stop });
+        self.tell(if self.plan.kill_on_loss { News::Kill } else { News::Lost });
     }
 
     /// Reads and handles the guardian's reports.
@@ -226,12 +244,18 @@ impl<'a> Guarded<'a> {
         let open = self.incoming.fill(&mut NoWait(&self.reports)).map_err(Failure::internal("guardian"))?;
         while let Some(report) = self.incoming.next().map_err(Failure::internal("guardian"))? {
             self.ran = !matches!(report, Report::NotStarted(_) | Report::TooLate);
-            self.running.store(report == Report::Started, Relaxed);
+            if report != Report::Denied {
+                self.running.store(report == Report::Started, Relaxed);
+            }
             let outcome = match report {
                 Report::Started | Report::Exited => continue,
                 Report::Stopping if self.dismissed && !self.lost => continue,
                 Report::Stopping => {
                     self.stopping();
+                    continue;
+                }
+                Report::Denied => {
+                    self.is_denied = true;
                     continue;
                 }
                 Report::LeftBehind => {
@@ -260,8 +284,13 @@ impl<'a> Guarded<'a> {
         } else {
             format!("`{}` could not be renewed in time", self.plan.name)
         };
-        let grace = span(self.plan.timing.grace);
-        note(format_args!("{why}; sending SIGTERM to the command, and SIGKILL within {grace}"));
+        let grace = self.plan.timing.grace;
+        let within = if self.lost && grace > LOST_GRACE {
+            format!("{}, or within {} if the lock is only revoked", span(LOST_GRACE), span(grace))
+        } else {
+            span(grace).to_string()
+        };
+        note(format_args!("{why}; sending SIGTERM to the command, and SIGKILL within {within}"));
     }
 
     /// Whether the lock cannot be renewed any further because it has reached its `--at-most` limit.
@@ -290,7 +319,8 @@ impl<'a> Guarded<'a> {
     fn kill_all(&mut self) -> bool {
         self.running.store(false, Relaxed);
         match self.bystanders.kill_others() {
-            Ok(none_left) => self.over = none_left,
+            Ok(None) => self.over = true,
+            Ok(Some(denied)) => self.is_denied = self.is_denied || Denied::default().warn(&denied),
             Err(_) if self.kill_failed => {}
             Err(e) => {
                 self.kill_failed = true;

@@ -19,7 +19,7 @@ pub(super) async fn supervise(blocked: &Blocked) -> io::Result<End> {
     let child = Command::new(std::env::current_exe()?).args(std::env::args_os().skip(1)).spawn()?;
     let child = Pid::from_child(&child);
     loop {
-        while let Reaped::Child(pid, ending) = reap()? {
+        while let Reaped::Child(pid, ending) = reap(None)? {
             if pid == child {
                 return Ok(ending.into());
             }

@@ -7,7 +7,6 @@ use std::time::{Duration, SystemTime};
 
 use leasehold::job::{self, Attempt, Begin, Run, Started};
 use leasehold::{ErrorKind, Job, Lease};
-use nix::sys::signal::Signal;
 
 use super::hold::{self, Hold};
 use super::plan::JobPlan;
@@ -16,15 +15,13 @@ use super::{nested, program, refused};
 use crate::exit::{End, Failure, INTERNAL, LOST, UNAVAILABLE};
 use crate::history::{failure, now, timestamp};
 use crate::output::{is_quiet, note, one_line, printable, warning, warning_even_if_quiet};
-use crate::signals::Either;
+use crate::signals::{Either, STOPS};
 
 /// The timeout of a request that only supplies details for a message.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a write to the job's record may still take after a signal has arrived.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(2);
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// The signals that ask a command to stop.
-const STOPS: [Signal; 3] = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGQUIT];
 
 /// Runs the command under the lock, unless its occurrence is settled.
 pub(super) async fn run(session: &Session, plan: &JobPlan) -> Result<End, Failure> {

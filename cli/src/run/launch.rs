@@ -24,6 +24,8 @@ pub(crate) struct Launch<'a> {
     pub(crate) margin: Duration,
     /// The process group that the command joins. With 0, the command stays in the guardian's group.
     pub(crate) group: i32,
+    pub(crate) stop_leftovers: bool,
+    pub(crate) next_run: Option<Moment>,
 }
 
 /// A running guardian and its pipes.
@@ -81,6 +83,8 @@ impl Launch<'_> {
             .args(["--group", &self.group.to_string()])
             .args(["--grace-ms", &self.grace.as_millis().to_string()])
             .args(["--margin-ms", &self.margin.as_millis().to_string()])
+            .args(self.stop_leftovers.then_some("--stop-leftovers"))
+            .args(self.next_run.map(|time| format!("--next-run={}", time.as_nanos())))
             .arg("--")
             .args(self.words)
             .env("LEASEHOLD_NAME", lease.name().as_str())

@@ -12,6 +12,9 @@ use crate::exit::{Failure, LOST};
 /// How long the engine gets to say whether a lost claim was revoked.
 const REVOKED_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How often a revoked claim is looked up during the grace period.
+const REVOKED_POLL: Duration = Duration::from_millis(500);
+
 /// The cause of a loss if the engine lists the claim as revoked.
 pub(super) const REVOKED: &str = "an operator revoked it with `unlock`";
 /// The cause of a loss if the engine no longer lists a claim whose lease is valid. The text names every possibility, because no
@@ -41,6 +44,17 @@ pub(super) async fn is_removed(session: &Session, lease: &Lease) -> bool {
 pub(super) async fn is_revoked(session: &Session, lease: &Lease) -> bool {
     lease.renewal_error().is_some_and(|error| error.kind() == ErrorKind::Lost)
         && own_claim(session, lease, REVOKED_TIMEOUT).await.flatten().is_some_and(|claim| claim.revoked)
+}
+
+/// Resolves when the engine no longer lists a revoked claim, as after `unlock --force`. No renewal would show that.
+pub(super) async fn revoked_is_removed(session: &Session, lease: &Lease) {
+    let clock = session.client.clock();
+    loop {
+        clock.sleep_until(clock.now() + REVOKED_POLL).await;
+        if matches!(own_claim(session, lease, REVOKED_TIMEOUT).await, Some(None)) {
+            return;
+        }
+    }
 }
 
 /// The lease's claim, if the engine lists it. The outer `None` means that this is unknown.

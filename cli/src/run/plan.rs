@@ -51,6 +51,8 @@ pub(crate) struct Plan {
     pub(crate) fenced: bool,
     /// Whether the command gets no grace period once the lock is known to be lost.
     pub(super) kill_on_loss: bool,
+    /// Whether all processes that the command leaves running are stopped.
+    pub(super) stop_leftovers: bool,
     /// See [`Signals::survives_reload`](crate::signals::Signals::survives_reload).
     pub(crate) survives_reload: bool,
     /// How long to wait for the lock; zero for not at all, `Duration::MAX` for no limit.
@@ -91,6 +93,7 @@ impl Plan {
             timing,
             fenced: command.fenced,
             kill_on_loss: command.kill_on_loss,
+            stop_leftovers: true,
             survives_reload: false,
             wait: Duration::MAX,
             reach: Duration::MAX,
@@ -139,6 +142,7 @@ impl Plan {
             mode,
             wait,
             reach: if args.wait.is_some() { wait } else { wait.min(REACH) },
+            stop_leftovers: args.stop_leftovers || args.daemon,
             at_least: args.at_least,
             conflict_exit_code: args.conflict_exit_code,
             payload: args.payload,
@@ -203,6 +207,14 @@ impl JobPlan {
     /// The time of `--schedule` that this call is for.
     pub(super) fn scheduled(&self) -> Option<SystemTime> {
         self.calendar.as_ref()?.occurrence(self.called)
+    }
+
+    /// When the occurrence after that of this call is due, if the job has a schedule or a period.
+    pub(super) fn next_run(&self) -> Option<SystemTime> {
+        match &self.calendar {
+            Some(calendar) => calendar.next_after(self.scheduled()?),
+            None => Some(self.called + self.args.once_per?),
+        }
     }
 
     /// Returns `None` if the run is not a job.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use leasehold::examine::exclusion_at_risk;
 use leasehold::{Client, EngineInfo, Lease, Moment};
 
 use super::guarded::Guarded;
@@ -15,7 +14,7 @@ use crate::engine::{LEAVE_PATIENCE, leave, runtime};
 use crate::exit::{End, Failure, LOST};
 use crate::guardian::adopt_orphans;
 use crate::outage::reach;
-use crate::output::{span, warning};
+use crate::output::span;
 use crate::signals::{Blocked, Either, Signals};
 use crate::verbose;
 
@@ -77,26 +76,12 @@ impl Session {
         end
     }
 
-    /// Warns if a lost connection frees the lock at once on this engine, so that the command's grace period can overlap with
-    /// the next leader's term.
-    pub(crate) fn warn_of_overlap(&self) {
-        let Self { plan, info, .. } = self;
-        if info.own_queues && !plan.kill_on_loss && !plan.timing.grace.is_zero() {
-            warning(exclusion_at_risk(format_args!(
-                "on `{}` a lost connection frees the lock at once, so the command can run beside the next leader's for its \
-                 grace period of {}; pass `--kill-on-loss` to kill it instead",
-                info.engine,
-                span(plan.timing.grace)
-            )));
-        }
-    }
-
     /// Awaits `work`, unless a signal that ends the process arrives first.
     pub(crate) async fn or_signal<T>(&self, work: impl Future<Output = T>) -> Result<Either<T>, Failure> {
         self.signals.or(work).await.map_err(Failure::internal("signals"))
     }
 
-    /// Runs the command under a lease, and returns when none of its processes is left. When `stop` resolves, the command
+    /// Runs the command under a lease, and returns when only detached processes can be left. When `stop` resolves, the command
     /// gets SIGTERM and its grace period, and the result is the command's own exit status. `began` is when the lock was
     /// acquired.
     pub(crate) async fn supervise(

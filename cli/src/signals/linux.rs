@@ -1,26 +1,20 @@
 //! Reads blocked signals from a `signalfd`, which also tells who sent each.
 
-use std::{fs, io};
+use std::io;
 
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use tokio::io::unix::AsyncFd;
 
-use super::{BY_TERMINALS, Came};
+use super::{BY_TERMINALS, Came, listed};
 
 /// The `si_code` of a signal that the kernel itself has sent (`SI_KERNEL`), as it does for a terminal.
 const FROM_KERNEL: i32 = 0x80;
 
 /// Leaves out the signals that this process ignores, because Linux delivers those too once they are blocked.
 pub(super) fn not_ignored(signals: &[Signal]) -> io::Result<SigSet> {
-    let ignored = ignored(&fs::read_to_string("/proc/self/status")?);
-    Ok(signals.iter().copied().filter(|&signal| ignored & (1 << (signal as u32 - 1)) == 0).collect())
-}
-
-/// Parses the mask of ignored signals from the text of `/proc/PID/status`.
-fn ignored(status: &str) -> u64 {
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
+    let ignored = listed("self", "SigIgn:", signals)?;
+    Ok(signals.iter().copied().filter(|&signal| !ignored.contains(signal)).collect())
 }
 
 #[derive(Debug)]
@@ -49,16 +43,5 @@ impl Source {
                 None => ready.clear_ready(),
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_nohup_ignores_is_known() {
-        assert_eq!(ignored("Name:\tx\nSigBlk:\t0000000000000000\nSigIgn:\t0000000000001001\n"), 0x1001);
-        assert_eq!(ignored("Name:\tx\n"), 0);
     }
 }

@@ -5,6 +5,7 @@
 mod source;
 
 use std::cell::Cell;
+use std::fmt::Display;
 use std::io;
 use std::pin::pin;
 
@@ -26,6 +27,9 @@ pub(crate) const FORWARDED: [Signal; 8] = [
     Signal::SIGWINCH,
 ];
 
+/// The signals that ask a command to stop.
+pub(crate) const STOPS: [Signal; 3] = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGQUIT];
+
 /// The signals that usually ask a program to reload its configuration or reopen its logs.
 const RELOAD: [Signal; 3] = [Signal::SIGHUP, Signal::SIGUSR1, Signal::SIGUSR2];
 
@@ -34,12 +38,30 @@ const RELOAD: [Signal; 3] = [Signal::SIGHUP, Signal::SIGUSR1, Signal::SIGUSR2];
 const BY_TERMINALS: [i32; 3] = [Signal::SIGINT as i32, Signal::SIGQUIT as i32, Signal::SIGWINCH as i32];
 
 /// A received signal.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Came {
     /// The signal's number.
     pub(crate) number: u8,
     /// Whether a terminal sent it. If so, all foreground processes have received it, including the command.
     pub(crate) from_terminal: bool,
+}
+
+impl Came {
+    pub(crate) fn signal(self) -> Option<Signal> {
+        Signal::try_from(i32::from(self.number)).ok()
+    }
+}
+
+/// Those of the signals that this `field` of `/proc/PROCESS/status` lists. It fails on macOS.
+pub(crate) fn listed(process: impl Display, field: &str, signals: &[Signal]) -> io::Result<SigSet> {
+    let status = std::fs::read(format!("/proc/{process}/status"))?;
+    let status = String::from_utf8_lossy(&status);
+    let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix(field)?.trim(), 16).ok());
+    Ok(signals
+        .iter()
+        .copied()
+        .filter(|&signal| mask.unwrap_or(0) & (1 << (signal as u32 - 1)) != 0)
+        .collect())
 }
 
 /// Blocked signals. Block them before any thread is started: each thread has a mask of its own.

@@ -110,6 +110,59 @@ fn kill_on_loss_skips_the_grace_period() {
     assert_eq!(steps.line(), "alone");
 }
 
+/// What a command does that needs four seconds to stop. With a TTL of 12 s, its grace period is five.
+const SLOW_TO_STOP: &str =
+    "trap 'trap \"\" TERM; sleep 4; touch clean; exit' TERM; echo in > steps; while :; do sleep 0.1; done";
+
+#[test]
+#[ignore = "needs postgres"]
+fn the_end_of_a_postgres_session_leaves_no_grace_period() {
+    for subcommand in [&["run", "demo"][..], &["elect", "demo", "--address", "a"]] {
+        let (world, server) = (World::new(), leasehold_testkit::postgres::Postgres::start().unwrap());
+        let (mut steps, url) =
+            (world.fifo("steps"), server.url().replacen("postgres:", "postgres+advisory:", 1));
+        let script = format!("trap '' TERM; echo in > steps; {FOR_EVER}");
+        let mut running = Running::start(world.leasehold(
+            &[subcommand, &["--ttl", "1h", "--grace", "10m"], &["--engine", &url, "-c", &script]].concat(),
+        ));
+        assert_eq!(steps.line(), "in");
+        drop(server);
+        running.says("`demo` was lost and the command was stopped");
+    }
+}
+
+#[test]
+#[ignore = "long: over 10 s"]
+fn a_removed_claim_leaves_no_grace_period_even_after_a_revocation() {
+    for is_revoked_first in [false, true] {
+        let world = World::new();
+        let mut steps = world.fifo("steps");
+        let script = with_a_deaf_daemon(SLOW_TO_STOP);
+        let mut running = world.run(&["--ttl", "12s", "demo"], &script);
+        assert_eq!(steps.two(), ["in", "there"]);
+        if is_revoked_first {
+            assert_eq!(world.ran(&["unlock", "demo"]).code(), 0);
+            running.says("sending SIGTERM");
+        }
+        assert_eq!(world.ran(&["unlock", "--force", "demo"]).code(), 0);
+        assert_eq!(running.end().code(), 76);
+        assert!(!world.path("clean").exists());
+        assert_eq!(world.run(&["demo"], LOOK_AROUND).end().code(), 0);
+        assert_eq!(steps.line(), "alone");
+    }
+}
+
+#[test]
+fn a_revoked_holder_may_use_its_whole_grace_period() {
+    let world = World::new();
+    let mut steps = world.fifo("steps");
+    let running = world.run(&["--ttl", "12s", "demo"], SLOW_TO_STOP);
+    assert_eq!(steps.line(), "in");
+    assert_eq!(world.ran(&["unlock", "demo"]).code(), 0);
+    assert_eq!(running.end().code(), 76);
+    assert!(world.path("clean").exists());
+}
+
 #[test]
 fn a_successor_with_the_same_owner_label_does_not_hide_a_loss() {
     let world = World::new();
@@ -198,7 +251,7 @@ fn what_a_command_leaves_behind_ends_before_the_lock_is_free() {
     let world = World::new();
     let (mut steps, gate) = (world.fifo("steps"), world.fifo("gate"));
     let script = with_a_deaf_daemon("read go < gate; exit 3");
-    let running = world.run(&["--grace", "1500ms", "demo"], &script);
+    let running = world.run(&["--stop-leftovers", "--grace", "1500ms", "demo"], &script);
     assert_eq!(steps.line(), "there");
     let mut next = world.run(&["demo"], LOOK_AROUND);
     next.says("waiting for");
@@ -288,11 +341,12 @@ fn unlock_of_a_free_lock_is_no_error() {
 fn a_logger_gets_a_moment_to_finish() {
     let world = World::new();
     // The logger sees the end of its input only when the command has exited. A stalled machine may still make it too late.
-    let script = "mkfifo lines; (lines=$(cat lines); sleep 0.1; echo $lines > log) & echo the reason > lines";
+    let script =
+        "mkfifo lines; (lines=$(cat lines); sleep 0.1; echo $lines > log) & echo the reason > lines; exit 3";
     let ended = world.run(&["demo"], script).end();
     let outcome = (world.read("log") == "the reason\n", ended.err.contains("left processes running"));
     assert!(outcome.0 || outcome.1, "the line was lost without a word: {ended:?}");
-    assert_eq!(ended.code(), 0);
+    assert_eq!(ended.code(), 3);
 }
 
 #[test]

@@ -213,11 +213,6 @@ fn postgres_by_sessions() {
     let server = Postgres::start().unwrap();
     let url = server.url().replacen("postgres:", "postgres+advisory:", 1);
     all_commands(&url, &Told { dead: "", listed: "leasehold pid ", queues: false, ..ALL });
-    for (option, warns) in [("--fenced", true), ("--kill-on-loss", false)] {
-        let ended =
-            World::new().ran(&["--engine", &url, "elect", "e", "--address", "a", option, "./missing"]);
-        assert_eq!((ended.code(), ended.err.contains("pass `--kill-on-loss`")), (127, warns), "{ended:?}");
-    }
 }
 
 #[test]

@@ -25,6 +25,7 @@ mod help;
 mod incidents;
 mod jobs;
 mod kubernetes;
+mod leftovers;
 mod lock_spaces;
 mod looking;
 mod metrics;
@@ -43,6 +44,7 @@ mod s3;
 mod schema;
 #[cfg(feature = "server")]
 mod service;
+mod signals;
 mod simulate;
 mod slow_dns;
 mod support;

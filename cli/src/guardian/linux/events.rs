@@ -12,6 +12,7 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::time::TimeSpec;
 use nix::sys::timer::{Expiration, TimerSetTimeFlags};
 use nix::sys::timerfd::{ClockId, TimerFd, TimerFlags};
+use rustix::process::Pid;
 
 pub(super) struct Events {
     ended_children: SignalFd,
@@ -25,6 +26,12 @@ impl Events {
             ended_children: SignalFd::with_flags(&child, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?,
             timer: TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC)?,
         })
+    }
+
+    /// The child whose exit was reported first since the last call. Call it before reaping, and after each [`wait`](Self::wait).
+    pub(super) fn first_exited(&self) -> io::Result<Option<Pid>> {
+        // While a SIGCHLD is pending, the kernel discards further ones.
+        Ok(self.ended_children.read_signal()?.and_then(|info| Pid::from_raw(info.ssi_pid.try_into().ok()?)))
     }
 
     /// Waits until a child exits, a message arrives on the pipe `news`, or the time `wake` comes. Returns whether `news` can be
@@ -43,7 +50,6 @@ impl Events {
             Ok(_) | Err(nix::Error::EINTR) => {}
             Err(e) => return Err(e.into()),
         }
-        while self.ended_children.read_signal()?.is_some() {}
         Ok(events.get(2).is_some_and(|e| e.any().unwrap_or(true)))
     }
 }

@@ -9,6 +9,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::str::FromStr;
 
+use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use rustix::io::Errno;
 use rustix::process::{
     Pid, PidfdFlags, Signal, WaitOptions, kill_process, pidfd_open, pidfd_send_signal, set_child_subreaper,
@@ -32,11 +33,50 @@ struct Found {
     parent: Pid,
 }
 
-/// Sends a signal to every descendant, parents before their children. A process that is created during the scan may be
-/// missed, so a caller that must reach all of them repeats this until [`reap`](super::reap) reports that no child is left.
-pub(crate) fn signal_all(signal: Signal) -> io::Result<()> {
-    let me = rustix::process::getpid();
-    walk(children(me)?, |found| send(me, found, signal))
+/// Sends a signal to every descendant that `select` accepts, parents before their children, and returns those that this process
+/// may not signal. A process that is created during the scan may be missed, so a caller that must reach all of them repeats this
+/// until [`reap`](super::reap) reports that no child is left.
+pub(crate) fn signal_all(signal: Signal, select: impl FnMut(Pid) -> bool) -> io::Result<Vec<Pid>> {
+    signal_below(children(rustix::process::getpid())?, signal, select)
+}
+
+fn signal_below(
+    roots: Vec<Found>,
+    signal: Signal,
+    mut select: impl FnMut(Pid) -> bool,
+) -> io::Result<Vec<Pid>> {
+    let (me, mut denied) = (rustix::process::getpid(), Vec::new());
+    walk(roots, |found| {
+        if select(found.pid) && !send(me, found, signal)? && !is_zombie(found.pid)? {
+            denied.push(found.pid);
+        }
+        Ok(())
+    })?;
+    Ok(denied)
+}
+
+/// The descendants that run, and the children that this process has yet to reap.
+pub(crate) fn descendants() -> io::Result<Vec<Pid>> {
+    let (me, mut all) = (rustix::process::getpid(), Vec::new());
+    walk(children(me)?, |found| {
+        if found.parent == me || !is_zombie(found.pid)? {
+            all.push(found.pid);
+        }
+        Ok(())
+    })?;
+    Ok(all)
+}
+
+/// A child that has exited, which stays unreaped. After an error, only reaping shows whether there is one.
+pub(crate) fn exited_child() -> nix::Result<Option<Pid>> {
+    let status = waitid(Id::All, WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT)?;
+    Ok(status.pid().and_then(|pid| Pid::from_raw(pid.as_raw())))
+}
+
+/// The name of the process's program. Its arguments are left out, because they may contain secrets.
+pub(crate) fn name(process: Pid) -> Option<String> {
+    let name = fs::read(format!("/proc/{}/comm", process.as_raw_nonzero())).ok()?;
+    Some(String::from_utf8_lossy(&name).trim_end().to_owned())
 }
 
 /// Whether a descendant is still running although this process has no child. That cannot happen to a subreaper.
@@ -91,23 +131,23 @@ impl Bystanders {
         self.0.is_empty()
     }
 
-    /// Sends SIGKILL to every descendant that is not a bystander, and reaps those that have ended. Returns `true` if there was
-    /// no such descendant; the caller repeats the call until then.
-    pub(crate) fn kill_others(&self) -> io::Result<bool> {
+    /// Sends SIGKILL to every descendant that is not a bystander, and reaps those that have ended. Returns those that this process
+    /// may not signal, or `None` if there was no such descendant; the caller repeats the call until then.
+    pub(crate) fn kill_others(&self) -> io::Result<Option<Vec<Pid>>> {
         let (me, mut others) = (rustix::process::getpid(), Vec::new());
         for child in children(me)? {
             if !self.0.contains(&identity(child.pid)?) {
                 others.push(child);
             }
         }
-        walk(others.clone(), |found| send(me, found, Signal::KILL))?;
+        let denied = signal_below(others.clone(), Signal::KILL, |_| true)?;
         for child in &others {
             match waitpid(Some(child.pid), WaitOptions::NOHANG) {
                 Ok(_) | Err(Errno::CHILD | Errno::INTR) => {}
                 Err(e) => return Err(e.into()),
             }
         }
-        Ok(others.is_empty())
+        Ok((!others.is_empty()).then_some(denied))
     }
 }
 
@@ -115,8 +155,9 @@ fn identity(pid: Pid) -> io::Result<(Pid, Option<u64>)> {
     Ok((pid, stat(pid)?.map(|stat| stat.started)))
 }
 
-/// Signals exactly the process that was found, and never another process that has reused its id since.
-fn send(me: Pid, found: Found, signal: Signal) -> io::Result<()> {
+/// Signals exactly the process that was found, and never another process that has reused its id since. Returns `false` if
+/// that is not permitted, because the process belongs to another user.
+fn send(me: Pid, found: Found, signal: Signal) -> io::Result<bool> {
     let sent = if found.parent == me {
         // A child's process id cannot be reused until we reap that child.
         kill_process(found.pid, signal)
@@ -133,8 +174,8 @@ fn send(me: Pid, found: Found, signal: Signal) -> io::Result<()> {
         }
     };
     match sent {
-        // The process has already exited, or belongs to another user. In the latter case we can only wait for it.
-        Ok(()) | Err(Errno::SRCH | Errno::PERM) => Ok(()),
+        Ok(()) | Err(Errno::SRCH) => Ok(true),
+        Err(Errno::PERM) => Ok(false),
         Err(e) => Err(e.into()),
     }
 }
@@ -178,9 +219,15 @@ fn parent_of(process: Pid) -> io::Result<Option<Pid>> {
     Ok(stat(process)?.and_then(|stat| stat.parent))
 }
 
+fn is_zombie(process: Pid) -> io::Result<bool> {
+    Ok(stat(process)?.is_some_and(|stat| stat.is_zombie))
+}
+
 /// Fields of `/proc/PID/stat`.
 struct Stat {
     parent: Option<Pid>,
+    /// Whether all threads have exited.
+    is_zombie: bool,
     flags: u64,
     /// In clock ticks since boot.
     started: u64,
@@ -197,7 +244,7 @@ fn stat(process: Pid) -> io::Result<Option<Stat>> {
     // Numbered as in proc(5).
     let field = |number: usize| after_name.split_ascii_whitespace().nth(number - 3).unwrap_or_default();
     let [flags, started] = [9, 22].map(|number| field(number).parse().unwrap_or(0));
-    Ok(Some(Stat { parent: pid(field(4)), flags, started }))
+    Ok(Some(Stat { parent: pid(field(4)), is_zombie: field(3) == "Z" && field(20) == "1", flags, started }))
 }
 
 fn pid(text: &str) -> Option<Pid> {

@@ -7,6 +7,7 @@ use std::os::fd::AsFd;
 use leasehold_core::clock::BootClock;
 use leasehold_core::{Clock, Moment};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use rustix::process::Pid;
 
 const STEP_MS: u8 = 20;
 
@@ -16,6 +17,11 @@ pub(super) struct Events;
 impl Events {
     pub(super) fn new() -> io::Result<Self> {
         Ok(Self)
+    }
+
+    /// Always `None`, because the command is the only child.
+    pub(super) fn first_exited(&self) -> io::Result<Option<Pid>> {
+        Ok(None)
     }
 
     /// Waits briefly, and until `wake` at the latest, for a message on the pipe `news`. Returns whether `news` can be read.

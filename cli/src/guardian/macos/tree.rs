@@ -8,6 +8,7 @@ use std::io;
 use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 
+use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, waitpid};
 
 /// The descendants that have been seen and still run: the start time of each by its id.
@@ -57,15 +58,17 @@ impl Seen {
         Ok(())
     }
 
-    /// Sends the signal, if any, to every descendant of `root`. Returns whether there was any descendant.
-    fn signal(&mut self, root: Pid, signal: Option<Signal>) -> io::Result<bool> {
+    /// The descendants of `root`.
+    fn list(&mut self, root: Pid) -> io::Result<Vec<Pid>> {
         self.update(root)?;
-        for (pid, signal) in self.0.keys().filter_map(|&pid| Pid::from_raw(pid).zip(signal)) {
-            // This fails if the process has exited, or belongs to another user and can only be waited for.
-            let _ = kill_process(pid, signal);
-        }
-        Ok(!self.0.is_empty())
+        Ok(self.0.keys().filter_map(|&pid| Pid::from_raw(pid)).collect())
     }
+}
+
+/// Signals these processes, and returns those that belong to another user.
+fn send(mut processes: Vec<Pid>, signal: Signal) -> Vec<Pid> {
+    processes.retain(|&pid| kill_process(pid, signal) == Err(Errno::PERM));
+    processes
 }
 
 fn seen() -> std::sync::MutexGuard<'static, Seen> {
@@ -77,15 +80,33 @@ pub(crate) fn adopt_orphans() -> io::Result<()> {
     Ok(())
 }
 
-/// Sends a signal to every descendant that can be found.
-pub(crate) fn signal_all(signal: Signal) -> io::Result<()> {
-    seen().signal(getpid(), Some(signal)).map(drop)
+/// Sends a signal to every descendant that can be found and that `select` accepts. Returns those that this process may not signal.
+pub(crate) fn signal_all(signal: Signal, mut select: impl FnMut(Pid) -> bool) -> io::Result<Vec<Pid>> {
+    Ok(send(descendants()?.into_iter().filter(|&pid| select(pid)).collect(), signal))
+}
+
+/// The descendants that can be found.
+pub(crate) fn descendants() -> io::Result<Vec<Pid>> {
+    seen().list(getpid())
+}
+
+/// Always fails, so that the caller reaps at once. The command is the only child.
+pub(crate) fn exited_child() -> nix::Result<Option<Pid>> {
+    Err(nix::Error::ENOSYS)
+}
+
+/// The name of the process's program.
+pub(crate) fn name(process: Pid) -> Option<String> {
+    let mut ps = Command::new("/bin/ps");
+    let output =
+        ps.args(["-o", "ucomm=", "-p", &process.as_raw_pid().to_string()]).env_clear().output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 /// Whether a descendant that was signalled has outlived its parent.
 pub(crate) fn has_orphans() -> io::Result<bool> {
     let mut seen = seen();
-    Ok(!seen.0.is_empty() && seen.signal(getpid(), None)?)
+    Ok(!seen.0.is_empty() && !seen.list(getpid())?.is_empty())
 }
 
 /// Decides which processes `kill_others` spares: all outside the guardian's subtree. Once the guardian has died, the command
@@ -110,18 +131,20 @@ impl Bystanders {
         true
     }
 
-    /// Sends SIGKILL to the guardian's descendants. Once none is left, kills the guardian too and returns `true`; the caller
-    /// repeats the call until then. Without a guardian, it kills the descendants of this process.
-    pub(crate) fn kill_others(&self) -> io::Result<bool> {
-        if seen().signal(self.guardian.unwrap_or_else(getpid), Some(Signal::KILL))? {
-            return Ok(false);
+    /// Sends SIGKILL to the guardian's descendants, and returns those that this process may not signal. Once none is left, kills
+    /// the guardian too and returns `None`; the caller repeats the call until then. Without a guardian, it kills the descendants of
+    /// this process.
+    pub(crate) fn kill_others(&self) -> io::Result<Option<Vec<Pid>>> {
+        let others = seen().list(self.guardian.unwrap_or_else(getpid))?;
+        if !others.is_empty() {
+            return Ok(Some(send(others, Signal::KILL)));
         }
         if let Some(guardian) = self.guardian
             && kill_process(guardian, Signal::KILL).is_ok()
         {
             waitpid(Some(guardian), WaitOptions::empty())?;
         }
-        Ok(true)
+        Ok(None)
     }
 }
 
@@ -141,13 +164,12 @@ mod tests {
         output.read_line(&mut String::new()).unwrap();
         let (pid, mut seen) = (Pid::from_child(&root), Seen(BTreeMap::new()));
 
-        assert!(seen.signal(pid, Some(Signal::TERM)).unwrap());
+        assert!(send(seen.list(pid).unwrap(), Signal::TERM).is_empty());
         assert_eq!(seen.0.len(), 2);
         root.wait().unwrap();
-        assert!(seen.signal(pid, None).unwrap(), "the orphan is remembered");
-        assert_eq!(seen.0.len(), 1);
+        assert_eq!(seen.list(pid).unwrap().len(), 1, "the orphan is remembered");
 
-        while seen.signal(pid, Some(Signal::KILL)).unwrap() {}
+        send(seen.list(pid).unwrap(), Signal::KILL);
         assert_eq!(output.read_to_end(&mut Vec::new()).unwrap(), 0);
     }
 }

@@ -1,0 +1,140 @@
+//! Finds out which processes have received a signal that `leasehold` has received, so that none gets it twice.
+//!
+//! A signal does not show whether it was sent to one process or to many. So the command has a sibling in its process group, the
+//! *witness*, which blocks all signals. A signal that is pending there was sent to the group, or to every process of a service.
+//! The witness runs `cat` and not this program, so that a signal to all processes called `leasehold` misses it, as it misses the
+//! command. Without a witness, as on macOS, a signal counts as sent to `leasehold` alone, unless a terminal sent it.
+
+use std::collections::VecDeque;
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use leasehold_core::Moment;
+use nix::sys::signal::{SigSet, Signal};
+use rustix::process::{Pid, getpid};
+
+use super::process;
+use crate::signals::{Came, FORWARDED, listed};
+
+/// How long a signal is held back. systemd and `timeout` first signal `leasehold`, and only then the other processes. Copies of a
+/// signal that arrive within this time count as one.
+const DELAY: Duration = Duration::from_millis(100);
+
+/// The processes that a signal was sent to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Reach {
+    Leasehold,
+    /// The process group of `leasehold`.
+    Group,
+    /// Every process, whatever its group.
+    All,
+}
+
+/// The signals that are held back, and the witness.
+pub(super) struct Relay {
+    /// See [`Task::group`](super::Task::group).
+    group: i32,
+    witness: Option<Child>,
+    /// The signals that earlier witnesses have received, and that `leasehold` has yet to report.
+    witnessed: SigSet,
+    held: VecDeque<(Came, Moment)>,
+}
+
+impl Relay {
+    /// Starts the witness. Call it after the command has started, or a signal could reach only the witness, and be lost.
+    pub(super) fn start(group: i32) -> Self {
+        Self { group, witness: start_witness(group), witnessed: SigSet::empty(), held: VecDeque::new() }
+    }
+
+    pub(super) fn witness(&self) -> Option<Pid> {
+        self.witness.as_ref().map(Pid::from_child)
+    }
+
+    /// Forgets a witness that the caller has reaped.
+    pub(super) fn forget_witness(&mut self) {
+        self.witness = None;
+    }
+
+    /// Kills and reaps the witness.
+    pub(super) fn end_witness(&mut self) {
+        self.replace_witness(None);
+    }
+
+    fn replace_witness(&mut self, new: Option<Child>) {
+        self.witnessed = self.witnessed | self.pending();
+        if let Some(mut old) = std::mem::replace(&mut self.witness, new) {
+            let _ = old.kill().and_then(|()| old.wait());
+        }
+    }
+
+    fn pending(&self) -> SigSet {
+        self.witness().map_or_else(SigSet::empty, pending)
+    }
+
+    /// Holds back a signal that `leasehold` has received.
+    pub(super) fn hold(&mut self, came: Came, now: Moment) {
+        if !self.held.iter().any(|(held, _)| *held == came) {
+            self.held.push_back((came, now + DELAY));
+        }
+    }
+
+    /// When the next signal is [due](Self::due).
+    pub(super) fn next(&self) -> Moment {
+        self.held.front().map_or(Moment::NEVER, |(_, due)| *due)
+    }
+
+    /// Returns a signal that has been held back for long enough.
+    pub(super) fn due(&mut self, now: Moment) -> Option<(Came, Reach)> {
+        let (came, _) = if self.next() <= now { self.held.pop_front()? } else { return None };
+        let signal = came.signal()?;
+        // Another process cannot clear a pending signal, so the next signal needs a new witness.
+        if self.pending().contains(signal) {
+            self.replace_witness(start_witness(self.group));
+        }
+        let reach = if came.from_terminal { Reach::Group } else { self.reach(signal) };
+        self.witnessed.remove(signal);
+        if pending(getpid()).contains(signal) {
+            let _ = SigSet::from(signal).wait();
+        }
+        Some((came, reach))
+    }
+
+    /// Which processes the signal has reached, as far as that is known now. `leasehold` may not have reported it yet.
+    pub(super) fn reach(&self, signal: Signal) -> Reach {
+        if !(self.witnessed | self.pending()).contains(signal) {
+            Reach::Leasehold
+        } else if self.group != 0 && pending(getpid()).contains(signal) {
+            Reach::All
+        } else {
+            Reach::Group
+        }
+    }
+
+    /// Whether a signal of this reach was sent to the process.
+    pub(super) fn includes(&self, reach: Reach, process: Pid) -> bool {
+        reach == Reach::All || reach == Reach::Group && process::group(process) == Some(self.group)
+    }
+}
+
+impl Drop for Relay {
+    fn drop(&mut self) {
+        self.end_witness();
+    }
+}
+
+/// The witness inherits the guardian's signal mask, and exits when the guardian's end of its input closes.
+fn start_witness(group: i32) -> Option<Child> {
+    let programs: &[&str] = if cfg!(target_os = "linux") { &["/bin/cat", "cat"] } else { &[] };
+    programs.iter().find_map(|program| {
+        let mut cat = Command::new(program);
+        if group != 0 {
+            cat.process_group(group);
+        }
+        cat.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok()
+    })
+}
+
+fn pending(process: Pid) -> SigSet {
+    listed(process.as_raw_pid(), "ShdPnd:", &FORWARDED).unwrap_or_else(|_| SigSet::empty())
+}
