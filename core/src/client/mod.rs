@@ -64,7 +64,7 @@ use admission::scheduler::Kind;
 use admission::window::Window;
 pub use builder::{Builder, Open};
 pub use driver::Driver;
-use hold::{End, Hold, Phase};
+use hold::{End, Hold, Phase, Releaser};
 use registry::{Registry, Task};
 #[doc(hidden)]
 pub use request::FENCED_OPTION;
@@ -276,13 +276,14 @@ impl Client {
         answers.pop().unwrap_or_else(|| Err(no_answer("unlock")))
     }
 
-    /// Closes the client. It refuses new requests, releases every hold, withdraws every pending claim, and waits up to
-    /// `timeout` for the engine to confirm that. Guards that still exist are lost, even if work is running under them;
-    /// [`shutdown_when_idle`](Self::shutdown_when_idle) waits for that work.
+    /// Closes the client. It refuses new requests, withdraws every pending claim, releases the locks of all guards, and waits up to
+    /// `timeout` for the engine to confirm that. Those guards are lost; [`shutdown_when_idle`](Self::shutdown_when_idle) waits for
+    /// them instead. A closure that runs under a lock, as with [`run`](crate::Mutex::run), keeps that lock until it ends.
     ///
     /// The engine stays open, because other clients may share it. Before deleting a SQLite database, await [`Engine::close_files`].
     ///
     /// # Errors
+    /// [`ErrorKind::Busy`] if such a closure is still running after `timeout`.
     /// [`ErrorKind::Unavailable`] with an unknown outcome if a release was not confirmed in time; that claim expires
     /// with its TTL. The error comes at once if the runtime that renewed the locks has ended.
     ///
@@ -293,8 +294,16 @@ impl Client {
         let _request = shared.request("shutdown")?;
         let now = shared.env.now();
         let lanes = || self.with_lanes().map(Self::shared);
+        shared.is_draining.send_replace(true);
         lanes().for_each(|lane| lane.close(now));
         let all_left = shared.env.clock.in_time(now + timeout, join_all(lanes().map(Shared::all_left))).await;
+        let held = || lanes().flat_map(|lane| lane.registry.held(shared.env.now()));
+        if let Some(hold) = held().find(|hold| !hold.assign(Releaser::Shutdown)) {
+            let message = format!(
+                "work is still running under a lock after {timeout:?}; stop the work first, or wait longer"
+            );
+            return Err(Error::new(ErrorKind::Busy, "shutdown", message).with("lock", &hold.key().name));
+        }
         if let Some(router) = shared.engine.router() {
             shared.env.clock.in_time(now + timeout, router.close()).await;
         }
@@ -308,7 +317,7 @@ impl Client {
     }
 }
 
-fn closed() -> Error {
+pub(crate) fn closed() -> Error {
     Error::new(
         ErrorKind::Closed,
         "lock",
@@ -333,13 +342,14 @@ impl Shared {
         self.process.clone().detected_fork()
     }
 
-    /// Refuses new requests and releases every claim.
+    /// Refuses new requests and releases every claim under which no closure is running.
     fn close(&self, now: Moment) {
         let mut holds = self.registry.close();
         // Dropping the joins that the scheduler is still holding back makes their callers fail.
         let _unsent = self.gate.lock().cancel_from(Kind::Join);
         // Skip the holds that are already being released, because the task that began each release finishes and reports it.
         holds.retain(|hold| !matches!(hold.state().phase, Phase::Ended(End::Released)));
+        holds.retain(|hold| hold.assign(Releaser::Shutdown));
         // Remove the waiters first, because releasing a holder could otherwise grant one of them the lock.
         holds.sort_by_cached_key(|hold| matches!(hold.state().phase, Phase::Held));
         for hold in holds {

@@ -173,11 +173,19 @@ impl Guards {
     }
 }
 
+impl Guards {
+    /// See [`Lease::begin_work`].
+    #[doc(hidden)]
+    pub fn begin_work(&self) -> Result<()> {
+        self.iter().try_for_each(|guard| guard.begin_work())
+    }
+}
+
 impl WorkGuard for Guards {
     type Leases = Vec<Lease>;
 
-    fn leases(&self) -> Vec<Lease> {
-        self.iter().map(|guard| Lease::clone(guard)).collect()
+    fn begin(&self) -> Result<Vec<Lease>> {
+        self.begin_work().map(|()| self.iter().map(|guard| Lease::clone(guard)).collect())
     }
 
     async fn wait_for_loss(&self) -> Error {

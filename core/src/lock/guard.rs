@@ -145,8 +145,8 @@ macro_rules! impl_work_guard {
         impl WorkGuard for $guard {
             type Leases = $leases;
 
-            fn leases(&self) -> $leases {
-                $get(self)
+            fn begin(&self) -> Result<$leases> {
+                self.begin_work().map(|()| $get(self))
             }
 
             async fn wait_for_loss(&self) -> Error {

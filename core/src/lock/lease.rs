@@ -11,10 +11,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use crate::claim::ClaimId;
-use crate::client::hold::{Hold, Phase};
-use crate::client::{Client, Started};
+use crate::client::hold::{Hold, Phase, Releaser};
+use crate::client::{Client, Started, closed};
 use crate::clock::Moment;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::name::Name;
 use crate::observe::What;
 use crate::token::Token;
@@ -159,11 +159,8 @@ impl Lease {
     /// [`Lost`](crate::ErrorKind::Lost) if the hold is no longer valid.
     pub fn check(&self) -> Result<()> {
         if self.client.shared().is_forked() {
-            return Err(Error::new(
-                ErrorKind::Lost,
-                "hold",
-                "the lock belongs to the parent of this forked process",
-            ));
+            let message = "the lock belongs to the parent of this forked process";
+            return Err(Error::new(ErrorKind::Lost, "hold", message).with_outcome(Outcome::Unknown));
         }
         if self.is_valid() { Ok(()) } else { Err(self.lost_error()) }
     }
@@ -191,8 +188,17 @@ impl Lease {
     pub(super) fn not_extended(&self) -> Error {
         self.check().err().unwrap_or_else(|| {
             let message = "the term has ended; stop its work, resign, and stand again";
-            Error::new(ErrorKind::Lost, "extend", message).with("lock", self.name())
+            Error::new(ErrorKind::Lost, "extend", message)
+                .with_outcome(Outcome::Unknown)
+                .with("lock", self.name())
         })
+    }
+
+    /// Notes that a closure is about to run under the hold, so that a shutdown leaves the release to it. Fails as `Closed` if a
+    /// shutdown came first.
+    #[doc(hidden)]
+    pub fn begin_work(&self) -> Result<()> {
+        if self.holds().all(|hold| hold.assign(Releaser::Work)) { Ok(()) } else { Err(closed()) }
     }
 
     /// Marks the hold as unused, so that its minimum hold does not apply. Drop the guard next.

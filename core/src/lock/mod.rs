@@ -120,7 +120,8 @@ trait WorkGuard: Sized {
     /// The leases that the work receives.
     type Leases;
 
-    fn leases(&self) -> Self::Leases;
+    /// Returns the leases, after [`Lease::begin_work`].
+    fn begin(&self) -> Result<Self::Leases>;
 
     /// Resolves with the error to report when the hold ends.
     fn wait_for_loss(&self) -> impl Future<Output = Error> + Send;
@@ -140,7 +141,7 @@ where
     let out = tokio::select! {
         biased;
         error = guard.wait_for_loss() => return Err(error),
-        out = work(guard.leases()) => out,
+        out = work(guard.begin()?) => out,
     };
     release_after_work(guard).await.map(|()| out)
 }

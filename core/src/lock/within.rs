@@ -41,7 +41,7 @@ macro_rules! within {
         {
             let guard = self.$within(span).await?;
             #[allow(unused_parens, reason = "only a pool has two arguments")]
-            let ($($argument),+) = super::WorkGuard::leases(&guard);
+            let ($($argument),+) = super::WorkGuard::begin(&guard)?;
             super::within::run(work($($argument),+), guard).await
         }
 
@@ -62,7 +62,7 @@ macro_rules! within {
         {
             let guard = self.$within(span).await?;
             #[allow(unused_parens, reason = "only a pool has two arguments")]
-            let ($($argument),+) = super::WorkGuard::leases(&guard);
+            let ($($argument),+) = super::WorkGuard::begin(&guard)?;
             super::within::detach(super::within::run(work($($argument),+), guard)).await?
         }
     };
@@ -81,7 +81,7 @@ pub(super) async fn run<T, E: From<Error>>(
 ) -> Result<T, E> {
     let output = tokio::select! {
         biased;
-        lost = guard.wait_for_loss() => return Err(lost.with_outcome(Outcome::Unknown).with("work", "cancelled").into()),
+        lost = guard.wait_for_loss() => return Err(lost.with("work", "cancelled").into()),
         output = work => output,
     };
     let released = release_after_work(guard).await;

@@ -178,7 +178,7 @@ impl Client {
         self.runtime.block_on(self.client.inspect_with(query, handle))
     }
 
-    /// Releases every lock and closes the client; see [`leasehold::Client::shutdown`](core::Client::shutdown).
+    /// Closes the client, and releases the locks of its guards; see [`leasehold::Client::shutdown`](core::Client::shutdown).
     ///
     /// # Errors
     /// The same as for the async API.
@@ -372,6 +372,7 @@ macro_rules! run_within {
         /// As the async method of the same name.
         pub fn $run<T, E: From<core::Error>>(&self, span: Duration, work: impl FnOnce($($type),+) -> Result<T, E>) -> Result<T, E> {
             let $guard = self.$within(span)?;
+            $guard.begin_work()?;
             match (work($($value),+), $guard.release()) {
                 (Ok(_), Err(lost)) if lost.kind() == core::ErrorKind::Lost => {
                     Err(lost.with_outcome(core::Outcome::Applied).with("work", "finished").into())
@@ -403,6 +404,7 @@ impl core::AsHold for Guard {
 impl Guard {
     /// Runs `work` and releases the lock.
     fn run<T>(self, work: impl FnOnce(&Lease) -> T) -> Result<T> {
+        self.begin_work()?;
         let out = work(&self);
         match self.release() {
             Err(error) if error.kind() == ErrorKind::Lost => Err(error),

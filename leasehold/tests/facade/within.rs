@@ -119,6 +119,58 @@ async fn a_loss_says_whether_the_work_has_finished() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test]
+async fn no_other_loss_claims_that_the_work_took_effect() -> Result<()> {
+    let engine = TestEngine::new();
+    let mutex = engine.connect().await?.mutex("m")?;
+    let guard = mutex.lock().await?;
+    engine.set("m", Fault::Lost)?;
+    within("the lock is lost", guard.lost()).await;
+    let cancelled = within("the call ends", mutex.run(|_| pending::<()>())).await;
+    for lost in [guard.check(), guard.extend(BOUND), guard.release().await, cancelled] {
+        assert_eq!(lost.map_err(Failure::from), Err(Failure::Lock(ErrorKind::Lost, Outcome::Unknown)));
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_shutdown_leaves_every_kind_of_lock_to_its_running_work() -> Result<()> {
+    let engine = TestEngine::new();
+    let other = engine.connect().await?;
+    let mut locks = engine.connect().await?;
+    macro_rules! check {
+        ($lock:expr, $rival:ident, $within:ident, $run:ident, $detached:ident, $($argument:tt),+) => {
+            let (lock, guard) = ($lock, locks.mutex("guard")?.lock().await?);
+            let work = |$($argument),+| async {
+                let busy = locks.shutdown(Duration::from_millis(20)).await.unwrap_err();
+                assert!(busy.kind() == ErrorKind::Busy && !guard.is_valid(), "{busy}");
+                SOLD
+            };
+            // A loss would make this an error.
+            assert_eq!(lock.$run(BOUND, work).await, SOLD);
+            locks.shutdown(BOUND).await?;
+            until_claims(&other, 0).await;
+            locks = engine.connect().await?;
+        };
+    }
+    each_kind!(locks, check);
+
+    let cached = locks.rwlock("cached")?.cached(10 * BOUND);
+    let (read, stopped) =
+        tokio::join!(biased; cached.run_read(|_| tokio::task::yield_now()), locks.shutdown(BOUND));
+    read.and(stopped)
+}
+
+#[test]
+fn so_does_a_blocking_shutdown() -> Result<()> {
+    let engine = TestEngine::new();
+    let (one, two) = (blocking::connect_with(engine.connect())?, blocking::connect_with(engine.connect())?);
+    let stop = |locks: &blocking::Client| locks.shutdown(Duration::from_millis(20)).unwrap_err().kind();
+    assert_eq!(one.mutex("m")?.run(|_| stop(&one))?, ErrorKind::Busy);
+    assert_eq!(two.all(["a", "b"])?.run_within(BOUND, |_| Result::Ok(stop(&two)))?, ErrorKind::Busy);
+    one.shutdown(BOUND).and(two.shutdown(BOUND))
+}
+
 /// Starts detached work under `m` and drops its caller. The work ends when it gets a message, and drops the receiver if it is cancelled.
 pub(crate) async fn abandon_work(locks: &Client) -> oneshot::Sender<()> {
     let ((start, started), (finish, finished)) = (oneshot::channel(), oneshot::channel());

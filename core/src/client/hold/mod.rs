@@ -9,7 +9,7 @@ mod state;
 mod tests;
 
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -55,6 +55,15 @@ pub(crate) struct Hold {
     pub(super) position: Position,
     /// Set while the caller has declared that it uses fencing but has not read the token.
     pub(crate) token_unread: AtomicBool,
+    releaser: OnceLock<Releaser>,
+}
+
+/// What releases a hold if its client shuts down.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Releaser {
+    /// The end of the closure that runs under the hold.
+    Work,
+    Shutdown,
 }
 
 /// What the driver must do for a claim.
@@ -87,12 +96,18 @@ impl Hold {
             state: Mutex::new(state),
             changed: Notify::new(),
             token_unread: AtomicBool::new(false),
+            releaser: OnceLock::new(),
             position: Position::default(),
         })
     }
 
     pub(crate) fn key(&self) -> &ClaimRef {
         &self.leave.claim
+    }
+
+    /// Makes `releaser` responsible for the release. Returns false if the other one came first.
+    pub(crate) fn assign(&self, releaser: Releaser) -> bool {
+        *self.releaser.get_or_init(|| releaser) == releaser
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
@@ -152,12 +167,13 @@ impl Hold {
         self.state().is_valid(now)
     }
 
-    /// The error for a hold that ended before its release, with the reason as far as it is known.
+    /// The error for a hold that ended before its release, with the reason as far as it is known. Its outcome is that of the work
+    /// under the lock, which is not known here.
     pub(crate) fn lost(&self) -> Error {
         let state = self.state();
         let message = format!("the lock was lost before it was released: {}", state.loss_reason());
         let lost = Error::new(ErrorKind::Lost, "release", message)
-            .with_outcome(Outcome::Applied)
+            .with_outcome(Outcome::Unknown)
             .with("lock", &self.key().name);
         match state.renewal_error.clone() {
             Some(cause) => lost.with_source(cause),
