@@ -107,7 +107,9 @@ fn an_evicting_server_is_unsafe() {
     let server = builder.start().unwrap();
     let report = Report::of(&server.url(), &[]);
     report.assert_verdict(2, "unsafe");
-    report.assert_finding("eviction", "unsafe", &["allkeys-lru", "noeviction"]);
+    report.assert_finding("connection", "unsafe", &["allkeys-lru", "noeviction", "allow_eviction=true"]);
+    let accepted = Report::of(&format!("{}?allow_eviction=true", server.url()), &[]);
+    accepted.assert_finding("eviction", "unsafe", &["allkeys-lru", "noeviction"]);
 }
 
 #[test]

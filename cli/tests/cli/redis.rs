@@ -100,6 +100,21 @@ fn unlock_force_hands_over_at_once() {
 
 #[test]
 #[ignore = "needs redis"]
+fn a_crash_stops_the_command_and_keeps_the_next_one_waiting() {
+    let served = Served::new();
+    let mut steps = served.world.fifo("steps");
+    let holder = served.run(&["--ttl", "1h", "demo"], "echo in > steps; exec sleep 600");
+    assert_eq!(steps.line(), "in");
+    served.server.restart().unwrap();
+    assert_eq!(holder.end().code(), 76);
+    let mut next = served.run(&["demo"], "exit 3");
+    next.says("held by leasehold pause");
+    served.server.command(["FLUSHALL"]).unwrap();
+    assert_eq!(next.end().code(), 3);
+}
+
+#[test]
+#[ignore = "needs redis"]
 fn bench_leaves_the_server_as_it_was() {
     let served = Served::new();
     for case in ["pair", "handoff"] {

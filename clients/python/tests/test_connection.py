@@ -143,7 +143,7 @@ def test_a_timeout_and_close_end_a_wait_for_the_connection(redis: Redis) -> None
 
 def test_an_engines_warning_is_logged(redis: Redis, caplog: pytest.LogCaptureFixture) -> None:
     redis.send("CONFIG SET maxmemory 1gb maxmemory-policy allkeys-lru")
-    with redis.connect() as locks:
+    with lh.connect(f"{redis.url}?allow_eviction=true", credentials=lambda: "first") as locks:
         locks.inspect()
     eventually(lambda: "allkeys-lru" in caplog.text)
 

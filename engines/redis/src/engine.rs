@@ -1,14 +1,16 @@
 //! The public engine. It forwards each request to the module that implements it, which runs one or more Lua scripts.
 
 use std::pin::Pin;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::stream;
 use leasehold_core::claim::{ClaimRef, Leave, Refresh};
 use leasehold_core::engine::{
     Alarms, Batch, ClockKind, Durability, Engine, EngineInfo, Hints, Left, Lifeline, ListingHandle, Page,
-    Query, Reach, Reply, Standing, Swap, TokensRise, Validity, Wakeups, no_alarms,
+    Query, Reach, Reply, Standing, Swap, TokensRise, Validity, Wakeups,
 };
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
@@ -20,8 +22,7 @@ use tokio::sync::Semaphore;
 
 use crate::config::{Config, Target};
 use crate::connection::reconnect::SharedConnection;
-use crate::listing;
-use crate::schema::script;
+use crate::listing::{self, sweep};
 use crate::schema::slot_set::SlotSet;
 use crate::state::{FastPathClaims, INSPECT_PERMITS, Inner};
 
@@ -63,7 +64,7 @@ impl Redis {
     /// Connects to a server.
     ///
     /// # Errors
-    /// [`InvalidInput`](leasehold_core::ErrorKind::InvalidInput) if the server's set-up is unusable
+    /// [`InvalidInput`](leasehold_core::ErrorKind::InvalidInput) if the server's set-up is unusable, it may evict any key,
     /// or the database does not exist; [`Denied`](leasehold_core::ErrorKind::Denied) for a wrong password;
     /// [`Unavailable`](leasehold_core::ErrorKind::Unavailable) if the server does not answer.
     ///
@@ -113,17 +114,15 @@ impl Redis {
         let run_id = report.run_id();
         info.warnings.extend(report.warnings);
         info.durability = report.durability;
-        let scripts = if cluster { &*script::CLUSTER } else { &*script::STANDALONE };
         let inner = Inner {
             connection,
-            scripts,
             info,
             run_id,
-            as_node,
             keyspace_events: report.keyspace_events,
             contended_slots: SlotSet::default(),
             inspections: Semaphore::new(INSPECT_PERMITS.into()),
             resent: Resent::default(),
+            next_sweep: AtomicU64::new(0),
             fast_path: cluster.then(FastPathClaims::default),
         };
         Ok(Self { inner: Arc::new(inner) })
@@ -136,14 +135,17 @@ impl Engine for Redis {
     }
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
+        sweep::start_if_due(&self.inner);
         self.inner.join(claims, false)
     }
 
     fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        sweep::start_if_due(&self.inner);
         self.inner.join(claims, true)
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
+        self.inner.connection.shared.claims.renewing(claims);
         let (inner, claims) = (Arc::clone(&self.inner), Batch::from(claims));
         // The renewal continues if the caller drops it. A quorum stops waiting for a node before the renewal counts as
         // overdue, but only an overdue renewal makes this engine replace a dead connection.
@@ -156,6 +158,7 @@ impl Engine for Redis {
     }
 
     fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+        self.inner.connection.shared.claims.leaving(claims);
         let (inner, claims) = (Arc::clone(&self.inner), Batch::from(claims));
         Reply::later(async move {
             match &claims[..] {
@@ -189,7 +192,10 @@ impl Engine for Redis {
     }
 
     fn alarms(&self) -> Alarms {
-        no_alarms()
+        let alarm = self.inner.connection.shared.alarm.subscribe();
+        Box::pin(stream::unfold(alarm, |mut alarm| async {
+            alarm.changed().await.ok().map(|()| ((), alarm))
+        }))
     }
 
     fn lifeline(&self) -> Option<Lifeline<'_>> {

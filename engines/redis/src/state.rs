@@ -1,6 +1,7 @@
 //! The state of an open engine, and the helpers with which all operations run scripts and convert their errors.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use leasehold_core::claim::{self, ClaimId};
@@ -29,12 +30,9 @@ pub(crate) const READS_MAX: usize = 3;
 #[derive(Debug)]
 pub(crate) struct Inner {
     pub(crate) connection: SharedConnection,
-    pub(crate) scripts: &'static Scripts,
     pub(crate) info: EngineInfo,
     /// The server's `run_id`.
     pub(crate) run_id: Option<String>,
-    /// Whether this engine is one node of a quorum.
-    pub(crate) as_node: bool,
     /// Whether the server sends keyspace events, which tell a waiter that another library's lock has been removed.
     pub(crate) keyspace_events: bool,
     /// The hash slots in which the last join had to wait. The next join in such a slot skips the script's fast path,
@@ -45,6 +43,8 @@ pub(crate) struct Inner {
     pub(crate) inspections: Semaphore,
     /// The joins that redis-rs may have sent twice.
     pub(crate) resent: Resent,
+    /// When the next sweep is due, in nanoseconds on the engine's clock.
+    pub(crate) next_sweep: AtomicU64,
     /// The claims on the cluster's fast path; `None` outside a cluster.
     pub(crate) fast_path: Option<FastPathClaims>,
 }
@@ -52,6 +52,10 @@ pub(crate) struct Inner {
 impl Inner {
     pub(crate) fn config(&self) -> &Config {
         &self.connection.shared.config
+    }
+
+    pub(crate) fn scripts(&self) -> &'static Scripts {
+        self.connection.shared.scripts()
     }
 
     pub(crate) fn lock_key(&self, name: &str) -> LockKey {

@@ -66,6 +66,27 @@ async fn when_a_majority_loses_its_data_two_hold_and_a_fence_refuses_the_first()
     .await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_has_lost_a_hold_in_a_restart_abstains() {
+    let nodes = Redis::builder().start_many(3).unwrap();
+    let connect =
+        async || leasehold::connect(&url_of_all(&nodes)).ttl(Duration::from_secs(3600)).await.unwrap();
+    let has = |node: &Redis, key| node.command(["EXISTS", key]).unwrap().int() == 1;
+    let holder = connect().await;
+    // The first lock loads the scripts, so that all nodes answer the second one at about the same time.
+    holder.mutex("m").unwrap().lock().await.unwrap().release().await.unwrap();
+    let guard = holder.mutex("m").unwrap().lock().await.unwrap();
+    until("all nodes have it", async || nodes.iter().all(|node| has(node, "lock:m"))).await;
+    nodes[0].restart().unwrap();
+    until("the node is paused", async || has(&nodes[0], "leasehold:{off}:lock:")).await;
+    let free = connect().await.mutex("free").unwrap().try_lock().await.unwrap();
+    assert!(free.is_some() && guard.is_valid() && !has(&nodes[0], "lock:free"));
+    nodes[1].restart().unwrap();
+    within("the holder learns of its loss", guard.lost()).await;
+    let other = connect().await.mutex("m").unwrap().lock_timeout(Duration::from_millis(300)).await;
+    assert!(!matches!(other, Ok(Some(_))));
+}
+
 /// Both must take the same token then, though each answer takes its time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whoever_waits_is_let_in_by_a_bare_majority() {
@@ -321,7 +342,7 @@ async fn tokens_rise_when_the_counters_go_back_behind_open_connections() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn findings_name_their_nodes() {
     let nodes = Redis::builder().durable().start_many(3).unwrap();
-    let url = format!("{}&ask=one-by-one&timeout=60s", url_of_all(&nodes));
+    let url = format!("{}&ask=one-by-one&timeout=60s&allow_eviction=true", url_of_all(&nodes));
     let examine = async || Findings::of(&**leasehold::connect(&url).await.unwrap().engine()).await;
     examine().await.passes(&[
         "clock",
@@ -336,6 +357,8 @@ async fn findings_name_their_nodes() {
         node.command(["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]).unwrap();
         node.command(["CONFIG", "SET", "maxmemory", "100mb"]).unwrap();
     }
+    let refusal = leasehold::connect(&url_of_all(&nodes)).await.unwrap_err();
+    assert!(refusal.to_string().contains("`allow_eviction=true`"), "{refusal}");
     nodes[2].kill().unwrap();
     let [first, second, down] = [0, 1, 2].map(|nth| nodes[nth].addr());
     let findings = examine().await;

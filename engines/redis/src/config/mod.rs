@@ -36,6 +36,8 @@ pub struct Config {
     pub timeout: Duration,
     /// How many replicas must have a grant or a renewal before it counts; 0 for none.
     pub wait_replicas: u32,
+    /// Whether to connect to a server that evicts keys by an `allkeys-*` policy, where a lock can have two holders.
+    pub allow_eviction: bool,
     /// Whether a release may grant the lock to a waiter of this engine before the server knows of it. It has no effect in a process
     /// that has [disabled local handoff](leasehold_core::kit::forward::disable_local_handoff), as the lock service does.
     pub local_handoff: bool,
@@ -169,6 +171,7 @@ impl Config {
             prefix: PREFIX_DEFAULT.to_owned(),
             timeout: TIMEOUT_DEFAULT,
             wait_replicas: 0,
+            allow_eviction: false,
             local_handoff: true,
             warnings: Vec::new(),
         }

@@ -56,6 +56,7 @@ pub(super) fn take(url: &mut EngineUrl, config: &mut Config, db: &str, insecure:
             return Err(refuse("`timeout` must be more than zero; write `timeout=2s`"));
         }
     }
+    config.allow_eviction = url.take_either("allow_eviction", "true", "false")?.unwrap_or(false);
     let in_path = Some(db.to_owned()).filter(|db| !db.is_empty());
     let numbers = in_path.into_iter().chain(values(url, "db", &["database", "virtual_host"]));
     let numbers = numbers.map(|db| database(&db)).collect::<Result<Vec<_>>>()?;

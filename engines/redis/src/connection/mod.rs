@@ -1,13 +1,14 @@
 //! Opens the connection to the server or cluster, checks it, and replaces it when it fails.
 //!
 //! Each file uses only those listed after it:
-//! - `reconnect`: the handle that requests use, and the background task that replaces a failed session.
+//! - `reconnect`: the handle that requests use, and the background task that replaces a failed session and
+//!   checks for a restart.
 //! - `open`: opens one session to the configured target.
 //! - `confirm`: with Sentinels, confirms that the server is still the master.
 //! - `sentinel`: asks the Sentinels for the master, and listens for failovers.
 //! - `subscriptions`: subscribes to notifications, and delivers them to waiters.
 //! - `setup`: the checks of the server that connecting and `doctor` share.
-//! - `shared`: the state that outlives each session.
+//! - `shared`: the state that outlives each session, and the pause after a restart.
 //! - `session`: sends requests over one open connection.
 //! - `batch_queue`: a session's joins and leaves that wait to be sent in a batch.
 //! - `foreign`: the claims that wait behind other libraries' locks.

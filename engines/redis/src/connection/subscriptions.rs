@@ -13,7 +13,7 @@ use redis::{PushInfo, PushKind, Value};
 use tokio::sync::Notify;
 
 use crate::connection::session::{Session, Transport};
-use crate::connection::shared::Shared;
+use crate::connection::shared::{Shared, pause};
 use crate::schema::keys::LockKey;
 use crate::schema::slots;
 use crate::wire;
@@ -35,6 +35,8 @@ impl Shared {
             while connection.clone().subscribe(self.inbox_channel()).await.is_err() {
                 self.env.clock.sleep_until(self.env.now() + RETRY_EVERY).await;
             }
+            // The server has refused this subscription too.
+            let _ = self.watch_pause(session).await;
             self.inbox.look();
         }
         std::future::pending().await
@@ -102,6 +104,8 @@ impl Shared {
                     for id in self.foreign.behind(&String::from_utf8_lossy(key)) {
                         self.inbox.deliver(id, Hint::Look);
                     }
+                } else if channel == pause::CHANNEL.as_bytes() {
+                    self.suspect_pause();
                 } else if let Some((id, token)) = wire::parse_grant(payload) {
                     // With `wait_replicas`, the waiter is only told to poll, because its grant counts only after a
                     // request that waits for the replicas.

@@ -31,12 +31,12 @@ impl Inner {
             let message = "the server has become a replica; connect to the master";
             return Err(Error::new(ErrorKind::Unavailable, "examine", message).with("server", &config.target));
         }
-        let report = setup::check(config, &session, self.as_node).await?;
+        let report = setup::check(config, &session, self.connection.shared.as_node).await?;
         let mut findings: Vec<Finding> =
             config.warnings.iter().map(|warning| Finding::from_warning("url", warning)).collect();
         findings.extend(report.findings);
         findings.push(self.rights(&session).await);
-        for server in &report.servers {
+        for server in report.servers.iter().filter(|_| report.has_info) {
             findings.push(self.clock(&session, server).await);
             findings.extend(checks::disk(&server.facts, &server.label));
             findings.extend(checks::limits(&server.facts, &server.label));

@@ -59,7 +59,7 @@ pub(super) async fn between_moves<T, F: Future<Output = Result<T>>>(
 }
 
 /// Asks every master, because the other nodes learn of a move late.
-async fn layout(inner: &Inner, session: &Session) -> Result<Layout> {
+pub(super) async fn layout(inner: &Inner, session: &Session) -> Result<Layout> {
     if matches!(session.transport, Transport::Single(_)) {
         return Ok(Layout { masters: [None].into(), ..Layout::default() });
     }

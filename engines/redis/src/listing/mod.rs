@@ -1,7 +1,8 @@
 //! `inspect`: reads the holders and waiters of locks, including those of other programs. `layout` repeats a read while a
-//! cluster's slots move.
+//! cluster's slots move, and `sweep` deletes the queues of crashed clients.
 
 mod layout;
+pub(crate) mod sweep;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -155,7 +156,7 @@ async fn only_uncontended(inner: &Inner, session: &Session, keys: Vec<Vec<u8>>) 
 /// it is shown only if the query names the lock exactly (`exact`), because the key may not be a lock at all.
 async fn read_queue(inner: &Inner, session: &Session, name: &Name, exact: bool) -> Result<Option<QueueView>> {
     let lock_key = inner.lock_key(name.as_str());
-    let script = &inner.scripts.view;
+    let script = &inner.scripts().view;
     let read = async |permits: u16, bytes_max| {
         let _permits = inner.inspections.acquire_many(permits.into()).await;
         match session.run(script, &wire::view(script, &lock_key, bytes_max)).await {

@@ -22,10 +22,10 @@ impl Inner {
         refresh: &Refresh,
     ) -> Option<RedisResult<Value>> {
         let (claims, id) = (self.fast_path.as_ref()?, refresh.claim.id);
-        if !claims.lock().contains(&id) {
+        if self.connection.shared.is_persistent() || !claims.lock().contains(&id) {
             return None;
         }
-        let script = &self.scripts.refresh_fast;
+        let script = &self.scripts().refresh_fast;
         match session.run(script, &wire::refresh(script, std::iter::once((lock_key, refresh, false)))).await {
             Ok(Value::Nil) => {
                 // The claim is no longer uncontended, and a claim never returns to that form.
@@ -43,7 +43,7 @@ impl Inner {
         if !claims.lock().contains(&leave.id) {
             return None;
         }
-        let script = &self.scripts.leave_fast;
+        let script = &self.scripts().leave_fast;
         let answer = session.run(script, &Leave::cmd(script, std::slice::from_ref(leave))).await;
         // After an error the claim stays on the fast path, because the leave may be retried.
         if answer.is_ok() {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use leasehold_core::engine::{Batch, Reply, Standing};
-use leasehold_core::{Claim, Result};
+use leasehold_core::{Claim, Name, Result};
 use redis::Value;
 
 use crate::state::Inner;
@@ -16,6 +16,14 @@ impl Inner {
     pub(crate) fn join(self: &Arc<Self>, claims: &[Claim], is_try: bool) -> Reply<Standing> {
         let (inner, claims) = (Arc::clone(self), Batch::from(claims));
         Reply::later(async move {
+            // A pause can begin while the joins wait for a connection.
+            if (inner.connection.shared.may_be_paused() || !inner.connection.is_connected())
+                && let Err(error) =
+                    Box::pin(inner.enforce_pause(claims.iter().map(|claim| claim.name.clone()).collect()))
+                        .await
+            {
+                return Batch::from_elem(Err(error), claims.len());
+            }
             match &claims[..] {
                 [claim] => Batch::from_buf([inner.join_one(claim, is_try, true).await]),
                 claims => {
@@ -24,6 +32,11 @@ impl Inner {
             }
         })
         .passive(self.is_passive())
+    }
+
+    async fn enforce_pause(&self, names: Vec<Name>) -> Result<()> {
+        let (session, shared) = (self.connection.session().await?, &self.connection.shared);
+        if shared.may_be_paused() { shared.enforce_pause(&session, &names).await } else { Ok(()) }
     }
 
     /// Joins one claim. `single` is whether the caller passed only this claim. If it passed several, they all use the
@@ -51,9 +64,9 @@ impl Inner {
         // with a proposal is batched only if this connection has already raised the counter.
         let may_batch = fast_path && (raised || claim.raise.is_none());
         let answer = if may_batch && session.replicated.is_none() {
-            session.run_batched(self.scripts, &join).await.map(|value| (value, 0))
+            session.run_batched(self.scripts(), &join).await.map(|value| (value, 0))
         } else {
-            let script = if fast_path { &self.scripts.join_exclusive } else { &self.scripts.join };
+            let script = if fast_path { &self.scripts().join_exclusive } else { &self.scripts().join };
             let cmd = wire::Join::cmd(script, std::slice::from_ref(&join));
             Box::pin(self.run_with_replicas(&session, script, &cmd)).await
         };
@@ -71,9 +84,13 @@ impl Inner {
         }
         let standing =
             self.apply_reply("lock", &session, (lock_key, claim.id), &value, (claim.ttl, sent, unacked))?;
+        self.connection.shared.claims.joined(claim, &standing, sent);
         if matches!(standing, Standing::Held { .. }) {
             session.set_raised(lock_key.slot);
-            if exclusive && let Some(claims) = &self.fast_path {
+            if exclusive
+                && !self.connection.shared.is_persistent()
+                && let Some(claims) = &self.fast_path
+            {
                 claims.lock().insert(claim.id);
             }
         }

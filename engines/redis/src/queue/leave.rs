@@ -38,9 +38,9 @@ impl Inner {
             {
                 answer
             } else if single {
-                session.run_batched(self.scripts, &leave).await
+                session.run_batched(self.scripts(), &leave).await
             } else {
-                session.run_one(self.scripts, &leave).await
+                session.run_one(self.scripts(), &leave).await
             }
         });
         let answer = match successor {

@@ -18,13 +18,13 @@ impl Inner {
         let shared = &self.connection.shared;
         let hints = shared.inbox.watch(claim.id);
         let subscribes = matches!(self.config().target, Target::Cluster(_));
-        let redirects = is_forwarding() && !self.as_node;
+        let redirects = is_forwarding() && !shared.as_node;
         if !subscribes && !redirects {
             return hints;
         }
         let (inner, id, lock_key) = (Arc::clone(self), claim.id, self.lock_key(claim.name.as_str()));
         shared.runtime.spawn(async move {
-            let (shared, script) = (&inner.connection.shared, &inner.scripts.redirect);
+            let (shared, script) = (&inner.connection.shared, &inner.scripts().redirect);
             // Errors are ignored here, because the waiter also learns of its grant by polling.
             let Ok(session) = inner.connection.session().await else { return };
             let mut may_have_missed = subscribes && shared.watch_slot(&session, &lock_key).await;

@@ -65,8 +65,14 @@ impl Inner {
     /// Makes one attempt to renew these claims over `session`.
     async fn refresh_on(&self, session: Arc<Session>, claims: &[Refresh]) -> Batch<Result<Standing>> {
         let fail_all = |error: leasehold_core::Error| claims.iter().map(|_| Err(error.clone())).collect();
-        let sent = self.connection.shared.env.now();
-        claims.iter().for_each(|claim| self.connection.shared.note_proposal(claim.raise));
+        let shared = &self.connection.shared;
+        if shared.may_be_paused() && !shared.as_node {
+            // A waiter must not inherit the lock from an outdated holder that a snapshot has brought back.
+            let names: Vec<_> = claims.iter().map(|refresh| refresh.claim.name.clone()).collect();
+            let _ = Box::pin(shared.enforce_pause(&session, &names)).await;
+        }
+        let sent = shared.env.now();
+        claims.iter().for_each(|claim| shared.note_proposal(claim.raise));
         let lock_keys: Vec<LockKey> =
             claims.iter().map(|refresh| self.lock_key(refresh.claim.name.as_str())).collect();
         let items = lock_keys
@@ -82,7 +88,7 @@ impl Inner {
         let answer = match fast {
             Some(answer) => answer.map(|answer| (Value::Array(vec![answer]), 0)),
             None => {
-                let script = &self.scripts.refresh;
+                let script = &self.scripts().refresh;
                 self.run_with_replicas(&session, script, &wire::refresh(script, items)).await
             }
         };
@@ -97,7 +103,7 @@ impl Inner {
                 return out;
             }
         };
-        let mut out = Batch::new();
+        let (mut out, mut gone) = (Batch::new(), Vec::new());
         for ((lock_key, refresh), value) in lock_keys.iter().zip(claims).zip(answers) {
             out.push(match value.extract_error() {
                 Ok(value) => {
@@ -116,10 +122,18 @@ impl Inner {
                     {
                         session.set_raised(lock_key.slot);
                     }
+                    match &standing {
+                        Ok(Standing::Gone) => gone.push(refresh.claim.id),
+                        Ok(standing) => shared.claims.renewed(refresh, standing, sent),
+                        Err(_) => {}
+                    }
                     standing
                 }
                 Err(error) => Err(self.explain("refresh", &session, lock_key, error).await),
             });
+        }
+        if !gone.is_empty() {
+            Box::pin(shared.check_gone(session, gone)).await;
         }
         out
     }

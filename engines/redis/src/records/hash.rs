@@ -30,7 +30,7 @@ impl Inner {
         field: &str,
         change: Option<[Option<&str>; 2]>,
     ) -> Result<Option<String>> {
-        let (config, script) = (self.config(), &self.scripts.setting);
+        let (config, script) = (self.config(), &self.scripts().setting);
         let mut request = cmd("EVALSHA");
         request.arg(&script.sha).arg(1).arg(hash.key).arg(field).arg(u8::from(config.wait_replicas > 0));
         for value in change.into_iter().flatten() {

@@ -48,7 +48,7 @@ impl JobStore for Inner {
     fn warning<'a>(&'a self, _name: &'a Name) -> Call<'a, Option<String>> {
         Box::pin(async move {
             let session = self.connection.confirmed_session().await?;
-            let facts = match self.on_master(&session, &self.scripts.on_master, "INFO").await {
+            let facts = match self.on_master(&session, &self.scripts().on_master, "INFO").await {
                 Ok(facts) => Facts(facts),
                 Err(error) if error.is_transient() => return Err(error),
                 Err(error) if error.kind() == ErrorKind::Denied => {
@@ -104,7 +104,7 @@ impl Inner {
             let arguments = (&cursor, &pattern, SCAN_COUNT, &first);
             let (is_reordered, next, fields): (bool, Vec<u8>, Vec<Vec<u8>>);
             (first, is_reordered, next, fields) =
-                self.on_master(session, &self.scripts.scan_fields, arguments).await?;
+                self.on_master(session, &self.scripts().scan_fields, arguments).await?;
             let name = |field: &Vec<u8>| Name::new(str::from_utf8(field).ok()?.strip_prefix(&start)?).ok();
             names.extend(fields.iter().filter_map(name));
             // A cursor is valid only in the process that has issued it, so the scan restarts after a failover or a slot's move.
@@ -131,7 +131,7 @@ impl Inner {
         for names in names.records.chunks(READ_TOGETHER) {
             let fields: Vec<_> = names.iter().map(|(name, _)| self.job_field(name.as_str())).collect();
             let values: Vec<Option<Vec<u8>>> =
-                self.on_master(session, &self.scripts.on_master, ("HMGET", JOBS.key, fields)).await?;
+                self.on_master(session, &self.scripts().on_master, ("HMGET", JOBS.key, fields)).await?;
             page.records.extend(names.iter().zip(values).filter_map(|((name, _), value)| {
                 Some((name.clone(), String::from_utf8_lossy(&value?).into_owned()))
             }));

@@ -19,6 +19,8 @@ pub(crate) const MARK: &[u8] = b"leasehold:{";
 pub(crate) const MARK_AT: usize = 32;
 /// The value of the lock's key while readers or holders of permits share the lock.
 const SHARED: &[u8] = b"leasehold:shared";
+/// The value of the lock's key during the pause after a restart.
+const PAUSE: &[u8] = b"leasehold pause";
 /// A stored join time below this is relative: the number of microseconds from the join to the expiry of the key. Any
 /// other is a timestamp.
 const SPAN_MAX: u64 = 100_000_000_000_000;
@@ -161,6 +163,10 @@ impl StoredLock {
             return None;
         }
         let left = Duration::from_millis(u64::try_from(self.left).unwrap_or(0));
+        let owner = match value {
+            PAUSE => "leasehold pause (Redis lost locks in a restart)".to_owned(),
+            _ => format!("another client (`{}` is `{}`)", lock_key.key, value.escape_ascii()),
+        };
         Some(ClaimView {
             id: ClaimId(0),
             weight: capacity,
@@ -168,10 +174,7 @@ impl StoredLock {
             age: Duration::ZERO,
             ttl_left: left,
             revoked: false,
-            meta: Meta {
-                owner: format!("another client (`{}` is `{}`)", lock_key.key, value.escape_ascii()).into(),
-                payload: None,
-            },
+            meta: Meta { owner: owner.into(), payload: None },
         })
     }
 

@@ -1,6 +1,6 @@
 //! Assembles the Lua scripts from the fragments in `lua/`.
 
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 
 /// A script's source, and the SHA-1 hash under which the server caches it.
 #[derive(Debug)]
@@ -35,6 +35,9 @@ pub(crate) struct Scripts {
     pub(crate) setting: Script,
     pub(crate) on_master: Script,
     pub(crate) scan_fields: Script,
+    pub(crate) sweep: Script,
+    pub(crate) find: Script,
+    pub(crate) block: Script,
 }
 
 const PRIMARY: &str = include_str!("lua/primary.lua");
@@ -44,10 +47,14 @@ const KEYS: &str = include_str!("lua/keys.lua");
 const LOAD: &str = include_str!("lua/load.lua");
 const SETTLE: &str = include_str!("lua/settle.lua");
 const RENEW: &str = include_str!("lua/renew.lua");
+const PERSIST: &str = include_str!("lua/persist.lua");
 const STORE: &str = include_str!("lua/store.lua");
 const JOIN_ARGS: &str = include_str!("lua/join_args.lua");
 const JOIN_KEYS: &str = include_str!("lua/join_keys.lua");
 const JOIN_EACH: &str = include_str!("lua/join_each.lua");
+const JOIN_EACH_FREE: &str = include_str!("lua/join_each_free.lua");
+const JOIN_EACH_START: &str =
+    "local function each(key, arg, px, proposal, raised, try)\nlocal tries = try == '1'\n";
 const JOIN_FREE: &str = include_str!("lua/join_free.lua");
 const JOIN_CLAIM: &str = include_str!("lua/join_claim.lua");
 const JOIN: &str = include_str!("lua/join.lua");
@@ -61,6 +68,7 @@ const LEAVE: &str = include_str!("lua/leave.lua");
 const IF_TRY: &str = "if tries then\n";
 const END_IF: &str = "end\n";
 const IF_ALONE: &str = "if not alone or proposed > 0 then return false end\n";
+const IF_OTHER: &str = "if alone and not mine then return 0 end\n";
 const END_ALONE: &str = "end\nreturn each(KEYS[1], ARGV[1])\n";
 const END_NOTHING: &str = "return false\n";
 const EACH_END: &str = include_str!("lua/each_end.lua");
@@ -70,15 +78,14 @@ const INSPECT: &str = include_str!("lua/inspect.lua");
 const SETTING: &str = include_str!("lua/setting.lua");
 const ON_MASTER: &str = include_str!("lua/on_master.lua");
 const SCAN_FIELDS: &str = include_str!("lua/scan_fields.lua");
+const SWEEP: &str = include_str!("lua/sweep.lua");
+const FIND: &str = include_str!("lua/find.lua");
+const BLOCK: &str = include_str!("lua/block.lua");
 
 /// The call with which a script notifies a waiter. In a cluster it is replaced by `SHARD_PUBLISH`, because the channel
 /// must be in the lock's slot.
 const PUBLISH: &str = "redis.call('PUBLISH', 'leasehold:inbox:' .. inbox,";
 const SHARD_PUBLISH: &str = "redis.call('SPUBLISH', base .. ':inbox:' .. inbox,";
-
-/// The scripts for one server, and those for a cluster.
-pub(crate) static STANDALONE: LazyLock<Scripts> = LazyLock::new(|| Scripts::new(false));
-pub(crate) static CLUSTER: LazyLock<Scripts> = LazyLock::new(|| Scripts::new(true));
 
 impl Script {
     fn new(parts: &[&str], cluster: bool) -> Self {
@@ -93,23 +100,43 @@ impl Script {
 }
 
 impl Scripts {
-    fn new(cluster: bool) -> Self {
+    /// The scripts for a cluster or for one server. With `persistent`, they store every claim in a hash without a TTL.
+    pub(crate) fn of(cluster: bool, persistent: bool) -> &'static Self {
+        static ALL: [[OnceLock<Scripts>; 2]; 2] = [const { [const { OnceLock::new() }; 2] }; 2];
+        ALL[usize::from(cluster)][usize::from(persistent)].get_or_init(|| Self::new(cluster, persistent))
+    }
+
+    fn new(cluster: bool, persistent: bool) -> Self {
+        // The fast paths keep a claim only in the plain key, which has a TTL.
+        let [join_free, each_free, refresh_fast, persist] =
+            if persistent { ["", "", "", PERSIST] } else { [JOIN_FREE, JOIN_EACH_FREE, REFRESH_FAST, ""] };
+        let store = &*[persist, STORE].concat();
         // For a try, `SETTLE` first grants the lock to the waiters that fit, so that the try is decided on the current
         // state.
-        let join = [KEYS, JOIN_CLAIM, LOAD, IF_TRY, SETTLE, END_IF, JOIN, SETTLE, RENEW, STORE];
-        let refresh =
-            [CONSTANTS, REFRESH_EACH, KEYS, LOAD, REFRESH_FAST, ALLOW_FULL, SETTLE, RENEW, STORE, EACH_END];
-        let leave = [LEAVE_GONE, ALLOW_FULL, LOAD, LEAVE, SETTLE, STORE];
+        let join = [KEYS, JOIN_CLAIM, LOAD, IF_TRY, SETTLE, END_IF, JOIN, SETTLE, RENEW, store];
+        let join_each = [CONSTANTS, JOIN_EACH, each_free, JOIN_EACH_START, JOIN_KEYS, join_free];
+        let refresh = [
+            CONSTANTS,
+            REFRESH_EACH,
+            KEYS,
+            LOAD,
+            IF_OTHER,
+            refresh_fast,
+            ALLOW_FULL,
+            SETTLE,
+            RENEW,
+            store,
+            EACH_END,
+        ];
+        let leave = [LEAVE_GONE, ALLOW_FULL, LOAD, LEAVE, SETTLE, store];
         let script = |parts: &[&str]| Script::new(parts, cluster);
         let single_key = |parts: &[&str]| Script { declares_all_keys: false, ..script(parts) };
         Self {
             join_exclusive: script(
-                &[&[JOIN_ARGS, JOIN_KEYS, JOIN_FREE, CONSTANTS], &join[..], &[END]].concat(),
+                &[&[JOIN_ARGS, JOIN_KEYS, join_free, CONSTANTS], &join[..], &[END]].concat(),
             ),
             join: script(&[&[JOIN_ARGS, JOIN_KEYS, CONSTANTS], &join[..], &[END]].concat()),
-            join_each: script(
-                &[&[CONSTANTS, JOIN_EACH, JOIN_KEYS, JOIN_FREE], &join[..], &[EACH_END]].concat(),
-            ),
+            join_each: script(&[&join_each[..], &join[..], &[EACH_END]].concat()),
             refresh: script(&refresh),
             leave: script(&[&[LEAVE_ARGS, LEAVE_FAST, CONSTANTS], &leave[..], &[END]].concat()),
             leave_each: script(&[&[CONSTANTS, LEAVE_EACH, LEAVE_FAST], &leave[..], &[EACH_END]].concat()),
@@ -119,6 +146,7 @@ impl Scripts {
                 KEYS,
                 IF_ALONE,
                 LOAD,
+                IF_OTHER,
                 REFRESH_FAST,
                 END_ALONE,
             ]),
@@ -128,6 +156,9 @@ impl Scripts {
             setting: single_key(&[SETTING]),
             on_master: single_key(&[ON_MASTER]),
             scan_fields: single_key(&[SCAN_FIELDS]),
+            sweep: single_key(&[SWEEP]),
+            find: script(&[FIND]),
+            block: script(&[CONSTANTS, BLOCK]),
         }
     }
 }

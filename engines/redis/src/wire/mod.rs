@@ -12,7 +12,7 @@ use leasehold_core::claim::{ClaimId, Manner, Refresh, WAITING_TTL_MAX};
 use leasehold_core::engine::Refusal;
 use leasehold_core::kit::handoff::QueuePosition;
 use leasehold_core::{Claim, Error, ErrorKind, Outcome, Result, Standing, Token};
-use redis::{Arg, Cmd, Value};
+use redis::{Arg, Cmd, ToRedisArgs, Value};
 
 use crate::schema::encoding::{parse_id, write_digits, write_meta};
 use crate::schema::keys::{InboxName, LockKey};
@@ -136,11 +136,16 @@ pub(crate) fn refresh<'a>(
     cmd
 }
 
+/// Calls a script about one lock, whose arguments are the key of the slot's counter and then `rest`.
+pub(crate) fn about(script: &Script, lock_key: &LockKey, rest: impl ToRedisArgs) -> Cmd {
+    let mut cmd = call(script, std::iter::once(lock_key));
+    cmd.arg(&lock_key.counter()[..]).arg(rest);
+    cmd
+}
+
 /// Redirects a claim's notification to `inbox`.
 pub(crate) fn redirect(script: &Script, lock_key: &LockKey, id: ClaimId, inbox: InboxName) -> Cmd {
-    let mut cmd = call(script, std::iter::once(lock_key));
-    cmd.arg(&lock_key.counter()[..]).arg(&id.hex()[..]).arg(&inbox[..]);
-    cmd
+    about(script, lock_key, (&id.hex()[..], &inbox[..]))
 }
 
 /// A `leave`, which may be sent by itself or in a batch.

@@ -340,14 +340,15 @@ async fn the_error_names_a_dead_master_as_a_cause() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
-async fn a_node_that_evicts_keys_gets_a_warning() {
+async fn a_node_that_may_evict_any_key_is_refused_or_gets_a_warning() {
     let cluster = Cluster::start().unwrap();
     assert_eq!(open(&cluster.url()).await.info().warnings, [""; 0]);
     let slot = slot_of(&cluster, "r");
     let node = cluster.master_of(slot).unwrap();
     node.ask("CONFIG SET maxmemory-policy allkeys-lru");
     node.ask("CONFIG SET maxmemory 100mb");
-    let engine = open(&cluster.url()).await;
+    assert!(refused(&cluster.url()).await.contains(&format!("the node {} evicts", node.addr())));
+    let engine = open(&format!("{}?allow_eviction=true", cluster.url())).await;
     let [warning] = &engine.info().warnings[..] else { panic!("{:?}", engine.info().warnings) };
     let says = format!(
         "exclusion at risk: the node {} evicts keys when its memory is full (maxmemory-policy allkeys-lru)",

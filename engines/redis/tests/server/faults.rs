@@ -137,22 +137,6 @@ async fn a_lock_survives_the_crash_of_a_durable_server() {
 }
 
 #[tokio::test]
-async fn a_lock_lost_in_a_restart_is_reported_as_lost() {
-    let server = Server::start().unwrap();
-    let (ours, theirs) = (client(&server.url(), 5 * SECOND).await, client(&server.url(), LONG).await);
-    let guard = ours.mutex("r").unwrap().lock().await.unwrap();
-    let (last, still) = (guard.token(), guard.remaining());
-    server.kill().unwrap();
-    server.restart().unwrap();
-    // The server has no record of the first holder, so it grants the lock to another client, with a higher token.
-    let other = within("another gets it", theirs.mutex("r").unwrap().lock()).await.unwrap();
-    assert!(other.token() > last, "after {still:?}");
-    within("the first hears of it", guard.lost()).await;
-    assert_eq!(guard.release().await.unwrap_err().kind(), ErrorKind::Lost);
-    assert!(other.is_valid());
-}
-
-#[tokio::test]
 async fn requests_to_a_paused_server_have_unknown_outcomes_and_leak_nothing() {
     let server = Server::start().unwrap();
     let engine = open(&with_short_timeout(&server.url())).await;

@@ -169,7 +169,7 @@ async fn no_local_handoff_follows_a_restart_that_lost_the_queue() {
     assert_eq!(ahead(&ours.join_one(claim("r", 2)).await), 1);
     let mut hints = ours.watch(&key("r", 2));
     server.restart().unwrap();
-    until("another has it", async || theirs.try_join(claim("r", 3)).await.is_ok()).await;
+    until("another has joined", async || theirs.try_join(claim("r", 3)).await.is_ok()).await;
     until("ours is connected again", async || {
         ours.try_leave(&key("other", 9), Manner::Release).await.is_ok()
     })

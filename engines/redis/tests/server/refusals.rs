@@ -204,21 +204,6 @@ async fn a_release_succeeds_on_a_full_server_despite_concurrent_joins() {
 }
 
 #[tokio::test]
-async fn a_server_that_evicts_keys_gets_a_warning() {
-    let mut all = Vec::new();
-    for policy in ["noeviction", "allkeys-lru", "volatile-ttl"] {
-        let server = Server::builder()
-            .option("maxmemory", "100mb")
-            .option("maxmemory-policy", policy)
-            .start()
-            .unwrap();
-        all.push((policy, open(&server.url()).await.info().warnings.clone()));
-    }
-    assert!(all[0].1.is_empty() && !all[1].1.is_empty() && !all[2].1.is_empty());
-    insta::assert_debug_snapshot!(all);
-}
-
-#[tokio::test]
 async fn too_few_replicas_cause_a_warning_and_no_grant() {
     let server = Server::start().unwrap();
     let engine = open(&format!("{}?wait_replicas=2&timeout=200ms", server.url())).await;

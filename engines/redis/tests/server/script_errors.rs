@@ -95,7 +95,8 @@ async fn full(kind: &Builder) {
     }
     // Newer servers refuse subscriptions while they are full.
     server.ask("CONFIG SET maxmemory 0");
-    until("both are subscribed again", async || server.ask("PUBSUB CHANNELS").list().len() == 2).await;
+    let inboxes = || server.ask("PUBSUB CHANNELS leasehold:inbox:*").list().len();
+    until("both are subscribed again", async || inboxes() == 2).await;
     ahead(&engine.join_one(claim("contended", 8)).await);
     let mut hints = engine.watch(&key("contended", 8));
     other.release(&waiters[0]).await;

@@ -151,8 +151,8 @@ async fn contention_is_sampled_before_the_page_opens_and_charted() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a browser"]
 async fn warnings_are_shown_and_outages_mark_the_data_as_stale() {
-    let redis = evicting_redis();
-    let service = Service::on(&redis.url(), |_| {}).await;
+    let (redis, url) = evicting_redis();
+    let service = Service::on(&url, |_| {}).await;
     hold(&service.http, "job", json!({})).await;
     let page = Page::of(&service);
     page.shows("#status, #locks .name", &["Live", "job"]);
@@ -211,8 +211,8 @@ async fn holders_and_waiters_fit_a_narrow_screen() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a browser"]
 async fn page_shows_warnings_and_guarantees_for_each_route() {
-    let (redis, directory) = (evicting_redis(), leasehold_testkit::scratch().unwrap());
-    let (cache, directory) = (redis.url(), directory.path().display());
+    let ((_redis, cache), directory) = (evicting_redis(), leasehold_testkit::scratch().unwrap());
+    let directory = directory.path().display();
     let config = format!(
         "engines = {{ disk = {{ url = 'sqlite:{directory}/service.db' }}, cache = {{ url = '{cache}' }} }}
          routes = [{{ pattern = 'pay/**', engine = 'disk', max_ttl = '1m', fencing = 'required' }},
@@ -262,9 +262,12 @@ async fn the_page_works_under_the_path_prefix_of_a_proxy() {
     page.assert_clean();
 }
 
-/// Starts a Redis server that evicts keys, which makes the engine report a warning.
-fn evicting_redis() -> Redis {
-    Redis::builder().option("maxmemory", "100mb").option("maxmemory-policy", "volatile-lru").start().unwrap()
+/// Starts a Redis server that evicts keys, and returns a URL with which the engine only warns of that.
+fn evicting_redis() -> (Redis, String) {
+    let builder = Redis::builder().option("maxmemory", "100mb").option("maxmemory-policy", "allkeys-lru");
+    let redis = builder.start().unwrap();
+    let url = format!("{}?allow_eviction=true", redis.url());
+    (redis, url)
 }
 
 /// Starts a proxy that forwards the GET requests under `prefix`.

@@ -127,23 +127,63 @@ pub(crate) fn disk(facts: &Facts, label: &str) -> Option<Finding> {
     Some(Finding::new("persistence", Severity::Warning, message, "free disk space, and see the server's log"))
 }
 
-pub(crate) fn eviction(facts: &Facts, label: &str) -> Finding {
-    let policy = facts.get("maxmemory_policy");
-    match (policy, facts.number("maxmemory")) {
-        ("noeviction", _) | (_, Some(0)) => {
-            return Finding::fine("eviction", format!("{label} evicts no keys"));
+/// Which keys a server evicts when its memory is full.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Eviction {
+    None,
+    /// At most those with a TTL.
+    Volatile,
+    /// Any key.
+    AllKeys,
+    /// The server hides its policy, or the memory limit of an `allkeys-*` policy.
+    Unknown,
+}
+
+impl Eviction {
+    pub(crate) fn of(facts: &Facts) -> Self {
+        match (facts.get("maxmemory_policy"), facts.number("maxmemory")) {
+            ("noeviction", _) | (_, Some(0)) => Self::None,
+            (policy, _) if policy.starts_with("volatile-") => Self::Volatile,
+            (policy, Some(_)) if policy.starts_with("allkeys-") => Self::AllKeys,
+            _ => Self::Unknown,
         }
-        ("", _) => return unreported("eviction", label, "maxmemory_policy", "it may evict locks"),
-        (_, None) => {
-            let consequence = format!("its policy {policy} may evict locks");
-            return unreported("eviction", label, "maxmemory", &consequence);
-        }
-        (_, Some(_)) => {}
     }
-    let message = format!(
-        "{label} evicts keys when its memory is full (maxmemory-policy {policy}), including locks, which allows two holders"
-    );
-    Finding::new("eviction", Severity::Unsafe, message, "set `maxmemory-policy noeviction`")
+
+    /// Whether queues must be stored without a TTL. Hosted servers that hide their policy usually have `volatile-lru`.
+    pub(crate) fn needs_persistent_queues(self) -> bool {
+        matches!(self, Self::Volatile | Self::Unknown)
+    }
+}
+
+pub(crate) fn eviction(facts: &Facts, label: &str) -> Finding {
+    const CHECK: &str = "eviction";
+    let policy = facts.get("maxmemory_policy");
+    match Eviction::of(facts) {
+        Eviction::None => Finding::fine(CHECK, format!("{label} evicts no keys")),
+        Eviction::Volatile => Finding::fine(
+            CHECK,
+            format!(
+                "{label} evicts only keys with a TTL (maxmemory-policy {policy}), so locks are stored without one"
+            ),
+        ),
+        Eviction::Unknown if policy.is_empty() => {
+            unreported(CHECK, label, "maxmemory_policy", "it may evict locks")
+        }
+        Eviction::Unknown => {
+            unreported(CHECK, label, "maxmemory", &format!("its policy {policy} may evict locks"))
+        }
+        Eviction::AllKeys => {
+            let message = format!(
+                "{label} evicts keys when its memory is full (maxmemory-policy {policy}), including locks, which allows two holders"
+            );
+            Finding::new(
+                CHECK,
+                Severity::Unsafe,
+                message,
+                "set `maxmemory-policy` to `noeviction` or `volatile-lru`",
+            )
+        }
+    }
 }
 
 /// Checks the replication of a server that is not in a cluster. `as_node` is whether the server is a node of a quorum.
@@ -270,11 +310,9 @@ mod tests {
 
     #[test]
     fn a_field_that_info_leaves_out_is_unknown() {
-        for fields in [
-            "",
-            "role:master maxmemory:100",
-            "connected_slaves:0 maxmemory_policy:volatile-lru used_memory:1",
-        ] {
+        for fields in
+            ["", "role:master maxmemory:100", "connected_slaves:0 maxmemory_policy:allkeys-lru used_memory:1"]
+        {
             let facts = facts(fields);
             let replication = replication(&facts, &config("redis://cache"), false);
             for finding in [eviction(&facts, "it"), failover(&facts, "it"), replication]
@@ -284,7 +322,7 @@ mod tests {
                 assert_eq!(finding.severity, Severity::Unknown, "{fields}: {finding}");
             }
         }
-        for fields in ["maxmemory:0", "maxmemory_policy:noeviction"] {
+        for fields in ["maxmemory:0", "maxmemory_policy:noeviction", "maxmemory_policy:volatile-lru"] {
             assert_eq!(eviction(&facts(fields), "it").severity, Severity::Fine);
         }
     }

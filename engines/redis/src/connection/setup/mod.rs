@@ -15,13 +15,12 @@ use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::{Error, ErrorKind, Result};
 use redis::aio::ConnectionLike;
 use redis::cluster_routing::{MultipleNodeRoutingInfo, RoutingInfo};
-use redis::{Cmd, FromRedisValue, RedisResult, Value, cmd};
+use redis::{Cmd, FromRedisValue, RedisError, RedisResult, Value, cmd};
 
 use crate::config::{Config, Target};
-use crate::connection::cluster::ClusterConnection;
 use crate::connection::dial::Connection;
 use crate::connection::session::{Session, Transport};
-use crate::connection::setup::checks::Flush;
+use crate::connection::setup::checks::{Eviction, Flush};
 use crate::error;
 use crate::wire::info::{Facts, why};
 
@@ -34,8 +33,10 @@ pub(crate) struct SetupReport {
     pub(crate) durability: Durability,
     /// Whether the server sends keyspace events when a key is deleted or expires.
     pub(crate) keyspace_events: bool,
-    /// The server, or the masters of a cluster; none if `INFO` cannot be read.
+    /// The server, or the masters of a cluster. It is empty without a connection.
     pub(crate) servers: Vec<Server>,
+    /// Whether the servers have answered `INFO`.
+    pub(crate) has_info: bool,
 }
 
 /// A server that has been checked.
@@ -49,6 +50,47 @@ pub(crate) struct Server {
 }
 
 impl Server {
+    /// The session's server, or the masters of its cluster, with their replies to `INFO`.
+    async fn with_info(session: &Session) -> RedisResult<Vec<Self>> {
+        let Transport::Cluster(connection) = &session.transport else {
+            let facts = Facts(redis::from_redis_value(session.send(&cmd("INFO")).await?)?);
+            return Ok(vec![Self::without_node(facts)]);
+        };
+        let masters = RoutingInfo::MultiNode((MultipleNodeRoutingInfo::AllMasters, None));
+        let answers = connection.clone().route_command(cmd("INFO"), masters).await?.extract_error()?;
+        let answers: BTreeMap<String, String> = redis::from_redis_value(answers)?;
+        let node = |(address, facts): (String, String)| {
+            let (host, port) = address.rsplit_once(':').unwrap_or_default();
+            let node = Some((host.to_owned(), port.parse().unwrap_or(0)));
+            Self { label: format!("the node {address}"), node, facts: Facts(facts) }
+        };
+        Ok(answers.into_iter().map(node).collect())
+    }
+
+    fn without_node(facts: Facts) -> Self {
+        Self { label: "the server".to_owned(), node: None, facts }
+    }
+
+    /// Reads the facts of the session's server, or of the masters of its cluster. Also returns the error of `INFO`, after
+    /// which there is one server that has at most its eviction settings.
+    pub(crate) async fn read_all(session: &Session) -> (Vec<Self>, Option<RedisError>) {
+        let (mut servers, failure) = match Self::with_info(session).await {
+            Ok(servers) => (servers, None),
+            Err(error) => (vec![Self::without_node(Facts(String::new()))], Some(error)),
+        };
+        if failure.as_ref().is_some_and(|error| error.code().is_none()) {
+            return (servers, failure);
+        }
+        for server in servers.iter_mut().filter(|server| Eviction::of(&server.facts) == Eviction::Unknown) {
+            let settings = server.query(session, cmd("CONFIG").arg("GET").arg("maxmemory*")).await;
+            let settings: BTreeMap<String, String> = settings.unwrap_or_default();
+            for (name, value) in settings {
+                server.facts.0 += &format!("\n{}:{value}", name.replace('-', "_"));
+            }
+        }
+        (servers, failure)
+    }
+
     pub(crate) async fn query<T: FromRedisValue>(&self, session: &Session, cmd: &Cmd) -> RedisResult<T> {
         Ok(redis::from_redis_value(session.send_to(cmd, self.node.as_ref()).await?)?)
     }
@@ -62,6 +104,7 @@ impl SetupReport {
             durability,
             keyspace_events: false,
             servers: Vec::new(),
+            has_info: true,
         }
     }
 
@@ -69,7 +112,7 @@ impl SetupReport {
     pub(crate) fn unchecked(finding: Finding) -> Self {
         let mut report = Self::new(Durability::Volatile);
         report.add(finding, true);
-        report
+        Self { has_info: false, ..report }
     }
 
     /// Adds a finding. If `warns` is true and the finding is a problem, it also becomes a warning on connecting.
@@ -147,14 +190,27 @@ pub(crate) async fn check_master(config: &Config, connection: &mut Connection) -
     }
 }
 
+/// Refuses servers on which no lock is safe from eviction, unless the configuration accepts that. Only opening the engine
+/// calls this, so that a change of the policy stops no running client.
+pub(crate) fn refuse_eviction(config: &Config, servers: &[Server]) -> Result<()> {
+    let evicts = |server: &&Server| Eviction::of(&server.facts) == Eviction::AllKeys;
+    let Some(server) = servers.iter().find(evicts).filter(|_| !config.allow_eviction) else { return Ok(()) };
+    let Finding { message, remedy, .. } = checks::eviction(&server.facts, &server.label);
+    let remedy = remedy.unwrap_or_default();
+    let message = format!("{message}; {remedy}, or accept the risk with `allow_eviction=true` in the URL");
+    Err(Error::new(ErrorKind::InvalidInput, "connect", message)
+        .with("server", &config.target)
+        .with_refused_role("cache"))
+}
+
 /// Checks a server before it is used. `as_node` is whether it is a node of a quorum. A set-up in which locks cannot
 /// work is an error, and a risky one is a warning.
 pub(crate) async fn check(config: &Config, session: &Session, as_node: bool) -> Result<SetupReport> {
-    if let Transport::Cluster(connection) = &session.transport {
-        return Ok(check_cluster(session, connection.clone()).await);
+    if matches!(session.transport, Transport::Cluster(_)) {
+        return Ok(check_cluster(session).await);
     }
-    let (facts, settings, keyspace_events, kill, missing) = join5(
-        session.send(&cmd("INFO")),
+    let ((servers, failure), settings, keyspace_events, kill, missing) = join5(
+        Server::read_all(session),
         session.send(&Flush::settings()),
         keyspace_events(session),
         // Tests the right to `CLIENT KILL` without killing anything, because no client has this id.
@@ -163,15 +219,16 @@ pub(crate) async fn check(config: &Config, session: &Session, as_node: bool) -> 
         acl::missing_features(session, &[]),
     )
     .await;
-    let mut report = match Facts::from(facts) {
-        Ok(facts) => {
-            let flush = Flush::of(&facts, async { settings }).await;
-            SetupReport { keyspace_events, ..check_one(config, facts, &flush, as_node)? }
+    let mut report = match failure {
+        None => {
+            let flush = Flush::of(&servers[0].facts, async { settings }).await;
+            SetupReport { keyspace_events, ..check_one(config, &servers[0], &flush, as_node)? }
         }
-        Err(why) => {
+        Some(error) => {
             let message = format!(
-                "cannot read `INFO` ({why}): the server's set-up is not checked, and its demotion to a writable replica would go \
-                 unnoticed"
+                "cannot read `INFO` ({}): the server's set-up is not checked, and its demotion to a writable replica would go \
+                 unnoticed",
+                why(&error)
             );
             SetupReport::unchecked(Finding::new("rights", Severity::Unknown, message, "grant `+info`"))
         }
@@ -184,56 +241,44 @@ pub(crate) async fn check(config: &Config, session: &Session, as_node: bool) -> 
     if let Some(missing) = missing {
         report.add(Finding::new("version", Severity::Warning, missing, acl::ENABLE), true);
     }
-    Ok(report)
+    Ok(SetupReport { servers, ..report })
 }
 
-fn check_one(config: &Config, facts: Facts, flush: &Flush, as_node: bool) -> Result<SetupReport> {
-    if facts.get("cluster_enabled") == "1" {
+fn check_one(config: &Config, server: &Server, flush: &Flush, as_node: bool) -> Result<SetupReport> {
+    if server.facts.get("cluster_enabled") == "1" {
         let message = "the server is a cluster node; use `redis+cluster://`";
         return Err(Error::new(ErrorKind::InvalidInput, "connect", message)
             .with("server", &config.target)
             .with_refused_role("cluster node"));
     }
-    let server = Server { label: "the server".to_owned(), node: None, facts };
     let mut report = SetupReport::new(Durability::AsyncReplicated);
-    report.add_storage(&server, flush, as_node);
+    report.add_storage(server, flush, as_node);
     // With Sentinels there is no warning unless `wait_replicas` is set, because the master briefly has no replica after
     // each failover.
     let warns = config.wait_replicas > 0 || !matches!(config.target, Target::Sentinel { .. });
     report.add(checks::replication(&server.facts, config, as_node), warns);
-    report.servers.push(server);
     Ok(report)
 }
 
 /// Checks each master of a cluster. The cluster's durability is that of its weakest master.
-async fn check_cluster(session: &Session, mut connection: ClusterConnection) -> SetupReport {
-    let masters = RoutingInfo::MultiNode((MultipleNodeRoutingInfo::AllMasters, None));
-    let answers = connection.route_command(cmd("INFO"), masters).await.and_then(Value::extract_error);
-    let answers: BTreeMap<String, String> = match answers.and_then(|all| Ok(redis::from_redis_value(all)?)) {
-        Ok(answers) => answers,
-        Err(error) => {
-            let message =
-                format!("cannot read `INFO` of every master ({}): their set-up is not checked", why(&error));
-            return SetupReport::unchecked(match error.code() {
-                Some("NOPERM" | "ERR") => Finding::new("rights", Severity::Unknown, message, "grant `+info`"),
-                _ => {
-                    let remedy = "restore the masters that are down";
-                    Finding::new("replication", Severity::Warning, message, remedy)
-                }
-            });
-        }
-    };
-    let mut report = SetupReport::new(Durability::AsyncReplicated);
-    for (address, facts) in answers {
-        let (host, port) = address.rsplit_once(':').unwrap_or_default();
-        let node = Some((host.to_owned(), port.parse().unwrap_or(0)));
-        let server = Server { label: format!("the node {address}"), node, facts: Facts(facts) };
-        let flush = Flush::of(&server.facts, server.query(session, &Flush::settings())).await;
-        report.add_storage(&server, &flush, false);
-        report.add(checks::failover(&server.facts, &server.label), false);
-        report.servers.push(server);
+async fn check_cluster(session: &Session) -> SetupReport {
+    let (servers, failure) = Server::read_all(session).await;
+    if let Some(error) = failure {
+        let message =
+            format!("cannot read `INFO` of every master ({}): their set-up is not checked", why(&error));
+        let finding = match error.code() {
+            Some("NOPERM" | "ERR") => Finding::new("rights", Severity::Unknown, message, "grant `+info`"),
+            _ => Finding::new("replication", Severity::Warning, message, "restore the masters that are down"),
+        };
+        return SetupReport { servers, ..SetupReport::unchecked(finding) };
     }
-    report
+    let mut report = SetupReport::new(Durability::AsyncReplicated);
+    for server in &servers {
+        let flush = Flush::of(&server.facts, server.query(session, &Flush::settings())).await;
+        report.add_storage(server, &flush, false);
+        report.add(checks::failover(&server.facts, &server.label), false);
+    }
+    SetupReport { servers, ..report }
 }
 
 /// Whether the server sends keyspace events both when a key is deleted and when it expires.

@@ -1,5 +1,4 @@
 -- The fast path: the lock has only an uncontended claim.
-if alone and not mine then return 0 end
 if alone and proposed == 0 then
   local px = string.format('%d', math.max(ttl, (soonest - now) / 1000))
   local joined = string.format('%016d', struct.unpack('>I8', mine, 29))

@@ -1,21 +1,28 @@
 //! The state that outlives each session. The requests and the background tasks share it.
+//!
+//! `claims` remembers the claims that the server should have, and `pause` keeps locks busy after a restart that has lost some.
+
+pub(crate) mod claims;
+pub(crate) mod pause;
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use leasehold_core::kit::handoff::{Handoff, QueuePosition, WaitRequest};
 use leasehold_core::kit::hedge::Hedge;
 use leasehold_core::kit::inbox::Inbox;
-use leasehold_core::{ClaimId, Env, Error, Token};
+use leasehold_core::{ClaimId, Env, Error, Moment, Token};
 use redis::Cmd;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::config::Config;
+use crate::config::{Config, Target};
 use crate::connection::foreign::ForeignWaiters;
 use crate::connection::session::KeyRules;
+use crate::connection::shared::claims::Claims;
 use crate::schema::keys::InboxName;
+use crate::schema::script::Scripts;
 use crate::wire::sentinel::{Master, Reports};
 
 /// The state that the requests share with the tasks that reconnect and that listen to Sentinels.
@@ -26,6 +33,17 @@ pub(crate) struct Shared {
     /// The connection's runtime. Work that must outlive its caller runs here, because the caller's runtime
     /// may end first.
     pub(crate) runtime: Handle,
+    /// Whether this engine is one node of a quorum.
+    pub(crate) as_node: bool,
+    /// Whether queues are stored without a TTL, because the server may evict the keys that have one.
+    pub(super) persistent: AtomicBool,
+    pub(crate) claims: Claims,
+    /// Locked during a check for a restart, so that each check sees the result of the previous one.
+    pub(super) runs: tokio::sync::Mutex<Runs>,
+    /// How many signs of a pause have arrived since the server last had none.
+    pub(super) pause_signs: AtomicU64,
+    /// Makes the engine's clients renew all their claims.
+    pub(crate) alarm: watch::Sender<()>,
     /// Passes notifications to this client's waiters.
     pub(crate) inbox: Inbox,
     pub(crate) inbox_name: InboxName,
@@ -52,7 +70,26 @@ pub(crate) struct Shared {
     pub(super) pending_kills: Mutex<Vec<Cmd>>,
 }
 
+/// What is known about the server's processes.
+#[derive(Debug, Default)]
+pub(super) struct Runs {
+    /// The `run_id` of the server, or of each master of a cluster.
+    pub(super) ids: BTreeSet<String>,
+    /// The latest time at which the newest process may have started, unless all are older than this engine.
+    pub(super) restarted: Option<Moment>,
+}
+
 impl Shared {
+    /// Whether queues are stored without a TTL.
+    pub(crate) fn is_persistent(&self) -> bool {
+        self.persistent.load(Ordering::Relaxed)
+    }
+
+    /// The scripts for this server.
+    pub(crate) fn scripts(&self) -> &'static Scripts {
+        Scripts::of(matches!(self.config.target, Target::Cluster(_)), self.is_persistent())
+    }
+
     pub(super) fn last_error(&self) -> Option<Error> {
         self.last_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

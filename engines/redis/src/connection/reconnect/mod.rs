@@ -1,10 +1,15 @@
 //! The connection that all requests share, and the background task that replaces it when it fails. The same connection
 //! is subscribed to the client's inbox, the pub/sub channel on which waiters are notified.
+//!
+//! `restart` checks whether the server has lost claims while the connection was down.
 
-use std::sync::atomic::AtomicBool;
+mod restart;
+
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::join;
 use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::kit::backoff::Backoff;
 use leasehold_core::kit::handoff::Handoff;
@@ -20,9 +25,11 @@ use crate::connection::foreign::ForeignWaiters;
 use crate::connection::session::{KeyRules, Session};
 use crate::connection::setup::{self, SetupReport};
 use crate::connection::shared::Shared;
+use crate::connection::shared::claims::Claims;
 use crate::connection::subscriptions::RETRY_EVERY;
 use crate::connection::{confirm, sentinel};
 use crate::error;
+use crate::wire::sentinel::Master;
 
 /// The backoff between attempts to connect.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
@@ -56,6 +63,12 @@ impl SharedConnection {
             config,
             env,
             runtime: Handle::current(),
+            as_node,
+            persistent: AtomicBool::new(false),
+            claims: Claims::default(),
+            runs: tokio::sync::Mutex::default(),
+            pause_signs: AtomicU64::new(0),
+            alarm: watch::Sender::new(()),
             inbox: Inbox::default(),
             inbox_name,
             hedge: Hedge::default(),
@@ -71,7 +84,12 @@ impl SharedConnection {
         });
         let (first, report) = match shared.connect(None).await {
             Ok(first) => {
-                let report = setup::check(&shared.config, &first, as_node).await?;
+                // Without the announcements, only a pause that begins while this connection is open goes unnoticed.
+                let (report, _) =
+                    join(setup::check(&shared.config, &first, as_node), shared.watch_pause(&first)).await;
+                let report = report?;
+                setup::refuse_eviction(&shared.config, &report.servers)?;
+                shared.adopt(&mut *shared.runs.lock().await, &report.servers);
                 (Some(Arc::new(first)), report)
             }
             Err(error) if as_node && error.is_transient() => {
@@ -191,7 +209,7 @@ async fn maintain(
             let untried = announced.clone().filter(|_| announced > tried);
             tried.clone_from(&announced);
             tokio::select! {
-                opened = shared.connect(untried) => match opened {
+                opened = reconnect(&shared, untried) => match opened {
                     Ok(session) => break Arc::new(session),
                     Err(error) => shared.set_last_error(Some(error)),
                 },
@@ -208,12 +226,21 @@ async fn maintain(
         current = Some(session);
         // Makes all waiters poll, because they may have missed a notification while there was no connection.
         shared.inbox.look();
+        // Makes all holders renew, because the server may have lost their claims.
+        shared.alarm.send_replace(());
     }
 }
 
-/// The background task for a cluster. It restores the subscriptions after a failure. redis-rs reconnects to lost nodes
-/// itself, but keeps using an unresponsive node after a failover, so in that case this opens a new session. The old
-/// session keeps serving the other nodes until the new one is open.
+/// Opens a session, and checks it before any request can use it, so that a pause begins before a waiter joins again.
+async fn reconnect(shared: &Arc<Shared>, master: Option<Master>) -> Result<Session> {
+    let session = shared.connect(master).await?;
+    shared.check_reconnected(&session).await?;
+    Ok(session)
+}
+
+/// The background task for a cluster. After a failure, it restores the subscriptions and checks for a restart.
+/// redis-rs reconnects to lost nodes itself, but keeps using an unresponsive node after a failover, so in that case this
+/// opens a new session. The old session keeps serving the other nodes until the new one is open.
 async fn maintain_cluster(
     shared: Arc<Shared>,
     sender: watch::Sender<Option<Arc<Session>>>,
@@ -234,7 +261,10 @@ async fn maintain_cluster(
             session = Arc::new(fresh);
             sender.send_replace(Some(Arc::clone(&session)));
         }
-        if shared.subscribe_again(&session).await {
+        if let (true, Ok(())) =
+            join(shared.subscribe_again(&session), shared.check_reconnected(&session)).await
+        {
+            shared.alarm.send_replace(());
             backoff.reset();
             resubscribe_at = if was_broken { shared.env.now() + RESUBSCRIBE_DELAY } else { Moment::NEVER };
         } else {

@@ -1,0 +1,119 @@
+//! The claims that the server has confirmed to this engine, and that have not left through it.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use leasehold_core::claim::{ClaimId, Leave, Refresh};
+use leasehold_core::{Claim, Moment, Name, Standing, Token};
+
+/// The most claims that are remembered. A limit is needed because a claim may expire, or leave through another instance of
+/// the lock service. A sample is enough, because one lost claim starts the pause for all locks.
+const CLAIMS_MAX: usize = 10_000;
+
+/// What the server has last said about a claim.
+#[derive(Clone, Debug)]
+pub(crate) struct Known {
+    pub(crate) name: Name,
+    /// `None` while the claim waits.
+    pub(crate) token: Option<Token>,
+    /// A time before the server's latest confirmation.
+    pub(crate) confirmed: Moment,
+    /// The server has promised to keep the claim until then.
+    pub(crate) live_until: Moment,
+    /// The end of the claim's whole TTL. The server keeps a waiter only for a few seconds, but the holder that it waits
+    /// for probably has a lease of this length.
+    pub(crate) ttl_end: Moment,
+    /// Whether the claim's owner has asked to renew it.
+    pub(crate) renewed: bool,
+}
+
+impl Known {
+    fn new(name: &Name) -> Self {
+        let (name, never) = (name.clone(), Moment::BOOT);
+        Self { name, token: None, confirmed: never, live_until: never, ttl_end: never, renewed: false }
+    }
+
+    fn confirm(&mut self, standing: &Standing, sent: Moment, whole_ttl: Duration) {
+        let (token, ttl) = match *standing {
+            Standing::Held { token, ttl } => (Some(token), ttl),
+            Standing::Queued { ttl, .. } => (None, ttl),
+            Standing::Refused(_) | Standing::Gone => return,
+        };
+        (self.token, self.confirmed) = (token, sent);
+        self.live_until = self.live_until.max(sent + ttl);
+        self.ttl_end = self.ttl_end.max(sent + whole_ttl);
+    }
+}
+
+/// The remembered claims.
+#[derive(Debug, Default)]
+pub(crate) struct Claims(Mutex<BTreeMap<ClaimId, Known>>);
+
+impl Claims {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ClaimId, Known>> {
+        // Poisoning is harmless, because no update can panic halfway.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Changes a claim's entry, which is created if necessary.
+    fn update(&self, id: ClaimId, name: &Name, change: impl FnOnce(&mut Known)) {
+        let mut all = self.lock();
+        if all.len() >= CLAIMS_MAX && !all.contains_key(&id) {
+            // Ids are random, so this forgets a random claim.
+            let next = all.range(id..).next().or_else(|| all.first_key_value()).map(|(id, _)| *id);
+            all.remove(&next.unwrap_or(id));
+        }
+        change(all.entry(id).or_insert_with(|| Known::new(name)));
+    }
+
+    /// Records the reply to a join that was sent after `sent`.
+    pub(crate) fn joined(&self, claim: &Claim, standing: &Standing, sent: Moment) {
+        match standing {
+            Standing::Refused(_) | Standing::Gone => self.forget(claim.id),
+            _ => self.update(claim.id, &claim.name, |known| known.confirm(standing, sent, claim.ttl)),
+        }
+    }
+
+    /// Records a renewal before it is sent. The reply creates no entry, because the claim may have left meanwhile.
+    pub(crate) fn renewing(&self, claims: &[Refresh]) {
+        for Refresh { claim, .. } in claims {
+            self.update(claim.id, &claim.name, |known| known.renewed = true);
+        }
+    }
+
+    /// Records the reply to a renewal that was sent after `sent`. A claim that is gone stays until it is
+    /// [forgotten](Self::forget).
+    pub(crate) fn renewed(&self, refresh: &Refresh, standing: &Standing, sent: Moment) {
+        if let Some(known) = self.lock().get_mut(&refresh.claim.id) {
+            known.confirm(standing, sent, refresh.ttl);
+        }
+    }
+
+    /// Records that the server still had this claim at `now`.
+    pub(crate) fn found(&self, id: ClaimId, now: Moment) {
+        if let Some(known) = self.lock().get_mut(&id) {
+            known.confirmed = now;
+        }
+    }
+
+    pub(crate) fn leaving(&self, claims: &[Leave]) {
+        claims.iter().for_each(|leave| self.forget(leave.claim.id));
+    }
+
+    pub(crate) fn forget(&self, id: ClaimId) {
+        self.lock().remove(&id);
+    }
+
+    /// Whether this claim is remembered, and its TTL has not ended.
+    pub(crate) fn expects(&self, id: ClaimId, now: Moment) -> bool {
+        self.lock().get(&id).is_some_and(|known| now < known.ttl_end)
+    }
+
+    /// The claims whose TTL has not ended, and that the server has not confirmed since `time`.
+    pub(crate) fn unconfirmed_since(&self, time: Moment, now: Moment) -> Vec<(ClaimId, Known)> {
+        let all = self.lock();
+        let unconfirmed = all.iter().filter(|(_, known)| known.confirmed < time && now < known.ttl_end);
+        unconfirmed.map(|(id, known)| (*id, known.clone())).collect()
+    }
+}
