@@ -40,8 +40,6 @@ pub struct EngineUrl {
     /// Whether white space was removed from the end of the path.
     path_trimmed: bool,
     warnings: Vec<String>,
-    /// The warning about a second `?`, which errors repeat.
-    second_question_mark: Option<String>,
     /// Replaces the environment of the process.
     variables: Option<BTreeMap<String, String>>,
     rotation: Option<Arc<Rotation>>,
@@ -178,8 +176,8 @@ impl EngineUrl {
     /// Parses a URL. Surrounding white space and a leading `jdbc:` are removed.
     ///
     /// # Errors
-    /// [`ErrorKind::InvalidInput`] if there is no scheme, an option has no value, a password was not percent-encoded, or a
-    /// comment follows.
+    /// [`ErrorKind::InvalidInput`] if there is no scheme, an option has no value, a password was not percent-encoded, a
+    /// second `?` swallows an option, or a comment follows.
     pub fn parse(url: &str) -> Result<Self> {
         // An editor may begin a file with a byte order mark.
         let (scheme, rest) = scheme::split(url.trim_start_matches('\u{feff}').trim())?;
@@ -195,6 +193,7 @@ impl EngineUrl {
             ));
         }
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+        appended::check(query)?;
         let options: Vec<(String, String)> = query
             .split('&')
             .filter(|pair| !pair.is_empty())
@@ -213,7 +212,6 @@ impl EngineUrl {
         let hashed = pairs.filter(|(key, value)| LOCK_SPACE_OPTIONS.contains(key) && value.contains('#'));
         let warnings = warning.map(|key| trimmed_warning(&format!("`{key}`"))).into_iter();
         let warnings = warnings.chain(hashed.map(|(key, _)| hash_warning(&format!("`{key}`"))));
-        let second_question_mark = appended::warning(query);
         let has_path = rest.strip_prefix("//").is_none_or(|rest| rest.contains('/'));
         let mut url = Self {
             scheme,
@@ -222,8 +220,7 @@ impl EngineUrl {
             asked: Vec::new(),
             secret,
             path_trimmed: trimmed && has_path && last.is_none(),
-            warnings: warnings.chain(second_question_mark.clone()).collect(),
-            second_question_mark,
+            warnings: warnings.collect(),
             variables: None,
             rotation: None,
             is_reread: false,
@@ -235,7 +232,7 @@ impl EngineUrl {
             && let Some((_, text)) = url.take_all(&["min_in_flight"]).pop()
         {
             let count = text.parse().ok().filter(|count| (1..=65_536).contains(count));
-            let bad = || url.explain(refuse("`min_in_flight` must be a number from 1 to 65536"));
+            let bad = || refuse("`min_in_flight` must be a number from 1 to 65536");
             url.min_in_flight = Some(count.ok_or_else(bad)?);
         }
         Ok(url)
@@ -388,13 +385,13 @@ impl EngineUrl {
         let scheme = &self.scheme;
         // Do not quote the option if the URL has a secret, because an unencoded `&` turns the rest of a secret into an
         // option.
-        Err(self.explain(refuse(if self.secret {
+        Err(refuse(if self.secret {
             format!(
                 "the `{scheme}:` URL has an unknown option, or a secret whose `&` is not written as `%26`; {hint}"
             )
         } else {
             format!("`{scheme}:` has no option `{unknown}`; {hint}")
-        })))
+        }))
     }
 
     /// Like [`finish`](Self::finish), but drops the warnings.

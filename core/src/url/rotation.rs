@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{EngineUrl, decode};
+use super::{EngineUrl, decode, is_secret};
 use crate::credentials::Credentials;
 use crate::examine::{Finding, Severity};
 use crate::warnings::Reporter;
@@ -117,6 +117,14 @@ impl EngineUrl {
         url.ignore(&LOGIN_OPTIONS);
         url.options.extend(changed.take_all(&LOGIN_OPTIONS));
         Some(url)
+    }
+
+    /// The URL without its login and its secrets, and with its options in a fixed order. The text is for comparing URLs, and
+    /// cannot be parsed again.
+    pub fn without_secrets(&self) -> String {
+        let (scheme, location, options) = self.settings();
+        let options = options.iter().filter(|(key, _)| !is_secret(key));
+        options.fold(format!("{scheme}:{location}"), |text, (key, value)| format!("{text} {key}={value}"))
     }
 
     fn has_login(&self) -> bool {

@@ -153,37 +153,37 @@ fn errors_name_the_remedy_and_quote_no_secret() {
 }
 
 #[test]
-fn a_second_question_mark_warns_and_stays_part_of_the_value() {
-    for (query, value, warns) in [
-        ("a=1?schema=hunter2", "1?schema=hunter2", true),
-        ("a=?prefix=", "?prefix=", true),
-        ("a=1?anything=hunter2&password=x", "1?anything=hunter2", true),
-        ("password=hunter2?Schema=locks", "hunter2?Schema=locks", true),
-        ("password=hunter2?x=1", "hunter2?x=1", false),
-        ("password=hun?ter2", "hun?ter2", false),
-        ("a=1%3Fschema=locks", "1?schema=locks", false),
-        ("a=why?&password=x", "why?", false),
+fn a_second_question_mark_is_refused_if_it_swallows_an_option() {
+    for query in [
+        "a=1?schema=hunter2",
+        "a=?prefix=",
+        "?schema=a",
+        "a=1&?b=2",
+        "a=1?anything=hunter2&password=x",
+        "a=1?options%5Bsearch_path%5D=x",
+        "passfile=f?anything=1",
+        "allowNativePasswords=true?anything=1",
+        "password=hunter2?currentSchema=locks",
+        "password=hunter2?useSSL=true",
+        "token=hunter2?ca=f",
+    ] {
+        let error = EngineUrl::parse(&format!("x://h/db?{query}")).expect_err(query).report();
+        assert!(error.contains("a second `?`") && !error.contains("hunter2"), "{query}: {error}");
+    }
+    for (query, value) in [
+        ("password=hunter2?x=1", "hunter2?x=1"),
+        ("password=hun?ter2", "hun?ter2"),
+        ("a=1%3Fschema=locks", "1?schema=locks"),
+        ("a=why?&password=x", "why?"),
     ] {
         let mut url = parse(&format!("x://me:p%3Fschema=w@h/db?{query}"));
         assert_eq!(url.take_all(&["a", "password"])[0].1, value);
-        let warnings = url.finish().unwrap().concat();
-        assert_eq!(warnings.contains("a second `?`"), warns, "{query}: {warnings}");
-        assert_eq!(crate::examine::is_exclusion_at_risk(&warnings), warns, "{query}");
-        assert!(!warnings.contains("hunter2"), "{warnings}");
+        assert_eq!(url.finish().unwrap(), [""; 0]);
     }
 }
 
 #[test]
-fn an_error_names_a_second_question_mark_once_and_quotes_no_appended_secret() {
-    for text in
-        ["x://h??schema=a", "x://h?min_in_flight=3?schema=a", "x://h?on=yes?a=b", "x://h?on=yes?pass=hunter2"]
-    {
-        let error = EngineUrl::parse(text).and_then(|mut url| {
-            let whole = url.clone();
-            url.take_either("on", "yes", "no").and_then(|_| url.done()).map_err(|error| whole.explain(error))
-        });
-        let error = error.unwrap_err().report();
-        assert!(error.matches("a second `?`").count() == 1 && !error.contains("hunter2"), "{error}");
-    }
-    assert_eq!(parse("x://h?a=1&b=2").explain(refuse("no")).to_string(), "no");
+fn urls_are_compared_without_their_secrets() {
+    let url = parse("x://me:hunter2@h/db?b=2&token=hunter2&client_secret=hunter2&a=1");
+    assert_eq!(url.without_secrets(), "x://h/db a=1 b=2");
 }

@@ -104,12 +104,13 @@ async fn a_key_in_place_of_its_file_is_refused_and_not_shown() {
 }
 
 #[tokio::test]
-async fn a_second_question_mark_is_named_by_the_warnings_and_by_the_errors_of_every_engine() {
+async fn every_engine_refuses_a_second_question_mark() {
     let folder = tempfile::tempdir().unwrap();
-    let url = format!("sqlite:{}?cache=private?prefix=a", folder.path().join("locks.db").display());
-    let warnings = leasehold::open(&url).await.unwrap().info().warnings.concat();
-    assert!(warnings.contains("exclusion at risk: the engine URL has a second `?`"), "{warnings}");
-    // Every engine refuses this before it connects, because its `sslmode` is invalid or unknown.
+    let url = format!("sqlite:{}?cache=private", folder.path().join("locks.db").display());
+    let error = leasehold::open(&format!("{url}?prefix=a")).await.unwrap_err().to_string();
+    assert!(error.contains("a second `?`") && error.contains("delete that option"), "{error}");
+    assert!(!folder.path().join("locks.db").exists());
+    leasehold::open(&format!("{url}%3Fprefix=a")).await.unwrap();
     for form in leasehold::url_forms() {
         let url = format!("{form}{}sslmode=require?prefix=a", if form.contains('?') { '&' } else { '?' });
         let error = leasehold::open(&url).await.unwrap_err().to_string();
