@@ -12,7 +12,7 @@ pub(crate) type PgResult<T> = Result<T, tokio_postgres::Error>;
 
 /// The SQLSTATE that leasehold's routines raise if the isolation level is not `read committed`.
 const WRONG_ISOLATION: &str = "LH001";
-/// The SQLSTATE with which `schema/namespace.sql` refuses a schema. Its message is shown unchanged.
+/// The SQLSTATE with which `schema/namespace.sql` and `schema/begin.sql` refuse a schema. Its message is shown unchanged.
 const NO_SCHEMA: &str = "LH005";
 
 /// Parts of the messages, in lower case, with which poolers say that they have no room. Their SQLSTATEs do not show that, because

@@ -59,7 +59,8 @@ pub struct Config {
     /// Whether a release may grant the lock to a waiter of this engine before the server knows of it. It has no effect in a process
     /// that has [disabled local handoff](leasehold_core::kit::forward::disable_local_handoff), as the lock service does.
     pub local_handoff: bool,
-    /// The exact name of the schema that holds the tables. With `None` they are found through the role's `search_path`.
+    /// The exact name of the schema that holds the tables. With `None` they are found through the role's `search_path`, and
+    /// are not created if another schema has lock tables.
     pub schema: Option<String>,
     /// Replaces the role's `search_path`, unless there is a `schema`.
     pub(crate) search_path: Option<String>,
@@ -137,6 +138,12 @@ impl Config {
     /// The user and the password of `server`.
     pub(crate) fn login(&self) -> Login {
         Login::new(self.server.get_user(), self.server.get_password().map(String::from_utf8_lossy).as_deref())
+    }
+
+    /// Whether the configuration says where the tables are, by a schema or a search path, and does not leave that to the role.
+    pub(crate) fn names_schema(&self) -> bool {
+        let settings = self.server.get_options().unwrap_or_default().to_ascii_lowercase().replace('-', "_");
+        self.schema.is_some() || self.search_path.is_some() || settings.contains("search_path=")
     }
 
     /// Refuses values that the public fields allow and the engine cannot use.

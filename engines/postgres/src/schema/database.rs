@@ -20,6 +20,8 @@ pub(crate) struct Database {
     pub(super) schema: Option<String>,
     /// [`Config::search_path`].
     search_path: Option<String>,
+    /// [`Config::names_schema`].
+    pub(super) names_schema: bool,
     /// The request timeout, as a value for `statement_timeout`.
     pub(crate) timeout_millis: i32,
     /// Where the tables are. The engine's first connection sets it.
@@ -33,6 +35,7 @@ impl Database {
             address: config.address(),
             schema: config.schema.clone(),
             search_path: config.search_path.clone(),
+            names_schema: config.names_schema(),
             timeout_millis: i32::try_from(config.timeout.as_millis()).unwrap_or(i32::MAX),
             location: OnceLock::new(),
             highest_token: AtomicI64::new(0),

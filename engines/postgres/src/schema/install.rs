@@ -320,10 +320,13 @@ async fn run_script(db: &Database, client: &Client, repair: bool) -> PgResult<i6
         |sql| async move { sql::rows(client, sql).await.map(|mut rows| rows.pop().unwrap_or_default()) };
     let result = async {
         let prelude = format!(
-            "COMMITTED; {} SELECT set_config('leasehold.schema', {}, true), set_config('leasehold.existed', '{}', true); {}",
+            "COMMITTED; {} SELECT set_config('leasehold.schema', {}, true), set_config('leasehold.existed', '{}', true),
+                                  set_config('leasehold.chosen', '{}', true); {}",
             db.local_settings(),
             literal(db.schema.as_deref().unwrap_or_default()),
             db.location.get().is_some(),
+            // A running client recreates its own tables where they were, whatever other sets exist.
+            db.names_schema || db.location.get().is_some(),
             include_str!("namespace.sql")
         );
         client.batch_execute(&BEGIN.replacen("COMMITTED;", &prelude, 1)).await?;

@@ -5,6 +5,9 @@ use leasehold_testkit::postgres::{Pooler, Postgres as Server};
 
 use crate::support::*;
 
+/// The schemas that have lock tables.
+const SETS: &str = "SELECT string_agg(schemaname, ' ' ORDER BY schemaname) FROM pg_tables WHERE tablename = 'leasehold_claim'";
+
 #[tokio::test]
 async fn tables_in_another_schema_are_used_only_when_named() {
     let server = Server::start().unwrap();
@@ -13,6 +16,14 @@ async fn tables_in_another_schema_are_used_only_when_named() {
     assert_eq!(web.info().warnings, [""; 0]);
     token(&web.join_one(claim("job", 1)).await);
 
+    let refusal = refused(&server.url_of("cron")).await;
+    for words in ["has lock tables in `web`", "`schema=web`", "`schema=cron`"] {
+        assert_says(&refusal, words);
+    }
+    assert_eq!(server.sql(SETS).unwrap(), "web");
+
+    // Once a second set exists, the plain URL finds it.
+    drop(open(&format!("{}?schema=cron", server.url_of("cron"))).await);
     let cron = open(&server.url_of("cron")).await;
     let warning = cron.info().warnings.concat();
     for words in ["schema `cron`", "another set in `web`", "`schema=NAME`"] {
@@ -32,6 +43,71 @@ async fn tables_in_another_schema_are_used_only_when_named() {
     assert_eq!(cron.info().warnings, [""; 0]);
     assert_eq!(ahead(&cron.join_one(claim("job", 3)).await), 1);
     assert_eq!(ahead(&cron.look(&key("job", 3)).await), 1);
+}
+
+#[tokio::test]
+async fn every_way_to_name_a_search_path_creates_a_second_set() {
+    let server = Server::start().unwrap();
+    server
+        .sql("CREATE SCHEMA a; CREATE SCHEMA b; CREATE SCHEMA c; CREATE SCHEMA d; CREATE SCHEMA e")
+        .unwrap();
+    for option in [
+        "schema=a",
+        "search_path=b",
+        "currentSchema=c",
+        "options=-c%20search_path%3Dd",
+        "options=--search-path%3De",
+    ] {
+        drop(open(&format!("{}?{option}", server.url())).await);
+    }
+    assert_says(&refused(&format!("{}?options=-cjit%3Doff", server.url())).await, "no second set");
+    assert_eq!(server.sql(SETS).unwrap(), "a b c d e");
+}
+
+#[tokio::test]
+async fn concurrent_first_starts_create_one_set() {
+    let server = Server::start().unwrap();
+    server.sql(WEB_AND_CRON).unwrap();
+    let urls = ["web", "cron"].map(|user| server.url_of(user) + "?timeout=1m");
+    // All clients have found the database empty before any of them can create tables.
+    let gate = open_transaction(&server, "SELECT pg_advisory_xact_lock(7810774602817235316)").await;
+    let starts = futures_util::future::join_all(urls.iter().cycle().take(4).map(|url| try_open(url)));
+    let (opened, ()) = tokio::join!(starts, async {
+        until_query(&server, "SELECT count(*) FROM pg_locks WHERE NOT granted", "4").await;
+        drop(gate);
+    });
+    let winner = server.sql(SETS).unwrap();
+    let expected = ["web", "cron", "web", "cron"].map(|user| user == winner);
+    assert_eq!(opened.iter().map(Result::is_ok).collect::<Vec<_>>(), expected, "{winner}");
+    assert!(expected.contains(&true), "{winner}");
+}
+
+#[tokio::test]
+async fn the_script_creates_a_second_set_only_on_the_sessions_own_search_path() {
+    let server = Server::start().unwrap();
+    drop(open(&format!("{}?schema=locks", server.url())).await);
+    let refusal = server.sql(leasehold_postgres::SCHEMA).unwrap_err().to_string();
+    assert_says(&refusal, "set `search_path=locks`");
+    for (schema, sets) in [("locks", "locks"), ("public", "locks public")] {
+        server.sql(&format!("SET search_path = {schema};\n{}", leasehold_postgres::SCHEMA)).unwrap();
+        assert_eq!(server.sql(SETS).unwrap(), sets);
+    }
+}
+
+#[tokio::test]
+async fn only_a_running_client_recreates_its_lost_tables_beside_another_set() {
+    let server = Server::start().unwrap();
+    let running = open(&server.url()).await;
+    server.sql("CREATE SCHEMA other").unwrap();
+    drop(open(&format!("{}?schema=other", server.url())).await);
+    // The sequence and the functions remain, as they do if the application has answered a loss by naming a schema.
+    server.sql("DROP TABLE distributed_locks, leasehold_claim, leasehold_schema").unwrap();
+    assert_says(&refused(&server.url()).await, "`schema=public`");
+    until("the tables are recreated", async || {
+        drop(running.try_join(claim("m", 1)).await);
+        server.sql(SETS).unwrap() == "other public"
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -97,6 +173,8 @@ async fn a_missing_schema_is_created_unless_that_would_split_the_locks() {
     }
     assert_says(&refused(&url("app", "leashold")).await, "has lock tables in `leasehold`");
     assert_eq!(server.sql("SELECT to_regnamespace('leashold') IS NULL").unwrap(), "t");
+    assert_says(&refused(&server.url_of("app")).await, "`schema=leasehold`");
+    drop(open(&url("app", "public")).await);
     for (url, other) in [(server.url_of("app"), "leasehold"), (own, "public")] {
         let warning = open(&url).await.info().warnings.concat();
         assert_says(&warning, "exclusion at risk");

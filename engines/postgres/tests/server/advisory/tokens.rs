@@ -20,7 +20,10 @@ async fn tokens_rise_across_schemas() {
     server.sql(WEB_AND_CRON).unwrap();
     let web = open(&of(&server.url_of("web"))).await;
     let mut last = turn(&web, 1).await;
-    let cron = open(&of(&server.url_of("cron"))).await;
+    let plain = of(&server.url_of("cron"));
+    assert_says(&try_open(&plain).await.unwrap_err().to_string(), "no second set");
+    drop(open(&format!("{plain}?schema=cron")).await);
+    let cron = open(&plain).await;
     for (id, engine) in (2..20).zip([&cron, &web].into_iter().cycle()) {
         let next = turn(engine, id).await;
         assert!(next > last, "{next} after {last}");
