@@ -31,12 +31,15 @@ pub struct Login {
     /// For engines: the contents of a password file such as `~/.pgpass`, which has a password for each server.
     #[doc(hidden)]
     pub password_file: Vec<u8>,
+    /// For engines: describes the TLS that the password's file demands, if any. It changes whenever that demand does.
+    #[doc(hidden)]
+    pub demanded_tls: Option<String>,
 }
 
 impl Login {
     /// Creates a login from a user and a password or token.
     pub fn new(user: Option<&str>, password: Option<&str>) -> Self {
-        Self { user: user.map(Into::into), password: password.map(Into::into), password_file: Vec::new() }
+        Self { user: user.map(Into::into), password: password.map(Into::into), ..Self::default() }
     }
 
     pub(crate) fn has_secret(&self) -> bool {

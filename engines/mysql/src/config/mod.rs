@@ -49,6 +49,8 @@ pub struct Config {
     pub max_connections: usize,
     /// The password of `~/.my.cnf` or `MYSQL_PWD`.
     pub(crate) default_password: Option<String>,
+    /// Describes the TLS that `~/.my.cnf` demands for its password beyond the URL's. `tls` and `sslmode` include it.
+    pub(crate) demanded_tls: Option<String>,
     /// Supplies the current user and password for each new connection.
     pub(crate) logins: Logins,
     /// Warnings about the URL.
@@ -74,6 +76,7 @@ impl Config {
             listen: true,
             max_connections: 2,
             default_password: None,
+            demanded_tls: None,
             logins: Logins::default(),
             warnings: Vec::new(),
         }
@@ -111,11 +114,13 @@ impl Config {
         }
         let mut config = Self { servers, socket, ..Self::new("", &user, &decode(&database)?) };
         config.password = take_login(&mut url, &["password", "passwd"], password)?;
+        let mut uses_option_file = false;
         if config.password.is_none() && !url.has_callback() {
-            config.default_password =
-                option_file::password(&url, &user).or_else(|| url.variable("MYSQL_PWD"));
+            let from_file = option_file::password(&url, &user);
+            uses_option_file = from_file.is_some();
+            config.default_password = from_file.or_else(|| url.variable("MYSQL_PWD"));
         }
-        (config.sslmode, config.tls) = ssl::take(&mut url, config.socket.is_some())?;
+        ssl::take(&mut url, &mut config, uses_option_file)?;
         if config.socket.is_some() && config.effective_sslmode().always_encrypts() {
             return Err(refuse(
                 "TLS is not available on a Unix socket; remove the socket or the TLS options",
@@ -140,7 +145,10 @@ impl Config {
     }
 
     pub(crate) fn login(&self) -> Login {
-        Login::new(Some(&self.user), self.password.as_deref().or(self.default_password.as_deref()))
+        let mut login =
+            Login::new(Some(&self.user), self.password.as_deref().or(self.default_password.as_deref()));
+        login.demanded_tls.clone_from(&self.demanded_tls);
+        login
     }
 
     /// The TLS mode that results from `sslmode` and `tls` together.

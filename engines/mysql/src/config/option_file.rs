@@ -18,9 +18,14 @@ pub(super) struct Entry {
     pub(super) is_flag: bool,
 }
 
+/// The path of `~/.my.cnf`.
+pub(super) fn own(url: &EngineUrl) -> Option<PathBuf> {
+    Some(Path::new(&url.variable("HOME")?).join(".my.cnf"))
+}
+
 /// The password of the `[client]` group in `~/.my.cnf`, unless the group names another user.
 pub(super) fn password(url: &EngineUrl, user: &str) -> Option<String> {
-    let entries = read(&Path::new(&url.variable("HOME")?).join(".my.cnf"), &["client"], 0);
+    let entries = read(&own(url)?, &["client"], 0);
     let last =
         |key| entries.iter().rfind(|entry| entry.key == key && !entry.is_flag).map(|entry| &entry.value);
     last("password")

@@ -4,11 +4,13 @@ use leasehold_core::Result;
 use leasehold_core::tls::{Mode, Options, Tls};
 use leasehold_core::url::EngineUrl;
 
-use super::{enclosed, native_tls, refuse};
+use super::{Config, enclosed, native_tls, refuse};
 
-/// Removes the TLS options from the URL, and returns the values for [`Config::sslmode`](super::Config::sslmode) and
-/// [`Config::tls`](super::Config::tls).
-pub(super) fn take(url: &mut EngineUrl, is_socket: bool) -> Result<(Option<Mode>, Option<Tls>)> {
+/// Removes the TLS options from the URL, and sets the TLS of `config`. `uses_option_file` says whether the password comes from
+/// `~/.my.cnf`.
+pub(super) fn take(url: &mut EngineUrl, config: &mut Config, uses_option_file: bool) -> Result<()> {
+    let is_socket = config.socket.is_some();
+    let names_ca = Tls::take(&mut url.clone()).is_ok_and(|named| named.ca.is_some());
     // In Prisma's URLs, `sslcert` names the CA. It is read that way if no key is given, because a client certificate would
     // come with one.
     let prisma_ca =
@@ -39,7 +41,13 @@ pub(super) fn take(url: &mut EngineUrl, is_socket: bool) -> Result<(Option<Mode>
     let is_disabled = flag(url, &["ssl_disabled"])? == Some(true);
     let is_strict = |mode| matches!(mode, Mode::VerifyCa | Mode::VerifyFull);
     let implied = if is_required { Some(Mode::VerifyFull) } else { is_disabled.then_some(Mode::Disable) };
-    mode = match mode.or(implied) {
+    mode = mode.or(implied);
+    if uses_option_file && !is_socket {
+        let by_url = (mode, files.clone());
+        mode = native_tls::demanded(url, mode, names_ca || files.ca.is_some(), &mut files)?;
+        config.demanded_tls = (by_url != (mode, files.clone())).then(|| format!("{mode:?} {files:?}"));
+    }
+    mode = match mode {
         Some(mode)
             if is_disabled && mode != Mode::Disable
                 || is_required && !mode.always_encrypts()
@@ -65,11 +73,12 @@ pub(super) fn take(url: &mut EngineUrl, is_socket: bool) -> Result<(Option<Mode>
     if !is_socket {
         native_tls::warn_if_stricter(url, mode, &files);
     }
-    Ok(match mode {
+    (config.sslmode, config.tls) = match mode {
         _ if files != Tls::default() => (mode.or(Some(Mode::Prefer)), Some(files)),
         Some(mode) if mode.always_encrypts() => (Some(mode), Some(files)),
         mode => (mode, None),
-    })
+    };
+    Ok(())
 }
 
 /// Removes a boolean option, which has several names, from the URL and returns its value.

@@ -13,7 +13,7 @@ use leasehold_core::credentials::logins::{Logins, Verdict};
 use leasehold_core::examine::Finding;
 use leasehold_core::kit::failover::{first_ready, first_resolved};
 use leasehold_core::tls::Fallback;
-use leasehold_core::{Clock, Env, Error, Moment, Result};
+use leasehold_core::{Clock, Env, Error, ErrorKind, Moment, Result};
 use mysql_async::{Conn, DriverError, Error as Cause, IoError, Opts, OptsBuilder};
 
 use crate::config::{Config, refuse};
@@ -41,6 +41,8 @@ pub(crate) struct Endpoint {
     /// server, while this account has no password, so a denied login is repeated without it.
     is_password_optional: bool,
     starts_without_password: AtomicBool,
+    /// What `~/.my.cnf` demanded when the transports were chosen.
+    demanded_tls: Option<String>,
     /// Tracks whether connections have fallen back to plain text. All servers share it, so that a failover to a server
     /// without TLS is noticed.
     plain_text: Arc<Fallback>,
@@ -78,6 +80,7 @@ impl Endpoint {
                 fell_back: Mutex::default(),
                 is_password_optional: config.password.is_none() && config.default_password.is_some(),
                 starts_without_password: AtomicBool::new(false),
+                demanded_tls: config.demanded_tls.clone(),
                 plain_text: Arc::clone(&plain_text),
                 is_first: nth == 0,
             }
@@ -107,6 +110,12 @@ impl Endpoint {
     }
 
     async fn log_in_as(&self, login: &Login, at: Option<SocketAddr>) -> Result<Conn> {
+        // This counts as a refused login, so the one that worked last is tried next.
+        if login.demanded_tls.is_some() && login.demanded_tls != self.demanded_tls {
+            let message = "the password of ~/.my.cnf was not sent, because that file now demands other TLS settings than this \
+                           client has started with; restart the client";
+            return Err(Error::new(ErrorKind::Denied, "connect", message));
+        }
         // The host name stays in the options, because TLS verifies it.
         let with = OptsBuilder::from_opts(self.opts.clone()).resolved_ips(at.map(|at| vec![at.ip()]));
         let with = with.user(login.user.as_ref()).pass(login.password.as_ref());
@@ -186,7 +195,14 @@ impl Endpoint {
     }
 
     fn fail(&self, cause: Cause) -> Error {
-        error::request("connect", &self.address, cause)
+        let is_of_tls = matches!(cause, Cause::Driver(DriverError::NoClientSslFlagFromServer))
+            || error::rustls_error(&cause).is_some();
+        let error = error::request("connect", &self.address, cause);
+        if is_of_tls && self.demanded_tls.is_some() {
+            return error
+                .with("TLS settings", "from ~/.my.cnf, like the password; the engine URL overrides them");
+        }
+        error
     }
 }
 

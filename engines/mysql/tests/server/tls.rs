@@ -3,14 +3,17 @@
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 
+use leasehold_core::tls::Tls;
 use leasehold_core::url::EngineUrl;
 use leasehold_core::{Claim, Engine, Env, ErrorKind, Query, Standing, warnings};
 use leasehold_mysql::getlock::{self, GetLock};
+use leasehold_mysql::{Config, MySql};
 use leasehold_testkit::mariadb::MariaDb as Server;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 
@@ -169,4 +172,110 @@ async fn a_failed_handshake_falls_back_to_plain_text_only_by_default() {
     assert_eq!(handshakes.load(Ordering::SeqCst), 1);
     assert!(refused(&format!("{url}?sslmode=no-verify")).await.contains("HandshakeFailure"));
     assert!(refused(&url.replace("root@", "root:wrong@")).await.contains("TLS was tried first"));
+}
+
+/// A URL without a password, for a user whose `~/.my.cnf` has this text.
+fn with_option_file(url: &str, home: &Path, text: &str) -> EngineUrl {
+    fs::write(home.join(".my.cnf"), text).unwrap();
+    EngineUrl::parse(url).unwrap().with_variables([("HOME", home.to_str().unwrap())])
+}
+
+#[test]
+fn the_option_file_sets_the_tls_of_its_own_password() {
+    let home = tempfile::tempdir().unwrap();
+    let included = home.path().join("tls.cnf");
+    fs::write(&included, "[client-server]\nssl-mode=REQUIRED").unwrap();
+    for (settings, options, expected) in [
+        ("ssl-mode=REQUIRED", "", "NoVerify"),
+        ("ssl-mode=verify_ca\nssl-ca=/ca", "", "VerifyCa /ca"),
+        ("ssl_mode=VERIFY_IDENTITY\nssl-ca=/ca\nssl-cert=/c\nssl-key=/k", "", "VerifyFull /ca /c"),
+        ("ssl-mode=VERIFY_IDENT", "", "VerifyFull"),
+        ("ssl-ca=/ca", "", "VerifyCa /ca"),
+        ("ssl", "", "NoVerify"),
+        ("[client-mariadb]\nssl-verify-server-cert", "", "VerifyFull"),
+        ("loose-ssl-mode=PREFERRED\nloose-ssl-verify-server-cert=1", "", "VerifyFull"),
+        ("ssl-mode=REQUIRED\n[mysql]\nssl-mode=DISABLED", "", "NoVerify"),
+        (&format!("!include {}", included.display()), "", "NoVerify"),
+        // The file demands nothing, or the password is not the file's.
+        ("ssl-mode=PREFERRED\nssl-ca=/ca", "", ""),
+        ("ssl-ca=/ca\nskip-ssl", "", ""),
+        ("ssl-verify-server-cert=off\n[mysqld]\nssl-ca=/ca", "", ""),
+        ("ssl\nuser=other", "", ""),
+        ("ssl", "password=own", ""),
+        // The URL says otherwise.
+        ("ssl-verify-server-cert\nssl-ca=/ca", "sslmode=disable", "Disable"),
+        ("ssl-verify-server-cert\nssl-ca=/ca", "sslmode=prefer", "Prefer"),
+        ("ssl-verify-server-cert\nssl-ca=/ca", "socket=/s", ""),
+        ("ssl-ca=/ca", "sslmode=verify-full", "VerifyFull /ca"),
+        ("ssl-ca=/ca", "ca=/own", "VerifyFull /own"),
+        ("ssl-ca=/ca", "sslrootcert=system", "VerifyFull"),
+        ("ssl-ca=/ca\nssl-crl=/crl", "sslmode=verify-full", "VerifyFull /ca"),
+        // The engine cannot enforce these.
+        ("ssl-ca=/ca\nssl-crl=/crl", "", "refused `ssl-crl`"),
+        ("ssl-capath=/cas", "", "refused `ssl-capath`"),
+        ("ssl-fp=ab:cd", "", "refused `ssl-fp`"),
+        ("ssl\nssl-cipher=AES256-SHA", "", "refused `ssl-cipher`"),
+        ("ssl\ntls-version=TLSv1.3", "", "refused `tls-version`"),
+    ] {
+        let text = format!("[client]\npassword=sesame\n{settings}");
+        let url = with_option_file(&format!("mysql://u@localhost/app?{options}"), home.path(), &text);
+        let found = match Config::from_url(url) {
+            Ok(Config { sslmode, tls, .. }) => {
+                let Tls { ca, identity } = tls.unwrap_or_default();
+                let files = ca.into_iter().chain(identity.map(|(cert, _)| cert));
+                let mode = sslmode.map(|mode| format!("{mode:?}")).unwrap_or_default();
+                files.fold(mode, |text, file| format!("{text} {}", file.display()))
+            }
+            Err(error) => format!("refused `{}`", error.to_string().split('`').nth(1).unwrap()),
+        };
+        assert_eq!(found, expected, "{settings} with {options}");
+    }
+}
+
+#[tokio::test]
+async fn both_engines_send_the_option_files_password_only_with_its_tls() {
+    let home = tempfile::tempdir().unwrap();
+    let open = async |server: &Server, settings: &str| {
+        let text = format!("[client]\npassword=sesame\n{settings}");
+        let url = with_option_file(&format!("mysql://app@{}/leasehold", server.addr()), home.path(), &text);
+        let tables = MySql::open(Config::from_url(url.clone()).unwrap(), Env::system()).await;
+        let sessions = GetLock::open(getlock::Config::from_url(url).unwrap(), Env::system()).await;
+        [
+            tables.map(|engine| engine.info().warnings.clone()),
+            sessions.map(|engine| engine.info().warnings.clone()),
+        ]
+    };
+    let (plain, secure) = (Server::start().unwrap(), Server::builder().tls().start().unwrap());
+    for server in [&plain, &secure] {
+        server.run("GRANT ALL ON *.* TO app IDENTIFIED BY 'sesame'").unwrap();
+    }
+    let verified = format!("ssl-verify-server-cert\nssl-ca={}/ca.pem", secure.folder().display());
+    for (server, settings) in [(&plain, "ssl"), (&plain, &verified), (&secure, "ssl-mode=VERIFY_IDENTITY")] {
+        for opened in open(server, settings).await {
+            let message = opened.expect_err(settings).to_string();
+            assert!(message.contains("from ~/.my.cnf"), "{message}");
+        }
+    }
+    for (server, settings) in [(&plain, ""), (&secure, "ssl-mode=REQUIRED"), (&secure, &verified)] {
+        for opened in open(server, settings).await {
+            assert_eq!(opened.expect(settings), [""; 0]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_rotated_password_is_not_sent_without_the_tls_that_came_with_it() {
+    let (server, home) = (Server::start().unwrap(), tempfile::tempdir().unwrap());
+    server.run("GRANT ALL ON *.* TO app IDENTIFIED BY 'first'").unwrap();
+    let url = format!("mysql://app@{}/leasehold", server.addr());
+    let config = Config::from_url(with_option_file(&url, home.path(), "[client]\npassword=first")).unwrap();
+    let engine = MySql::open(config, Env::system()).await.unwrap();
+    let inspect = async || engine.inspect(Query::exactly(&claim("m", 1).name)).await;
+
+    // `inspect` opens a second connection, with the password that worked last.
+    with_option_file(&url, home.path(), "[client]\npassword=second\nssl");
+    inspect().await.unwrap();
+    server.run("ALTER USER app IDENTIFIED BY 'second'; KILL USER app").unwrap();
+    until("the login fails", async || inspect().await.is_err_and(|error| error.kind() == ErrorKind::Denied))
+        .await;
 }
