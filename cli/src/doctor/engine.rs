@@ -37,7 +37,14 @@ pub(super) async fn examine(
         Err(error) if error.kind() == ErrorKind::InvalidInput && error.operation() != "connect" => {
             return Err(error);
         }
-        Err(error) => return Ok(not_connected(&error)),
+        Err(error) => {
+            let mut section = not_connected(&error);
+            // A client refuses replicas that do not share an engine.
+            if error.kind() == ErrorKind::InvalidInput {
+                section.findings.extend(replicas::examine(checkup, url, open).await?);
+            }
+            return Ok(section);
+        }
     };
     let info = engine.info();
     let mut section =
@@ -61,11 +68,7 @@ pub(super) async fn examine(
             let times = trial.round_trip.zip(ttls.iter().min());
             section.findings.extend(times.map(|(time, &ttl)| round_trip(time, ttl)));
             section.findings.extend(trial.findings);
-            if info.is_service {
-                section
-                    .findings
-                    .extend(replicas::examine(checkup, url, &trial::name(&checkup.env, info), open).await?);
-            }
+            section.findings.extend(replicas::examine(checkup, url, open).await?);
         }
         // A lock service may allow the user's own lock names but deny the name of the trial lock.
         Err(error)

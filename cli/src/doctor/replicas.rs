@@ -11,25 +11,26 @@ use super::checkup::Checkup;
 use super::trial;
 use crate::output::one_line;
 
-/// Examines the addresses in the `url` of a lock service, if it has several. `open` connects to a URL, and `name` is the trial lock's.
+/// Examines the addresses in `url`, if it names several replicas of a lock service. `open` connects to a URL.
 pub(super) async fn examine(
     checkup: &Checkup,
     url: &str,
-    name: &str,
     open: impl AsyncFn(&str) -> Result<Arc<dyn Engine>>,
 ) -> Result<Vec<Finding>> {
-    let parsed = EngineUrl::parse(url)?;
+    let is_service = |url: &EngineUrl| leasehold::feature_of(url.scheme()) == Some("remote");
+    let Some(parsed) = EngineUrl::parse(url).ok().filter(is_service) else { return Ok(Vec::new()) };
     let (_, hosts, _) = parsed.login_hosts_path("leasehold://HOST")?;
     if !hosts.contains(',') {
         return Ok(Vec::new());
     }
     let connected =
         join_all(hosts.split(',').map(async |host| (host, open(&url.replacen(hosts, host, 1)).await)));
-    let (mut holder, mut findings) = (None::<(&str, Guard)>, Vec::new());
+    let (mut name, mut holder, mut findings) = (None, None::<(&str, Guard)>, Vec::new());
     for (host, engine) in connected.await {
         let tried = checkup.step(async {
             let engine = engine?;
             let ttl = trial::ttl(engine.info());
+            let name = name.get_or_insert_with(|| trial::name(&checkup.env, engine.info())).as_str();
             let mutex = checkup.keep(Client::builder_dyn(engine).ttl(ttl).spawn()?).mutex(name)?;
             match &holder {
                 None => holder = Some((host, trial::acquire(&mutex).await?)),

@@ -28,7 +28,12 @@ pub(crate) fn serve(engine: &EngineArgs, args: &ServeArgs) -> Result<End, Failur
     let mut config = config(args);
     // Read the configuration file, if there is one, even when its metric groups are not needed, so that its problems are
     // reported in the same way as by the other subcommands.
-    if let Some(routing) = source.config()?.filter(|_| args.groups.is_empty()) {
+    let routing = source.config()?;
+    match &routing {
+        Some(routing) => config.set_engine_urls(routing.engines.values().map(|url| &*url.0)),
+        None => config.set_engine_urls([source.url()]),
+    }
+    if let Some(routing) = routing.filter(|_| args.groups.is_empty()) {
         config.metric_groups = routing.metric_groups;
     }
     // Validate the configuration before opening the engine, because opening can create a file or tables.

@@ -27,7 +27,8 @@ impl Remote {
     ///
     /// # Errors
     /// [`Unavailable`](ErrorKind::Unavailable) if no replica answers, [`Denied`](ErrorKind::Denied) if the bearer token is missing or
-    /// unknown, and [`InvalidInput`](ErrorKind::InvalidInput) if a file cannot be read or the server is not a lock service.
+    /// unknown, and [`InvalidInput`](ErrorKind::InvalidInput) if a file cannot be read, the server is not a lock service, or
+    /// two replicas grant the same test lock.
     ///
     /// # Cancel safety
     /// If the future is dropped, no connection stays open.

@@ -46,7 +46,7 @@ pub(super) struct Acquire {
     permits: Option<u32>,
     /// How many permits the semaphore has.
     of: Option<u32>,
-    /// The label that listings show, at most 1024 bytes. The default is the principal's name.
+    /// The label that listings show, at most 1024 bytes. The default is the principal's name. A repeated request cannot change it.
     owner: Option<String>,
     /// Text for other clients, such as a leader's address, at most 1024 bytes.
     payload: Option<String>,
@@ -130,7 +130,7 @@ impl Acquire {
     responses(
         (status = 200, description = "The state is `held`.", body = Acquired),
         (status = 202, description = "The state is `queued`. Only a request with a key gets this.", body = Acquired),
-        (status = 409, description = "The lock is taken (`busy`), or the lock or the key is in use with another mode (`conflict`)."),
+        (status = 409, description = "The lock is taken (`busy`), the lock or the key is in use with another mode, or the key with another owner (`conflict`)."),
         (status = 410, description = "The claim has ended. Start again with a new key."),
         (status = 421, description = "The claim is bound to another replica. Try the others."),
         (status = 429, description = "The queue is full, or the caller or the service has reached a limit. Retry later."),
@@ -145,7 +145,7 @@ pub(super) async fn acquire(
     let received = service.env.now();
     let wait = check_wait(request.wait_ms.unwrap_or_default())?;
     let (capacity, weight) = request.capacity_and_weight()?;
-    let keyed = request.key.is_some();
+    let (keyed, names_owner) = (request.key.is_some(), request.owner.is_some());
     let gives_up = !keyed || options.give_up.unwrap_or_default();
     let key = request.key.unwrap_or_else(|| service.generate_key());
     let own = service.own_claim(&principal, &request.name, &key, &request.home.unwrap_or_default())?;
@@ -164,8 +164,8 @@ pub(super) async fn acquire(
         },
         fenced: request.fenced.unwrap_or_default(),
     };
-    let terms = service.check_terms(&principal, &own, terms)?;
-    let repeated = keyed && service.is_repeated(&own, &terms.claim).await?;
+    let mut terms = service.check_terms(&principal, &own, terms)?;
+    let repeated = keyed && service.is_repeated(&own, &mut terms.claim, names_owner).await?;
     let (portable, home) = (own.home.is_empty(), own.home.to_owned());
     // If a request has a minimum hold and does not wait, this first reads the queue, and does not queue the claim if the lock is
     // taken. The client may never return, and the engine would then grant the abandoned claim its whole minimum hold. No replica

@@ -48,6 +48,7 @@ pub(super) async fn info(
         prefixes: principal.prefixes.clone(),
         max_ttl_ms: millis(service.max_ttl(&principal)),
         engine,
+        engine_digest: Some(service.engine_digest.clone()),
         routes: routes.collect(),
     };
     Json(Description::new(info, service.engine.info().into(), route_costs))

@@ -1,5 +1,6 @@
-//! The service's settings. [`files`] reads and reloads the files that they name.
+//! The service's settings. [`files`] reads and reloads the files that they name, and [`digest`] identifies the engine's.
 
+mod digest;
 pub(crate) mod files;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -29,6 +30,8 @@ pub struct Config {
     pub metric_groups: Vec<Pattern>,
     /// Receives each line of the service's log. It must not block. The default discards the lines.
     pub log: fn(log::Level, &str),
+    /// The result of [`set_engine_urls`](Self::set_engine_urls), unless equal URLs would not mean the same engine.
+    pub(crate) engine_digest: Option<String>,
 }
 
 impl Default for Config {
@@ -41,6 +44,7 @@ impl Default for Config {
             limits: Limits::default(),
             metric_groups: Vec::new(),
             log: |_, _| {},
+            engine_digest: None,
         }
     }
 }

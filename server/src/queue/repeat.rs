@@ -10,22 +10,31 @@ use leasehold_core::kit::forward::is_same_lock;
 use super::key::OwnClaim;
 use crate::service::Service;
 use crate::state::claim_id::is_at_other_home;
-use crate::state::claims::{Shape, other_shape};
+use crate::state::claims::Shape;
 
 impl Service {
-    /// Whether an earlier request with the same key may have sent this claim to the engine. This check changes nothing.
+    /// Whether an earlier request with the same key may have sent this claim to the engine. If so, and this request names no owner,
+    /// `claim` gets the owner of the earlier request. Nothing else changes.
     ///
     /// # Errors
-    /// If the claim has ended, has another mode or weight, or is bound to another replica.
+    /// If the claim has ended, has another owner, mode or weight, or is bound to another replica.
     pub(crate) async fn is_repeated(
         self: &Arc<Self>,
         own: &OwnClaim<'_>,
-        claim: &Claim,
+        claim: &mut Claim,
+        names_owner: bool,
     ) -> Result<bool, Problem> {
+        let check = |first: Shape, claim: &mut Claim| {
+            if !names_owner {
+                claim.meta.owner = Arc::clone(&first.owner);
+            }
+            first.check_repeat(&Shape::of(claim))
+        };
         if self.claims.has_ended(claim.id) {
             return Err(gone());
         }
-        if self.claims.check(claim.id, Shape::of(claim))? {
+        if let Some(first) = self.claims.shape(claim.id) {
+            check(first, claim)?;
             let was_sent = self.claims.was_sent(claim.id);
             if was_sent || self.waiters.has(claim.id) {
                 return Ok(was_sent);
@@ -40,10 +49,11 @@ impl Service {
         }
         let Some(queue) = self.queue_of(own).await? else { return Ok(false) };
         let Some(found) = queue.claims.iter().find(|found| found.id == claim.id) else { return Ok(false) };
-        let (asked, found) = (Shape::of(claim), Shape { capacity: queue.capacity, weight: found.weight });
         // The replica that got the first request may have queued a mutex as a writer, or a writer as a mutex.
-        let is_converted = found.weight == found.capacity && is_same_lock(claim, found.capacity);
-        if asked == found || is_converted { Ok(true) } else { Err(other_shape(found, asked)) }
+        let is_converted = found.weight == queue.capacity && is_same_lock(claim, queue.capacity);
+        let (capacity, weight) =
+            if is_converted { (claim.capacity, claim.weight) } else { (queue.capacity, found.weight) };
+        check(Shape { capacity, weight, owner: Arc::clone(&found.meta.owner) }, claim).map(|()| true)
     }
 
     /// Fails if the caller's secret key already has a claim that only another replica can serve. That is checked here only if the

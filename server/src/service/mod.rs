@@ -73,6 +73,8 @@ pub(crate) struct Service {
     /// This replica's random id. If only this replica can serve a claim, the client gets this id as the claim's `home`. It is
     /// empty if the engines let any replica serve every claim.
     pub(crate) home: String,
+    /// The digest of the engine's settings, or a random text if there is none.
+    pub(crate) engine_digest: String,
     pub(crate) access: Access,
     pub(crate) claims: Claims,
     /// The removals of claims whose key this replica has generated and given to no caller, and whose `join` may still arrive.
@@ -118,8 +120,10 @@ impl Service {
             (routed.len().max(1), |nth: usize| routed.get(nth).map_or(engine.info(), |lane| &lane.info));
         let portable = engine.info().portable_claims && routes.iter().all(|route| route.info.portable_claims);
         let access = Access::new(&config)?;
+        let random = || format!("{:016x}", env.rng.next() as u64);
         Ok(Self {
-            home: if portable { String::new() } else { format!("{:016x}", env.rng.next() as u64) },
+            home: if portable { String::new() } else { random() },
+            engine_digest: config.engine_digest.clone().unwrap_or_else(random),
             claims: Claims::new(config.limits.claims),
             evictions: (0..lanes).map(|_| Mutex::default()).collect(),
             load: Load::new(&config.limits, &access, lanes),

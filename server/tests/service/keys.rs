@@ -34,12 +34,34 @@ async fn a_key_keeps_its_mode(http: &Http, again: &Http, name: &str) {
 }
 
 async fn a_key_keeps_its_weight(http: &Http, again: &Http, name: &str) {
-    let one = json!({"name": name, "of": 3, "key": new_key(), "ttl_ms": http.ttl_ms});
+    let one = json!({"name": name, "of": 3, "key": new_key(), "ttl_ms": http.ttl_ms, "owner": ""});
     http.wait_for(one.clone()).await;
     again.post("/v1/acquire", with(one.clone(), "permits", 3)).await.expect(409);
     let join = json!({"name": one["name"], "key": one["key"], "capacity": 3, "weight": 2, "ttl_ms": http.ttl_ms, "owner": ""});
     let batch = http.post("/v1/batch/join", json!({"claims": [join]})).await.expect(200);
     assert_eq!(batch["results"][0]["error"]["status"], 409, "{batch}");
+}
+
+async fn a_key_keeps_its_owner(http: &Http, again: &Http, name: &str) {
+    for (nth, owner) in ["pod-1", "", " pöd  1 "].into_iter().enumerate() {
+        let unnamed = json!({"name": format!("{name} {nth}"), "key": new_key(), "ttl_ms": http.ttl_ms});
+        let (mine, other) = (with(unnamed.clone(), "owner", owner), with(unnamed.clone(), "owner", "pod-2"));
+        let held = http.wait_for(mine.clone()).await;
+        // A repeat may leave the owner out. Each round finds the replica knowing more about the claim.
+        for repeat in [unnamed, mine.clone()] {
+            let refused = again.post("/v1/acquire", other.clone()).await.expect(409);
+            assert!(refused["detail"].as_str().unwrap().contains("another `owner`"), "{refused}");
+            assert_eq!(again.post("/v1/acquire", repeat).await.expect(200)["token"], held["token"]);
+        }
+        let join = with(with(other, "capacity", 1), "weight", 1);
+        let batch = http.post("/v1/batch/join", json!({"claims": [join]})).await.expect(200);
+        assert_eq!(batch["results"][0]["error"]["status"], 409, "{batch}");
+
+        let waiter = with(mine, "key", new_key());
+        http.post("/v1/acquire", waiter.clone()).await.expect(202);
+        again.post("/v1/acquire", with(waiter.clone(), "owner", "pod-2")).await.expect(409);
+        again.post("/v1/acquire", waiter).await.expect(202);
+    }
 }
 
 async fn acquire_after_release_is_rejected(http: &Http) {
@@ -127,10 +149,12 @@ async fn check(url: &str) {
         if info["engine"]["shared"] == true && info["engine"]["readers_only"] == false {
             a_key_keeps_its_weight(a, a, "permits here").await;
         }
+        a_key_keeps_its_owner(a, a, "owner here").await;
         acquire_after_release_is_rejected(a).await;
         if info["home"] == "" {
             a_key_keeps_its_mode(a, b, "elsewhere").await;
             a_key_keeps_its_weight(a, b, "permits elsewhere").await;
+            a_key_keeps_its_owner(a, b, "owner elsewhere").await;
             a_wrong_token_renews_nothing(a, b).await;
         } else {
             another_replica_rejects_a_bound_key(a, b).await;

@@ -5,7 +5,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use super::{Service, ran};
-use crate::support::{Running, World};
+use crate::support::World;
 
 fn url(addresses: &[&str]) -> String {
     format!("leasehold://{}", addresses.join(","))
@@ -42,30 +42,62 @@ fn doctor_tries_its_lock_at_every_replica() {
     assert_eq!((code, findings.join(" ").as_str()), (2, "unsafe fine unsafe"));
 }
 
+/// Runs a command under a lock, and returns the refusal, if any.
+fn refusal(world: &World, url: &str) -> Option<String> {
+    let ended = world.ran(&["--engine", url, "run", "shop/job", "echo", "ran"]);
+    if ended.code() == 0 {
+        return None;
+    }
+    assert!(ended.out.is_empty() && ended.err.contains("do not share an engine"), "{ended:?}");
+    Some(ended.err)
+}
+
+#[test]
+fn a_client_refuses_replicas_with_files_of_their_own() {
+    let world = World::new();
+    let [first, same, other] =
+        ["a", "a", "b"].map(|file| Service::start(&world, &["--engine", &format!("sqlite:{file}.db")]));
+    let [down, silent] = [(); 2].map(|()| Proxy::before(other.address.parse().unwrap(), 0).unwrap());
+    down.refuse().unwrap();
+    silent.black_hole();
+    let (down, silent) = (&down.addr().to_string(), &silent.addr().to_string());
+
+    let said = refusal(&world, &url(&[down, &first.address, silent, &other.address])).unwrap();
+    assert!(said.contains(&first.address) && said.contains(&other.address), "{said}");
+    assert_eq!(refusal(&world, &url(&[&first.address, down, silent, &same.address])), None);
+    assert_eq!(ran(&world, &format!("--engine {} ls", url(&[&other.address]))).out, "");
+}
+
 #[test]
 #[ignore = "needs redis"]
-fn a_client_warns_about_replicas_with_different_kinds_of_engine() {
+fn a_client_refuses_other_locks_but_not_other_settings() {
     let (world, redis) = (World::new(), leasehold_testkit::redis::Redis::start().unwrap());
-    let [first, same] = [(); 2].map(|()| Service::start(&world, &["--engine", &redis.url()]));
+    let plain = redis.url();
+    let config = |file: &str, url: &str| {
+        let text = format!("[engines.e]\nurl = '{url}'\n[[routes]]\npattern = 'shop/*'\nengine = 'e'");
+        std::fs::write(world.path(file), text).unwrap();
+        format!("config:{file}")
+    };
+    let start = |engine: &str| Service::start(&world, &["--engine", engine]);
+    let first = start(&plain);
     assert!(!first.greeting.contains("only this machine"), "{}", first.greeting);
-    let other = Service::start(&world, &[]);
-    let silent = Proxy::before(other.address.parse().unwrap(), 0).unwrap();
-    silent.black_hole();
-    let url =
-        url(&[&first.address, &silent.addr().to_string(), &same.address, &other.address]) + "?timeout=1h";
-    let mut holder = Running::start(world.leasehold(&[
-        "--engine",
-        &url,
-        "-q",
-        "run",
-        "job",
-        "-c",
-        "touch ran; exec sleep 600",
-    ]));
-    let said = holder.says("`leasehold doctor`");
-    assert!(said.contains(&format!("`redis`, but http://{} serves `sqlite`", other.address)), "{said}");
-    super::eventually(|| world.path("ran").exists());
-    holder.signal(Signal::SIGTERM);
-    let rest = holder.end().err;
-    assert!(!(said + &rest).contains(&same.address), "{rest}");
+    let prefixed = format!("{plain}?prefix=other");
+    for (engine, is_shared) in [
+        (plain.clone(), true),
+        (format!("{plain}?timeout=7s"), true),
+        (plain.replace("127.0.0.1", "localhost"), true),
+        (config("same.toml", &format!("{plain}?timeout=7s")), true),
+        (config("other.toml", &prefixed), false),
+        (prefixed, false),
+        ("sqlite:own.db".to_owned(), false),
+    ] {
+        let second = start(&engine);
+        // Only replicas with different digests cost a test lock.
+        let [one, other] =
+            [&first, &second].map(|replica| replica.get("/v1/info").1["engine_digest"].clone());
+        assert_eq!(one == other, engine == plain, "{engine}");
+        for addresses in [[&*first.address, &second.address], [&second.address, &first.address]] {
+            assert_eq!(refusal(&world, &url(&addresses)).is_none(), is_shared, "{engine}");
+        }
+    }
 }

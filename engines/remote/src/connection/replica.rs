@@ -34,6 +34,7 @@ pub(crate) trait ResponseBody: DeserializeOwned {
 }
 
 impl ResponseBody for () {}
+impl ResponseBody for serde_json::Value {}
 impl ResponseBody for wire::Description {}
 impl ResponseBody for wire::Hint {}
 impl ResponseBody for wire::Info {}

@@ -3,7 +3,7 @@
 //! - [`claims`]: this client's claims, each with its replica and its public id.
 //! - [`routes`]: the service's routes.
 //! - [`paging`]: the pages of a listing.
-//! - [`replicas`]: the warning about replicas with different engines.
+//! - [`replicas`]: the refusal of replicas that do not share an engine.
 //! - [`info`]: the features and guarantees of the service's engine.
 
 mod claims;
@@ -14,6 +14,8 @@ mod routes;
 
 use std::sync::{Arc, Mutex};
 
+use futures_util::FutureExt;
+use futures_util::future::try_join;
 use leasehold_core::kit::releases::Releases;
 use leasehold_core::kit::retry::Resent;
 use leasehold_core::{EngineInfo, Env, Name, Result};
@@ -28,6 +30,7 @@ use crate::sync::lock;
 use crate::wire;
 use claims::Claims;
 use info::info_of;
+use replicas::Comparison;
 use routes::Routes;
 
 /// The maximum number of open long polls, each of which needs a connection. Waiters beyond the limit are not notified, and learn
@@ -56,14 +59,14 @@ impl Service {
     pub(crate) async fn connect(config: Config, env: Env, runtime: Handle) -> Result<Self> {
         let transport = Arc::new(Transport::new(&config, env)?);
         let any = Arc::new(Replica::new(&transport, String::new(), 0));
-        let wire::Description { info: described, costs, route_costs } =
-            any.request(&Call::get("connect", "/v1/info")).await?;
+        let (comparison, call) = (Comparison::new(&transport), Call::get("connect", "/v1/info"));
+        let (wire::Description { info: described, costs, route_costs }, mut replicas) =
+            try_join(any.request(&call), comparison.describe_others().map(Ok)).await?;
+        replicas.insert(any.preferred(), described.clone());
+        Box::pin(comparison.check(&replicas)).await?;
         let mut info = info_of(&described.engine, Some(&costs), &described);
         info.warnings.extend_from_slice(&config.warnings);
         let routes = Routes::new(&described, &route_costs)?;
-        if transport.addresses.len() > 1 {
-            replicas::compare(&transport, any.preferred(), described.engine.engine.clone(), &runtime);
-        }
         let lane = |info: &EngineInfo| {
             let home = if info.portable_claims { String::new() } else { described.home.clone() };
             Mutex::new(Arc::new(Replica::new(&transport, home, any.preferred())))

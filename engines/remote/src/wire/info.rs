@@ -94,6 +94,8 @@ pub struct Info {
     pub max_ttl_ms: u64,
     /// The engine behind the service. With routes, what all of them offer.
     pub engine: Engine,
+    /// Equal at replicas with the same engine settings. Replicas with different digests may still share their locks.
+    pub engine_digest: Option<String>,
     /// The routes of the service's configuration, in the order of matching. Empty if it has one engine.
     pub routes: Vec<Route>,
 }

@@ -56,7 +56,7 @@ struct Record {
     held_since: Option<Moment>,
     /// The token that the engine last reported.
     token: Option<Token>,
-    /// The capacity and weight that the claim was acquired with; `None` if this replica has only renewed the claim.
+    /// What the claim was acquired with; `None` if this replica has only renewed the claim.
     shape: Option<Shape>,
     /// Whether a client has been [promised](Claims::promise) a deadline for the claim.
     answered: bool,
@@ -80,16 +80,46 @@ impl Record {
     }
 }
 
-/// A claim's capacity and weight, which together determine the kind of lock that it asks for.
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// What a repeated request must not change: the claim's owner label, and the capacity and weight, which together determine the
+/// kind of lock.
+#[derive(Clone)]
 pub(crate) struct Shape {
     pub(crate) capacity: u32,
     pub(crate) weight: u32,
+    pub(crate) owner: Arc<str>,
 }
 
 impl Shape {
-    pub(crate) const fn of(claim: &Claim) -> Self {
-        Self { capacity: claim.capacity, weight: claim.weight }
+    pub(crate) fn of(claim: &Claim) -> Self {
+        Self { capacity: claim.capacity, weight: claim.weight, owner: Arc::clone(&claim.meta.owner) }
+    }
+
+    /// Fails unless `asked` repeats the request that had this shape. The error does not quote the first owner, because the caller
+    /// may lack the right to read it.
+    pub(crate) fn check_repeat(&self, asked: &Self) -> Result<(), Problem> {
+        let detail = if self.owner != asked.owner {
+            "this key was first sent with another `owner`, so two processes share it; use a new random key for each claim, and \
+             do not release this one, because that would end the other's claim"
+                .to_owned()
+        } else if (self.capacity, self.weight) != (asked.capacity, asked.weight) {
+            format!(
+                "this key was first sent for {}, and now for {}; a claim cannot change, so release it and use a new key",
+                self.kind(),
+                asked.kind()
+            )
+        } else {
+            return Ok(());
+        };
+        Err(Problem::new(Code::Conflict, detail))
+    }
+
+    fn kind(&self) -> String {
+        match (self.capacity, self.weight) {
+            (1, _) => "a mutex".into(),
+            (CAPACITY_MAX, 1) => "a read lock".into(),
+            (CAPACITY_MAX, CAPACITY_MAX) => "a write lock".into(),
+            (capacity, weight) => format!("{weight} of {capacity} permits"),
+        }
     }
 }
 
@@ -128,11 +158,8 @@ impl Table {
         })
     }
 
-    fn check(&self, id: ClaimId, asked: Shape) -> Result<bool, Problem> {
-        match self.records.get(&id).and_then(|record| record.shape) {
-            Some(first) if first != asked => Err(other_shape(first, asked)),
-            first => Ok(first.is_some()),
-        }
+    fn shape(&self, id: ClaimId) -> Option<&Shape> {
+        self.records.get(&id)?.shape.as_ref()
     }
 
     fn retain(&mut self, now: Moment, keep: impl Fn(&ClaimId, &Record) -> bool) {
@@ -157,13 +184,13 @@ impl Claims {
         Self { principal_max, table: Mutex::default() }
     }
 
-    /// Whether this replica has admitted the claim before. Fails if the claim then had another capacity or weight.
-    pub(crate) fn check(&self, id: ClaimId, shape: Shape) -> Result<bool, Problem> {
-        lock(&self.table).check(id, shape)
+    /// The shape with which this replica has admitted the claim, if it has.
+    pub(crate) fn shape(&self, id: ClaimId) -> Option<Shape> {
+        lock(&self.table).shape(id).cloned()
     }
 
-    /// [Checks](Self::check) a claim, and counts it towards its principal's limit until `until` or later. Only a new claim can be
-    /// rejected for exceeding the limit.
+    /// Counts a claim towards its principal's limit until `until` or later. A new claim is rejected if it exceeds the limit, and a
+    /// known one if its shape has changed.
     pub(crate) fn admit(
         &self,
         principal: &Arc<str>,
@@ -172,7 +199,7 @@ impl Claims {
         until: Moment,
     ) -> Result<(), Problem> {
         let mut table = lock(&self.table);
-        table.check(id, shape)?;
+        table.shape(id).map_or(Ok(()), |first| first.check_repeat(&shape))?;
         let count = table.counts.get(principal).copied().unwrap_or_default();
         table.near_limit |= count >= self.principal_max / 2;
         if count >= self.principal_max && !table.records.contains_key(&id) {
@@ -295,22 +322,6 @@ impl Claims {
             snapshot.queues.iter().flat_map(|queue| &queue.claims).map(|claim| claim.id).collect();
         lock(&self.table).retain(now, |id, record| record.confirmed >= snapshot.began || alive.contains(id));
     }
-}
-
-/// The error for a request that repeats a claim's secret key with another mode or weight.
-pub(crate) fn other_shape(first: Shape, asked: Shape) -> Problem {
-    let describe = |shape: Shape| match (shape.capacity, shape.weight) {
-        (1, _) => "a mutex".into(),
-        (CAPACITY_MAX, 1) => "a read lock".into(),
-        (CAPACITY_MAX, CAPACITY_MAX) => "a write lock".into(),
-        (capacity, weight) => format!("{weight} of {capacity} permits"),
-    };
-    let detail = format!(
-        "this key was first sent for {}, and now for {}; a claim cannot change, so release it and use a new key",
-        describe(first),
-        describe(asked)
-    );
-    Problem::new(Code::Conflict, detail)
 }
 
 #[cfg(test)]
