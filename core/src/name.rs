@@ -11,6 +11,10 @@ use crate::error::{Error, ErrorKind, Result};
 pub const NAME_BYTES_MAX: usize = 255;
 
 const COMPANION: &str = "#leasehold-";
+/// The end of the name of each record that a job has besides its main record. Listings of every version omit such records.
+pub(crate) const JOB_SUFFIX: &str = "#leasehold-job";
+/// In the names of a job's archive of keys, this follows the job's name.
+pub(crate) const ARCHIVE_SUFFIX: &str = "#leasehold-keys";
 
 /// The name of a lock: 1 to 255 bytes of UTF-8 without control characters.
 ///
@@ -65,10 +69,11 @@ impl Name {
 
     /// The name that this one is a [companion](Self::companion) of, or else this name.
     pub fn primary(&self) -> &str {
-        match self.0.rfind('#') {
-            Some(at) if self.0[at..].starts_with(COMPANION) => &self.0[..at],
-            _ => &self.0,
+        fn before<'a>(name: &'a str, suffix: &str) -> Option<&'a str> {
+            name.rfind('#').filter(|at| name[*at..].starts_with(suffix)).map(|at| &name[..at])
         }
+        let archived_job = self.0.strip_suffix(JOB_SUFFIX).and_then(|rest| before(rest, ARCHIVE_SUFFIX));
+        archived_job.or_else(|| before(&self.0, COMPANION)).unwrap_or(&self.0)
     }
 }
 

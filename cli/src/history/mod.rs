@@ -55,9 +55,11 @@ pub(crate) struct HistoryArgs {
     /// Once its record is removed, a job can run again for a key of --once-for that it has already done. An old job keeps
     /// its record in three cases: its period has not passed or its next scheduled time has not come, its lock is busy, or
     /// its record changes while this command runs.
-    #[arg(long, value_name = "TIME", value_parser = old::Age::parse, allow_hyphen_values = true)]
+    ///
+    /// A job under --prefix that still runs loses only the keys of --once-for that are this old. TIME needs a unit.
+    #[arg(long, value_name = "TIME", value_parser = old::parse_age, allow_hyphen_values = true)]
     #[arg(requires = "prefix", conflicts_with_all = ["name", "forget", "max_age"])]
-    forget_older_than: Option<old::Age>,
+    forget_older_than: Option<Duration>,
 
     /// Remove the records that --forget-older-than lists
     #[arg(long, requires = "forget_older_than", conflicts_with_all = ["name", "forget", "max_age"])]
@@ -77,7 +79,7 @@ pub(crate) fn history(source: &Source, args: &HistoryArgs) -> Result<End, Failur
     }
     let runtime = runtime()?;
     let code = runtime.block_on(async {
-        if let Some(age) = &args.forget_older_than {
+        if let Some(age) = args.forget_older_than {
             return old::forget(source, prefix, age, args).await;
         }
         let Some(name) = name else { return all_jobs(source, prefix, args).await };

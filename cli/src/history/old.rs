@@ -1,32 +1,28 @@
-//! `leasehold history --forget-older-than`: removes the records of old jobs in bulk.
+//! `leasehold history --forget-older-than`: removes the records of old jobs, and the old keys of the others.
 
 use std::cell::OnceCell;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use leasehold::job::OldJob;
-use leasehold::{Client, Name};
+use leasehold::{Client, ErrorKind, Name};
 
 use super::{HistoryArgs, failure, timestamp};
 use crate::duration::parse_long_duration;
 use crate::engine::{Source, connect, describe};
 use crate::exit::{Failure, UNAVAILABLE, USAGE};
-use crate::output::{data, error, json, note, printable, span, warning};
+use crate::output::{data, error, json, note, printable, span};
 
 /// How many jobs are removed at a time.
 const AT_ONCE: usize = 8;
 
-/// The value of `--forget-older-than`.
-#[derive(Clone, Debug)]
-pub(super) struct Age {
-    duration: Duration,
-    text: String,
-}
-
-impl Age {
-    pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
-        Ok(Self { duration: parse_long_duration(text)?, text: text.trim().to_owned() })
+/// Parses the value of `--forget-older-than`. It needs a unit, because a number that was meant as days would remove nearly everything.
+pub(super) fn parse_age(text: &str) -> Result<Duration, String> {
+    let (age, text) = (parse_long_duration(text)?, text.trim());
+    if text.ends_with(char::is_alphabetic) {
+        return Ok(age);
     }
+    Err(format!("the age needs a unit; write `{text}d` for days, or `{text}s` for seconds"))
 }
 
 #[derive(serde::Serialize)]
@@ -46,23 +42,18 @@ impl<'a> Report<'a> {
 pub(super) async fn forget(
     source: &Source,
     prefix: &str,
-    age: &Age,
+    age: Duration,
     args: &HistoryArgs,
 ) -> Result<u8, Failure> {
     if prefix.is_empty() {
         let message = "`--forget-older-than` needs a prefix that is not empty, such as `--prefix order/`";
         return Err(Failure::new(USAGE, message));
     }
-    let (text, age) = (&age.text, age.duration);
-    if !age.is_zero() && !text.contains(char::is_alphabetic) {
-        warning(format_args!(
-            "`--forget-older-than {text}` has no unit, so it means seconds; write `{text}d` for days, or `{text}s` for seconds"
-        ));
-    }
     let client = connect(source).await?;
-    let (mut jobs, mut code) = (Vec::new(), 0);
+    let (mut jobs, mut in_use, mut code) = (Vec::new(), Vec::new(), 0);
     for job in client.old_jobs(&Name::new(prefix)?, age).await.map_err(failure)? {
         match job {
+            Ok(job) if job.is_in_use => in_use.push(job),
             Ok(job) => jobs.push(job),
             Err(unreadable) => {
                 error(failure(unreadable).message);
@@ -100,7 +91,27 @@ pub(super) async fn forget(
             count(jobs.len())
         ));
     }
-    failed.map_or(Ok(code), Err)
+    failed.map_or(Ok(()), Err)?;
+    for job in &in_use {
+        let (name, age) = (printable(job.name.as_str()), span(age));
+        let keys = match client.old_keys(job, args.yes).await {
+            Ok(0) => continue,
+            Ok(1) => format!("1 key of `{name}` that ran at least {age} ago"),
+            Ok(keys) => format!("{keys} keys of `{name}` that ran at least {age} ago"),
+            Err(cause) if cause.kind() == ErrorKind::Corrupt => {
+                error(failure(cause).message);
+                code = UNAVAILABLE;
+                continue;
+            }
+            Err(cause) => return Err(failure(cause)),
+        };
+        if args.yes {
+            note(format_args!("removed {keys}; that work can run again"));
+        } else {
+            note(format_args!("would remove {keys}; that work could then run again. Add `--yes` to do so"));
+        }
+    }
+    Ok(code)
 }
 
 /// Removes the jobs' records, and prints each job that it has removed. After a failure, it starts no further removal, but waits

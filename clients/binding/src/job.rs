@@ -20,6 +20,8 @@ pub struct JobSpec {
     pub schedule: Option<String>,
     /// Its time zone; by default this host's.
     pub timezone: Option<String>,
+    /// The user gave no zone, and `timezone` is the default of the language's runtime.
+    pub timezone_is_default: bool,
     /// Runs the job once in each period of this many milliseconds.
     pub once_per_ms: Option<f64>,
     /// Runs the job once for this key, such as a date.
@@ -70,6 +72,8 @@ impl Schedule {
             schedule, timezone, once_per_ms, once_for: key, at_most_once, attempts, polling, ..
         } = spec.clone();
         let calendar = schedule.map(|cron| Calendar::new(&cron, timezone.as_deref())).transpose()?;
+        let calendar =
+            if spec.timezone_is_default { calendar.map(Calendar::with_assumed_zone) } else { calendar };
         let period = duration("a job's period", once_per_ms)?;
         let attempts =
             attempts.map(|limit| count("the number of attempts", limit, ATTEMPTS_MAX)).transpose()?;

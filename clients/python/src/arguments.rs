@@ -53,6 +53,7 @@ pub(crate) fn spec(
             let job = JobSpec {
                 schedule,
                 timezone,
+                timezone_is_default: false,
                 once_per_ms: millis(period),
                 once_for,
                 at_most_once,

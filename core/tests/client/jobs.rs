@@ -1,9 +1,11 @@
 //! Jobs: the schedule's rule in simulated wall-clock time, failures, and the fence on the record.
 
 mod calendars;
+mod keys;
 mod listings;
 mod old;
 mod requests;
+mod zones;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -233,24 +235,6 @@ async fn a_failed_or_dead_run_is_retried_unless_either_side_says_at_most_once() 
             assert!(hosts.call(&job(second_once), EPOCH + DAY).await);
         }
     }
-}
-
-#[tokio::test]
-#[ignore = "long: rewrites a full record 1,000 times"]
-async fn a_thousand_keys_are_remembered_and_forgetting_one_warns() {
-    let hosts = Hosts::new();
-    let keyed = |key: usize| hosts.job().once_for(&key.to_string());
-    for key in 0..=KEYS_KEPT {
-        let warning = hosts.warnings(&keyed(key), EPOCH).await.unwrap();
-        assert_eq!(warning.contains("has forgotten"), key == KEYS_KEPT, "{key}: {warning}");
-    }
-    for _ in 0..2 * RUNS_KEPT {
-        assert!(ran(&hosts.job(), Err(())).await);
-    }
-    for key in 1..=KEYS_KEPT {
-        assert!(!ran(&keyed(key), Ok(())).await, "{key}");
-    }
-    assert!(ran(&keyed(0), Ok(())).await);
 }
 
 #[tokio::test]

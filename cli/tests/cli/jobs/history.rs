@@ -1,7 +1,6 @@
 //! `leasehold history`.
 
-use leasehold::clock::BootClock;
-use leasehold::{Clock, Name};
+use leasehold::Name;
 use serde_json::{Value, json};
 
 use super::{assert_ends, ran};
@@ -119,30 +118,35 @@ async fn old_records_under_a_prefix_are_shown_and_removed_only_with_yes() {
     assert_ends(removed, 69, "is damaged");
 }
 
+#[test]
+fn an_age_without_a_unit_is_refused() {
+    let world = World::new();
+    ran(&world, "run order/1 --record true");
+    let forget = |age| ran(&world, &format!("history --prefix order/ --yes --forget-older-than {age}"));
+    for age in ["0", "90", "1.5", "' 90 '"] {
+        assert_ends(forget(age), 64, "needs a unit; write `");
+    }
+    for age in ["9000s", "1h30m", "1w", "'90 days'"] {
+        assert_ends(forget(age), 0, "has no job under `order/`");
+    }
+    assert_ends(forget("0s"), 0, "removed the records of 1 job");
+}
+
 #[tokio::test]
-async fn an_age_without_a_unit_is_in_seconds_and_warns() {
+async fn a_job_that_still_runs_loses_only_its_old_keys() {
     let world = World::new();
     let mut old = run(1, json!("succeeded"));
-    old["start_ms"] = (BootClock.wall_micros() / 1000 - 2 * 86_400_000).into();
-    store(&world, [("order/old".into(), json!([old]))]).await;
-    ran(&world, "run order/new --record true");
-    let list = |age| ran(&world, &format!("history --prefix order/ --json --forget-older-than {age}"));
-
-    let (bare, seconds) = (list("9000"), list("9000s"));
-    assert!(bare.out.contains("order/old") && !bare.out.contains("order/new"), "{bare:?}");
-    assert_eq!(bare.out, seconds.out);
-    assert_ends(
-        bare,
-        0,
-        "warning: `--forget-older-than 9000` has no unit, so it means seconds; write `9000d`",
-    );
-    for age in ["9000s", "1h30m", "1w", "0"] {
-        let ended = list(age);
-        assert!(ended.code() == 0 && !ended.err.contains("warning"), "{age}: {ended:?}");
-    }
-    let removed = list("9000 --yes");
-    assert!(removed.err.contains("has no unit"), "{removed:?}");
-    assert_ends(removed, 0, "removed the records of 1 job");
+    (old["start_ms"], old["key"]) = (1000.into(), "old".into());
+    store(&world, [("events".into(), json!([old]))]).await;
+    let call = |key| ran(&world, &format!("run events --once-for {key} echo ran")).out;
+    assert_eq!([call("new"), call("newer")], ["ran\n"; 2]);
+    let forget = "history --prefix events --forget-older-than 1d";
+    assert_ends(ran(&world, forget), 0, "would remove 1 key of `events`");
+    assert_eq!(call("old"), "");
+    let removed = ran(&world, &format!("{forget} --yes"));
+    assert_eq!(removed.out, "", "the output has only the jobs that are gone");
+    assert_ends(removed, 0, "removed 1 key of `events`");
+    assert_eq!(["old", "new", "newer"].map(call), ["ran\n", "", ""]);
 }
 
 #[test]

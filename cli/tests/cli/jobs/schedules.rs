@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::history::store;
 use super::{assert_ends, ran};
-use crate::support::{Running, World};
+use crate::support::{Ended, Running, World};
 
 /// Its occurrence hardly ever changes during a test.
 const LEAP_DAY: &str = "--schedule '0 12 29 2 *'";
@@ -113,7 +113,7 @@ fn bad_schedules_are_refused_with_the_remedy() {
 fn a_zone_variable_that_changes_the_times_warns_at_the_first_run() {
     let has_system_zone = std::path::Path::new("/etc/localtime").exists();
     for (variable, schedule, warns) in [
-        ("CRON_TZ", "0 3 * * *", true),
+        ("CRON_TZ", "* 3 * * *", true),
         ("TZ", "0 3 * * *", has_system_zone),
         ("CRON_TZ", "*/5 * * * *", false),
         ("TZ", "CRON_TZ=UTC 0 3 * * *", false),
@@ -128,6 +128,60 @@ fn a_zone_variable_that_changes_the_times_warns_at_the_first_run() {
             "{ended:?}"
         );
     }
+}
+
+/// Runs a job without a zone of its own, and with these variables.
+fn ran_with(world: &World, variables: &[(&str, &str)], options: &[&str]) -> Ended {
+    let mut command = world.leasehold(&["run", "-q", "job"]);
+    command.args(options).args(["echo", "ran"]).envs(variables.iter().copied());
+    Running::start(command).end()
+}
+
+/// A daily schedule whose time, in UTC, is the current minute.
+fn due_now() -> String {
+    let minutes = BootClock.wall_micros() / 60_000_000;
+    format!("{} {} * * *", minutes % 60, minutes / 60 % 24)
+}
+
+#[test]
+fn a_call_that_is_on_time_only_in_cron_tz_needs_a_zone() {
+    let (schedule, late) = (due_now(), [("TZ", "Asia/Tokyo"), ("CRON_TZ", "UTC")]);
+    let refused = ran_with(&World::new(), &late, &["--schedule", &schedule]);
+    assert_eq!(refused.out, "");
+    assert_ends(refused, 64, "on time in UTC, the zone of the variable CRON_TZ");
+    let wildcard = format!("* {}", schedule.split_once(' ').unwrap().1);
+    for (variables, options) in [
+        (late, &[&schedule, "--timezone", "UTC"][..]),
+        (late, &[&schedule, "--timezone", "Asia/Tokyo"]),
+        (late, &[&schedule, "--polling"]),
+        (late, &[&wildcard]),
+        // A cron that ignores the variable, and a call that is late in both zones.
+        ([("TZ", "UTC"), ("CRON_TZ", "Asia/Tokyo")], &[&schedule]),
+        ([("TZ", "Asia/Tokyo"), ("CRON_TZ", "Asia/Dubai")], &[&schedule]),
+    ] {
+        let ended = ran_with(&World::new(), &variables, &[&["--schedule"], options].concat());
+        assert_eq!((ended.code(), &*ended.out), (0, "ran\n"), "{variables:?} {options:?}: {ended:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_host_in_a_second_zone_is_asked_for_one() {
+    const DAY: u64 = 86_400_000;
+    let (world, schedule) = (World::new(), due_now());
+    let minute: u64 = schedule.split_once(' ').unwrap().0.parse().unwrap();
+    let now = BootClock.wall_micros() / 60_000_000;
+    let local = (now - (now + 60 - minute) % 60) * 60_000;
+    let due = local - 9 * 3_600_000;
+    let run = json!({
+        "owner": "tokyo:1", "token": 1, "start_ms": due, "end": "succeeded", "period_ms": DAY, "until_ms": due + DAY - 60_000,
+        "due_ms": due, "local": { "zone": "Asia/Tokyo", "ms": local },
+    });
+    store(&world, [("job".into(), json!([run]))]).await;
+    let refused = ran_with(&world, &[("TZ", "UTC")], &["--schedule", &schedule]);
+    assert_eq!(refused.out, "");
+    assert_ends(refused, 64, "as with `--timezone Asia/Tokyo`");
+    let skipped = ran_with(&world, &[("TZ", "UTC")], &["--schedule", &schedule, "--timezone", "Asia/Tokyo"]);
+    assert_eq!((skipped.code(), &*skipped.out), (0, ""), "{skipped:?}");
 }
 
 #[test]

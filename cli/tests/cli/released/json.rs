@@ -378,9 +378,9 @@ fn history_of_old_jobs() {
         json(&world, &format!("history --prefix order/ --json --forget-older-than {options}"))
     };
     let job = |forgotten| json!([{ "name": "order/1", "last_run": STRING, "forgotten": forgotten }]);
-    assert_contains(&old("86400 --yes"), &json!([]));
+    assert_contains(&old("86400s --yes"), &json!([]));
     assert_contains(&old("0s"), &job(false));
-    assert_contains(&old("0 --yes"), &job(true));
+    assert_contains(&old("0s --yes"), &job(true));
     assert_contains(&old("0s"), &json!([]));
 }
 

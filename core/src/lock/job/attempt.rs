@@ -4,10 +4,8 @@ use std::ops::ControlFlow;
 use std::time::{Duration, SystemTime};
 
 use super::calendar::{Calendar, timestamp};
-use super::companion::{self, StoredCalendar};
-use super::history::{
-    End, History, KEYED_RUNS_KEPT, KEYS_KEPT, RUNS_KEPT, Run, StoredRun, owner_label, to_millis,
-};
+use super::companion::StoredCalendar;
+use super::history::{End, History, RUNS_KEPT, Run, StoredRun, owner_label, to_millis};
 use super::records::{Change, Scope, Texts};
 use super::schedule::{Occurrence, Schedule};
 use super::skip::LIKELY_CAUSE;
@@ -81,15 +79,24 @@ impl Attempt {
 
     fn occurrence(&self, history: &History) -> Result<Occurrence> {
         let job = &self.job;
+        if let Schedule::Calendar(calendar) = &job.schedule
+            && let Some(message) =
+                self.late_for(calendar).and_then(|_| calendar.crontab_conflict(self.called_ms))
+        {
+            return Err(Error::new(ErrorKind::Refused, "job", message).with("job", &job.name));
+        }
         job.schedule
             .occurrence(history, self.called_ms, job.now_ms())
             .map_err(|error| error.with("job", &job.name))
     }
 
-    /// Fails if an occurrence that still needs a run may no longer be started, because a later occurrence has started or its
-    /// attempts are used up.
+    /// Fails if an occurrence that still needs a run may no longer be started, because another time zone has settled it, a
+    /// later occurrence has started, or its attempts are used up.
     fn check_start(&self, occurrence: &Occurrence) -> Result<()> {
         let message = match (occurrence, self.job.attempts) {
+            (Occurrence { in_other_zone: Some((run, message)), .. }, _) if self.is_final(run) => {
+                message.clone()
+            }
             (Occurrence { due_ms: Some(due), overtaken_by: Some(later), .. }, _) => format!(
                 "this call is for {}, but the run for {} has already started; {}",
                 timestamp(*due),
@@ -110,24 +117,27 @@ impl Attempt {
         Err(Error::new(ErrorKind::Refused, "job", message).with("job", &self.job.name))
     }
 
+    async fn latest_run(&self, texts: Texts) -> Result<Option<Run>> {
+        let mut history = texts.parse(&self.job.name)?;
+        Box::pin(self.job.recall(&mut history)).await?;
+        let occurrence = self.occurrence(&history)?;
+        // Check whether another start is allowed only if the latest run has ended without settling the occurrence, because
+        // a run without an end may still succeed.
+        if occurrence.run.as_ref().is_some_and(|run| run.end().is_some() && !self.is_final(run)) {
+            self.check_start(&occurrence)?;
+        }
+        Ok(occurrence.run)
+    }
+
     /// Reads the latest run of this call's occurrence. Returns `None` if there is none, after a transient error, or if the
     /// engine does not answer by `deadline`.
     async fn peek(&self, deadline: Moment) -> Result<Option<Run>> {
         let job = &self.job;
-        let latest_run = |texts: Texts| {
-            let occurrence = self.occurrence(&texts.parse(&job.name)?)?;
-            // Check whether another start is allowed only if the latest run has ended without settling the occurrence, because
-            // a run without an end may still succeed.
-            if occurrence.run.as_ref().is_some_and(|run| run.end().is_some() && !self.is_final(run)) {
-                self.check_start(&occurrence)?;
-            }
-            Ok(occurrence.run)
-        };
         let read = job.client.call("job", async {
-            match latest_run(job.read_together().await?) {
+            match self.latest_run(job.read_together().await?).await {
                 // Read again, this time the companion record before the main record. If the companion was read later, it can
                 // count an attempt whose success the main record does not show yet.
-                Err(_) => latest_run(job.read().await?),
+                Err(_) => self.latest_run(job.read().await?).await,
                 run => run,
             }
         });
@@ -143,7 +153,7 @@ impl Attempt {
     ///
     /// # Errors
     /// As [`Job::history`], and [`Refused`](ErrorKind::Refused) if the last run is dated more than a period ahead of this clock,
-    /// or if the occurrence has used up its [attempts](Job::attempts).
+    /// if the occurrence has used up its [attempts](Job::attempts), or if the call shows that its [`Calendar`] needs a zone.
     ///
     /// # Cancel safety
     /// This method only reads, so it is safe to cancel.
@@ -241,7 +251,7 @@ impl Attempt {
         // Use the same start time in every retry, so that an earlier write with an unknown outcome is recognized if it
         // arrives late.
         let (start_ms, mut written, mut warnings) = (job.now_ms(), None, Vec::new());
-        let begin = job.update(Scope::Both, |texts| {
+        let begin = job.update(Scope::Start(lease), |texts| {
             lease.check()?;
             let mut history = texts.parse(&job.name)?;
             let last = history.runs().last();
@@ -253,19 +263,17 @@ impl Attempt {
                 return Ok(Change::Keep(Begin::Skipped(run.clone())));
             }
             if let Some(later) = last.filter(|run| run.token() > lease.peek_token()) {
-                return Err(fenced_out(lease, later));
+                return Err(fenced_out(lease, later.token().get(), later.owner()));
             }
             self.check_start(&occurrence)?;
             let run = self.new_run(lease, start_ms, &occurrence);
             // Keep the warnings from earlier rounds of this update, because a retry may find the companion record already
             // changed, and would not produce them again.
-            for warning in [
-                self.note_schedule(&mut history, &occurrence),
-                self.note_ambiguity(&mut history),
-                self.note_key(&mut history),
-            ] {
+            for warning in [self.note_schedule(&mut history, &occurrence), self.note_ambiguity(&mut history)]
+            {
                 warnings.extend(warning.filter(|warning| !warnings.contains(warning)));
             }
+            history.companion.make_room(job.schedule.key());
             written = Some((run.clone(), texts.main.clone()));
             let records = self.records(history, &run);
             let started = self.started(run, texts.main.clone(), &records, &warnings);
@@ -319,7 +327,7 @@ impl Attempt {
         let Schedule::Calendar(calendar) = &self.job.schedule else { return None };
         history.companion.calendar.as_ref().filter(|stored| !stored.has_warned)?;
         let cause = calendar
-            .ambiguity(self.called_ms)
+            .ambiguity(self.called_ms, self.job.is_polling)
             .or_else(|| self.steady_delay(history, calendar))
             .or_else(|| calendar.left_out_days(history.last_scheduled()?, self.called_ms))?;
         history.companion.calendar.as_mut()?.has_warned = true;
@@ -342,18 +350,6 @@ impl Attempt {
             .then(|| format!("its runs start {} min late; {LIKELY_CAUSE}", delay / 60_000))
     }
 
-    /// Makes room for the caller's `once_for` key among the keys that the job remembers. Returns a warning if the job has to
-    /// forget another key for that.
-    fn note_key(&self, history: &mut History) -> Option<String> {
-        let Job { name, schedule, .. } = &self.job;
-        let limit = if companion::name_of(name).is_some() { KEYS_KEPT } else { KEYED_RUNS_KEPT };
-        let ran = timestamp(history.companion.make_room(schedule.key(), limit)?);
-        Some(format!(
-            "`{name}` remembers {limit} keys, and has forgotten the one that ran at {ran}, which would run again; put the key into the \
-             job's name, or use `--schedule` for dates"
-        ))
-    }
-
     /// The records to write for the start of `run`. A job gets a companion record only once it has something to store that
     /// the main record cannot hold.
     fn records(&self, mut history: History, run: &Run) -> Texts {
@@ -364,10 +360,7 @@ impl Attempt {
             || history.companion.calendar.is_some()
             || self.job.attempts.is_some()
             || has_many_keys;
-        Texts {
-            main: Some(history.to_record()),
-            companion: is_needed.then(|| history.companion.into_record(run)),
-        }
+        Texts::new(Some(history.to_record()), is_needed.then(|| history.companion.into_record(run)))
     }
 
     fn new_run(&self, lease: &Lease, start_ms: u64, occurrence: &Occurrence) -> Run {
@@ -383,6 +376,7 @@ impl Attempt {
             until_ms: occurrence.until_ms,
             at_most_once: job.at_most_once,
             due_ms: occurrence.due_ms,
+            local: occurrence.local.clone(),
             stopped: false,
         }))
     }
@@ -399,13 +393,11 @@ impl Attempt {
     }
 }
 
-fn fenced_out(lease: &Lease, later: &Run) -> Error {
+pub(super) fn fenced_out(lease: &Lease, token: u64, owner: &str) -> Error {
     let message = format!(
-        "the job's record has the token {}, above this hold's {}: {} has taken the lock over, or the engine's tokens have gone back; \
+        "the job's record has the token {token}, above this hold's {}: {owner} has taken the lock over, or the engine's tokens have gone back; \
          after `leasehold move`, keep using its configuration file; otherwise, if this repeats, remove the record with `leasehold history --forget`",
-        later.token(),
-        lease.peek_token(),
-        later.owner()
+        lease.peek_token()
     );
     Error::new(ErrorKind::Refused, "job", message).with("job", lease.name())
 }
@@ -416,9 +408,8 @@ impl Started {
         self.run.scheduled()
     }
 
-    /// The warnings about this start. There is one if the start makes the job forget an old key, changes the stored schedule or
-    /// takes the place of the next regular run, or if the schedule is ambiguous. [`Job::run`] reports them as
-    /// [warnings](crate::warnings).
+    /// The warnings about this start. There is one if the start changes the stored schedule or takes the place of the next regular
+    /// run, or if the schedule is ambiguous. [`Job::run`] reports them as [warnings](crate::warnings).
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }
@@ -430,7 +421,7 @@ impl Started {
         let Self { job, record, before, .. } = self;
         // The companion stays, as after a crash between the two writes of a start. It does not count this run yet.
         let change = |texts: &Texts| {
-            let restored = Texts { main: before.clone(), companion: None };
+            let restored = Texts::new(before.clone(), None);
             Ok(if texts.main == record { Change::Write(restored, ()) } else { Change::Keep(()) })
         };
         job.update(Scope::Main(record.clone()), change).await
@@ -460,7 +451,7 @@ impl Started {
                 return Err(Error::new(ErrorKind::Lost, "job", message).with("job", &job.name));
             };
             *last = ended.clone();
-            Ok(Change::Write(Texts { main: Some(history.to_record()), companion: None }, ()))
+            Ok(Change::Write(Texts::new(Some(history.to_record()), None), ()))
         };
         job.update(Scope::Main(record), change).await
     }

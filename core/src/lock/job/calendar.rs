@@ -9,6 +9,7 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 
 use super::history::{Run, from_millis, to_millis};
+use super::zone::Source;
 use super::{dialect, zone};
 use crate::error::{Error, ErrorKind, Result};
 
@@ -28,8 +29,10 @@ pub(super) const REFERENCE_MS: u64 = 1_767_225_600_000;
 pub struct Calendar {
     expression: String,
     cron: Arc<Cron>,
-    zone: TimeZone,
-    has_default_zone: bool,
+    pub(super) zone: TimeZone,
+    pub(super) source: Source,
+    /// Whether the time of day has no wildcard.
+    pub(super) has_fixed_times: bool,
 }
 
 /// A scheduled time and the one after it, in milliseconds since 1970.
@@ -77,6 +80,9 @@ impl Calendar {
     /// such as `@daily`. `zone` is an IANA name such as `Europe/Berlin`. Without one, a leading `CRON_TZ=ZONE` applies, or else this
     /// host's zone.
     ///
+    /// Without a zone, a call fails with [`Refused`](ErrorKind::Refused) if it would repeat a fixed local time that a host in another
+    /// zone has run, or if it is late in this host's zone and on time in that of the variable `CRON_TZ`.
+    ///
     /// # Errors
     /// [`InvalidInput`](ErrorKind::InvalidInput) for a bad expression, one that is never due, and an unknown zone.
     pub fn new(expression: &str, zone: Option<&str>) -> Result<Self> {
@@ -97,15 +103,33 @@ impl Calendar {
         let expression = fields.join(" ");
         let cron = dialect::parse(fields)
             .map_err(|why| invalid(format!("the schedule `{expression}` is invalid: {why}")))?;
-        let has_default_zone = zone.or(inline).is_none();
+        let source = if zone.or(inline).is_some() { Source::Given } else { Source::Host };
         let zone = zone.or(inline).map_or_else(zone::host, zone::named)?;
-        let calendar = Self { expression, cron: Arc::new(cron), zone, has_default_zone };
+        let calendar = Self {
+            expression,
+            cron: Arc::new(cron),
+            zone,
+            source,
+            has_fixed_times: dialect::has_fixed_times(fields),
+        };
         match calendar.after(REFERENCE_MS) {
             Some(_) => Ok(calendar),
             None => {
                 Err(invalid(format!("the schedule {calendar} is never due; check its day and its month")))
             }
         }
+    }
+
+    /// Declares that the user did not choose the zone, which is the default of a runtime such as the JVM. Not part of the stable API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_assumed_zone(self) -> Self {
+        Self { source: Source::Runtime, ..self }
+    }
+
+    /// The same expression in another zone.
+    pub(super) fn in_zone(&self, zone: TimeZone) -> Self {
+        Self { zone, ..self.clone() }
     }
 
     /// The cron expression, without a zone.
@@ -131,17 +155,20 @@ impl Calendar {
 
     /// If a scheduler may interpret the expression or the zone differently in the year after `ms`, describes the difference
     /// and the remedy.
-    pub(super) fn ambiguity(&self, ms: u64) -> Option<String> {
+    pub(super) fn ambiguity(&self, ms: u64, is_polling: bool) -> Option<String> {
         // 24 steps of 15 days and an hour visit every month, weekday and hour.
         let samples = (0..24).map(|step| ms + step * 361 * 3_600_000);
-        let by_zone = zone::alternatives(&self.zone, self.has_default_zone).find_map(|(zone, text)| {
-            let other = Self { zone, ..self.clone() };
-            let differs = |ms| {
-                other.zone.to_offset(timestamp(ms)) != self.zone.to_offset(timestamp(ms))
-                    && other.after(ms) != self.after(ms)
-            };
-            samples.clone().any(differs).then_some(text)
-        });
+        // With fixed times, the time of a call shows whether its scheduler follows `CRON_TZ`, unless the caller polls.
+        let suspects_crontab = is_polling || !self.has_fixed_times;
+        let by_zone =
+            zone::alternatives(&self.zone, self.source, suspects_crontab).find_map(|(zone, text)| {
+                let other = self.in_zone(zone);
+                let differs = |ms| {
+                    other.zone.to_offset(timestamp(ms)) != self.zone.to_offset(timestamp(ms))
+                        && other.after(ms) != self.after(ms)
+                };
+                samples.clone().any(differs).then_some(text)
+            });
         dialect::ambiguity(&self.expression, &self.cron)
             .into_iter()
             .chain(by_zone)
@@ -177,7 +204,7 @@ impl Calendar {
 
     /// The slot that a run counts for. If the run had another schedule, that is the slot in which it started.
     pub(super) fn slot_of(&self, run: &Run) -> Option<Slot> {
-        self.own_slot(run).or_else(|| self.slot(run.0.start_ms))
+        self.slot_by_local_time(run).or_else(|| self.own_slot(run)).or_else(|| self.slot(run.0.start_ms))
     }
 
     pub(super) fn after(&self, ms: u64) -> Option<u64> {

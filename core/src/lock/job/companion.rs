@@ -1,24 +1,40 @@
-//! The companion: a job's second record, `NAME#leasehold-job`. It stores the job's calendar, its older keys, and how often
+//! The companion: a job's second record, `NAME#leasehold-job`. It stores the job's calendar, its last 1,000 keys, and how often
 //! each occurrence was started.
 //!
 //! These cannot go into the main record, because older versions of leasehold would drop them when they write it. A start
 //! writes the companion first. The companion summarizes only runs that the main record already has, so a crash between the
 //! two writes cannot mark an occurrence as settled.
 
+use std::collections::HashSet;
+
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh64::xxh64;
 
-use super::history::{End, RUNS_KEPT, Run, StoredRun, VERSION};
-use crate::name::Name;
+use super::history::{End, KEYS_KEPT, RUNS_KEPT, Run, StoredRun, VERSION};
+use crate::name::{JOB_SUFFIX, NAME_BYTES_MAX, Name};
 use crate::token::Token;
 
-/// The companion's name; `None` if the job's name leaves no room for the suffix.
-pub(super) fn name_of(job: &Name) -> Option<Name> {
-    job.companion("job")
+/// The bit of `warned_ms` that marks a job with an [archive](super::archive). Scheduled times are whole seconds, so it is free.
+/// Release 0.8 would drop a new field when it writes the companion, but keeps this one until it forgets the job.
+const HAS_ARCHIVE: u64 = 1;
+
+pub(super) fn name_of(job: &Name) -> Name {
+    with_suffix(job, JOB_SUFFIX, JOB_SUFFIX.len())
+}
+
+/// The job's name with a suffix. If the name leaves fewer than `room` bytes for that, a hash replaces its end.
+pub(super) fn with_suffix(job: &Name, suffix: &str, room: usize) -> Name {
+    let (job, limit) = (job.as_str(), NAME_BYTES_MAX - room);
+    let name = if job.len() <= limit {
+        format!("{job}{suffix}")
+    } else {
+        format!("{}{:016x}{suffix}", &job[..job.floor_char_boundary(limit - 16)], hash(job))
+    };
+    Name::new(&name).expect("the suffix fits")
 }
 
 pub(super) fn is_companion(name: &Name) -> bool {
-    name.as_str().ends_with("#leasehold-job")
+    name.as_str().ends_with(JOB_SUFFIX)
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -33,9 +49,10 @@ pub(super) struct Companion {
     counted: (u64, u64),
     /// The `until_ms` of the latest occurrence with a period, and how often that occurrence was started.
     latest: (u64, u32),
-    /// The remembered `once_for` keys, in the order of their last runs.
-    keys: Vec<Key>,
-    /// The latest scheduled time for which a call has emitted the warning that it came late and was skipped.
+    /// The latest `once_for` keys, in the order of their last runs.
+    pub(super) keys: Vec<Key>,
+    /// The latest scheduled time for which a call has emitted the warning that it came late and was skipped. It also
+    /// has the bit [`HAS_ARCHIVE`].
     #[serde(skip_serializing_if = "Option::is_none")]
     warned_ms: Option<u64>,
 }
@@ -51,16 +68,16 @@ pub(super) struct StoredCalendar {
     pub(super) has_warned: bool,
 }
 
-/// The last run for one `once_for` key. It is stored as 43 hexadecimal digits, so that [`KEYS_KEPT`](super::KEYS_KEPT) of these
+/// The last run for one `once_for` key. It is stored as 43 hexadecimal digits, so that [`KEYS_KEPT`] of these
 /// fit into a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-struct Key {
-    hash: u64,
-    token: Token,
-    start_secs: u64,
-    starts: u32,
-    is_success: bool,
+pub(super) struct Key {
+    pub(super) hash: u64,
+    pub(super) token: Token,
+    pub(super) start_secs: u64,
+    pub(super) starts: u32,
+    pub(super) is_success: bool,
     at_most_once: bool,
 }
 
@@ -91,7 +108,7 @@ impl TryFrom<String> for Key {
     }
 }
 
-fn hash(key: &str) -> u64 {
+pub(super) fn hash(key: &str) -> u64 {
     xxh64(key.as_bytes(), 0)
 }
 
@@ -157,12 +174,28 @@ impl Companion {
         Some((Run(Box::new(run)), found.starts))
     }
 
-    /// Forgets the oldest keys, so that `limit` keys remain, including the one that starts now. Returns when the last
-    /// forgotten key ran.
-    pub(super) fn make_room(&mut self, key: Option<&str>, limit: usize) -> Option<u64> {
-        let is_new = key.is_some_and(|key| self.key(key).is_none());
-        let excess = (self.keys.len() + usize::from(is_new)).saturating_sub(limit);
-        self.keys.drain(..excess).next_back().map(|key| key.start_secs * 1000)
+    pub(super) fn has_archive(&self) -> bool {
+        self.warned_ms.is_some_and(|bits| bits & HAS_ARCHIVE != 0)
+    }
+
+    pub(super) fn mark_archive(&mut self) {
+        *self.warned_ms.get_or_insert(0) |= HAS_ARCHIVE;
+    }
+
+    /// Whether the job has an archive, or needs one for its next key.
+    pub(super) fn needs_archive(&self) -> bool {
+        self.has_archive() || self.keys.len() >= KEYS_KEPT
+    }
+
+    /// How many of the oldest keys a start drops, depending on whether it adds one.
+    pub(super) fn excess(&self, adds_key: bool) -> usize {
+        (self.keys.len() + usize::from(adds_key)).saturating_sub(KEYS_KEPT)
+    }
+
+    /// Drops the oldest keys to make room for the one that starts now. They must be in the archive.
+    pub(super) fn make_room(&mut self, key: Option<&str>) {
+        let excess = self.excess(key.is_some_and(|key| self.key(key).is_none()));
+        self.keys.drain(..excess);
     }
 
     /// The record that the start of `run` writes.
@@ -175,7 +208,16 @@ impl Companion {
 /// Returns `record` with a note that the warning about a late call has been emitted for the scheduled time `due_ms`. `None` if
 /// the record is damaged.
 pub(super) fn with_warning(record: &str, due_ms: u64) -> Option<String> {
-    serde_json::to_string(&Companion { warned_ms: Some(due_ms), ..serde_json::from_str(record).ok()? }).ok()
+    let old: Companion = serde_json::from_str(record).ok()?;
+    let warned_ms = Some(due_ms | (old.warned_ms.unwrap_or(0) & HAS_ARCHIVE));
+    serde_json::to_string(&Companion { warned_ms, ..old }).ok()
+}
+
+/// Returns `record` without the keys that have these hashes. `None` if the record is damaged.
+pub(super) fn without_keys(record: &str, hashes: &HashSet<u64>) -> Option<String> {
+    let mut companion: Companion = serde_json::from_str(record).ok()?;
+    companion.keys.retain(|key| !hashes.contains(&key.hash));
+    serde_json::to_string(&companion).ok()
 }
 
 fn summary(owner: &str, token: Token, start_ms: u64, end: End) -> StoredRun {
@@ -190,6 +232,7 @@ fn summary(owner: &str, token: Token, start_ms: u64, end: End) -> StoredRun {
         until_ms: None,
         at_most_once: false,
         due_ms: None,
+        local: None,
         stopped: false,
     }
 }
@@ -197,7 +240,7 @@ fn summary(owner: &str, token: Token, start_ms: u64, end: End) -> StoredRun {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::job::{History, KEYS_KEPT, RECORD_BYTES_MAX};
+    use crate::job::{History, RECORD_BYTES_MAX};
 
     #[test]
     fn the_largest_companion_fits_into_a_record_and_is_a_history_in_format_1() {

@@ -7,7 +7,7 @@ const WEEKDAYS: [&str; 7] = ["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"];
 
 pub(super) fn parse(fields: &[&str]) -> Result<Cron, String> {
     const FORMS: &str = "write minute, hour, day, month and weekday in quotes, such as '0 20 * * 1-5', optionally after a second, or a macro such as @daily";
-    let has_fixed_times = fields.len() >= 5 && fields.iter().rev().skip(3).all(|field| is_fixed(field));
+    let has_fixed_times = fields.len() >= 5 && has_fixed_times(fields);
     let parser = CronParser::builder()
         .sloppy_ranges(true)
         .fixed_time_rule(if has_fixed_times { FixedTimeRule::All } else { FixedTimeRule::NoWildcard })
@@ -26,6 +26,14 @@ pub(super) fn parse(fields: &[&str]) -> Result<Cron, String> {
             format!("{}; {remedy}", error.to_string().trim_end_matches('.'))
         }),
         _ => Err(format!("expected 5 or 6 fields, and found {}; {FORMS}", fields.len())),
+    }
+}
+
+/// Whether the time of day in a valid expression has no wildcard.
+pub(super) fn has_fixed_times(fields: &[&str]) -> bool {
+    match fields {
+        [name] => !name.eq_ignore_ascii_case("@hourly"),
+        _ => fields.iter().rev().skip(3).all(|field| is_fixed(field)),
     }
 }
 

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::calendar::implied_due;
 use super::companion::Companion;
+use super::local::LocalTime;
 use crate::engine::QueueView;
 use crate::error::{Error, ErrorKind, Result};
 use crate::name::Name;
@@ -15,10 +16,10 @@ use crate::token::Token;
 
 /// A history has at least this many of the latest runs.
 pub const RUNS_KEPT: usize = 20;
-/// A job remembers this many of the latest [keys](super::Job::once_for).
+/// A job with more [keys](super::Job::once_for) than this stores them in further records, and a call sends a few more requests.
 pub const KEYS_KEPT: usize = 1000;
 /// The main record keeps the last run of this many keys. Older keys are only in the companion record.
-pub(super) const KEYED_RUNS_KEPT: usize = 50;
+const KEYED_RUNS_KEPT: usize = 50;
 /// The longest key, in bytes of UTF-8. A longer owner is cut to the same length.
 pub const KEY_BYTES_MAX: usize = 100;
 
@@ -90,6 +91,9 @@ pub(super) struct StoredRun {
     pub(super) at_most_once: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) due_ms: Option<u64>,
+    /// If the job's calendar has fixed times, the local time of `due_ms`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) local: Option<LocalTime>,
     /// Set, together with an `end` of `Failed`, to store [`End::Stopped`], because older versions reject an unknown value in
     /// `end`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -234,7 +238,7 @@ impl History {
     }
 }
 
-fn decode<T: serde::de::DeserializeOwned>(name: &Name, record: &str) -> Result<T> {
+pub(super) fn decode<T: serde::de::DeserializeOwned>(name: &Name, record: &str) -> Result<T> {
     let corrupt = |cause: serde_json::Error| {
         let message = "the job's record is damaged; restore it from a backup, or remove it with `leasehold history --forget`";
         Error::new(ErrorKind::Corrupt, "job", message).with("job", name).with_source(cause)
@@ -307,6 +311,7 @@ mod tests {
                 until_ms: period_ms,
                 at_most_once: true,
                 due_ms: period_ms,
+                local: None,
                 stopped: !End::is_success(end),
             }))
         };

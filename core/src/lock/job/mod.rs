@@ -20,11 +20,13 @@
 //! A host can die after the work and before its end is recorded. The work then runs again, unless it is
 //! [`at_most_once`](Job::at_most_once). Exactly once needs a fence or idempotent work.
 
+mod archive;
 mod attempt;
 mod calendar;
 mod companion;
 mod dialect;
 mod history;
+mod local;
 mod old;
 mod outlook;
 mod phase;
@@ -42,7 +44,7 @@ use std::time::{Duration, SystemTime};
 use super::{Guard, Lease, Mode, acquire, terms, timeout};
 use crate::client::{Client, Request, Terms, Timeout};
 use crate::engine::{ListingHandle, Query};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::name::Name;
 use crate::testing::Target;
 use crate::warnings;
@@ -190,8 +192,8 @@ impl Job {
         self
     }
 
-    /// Runs the job once for this key, such as a date or a migration's version. The job remembers its last [`KEYS_KEPT`]
-    /// keys, and a start that makes it forget one [warns](Started::warnings). This option replaces a calendar or a period.
+    /// Runs the job once for this key, such as a date or a migration's version. The job remembers each key until it is
+    /// [forgotten](Self::forget). This option replaces a calendar or a period.
     #[must_use]
     pub fn once_for(mut self, key: &str) -> Self {
         self.schedule = Schedule::Key(key.to_owned());
@@ -310,7 +312,7 @@ impl Job {
             _ if self.is_polling && !matches!(self.schedule, Schedule::Calendar(_)) => {
                 "`polling` needs a calendar; add `schedule`, or leave it out"
             }
-            _ if needs_companion && companion::name_of(&self.name).is_none() => {
+            _ if needs_companion && self.name.companion("job").is_none() => {
                 "the name of a job with a schedule or attempts has at most 241 bytes; shorten it"
             }
             _ if companion::is_companion(&self.name) => {
@@ -347,7 +349,7 @@ impl Job {
         Ok(queue.is_some_and(|queue| run.holds(&queue)))
     }
 
-    /// Removes the job's record, even a damaged one, so that the next call runs. Returns whether there was one.
+    /// Removes the job's record, even a damaged one, and all its keys, so that the next call runs. Returns whether there was one.
     ///
     /// # Errors
     /// As [`Client::jobs`].
@@ -358,9 +360,12 @@ impl Job {
         let mut existed = false;
         self.update(Scope::Both, |texts| {
             existed |= texts.main.is_some();
-            Ok(Change::Write(Texts::default(), existed))
+            Ok(Change::Write(Texts::default(), ()))
         })
-        .await
+        .await?;
+        // The keys are void by now, so this only frees their space.
+        Box::pin(self.remove_archive()).await.map_err(|error| error.with_outcome(Outcome::Unknown))?;
+        Ok(existed)
     }
 
     /// Returns a warning with its remedy if the server can lose this job's record. The job would then run again.

@@ -5,28 +5,34 @@ use std::time::Duration;
 
 use futures_util::future::join;
 
-use super::{History, Job, JobStore, Jobs, Records, companion};
+use super::{History, Job, JobStore, Jobs, Records, archive, companion};
 use crate::engine::{ListingHandle, Query};
 use crate::error::{Error, ErrorKind, Outcome, Result};
+use crate::lock::Lease;
 use crate::name::Name;
 use crate::util::backoff::Backoff;
 
 /// How long a change of a record is retried.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRIES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 /// A job's stored records. `None` stands for no record.
 #[derive(Debug, Default)]
 pub(super) struct Texts {
     pub(super) main: Option<String>,
     pub(super) companion: Option<String>,
+    /// What the two texts and the archive say, if the records were read for a [start](Scope::Start).
+    history: Option<History>,
 }
 
 /// Which records a change concerns.
-pub(super) enum Scope {
+pub(super) enum Scope<'a> {
     /// Only the main record. If its expected text is given, the first compare-and-set uses that text, and the record is read
     /// only if that attempt fails.
     Main(Option<String>),
     Both,
+    /// Both records, for a start under this lease. Reading them also brings the job's [archive](super::archive) up to date.
+    Start(&'a Lease),
 }
 
 /// What [`Job::update`] does with the records, and its result.
@@ -36,7 +42,14 @@ pub(super) enum Change<T> {
 }
 
 impl Texts {
+    pub(super) fn new(main: Option<String>, companion: Option<String>) -> Self {
+        Self { main, companion, history: None }
+    }
+
     pub(super) fn parse(&self, name: &Name) -> Result<History> {
+        if let Some(history) = &self.history {
+            return Ok(history.clone());
+        }
         let Some(main) = &self.main else { return Ok(History::default()) };
         History::parse(name, main)?.with_companion(name, self.companion.as_deref())
     }
@@ -81,19 +94,20 @@ pub(super) async fn page(store: &dyn JobStore, query: &Query, handle: &ListingHa
     with_companions(store, store.list_with(query, handle).await?).await
 }
 
-/// Pairs each main record with its companion, and reads the companions that lie beyond the page.
+/// Pairs each main record with its companion, and reads the companions that lie outside the page. The next page starts
+/// after the archive in which this one ends, if any.
 async fn with_companions(store: &dyn JobStore, Records { records, next }: Records) -> Result<Page> {
     let (mut companions, mains): (BTreeMap<_, _>, BTreeMap<_, _>) =
         records.into_iter().partition(|(name, _)| companion::is_companion(name));
     let mut jobs = Vec::new();
     for (name, main) in mains {
-        let companion = match companion::name_of(&name) {
-            Some(name) if next.as_ref().is_some_and(|end| name > *end) => store.read(&name).await?,
-            name => name.and_then(|name| companions.remove(&name)),
-        };
-        jobs.push((name, Texts { main: Some(main), companion }));
+        let other = companion::name_of(&name);
+        let is_outside =
+            next.as_ref().is_some_and(|end| other > *end) || !other.as_str().starts_with(name.as_str());
+        let companion = if is_outside { store.read(&other).await? } else { companions.remove(&other) };
+        jobs.push((name, Texts::new(Some(main), companion)));
     }
-    Ok((jobs, next))
+    Ok((jobs, next.map(|next| archive::end_of(&next).filter(|end| *end > next).unwrap_or(next))))
 }
 
 impl Job {
@@ -103,7 +117,7 @@ impl Job {
         match self.read_companion().await {
             Err(error) if error.is_transient() => Err(error),
             // If both reads are refused, report the main record's error, which names the job itself.
-            companion => Ok(Texts { main: self.read_main().await?, companion: companion? }),
+            companion => Ok(Texts::new(self.read_main().await?, companion?)),
         }
     }
 
@@ -111,7 +125,7 @@ impl Job {
     /// the result.
     pub(super) async fn read_together(&self) -> Result<Texts> {
         let (companion, main) = join(self.read_companion(), self.read_main()).await;
-        Ok(Texts { main: main?, companion: companion? })
+        Ok(Texts::new(main?, companion?))
     }
 
     async fn read_main(&self) -> Result<Option<String>> {
@@ -119,8 +133,7 @@ impl Job {
     }
 
     async fn read_companion(&self) -> Result<Option<String>> {
-        let Some(name) = companion::name_of(&self.name) else { return Ok(None) };
-        self.client.job_store()?.read(&name).await
+        self.client.job_store()?.read(&companion::name_of(&self.name)).await
     }
 
     /// Replaces each record that differs between `old` and `new` by compare-and-set, the companion first. Returns false if a
@@ -128,8 +141,10 @@ impl Job {
     async fn write(&self, old: &Texts, new: &Texts, has_written: &mut bool) -> Result<bool> {
         let store = self.client.job_store()?;
         let companion = (companion::name_of(&self.name), &old.companion, &new.companion);
-        for (name, old, new) in [companion, (Some(self.name.clone()), &old.main, &new.main)] {
-            let Some(name) = name.filter(|_| old != new) else { continue };
+        for (name, old, new) in [companion, (self.name.clone(), &old.main, &new.main)] {
+            if old == new {
+                continue;
+            }
             let was_in_doubt = std::mem::replace(has_written, true);
             let swapped = store.swap(&name, old.as_deref(), new.as_deref()).await;
             if swapped.as_ref().is_err_and(|error| error.outcome() == Outcome::NotApplied) {
@@ -142,23 +157,45 @@ impl Job {
         Ok(true)
     }
 
+    /// Repeats an idempotent request after a transient error.
+    pub(super) async fn retry<T, F: Future<Output = Result<T>>>(&self, request: impl Fn() -> F) -> Result<T> {
+        let (clock, mut backoff) = (self.client.clock(), RETRIES);
+        let deadline = clock.now() + UPDATE_TIMEOUT;
+        loop {
+            match self.client.call("job", request()).await {
+                Err(error) if error.is_transient() && clock.now() < deadline => {}
+                result => return result,
+            }
+            clock.sleep_until(clock.now() + backoff.next_delay()).await;
+        }
+    }
+
     /// Reads the records and applies `decide` to them by compare-and-set. After a conflict or a transient error it starts again, so
     /// `decide` must recognize its own earlier write.
     pub(super) async fn update<T>(
         &self,
-        mut scope: Scope,
+        mut scope: Scope<'_>,
         mut decide: impl FnMut(&Texts) -> Result<Change<T>>,
     ) -> Result<T> {
         let clock = self.client.clock();
-        let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
+        let mut backoff = RETRIES;
         let (mut cause, mut has_written) = (None, false);
         let attempts = self.client.call("job", async {
             loop {
                 let attempt = async {
                     let old = match &mut scope {
-                        Scope::Main(None) => Texts { main: self.read_main().await?, companion: None },
-                        Scope::Main(known) => Texts { main: known.take(), companion: None },
+                        Scope::Main(None) => Texts::new(self.read_main().await?, None),
+                        Scope::Main(known) => Texts::new(known.take(), None),
                         Scope::Both => self.read().await?,
+                        Scope::Start(lease) => {
+                            let texts = self.read().await?;
+                            lease.check()?;
+                            let mut history = texts.parse(&self.name)?;
+                            if !Box::pin(self.archive(&mut history, lease)).await? {
+                                return Ok(None);
+                            }
+                            Texts { history: Some(history), ..texts }
+                        }
                     };
                     Ok::<_, Error>(match decide(&old)? {
                         Change::Keep(result) => Some(result),

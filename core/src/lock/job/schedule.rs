@@ -6,6 +6,7 @@ use jiff::tz::TimeZone;
 
 use super::calendar::{Calendar, EARLY_MAX, timestamp};
 use super::history::{History, KEY_BYTES_MAX, Run};
+use super::local::LocalTime;
 use crate::error::{Error, ErrorKind, Result};
 use crate::url::format_duration;
 
@@ -43,6 +44,10 @@ pub(super) struct Occurrence {
     /// occurrence, if one has already started.
     pub(super) due_ms: Option<u64>,
     pub(super) overtaken_by: Option<u64>,
+    /// If the calendar has fixed times, `local` is the occurrence's local time. If the caller gave no zone, `in_other_zone` is the
+    /// latest run for that local time in another zone, with the message for a call that would repeat it.
+    pub(super) local: Option<LocalTime>,
+    pub(super) in_other_zone: Option<(Run, String)>,
 }
 
 impl Schedule {
@@ -127,13 +132,24 @@ fn by_calendar(calendar: &Calendar, history: &History, called_ms: u64, now_ms: u
         period_ms: Some(slot.period()),
         until_ms: Some(slot.until()),
         due_ms: Some(slot.due),
+        local: calendar.local_time(slot.due),
         ..Occurrence::default()
     };
     let Some(last) = history.last_scheduled() else { return Ok(found) };
     check_date(last, slot.period().max(EARLY_MAX.as_millis() as u64), now_ms)?;
-    for run in history.runs().iter().filter(|run| run.period().is_some()) {
-        match calendar.slot_of(run).map(|slot| slot.due) {
-            Some(due) if due == slot.due => (found.run, found.starts) = (Some(run.clone()), found.starts + 1),
+    for run in history.scheduled_runs() {
+        if let Some(message) = found.local.as_ref().and_then(|own| calendar.repetition(own, &run)) {
+            found.in_other_zone = Some((run.clone(), message));
+        }
+        // Under other rules for the zone, a run for a later time can be due within this slot. Its success settles this slot too.
+        let is_early = run.is_success()
+            && run.0.due_ms.is_some_and(|due| (slot.due..slot.next).contains(&due))
+            && calendar.slot_by_local_time(&run).is_some();
+        match calendar.slot_of(&run).map(|slot| slot.due) {
+            Some(due) if due == slot.due || due > slot.due && is_early => {
+                found.run = found.run.filter(Run::is_success).or(Some(run));
+                found.starts += 1;
+            }
             Some(due) if due > slot.due => found.overtaken_by = Some(due),
             _ => {}
         }

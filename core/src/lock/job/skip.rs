@@ -148,9 +148,7 @@ impl Attempt {
     /// Records in the job's companion record that this call emits the warning about a late call for the scheduled time `due`.
     /// Returns false if another call has already done so.
     async fn claim_warning(&self, due: u64) -> Result<bool> {
-        let (client, Some(name)) = (&self.job.client, companion::name_of(&self.job.name)) else {
-            return Ok(true);
-        };
+        let (client, name) = (&self.job.client, companion::name_of(&self.job.name));
         let store = client.job_store()?;
         loop {
             let old = client.call("job", store.read(&name)).await?;
@@ -169,7 +167,7 @@ impl Attempt {
         let Schedule::Calendar(calendar) = &self.job.schedule else { return None };
         let due = self.late_for(calendar)?;
         self.in_time(self.claim_warning(due)).await.unwrap_or(true).then(|| {
-            let cause = calendar.ambiguity(due).unwrap_or_else(|| LIKELY_CAUSE.to_owned());
+            let cause = calendar.ambiguity(due, false).unwrap_or_else(|| LIKELY_CAUSE.to_owned());
             format!(
                 "the job `{}` was skipped at {}, long after its scheduled time {} ({calendar}): {cause}; if such calls are intended, set the \
                  option `polling` (`--polling`)",

@@ -5,6 +5,15 @@ use jiff::tz::{Offset, TimeZone, TimeZoneDatabase};
 use super::calendar::{REFERENCE_MS, invalid, timestamp};
 use crate::error::Result;
 
+/// Where the zone of a schedule comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    Given,
+    Host,
+    /// The default of a language's runtime, which the schedulers in that runtime use too.
+    Runtime,
+}
+
 /// Looks up a zone by name. The host's time zone database is preferred to the bundled one, because the host's scheduler uses
 /// it. The aliases of UTC always come from the bundled one, because a mounted `/etc/localtime` often hides the host's file
 /// for them.
@@ -38,19 +47,26 @@ fn is_utc(zone: &TimeZone) -> bool {
     zone.to_offset(since) == Offset::UTC && zone.following(since).next().is_none()
 }
 
+/// The zone in the variable `CRON_TZ`. Some crons follow it, and others only pass it on.
+pub(super) fn of_crontab() -> Option<TimeZone> {
+    named(&std::env::var("CRON_TZ").ok()?).ok()
+}
+
 /// The zones that a scheduler may be using instead of `zone`, each with a text that gives the cause and the remedy. They may
 /// have the same rules as `zone`.
-pub(super) fn alternatives(zone: &TimeZone, is_default: bool) -> impl Iterator<Item = (TimeZone, String)> {
+pub(super) fn alternatives(
+    zone: &TimeZone,
+    source: Source,
+    suspects_crontab: bool,
+) -> impl Iterator<Item = (TimeZone, String)> {
     let name = zone.iana_name().unwrap_or("UTC");
-    let variable = |variable| std::env::var(variable).ok().filter(|_| is_default);
     let remedy = |zone: &str| format!("give the job its scheduler's zone, as with `--timezone {zone}`");
-    let of_crontab = variable("CRON_TZ").and_then(|other| {
-        Some((
-            named(&other).ok()?,
-            format!("some crons follow the variable CRON_TZ, which is {other}; {}", remedy(&other)),
-        ))
+    let of_crontab = of_crontab().filter(|_| source == Source::Host && suspects_crontab).map(|zone| {
+        let other = zone.iana_name().unwrap_or("UTC");
+        let text = format!("some crons follow the variable CRON_TZ, which is {other}; {}", remedy(other));
+        (zone, text)
     });
-    let of_system = variable("TZ").and_then(|_| {
+    let of_system = std::env::var("TZ").ok().filter(|_| source == Source::Host).and_then(|_| {
         let zone = TimeZone::tzif("localtime", &std::fs::read("/etc/localtime").ok()?).ok()?;
         let link = std::fs::read_link("/etc/localtime").unwrap_or_default();
         let other = link.to_str().and_then(|path| path.split_once("zoneinfo/")).map_or("ZONE", |(_, other)| other);

@@ -13,11 +13,11 @@ fn berlin(expression: &str) -> Calendar {
 }
 
 /// A time in UTC in 2027, such as `01-04 19:00`, which is a Monday.
-fn at(text: &str) -> u64 {
+pub(super) fn at(text: &str) -> u64 {
     format!("2027-{text}Z").parse::<jiff::Timestamp>().unwrap().as_millisecond() as u64
 }
 
-fn time(ms: u64) -> SystemTime {
+pub(super) fn time(ms: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_millis(ms)
 }
 
@@ -328,7 +328,7 @@ async fn without_the_fields_that_earlier_releases_drop_a_stop_is_a_failure_and_k
     assert_eq!(ends(&job).await, [Some(End::Stopped)]);
     let store = hosts.client.engine().jobs().unwrap();
     let record = store.read(&name).await.unwrap().unwrap();
-    let older = record.replace(&format!(r#","due_ms":{due},"stopped":true"#), "");
+    let older = format!("{}}}]}}", record.split_once(r#","due_ms":"#).unwrap().0);
     assert!(store.swap(&name, Some(&record), Some(&older)).await.unwrap());
     assert_eq!(ends(&job).await, [Some(End::Failed)]);
     assert_eq!(job.history().await.unwrap().runs()[0].scheduled(), Some(time(due)));

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use futures_util::future::{ready, try_join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use leasehold::job::{End, JobStore, RECORD_BYTES_MAX, Ran, Run};
+use leasehold::job::{End, JobStore, KEYS_KEPT, RECORD_BYTES_MAX, Ran, Run};
 use leasehold::{Client, ErrorKind, ListingHandle, NAME_BYTES_MAX, Name, Query};
+use serde_json::json;
 
 use crate::broken::{jobs, with};
 use crate::probe::LONG;
@@ -30,6 +31,8 @@ pub(crate) fn tests() -> Vec<Test> {
             .catches("holds the lock for a record", with::<jobs::HoldsTheLock>)
             .catches("removes the record with the lock", with::<jobs::EndsWithTheLock>),
         test!("jobs", a_job_runs_once_or_is_refused)
+            .catches("removes the record with the lock", with::<jobs::EndsWithTheLock>),
+        test!("jobs", a_job_remembers_more_keys_than_its_companion_holds)
             .catches("removes the record with the lock", with::<jobs::EndsWithTheLock>),
         test!("jobs", thousands_of_records_are_listed)
             .on(&["consul", "dynamodb", "etcd", "redis", "sqlite", "zookeeper"])
@@ -253,6 +256,34 @@ async fn a_job_runs_once_or_is_refused(setup: Setup) -> Verdict {
         setup.ask(async || jobs[0].history().await).await?.runs().is_empty(),
         "a forgotten job has a history"
     );
+    Ok(())
+}
+
+async fn a_job_remembers_more_keys_than_its_companion_holds(setup: Setup) -> Verdict {
+    let Some(store) = Store::open(&setup).await? else { return Ok(()) };
+    let client = Client::builder_dyn(setup.probe().await?.engine).ttl(setup.ttl()).spawn()?;
+    let name = Name::new(&setup.name("job"))?;
+    // A full companion. Its oldest key is `a`, whose hash this is.
+    let keys: Vec<_> = (0..KEYS_KEPT as u64)
+        .map(|nth| format!("{:016x}{:014x}0000000090011", 0xd24e_c4f1_a98c_6e5b + nth, 1))
+        .collect();
+    let runs = json!([{ "owner": "old", "token": 1, "start_ms": 9000, "end": "succeeded" }]);
+    for (name, record) in [
+        (name.clone(), json!({ "version": 1, "runs": runs })),
+        (Name::new(&format!("{name}#leasehold-job"))?, json!({ "version": 1, "runs": runs, "keys": keys })),
+    ] {
+        store.store(&name, None, Some(&record.to_string())).await?;
+    }
+    let job = client.job(name.as_str())?;
+    for (key, is_new) in [("b", true), ("c", true), ("a", false), ("b", false)] {
+        let ran = job.clone().once_for(key).run(|_| ready(Ok::<_, ()>(()))).await?;
+        ensure!(matches!(ran, Ran::Here { .. }) == is_new, "the call for the key `{key}` ends as {ran:?}");
+    }
+    let listed = setup.ask(async || client.jobs(query(&setup, "", 100)).await).await?.jobs;
+    ensure!(matches!(&listed[..], [(job, _)] if *job == name), "{} jobs are listed", listed.len());
+    job.forget().await?;
+    let left = store.list(query(&setup, "", 100)).await?;
+    ensure!(left.is_empty(), "{} records are left of a forgotten job", left.len());
     Ok(())
 }
 

@@ -17,9 +17,12 @@ public final class Job extends Options<Job> {
     super(request, Job::new);
   }
 
-  /** Like {@link #schedule(String, ZoneId)}, in the JVM's default zone. */
+  /**
+   * Like {@link #schedule(String, ZoneId)}, in the JVM's default zone. A call fails if it would
+   * repeat a fixed local time that a host in another zone has run.
+   */
   public Job schedule(String cron) {
-    return schedule(cron, ZoneId.systemDefault());
+    return schedule(cron, ZoneId.systemDefault()).withJob("timezoneIsDefault", true);
   }
 
   /**
@@ -31,7 +34,9 @@ public final class Job extends Options<Job> {
         "schedule",
         Arguments.text("the schedule", cron),
         "timezone",
-        ianaName(Arguments.required("the zone", zone)));
+        ianaName(Arguments.required("the zone", zone)),
+        "timezoneIsDefault",
+        false);
   }
 
   /** Returns a copy that runs once in each period, of 1 second to 31 days. */
@@ -39,7 +44,7 @@ public final class Job extends Options<Job> {
     return withJob("oncePerMs", Arguments.required("the period", period));
   }
 
-  /** Returns a copy that runs once for this key. The job remembers its last 1,000 keys. */
+  /** Returns a copy that runs once for this key. The job remembers every key. */
   public Job onceFor(String key) {
     return withJob("onceFor", Arguments.text("the key", key));
   }

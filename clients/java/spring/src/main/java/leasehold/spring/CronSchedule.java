@@ -34,7 +34,8 @@ final class CronSchedule {
             StringUtils.hasText(zone)
                 ? StringUtils.parseTimeZoneString(zone).toZoneId()
                 : ZoneId.systemDefault();
-        crons.add(new Cron(text.strip(), CronExpression.parse(text), id));
+        crons.add(
+            new Cron(text.strip(), CronExpression.parse(text), id, StringUtils.hasText(zone)));
       }
     }
     if (!crons.isEmpty()
@@ -61,7 +62,8 @@ final class CronSchedule {
     Cron first = crons.get(0);
     if (crons.size() == 1 && first.isPortable()) {
       try {
-        Job scheduled = job.schedule(first.unambiguous(), first.zone);
+        String cron = first.unambiguous();
+        Job scheduled = first.namesZone ? job.schedule(cron, first.zone) : job.schedule(cron);
         return isPolling ? scheduled.polling() : scheduled;
       } catch (IllegalArgumentException expected) {
         // leasehold rejects this schedule, for example for `L-3` or a zone without an IANA name.
@@ -77,7 +79,7 @@ final class CronSchedule {
             .toString());
   }
 
-  private record Cron(String text, CronExpression expression, ZoneId zone) {
+  private record Cron(String text, CronExpression expression, ZoneId zone, boolean namesZone) {
     /**
      * Whether both expressions fire at some common time. In a bounded search, each in turn advances
      * to its first time at or after the other's.
