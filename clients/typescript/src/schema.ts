@@ -30,7 +30,7 @@ export interface components {
        * @description How many permits the semaphore has.
        */
       of?: number | null;
-      /** @description The label that listings show, at most 1024 bytes. The default is the principal's name. */
+      /** @description The label that listings show, at most 1024 bytes. The default is the principal's name. A repeated request cannot change it. */
       owner?: string | null;
       /** @description Text for other clients, such as a leader's address, at most 1024 bytes. */
       payload?: string | null;

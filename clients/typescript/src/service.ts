@@ -39,8 +39,6 @@ export class Service {
   latencyMs = 0;
   /** The latest error that was retried, unless a request has succeeded since. */
   failure: LeaseholdError | undefined;
-  /** Called when the first request has succeeded. */
-  onFirstSuccess: (() => void) | undefined;
   readonly unsentBatches = new Map<string, Batch>();
   readonly #addresses: { connections: Connections; isOldUntil: number }[];
   readonly #slots = new Map<string, Slots>();
@@ -100,7 +98,6 @@ export class Service {
     const [slots, refusals] = [this.slots("request"), connections.takeRefusals(sent)];
     if (refusals > 0) slots.reduce(refusals);
     if (slots.isReduced) connections.closeIdle(LIMITS.request);
-    if (!this.hasWorked) this.onFirstSuccess?.();
     this.hasWorked = true;
     this.failure = undefined;
     return { answer, sent, address: index };

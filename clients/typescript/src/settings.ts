@@ -93,6 +93,8 @@ function parseUrl(text: string, givenFloor: string | undefined): { address: stri
       "each URL must have the form http://HOST:PORT or https://HOST:PORT, such as http://127.0.0.1:7421; or give one engine's URL",
     );
   }
+  if (url.search.includes("?", 1))
+    throw invalid("a URL has a second `?`, so the option after it would not be applied; remove it");
   const floor = url.searchParams.getAll("min_in_flight");
   url.searchParams.delete("min_in_flight");
   if (url.username || url.password || url.search || url.hash) {

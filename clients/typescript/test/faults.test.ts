@@ -1,11 +1,12 @@
 import assert from "node:assert/strict";
+import { join } from "node:path";
 import { describe, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { startCounter } from "./support/counter.js";
-import { eventually, Process } from "./support/process.js";
+import { eventually, Process, temporaryDirectory } from "./support/process.js";
 import { listen, problem, rewrite, SILENCE } from "./support/proxy.js";
-import { BINARY, client, LONG, Service, Tokens, warns } from "./support/service.js";
+import { BINARY, client, LONG, Service, Tokens } from "./support/service.js";
 
 const COUNT_SH = `set -e
 count=$(curl -fsS -H "Fencing-Token: $LEASEHOLD_TOKEN" "$COUNTER_URL")
@@ -182,17 +183,26 @@ describe("failed requests", { concurrency: 3 }, () => {
   });
 });
 
-test("a client warns about a replica with another kind of engine, and waits for no replica", async (t) => {
-  const service = await Service.start(t);
-  let isCompared = false;
+test("a client refuses replicas that do not share an engine, until they do", async (t) => {
+  const [first, other] = [await Service.start(t), await Service.start(t)];
+  let behind = other;
   const silent = await listen(t, () => SILENCE);
-  const same = await listen(t, ({ forward }) => forward(service).finally(() => (isCompared = true)));
-  const other = await listen(t, async ({ forward }) => {
-    await eventually(() => isCompared);
-    return rewrite(await forward(service), "engine", { engine: "redis" });
-  });
-  const locks = client(t, { url: [service.url, silent, same, other] });
-  assert.equal(await locks.leader("a"), null);
-  await warns(locks, new RegExp(`the engine \`sqlite\`, but ${other} serves \`redis\``));
-  assert.equal(locks.warnings.length, 1);
+  const second = await listen(t, ({ forward }) => forward(behind));
+  const locks = client(t, { url: [silent, first.url, second] });
+  const message = new RegExp(`${first.url} .* and ${second} .* do not share an engine`);
+  await assert.rejects(locks.acquire("a"), { code: "invalid", message });
+  await assert.rejects(locks.tryAcquire("a"), { code: "invalid", message });
+  await first.assertFree("a");
+  behind = first;
+  assert.equal(await locks.withLock("a", () => "done"), "done");
+});
+
+test("a client accepts replicas with different settings for one engine, and one that is down", async (t) => {
+  const engine = `sqlite:${join(temporaryDirectory(t), "service.db")}`;
+  const first = await Service.start(t, { engine });
+  const same = await Service.start(t, { engine: `${engine}?mode=rw` });
+  const silent = await listen(t, () => SILENCE);
+  const locks = client(t, { url: [silent, first.url, same.url] });
+  assert.equal(await locks.withLock("a", () => "done"), "done");
+  assert.deepEqual(locks.warnings, []);
 });

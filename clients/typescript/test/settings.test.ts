@@ -19,6 +19,7 @@ describe("settings", { concurrency: 3 }, () => {
       [{ url: "http://a,b" }, /must have the form/],
       [{ url: "https://ann:secret@locks" }, /pass a secret as `bearerToken`/],
       [{ url: "http://a?min_in_flight=1&token=secret" }, /an option other than `min_in_flight`/],
+      [{ url: "http://a?min_in_flight=1?token=secret" }, /a second `\?`/],
       ...["", "0", "65537", "1.5", "secret", "1&min_in_flight=2"].map((value): [unknown, RegExp] => [
         { url: `http://a?min_in_flight=${value}` },
         /from 1 to 65536/,
