@@ -21,6 +21,7 @@ const PAGE_SIZE: usize = 500;
 pub(crate) enum Question {
     Ping {},
     Inspect { prefix: String },
+    HasWaiters { name: String },
     Leader { name: String },
     NextLeader { name: String, after: Option<u64>, timeout_ms: Option<f64> },
     History { name: String },
@@ -69,6 +70,7 @@ impl Question {
                 json!({ "engine": info.engine, "owner": client.owner(), "local": is_local, "jobs": has_jobs })
             }
             Self::Inspect { prefix } => inspect(&client(prefix).await?, prefix).await?,
+            Self::HasWaiters { name } => has_waiters(&client(name).await?, &Name::new(name)?).await?.into(),
             Self::Leader { name } => leader(client(name).await?.election(name)?.leader().await?),
             Self::NextLeader { name, after, timeout_ms } => {
                 let (after, timeout) = (after.and_then(Token::new), duration("the timeout", *timeout_ms)?);
@@ -113,6 +115,15 @@ async fn inspect(client: &leasehold::Client, prefix: &str) -> Result<Value> {
             return Ok(queues.into());
         }
     }
+}
+
+/// Whether a caller waits for this lock; `None` if the engine does not list the waiters of other clients.
+async fn has_waiters(client: &leasehold::Client, name: &Name) -> Result<Option<bool>> {
+    let queue = client.inspect(Query::exactly(name)).await?.queue(name);
+    let waits = |claim: &ClaimView| claim.token.is_none() && !claim.looks_dead();
+    let is_found = queue.is_some_and(|queue| queue.claims.iter().any(waits));
+    let own_queues = client.route(name)?.map_or(client.info().own_queues, |route| route.info.own_queues);
+    Ok((is_found || !own_queues).then_some(is_found))
 }
 
 fn queue(queue: &QueueView) -> Value {

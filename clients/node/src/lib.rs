@@ -40,6 +40,8 @@ impl Session {
         // Node runs cleanup hooks in reverse order, so this hook closes the session before Node destroys `on_events`.
         env.add_env_cleanup_hook((Rc::downgrade(&inner), Rc::clone(&exit_wait)), |(session, wait)| {
             if let Some(session) = session.upgrade() {
+                // A hold that is left belongs to a terminated worker, whose last statement may still be running.
+                session.abandon();
                 session.close(wait.take());
             }
         })?;

@@ -129,6 +129,11 @@ impl Session {
         }
     }
 
+    /// Lets all holds end with their current leases, because work may still run under them. The session takes no further hold.
+    pub fn abandon(&self) {
+        drop(catch_unwind(AssertUnwindSafe(|| self.holds.close().for_each(|entry| entry.hold.abandon()))));
+    }
+
     /// Cancels all calls, releases all holds, and [flushes](Self::flush). Dropping the session does that without waiting.
     pub fn close(&self, timeout: Duration) {
         lock(&QUEUES).retain(|events| events.as_ptr() != Arc::as_ptr(&self.events));
