@@ -51,6 +51,7 @@ async function placeOrder({ method, url = "" }: IncomingMessage): Promise<Answer
     // The fence has kept a committed order correct, so the customer must not repeat it.
     if (committed) return committed;
     console.error(error);
+    // The order is one fenced transaction, so only `partial` and the driver's own errors leave a doubt.
     if (error instanceof LeaseholdError && error.progress !== "partial")
       return [503, { detail: "nothing was ordered; try again" }];
     return [500, { detail: "the order may or may not be stored" }];

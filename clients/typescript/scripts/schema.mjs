@@ -1,5 +1,4 @@
-// Generates src/schema.ts from the service's OpenAPI description, src/fence/sources.ts from the scripts of the Rust fence, and
-// src/fence/functions.ts from the list of SQL functions that the three languages share.
+// Generates src/schema.ts from the service's OpenAPI description, and src/fence/sources.ts from the scripts of the Rust fence.
 // With --check, it fails if one of those files is stale.
 
 import { readFileSync, writeFileSync } from "node:fs";
@@ -34,8 +33,3 @@ await write("src/schema.ts", "server/openapi.json", types);
 
 const constant = ([name, path]) => `export const ${name} = ${JSON.stringify(read(`fence/src/${path}`))};`;
 await write("src/fence/sources.ts", "fence/src", Object.entries(SOURCES).map(constant).join("\n"));
-
-const FUNCTIONS = "clients/python/leasehold_locks/fence/_functions.py";
-const lists = [...read(FUNCTIONS).matchAll(/^(READS|POSTGRES) = r?"""(.*?)"""/gms)];
-const words = Object.fromEntries(lists.map(([, name, text]) => [name, text.trim().replace(/\s+/g, " ")]));
-await write("src/fence/functions.ts", FUNCTIONS, `export const FUNCTIONS = ${JSON.stringify(words)};`);

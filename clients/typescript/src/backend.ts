@@ -23,6 +23,8 @@ export interface Backend {
   leader(name: string, signal: Signal): Promise<Leader | null>;
   /** Yields the current leader, and then each change, until it fails with the signal's reason. */
   follow(name: string, signal: Signal): AsyncGenerator<Leader | null, void>;
+  /** Whether a caller waits for this lock; `null` if the engine does not list its waiters. It works until `close`. */
+  hasWaiters(name: string): Promise<boolean | null>;
   close(): Promise<void>;
 }
 

@@ -7,10 +7,10 @@ import { types } from "node:util";
 
 import { enclosing } from "./enclosing.js";
 import { type LeaseholdError, messageOf } from "./errors.js";
-import { Transaction } from "./fence/transaction.js";
 import { sharedByCopies } from "./global.js";
 import { Held } from "./held.js";
 import { invalid } from "./options.js";
+import { isRunning } from "./promises.js";
 import { environment } from "./settings.js";
 import { Timer } from "./time.js";
 import { type Warn, warning } from "./warnings.js";
@@ -22,6 +22,8 @@ import { type Warn, warning } from "./warnings.js";
 const [CYCLE_MS, STALL_MS] = [1000, 60_000];
 /** Matches the URL of a service or a configuration file. Another client may reach the same locks through the engine's own URL. */
 const FORWARDED = /^(https?|leaseholds?|config):/;
+/** Matches what a set, a map, an iterator of a collection, or an array of objects becomes in a string. */
+const COLLECTION = /\[object (Set|Map|Array|(Set|Map|Array) Iterator)\]|\[object \w+\],\[object \w+\]/;
 
 interface Hold {
   space: string;
@@ -73,13 +75,21 @@ export class Checks {
   }
 
   /**
-   * Checks a lock's name or a job's key for text such as `[object Object]` or `undefined`. This is only a guess, because a name
-   * may contain any text on purpose.
+   * Checks a lock's name or a job's key for text such as `[object Set]` or `undefined`. A collection in a name would lock none of
+   * its items, and an object in a key would make all keys equal. Anything else may be meant.
    */
-  name(name: string): void {
+  name(name: string, isKey = false): void {
     const isObject = /\[object [A-Z][\w ]*\]/.test(name);
     if (!isObject && !/\bundefined($|[/:])/.test(name)) return;
-    const found = isObject ? "an object, a collection or a promise instead of its value" : "a missing value";
+    if (isObject && isKey)
+      throw invalid(
+        `the key \`${name}\` contains an object instead of its value, so other jobs would be skipped; use its ID`,
+      );
+    if (COLLECTION.test(name))
+      throw invalid(
+        `\`${name}\` contains a collection, and would lock none of its items; pass an array of names instead`,
+      );
+    const found = isObject ? "an object or a promise instead of its value" : "a missing value";
     const message =
       `\`${name}\` seems to contain ${found}; ` +
       "build it from one string or number, and pass an array of names to lock several items";
@@ -113,25 +123,16 @@ export class Checks {
     return undefined;
   }
 
-  /** Records a hold until it ends. Then warns if an enclosing fenced transaction has written during the hold and is still open. */
+  /** Records a hold until it ends. */
   hold(held: Held, space: string, isBare: boolean): void {
     const hold = { space, isBare, waits: new Set<Wait>() };
     for (const { name } of held.locks)
       holds.set(name, (holds.get(name) ?? new Map<Held, Hold>()).set(held, hold));
-    const transaction = enclosing(Transaction).at(-1);
-    const writes = transaction?.writes;
     held.onEnd.add(() => {
       for (const { name } of held.locks) {
         const others = holds.get(name);
         if (others?.delete(held) && others.size === 0) holds.delete(name);
       }
-      if (!transaction?.isOpen || transaction.writes === writes) return;
-      // Readers, permits and members guard something other than the written rows.
-      if (held.locks[0].mode !== "exclusive" || "member" in held.lease() || !this.#isFirst("release")) return;
-      held.warn(
-        "it ends before the commit of the transaction around it, so the next holder can read old data, and a job counts as " +
-          "done even after a rollback; take it outside of `fence.pg`",
-      );
     });
   }
 
@@ -225,7 +226,8 @@ function describeLazy(result: object): string | false {
 
 function describeUnfinished(result: object): string | false {
   // The queries of Knex, Prisma and Drizzle are not promises, and start only when they are awaited.
-  if (Array.isArray(result)) return result.some(isThenable) && "an array of promises or queries";
+  if (Array.isArray(result))
+    return result.some((item) => isThenable(item) && !isRunning(item)) && "an array of queries";
   if (result instanceof ChildProcess)
     return (result.exitCode ?? result.signalCode) === null && "a running process";
   // Only a stream like the result of `source.pipe(file)` is reported. Any other may be a buffer, a connection or a logger.

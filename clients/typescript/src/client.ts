@@ -1,5 +1,6 @@
 import { LinkedController, onAbort } from "./abort.js";
 import type { Grant } from "./backend.js";
+import { Block } from "./block.js";
 import { Checks } from "./checks.js";
 import { enclosing, runInside } from "./enclosing.js";
 import { LeaseholdError, messageOf } from "./errors.js";
@@ -31,11 +32,13 @@ import {
   urlOptions,
 } from "./options.js";
 import type { CampaignOptions, ClientOptions, FollowOptions, LockOptions, TryOptions } from "./options.js";
-import type { JobOptions, MutexOptions, PoolOptions, ReserveOptions } from "./options.js";
+import type { JobOptions, MutexOptions, PoolOptions, ReserveOptions, Terms } from "./options.js";
+import { rejectedIn, withUnhandled } from "./promises.js";
+import { Reentry } from "./reentry.js";
 import { Remote } from "./remote.js";
 import { engineUrl } from "./settings.js";
 import { signals } from "./signals.js";
-import { afterPoll, keepAlive, Timer } from "./time.js";
+import { afterPoll, keepAlive, within } from "./time.js";
 import { type Warn, warning, withoutRepeats } from "./warnings.js";
 
 const CLOSE_TIMEOUT_DEFAULT_MS = 5000;
@@ -56,6 +59,8 @@ export class Client implements AsyncDisposable {
   /** The number of running operations. `#onIdle` holds the calls of `close` that wait for it to reach 0. */
   #operations = 0;
   readonly #onIdle: (() => void)[] = [];
+  /** The locks from `acquire`, and those that a transaction keeps. They outlast the operation that has taken them. */
+  readonly #inUse = new Set<Block>();
   readonly #closeTimeoutMs: number;
   readonly #finishesOnStop: boolean | undefined;
   readonly #checks: Checks | undefined;
@@ -85,7 +90,8 @@ export class Client implements AsyncDisposable {
   /** Takes any free member of a pool. */
   withLock<T>(name: string, options: PoolOptions, work: (lease: PoolLease) => T): Promise<Awaited<T>>;
   /**
-   * Waits for the lock, runs `work`, and releases the lock when the work has ended.
+   * Waits for the lock, runs `work`, and releases the lock when the work has ended. If the work returns an array of promises, it
+   * has ended when they have all settled.
    *
    * If the lock was lost meanwhile, it rejects with the code `lost`, even if the work has returned a result.
    */
@@ -95,8 +101,8 @@ export class Client implements AsyncDisposable {
     const [options, work] = rest.length === 1 ? [{}, rest[0]] : rest;
     return this.#run(async () => {
       this.#checkWork(work);
-      const held = this.#hold(await this.#acquire(names, options));
-      return this.#runUnder(held, () => leaseFor(names, held) as never, work);
+      const block = await this.#acquire(names, options);
+      return this.#runUnder(block, () => leaseFor(names, block.held) as never, work);
     });
   }
 
@@ -106,28 +112,39 @@ export class Client implements AsyncDisposable {
   acquire(name: string, options?: LockOptions): Promise<Lock>;
   acquire(names: Names, options: AnyOptions = {}): Promise<Lock | Locks> {
     return this.#run(async () => {
-      const held = this.#hold(await this.#acquire(names, options));
-      const end = async () => {
+      const block = await this.#acquire(names, options);
+      const { held } = block;
+      let unsubscribe: (() => void) | undefined;
+      const end = () => {
+        unsubscribe?.();
+        return this.#run(() => block.end());
+      };
+      const release = async () => {
         const known = held.loss();
-        await held.release();
+        await end();
         const loss = held.loss();
         if (loss && !known) this.#warn(loss);
       };
-      const release = () => {
-        unsubscribe?.();
-        return this.#run(end);
+      const dispose = async () => {
+        await end();
+        const loss = held.loss();
+        if (loss) throw loss;
       };
-      let unsubscribe: (() => void) | undefined;
       try {
         this.#checks?.hold(held, this.#backend.space, true);
-        const lock = held.withExtend({ ...leaseFor(names, held), release, [Symbol.asyncDispose]: release });
+        const lock = held.withExtend({ ...leaseFor(names, held), release, [Symbol.asyncDispose]: dispose });
+        this.#track(block);
         unsubscribe = onAbort(this.#closed.signal, () => {
-          void this.#run(() => this.#awaitHandle(held).then(end));
+          held.interrupt(() => this.#closed.signal.reason);
+          // A closed client need not wait for the user of a lock that is lost.
+          const endIfLost = () => queueMicrotask(() => void (held.loss() && block.end()));
+          held.onEnd.add(endIfLost);
+          endIfLost();
         });
         held.isDelivered = true;
         return lock;
       } catch (error) {
-        await held.release();
+        await block.end();
         throw error;
       }
     });
@@ -183,21 +200,27 @@ export class Client implements AsyncDisposable {
       this.#checkName(name);
       this.#checkWork(work);
       checkOptions(options, RULES.job);
-      if (options.key !== undefined) this.#checkName(options.key);
+      if (options.key !== undefined) this.#checkName(options.key, true);
       const { finishesOnStop = this.#finishesOnStop, timeoutMs = 0 } = options;
       const job = { ...options, finishesOnStop, timeoutMs };
       let isSignalled = false;
       const unsubscribe = finishesOnStop ? undefined : signals.onStop(() => (isSignalled = true));
       try {
-        const grant = await this.#watch([name], job, this.#native("a job").beginJob(name, job));
+        const native = this.#native("a job");
+        const begin = (terms: Terms) => native.beginJob(name, terms);
+        const grant = await this.#watch([name], job, this.#reentry([name], job)?.job(begin) ?? begin(job));
         if (typeof grant === "string") {
           this.#checks?.skip(name, grant);
           return { ran: false, reason: grant };
         }
-        const held = this.#hold(grant);
+        const block = this.#hold(grant, options);
+        const { held } = block;
+        block.isJob = true;
         const run = async (lease: JobLease) => {
           try {
-            return await work(lease);
+            const result = await work(lease);
+            void (await rejectedIn(result));
+            return result;
           } finally {
             held.wasStopped = isCancelled(held, options);
             // A signal during synchronous work, such as `spawnSync`, has not been delivered yet.
@@ -205,7 +228,7 @@ export class Client implements AsyncDisposable {
             held.wasStopped ||= isSignalled;
           }
         };
-        const result = await this.#runUnder(held, () => held.lease(), run);
+        const result = await this.#runUnder(block, () => held.lease(), run);
         if (held.wasStopped && finishesOnStop === undefined) {
           warnOfStop(held, job);
           // Warnings are delivered asynchronously, and the caller may be about to exit.
@@ -255,9 +278,10 @@ export class Client implements AsyncDisposable {
       const campaign = this.#backend.campaign(name, terms);
       try {
         for (;;) {
-          const held = this.#hold((await this.#watch([name], {}, campaign.next())).value as Grant);
+          const block = this.#hold((await this.#watch([name], {}, campaign.next())).value as Grant, terms);
+          const { held } = block;
           try {
-            await this.#runUnder(held, () => held.lease(), work, stop.signal);
+            await this.#runUnder(block, () => held.lease(), work, stop.signal);
             return;
           } catch (error) {
             const loss = held.loss();
@@ -305,16 +329,24 @@ export class Client implements AsyncDisposable {
 
   /**
    * Cancels all waits, aborts the signals of all locks, and waits for their release. It waits without a time limit for the work
-   * of `withLock`, `runOnce` and `campaign`, so that work must not await `close`. A lock from `acquire` that is still held after
-   * `closeTimeoutMs` is released, with a warning.
+   * of `withLock`, `runOnce` and `campaign`, so that work must not await `close`. It waits `closeTimeoutMs` for the locks
+   * from `acquire`. It then warns and returns, and those locks stay held until their users release them.
    */
   async close(): Promise<void> {
     this.#closed.abort(new LeaseholdError("closed", "the client has been closed"));
     const timer = this.#checks?.close(this.#closeTimeoutMs);
     while (this.#operations > 0) await new Promise<void>((resolve) => this.#onIdle.push(resolve));
     timer?.clear();
-    await keepAlive(this.#backend.close());
-    await signals.withdraw();
+    const released = Promise.all([...this.#inUse].map(({ released }) => released));
+    const closed = released.then(() => this.#backend.close());
+    if (this.#inUse.size === 0 || (await keepAlive(within(this.#closeTimeoutMs, released))))
+      return keepAlive(closed);
+    for (const { held } of this.#inUse) {
+      if (held.isHeld)
+        held.warn(
+          "`close` leaves it held, because its work may still be running; release it first, or raise `closeTimeoutMs`",
+        );
+    }
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -335,25 +367,14 @@ export class Client implements AsyncDisposable {
     }
   }
 
-  /** Asks the user of a lock from `acquire` to stop, and waits until the lock has ended or the time is up. */
-  #awaitHandle(held: Held): Promise<void> {
-    if (held.loss()) return Promise.resolve();
-    return new Promise((resolve) => {
-      const timer = new Timer(this.#closeTimeoutMs, () => {
-        held.warn(
-          `\`close\` releases it after ${this.#closeTimeoutMs} ms, although its work may still be running; ` +
-            "release it first, or raise `closeTimeoutMs`",
-        );
-        resolve();
-      });
-      held.onEnd.add(() => timer.clear()).add(resolve);
-      held.interrupt(() => this.#closed.signal.reason);
-    });
-  }
+  readonly #track = (block: Block): void => {
+    this.#inUse.add(block);
+    void block.released.then(() => this.#inUse.delete(block));
+  };
 
-  #checkName(name: unknown): asserts name is string {
+  #checkName(name: unknown, isKey = false): asserts name is string {
     checkName(name);
-    this.#checks?.name(name);
+    this.#checks?.name(name, isKey);
   }
 
   #checkWork(work: unknown): void {
@@ -361,31 +382,40 @@ export class Client implements AsyncDisposable {
     this.#checks?.work(work);
   }
 
-  #hold(grant: Grant): Held {
-    return new Held(grant, this.#warn, this.#checks);
+  #hold(grant: Grant, options: Terms, lender?: Transaction): Block {
+    return new Block(new Held(grant, this.#warn, this.#checks), this.#backend, options, this.#track, lender);
   }
 
-  #acquire(names: Names, options: AnyOptions): Promise<Grant> {
-    if (Array.isArray(names)) {
-      for (const name of names) this.#checkName(name);
-      checkOptions(options, RULES.mutex);
-      return this.#watch(
-        names,
-        options,
-        this.#native("an array of names").lock({ kind: "all", names }, options),
-      );
-    }
-    this.#checkName(names);
-    checkOptions(options, RULES.lock);
+  #acquire(names: Names, options: AnyOptions): Promise<Block> {
+    const isList = Array.isArray(names);
+    const list = [names].flat();
+    for (const name of isList ? (names as unknown[]) : [names]) this.#checkName(name);
+    checkOptions(options, isList ? RULES.mutex : RULES.lock);
     const { members } = options;
-    if (!members) return this.#watch([names], options, this.#backend.acquire(names, options));
-    checkOptions(options, RULES.pool);
-    const mutexes = members.map((member) => `${names}/${member}`);
-    return this.#watch(
-      mutexes,
-      options,
-      this.#native("a pool").lock({ kind: "pool", names: [names], members }, options),
-    );
+    if (members) checkOptions(options, RULES.pool);
+    for (const member of members ?? []) this.#checks?.name(member);
+    const native = isList || members ? this.#native(isList ? "an array of names" : "a pool") : undefined;
+    const request = async (wanted: string[], terms: Terms) => {
+      const what = members ? { kind: "pool", names: list, members } : { kind: "all", names: wanted };
+      return this.#hold(
+        await (native?.lock(what, terms) ?? this.#backend.acquire(names as string, terms)),
+        options,
+      );
+    };
+    const mutexes = members?.map((member) => `${list.join()}/${member}`) ?? list;
+    const reentry = (options.of ?? options.permits) ? undefined : this.#reentry(mutexes, options);
+    if (!reentry) return this.#watch(mutexes, options, request(list, options));
+    const hold = (grant: Grant) => this.#hold(grant, options, reentry.transaction);
+    const call = members
+      ? reentry.any(list.join(), (terms) => request(list, terms), hold)
+      : reentry.all(request, hold);
+    return this.#watch(mutexes, options, call);
+  }
+
+  /** Returns `undefined` outside of `fence.pg`. */
+  #reentry(names: readonly string[], options: Terms): Reentry | undefined {
+    const transaction = enclosing(Transaction).at(-1);
+    return transaction && new Reentry(transaction, this.#backend, this.#closed.signal, names, options);
   }
 
   #watch<T>(names: readonly string[], options: AnyOptions, call: Promise<T>): Promise<T> {
@@ -407,39 +437,38 @@ export class Client implements AsyncDisposable {
     throw new LeaseholdError("unsupported", `${feature} needs the addon; ${remedy}`);
   }
 
-  /** Runs the work, and then releases the lock. `stop` aborts the work's signal, and the lock is kept until the work has ended. */
+  /** Runs the work, and then ends the block. `stop` aborts the work's signal, and the lock is kept until the work has ended. */
   async #runUnder<L, T>(
-    held: Held,
+    block: Block,
     build: () => L,
     work: (lease: L) => T,
     stop = this.#closed.signal,
   ): Promise<Awaited<T>> {
+    const { held } = block;
     const unsubscribe = onAbort(stop, () => held.interrupt(() => stop.reason));
     try {
       this.#checks?.hold(held, this.#backend.space, false);
       stop.throwIfAborted();
       held.check();
       const lease = build();
-      const result = await runInside(held, () => {
+      const { result, rejected } = await runInside(held, async () => {
         held.isDelivered = true;
-        return work(lease);
+        const result = await work(lease);
+        const settled = rejectedIn(result);
+        return { result, rejected: settled ? await settled : [] };
       });
       const refusal = this.#checks?.result(result, held);
-      if (refusal) throw held.withCommit(refusal);
-      const isFinished = held.unfinished === 0 && enclosing(Transaction).length === 0;
-      await held.release();
+      if (refusal) throw refusal;
+      await block.end(rejected.length > 0);
       const loss = held.loss();
-      if (loss && isFinished) loss.progress = "finished";
       if (loss) throw loss;
-      return result;
+      return rejected.length > 0 ? withUnhandled(result, new Set(rejected)) : result;
     } catch (error) {
-      await held.release(true);
+      await block.end(true);
       const loss = held.loss();
-      if (loss && held.mayStillCommit) loss.progress = "partial";
       // The loss of an inner lock has cut this work short, so the error's `progress` must describe this outer work too.
-      if (error instanceof LeaseholdError && error.progress && error !== loss) {
-        if (error.progress === "finished" || held.commitsSent > 0) error.progress = "partial";
-      }
+      if (error instanceof LeaseholdError && error.progress && error !== loss && held.mayCommit)
+        Object.defineProperty(error, "progress", { value: "partial", writable: false });
       throw loss && isCausedBy(error, loss) ? loss : error;
     } finally {
       unsubscribe();

@@ -21,6 +21,11 @@ export function now(): number {
   return time + suspendedMs;
 }
 
+/** A reading that orders the events of this thread. Unlike `now`, it is the same in all copies of the package. */
+export function stamp(): number {
+  return monotonic();
+}
+
 /**
  * Adds the length of any suspend since the last sample to `suspendedMs`. The monotonic clock stops during a suspend. The wall
  * clock measures a suspend exactly, but it can also be set, so the system's uptime must confirm the jump.

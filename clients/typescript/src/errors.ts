@@ -25,18 +25,11 @@ export type ErrorCode =
 export class LeaseholdError extends Error {
   override name = "LeaseholdError";
   /**
-   * True if a lock was `lost`, or its work's result was refused, after a fenced transaction under the lock had committed. It is
-   * not true if the loss has also rolled back another fenced transaction. This field is deprecated, because it cannot say whether
-   * to retry; use `progress`.
+   * For `lost`. `rolled-back` means that `fence.pg` has refused its transaction before sending COMMIT, and that no other fenced
+   * transaction under the lock has committed or may commit. It says nothing about writes outside a fence. Every other loss is
+   * `partial`: all, some or none of the work may be stored.
    */
-  declare committed?: boolean;
-  /**
-   * For `lost`: how far the work got. It is `finished` if the work returned, and no transaction under or around the lock is still
-   * open, or was refused or rolled back because of the loss. Otherwise it is `partial` if a commit was seen or sent, or if the
-   * work has ended while the fence of an inner lock can still commit. In all other cases it is `nothing-seen`. The client sees
-   * only the operations that go through `fence.pg` or `fence.ioredis`.
-   */
-  declare progress?: "finished" | "partial" | "nothing-seen";
+  declare progress?: "rolled-back" | "partial";
 
   constructor(
     readonly code: ErrorCode,
@@ -44,7 +37,7 @@ export class LeaseholdError extends Error {
     options?: ErrorOptions,
   ) {
     super(message, options);
-    if (code === "lost") this.progress = "nothing-seen";
+    if (code === "lost") this.progress = "partial";
   }
 }
 identifyAcrossCopies(LeaseholdError, "error");

@@ -1,4 +1,4 @@
-// Releases the remaining claims when the process ends.
+// Ends the remaining claims at exit, except those under which work may still be running.
 
 import type { Claim } from "./claim.js";
 import { messageOf } from "./errors.js";
@@ -11,6 +11,8 @@ const EXIT_WAIT_MS = 3000;
 
 export interface Owner {
   settings: Settings;
+  /** The claims that the application holds, and has not begun to release. */
+  inUse: Set<Claim>;
   /** Aborts the signals of its work, and stops it from taking locks. */
   stop(): void;
 }
@@ -29,11 +31,16 @@ export function releaseAtExit(owner: Owner, claim: Claim): () => void {
 }
 
 /** The event loop has ended at exit, so a worker thread sends the requests while this thread blocks. */
-function releaseAll(): void {
-  if (owners.size === 0) return;
-  const clients = [...owners].map(([{ settings }, claims]) => ({ settings, claims: [...claims] }));
+function releaseAll(isIdle: boolean): void {
+  const clients = [...owners]
+    .map(([{ settings, inUse }, claims]) => ({
+      settings,
+      claims: [...claims].filter((claim) => isIdle || !inUse.has(claim)),
+    }))
+    .filter(({ claims }) => claims.length > 0);
   for (const owner of owners.keys()) owner.stop();
   owners.clear();
+  if (clients.length === 0) return;
   try {
     const done = new Int32Array(new SharedArrayBuffer(4));
     startWorker({ type: "release", clients, done }).unref();

@@ -14,8 +14,20 @@ const STANDBY_MS = 100;
 
 /** Reads the leader once. An outage is an error. */
 export async function readLeader(service: Service, name: string, signal: Signal): Promise<Leader | null> {
-  const verdict = (error: LeaseholdError) => (judge(error, service, false) === "throw" ? "throw" : "strike");
-  return (await read(service, () => readLock(name), verdict, signal)).leader;
+  return (await read(service, () => readLock(name), withoutWaiting(service), signal)).leader;
+}
+
+export async function hasWaiters(service: Service, name: string): Promise<boolean> {
+  const call = new Call(service, {
+    request: () => readLock(name),
+    judge: withoutWaiting(service),
+    purpose: "request",
+  });
+  return (await call.complete()).answer.waiters.some(({ looks_dead }) => !looks_dead);
+}
+
+function withoutWaiting(service: Service): (error: LeaseholdError) => Verdict {
+  return (error) => (judge(error, service, false) === "throw" ? "throw" : "strike");
 }
 
 /** Yields the current leader, and then each change, until it fails with the signal's reason. */

@@ -1,6 +1,7 @@
 import type { Grant } from "./backend.js";
 import type { Checks } from "./checks.js";
 import { LeaseholdError } from "./errors.js";
+import type { Transaction } from "./fence/transaction.js";
 import { identifyAcrossCopies, sharedKey } from "./global.js";
 import type { Lease, Leases } from "./lease.js";
 import { countRefusal } from "./native/session.js";
@@ -15,9 +16,6 @@ const RELEASE_WAIT_MS = 5000;
  * soon.
  */
 const LOST_RELEASE_WAIT_MS = 1000;
-
-const COMMITTED = "; a fenced transaction under it has committed all the same, so do not repeat that work";
-const PARTLY_COMMITTED = "; one fenced transaction under it was rolled back, but another has committed";
 
 const HELD = Symbol("held");
 /** The property of a signal by which the fences of all copies find its `Held`. */
@@ -41,18 +39,16 @@ export class Held {
   isDelivered = false;
   /** Counts in the metrics of the copy that took the lock, because the fence's copy may not have loaded the addon. */
   readonly countRefusal = countRefusal;
-  /** Whether a fenced transaction has committed under this lock. */
-  hasCommitted = false;
-  /** Whether one of those committed transactions had written data. */
-  hasWritten = false;
-  /** How many commits and Redis writes have been sent under this lock, not counting those that a fence refused. */
-  commitsSent = 0;
-  /** How many fenced operations under this lock are running, or were refused or rolled back because the lock was lost. */
-  unfinished = 0;
-  /** For each fenced operation that is running under this lock, the locks that the operation was given. */
+  /** Whether a commit or a Redis write has been sent under this lock, or a transaction has outlived it. */
+  #mayHaveCommitted = false;
+  /** For each fenced transaction that is running under this lock, the locks that its fence was given. */
   readonly fences = new Set<Held[]>();
-  /** Whether a fenced transaction was rolled back after this lock was lost. */
-  #hasRolledBack = false;
+  /** The transactions that have written under this lock, and have not ended. */
+  readonly writers = new Set<Transaction>();
+  /** Why the lock was lost. */
+  cause: string | undefined;
+  /** Whether a fence has refused its transaction after this lock was lost. */
+  #wasRefused = false;
   /**
    * For a job: whether its work was asked to stop, by an abort or a signal to the process. The release passes this on to the
    * job's record.
@@ -69,8 +65,8 @@ export class Held {
   #released: Promise<void> | undefined;
 
   constructor(
-    private readonly grant: Grant,
-    private readonly onWarning: Warn,
+    readonly grant: Grant,
+    readonly onWarning: Warn,
     readonly checks: Checks | undefined,
   ) {
     this.locks = grant.locks;
@@ -107,39 +103,37 @@ export class Held {
 
   /** Reads the clock, and returns the error if the lock was lost before its release. A loss is final. */
   loss(): LeaseholdError | undefined {
-    if (!this.#lost && !this.#released && this.grant.remainingMs() <= 0) this.#lose(this.grant.expire());
-    return this.#lost && this.withCommit(this.#lost);
+    if (!this.#isLost() || !this.#lost) return undefined;
+    // This has no effect once an enclosing block has made the property read-only.
+    Reflect.set(this.#lost, "progress", this.#wasRefused && !this.mayCommit ? "rolled-back" : "partial");
+    return this.#lost;
   }
 
-  /** Updates the error's `progress`, `committed` and message with what the work under this lock has committed. */
-  withCommit(error: LeaseholdError): LeaseholdError {
-    if (error.progress === "nothing-seen" && this.commitsSent > 0) error.progress = "partial";
-    if (!this.hasCommitted || error.committed === !this.#hasRolledBack) return error;
-    error.committed = !this.#hasRolledBack;
-    error.message = error.message.replace(COMMITTED, "") + (error.committed ? COMMITTED : PARTLY_COMMITTED);
-    return error;
-  }
-
-  /** Whether a fenced operation is running under this lock, and the locks that it was given are all still held. */
-  get mayStillCommit(): boolean {
-    return [...this.fences].some((locks) => locks.every((held) => held.isHeld));
+  /** Whether a fenced write under this lock may have been stored, or a fence whose locks are all held can still commit. */
+  get mayCommit(): boolean {
+    return this.#mayHaveCommitted || [...this.fences].some((locks) => locks.every((held) => held.isHeld));
   }
 
   /** It is public, because a `Held` of another copy cannot read this one's private fields. */
   get isHeld(): boolean {
-    return !this.loss() && !this.#released;
+    return !this.#isLost() && !this.#released;
   }
 
-  /**
-   * Records that a fenced transaction under this lock will not commit. It counts only after a loss, because the work has already
-   * seen any earlier failure. `isAtEntry` means that the transaction's own work had not started.
-   */
-  noteRollback(isAtEntry: boolean): void {
-    const loss = this.loss();
-    if (!loss) return;
-    this.unfinished += 1;
-    this.#hasRolledBack ||= !(isAtEntry && this.hasWritten);
-    this.withCommit(loss);
+  /** Records that a fence has refused its transaction. It counts only after a loss, because the work has seen any earlier refusal. */
+  noteRefusal(): void {
+    this.#wasRefused ||= this.#isLost();
+    this.loss();
+  }
+
+  /** Records that a write under this lock may be stored. */
+  noteCommit(): void {
+    this.#mayHaveCommitted = true;
+    if (this.#lost) this.loss();
+  }
+
+  /** Makes a loss call `onEnd` at once, even if nothing reads the signal. */
+  watch(): void {
+    this.#signal();
   }
 
   /** Emits a warning about the work under this lock. */
@@ -189,7 +183,7 @@ export class Held {
       : this.grant.undo();
     void released.then((cause) => {
       this.#timer?.clear();
-      if (cause !== undefined && !isLost) this.#lose(cause);
+      if (cause !== undefined && !isLost) this.lose(cause);
       end();
     });
     this.#timer?.clear();
@@ -205,18 +199,25 @@ export class Held {
     if (this.isHeld) {
       checkOnRead(signal, () => this.loss());
       this.grant.watch(() => this.loss());
-      this.#watch();
+      this.#watchDeadline();
     }
     return signal;
   }
 
-  #watch(): void {
+  #watchDeadline(): void {
     this.#timer = new Timer(this.grant.remainingMs(), () => {
-      if (!this.loss()) this.#watch();
+      if (!this.loss()) this.#watchDeadline();
     });
   }
 
-  #lose(cause: string): void {
+  #isLost(): boolean {
+    if (!this.#lost && !this.#released && this.grant.remainingMs() <= 0) this.lose(this.grant.expire());
+    return !!this.#lost;
+  }
+
+  /** Counts the lock as lost from now on. */
+  lose(cause: string): void {
+    this.cause = cause;
     this.#lost = new LeaseholdError("lost", `lost ${this.#subject()}: ${cause}`);
     this.#timer?.clear();
     this.interrupt(() => this.#lost);

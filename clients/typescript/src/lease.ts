@@ -20,11 +20,12 @@ export interface Lease {
   readonly extend?: (durationMs: number) => void;
 }
 
-/** A held lock. It is renewed until it is released or lost. */
+/** A held lock. It is renewed until it is released or lost. Leaving `await using` rejects with `lost` if the lock was lost. */
 export interface Lock extends Lease, AsyncDisposable {
   /**
    * Releases the lock, and never rejects. If the service does not answer within 5 s, the call returns and the client keeps trying
    * in the background. If that fails too, the lock expires. A loss that only the release reveals goes to `onWarning`.
+   * If a transaction of `fence.pg` has written under the lock and is still open, the lock is kept until that transaction ends.
    */
   release(): Promise<void>;
 }

@@ -25,9 +25,12 @@ export interface ClientOptions {
   owner?: string | undefined;
   /** Renews leases in a worker thread, so that a blocked event loop keeps its locks, as the addon always does. The default is false. */
   renewInWorker?: boolean | undefined;
-  /** Releases this client's locks when the process exits, or is ended by SIGINT, SIGTERM or SIGHUP. The default is true. */
+  /**
+   * Releases this client's locks when the event loop has run out of work, and ends its waits at any exit. The default is true. After
+   * a signal, `process.exit()` or an uncaught exception, held locks always expire instead, because their work may still be running.
+   */
   releaseOnExit?: boolean | undefined;
-  /** How long `close` waits for the locks from `acquire` before it warns and releases them. The default is 5000. */
+  /** How long `close` waits for the locks from `acquire` before it warns and leaves them to their users. The default is 5000. */
   closeTimeoutMs?: number | undefined;
   /**
    * Declares for all jobs that a run has finished if its work returns, even if the work was asked to stop. The default is
@@ -73,6 +76,8 @@ export interface TryOptions extends LeaseOptions {
   atMostMs?: number | undefined;
   /** Text for other clients, at most 1024 bytes. */
   payload?: string | undefined;
+  /** Releases the lock at the end of its block, even if a transaction of `fence.pg` has written under it and is still open. */
+  endsWithBlock?: boolean | undefined;
   /** Cancels the acquisition, which then rejects with the signal's reason. It does not end a held lock. */
   signal?: AbortSignal | undefined;
 }
@@ -162,7 +167,14 @@ const pem: Rule = [
 const lease: Rules<LeaseOptions> = { ttlMs: millis(100), graceMs: millis(0), fenced: flag };
 const timeoutMs = millis(0, Infinity);
 const members: Rule = ["an array of strings", (value) => Array.isArray(value) && value.every(isText)];
-const terms = { ...lease, atLeastMs: millis(0), atMostMs: millis(100), payload: text, signal };
+const terms = {
+  ...lease,
+  atLeastMs: millis(0),
+  atMostMs: millis(100),
+  payload: text,
+  endsWithBlock: flag,
+  signal,
+};
 const mutex: Rules<MutexOptions> = { ...terms, timeoutMs };
 const tryLock = { ...terms, mode: text, permits: count, of: count, members };
 

@@ -2,15 +2,15 @@
 
 import { hostname } from "node:os";
 
-import type { Signal } from "./abort.js";
+import { abortable, type Signal } from "./abort.js";
 import { type Acquired, Acquisition, type Context, modeOf } from "./acquire.js";
 import type { Backend, Grant, Host } from "./backend.js";
-import { release } from "./claim.js";
+import { type Claim, release } from "./claim.js";
 import { now } from "./clock.js";
 import { LeaseholdError } from "./errors.js";
 import { Evictions } from "./evictions.js";
 import { releaseAtExit } from "./exit.js";
-import { followLeader, readLeader } from "./follow.js";
+import { followLeader, hasWaiters, readLeader } from "./follow.js";
 import type { ClientOptions, Terms } from "./options.js";
 import { Deadline, endOfHold, lastDeadline, startRenewing } from "./renewal.js";
 import { compareReplicas } from "./replicas.js";
@@ -27,10 +27,14 @@ export class Remote implements Backend {
   readonly space: string;
   readonly #service: Service;
   readonly #context: Context;
+  readonly #inUse = new Set<Claim>();
   #thread: RenewalThread | undefined;
   /** The number of pending acquisitions and unreleased holds. The renewal thread is idle while this is 0. */
   #uses = 0;
   #idle: Timer | undefined;
+  /** Whether the replicas have passed their comparison. Until then, each acquisition starts or joins one. */
+  #isCompared: boolean;
+  #comparison: Promise<boolean> | undefined;
 
   constructor(
     private readonly options: ClientOptions,
@@ -40,11 +44,10 @@ export class Remote implements Backend {
     const settings = resolveSettings(options);
     const doubt = options.url === undefined && ignoredEngine(settings);
     if (doubt) warn(warning(doubt));
-    const owner = { settings, stop };
+    const owner = { settings, inUse: this.#inUse, stop };
     this.space = settings.urls.toSorted().join();
     this.#service = new Service(settings, warn, typeof bearerToken === "function" ? bearerToken : undefined);
-    if (settings.urls.length > 1)
-      this.#service.onFirstSuccess = () => void compareReplicas(settings, warn, closed);
+    this.#isCompared = settings.urls.length < 2;
     this.#context = {
       service: this.#service,
       owner: options.owner ?? `${hostname()}:${process.pid}`,
@@ -57,6 +60,7 @@ export class Remote implements Backend {
   }
 
   async acquire(name: string, options: Terms, isEstablished = false): Promise<Grant> {
+    if (!this.#isCompared) await abortable(this.#compare(), options.signal);
     this.#context.closed.throwIfAborted();
     if (this.options.renewInWorker && (!this.#thread || this.#thread.hasEnded)) {
       this.#thread = new RenewalThread(this.#service, typeof this.options.bearerToken === "function");
@@ -101,10 +105,21 @@ export class Remote implements Backend {
     return followLeader(this.#service, name, signal);
   }
 
+  hasWaiters(name: string) {
+    return hasWaiters(this.#service, name);
+  }
+
   async close(): Promise<void> {
     this.#idle?.clear();
     await this.#thread?.close();
     this.#service.closeIdleConnections();
+  }
+
+  async #compare(): Promise<void> {
+    this.#comparison ??= compareReplicas(this.#service, this.#context.closed).finally(
+      () => (this.#comparison = undefined),
+    );
+    this.#isCompared = await this.#comparison;
   }
 
   #endUse(): void {
@@ -125,7 +140,9 @@ export class Remote implements Backend {
     };
     const renewal = { hold, renewAt: times.renewAt, deadline, onResult };
     const renewing = this.#thread?.startRenewing(renewal) ?? startRenewing(this.#service, renewal);
+    this.#inUse.add(claim);
     const end = async () => {
+      this.#inUse.delete(claim);
       renewing.stop();
       maximum.clear();
       this.#endUse();

@@ -10,32 +10,49 @@ for (const scheme of ["http", "leasehold"])
 
 function testExits(scheme: string) {
   const run = (t: TestContext, how: string, { url }: Service) =>
-    Process.node(t, "exit", [how], { LEASEHOLD_URL: url.replace("http", scheme) });
+    Process.node(t, "exit", how.split(" "), { LEASEHOLD_URL: url.replace("http", scheme) });
   const start = async (t: TestContext, how: string) => {
     const service = await Service.start(t);
     return { service, program: run(t, how, service) };
   };
 
-  for (const [how, code] of Object.entries({ idle: 0, "idle-with-worker": 0, exits: 3, throws: 1 })) {
-    test(`${how}: the lock is released, and the exit code is ${code}`, async (t) => {
+  const assertHeld = async (service: Service) => assert.equal((await service.lock("job")).holders.length, 1);
+
+  for (const how of ["idle", "idle-with-worker"]) {
+    test(`${how}: the lock is released when nothing runs any more`, async (t) => {
       const { service, program } = await start(t, how);
-      assert.equal(await program.ended, code, program.output);
+      assert.equal(await program.ended, 0, program.output);
       await service.assertFree("job");
     });
   }
 
+  for (const [how, code] of Object.entries({
+    exits: 3,
+    "exits acquire": 3,
+    "exits campaign": 3,
+    throws: 1,
+    revives: 5,
+  })) {
+    test(`${how}: the lock is left to expire, and the exit code is ${code}`, async (t) => {
+      const { service, program } = await start(t, how);
+      assert.equal(await program.ended, code, program.output);
+      if (how !== "revives") assert.match(program.output, /aborted/);
+      await assertHeld(service);
+    });
+  }
+
   const signals = [
-    ["waits", "SIGINT"],
-    ["polite", "SIGTERM"],
-    ["two-copies", "SIGHUP"],
+    ["waits", "SIGINT", "SIGINT"],
+    ["polite", "SIGTERM", "SIGTERM"],
+    ["two-copies", "SIGHUP", "SIGHUP"],
+    ["exits-at-signal", "SIGTERM", 4],
   ] as const;
-  for (const [how, signal] of signals) {
-    test(`${how}: ${signal} aborts the work, releases the lock and ends the process`, async (t) => {
+  for (const [how, signal, end] of signals) {
+    test(`${how}: ${signal} ends the process, and leaves the lock to expire`, async (t) => {
       const { service, program } = await start(t, how);
       await program.says(/holding/);
-      assert.equal(await program.kill(signal), signal, program.output);
-      assert.match(program.output, /aborted/);
-      await Promise.all([service.assertFree("job"), service.assertFree("other")]);
+      assert.equal(await program.kill(signal), end, program.output);
+      await assertHeld(service);
     });
   }
 
@@ -48,10 +65,9 @@ function testExits(scheme: string) {
     assert.doesNotMatch(program.output, /aborted/);
     // Its listener was for one signal only.
     assert.equal(await program.kill("SIGTERM"), "SIGTERM");
-    await service.assertFree("job");
   });
 
-  test("a signal during the last synchronous work ends the process, and after close at once", async (t) => {
+  test("a signal interrupts synchronous work, and `beforeExit` is emitted once", async (t) => {
     const env = { LEASEHOLD_URL: (await Service.start(t)).url.replace("http", scheme) };
     const after = (code: string) =>
       evaluate(
@@ -59,7 +75,7 @@ function testExits(scheme: string) {
         `const locks = new (await import("leasehold")).Client(); await locks.withLock("a", () => {}); ${code}`,
         env,
       );
-    const open = after(`setTimeout(() => process.kill(process.pid), 10)`);
+    const open = after(`process.kill(process.pid); process.exit()`);
     const closed = after(`await locks.close(); process.kill(process.pid); process.exit()`);
     const listening = after(`let calls = 0; process.on("beforeExit", () => (process.exitCode = calls++))`);
     assert.deepEqual(
@@ -71,17 +87,19 @@ function testExits(scheme: string) {
   test("a waiter leaves the queue", async (t) => {
     const service = await Service.start(t);
     await service.client().acquire("job", LONG);
-    const program = run(t, "waits", service);
+    const program = run(t, "exits-at-signal", service);
     await service.hasWaiters("job", 1);
-    assert.equal(await program.kill("SIGTERM"), "SIGTERM");
+    assert.equal(await program.kill("SIGTERM"), 4);
     assert.deepEqual((await service.lock("job")).waiters, []);
   });
 
   test("a service that does not answer cannot prevent the exit", async (t) => {
-    const { service, program } = await start(t, "waits");
-    await program.says(/holding/);
+    const service = await Service.start(t);
+    await service.client().acquire("job", LONG);
+    const program = run(t, "exits-at-signal", service);
+    await service.hasWaiters("job", 1);
     service.process.child.kill("SIGSTOP");
-    assert.equal(await program.kill("SIGTERM"), "SIGTERM");
+    assert.equal(await program.kill("SIGTERM").finally(() => service.process.child.kill("SIGCONT")), 4);
   });
 
   test("without releaseOnExit the lock stays", async (t) => {

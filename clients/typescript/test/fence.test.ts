@@ -15,7 +15,7 @@ import { anotherCopy } from "./support/copy.js";
 import { ADDON, evaluate, startServer } from "./support/native.js";
 import { blocks } from "./support/pages.js";
 import { defer, eventually } from "./support/process.js";
-import { BINARY, CHECKOUT, client, clientWith, Service, warns } from "./support/service.js";
+import { BINARY, CHECKOUT, client, clientWith, Service } from "./support/service.js";
 
 /** Asks the Rust fence, whose statements and scripts the other languages run. */
 function askRust(message: object): unknown {
@@ -111,13 +111,13 @@ test("fences", async (t) => {
         tx.query("INSERT INTO stock VALUES (1)").then(() => engine.makeLost("y")),
       ),
     );
-    await assert.rejects(before, { code: "lost", message: /^(?!.*committed)/ });
+    await assert.rejects(before, { code: "lost", progress: "rolled-back" });
     const after = locks.withLock("z", (lease) =>
       fence
         .pg(lease, pool, (tx) => tx.query("INSERT INTO stock VALUES (2)"))
         .then(() => engine.makeLost("z")),
     );
-    await assert.rejects(after, { code: "lost", committed: true, message: /has committed/ });
+    await assert.rejects(after, { code: "lost", progress: "partial" });
     assert.deepEqual(await ids(), [2, 42]);
   });
 
@@ -266,7 +266,7 @@ test("fences", async (t) => {
             await running.then(() => tx.query(WRITE));
           }),
         );
-        await assert.rejects(first, { code: "lost", message: /^(?!.*committed)/ });
+        await assert.rejects(first, { code: "lost", progress: "rolled-back" });
       }
       await eventually(() => single.idleCount === 1);
       assert.equal(await takeWrites(), 0);
@@ -281,30 +281,6 @@ test("fences", async (t) => {
     const send = (sql: string) => fence.pg(lock, connection, (tx) => tx.query(sql));
     assert.deepEqual((await send(String.raw`SELECT 'it\'s; commit' AS a`)).rows, [{ a: "it's; commit" }]);
     await assert.rejects(send(String.raw`SELECT '\''; COMMIT; SELECT ''`), /cannot commit/);
-  });
-
-  await t.test("pg: an outer lock knows of the commit, also without checks", async () => {
-    const outer = unchecked.withLock("outer", async () => {
-      await unchecked.withLock("fenced", enter.pg);
-      await engine.makeLost("outer");
-    });
-    await assert.rejects(outer, { code: "lost", committed: true });
-  });
-
-  await t.test("pg: an earlier commit does not hide that the loss has rolled back", async () => {
-    for (const name of ["lost before", "lost during"]) {
-      const sale = locks.withLock(name, async (lease) => {
-        await enter.pg(lease);
-        if (name === "lost before") await engine.makeLost(name);
-        await fence.pg(lease, pool, (tx) => tx.query(WRITE).then(() => engine.makeLost(name)));
-      });
-      await assert.rejects(sale, {
-        code: "lost",
-        committed: false,
-        message: /^(?!.*not repeat).*rolled back, but another/,
-      });
-    }
-    assert.equal(await takeWrites(), 0);
   });
 
   await t.test(
@@ -333,20 +309,6 @@ test("fences", async (t) => {
       assert.equal((await fail("own", () => Promise.reject(new Error("sold out")))).message, "sold out");
     },
   );
-
-  await t.test("pg: an inner lock causes a warning only if it guards a write", async () => {
-    await using lock = await locks.acquire("around");
-    await fence.pg(lock, pool, async (tx) => {
-      await locks.withLock("gpu", { members: ["0"] }, () => tx.query(WRITE));
-      await locks.withLock("permit", { of: 2 }, () => tx.query(WRITE));
-      await locks.withLock("reading", () => tx.query("SELECT 1"));
-      await locks.withLock("independent", (lease) => fence.pg(lease, pool, (own) => own.query(WRITE)));
-      await locks.runOnce("job", { key: "1" }, () => tx.query(WRITE));
-    });
-    await warns(locks, /`job`: it ends before the commit/);
-    assert.equal(locks.warnings.join().match(/it ends before/g)?.length, 1);
-    assert.equal(await takeWrites(), 4);
-  });
 
   await t.test("pg: a loss cancels a statement that the work has not awaited", async () => {
     const SLEEP = "SELECT pg_sleep(59)";
@@ -391,12 +353,6 @@ test("fences", async (t) => {
       assert.equal(mock.callCount(), 1);
     },
   );
-
-  await t.test("pg: a result that is refused after the commit says so", async (t) => {
-    const strict = clientWith(t, "LEASEHOLD_CHECKS", "strict", { url: engine.url });
-    const work = (lease: Lease) => enter.pg(lease).then(() => ({ subscribe: String, pipe: String }));
-    await assert.rejects(strict.withLock("lazy", work), { code: "invalid", committed: true });
-  });
 
   await t.test("the metrics have holds, losses and a fence's refusals", async (t) => {
     const measured = client(t, { url: engine.url, metrics: ["m/*"] });

@@ -140,7 +140,7 @@ const PROGRAMS: Record<string, [schemes: string[], code: string]> = {
       return new WeakRef(copy.LeaseholdError);
     };
     const copies = [await reload(), await reload(), await reload()];
-    assert.equal(process.listenerCount("SIGTERM"), 1);
+    assert.equal(process.listenerCount("beforeExit"), 1);
     await collectUntil(() => !copies[1].deref());`,
   ],
   "a collected session, as after a test file of Jest, frees its locks": [
@@ -190,21 +190,24 @@ const PROGRAMS: Record<string, [schemes: string[], code: string]> = {
     await lock.release();
     clearInterval(alive);`,
   ],
-  "the end of a worker releases its locks and no others": [
+  "a worker's lock is released at its end, and expires if the worker is terminated": [
     ["leasehold"],
     `
-    const code = \`new (require("leasehold").Client)().withLock("a", { ttlMs: 3600000 }, () => {
-      require("node:worker_threads").parentPort.postMessage("held");
-      return new Promise(() => {});
-    })\`;
-    const useWorker = async () => {
-      const worker = new Worker(code, { eval: true, execArgv: [] });
+    const start = (code) => new Worker(\`const locks = new (require("leasehold").Client)(); \${code}\`, { eval: true, execArgv: [] });
+    const terminate = async (call) => {
+      const worker = start(call + \`() => new Promise(() => require("node:worker_threads").parentPort.postMessage("held")))\`);
       await once(worker, "message");
       await worker.terminate();
     };
-    await useWorker();
-    await new Client().withLock("b", LONG, useWorker);
-    assert.ok(await new Client().tryAcquire("a"));`,
+    const locks = new Client();
+    await locks.withLock("b", LONG, async () => {
+      await once(start('locks.acquire("ended", { ttlMs: 3600000 })'), "exit");
+      await terminate('locks.withLock("running", { ttlMs: 3600000 }, ');
+      await terminate('locks.campaign("leading", { ttlMs: 3600000 }, ');
+      await terminate('locks.withLock("expires", { ttlMs: 3000 }, ');
+    });
+    await locks.acquire("expires");
+    assert.deepEqual((await locks.inspect()).map(({ name }) => name), ["expires", "leading", "running"]);`,
   ],
   "the addon loads at the first use": [
     ["leasehold"],

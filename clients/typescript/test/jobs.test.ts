@@ -7,7 +7,7 @@ import { evaluate, sqlite } from "./support/native.js";
 import { aborted, client, clientWith, warns } from "./support/service.js";
 
 describe("jobs", { concurrency: 2 }, () => {
-  test("a signal stops a run, whether or not the application handles it", async (t) => {
+  test("a signal that the application handles stops a run, and any other ends the process", async (t) => {
     const url = sqlite(t);
     const code = `import { Client } from "leasehold";
       const locks = new Client();
@@ -20,11 +20,13 @@ describe("jobs", { concurrency: 2 }, () => {
       await run("1", () => handle("SIGQUIT"));
       await run("1", () => handle("SIGTERM"), { finishesOnStop: true });
       await run("2", () => {});
-      await run("3", () => new Promise(() => send("SIGTERM")));`;
+      const handler = () => {};
+      process.on("SIGTERM", handler);
+      await run("3", () => new Promise(() => process.off("SIGTERM", handler) && send("SIGTERM")));`;
     const program = evaluate(t, code, { LEASEHOLD_URL: url, LEASEHOLD_CHECKS: "off" });
     assert.equal(await program.ended, "SIGTERM", program.output);
     const ends = (await client(t, { url }).history("a")).map(({ end }) => end);
-    assert.deepEqual(ends, ["stopped", "stopped", "stopped", "succeeded", "succeeded", "stopped"]);
+    assert.deepEqual(ends, ["stopped", "stopped", "stopped", "succeeded", "succeeded", null]);
   });
 
   test("close and the end of a campaign stop only the work that can see them", async (t) => {

@@ -166,6 +166,7 @@ test("close cancels waits, and keeps a lock until its work has ended", async (t)
   await service.hasWaiters("bare", 1);
   await locks.close();
   await Promise.all([service.assertFree("work"), waiting]);
+  await bare.release();
   await eventually(async () => (await service.lock("bare")).holders.length === 0);
   assert.deepEqual(await working, ["closed", 1]);
   assert.ok(bare.signal.aborted);

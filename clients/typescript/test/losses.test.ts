@@ -1,6 +1,4 @@
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
-import { join } from "node:path";
 import { test } from "node:test";
 
 import Redis from "ioredis";
@@ -9,15 +7,39 @@ import { Pool } from "pg";
 
 import { startServer } from "./support/native.js";
 import { defer } from "./support/process.js";
-import { CHECKOUT, clientWith } from "./support/service.js";
+import { clientWith } from "./support/service.js";
 
 type Step = string | ((lease: Lease) => unknown) | [string, ...Step[]];
 
-const TABLE = JSON.parse(readFileSync(join(CHECKOUT, "clients/binding/losses.json"), "utf8")) as Record<
-  "schema" | "writes" | "reads",
-  string[]
-> & {
-  cases: { name: string; run: Step; committed?: boolean; progress: string }[];
+const SCHEMA =
+  "CREATE TABLE seats (n int); CREATE TABLE deferred (n int UNIQUE DEFERRABLE INITIALLY DEFERRED)";
+const REFUSED: Step = ["fence", "write", "lose"];
+
+const CASES: Record<NonNullable<LeaseholdError["progress"]>, Record<string, Step>> = {
+  "rolled-back": {
+    "the only fence": ["lock", REFUSED],
+    "a fence after the loss": ["lock", "lose", ["fence", "write"]],
+    "a caught refusal": ["lock", ["catch", REFUSED]],
+    "the end of `await using`": ["using", ["catch", REFUSED]],
+    "a fence after the work's own rollback": ["lock", ["catch", ["fence", "write", "fail"]], REFUSED],
+    "a write inside another lock's fence": ["other", ["fence", ["lock", "write", "lose"]]],
+  },
+  partial: {
+    "a return without a fence": ["lock", "lose"],
+    "a check without a fence": ["lock", "lose", "check"],
+    "the end of `await using` without a fence": ["using", "lose"],
+    "a return after a commit": ["lock", ["fence", "write"], "lose"],
+    "a second fence": ["lock", ["fence", "write"], REFUSED],
+    "the work's own rollback": ["lock", ["catch", ["fence", "write", "fail"]], "lose"],
+    "a commit under an inner lock": ["lock", ["other", ["fence", "write"]], REFUSED],
+    "a commit after the refusal": ["lock", ["catch", REFUSED], ["other", ["fence", "write"]]],
+    "an inner loss after the outer block's commit": ["other", ["fence", "write"], ["lock", REFUSED]],
+    "a commit that is sent and fails": [
+      "lock",
+      ["catch", ["fence", "INSERT INTO deferred VALUES (1), (1)"]],
+      REFUSED,
+    ],
+  },
 };
 
 test("what the error of a lost lock says", async (t) => {
@@ -28,7 +50,7 @@ test("what the error of a lost lock says", async (t) => {
   defer(t, () => Promise.all([pool.end(), redis.quit()]));
   const engine = new TestEngine();
   const locks = clientWith(t, "LEASEHOLD_CHECKS", "off", { url: engine.url });
-  await pool.query(fence.pgSchema() + TABLE.schema.join(";"));
+  await pool.query(fence.pgSchema() + SCHEMA);
 
   async function play(steps: Step[], lease: Lease, db: Pick<Pool, "query">): Promise<void> {
     for (const step of steps) {
@@ -36,15 +58,13 @@ test("what the error of a lost lock says", async (t) => {
       const actions: Record<string, () => unknown> = {
         lock: () => locks.withLock("a", (held) => play(inner, held, db)),
         other: () => locks.withLock("other", (held) => play(inner, held, db)),
-        bare: async () => {
-          const held = await locks.acquire("a");
-          await play(inner, held, db).finally(() => held.release());
-          held.signal.throwIfAborted();
+        using: async () => {
+          await using held = await locks.acquire("a");
+          await play(inner, held, db);
         },
         fence: () => fence.pg(lease, pool, (tx) => play(inner, lease, tx)),
         catch: () => assert.rejects(play(inner, lease, db)),
         lose: () => engine.makeLost("a").then(() => engine.restore("a")),
-        overtake: () => pool.query("UPDATE leasehold_fence SET exclusive_token = exclusive_token + 1"),
         check: () => lease.signal.throwIfAborted(),
         fail: () => Promise.reject(new Error("sold out")),
         write: () => db.query("INSERT INTO seats VALUES (1)"),
@@ -60,57 +80,32 @@ test("what the error of a lost lock says", async (t) => {
     return loss;
   }
 
-  for (const { name, run, committed, progress } of TABLE.cases) {
-    if (JSON.stringify(run).includes('"plain"')) continue;
-    await t.test(name, async () => {
-      const loss = await lossOf(run);
-      if (committed !== undefined) assert.equal(!!loss.committed, committed);
-      assert.equal(loss.progress, progress);
-    });
+  for (const [progress, cases] of Object.entries(CASES)) {
+    for (const [name, run] of Object.entries(cases)) {
+      await t.test(`${progress}: ${name}`, async () => {
+        const loss = await lossOf(run);
+        assert.deepEqual([loss.progress, "committed" in loss], [progress, false]);
+      });
+    }
   }
 
-  await t.test("which statements write", async () => {
-    for (const sql of [...TABLE.writes, ...TABLE.reads]) {
-      const loss = await lossOf(["lock", ["fence", sql], "lose", ["fence", "write"]]);
-      assert.equal(loss.committed, TABLE.writes.includes(sql), sql);
-    }
-  });
-
-  await t.test("a Redis fence's write is seen, and its read is not", async () => {
-    for (const [name, progress] of Object.entries({ GET: "nothing-seen", INCR: "partial" })) {
+  await t.test("a Redis fence's write counts, and its read does not", async () => {
+    for (const [name, progress] of Object.entries({ GET: "rolled-back", INCR: "partial" })) {
       const send = async (lease: Lease) => (await fence.ioredis(lease, redis, "k")).command(name, "k");
-      assert.equal((await lossOf(["lock", send, "lose", "check"])).progress, progress);
-      assert.equal((await lossOf(["lock", send, "lose"])).progress, "finished");
+      assert.equal((await lossOf(["lock", send, REFUSED])).progress, progress);
     }
   });
 
-  await t.test("a fence that outlives the work is partial, unless it will be refused", async () => {
-    for (const [lock, progress] of Object.entries({ other: "partial", a: "nothing-seen" })) {
-      let resume = (): void => undefined;
-      let ended = Promise.resolve("not started");
-      const start = (outer: Lease) =>
-        new Promise<void>((onWrite) => {
-          const pause = () =>
-            new Promise<void>((resolve) => {
-              resume = resolve;
-              onWrite();
-            });
-          const fenced: Step = ["fence", "write", pause];
-          ended = play([lock === "a" ? fenced : ["other", fenced]], outer, pool).then(
-            () => "partial",
-            () => "nothing-seen",
-          );
-        });
-      const reported = (await lossOf(["lock", start, "lose", "check"])).progress;
-      resume();
-      assert.deepEqual([reported, await ended], [progress, progress]);
-    }
-  });
-
-  await t.test("work that has not awaited its fence has not finished", async () => {
-    let refused: unknown;
-    const start = (lease: Lease) => void (refused = assert.rejects(fence.pg(lease, pool, () => 0)));
-    assert.equal((await lossOf(["lock", "lose", start])).progress, "nothing-seen");
-    await refused;
+  await t.test("an inner lock's fence that can still commit is partial", async () => {
+    let resume!: (value: unknown) => void;
+    let running!: Promise<void>;
+    const start = (outer: Lease) =>
+      new Promise((entered) => {
+        const pause = () => new Promise((resolve) => entered((resume = resolve)));
+        running = play([["other", ["fence", pause, "write"]]], outer, pool);
+      });
+    assert.equal((await lossOf(["lock", start, REFUSED])).progress, "partial");
+    resume(0);
+    await running;
   });
 });

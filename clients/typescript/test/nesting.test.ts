@@ -83,7 +83,7 @@ describe("nested calls", { concurrency: true }, () => {
     test(`${scheme}: unrelated and unawaited calls wait without a warning`, async (t) => {
       const service = await Service.start(t);
       const locks = service.client({ url: service.url.replace("http", scheme) });
-      const [inner] = await locks.withLock("a", () => [locks.withLock("a", () => sleep(3300))]);
+      const { inner } = await locks.withLock("a", () => ({ inner: locks.withLock("a", () => sleep(3300)) }));
       await eventually(async () => (await service.lock("a")).holders.length > 0);
       await Promise.all([inner, locks.withLock("a", nothing)]);
       assert.doesNotMatch(locks.warnings.join(), /deadlock/);

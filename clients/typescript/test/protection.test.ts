@@ -7,24 +7,89 @@ import { PassThrough, Readable, Writable } from "node:stream";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
+import type { Lease } from "leasehold";
+
+import { evaluate } from "./support/native.js";
 import { aborted, client, clientWith, LONG, Service, warns } from "./support/service.js";
 
 for (const scheme of ["http", "leasehold"]) {
-  test(`${scheme}: close waits for a lock from acquire, and warns if the time runs out`, async (t) => {
+  test(`${scheme}: close waits for a lock from acquire, and leaves it held if the time runs out`, async (t) => {
     const service = await Service.start(t);
     const url = service.url.replace("http", scheme);
     const [waiting, hurried] = [client(t, { url, closeTimeoutMs: 60_000 }), client(t, { url })];
-    const [lock] = [await waiting.acquire("a", LONG), await hurried.acquire("b", LONG)];
+    const [lock, late] = [await waiting.acquire("a", LONG), await hurried.acquire("b", LONG)];
     const closed = waiting.close();
     assert.equal((await aborted(lock.signal)).code, "closed");
     await hurried.close();
-    await service.assertFree("b");
-    assert.equal((await service.lock("a")).holders.length, 1);
-    await Promise.all([lock.release(), closed]);
-    await warns(hurried, /`b`: `close` releases it.*raise `closeTimeoutMs`/);
+    for (const name of ["a", "b"]) assert.equal((await service.lock(name)).holders.length, 1);
+    await Promise.all([lock.release(), late[Symbol.asyncDispose](), closed]);
+    for (const name of ["a", "b"]) await service.assertFree(name);
+    await warns(hurried, /`b`: `close` leaves it held.*raise `closeTimeoutMs`/);
     assert.doesNotMatch(waiting.warnings.join(), /closeTimeoutMs/);
   });
+
+  test(`${scheme}: leaving \`await using\` rejects after a loss, and \`release\` only warns`, async (t) => {
+    const service = await Service.start(t);
+    const locks = client(t, { url: service.url.replace("http", scheme) });
+    const remove = ({ name, token }: Lease) => service.post("unlock", { name, token, force: true });
+    const block = async (work: (lease: Lease) => unknown) => {
+      await using lock = await locks.acquire("a", LONG);
+      await work(lock);
+    };
+    await block(String);
+    await assert.rejects(block(remove), { code: "lost", progress: "partial" });
+    const lock = await locks.acquire("b", LONG);
+    await remove(lock).then(() => lock.release());
+    await warns(locks, /lost the lock `b`/);
+  });
+
+  test(`${scheme}: an array of promises keeps the lock until all have settled`, async (t) => {
+    const service = await Service.start(t);
+    const locks = client(t, { url: service.url.replace("http", scheme) });
+    const holders = () => sleep(50).then(async () => (await service.lock("a")).holders.length);
+    const [failed, [nested], plain] = await locks.withLock(
+      "a",
+      () => [Promise.reject(new Error("own")), [holders()], 7] as const,
+    );
+    await assert.rejects(failed, /own/);
+    assert.deepEqual([await nested, plain], [1, 7]);
+    await service.assertFree("a");
+    assert.doesNotMatch(locks.warnings.join(), /returned/);
+  });
 }
+
+test("a rejection in an array fails the job and stays unhandled, and a lazy query is not started", async (t) => {
+  const locks = client(t, { url: "memory:" });
+  const outcome = await locks.runOnce("a", { key: "1" }, () => [Promise.reject(new Error("own"))]);
+  await assert.rejects(Promise.all(outcome.ran ? outcome.result : []), /own/);
+  assert.equal((await locks.history("a"))[0]?.end, "failed");
+  class Query extends Promise<void> {
+    override then(): never {
+      assert.fail("started");
+    }
+  }
+  void (await locks.withLock("b", () => [new Query(String)]));
+  const code = `new (await import("leasehold")).Client({ url: "memory:" }).withLock("a", () => [Promise.reject(new Error())])`;
+  assert.equal(await evaluate(t, code).ended, 1);
+});
+
+test("a collection in a name and an object in a key are refused", async (t) => {
+  const [locks, unchecked] = [client(t, { url: "memory:" }), clientWith(t, "LEASEHOLD_CHECKS", "off")];
+  const values: unknown[] = [new Set([1]), new Map(), new Map().keys(), [{}, {}]];
+  for (const name of values.map((value) => `stock/${String(value)}`)) {
+    await assert.rejects(locks.withLock(name, String), {
+      code: "invalid",
+      message: /pass an array of names/,
+    });
+    await assert.rejects(locks.acquire(["a", name]), { code: "invalid" });
+    await unchecked.withLock(name, String);
+  }
+  await assert.rejects(
+    locks.runOnce("a", { key: "order/[object Object]" }, String),
+    /jobs would be skipped; use its ID/,
+  );
+  assert.ok((await locks.runOnce("a", { key: JSON.stringify({ object: [1, 2] }) }, String)).ran);
+});
 
 test("close inside the work that it waits for causes a warning", async (t) => {
   const locks = client(t, { url: "memory:" });
@@ -59,9 +124,8 @@ for (const mode of ["", "warn", "strict", "off"]) {
       () => locks.withLock("a", () => rows()),
       () => locks.withLock("b", () => rows()),
       () => locks.runOnce("a", { key: "1" }, () => OBSERVABLE),
-      () => locks.withLock("stock/[object Set]", String),
+      () => locks.withLock("stock/[object Object]", String),
       () => locks.withLock(["a", "stock/[object Promise]"], String),
-      () => locks.runOnce("a", { key: "[object Object]" }, String),
     ];
     for (const guess of guesses)
       assert.match(

@@ -175,7 +175,7 @@ interface CampaignOptions extends LeaseOptions {
 
 type ReserveOptions = Pick<TryOptions, "ttlMs" | "payload" | "fenced">;
 type Extend = ((durationMs: number) => void) | undefined;
-type Progress = "finished" | "partial" | "nothing-seen" | undefined;
+type Progress = "rolled-back" | "partial" | undefined;
 
 /** Compiles if a `Given` can be used as an `Expected`. */
 type Fits<Given extends Expected, Expected> = Given;
@@ -187,7 +187,6 @@ export type Types = [
   Fits<current.Leader, Leader>,
   Fits<current.Client, AsyncDisposable>,
   Fits<current.LeaseholdError, Error & { code: current.ErrorCode }>,
-  Fits<current.LeaseholdError["committed"], boolean | undefined>,
   Fits<current.LeaseholdError["progress"], Progress>,
   Fits<Progress, current.LeaseholdError["progress"]>,
   Fits<current.Lease["extend"], Extend>,

@@ -35,9 +35,10 @@ interface Step {
 
 const table = readFileSync(join(CHECKOUT, "clients/binding/scenarios.json"), "utf8");
 const SCENARIOS = JSON.parse(table) as { name: string; needs: string[]; steps: Step[] }[];
+/** Node lacks `close`, because it cannot tell whether a lock from `acquire` is still in use, and so leaves it held. */
 const LACKS = {
-  addon: ["deadlock", "reentrant", "locked"],
-  http: ["deadlock", "reentrant", "locked", "all", "pool", "job", "testing"],
+  addon: ["close", "deadlock", "reentrant", "locked"],
+  http: ["close", "deadlock", "reentrant", "locked", "all", "pool", "job", "testing"],
 };
 const KINDS: Record<string, string> = {
   busy: "busy",
@@ -100,8 +101,6 @@ class Runner {
       case "claims":
         await eventually(async () => (await this.claims(step.name)) === step.expect);
         return step.expect;
-      case "close":
-        return locks.close();
       case "leader":
         return (await locks.leader(step.name))?.address ?? "none";
       case "job": {

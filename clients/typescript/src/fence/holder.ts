@@ -20,35 +20,9 @@ export function holderOf(lease: Lease): Holder {
   return { ...lock, held };
 }
 
-/**
- * Runs a fenced operation, and records it in the holds of `holders` and in the enclosing holds, so that a `lost` error can report
- * its `progress`. `commits` is how many commits the operation sends as soon as it starts, such as 1 for a Redis write.
- */
-export async function tracked<T>(
-  holders: Holder[],
-  commits: number,
-  operation: () => Promise<T>,
-): Promise<T> {
-  const locks = holders.map(({ held }) => held);
-  const holds = [...locks, ...enclosing(Held)];
-  let isStale = false;
-  for (const held of holds) {
-    held.fences.add(locks);
-    held.unfinished += 1;
-    held.commitsSent += commits;
-  }
-  try {
-    return await operation();
-  } catch (error) {
-    isStale = error instanceof LeaseholdError && error.code === "stale";
-    throw error;
-  } finally {
-    for (const held of holds) {
-      held.fences.delete(locks);
-      if (isStale) held.commitsSent -= commits;
-      else held.unfinished -= 1;
-    }
-  }
+/** The holds whose `progress` depends on a fenced operation: those of its fence, and the enclosing ones. */
+export function holdsOf(locks: readonly Held[]): Held[] {
+  return [...locks, ...enclosing(Held)];
 }
 
 export function stale({ name, token, held }: Holder, seen: number): LeaseholdError {

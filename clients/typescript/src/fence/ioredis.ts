@@ -5,7 +5,7 @@ import { createHash } from "node:crypto";
 import { messageOf } from "../errors.js";
 import type { Lease } from "../lease.js";
 import { invalid } from "../options.js";
-import { holderOf, stale, tracked } from "./holder.js";
+import { holderOf, holdsOf, stale } from "./holder.js";
 import { CHECK, ENTER } from "./sources.js";
 
 /** Lua has 8,000 stack slots for a call, and Redis 6.2 crashes if none is left for the reply. */
@@ -74,14 +74,19 @@ export async function ioredis(lease: Lease, redis: Redis, key: string): Promise<
       throw refusal ? stale(holder, Number(refusal[1])) : error;
     }
   };
-  const script: FencedRedis["script"] = (code, keys = [], args = []) =>
-    tracked([holder], 1, () => run(guarded(code), keys, args));
+  const write: typeof run = (...args) => {
+    for (const held of holdsOf([holder.held])) held.noteCommit();
+    return run(...args);
+  };
+  const script: FencedRedis["script"] = (code, keys = [], args = []) => write(guarded(code), keys, args);
   const command: FencedRedis["command"] = (name, key, ...args) =>
-    tracked([holder], /^get$/i.test(name) ? 0 : 1, () =>
-      run(guarded("return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))"), [key], [name, ...args]),
+    (/^get$/i.test(name) ? run : write)(
+      guarded("return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))"),
+      [key],
+      [name, ...args],
     );
 
-  await tracked([holder], 0, () => run(ENTER, [], []));
+  await run(ENTER, [], []);
   return {
     get: (key) => command("GET", key) as Promise<string | null>,
     set: (...args) => command("SET", ...args) as Promise<string | null>,

@@ -4,7 +4,8 @@ import { runInside } from "../enclosing.js";
 import { LeaseholdError, messageOf } from "../errors.js";
 import type { Lease, Leases } from "../lease.js";
 import { checkOptions, checkWork, invalid, RULES } from "../options.js";
-import { type Holder, holderOf, stale, tracked } from "./holder.js";
+import { rejectedIn } from "../promises.js";
+import { type Holder, holderOf, holdsOf, stale } from "./holder.js";
 import { REVOKE } from "./sources.js";
 import { type Connection, type Database, Transaction } from "./transaction.js";
 
@@ -51,7 +52,7 @@ ${REVOKE.replaceAll("{marks}", table)}END $$;\n`;
 /**
  * Runs `work` in a transaction on a `Pool` or an idle `Client`. It rejects with `stale` if the database has seen a later holder, and
  * rolls back as soon as the lock is lost. Only queries on the work's argument are fenced. That argument refuses COMMIT and ROLLBACK,
- * and every query after the transaction's end.
+ * and every query after the transaction's end. An exclusive lock under which the transaction has written is kept until that end.
  */
 export function pg<D extends Database, T>(lease: Holders, db: D, work: Work<D, T>): Promise<Awaited<T>>;
 export function pg<D extends Database, T>(
@@ -79,14 +80,28 @@ export async function pg<T>(
   if (!("totalCount" in Object(db) || "connectionParameters" in Object(db)))
     throw invalid("`fence.pg` takes a Pool or a Client of the package pg");
   const run = async (transaction: Transaction) => {
-    const result = await runInside(transaction, () => transaction.run(work));
+    const result = await runInside(transaction, () =>
+      transaction.run(async (tx) => {
+        const result = await work(tx);
+        // If the work has returned an array of promises, a failure among them must prevent the commit.
+        await (
+          await rejectedIn(result)
+        )?.[0];
+        return result;
+      }),
+    );
     const refusal = checks?.result(result, held);
     if (refusal) throw refusal;
     return result;
   };
-  return tracked(holders, 0, () =>
-    withTransaction(db, holders, (begun) => transact(begun, table, holders, run)),
-  );
+  const locks = holders.map(({ held }) => held);
+  const holds = holdsOf(locks);
+  for (const { fences } of holds) fences.add(locks);
+  try {
+    return await withTransaction(db, holders, (begun) => transact(begun, table, holders, run));
+  } finally {
+    for (const { fences } of holds) fences.delete(locks);
+  }
 }
 
 async function withTransaction<T>(

@@ -1,6 +1,4 @@
-// Reads just enough of PostgreSQL's syntax to find the statements that end a transaction, and those that write.
-
-import { FUNCTIONS } from "./functions.js";
+// Reads just enough of PostgreSQL's syntax to find the statements that end a transaction, use savepoints, or only read.
 
 /**
  * Matches one SQL token: a line comment, the start of a block comment, a string of any kind, a quoted name, a word, or any other
@@ -12,35 +10,24 @@ const TOKEN =
 const ESCAPING_TOKEN = new RegExp(TOKEN.source.replace("[eE]", "[eE]?"), TOKEN.flags);
 const ENDING = /^(commit|end|abort|rollback(?! (work |transaction )?to )|prepare transaction(?! as | \()) /;
 
-const READS = `(?:${FUNCTIONS.READS.replaceAll(" ", "|")})\\b`;
-const CATALOG = new Set(FUNCTIONS.POSTGRES.toLowerCase().split(" "));
+/** The words before a parenthesis that cannot be the name of a function that writes. */
+const HARMLESS =
+  "select|from|join|on|using|where|and|or|not|in|any|all|exists|as|values|over|count|sum|min|max|avg|coalesce";
 const WRITE = new RegExp(
-  "^(INSERT|UPDATE|DELETE|REPLACE|MERGE|CALL|DO|EXECUTE|TRUNCATE|CREATE(?! TEMP)|ALTER|DROP|LOAD" +
-    "|REFRESH|COPY [^(].* FROM|(SELECT|WITH) .* INTO(?! @)|(WITH|EXPLAIN (\\( )?ANALYZE)\\b.* (INSERT" +
-    "|DELETE|(?<!FOR |KEY )UPDATE)) ",
-  "i",
+  `(^|; )(?!select |with |show |; |$)| (insert|update|delete|merge|into) | (?!(${HARMLESS}) )\\S*[\\w"\\x80-\\uffff] \\(`,
 );
-const SELECTS_CALL = new RegExp(
-  `^(?=SELECT|WITH).*\\b(SELECT|FROM) (\\S+ \\. )?(?!${READS})[\\w?]+ \\(`,
-  "i",
-);
-/** Matches the name of each called function, with its schema. A name after AS is skipped, because it is a type or an alias. */
-const CALLED = new RegExp(
-  `(?<!\\S| AS )(?:PG_CATALOG \\. )?(?!${READS})(?<name>(?:\\S+ \\. )?[\\w?]+) \\(`,
-  "gi",
-);
+const SAVEPOINT =
+  /(?<=^|; )(savepoint|release|rollback(?: work| transaction)? to)(?: savepoint)? "?([^"; ]+)/g;
 
-/** Whether a query with this row count has written. The cases are in clients/binding/losses.json. */
-export function isWrite(sql: string, rows: number): boolean {
-  if (rows !== 0 && /^\s*(insert|update|delete)\b/i.test(sql)) return true;
-  const words = Array.from(tokensOf(sql, TOKEN), (token) => (/['"$]$/.test(token) ? "? " : `${token} `)).join(
-    "",
-  );
-  const statements = words.split("; ").filter(Boolean);
-  if (rows === 0 && statements.length === 1 && /^(update|delete) /.test(words)) return false;
-  const callsUnknown = (part: string) =>
-    [...part.matchAll(CALLED)].some(({ groups }) => !CATALOG.has(groups?.name ?? ""));
-  return statements.some((part) => WRITE.test(part) || (SELECTS_CALL.test(part) && callsUnknown(part)));
+/** Whether these statements may change data. A doubt counts as a write, which only keeps a lock for longer. */
+export function mayWrite(sql: string): boolean {
+  return /^\s*(insert|update|delete)\b/i.test(sql) || WRITE.test(wordsOf(sql));
+}
+
+/** The statements that set a savepoint, release one or roll back to one. */
+export function savepointsIn(sql: string): { verb: string; name: string }[] {
+  if (!/savepoint|release|rollback/i.test(sql)) return [];
+  return Array.from(wordsOf(sql).matchAll(SAVEPOINT), ([, verb = "", name = ""]) => ({ verb, name }));
 }
 
 /** Whether one of these statements would end the transaction. Savepoints do not. */
@@ -58,6 +45,13 @@ export function endsTransaction(sql: string, hasStandardStrings = true): boolean
     previous = token;
   }
   return false;
+}
+
+/** The tokens without the contents of strings, each followed by a space. */
+function wordsOf(sql: string): string {
+  return Array.from(tokensOf(sql, TOKEN), (token) => (/^(e?'|\$\D)/.test(token) ? "? " : `${token} `)).join(
+    "",
+  );
 }
 
 function* tokensOf(sql: string, pattern: RegExp): Generator<string> {

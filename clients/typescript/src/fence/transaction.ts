@@ -2,14 +2,16 @@
 
 import { connect } from "node:net";
 
-import { enclosing } from "../enclosing.js";
+import type { Block } from "../block.js";
+import { stamp } from "../clock.js";
 import { LeaseholdError } from "../errors.js";
 import { identifyAcrossCopies } from "../global.js";
-import { Held } from "../held.js";
+import type { Held } from "../held.js";
 import { invalid } from "../options.js";
 import { within } from "../time.js";
 import { replaceQuery, viewWith } from "./guard.js";
-import { endsTransaction, isWrite } from "./sql.js";
+import { holdsOf } from "./holder.js";
+import { endsTransaction, mayWrite, savepointsIn } from "./sql.js";
 
 /**
  * A rollback waits `CANCEL_AFTER_MS` for a running statement, and then cancels that statement. If the rollback has not finished
@@ -40,13 +42,19 @@ export interface Connection extends Database {
 }
 
 export class Transaction {
-  /** How many of the work's queries may have changed data. */
-  writes = 0;
-  #hasWritten = false;
-  #isAtEntry = true;
+  /** The `stamp` of the latest query that may have changed data. */
+  wroteAt = -Infinity;
+  hasCommitted = false;
+  /** The blocks that have ended, and whose locks this transaction keeps, by `keyOf`. */
+  readonly kept = new Map<string, Block>();
+  /** Callbacks that get the key of a lock when it becomes kept, when a later block has left it, and at the transaction's end. */
+  readonly onChange = new Set<(key: string) => void>();
+  /** The holds that have this transaction among their `writers`. */
+  readonly #written = new Set<Held>();
+  readonly #savepoints: { name: string; setAt: number }[] = [];
   /** Whether the server has reported that no transaction is open. Other code may have begun another since. */
   #wasIdle = false;
-  /** The fence's locks and the enclosing holds. Their `lost` errors report whether this transaction has committed. */
+  /** The fence's locks, the enclosing holds and the kept ones. Their `progress` depends on this transaction. */
   readonly #holds: Held[];
   /** Why no further statement may run. */
   #ended: Error | undefined;
@@ -57,13 +65,13 @@ export class Transaction {
   /** The transaction is rolled back as soon as any of `locks` is lost or released. */
   constructor(
     private readonly db: Connection,
-    private readonly locks: Held[],
+    readonly locks: Held[],
     private readonly hasStandardStrings: boolean,
     /** Set for a pooled connection. It returns the connection to the pool after a rollback, even if the work hangs. */
     private readonly giveBack?: () => void,
   ) {
     this.#send = db.query.bind(db);
-    this.#holds = [...locks, ...enclosing(Held)];
+    this.#holds = holdsOf(locks);
     db.connection?.prependListener("readyForQuery", this.#onReady);
     for (const held of locks) {
       // Detect an existing loss before subscribing to `onEnd`. Otherwise it would interrupt the check of the marks, which reports
@@ -77,6 +85,27 @@ export class Transaction {
     return !this.#ended;
   }
 
+  /** Whether the rollback has begun. It also follows a COMMIT that has failed. */
+  get isRolledBack(): boolean {
+    return !!this.#rollback;
+  }
+
+  /** Keeps the locks of `block` until the commit or rollback. If they are lost before the COMMIT is sent, it rolls back. */
+  keep(block: Block, keys: string[]): void {
+    const { held } = block;
+    this.#holds.push(held);
+    for (const key of keys) this.kept.set(key, block);
+    const onEnd = () => void this.#refusal([held]);
+    held.onEnd.add(onEnd);
+    if (this.isOpen) onEnd();
+    else held.noteCommit();
+    for (const key of keys) this.notify(key);
+  }
+
+  notify(key: string): void {
+    for (const callback of this.onChange) callback(key);
+  }
+
   /** Sends one of the fence's own statements. */
   async query(...args: Parameters<Database["query"]>): ReturnType<Database["query"]> {
     if (this.#ended) throw this.#ended;
@@ -86,7 +115,6 @@ export class Transaction {
   /** Runs the work with a guarded view of the connection. */
   async run<T>(work: (transaction: Database) => T): Promise<Awaited<T>> {
     this.#check();
-    this.#isAtEntry = false;
     const { db } = this;
     const query = this.#guardedQuery;
     const leave = () => {
@@ -111,17 +139,15 @@ export class Transaction {
       await this.query("SAVEPOINT leasehold").catch((error: unknown) => {
         this.#wasIdle = (error as { code?: string }).code === "25P01";
       });
-    this.#check();
+    this.#check([...this.locks, ...Array.from(this.kept.values(), ({ held }) => held)]);
     this.#end();
-    for (const held of this.#holds) held.commitsSent += 1;
+    for (const held of this.#holds) held.noteCommit();
     if ((await this.#send("COMMIT")).command !== "COMMIT")
       throw invalid(
         "the transaction was rolled back, because a statement had failed; rethrow its error, or use a savepoint",
       );
-    for (const held of this.#holds) {
-      held.hasCommitted = true;
-      held.hasWritten ||= this.#hasWritten;
-    }
+    this.hasCommitted = true;
+    await this.#settle();
   }
 
   /**
@@ -146,9 +172,19 @@ export class Transaction {
   #rollBack(reason?: Error): Promise<void> {
     const wasOpen = this.isOpen;
     this.#end(reason);
-    this.#rollback ??= this.#sendRollback().then(this.giveBack);
-    if (wasOpen) for (const held of this.#holds) held.noteRollback(this.#isAtEntry);
+    this.#rollback ??= this.#sendRollback()
+      .then(this.giveBack)
+      .then(() => this.#settle());
+    if (wasOpen && reason) for (const held of this.#holds) held.noteRefusal();
     return this.#rollback;
+  }
+
+  /** Releases the kept locks, because the transaction has ended. */
+  async #settle(): Promise<void> {
+    for (const { writers } of this.#written) writers.delete(this);
+    const released = [...new Set(this.kept.values())].map((block) => block.settle(this, this.hasCommitted));
+    for (const key of this.kept.keys()) this.notify(key);
+    await Promise.all(released);
   }
 
   async #sendRollback(): Promise<void> {
@@ -174,9 +210,11 @@ export class Transaction {
     const text = config.text ?? args[0];
     if (typeof text === "string" && endsTransaction(text, this.hasStandardStrings))
       this.#refuse("the work of a fence cannot commit or roll back");
-    if (typeof text === "string" && !/^\s*select\b/i.test(text)) this.writes += 1;
     const refusal = this.#refusal();
-    if (!refusal) return this.#noteWrite(text, Reflect.apply(this.#send, undefined, args));
+    if (!refusal) {
+      this.#note(text);
+      return Reflect.apply(this.#send, undefined, args);
+    }
     // A query for a cursor or a stream returns no promise that could be rejected, so throw.
     if (config.submit) throw refusal;
     const callback = [...args, config.callback].find((argument) => typeof argument === "function");
@@ -185,37 +223,42 @@ export class Transaction {
     return undefined;
   };
 
-  /**
-   * Records whether a query has written. A query with a callback, or a cursor, has no promise that gives its row count, so it is
-   * judged by its text alone.
-   */
-  #noteWrite(text: unknown, result: unknown): unknown {
-    const note = (reply?: { rowCount?: number | null }) => {
-      this.#hasWritten ||= typeof text !== "string" || isWrite(text, reply?.rowCount ?? -1);
-      return reply;
-    };
-    if (result instanceof Promise) return result.then(note);
-    note();
-    return result;
+  /** Records under which locks a query may write, and which jobs it undoes by a rollback to a savepoint. */
+  #note(text: unknown): void {
+    if (typeof text === "string" && !mayWrite(text)) return;
+    this.wroteAt = stamp();
+    for (const held of holdsOf(this.locks)) {
+      held.writers.add(this);
+      this.#written.add(held);
+    }
+    const savepoints = this.#savepoints;
+    for (const { verb, name } of typeof text === "string" ? savepointsIn(text) : []) {
+      const index = savepoints.findLastIndex((it) => it.name === name);
+      const { setAt = -Infinity } = savepoints[index] ?? {};
+      if (verb === "savepoint") savepoints.push({ name, setAt: this.wroteAt });
+      else if (index >= 0) savepoints.length = verb === "release" ? index : index + 1;
+      if (verb.startsWith("rollback"))
+        for (const block of this.kept.values()) block.hasFailed ||= block.endedAt >= setAt;
+    }
   }
 
   /** Rolls back if the transaction must not continue, and returns the reason. */
-  readonly #refusal = (): Error | undefined => {
+  readonly #refusal = (locks = this.locks): Error | undefined => {
     if (this.#ended) return this.#ended;
     try {
       if (this.#wasIdle || this.db.getTransactionStatus?.() === "I") {
-        for (const held of this.#holds) held.commitsSent += 1;
+        for (const held of this.#holds) held.noteCommit();
         throw invalid(`other code has ended the fence's transaction, and may have committed it; ${REMEDY}`);
       }
-      for (const held of this.locks) held.check();
+      for (const held of locks) held.check();
     } catch (error) {
       void this.#rollBack(error as Error);
     }
     return this.#ended;
   };
 
-  #check(): void {
-    const refusal = this.#refusal();
+  #check(locks = this.locks): void {
+    const refusal = this.#refusal(locks);
     if (refusal) throw refusal;
   }
 

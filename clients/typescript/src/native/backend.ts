@@ -72,7 +72,7 @@ export class Native implements Backend, Listener {
     throw new LeaseholdError("busy", `${answer.message}; retry later, or raise \`timeoutMs\``);
   }
 
-  async beginJob(name: string, options: JobOptions): Promise<Grant | Skip> {
+  async beginJob(name: string, options: Omit<JobOptions, "signal"> & Terms): Promise<Grant | Skip> {
     const { perMs, schedule, timezone, key, attempts, atMostOnce, finishesOnStop, polling } = options;
     if ((perMs ?? schedule ?? key) === undefined)
       throw invalid("a job needs to know which calls are the same; set `perMs`, `schedule` or `key`");
@@ -140,6 +140,10 @@ export class Native implements Backend, Listener {
     }
   }
 
+  hasWaiters(name: string): Promise<boolean | null> {
+    return session().call({ op: "query", client: this.#handle, query: { what: "hasWaiters", name } });
+  }
+
   metrics(): string {
     if (!this.options.metrics)
       throw invalid("this client records no metrics; create it with `metrics: true`");
@@ -169,14 +173,14 @@ export class Native implements Backend, Listener {
     }
   }
 
-  exit(stopped: boolean): void {
+  exit(isIdle: boolean): void {
     const releases = this.options.releaseOnExit !== false;
     if (releases) this.host.stop();
     // The event loop has ended, so nothing can receive the results.
     const start = (message: object) => session().raw.request(JSON.stringify(message));
     for (const [hold, client] of session().holds) {
       if (client === this)
-        start(releases ? { op: "release", hold, failed: true, stopped } : { op: "abandon", hold });
+        start(releases && isIdle ? { op: "release", hold, failed: true } : { op: "abandon", hold });
     }
   }
 
@@ -191,7 +195,7 @@ export class Native implements Backend, Listener {
   #client(): number {
     this.host.closed.throwIfAborted();
     if (this.#handle !== undefined) return this.#handle;
-    const { owner, credentials, metrics, options, releaseOnExit = true } = this.options;
+    const { owner, credentials, metrics, options } = this.options;
     const isTest = this.url.startsWith(TEST_URL);
     const url =
       options && !isTest ? (session().send({ op: "joinUrl", url: this.url, options }) as string) : this.url;
@@ -209,7 +213,7 @@ export class Native implements Backend, Listener {
     if (!isTest) this.#locate(url);
     const hasServer = !/^(memory|sqlite):/.test(url);
     if (hasServer) shareCas();
-    if (session().addClient(client, this, this.space, releaseOnExit) === MANY_CLIENTS && hasServer) {
+    if (session().addClient(client, this, this.space) === MANY_CLIENTS && hasServer) {
       this.warn(
         `${MANY_CLIENTS} clients of ${this.space} are open, each with its own connections; create one for the process, ` +
           "keep it in `globalThis` across hot reloads, or close the others",

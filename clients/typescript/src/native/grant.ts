@@ -47,7 +47,7 @@ export class NativeGrant implements Grant {
     try {
       session().send({ op: "extend", hold: this.hold, durationMs });
     } catch (error) {
-      // If the lock is lost, `Held` throws instead, because its error can include the work's progress.
+      // If the lock is lost, `Held` throws instead, because its error has the work's `progress`.
       if (this.remainingMs() > 0) throw error;
     }
   }

@@ -35,7 +35,7 @@ type Event =
 export interface Listener {
   warn(message: string): void;
   logIn(request: number): Promise<void>;
-  exit(isSignalled: boolean): void;
+  exit(isIdle: boolean): void;
 }
 
 /** The `Backend.space` (the engine's location) of each open client, by the client's handle. */
@@ -78,9 +78,9 @@ class Session {
   readonly onLoss = new Map<number, () => void>();
   readonly #calls = new Map<number, Slot<(response: Response) => void>>();
 
-  readonly #exit = (isSignalled: boolean) => {
+  readonly #exit = (isIdle: boolean) => {
     for (const [handle, client] of this.#clients) {
-      client.deref()?.exit(isSignalled);
+      client.deref()?.exit(isIdle);
       // The connection shuts down after the releases, and withdraws the claims of cancelled waits.
       this.removeClient(handle);
     }
@@ -88,11 +88,10 @@ class Session {
   };
 
   /** Registers a client. Returns the number of open clients with the same `space`, including this one. */
-  addClient(handle: number, client: Listener, space: string, releaseOnExit: boolean): number {
+  addClient(handle: number, client: Listener, space: string): number {
     this.#clients.set(handle, new WeakRef(client));
     this.#dropped.register(client, handle);
-    // Unless its holds are abandoned first, the addon releases them when this thread ends.
-    signals.addCleanup(this.#exit, releaseOnExit);
+    signals.addCleanup(this.#exit);
     return [...spaces.set(handle, space).values()].filter((other) => other === space).length;
   }
 

@@ -2,7 +2,7 @@
 
 import { once } from "node:events";
 
-import { Client } from "leasehold";
+import { Client, type Lease } from "leasehold";
 
 const how = process.argv[2];
 const options = { ttlMs: 3_600_000 };
@@ -22,20 +22,25 @@ function politeListener() {
 
 async function main() {
   if (how === "handles") process.once("SIGTERM", () => console.log("handled"));
+  if (how === "exits-at-signal") process.once("SIGTERM", () => process.exit(4));
+  if (how === "revives") process.once("beforeExit", () => setTimeout(() => process.exit(5), 20));
   if (how === "polite") process.on("SIGTERM", politeListener);
   if (how === "two-copies") await new (secondCopy())().acquire("other", options);
   const locks = new Client({ renewInWorker: how === "idle-with-worker", releaseOnExit: how !== "keeps" });
-  if (how === "idle" || how === "idle-with-worker" || how === "keeps") {
+  if (["idle", "idle-with-worker", "keeps", "revives"].includes(String(how))) {
     await locks.acquire("job", options);
     return;
   }
-  await locks.withLock("job", options, async ({ signal }) => {
+  const work = async ({ signal }: Lease) => {
     signal.addEventListener("abort", () => console.log("aborted"));
     console.log("holding");
     if (how === "exits") process.exit(3);
     if (how === "throws") setImmediate(() => JSON.parse("uncaught") as never);
     await once(signal, "abort");
-  });
+  };
+  if (process.argv[3] === "acquire") await work(await locks.acquire("job", options));
+  else if (process.argv[3] === "campaign") await locks.campaign("job", options, work);
+  else await locks.withLock("job", options, work);
 }
 
 void main();

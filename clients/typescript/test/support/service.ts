@@ -3,7 +3,7 @@ import { execFileSync } from "node:child_process";
 import { join, resolve } from "node:path";
 import type { TestContext } from "node:test";
 
-import { Client, type ClientOptions, type LeaseholdError } from "leasehold";
+import { Client, type ClientOptions, type LeaseholdError, type Lock, type LockOptions } from "leasehold";
 
 import { defer, eventually, Process, temporaryDirectory } from "./process.js";
 
@@ -89,7 +89,7 @@ export class Service {
 
 export type TestClient = Client & { warnings: LeaseholdError[] };
 
-/** A client that collects its warnings, and is closed after the test. */
+/** A client that collects its warnings, and is closed after the test, with the locks that the test has left. */
 export function client(t: TestContext, options: ClientOptions): TestClient {
   const warnings: LeaseholdError[] = [];
   const client = new Client({
@@ -97,8 +97,14 @@ export function client(t: TestContext, options: ClientOptions): TestClient {
     closeTimeoutMs: 0,
     ...options,
   });
-  defer(t, () => client.close());
-  return Object.assign(client, { warnings });
+  const [locks, take] = [[] as Lock[], client.acquire.bind(client)];
+  const acquire = async (name: string, options?: LockOptions) => {
+    const lock = await take(name, options);
+    locks.push(lock);
+    return lock;
+  };
+  defer(t, () => Promise.all([client.close(), ...locks.map((lock) => lock.release())]));
+  return Object.assign(client, { warnings }, { acquire } as object);
 }
 
 /** The same, created while an environment variable has this value. */

@@ -1,0 +1,134 @@
+// Ends the application's use of a lock. If a fenced transaction has written under the lock and is still open, the lock is kept
+// until that transaction ends, because the next holder would otherwise read the old data.
+
+import type { Backend } from "./backend.js";
+import { now, stamp } from "./clock.js";
+import { enclosing } from "./enclosing.js";
+import { Transaction } from "./fence/transaction.js";
+import type { Held } from "./held.js";
+import { type Terms, TTL_DEFAULT_MS } from "./options.js";
+import { Timer } from "./time.js";
+
+const REMEDY =
+  "take the lock outside of `fence.pg`, shorten the transaction, raise `ttlMs`, " +
+  "or set `endsWithBlock` if the lock does not protect the transaction's data";
+
+/** Identifies a lock in `Transaction.kept`. */
+export function keyOf({ space }: Backend, name: string): string {
+  return `${space}\n${name}`;
+}
+
+/** A function under a lock, or the time from `acquire` to the call of `release`. */
+export class Block {
+  /** Resolves when the lock has really been released. */
+  readonly released: Promise<void>;
+  /** The kept locks that the transaction has taken again, and whether their new block has begun. */
+  readonly lent = new Map<string, boolean>();
+  /** When the minimum hold ends. The transaction cannot take the lock again before that. */
+  heldUntil: number;
+  /** Whether the work has thrown, or its writes were rolled back. A job is then recorded as failed. */
+  hasFailed = false;
+  isJob = false;
+  /** The `stamp` of the block's end. */
+  endedAt = Infinity;
+  readonly #begunAt = stamp();
+  readonly #around = enclosing(Transaction);
+  /** The transactions that keep the lock, and have not ended. */
+  readonly #keepers = new Set<Transaction>();
+  #onReleased!: () => void;
+  #ended: Promise<void> | undefined;
+  #timer: Timer | undefined;
+
+  /** `lender` is set if the block has taken again what that transaction keeps. */
+  constructor(
+    readonly held: Held,
+    private readonly backend: Backend,
+    private readonly options: Terms,
+    private readonly onKept: (block: Block) => void,
+    private readonly lender?: Transaction,
+  ) {
+    this.released = new Promise((resolve) => (this.#onReleased = resolve));
+    this.heldUntil = now() + (options.atLeastMs ?? 0);
+  }
+
+  get #isKept(): boolean {
+    return this.#keepers.size > 0;
+  }
+
+  /** Releases the lock, or hands it to the transactions that must keep it. It never rejects, and only the first call counts. */
+  end(hasFailed = false): Promise<void> {
+    return (this.#ended ??= this.#end(hasFailed));
+  }
+
+  /** Takes back a lock from `lent`. */
+  takeBack(name: string): Promise<void> {
+    this.lent.delete(name);
+    for (const transaction of this.#keepers) transaction.notify(keyOf(this.backend, name));
+    return this.#releaseIfUnused();
+  }
+
+  /** A transaction that keeps the lock calls this after its commit or rollback. */
+  settle(transaction: Transaction, hasCommitted: boolean): Promise<void> {
+    this.hasFailed ||= !hasCommitted;
+    this.#keepers.delete(transaction);
+    return this.#releaseIfUnused();
+  }
+
+  #end(hasFailed: boolean): Promise<void> {
+    const { held, lender } = this;
+    const { endsWithBlock, isTerm } = this.options;
+    const canKeep =
+      held.isDelivered && held.locks[0].mode === "exclusive" && !(endsWithBlock || isTerm || lender);
+    const around = [...this.#around, ...enclosing(Transaction)].filter((it) => it.wroteAt >= this.#begunAt);
+    [this.endedAt, this.hasFailed] = [stamp(), hasFailed];
+    for (const transaction of new Set([...held.writers, ...around])) {
+      // The release makes the lock's own fence roll back, which is right after a failure.
+      const isRefused = transaction.isOpen && transaction.locks.includes(held);
+      if (transaction.isRolledBack) this.hasFailed ||= canKeep && around.includes(transaction);
+      else if (canKeep && !transaction.hasCommitted && !(hasFailed && isRefused))
+        this.#keepers.add(transaction);
+      else if (!isRefused && transaction !== lender) held.noteCommit();
+    }
+    if (!this.#isKept) return this.#release();
+    this.onKept(this);
+    held.watch();
+    this.#checkLater();
+    const keys = held.locks.map(({ name }) => keyOf(this.backend, name));
+    for (const transaction of this.#keepers) transaction.keep(this, keys);
+    return Promise.resolve();
+  }
+
+  async #releaseIfUnused(): Promise<void> {
+    const known = this.held.loss();
+    if (this.#isKept || (this.lent.size > 0 && !known)) return;
+    await this.#release();
+    const loss = this.held.loss();
+    if (loss && !known) this.held.onWarning(loss);
+  }
+
+  #release(): Promise<void> {
+    this.#timer?.clear();
+    return this.held.release(this.hasFailed).then(this.#onReleased);
+  }
+
+  #checkLater(): void {
+    this.#timer = new Timer(this.options.ttlMs ?? TTL_DEFAULT_MS, () => void this.#yieldToWaiter());
+  }
+
+  /** Gives the lock up if another caller waits for it, because the transaction may be waiting for that caller. */
+  async #yieldToWaiter(): Promise<void> {
+    const { held } = this;
+    const isIdle = (name: string) => this.lent.get(name) !== true;
+    for (const { name } of held.locks) {
+      const hasWaiters = isIdle(name) && (await this.backend.hasWaiters(name).catch(() => null));
+      if (!held.isHeld) return;
+      // A COMMIT that has been sent cannot be refused any more.
+      const canRefuse = this.#isKept && [...this.#keepers].every((it) => it.isOpen || it.isRolledBack);
+      if (hasWaiters === false || !isIdle(name) || !canRefuse) continue;
+      const reason = hasWaiters ? "another caller waits for it" : "its waiters cannot be listed";
+      held.lose(`a transaction has kept it for a whole TTL after its block, and ${reason}; ${REMEDY}`);
+      return;
+    }
+    this.#checkLater();
+  }
+}

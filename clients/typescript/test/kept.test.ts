@@ -1,0 +1,257 @@
+// A lock under which a fenced transaction has written lasts until that transaction ends.
+
+import assert from "node:assert/strict";
+import { AsyncResource } from "node:async_hooks";
+import { test, type TestContext } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { type Client, fence, type LeaseholdError } from "leasehold";
+import { Pool } from "pg";
+
+import { mayWrite } from "../dist/fence/sql.js";
+import { startServer } from "./support/native.js";
+import { defer, eventually } from "./support/process.js";
+import { aborted, client, LONG, Service, warns } from "./support/service.js";
+
+type Tx = Pick<Pool, "query">;
+
+const WRITE = "INSERT INTO log VALUES (1)";
+const SHORT = { ttlMs: 3000 };
+const SOLD_OUT = new Error("sold out");
+const fail = () => Promise.reject(SOLD_OUT);
+
+test("only a statement that certainly reads keeps no lock", () => {
+  const reads = [
+    "SELECT count(*), max(n) FROM seats WHERE n IN (1, 2) AND id = ANY($1);",
+    "/* insert */ WITH free AS (SELECT n FROM seats) SELECT * FROM free; SHOW search_path",
+    "SELECT 'sell(); INSERT INTO seats', $$ f() $$ AS \"update\"",
+  ];
+  const writes = [
+    "-- a sale\ninsert into seats values (1)",
+    "WITH sold AS (DELETE FROM seats RETURNING n) SELECT * FROM sold",
+    "SELECT 1; TRUNCATE seats",
+    "SELECT 1 INTO copy",
+    "SELECT max(sell /* it */ ())",
+    'SELECT * FROM public."sell it"()',
+    "CALL book()",
+  ];
+  assert.deepEqual([...reads, ...writes].filter(mayWrite), writes);
+});
+
+test("kept locks", async (t) => {
+  const postgres = await startServer("postgres");
+  defer(t, () => postgres.stop());
+  const pool = new Pool({ connectionString: postgres.url }).on("error", () => undefined);
+  defer(t, () => pool.end());
+  await pool.query(`${fence.pgSchema()} CREATE TABLE log (id int); CREATE TABLE stock AS SELECT 0 AS sold`);
+  const takeWrites = async () => (await pool.query("DELETE FROM log")).rowCount;
+  const service = await Service.start(t);
+  const addonUrl = service.url.replace("http", "leasehold");
+  const observer = service.client({ url: addonUrl });
+  const outside = AsyncResource.bind((call: () => Promise<unknown>) => call());
+  const isHeld = async (name: string) => (await service.lock(name)).holders.length > 0;
+  let requests = 0;
+  const transaction = <T>(work: (tx: Tx) => T) =>
+    observer.withLock(`request/${requests++}`, LONG, (lease) => fence.pg(lease, pool, work));
+
+  for (const url of [service.url, addonUrl]) {
+    const it = (name: string, run: (locks: Client, t: TestContext) => Promise<void>) =>
+      t.test(`${new URL(url).protocol} ${name}`, (t) => run(client(t, { url }), t));
+
+    await it("no sale is lost, also if one transaction sells concurrently", async (locks) => {
+      await pool.query("UPDATE stock SET sold = 0");
+      const sell = (tx: Tx) =>
+        locks.withLock("stock", LONG, async () => {
+          const { rows } = await tx.query<{ sold: number }>("SELECT sold FROM stock");
+          await tx.query("UPDATE stock SET sold = $1", [Number(rows[0]?.sold) + 1]);
+        });
+      const order = () => transaction((tx) => Promise.all([tx, tx, tx].map(sell)).then(() => sleep(20)));
+      await Promise.all(Array.from({ length: 6 }, order));
+      assert.deepEqual((await pool.query("SELECT sold FROM stock")).rows, [{ sold: 18 }]);
+      await service.assertFree("stock");
+    });
+
+    await it("each kind of block keeps its lock until the commit or the rollback", async (locks) => {
+      for (const end of [() => undefined, fail]) {
+        const early = await locks.acquire("early", LONG);
+        const names = ["early", "function", "thrown", "handle"];
+        await transaction(async (tx) => {
+          await locks.withLock("function", { ...LONG, mode: "write" }, () => tx.query(WRITE));
+          await assert.rejects(locks.withLock("thrown", LONG, () => tx.query(WRITE).then(fail)));
+          {
+            await using lock = await locks.acquire("handle", LONG);
+            await tx.query(WRITE).then(() => lock.release());
+          }
+          await early.release();
+          assert.deepEqual(await Promise.all(names.map(isHeld)), [true, true, true, true]);
+          await end();
+        }).catch((error: unknown) => assert.equal(error, SOLD_OUT));
+        for (const name of names) await service.assertFree(name);
+        assert.equal(await takeWrites(), end === fail ? 0 : 3);
+      }
+    });
+
+    await it("readers, permits, blocks that only read and `endsWithBlock` keep nothing", async (locks) => {
+      await transaction(async (tx) => {
+        for (const options of [{ mode: "read" } as const, { of: 1 }, { endsWithBlock: true }]) {
+          await locks.withLock("a", options, () => tx.query(WRITE));
+          await service.assertFree("a");
+        }
+        await locks.withLock("a", () => tx.query("SELECT count(*) FROM log"));
+        await locks.withLock("a", (lease) => fence.pg(lease, pool, (own) => own.query(WRITE)));
+        await service.assertFree("a");
+      });
+      assert.equal(await takeWrites(), 4);
+    });
+
+    await it("a release inside the lock's own fence waits for the commit", async (locks) => {
+      const lock = await locks.acquire("own", LONG);
+      await fence.pg(lock, pool, async (tx) => {
+        await tx.query(WRITE).then(() => lock.release());
+        assert.ok(await isHeld("own"));
+      });
+      await service.assertFree("own");
+      assert.equal(await takeWrites(), 1);
+    });
+
+    await it("taking a lock again excludes the transaction's other blocks, and respects a minimum hold", async (locks) => {
+      await transaction(async (tx) => {
+        const token = await locks.withLock("a", LONG, (lease) => tx.query(WRITE).then(() => lease.token));
+        const again = await locks.acquire("a", { mode: "read" });
+        assert.deepEqual([again.token, await locks.tryAcquire("a")], [token, null]);
+        await assert.rejects(locks.acquire("a", { timeoutMs: 20 }), { code: "busy" });
+        await assert.rejects(locks.acquire("a", { signal: AbortSignal.timeout(20) }), {
+          name: "TimeoutError",
+        });
+        await again.release();
+        assert.equal(await outside(() => locks.tryAcquire("a")), null);
+        const sms = `sms/${requests}`;
+        await locks.withLock(sms, { atLeastMs: 600_000 }, () => tx.query(WRITE));
+        assert.equal(await locks.tryAcquire(sms), null);
+      });
+      await service.assertFree("a");
+      await takeWrites();
+    });
+
+    await it("a long transaction commits, unless another caller waits", async (locks) => {
+      const quiet = transaction(async (tx) => {
+        await locks.withLock("quiet", SHORT, () => tx.query(WRITE));
+        await sleep(2.2 * SHORT.ttlMs);
+      });
+      const awaitsRival = transaction(async (tx) => {
+        await locks.withLock("wanted", SHORT, () => tx.query(WRITE));
+        await outside(() => observer.withLock("wanted", () => undefined));
+      });
+      const message = /another caller waits for it; take the lock outside.*`endsWithBlock`/;
+      await Promise.all([
+        quiet,
+        assert.rejects(awaitsRival, { code: "lost", progress: "rolled-back", message }),
+      ]);
+      assert.equal(await takeWrites(), 1);
+    });
+
+    await it("opposite orders do not deadlock", async (locks) => {
+      let holders = 0;
+      const both = (first: string, second: string) =>
+        transaction(async (tx) => {
+          await locks.withLock(first, SHORT, () => tx.query(WRITE));
+          holders += 1;
+          await eventually(() => holders === 2);
+          await locks.withLock(second, SHORT, () => tx.query(WRITE));
+        }).then(
+          () => 2,
+          (error: unknown) => ((error as LeaseholdError).progress === "rolled-back" ? 0 : NaN),
+        );
+      const [one, other] = await Promise.all([both("x", "y"), both("y", "x")]);
+      assert.equal(await takeWrites(), one + other);
+    });
+
+    await it("the loss of a kept lock rolls back", async (locks) => {
+      const sale = transaction(async (tx) => {
+        const { name, token, signal } = await locks.withLock("gone", SHORT, (lease) =>
+          tx.query(WRITE).then(() => lease),
+        );
+        await service.post("unlock", { name, token, force: true });
+        await aborted(signal);
+      });
+      await assert.rejects(sale, { code: "lost", progress: "rolled-back" });
+      assert.equal(await takeWrites(), 0);
+    });
+
+    await it("close leaves a kept lock to its transaction", async (_, t) => {
+      const locks = client(t, { url });
+      await transaction(async (tx) => {
+        await locks.withLock("closing", LONG, () => tx.query(WRITE));
+        await locks.close();
+        await warns(locks, /`close` leaves it held/);
+        assert.ok(await isHeld("closing"));
+      });
+      await service.assertFree("closing");
+      assert.equal(await takeWrites(), 1);
+    });
+  }
+
+  await t.test("an array of names and a pool use the locks that are kept", async () => {
+    await transaction(async (tx) => {
+      const write = () => tx.query(WRITE);
+      await observer.withLock(["a", "b"], LONG, write);
+      await observer.withLock(["c", "b"], LONG, ({ leases }) => {
+        assert.equal(leases.map(({ name }) => name).join(), "c,b");
+        return write();
+      });
+      await observer.withLock(["a", "d"], LONG, () => undefined);
+      assert.deepEqual(await Promise.all(["a", "b", "c", "d"].map(isHeld)), [true, true, true, false]);
+      for (const _ of [1, 2])
+        assert.equal(
+          await observer.withLock("gpu", { members: ["0"] }, ({ member }) => write().then(() => member)),
+          "0",
+        );
+    });
+    for (const name of ["a", "b", "c", "gpu/0"]) await service.assertFree(name);
+    assert.equal(await takeWrites(), 4);
+  });
+
+  await t.test("a job succeeds only with the commit of its writes", async () => {
+    const run = (tx: Tx, key: string) => observer.runOnce("job", { key }, () => tx.query(WRITE));
+    await assert.rejects(
+      transaction((tx) => run(tx, "1").then(fail)),
+      SOLD_OUT,
+    );
+    await transaction(async (tx) => {
+      await tx.query('SAVEPOINT "a"');
+      await run(tx, "1");
+      await tx.query("ROLLBACK TO SAVEPOINT a");
+      await assert.rejects(run(tx, "1"), /cannot start/);
+    });
+    await transaction(async (tx) => {
+      assert.ok((await run(tx, "1")).ran);
+      await tx.query("SAVEPOINT a; ROLLBACK TO a");
+      assert.deepEqual(await run(tx, "1"), { ran: false, reason: "done" });
+      assert.doesNotMatch(observer.warnings.join(), /skipped/);
+      await assert.rejects(run(tx, "2"), {
+        code: "invalid",
+        message: /a transaction for each run.*`endsWithBlock`/,
+      });
+    });
+    const ends = (await observer.history("job")).map(({ end }) => end);
+    assert.deepEqual([ends, await takeWrites()], [["failed", "failed", "succeeded"], 1]);
+  });
+
+  await t.test("an engine that does not list waiters keeps a lock for one TTL", async (t) => {
+    const locks = client(t, { url: postgres.url.replace(/^\w+/, "postgres+advisory") });
+    const sale = transaction(async (tx) => {
+      await aborted(await locks.withLock("a", SHORT, ({ signal }) => tx.query(WRITE).then(() => signal)));
+    });
+    await assert.rejects(sale, { code: "lost", message: /waiters cannot be listed/ });
+    assert.equal(await takeWrites(), 0);
+  });
+
+  await t.test("a fence waits for an array of promises, and rolls back if one fails", async () => {
+    void (await transaction((tx) => [1, 2].map((ms) => sleep(ms).then(() => tx.query(WRITE)))));
+    await assert.rejects(
+      transaction((tx) => [tx.query(WRITE), fail()]),
+      SOLD_OUT,
+    );
+    assert.equal(await takeWrites(), 2);
+  });
+});
