@@ -8,13 +8,13 @@ use nix::unistd::Pid;
 use crate::support::{Fifo, Running, World};
 
 /// Reports each signal by its name.
-const REPORT: &str = "exec 2> /dev/null; for s in INT TERM USR1; do trap \"echo $s > steps\" $s; done
+const REPORT: &str = "exec 2> /dev/null; for s in INT TERM WINCH; do trap \"echo $s > steps\" $s; done
     echo ready > steps; while :; do sleep 0.02; done";
 
-/// Asserts that no signal is on its way to the command. Signals are forwarded in order, so such a signal would come first.
+/// Asserts that no signal is on its way to the command. It would come before SIGWINCH, which is later and has a higher number.
 fn assert_nothing_follows(running: &Running, steps: &mut Fifo) {
-    running.signal(Signal::SIGUSR1);
-    assert_eq!(steps.line(), "USR1");
+    running.signal(Signal::SIGWINCH);
+    assert_eq!(steps.line(), "WINCH");
 }
 
 /// Starts [`REPORT`] with the words of `line` before it.
@@ -77,7 +77,7 @@ fn a_program_whose_wrapper_dies_of_the_groups_signal_gets_no_second_one() {
     let world = World::new();
     let mut steps = world.fifo("steps");
     fs::write(world.path("work"), REPORT.replace("$s > steps", "$s >> log")).unwrap();
-    let script = "trap 'echo USR1 > steps' USR1; sh work & wait; wait";
+    let script = "trap 'echo WINCH > steps' WINCH; sh work & wait; wait";
     let running = world.run(&["--grace", "500ms", "demo"], script);
     assert_eq!(steps.line(), "ready");
     assert_nothing_follows(&running, &mut steps);
