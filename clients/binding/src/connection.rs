@@ -29,7 +29,7 @@ pub struct Connection {
     pub(crate) log: Log,
     pub(crate) test_engine: Option<TestEngine>,
     pub(crate) failed_holds: FailedHolds,
-    settings: Settings,
+    pub(crate) settings: Settings,
     attempt: Mutex<Attempt>,
     /// Each campaign that is waiting for the engine holds a clone of this `Arc`.
     waiters: Arc<()>,

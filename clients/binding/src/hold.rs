@@ -1,5 +1,7 @@
 //! The native state behind the application's guards, terms and campaigns.
 
+mod kept;
+
 use std::future::pending;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -357,11 +359,6 @@ impl Hold {
         self.with(|_| Some(())).is_none()
     }
 
-    /// A handle that observes this hold without keeping the lock held.
-    pub fn probe(&self) -> Probe {
-        Probe(Arc::clone(&self.state))
-    }
-
     /// Returns a task that waits until a lease or the term has ended, and yields false after `timeout`. Returns `None` after
     /// the release.
     pub fn ended(&self, timeout: Option<Duration>) -> Option<impl Future<Output = Result<bool>> + use<>> {
@@ -482,7 +479,10 @@ impl Hold {
     /// Lets the lock end with its current lease, as if its holder had died. Its re-entries end too, and a job records no end.
     pub(crate) fn abandon(&self) {
         let Some(owned) = self.state.take_if(|_| true) else { return };
-        let remaining = owned.held.leases().iter().map(|(lease, _)| lease.remaining()).max();
+        let remaining = match &owned.held {
+            Held::Campaign(campaign, _) => campaign.term().map(|term| Lease::remaining(&term)),
+            held => held.leases().iter().map(|(lease, _)| lease.remaining()).max(),
+        };
         self.state.process.runtime.spawn(async move {
             within(Some(remaining.unwrap_or_default()), pending::<()>()).await;
             drop(owned);
@@ -545,20 +545,5 @@ impl Drop for Hold {
             self.return_unused();
         }
         self.discard();
-    }
-}
-
-/// Observes a lock and all of its re-entries.
-pub struct Probe(Arc<State>);
-
-impl Probe {
-    /// Whether the first hold and all re-entries have released the lock.
-    pub fn is_released(&self) -> bool {
-        self.0.with(|_| Some(())).is_none()
-    }
-
-    /// See [`Hold::note_commit`].
-    pub fn note_commit(&self) {
-        self.0.has_committed.store(true, Relaxed);
     }
 }

@@ -31,6 +31,8 @@ class Options(TypedDict, total=False):
             `fencing = "required"` refuses a lock without this declaration.
         reentrant: If the caller already holds the lock through this client, shares that hold and its token
             instead of waiting. The last release frees the lock. Not for semaphores, pools and jobs.
+        ends_with_block: Releases the lock when its block ends, even if an open transaction has written under
+            it. Use it for a lock that does not protect that transaction's data.
     """
 
     ttl: Seconds | None
@@ -39,6 +41,7 @@ class Options(TypedDict, total=False):
     payload: str | None
     fenced: bool
     reentrant: bool
+    ends_with_block: bool
 
 
 def terms(options: Options) -> Terms:
@@ -48,7 +51,7 @@ def terms(options: Options) -> Terms:
     if unknown := options.keys() - Options.__optional_keys__:
         raise TypeError(
             f"a lock has no option {min(unknown)!r}; its options are ttl, at_least, at_most, payload, "
-            "fenced and reentrant, and the wait is the `timeout` of lock() or acquire()"
+            "fenced, reentrant and ends_with_block, and the wait is the `timeout` of lock() or acquire()"
         )
     payload = options.get("payload")
     return (
@@ -59,6 +62,10 @@ def terms(options: Options) -> Terms:
         flag("fenced", options.get("fenced", False)),
         flag("reentrant", options.get("reentrant", False)),
     )
+
+
+def ends_with_block(options: Options) -> bool:
+    return flag("ends_with_block", options.get("ends_with_block", False))
 
 
 def engine_options(options: EngineOptions | None) -> str:

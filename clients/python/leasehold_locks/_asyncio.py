@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from contextvars import copy_context
 from functools import partial
 from typing import Any
 from weakref import WeakValueDictionary
@@ -168,19 +167,13 @@ class Scope:
         if watch is None:
             return
         loss = watch.stop()
-        release = watch.hold.exit(exception)
-        # A coroutine that is being closed cannot await. The release continues without it.
-        if not isinstance(exception, GeneratorExit):
-            try:
-                with watch.uncommitted:
-                    await wait(release)
-            except Lost as late:
-                # If the loss cancelled the block, the block does not count as having returned, even if it
-                # caught the cancellation.
-                watch.guard._leave_block(late, has_returned=loss is None)
-                raise
+        with watch.guard._work:
+            release = None if watch.guard._keep(exception) else watch.hold.exit(exception)
+            # A coroutine that is being closed cannot await. The release continues without it.
+            if not isinstance(exception, GeneratorExit):
+                await wait(release)
         if isinstance(exception, Lost):
-            watch.guard._leave_block(exception, has_returned=False)
+            watch.guard._leave_block(exception)
         if loss is not None and isinstance(exception, asyncio.CancelledError):
             raise loss from exception
 
@@ -190,8 +183,7 @@ class _LossWatch:
 
     def __init__(self, guard: Holder, task: asyncio.Task[Any]) -> None:
         self.hold = hold = guard._hold
-        self.guard, self.uncommitted = guard, guard._uncommitted
-        self._context = copy_context()
+        self.guard = guard
         self._task = task
         _watches[id(hold), id(task)] = self
         self._cancelling = task.cancelling()
@@ -205,20 +197,18 @@ class _LossWatch:
                 self._waiters.loop.call_soon(self._cancel)
 
     def _check(self) -> None:
-        with self.uncommitted:
+        with self.guard._work:
             self.hold.check(None)
 
     def _cancel(self) -> None:
         # The body may have ended, or have released the lock itself.
-        if self._ended is None or self.hold.released:
+        if self._ended is None or self.hold.released or self.guard._is_kept:
             return
         if self._task in _deferred:
             _deferred[self._task].append(self._cancel)
             return
         try:
-            # Check in the task's context, because that has the task's transactions. The error must account
-            # for them, since the cancellation will roll them back.
-            self._context.run(self._check)
+            self._check()
         except Lost as loss:
             self._loss = loss
             self._task.cancel()
@@ -236,7 +226,7 @@ class _LossWatch:
             try:
                 self._check()
             except Lost as loss:
-                # Prefer the new error to `self._loss`, because it also reflects any commit that was recorded
-                # after the cancellation.
+                # Prefer the new error to `self._loss`, because it also reflects a fence that was rolled
+                # back by the cancellation.
                 return loss
         return self._loss if is_only_reason else None

@@ -107,6 +107,8 @@ class BaseClient:
             credentials,
             require == "correctness",
         )
+        # Connections and transactions can begin before the first lock, so their hooks are installed now too.
+        _request.install_hooks()
         return cls(native, engine, finishes_on_stop)
 
     @overload
@@ -218,10 +220,13 @@ class Handle:
     A handle has no other state, so threads and tasks can share it, and it can be pickled.
     """
 
+    _ends_with_block = False
+
     def __init__(self, client: _native.Client, names: list[str], options: Options) -> None:
         self._client = client
         self._names = names
         self._terms: Terms = _arguments.terms(options)
+        self._ends_with_block = _arguments.ends_with_block(options)
 
     def _request(
         self,
@@ -231,7 +236,8 @@ class Handle:
         guard_class: type,
     ) -> _native.Request:
         seconds = _arguments.seconds("timeout", timeout)
-        return _request.create(self._client, kind, self._names, self._terms, seconds, on_busy, guard_class)
+        terms = self._terms, seconds, on_busy, guard_class, self._ends_with_block
+        return _request.create(self._client, kind, self._names, *terms)
 
     def _start(self, kind: tuple[Any, ...], timeout: Seconds | None, guard_class: type) -> _native.Call:
         return self._request(kind, timeout, "none", guard_class).start()

@@ -19,20 +19,22 @@ from threading import get_ident
 from traceback import walk_stack
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import TYPE_CHECKING, Any, ParamSpec
-from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
+from weakref import WeakValueDictionary
 
 from . import _hosts
 from ._service import warn_once
 
 if TYPE_CHECKING:
-    from ._commits import Lock, Transaction
+    from ._kept import Tracker
+    from ._progress import Work
 
 P = ParamSpec("P")
 
 _CO_GENERATOR = 0x20
 _LIBRARIES = {"contextlib", "django", "sqlalchemy"}
-_TABLES = re.compile(r"\b(?:FROM|JOIN)\s+(\S+)", re.I)
-_QUOTES = '"`;,)'
+_WRITE = re.compile(
+    r"\s*(?:/\*.*?\*/\s*)?((?:INSERT|UPDATE|DELETE|REPLACE|MERGE)\s+(?:INTO |FROM )?\S+)", re.I
+)
 # Methods of the objects that Celery, Dramatiq and Huey make of a function.
 _TASK_METHODS = ("apply_async", "send_with_options", "call_local")
 
@@ -40,22 +42,6 @@ _TASK_METHODS = ("apply_async", "send_with_options", "call_local")
 # when it ends, so that copies of the context also see that it has ended.
 fences: ContextVar[tuple[list[object], ...]] = ContextVar("leasehold_locks.fences", default=())
 _jobs: WeakValueDictionary[object, Any] = WeakValueDictionary()
-# For each transaction: a map from each table to the lock under which the transaction last read it, and the
-# set of locks under which it read a table that it later changed.
-_reads: "WeakKeyDictionary[Transaction, tuple[dict[str, Lock], set[Lock]]]" = WeakKeyDictionary()
-
-
-class Notes:
-    """What the checks know about one request."""
-
-    place = ""
-    has_committed = False
-    # If a generator made the request: the id of that generator's frame, and the code, line and thread that
-    # resumed it.
-    generator: tuple[int, object] | None = None
-    # Set only for a job's lock: the transactions that have written under it, and the SQLAlchemy sessions that
-    # were used under it.
-    work: "WeakSet[Any] | None" = None
 
 
 @cache
@@ -177,7 +163,7 @@ def lazy_result(result: Any, function: Any, place: str, is_awaited: bool) -> Exc
 
 
 @_check
-def locate(lock: "Lock", place: str | None) -> None:
+def locate(lock: "Tracker", place: str | None) -> None:
     frame = sys._getframe(1)
     while not place and frame.f_back and (_package(frame) in _LIBRARIES or _is_ours(frame)):
         frame = frame.f_back
@@ -185,7 +171,7 @@ def locate(lock: "Lock", place: str | None) -> None:
 
 
 @_check
-def interleaved_generators(lock: "Lock", held: "list[Lock]") -> Exception | None:
+def interleaved_generators(lock: "Tracker", held: "list[Work]") -> Exception | None:
     """Detects two generators that run in turn and share one reentrant lock.
 
     If the same line of code resumes both, that line may be a scheduler whose tasks are generators, and these
@@ -199,96 +185,15 @@ def interleaved_generators(lock: "Lock", held: "list[Lock]") -> Exception | None
                 lock.generator = id(frame), (id(caller.f_code), caller.f_lineno, get_ident())
     if not (own := lock.generator):
         return None
-    # The first entry of `held` with this name is the request that acquired the lock. Later entries are
-    # re-entries, which stay in `held` for as long as the first does.
-    first = next((other.generator for other in held if other.name == lock.name), None)
+    first = next((other.generator for other in held if other.name == lock.names[0]), None)
     if not first or first[0] == own[0] or first[1] != own[1]:
         return None
     message = (
-        f"two generators that run in turn share the lock `{lock.name}` ({lock.place}), because they have one "
-        "owner; if they are tasks, resume each in its own contextvars.Context, or leave reentrant out"
+        f"two generators that run in turn share the lock `{lock.names[0]}` ({lock.place}), because they "
+        "have one owner; if they are tasks, resume each in its own contextvars.Context, or leave "
+        "reentrant out"
     )
     return _suspect(RuntimeError(message), f"generators at {lock.place}")
-
-
-@_check
-def note_read(transaction: "Transaction", statement: str, held: "list[Lock]") -> None:
-    # Ignore a read that follows a commit under the lock, such as an ORM's refresh of an object, because it
-    # does not prepare a write.
-    if held and not held[-1].has_committed:
-        tables, _ = _reads.setdefault(transaction, ({}, set()))
-        tables.update((table.strip(_QUOTES), held[-1]) for table in _TABLES.findall(statement))
-
-
-@_check
-def note_write(transaction: "Transaction", table: str, held: "list[Lock]") -> None:
-    _note_work(transaction, held)
-    # A SQLAlchemy session sends its changes only at the commit, which may follow the release. So attribute
-    # the write to the lock under which the table was read.
-    tables, changed = _reads.get(transaction, ({}, set()))
-    if lock := tables.get(table.strip(_QUOTES)):
-        changed.add(lock)
-
-
-def _note_work(work: object, held: "list[Lock]") -> None:
-    for lock in held:
-        if lock.work is not None:
-            lock.work.add(work)
-
-
-@_check
-def early_release(transaction: "Transaction", orm: str) -> None:
-    for lock in transaction.locks() | _reads.pop(transaction, ({}, set()))[1]:
-        lock.has_committed = True
-        if lock.trace.released:
-            warn_once(
-                f"the lock `{lock.name}` ({lock.place}) was released before its transaction committed, so "
-                "the next holder can read old rows and overwrite this work; commit inside the lock, or take "
-                f"it with leasehold_locks.until_commit.{orm}()",
-                key=lock.place,
-            )
-
-
-@_check
-def note_job(held: "Callable[[], list[Lock]]") -> None:
-    for lock in held()[-1:]:
-        lock.work = WeakSet()
-        if "sqlalchemy.orm" in sys.modules and _hosts.may_patch():
-            _watch_sessions(held)
-
-
-@cache
-@_check
-def _watch_sessions(held: "Callable[[], list[Lock]]") -> None:
-    """Wraps SQLAlchemy's `Session` to record which sessions are used under a job's lock.
-
-    Watching statements is not enough, because a session can have changes that it has not sent yet.
-    """
-    from sqlalchemy.orm import Session
-
-    note = _check(_note_work)
-
-    def use(method: Callable[..., Any], session: Session, /, *args: Any, **kwargs: Any) -> Any:
-        if locks := held():
-            note(session, locks)
-        return method(session, *args, **kwargs)
-
-    _hosts.require_known("sqlalchemy")
-    for name in "add", "get_bind":
-        _hosts.wrap(Session, name, use)
-
-
-@_check
-def uncommitted_job(place: str, held: "list[Lock]") -> None:
-    if any(fences.get()) or any(
-        (work.new or work.deleted or any(map(work.is_modified, work.dirty)))
-        if hasattr(work, "dirty")
-        else lock in work.locks()
-        for lock in held
-        if lock.place == place
-        for work in lock.work or ()
-    ):
-        _report_open_transaction(place, is_job=True)
 
 
 @_check
@@ -312,11 +217,10 @@ def _report_open_transaction(place: str, is_job: bool) -> None:
 
 
 @contextmanager
-def in_fence(driver: object, watch_orms: Callable[[], object]) -> Iterator[None]:
+def in_fence(driver: object) -> Iterator[None]:
     fence = [driver, _hosts.current_task()]
     try:
         if mode() != "off":
-            watch_orms()
             fences.set((*fences.get(), fence))
         yield
     finally:
@@ -325,18 +229,19 @@ def in_fence(driver: object, watch_orms: Callable[[], object]) -> Iterator[None]
 
 
 @_check
-def write_around_fence(write: str, driver: object) -> None:
+def write_around_fence(sql: str, driver: object) -> None:
     """Warns about a write that runs inside a fenced block, but on a connection that is not fenced.
 
     Writes of other asyncio tasks are ignored, because a task that the block has started may do unrelated
     work.
     """
-    if not (around := [fence for fence in map(tuple, fences.get()) if fence]):
+    around = [fence for fence in map(tuple, fences.get()) if fence]
+    if not around or not (write := _WRITE.match(sql)):
         return
     drivers, tasks = zip(*around, strict=True)
     if driver not in drivers and _hosts.current_task() in (None, *tasks):
         warn_once(
-            f"`{write}` ran inside a fence, but on another connection, so it is not fenced; fence the "
+            f"`{write[1]}` ran inside a fence, but on another connection, so it is not fenced; fence the "
             "session or the database alias that it uses, or move it out of the block",
         )
 

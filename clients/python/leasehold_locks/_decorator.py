@@ -7,7 +7,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, Protocol, TypeVar, overload
 
-from . import _arguments, _checks, _commits, _hosts, _native, _request
+from . import _arguments, _checks, _hosts, _native, _request
 from ._arguments import Options, Seconds
 from ._lease import Lease
 from ._stops import Stops
@@ -113,6 +113,8 @@ class Schedule:
 class Exclusive:
     """Decorates functions so that they run under a mutex."""
 
+    _ends_with_block = False
+
     def __init__(
         self,
         client: "BaseClient",
@@ -133,6 +135,7 @@ class Exclusive:
         self._on_busy: _request.OnBusy = "raise-unless-finished" if insists else on_busy
         self._schedule = schedule
         self._terms = _arguments.terms(options)
+        self._ends_with_block = _arguments.ends_with_block(options)
         if schedule.is_job:
             _arguments.refuse_reentrant("a job", options)
 
@@ -204,8 +207,12 @@ class _Locked:
         key = None if self._key is None else _arguments.text("once_for", self._key.render(args, kwargs))
         kind = schedule.kind(key, bool(stops and stops.finishes))
         skips = self.description if options._on_busy == "skip" else None
-        terms = options._terms, options._timeout, options._on_busy, Lease, self._place, skips
-        return stops, key, functools.partial(_request.create, client._native, kind, names, *terms)
+        terms = options._terms, options._timeout, options._on_busy, Lease, options._ends_with_block
+        return (
+            stops,
+            key,
+            functools.partial(_request.create, client._native, kind, names, *terms, self._place, skips),
+        )
 
     @_hosts.block
     def _running(
@@ -214,15 +221,13 @@ class _Locked:
         outer = _guard.set(guard)
         try:
             if stops:
-                _checks.note_job(_commits.held)
                 with stops.reported_to(guard._hold, self._place, key or str(guard.scheduled or "")):
                     yield
-                _checks.uncommitted_job(self._place, _commits.held())
             else:
                 yield
             # Skip this check for a reentrant lock (`_terms[5]`), because an outer hold of the same lock may
             # last until the commit.
-            if not self._options._terms[5]:
+            if not (self._options._terms[5] or self._options._ends_with_block or guard._work.transactions):
                 _checks.uncommitted_argument(self._place, arguments, bool(stops))
         finally:
             # If a coroutine is garbage-collected after its loop has closed, this runs in another context,

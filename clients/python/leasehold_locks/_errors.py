@@ -1,6 +1,5 @@
 """The exceptions. The native module creates them, so they must not define `__init__`."""
 
-from functools import cached_property
 from typing import Literal
 
 
@@ -18,31 +17,13 @@ class Busy(Error, TimeoutError):
 class Lost(Error):
     """The hold ended before the work under it did, so the work may have overlapped with another holder's."""
 
-    committed: bool = False
-    """Deprecated, because it cannot say whether to retry; use `progress`.
+    progress: Literal["rolled-back", "partial"] = "partial"
+    """What is certain about the work.
 
-    It is true if a fence has committed, Django or SQLAlchemy has committed a statement that looks like a
-    write, or a Redis fence has run any command but GET. So it can be true although nothing was stored. It is
-    false if the loss rolls a transaction back, even after an earlier commit.
+    `rolled-back` means that a fence, `until_commit` or a kept lock has refused its transaction before the
+    commit, and that no other write under the lock was seen. Retry only if that transaction was all of the
+    work. With `partial`, all of the work may be stored, or a part of it, or nothing.
     """
-
-    @cached_property
-    def progress(self) -> Literal["finished", "partial", "nothing-seen"]:
-        """How far the work got. Treat it as done only if `finished`, and retry it only if `nothing-seen`.
-
-        `finished` means that the lock's block returned, and that no transaction inside or around the block is
-        still open, or was refused or rolled back because of the loss. Otherwise the value is `partial` if a
-        commit was seen or sent. It is also `partial` while another thread has a statement or a transaction of
-        this work that can still commit.
-
-        leasehold sees only work that goes through fences, Django and SQLAlchemy, and it does not see a thread
-        that is between two statements. With `LEASEHOLD_HOOKS=off`, the value is always `partial` if Django or
-        SQLAlchemy has been imported.
-        """
-        # Imported here to avoid a cycle: `_hosts` needs the native module, which imports this module.
-        from ._hosts import has_unseen_orm
-
-        return "partial" if self.committed or has_unseen_orm() else "nothing-seen"
 
 
 class Stale(Error):

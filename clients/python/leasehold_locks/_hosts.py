@@ -7,6 +7,7 @@ import os
 import re
 import sys
 from collections.abc import Callable, Generator
+from contextlib import AbstractContextManager, nullcontext
 from functools import cache, wraps
 from traceback import walk_tb
 from typing import Any, ParamSpec, TypeVar
@@ -150,6 +151,12 @@ def current_task() -> Any:
     )
 
 
+def committing() -> AbstractContextManager[None]:
+    """Keeps a lost lock from cancelling the current asyncio task, if there is one, during a commit."""
+    aio = sys.modules.get(f"{__package__}._asyncio") if current_task() else None
+    return aio.committing() if aio else nullcontext()
+
+
 def _status(driver: Any) -> int | None:
     return getattr(getattr(driver, "info", None), "transaction_status", None)
 
@@ -187,14 +194,22 @@ def autocommits(connection: Any) -> bool | None:
         return None
 
 
-def is_set_to_autocommit(connection: Any) -> bool:
-    """Whether a Django or SQLAlchemy connection is configured for autocommit.
-
-    This reads the ORM's setting, because the driver's connection may be broken.
-    """
-    return bool(
-        connection.autocommit if hasattr(connection, "vendor") else connection._is_autocommit_isolation()
-    )
+def sql_text(statement: Any, driver: object) -> str:
+    if type(statement) is str:
+        return statement
+    if hasattr(statement, "interpolations"):
+        # In psycopg's template strings, only the format `q` is SQL. The others are values and names.
+        return "".join(
+            part
+            if isinstance(part, str)
+            else sql_text(part.value, driver)
+            if part.format_spec == "q"
+            else " ? "
+            for part in statement
+        )
+    if hasattr(statement, "as_string"):
+        statement = statement.as_string(driver)
+    return statement.decode(errors="replace") if isinstance(statement, bytes) else str(statement)
 
 
 def test_blocks(connection: Any) -> int:

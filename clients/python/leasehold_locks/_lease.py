@@ -8,8 +8,7 @@ from datetime import UTC, datetime
 from functools import cached_property
 from typing import Literal, overload
 
-from . import _arguments, _native
-from ._commits import Uncommitted
+from . import _arguments, _kept, _native
 from ._errors import Lost
 from ._progress import Work
 
@@ -18,30 +17,41 @@ class Holder:
     """The owner of a native hold."""
 
     _hold: _native.Hold
-    _is_reentry = False
+    # Whether the block has ended, and the lock is kept for a transaction.
+    _is_kept = False
+    # The guards of those locks that the caller's transaction already kept, and that `_hold` therefore lacks.
+    _borrowed: Sequence["Lease"] = ()
 
     @cached_property
     def _work(self) -> Work:
         """The record of the work under this hold, for `Lost.progress`.
 
-        For a lock, `GuardFactory` sets this attribute at the grant. This default is for an election's term,
+        For a lock, `Tracker` sets this attribute at the grant. This default is for an election's term,
         and it records only the transactions of fences.
         """
         # `setdefault` gives the same record to two threads that get here at once.
-        work: Work = vars(self).setdefault("_work", Work(_native.Trace(), []))
+        work: Work = vars(self).setdefault("_work", Work())
         return work
 
-    @cached_property
-    def _uncommitted(self) -> Uncommitted:
-        kept: Uncommitted = vars(self).setdefault("_uncommitted", Uncommitted(self._hold, self._work))
-        return kept
+    def _keep(self, exception: BaseException | None) -> bool:
+        """Ends the block. Returns true if an open transaction keeps the lock, so that no release is due.
 
-    def _leave_block(self, loss: Lost, has_returned: bool) -> None:
+        Raises `Lost` if such a lock has been lost, unless the block has raised an exception.
+        """
+        was_kept = self._is_kept
+        if not self._work.may_keep or not _kept.keep(self, exception):
+            return False
+        if exception is None and not was_kept and not self._hold.released:
+            with self._work:
+                self._hold.check(None)
+        return True
+
+    def _leave_block(self, loss: Lost) -> None:
         """Sets the final `progress` of a `Lost` error that propagates out of the lock's block.
 
         `Scope` and the native module call this after the release.
         """
-        self._work.report(loss, has_returned=has_returned and not self._is_reentry)
+        self._work.report(loss)
 
 
 class Validity(Holder):
@@ -57,12 +67,15 @@ class Validity(Holder):
     @property
     def remaining(self) -> float:
         """The seconds for which the lock is held without another renewal; 0 once the hold is over."""
-        return self._hold.remaining(self._index)
+        own = self._hold.remaining(self._index)
+        return min(own, *(each.remaining for each in self._borrowed)) if self._borrowed else own
 
     def check(self) -> None:
         """Raises `Lost`, with the reason, unless the lock is held now."""
-        with self._uncommitted:
+        with self._work:
             self._hold.check(self._index)
+        for each in self._borrowed:
+            each.check()
 
     def extend(self, duration: _arguments.Seconds) -> None:
         """Moves the end of the maximum hold (`at_most`) to `duration` from now, unless it is already later.
@@ -73,19 +86,10 @@ class Validity(Holder):
         Raises:
             Lost: The hold or the term has ended.
         """
-        with self._uncommitted:
+        with self._work:
             self._hold.extend(self._index, _arguments.duration(duration))
-
-    def _check_before_commit(self, transaction: object = "refused") -> None:
-        try:
-            self._hold.check(self._index)
-        except Lost as loss:
-            loss.outcome = "not-applied"
-            loss.add_note("The transaction that was about to commit has not committed.")
-            self._uncommitted.own.add(transaction)
-            self._work.was_refused = True
-            with self._uncommitted:
-                raise
+        for each in self._borrowed:
+            each.extend(duration)
 
 
 class Lease(Validity):
@@ -140,8 +144,11 @@ class MemberLease(Lease):
 class Leases(Validity, Sequence[Lease]):
     """The leases of several locks, in the order in which they were named."""
 
+    # All leases, if some are borrowed.
+    _leases: Sequence[Lease] = ()
+
     def __len__(self) -> int:
-        return len(self._hold)
+        return len(self._leases or self._hold)
 
     @overload
     def __getitem__(self, index: int) -> Lease: ...
@@ -151,9 +158,10 @@ class Leases(Validity, Sequence[Lease]):
         chosen = range(len(self))[index]
         if isinstance(chosen, range):
             return [self[each] for each in chosen]
+        if self._leases:
+            return self._leases[chosen]
         lease = Lease()
-        lease._hold, lease._index, lease._uncommitted = self._hold, chosen, self._uncommitted
-        lease._work = self._work
+        lease._hold, lease._index, lease._work = self._hold, chosen, self._work
         return lease
 
     def __repr__(self) -> str:

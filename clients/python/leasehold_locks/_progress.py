@@ -1,191 +1,118 @@
-"""Follows the transactions under and around a hold, for `Lost.progress`."""
+"""The work under a hold, and what is certain about it for `Lost.progress`."""
 
-import sys
-import threading
-from collections.abc import Generator, Sequence
+from collections.abc import Iterable
 from contextvars import ContextVar
-from typing import Any
+from itertools import count
+from typing import TYPE_CHECKING, Any
 from weakref import ref
 
-from . import _hosts, _native
+from . import _hosts
 from ._errors import Lost
 
-# How many holds are tracked in one context. The limit bounds the overhead of each SQL statement for a caller
-# that holds many locks.
-_WORKS_MAX = 16
-# Attributes of sessions and connections. Another copy of the package may follow the same ones.
-USER, FENCE = f"_leasehold_user_{id(_hosts)}", f"_leasehold_fence_{id(_hosts)}"
+if TYPE_CHECKING:
+    from ._commits import Transaction
+    from ._kept import Kept
 
 works: ContextVar[tuple["Work", ...]] = ContextVar("leasehold_locks.works", default=())
-# The sessions, connections and fences that may have a transaction open in this context.
-_handles: ContextVar[tuple[ref[Any], ...]] = ContextVar("leasehold_locks.handles", default=())
+numbers = count(1)
 
 
 class Work:
-    """What is known of the work under a hold and its re-entries."""
+    """The work under a hold and its re-entries.
 
-    may_have_committed = has_fenced_write = was_refused = False
-
-    def __init__(self, trace: _native.Trace, names: list[str]) -> None:
-        self.trace, self.names = trace, names
-        self._around = _handles.get()
-        self.handles: set[ref[Any]] = set()
-        # The sessions, connections and fences on which a statement of this work is running.
-        self.running: list[object] = []
-
-    def report(self, loss: Lost, *, has_returned: bool = False) -> None:
-        """Sets `loss.progress` from what is known of this work.
-
-        If the error comes from an inner lock's block that has made progress, it is not reset to
-        `nothing-seen`.
-        """
-        # If a transaction is open, or that is unknown, assume that the error will roll it back.
-        if self._is_in_transaction() is not False:
-            self.was_refused = True
-        # Check other threads before reading `may_have_committed`. A thread records its commit before its
-        # statement counts as ended, so in this order no commit is missed.
-        if self._continues_in_another_thread() or _hosts.has_unseen_orm():
-            loss.progress = "partial"
-        elif has_returned and not self.was_refused:
-            loss.progress = "finished"
-        elif self.may_have_committed or loss.progress != "nothing-seen":
-            loss.progress = "partial"
-
-    @_hosts.contained("the detection of open transactions")
-    def _is_in_transaction(self) -> bool:
-        handles = [each() for each in (*self._around, *self.handles.copy())]
-        if (db := sys.modules.get("django.db")) and sys.modules["django.conf"].settings.configured:
-            handles += [getattr(db.connections._connections, alias, None) for alias in db.connections]
-        return any(map(_is_open, filter(None, handles)))
-
-    @_hosts.contained("the detection of other threads' transactions")
-    def _continues_in_another_thread(self) -> bool:
-        """Whether another thread has a statement or a transaction of this work that can still commit."""
-        handles = [handle for each in (*self._around, *self.handles.copy()) if (handle := each())]
-        refused = [handle for handle in handles if _will_be_refused(handle)]
-        for session in [handle for handle in refused if hasattr(handle, "get_transaction")]:
-            refused += getattr(session.get_transaction(), "_connections", ())
-        for handle in handles:
-            thread, under = getattr(handle, USER, None) or (None, ())
-            if self in under and thread != threading.get_ident():
-                is_running = handle in self.running
-                if (handle not in refused) if _is_open(handle) else is_running:
-                    return True
-        return False
-
-
-class Fence:
-    """The state of a fence's transaction.
-
-    It counts as work of the holds that the fence checks, and of all other holds of the current context.
+    As a context manager, it sets the `progress` of a `Lost` error that passes through it.
     """
 
-    is_open = is_admitted = has_written = False
-    # The leases that the fence checks. They are cleared when the transaction ends, because a connection keeps
-    # a reference to its last fence.
-    leases: Sequence[Any] = ()
+    # These describe the request that acquired the lock. They must not keep its client alive.
+    name, owner, is_job = "", 0, False
+    engine: object = None
+    ttl: float | None = None
+    generator: tuple[int, object] | None = None
+    # Identifies the native acquisition.
+    serial = 0
+    # Whether the lock lasts until the writes under it are committed.
+    keeps = False
+    # Whether the end of a block must call `Holder._keep`. The native module reads this.
+    may_keep = False
+    kept: "Kept | None" = None
+    # Whether a transaction that wrote under the lock has been rolled back since the block's end.
+    is_undone = False
+    is_partial = False
 
-    def __init__(self, own: list[Work]) -> None:
-        self.works = [*own, *current()]
+    def __init__(self) -> None:
+        self.id = next(numbers)
+        # Orders the latest grant or re-entry among those of all locks.
+        self.granted = self.id
+        # The references are weak, because discarding a guard releases its lock.
+        self.guards: list[ref[Any]] = []
+        # The open transactions that have written under the lock, if it `keeps`.
+        self.transactions: set[Transaction] = set()
+        # The transactions under the lock that are open or were refused.
+        self.writers: set[Writer] = set()
 
-    def in_transaction(self) -> bool:
-        return self.is_open
+    def is_in_block(self) -> bool:
+        for each in self.guards:
+            if (guard := each()) is not None and not (guard._is_kept or guard._hold.released):
+                return True
+        return False
 
-    def note_sent(self) -> None:
-        for work in self.works:
-            work.may_have_committed = True
+    def __enter__(self) -> None:
+        pass
 
-    def note_commit(self) -> None:
-        for work in self.works if self.has_written else ():
-            work.has_fenced_write = True
+    def __exit__(self, _class: object, error: BaseException | None, _traceback: object) -> None:
+        if isinstance(error, Lost):
+            self.report(error)
 
-    def note_refusal(self) -> None:
-        for work in self.works:
-            work.was_refused = True
+    def report(self, loss: Lost) -> None:
+        """Sets `loss.progress`. If the loss is another lock's, this work can only make it `partial`."""
+        is_own = vars(loss).setdefault("_work", self.id) == self.id
+        # Read the writers first, because one that ends sets `is_partial` before it leaves that set.
+        writers = self.writers.copy()
+        if not all(each.is_refused for each in writers) or self.is_partial or _hosts.has_unseen_orm():
+            loss.progress = "partial"
+        elif is_own and writers:
+            loss.progress = "rolled-back"
 
 
-class GuardFactory:
-    """Creates the guard at each grant of a request, in the caller's context."""
+class Writer:
+    """A transaction that may write under some locks."""
 
-    def __init__(self, guard_class: type, trace: _native.Trace, names: list[str], is_reentrant: bool) -> None:
-        self.guard_class, self._trace, self._names, self._is_reentrant = (
-            guard_class,
-            trace,
-            names,
-            is_reentrant,
-        )
+    # Whether leasehold has refused it before its COMMIT was sent.
+    is_refused = False
 
-    def __call__(self) -> object:
-        guard, outer = self.guard_class(), [work for work in current() if work.trace is not self._trace]
-        for work in outer if self._is_reentrant else ():
-            if self._names[0] in work.names:
-                guard._work, guard._is_reentry = work, True
-                return guard
-        if len(outer) == _WORKS_MAX:
-            outer.pop(0).may_have_committed = True
-        guard._work = Work(self._trace, self._names)
-        works.set((*outer, guard._work))
-        return guard
+    def __init__(self) -> None:
+        self._works: set[Work] = set()
+
+    def join(self, under: Iterable[Work]) -> None:
+        for work in under:
+            if not work.is_partial:
+                work.writers.add(self)
+                self._works.add(work)
+
+    def end(self, *, may_have_written: bool = True) -> None:
+        joined, self._works = self._works, set()
+        for work in () if self.is_refused else joined:
+            work.is_partial |= may_have_written
+            work.writers.discard(self)
 
 
 def current() -> list[Work]:
-    """Returns the work of the unreleased holds of this context."""
-    return [work for work in works.get() if not work.trace.released]
+    """Returns the work of the locks that this context holds, or that are kept since it held them."""
+    found = [work for work in works.get() if work.kept or work.is_in_block()]
+    if len(found) < len(works.get()):
+        works.set(tuple(found))
+    return found
 
 
-@_hosts.contained("the detection of open transactions")
-def note_use(handle: Any, under: list[Work]) -> None:
-    # Include released holds (`works.get()`), because a hold's `Lost` error is reported after its release.
-    setattr(handle, USER, (threading.get_ident(), (*under, *works.get())))
+def enter(work: Work) -> None:
+    known = works.get()
+    # Drop ended work only now and then if there is much of it, so that many locks take linear time.
+    if known and (len(known) < 16 or not len(known) % 256):
+        known = tuple(current())
+    works.set((*known, work))
+
+
+def note_write(under: Iterable[Work]) -> None:
+    """Records a write that no transaction can take back."""
     for work in under:
-        work.handles.add(ref(handle, work.handles.discard))
-
-
-@_hosts.block
-def statement(handle: object, under: list[Work]) -> Generator[None]:
-    """Marks a statement as running on `handle` for each work in `under`.
-
-    The block must both run the statement and record its result.
-    """
-    note_use(handle, under)
-    for work in under:
-        work.running.append(handle)
-    try:
-        yield
-    finally:
-        for work in under:
-            # If the hold was released while the statement ran, the result was not recorded for it, so assume
-            # that the statement may have committed.
-            if work.trace.released:
-                work.may_have_committed = True
-            work.running.remove(handle)
-
-
-@_hosts.contained("the detection of open transactions")
-def note_begin(handle: Any) -> None:
-    """Records that a session, connection or fence begins a transaction.
-
-    Locks that this context takes later also see it, as a transaction around them.
-    """
-    if ref(handle) not in (known := _handles.get()):
-        _handles.set((*[each for each in known if (old := each()) and old.in_transaction()], ref(handle)))
-    if works.get():
-        note_use(handle, current())
-    else:
-        setattr(handle, USER, None)
-
-
-def _will_be_refused(handle: Any) -> bool:
-    """Whether the handle's transaction has a fence or an `until_commit` whose lock has ended."""
-    fence = getattr(handle, FENCE, handle)
-    guards = [*getattr(fence, "leases", ()), *getattr(handle, "leasehold_transaction", ())]
-    return not all(guard.valid for guard in guards)
-
-
-def _is_open(handle: Any) -> bool:
-    if not hasattr(handle, "in_atomic_block"):
-        return handle.in_transaction() and not getattr(handle, "_is_autocommit_isolation", bool)()
-    if handle.in_atomic_block:
-        return len(handle.savepoint_ids) >= _hosts.test_blocks(handle)
-    is_open = _hosts.in_transaction(handle.connection)
-    return bool(handle.connection and not handle.autocommit) if is_open is None else is_open
+        work.is_partial = True

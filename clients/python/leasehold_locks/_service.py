@@ -53,6 +53,10 @@ def _release_at_exit() -> None:
             time.sleep(0.001)
 
 
+def raise_pending() -> None:
+    """Lets a native wait receive an asynchronous exception, which Python raises only in Python code."""
+
+
 def warn(message: str) -> None:
     """Logs a warning in the caller's thread."""
     logging.getLogger("leasehold_locks").warning("%s", message)

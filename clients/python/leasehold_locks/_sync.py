@@ -65,12 +65,15 @@ class Guard(Lease):
     def release(self) -> None:
         """Releases the lock and waits for the engine to confirm it. A second call does nothing.
 
+        If an open transaction has written under the lock, the release follows that transaction's end.
+
         Raises:
             Lost: The hold had already ended, so the work may have overlapped with another holder's.
             Unavailable: The engine did not confirm the release, which is retried in the background.
         """
-        with self._uncommitted:
-            _wait(self._hold.release())
+        with self._work:
+            if not self._keep(None):
+                _wait(self._hold.release())
 
 
 class PoolGuard(Guard, MemberLease):
@@ -82,8 +85,9 @@ class Guards(Leases):
 
     def release(self) -> None:
         """Releases all of them; see `Guard.release`."""
-        with self._uncommitted:
-            _wait(self._hold.release())
+        with self._work:
+            if not self._keep(None):
+                _wait(self._hold.release())
 
 
 class Mutex(BaseMutex):

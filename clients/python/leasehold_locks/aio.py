@@ -64,8 +64,9 @@ class Guard(Lease):
 
     async def release(self) -> None:
         """See `leasehold_locks.Guard.release`. If the task is cancelled, the release continues."""
-        with self._uncommitted:
-            await wait(self._hold.release())
+        with self._work:
+            if not self._keep(None):
+                await wait(self._hold.release())
 
 
 class PoolGuard(Guard, MemberLease):
@@ -77,8 +78,9 @@ class Guards(Leases):
 
     async def release(self) -> None:
         """Releases all of them; see `Guard.release`."""
-        with self._uncommitted:
-            await wait(self._hold.release())
+        with self._work:
+            if not self._keep(None):
+                await wait(self._hold.release())
 
 
 class Mutex(BaseMutex):

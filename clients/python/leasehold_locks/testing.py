@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import Literal
 
-from . import _arguments, _native
+from . import _arguments, _native, _request
 from ._errors import Closed
 from ._sync import Client
 
@@ -79,6 +79,11 @@ def isolated() -> Iterator[IsolatedLocks]:
 
 if "pytest" in sys.modules:
     import pytest
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_setup() -> None:
+        """Installs the hooks before any fixture runs, so that its transaction is known as the test's."""
+        _request.install_hooks()
 
     @pytest.fixture
     def isolated_locks() -> Iterator[IsolatedLocks]:

@@ -17,7 +17,7 @@ use crate::package;
 use crate::process::Process;
 use crate::system::{self, Socket};
 
-/// How often a waiting thread runs Python's signal handlers.
+/// How often a waiting thread runs Python's signal handlers, and looks for an asynchronous exception.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(40);
 
 /// Turns a task's output into a Python object. Until then the output is a Rust value, so a caller that is cancelled drops it.
@@ -63,10 +63,11 @@ impl Call {
         Self(self.0, Some((undo, Mutex::default())))
     }
 
-    /// Blocks this thread until the task has finished or a signal handler raises an exception.
+    /// Blocks this thread until the task has finished or an exception arrives, from a signal handler or another thread.
     fn block(&self, py: Python<'_>) -> PyResult<()> {
         while !self.0.is_done() && !py.detach(|| self.0.block(SIGNAL_INTERVAL)) {
             py.check_signals()?;
+            package::module(py, "_service")?.call_method0("raise_pending")?;
         }
         Ok(())
     }
@@ -74,6 +75,12 @@ impl Call {
 
 #[pymethods]
 impl Call {
+    /// A call whose result is `value`.
+    #[staticmethod]
+    fn of(py: Python<'_>, value: Py<PyAny>) -> PyResult<Self> {
+        Self::start_with(py, async { Ok(()) }, |_, ()| Ok(value))
+    }
+
     /// Blocks the current thread or greenlet, and returns the result. An exception that interrupts the wait cancels the call.
     pub(crate) fn wait(slf: &Bound<'_, Self>) -> PyResult<Py<PyAny>> {
         let (py, call) = (slf.py(), slf.get());

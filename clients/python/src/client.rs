@@ -1,11 +1,13 @@
 //! A client's configuration, its connection in this process, and the calls that take no lock.
 
 use std::collections::HashMap;
+use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use leasehold_binding::{Connection, Failure, Log, Settings, lock, query};
+use leasehold::job::End;
+use leasehold_binding::{Connection, Failure, Log, Result, Settings, lock, query, within};
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
@@ -13,10 +15,12 @@ use pyo3::types::{PyString, PyTuple};
 
 use crate::call::Call;
 use crate::errors::{duration, raise};
+use crate::hold::Hold;
 use crate::process::Process;
+use crate::sharing::{self, Key};
 use crate::{events, metrics, testing};
 
-#[pyclass(frozen, module = "leasehold_locks._native")]
+#[pyclass(frozen, weakref, module = "leasehold_locks._native")]
 pub(crate) struct Client {
     /// A string, or a callable that returns one.
     #[pyo3(get)]
@@ -25,6 +29,12 @@ pub(crate) struct Client {
     owner: Option<String>,
     credentials: Option<Py<PyAny>>,
     needs_correctness: bool,
+    /// Identifies the original client. A copy has it only if the other settings do not identify its connection.
+    token: Option<u64>,
+    /// Whether it has been unpickled.
+    is_copy: bool,
+    /// Whether its URL is known to be `memory:`.
+    is_in_memory: AtomicBool,
     is_closed: AtomicBool,
 }
 
@@ -66,6 +76,19 @@ impl Client {
             return connection.map_err(raise);
         }
         let url = if isolation == 0 { self.url(py)? } else { String::new() };
+        let is_in_memory = url.starts_with("memory:");
+        self.is_in_memory.fetch_or(is_in_memory, Relaxed);
+        if is_in_memory && self.is_copy && self.token.is_some_and(|token| !sharing::was_pickled_here(token)) {
+            return Err(raise(Failure::new(
+                "Unsupported",
+                "this lock was pickled in another process, and the engine `memory:` exists only in that one; use an engine that \
+                 processes share, such as `sqlite:locks.db`",
+            )));
+        }
+        // Two callbacks cannot be compared, so only the token tells that they log in as the same user.
+        let needs_token = is_in_memory || self.credentials.is_some();
+        let shares =
+            isolation == 0 && (self.is_copy || is_in_memory) && (self.token.is_some() || !needs_token);
         if self.credentials.is_some() {
             process.resume_service(py)?;
         }
@@ -84,12 +107,43 @@ impl Client {
         let mut connections = lock(&process.connections);
         let connection = usable(&connections).unwrap_or_else(|| {
             let log = Log::new(|level, _, text| events::log(level, text));
-            let connection = Connection::open(process.shared, settings, log);
+            let shared = shares.then(|| Key::new(&settings, self.token.filter(|_| needs_token)));
+            let open = || Connection::open(process.shared, settings, log);
+            let connection = match shared {
+                Some(shared) => lock(&process.copies).get(shared, !is_in_memory, open),
+                None => open(),
+            };
             connections.insert(key, Arc::clone(&connection));
             Ok(connection)
         });
         drop(connections);
         connection.map_err(raise)
+    }
+
+    /// Makes a task fail with `Closed` when this client is closed, even if its connection stays open.
+    pub(crate) fn until_closed<T, F: Future<Output = Result<T>>>(
+        &self,
+        task: F,
+    ) -> impl Future<Output = Result<T>> + use<T, F> {
+        let closed = Process::current()
+            .map(|process| lock(&process.closings).entry(self.address()).or_default().subscribe());
+        let is_closed = self.is_closed.load(Relaxed);
+        let closed = async move {
+            if !is_closed
+                && let Some(mut closed) = closed
+                && closed.changed().await.is_err()
+            {
+                pending::<()>().await;
+            }
+        };
+        let task = Box::pin(task);
+        async move {
+            tokio::select! {
+                biased;
+                () = closed => Err(Failure::closed()),
+                result = task => result,
+            }
+        }
     }
 
     fn url(&self, py: Python<'_>) -> PyResult<String> {
@@ -120,44 +174,113 @@ impl Client {
 
 #[pymethods]
 impl Client {
+    /// The defaults are those of a pickle.
     #[new]
+    #[pyo3(signature = (url, ttl, owner, credentials, needs_correctness, token=None, is_copy=true))]
     fn new(
-        url: Py<PyAny>,
+        url: Bound<'_, PyAny>,
         ttl: Option<f64>,
         owner: Option<String>,
         credentials: Option<Py<PyAny>>,
         needs_correctness: bool,
+        token: Option<u64>,
+        is_copy: bool,
     ) -> Self {
-        Self { url, ttl, owner, credentials, needs_correctness, is_closed: false.into() }
+        let is_in_memory = url.extract::<&str>().is_ok_and(|url| url.starts_with("memory:")).into();
+        let (url, is_closed) = (url.unbind(), false.into());
+        Self { url, ttl, owner, credentials, needs_correctness, token, is_copy, is_in_memory, is_closed }
     }
 
     fn __reduce__<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyTuple>> {
-        let Self { url, ttl, owner, credentials, needs_correctness, .. } = slf.get();
+        let Self { url, ttl, owner, credentials, needs_correctness, token, is_copy, is_in_memory, .. } =
+            slf.get();
+        let is_in_memory = is_in_memory.load(Relaxed);
+        if is_in_memory && !is_copy {
+            token.iter().copied().for_each(sharing::note_pickled);
+        }
+        // The token is left out where possible, because a worker of release 0.8 cannot load it.
+        if is_in_memory || credentials.is_some() {
+            return (slf.get_type(), (url, ttl, owner, credentials, needs_correctness, token))
+                .into_pyobject(slf.py());
+        }
         (slf.get_type(), (url, ttl, owner, credentials, needs_correctness)).into_pyobject(slf.py())
     }
 
-    /// Releases all locks. Unless `reopen` is set, later calls fail.
-    fn close(&self, py: Python<'_>, timeout: Option<f64>, reopen: bool) -> PyResult<Option<Call>> {
-        let timeout = duration(timeout)?;
+    #[getter]
+    fn closed(&self) -> bool {
+        self.is_closed.load(Relaxed)
+    }
+
+    /// Ends the client's waits. Unless `reopen` is set, later calls fail.
+    fn stop(&self, reopen: bool) {
         self.is_closed.fetch_or(!reopen, Relaxed);
-        let connections = self.take_connections();
-        if connections.is_empty() {
+        if let Some(closing) =
+            Process::current().and_then(|process| lock(&process.closings).remove(&self.address()))
+        {
+            closing.send_replace(());
+        }
+    }
+
+    /// Releases the `unused` holds and disconnects. If other holds or copies use a connection, it closes after the last of them.
+    fn close(
+        &self,
+        py: Python<'_>,
+        timeout: Option<f64>,
+        unused: Vec<Bound<'_, Hold>>,
+        has_others: bool,
+    ) -> PyResult<Option<Call>> {
+        let timeout = duration(timeout)?;
+        let Some(process) = Process::current() else { return Ok(None) };
+        let is_sole_user = !has_others && !self.is_copy && !self.token.is_some_and(sharing::was_pickled_here);
+        // A test runner drops its database after `close`, so no connection may stay open for later copies.
+        let (own, recent) = (self.take_connections(), lock(&process.copies).take_recent());
+        if own.is_empty() && recent.is_empty() && unused.is_empty() {
             return Ok(None);
         }
+        let (sole, shared) = if is_sole_user { (own, recent) } else { (Vec::new(), [own, recent].concat()) };
+        let releases: Vec<_> = (unused.iter().filter(|_| !is_sole_user))
+            .filter_map(|hold| hold.get().hold.release(End::Failed, false))
+            .collect();
+        let has_releases = !releases.is_empty();
         let shutdown = async move {
-            for connection in connections {
+            let releases: Vec<_> = releases.into_iter().map(tokio::spawn).collect();
+            let confirm = async {
+                let mut is_confirmed = true;
+                for release in releases {
+                    is_confirmed &= release
+                        .await
+                        .is_ok_and(|result| result.err().is_none_or(|error| error.kind == "Lost"));
+                }
+                is_confirmed
+            };
+            let is_confirmed = within(timeout.filter(|_| has_releases), confirm).await;
+            for connection in sole {
                 connection.shutdown(timeout).await?;
             }
-            Ok(())
+            for connection in shared {
+                let is_last = lock(&process.copies).withdraw(&connection);
+                if is_last {
+                    connection.shutdown(timeout).await?;
+                }
+            }
+            if is_confirmed == Some(true) {
+                return Ok(());
+            }
+            let message = "not all claims were confirmed to be released; they are left to end with their TTL";
+            Err(leasehold::Error::new(leasehold::ErrorKind::Unavailable, "close", message)
+                .with_outcome(leasehold::Outcome::Unknown)
+                .into())
         };
         Call::cleanup(py, shutdown).map(Some)
     }
 
     /// Starts one of the binding's queries. It and its result are JSON.
     fn query(&self, py: Python<'_>, question: String) -> PyResult<Call> {
-        Call::start_with(py, query::answer(self.connection(py)?, question), |py, result| {
-            result.deliver().to_string().into_py_any(py)
-        })
+        Call::start_with(
+            py,
+            self.until_closed(query::answer(self.connection(py)?, question)),
+            |py, result| result.deliver().to_string().into_py_any(py),
+        )
     }
 
     /// Starts a query that makes a reservation, whose result is its token. `name` is the lock's name as JSON.
@@ -177,5 +300,8 @@ impl Client {
 impl Drop for Client {
     fn drop(&mut self) {
         self.take_connections();
+        if let Some(process) = Process::current() {
+            lock(&process.closings).remove(&self.address());
+        }
     }
 }

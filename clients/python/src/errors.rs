@@ -11,17 +11,13 @@ use crate::package;
 
 /// The exception for a failure, whose kind is the name of the class.
 pub(crate) fn raise(failure: impl Into<Failure>) -> PyErr {
-    let Failure { kind, message, outcome, committed, remark, token, seen } = failure.into();
+    let Failure { kind, message, outcome, token, seen, .. } = failure.into();
     if kind == "Deadlock" {
         return PyRuntimeError::new_err(message);
     }
     let created = Python::attach(|py| {
         let exception = package::module(py, "_errors")?.getattr(kind)?.call1((message,))?;
         exception.setattr("outcome", outcome)?;
-        if committed {
-            exception.setattr("committed", true)?;
-            exception.setattr("_remark", remark)?;
-        }
         if token.is_some() {
             exception.setattr("token", token)?;
             exception.setattr("seen", seen)?;

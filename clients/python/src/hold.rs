@@ -1,11 +1,11 @@
 //! What a Python guard, term or campaign owns.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
 
 use leasehold::job::End;
-use leasehold_binding::{Failure, Grant, Probe, lock};
+use leasehold_binding::{Failure, Grant};
 use pyo3::exceptions::{PyIndexError, PySystemExit};
 use pyo3::prelude::*;
 
@@ -16,7 +16,7 @@ use crate::process::Process;
 
 #[pyclass(frozen, module = "leasehold_locks._native")]
 pub(crate) struct Hold {
-    hold: leasehold_binding::Hold,
+    pub(crate) hold: leasehold_binding::Hold,
     caller: Option<Arc<Caller>>,
     is_stopped: AtomicBool,
     /// Whether `__enter__` has returned it.
@@ -24,16 +24,17 @@ pub(crate) struct Hold {
 }
 
 impl Hold {
+    fn new(hold: leasehold_binding::Hold, caller: Option<Arc<Caller>>) -> Self {
+        Self { hold, caller, is_stopped: false.into(), is_for_block: false.into() }
+    }
+
     /// Creates an instance of a Python class around a hold. If that raises an exception, the acquisition is undone.
     pub(crate) fn wrap(
         hold: leasehold_binding::Hold,
         caller: Option<Arc<Caller>>,
         class: &Bound<'_, PyAny>,
     ) -> PyResult<Py<PyAny>> {
-        let hold = Bound::new(
-            class.py(),
-            Self { hold, caller, is_stopped: false.into(), is_for_block: false.into() },
-        )?;
+        let hold = Bound::new(class.py(), Self::new(hold, caller))?;
         let wrap = |wrapper: Bound<'_, PyAny>| wrapper.setattr("_hold", &hold).map(|()| wrapper.unbind());
         class.call0().and_then(wrap).inspect_err(|_| hold.get().undo())
     }
@@ -81,8 +82,20 @@ impl Hold {
         self.hold.extend(index, seconds * 1000.0).map_err(raise)
     }
 
-    fn note_commit(&self) {
-        self.hold.note_commit();
+    /// Identifies the acquisition, which re-entries share.
+    #[getter]
+    fn serial(&self) -> u64 {
+        self.hold.serial()
+    }
+
+    /// A re-entry for one of its locks; `None` after the release.
+    fn share(&self, name: &str) -> Option<Self> {
+        self.hold.share(name).map(|hold| Self::new(hold, self.caller.clone()))
+    }
+
+    /// Gives the locks up if another caller waits for them after a TTL, until the call is dropped.
+    fn give_way(&self, py: Python<'_>, ttl: Option<f64>) -> PyResult<Option<Call>> {
+        self.hold.give_way(duration(ttl)?).map(|watch| Call::start(py, watch)).transpose()
     }
 
     /// Notes that a stop has reached a job's function. Its `sys.exit(0)` is then no success.
@@ -187,35 +200,4 @@ fn end_of(exception: Option<&Bound<'_, PyAny>>) -> End {
                 .is_ok_and(|code| matches!(code.extract::<Option<i64>>(), Ok(None | Some(0))))
     });
     if is_success { End::Succeeded } else { End::Failed }
-}
-
-/// Tells what has become of a request's lock, without keeping it held.
-#[pyclass(frozen, module = "leasehold_locks._native")]
-pub(crate) struct Trace {
-    probe: Mutex<Option<Probe>>,
-    pub(crate) has_started: AtomicBool,
-}
-
-impl Trace {
-    pub(crate) fn follow(&self, hold: &leasehold_binding::Hold) {
-        *lock(&self.probe) = Some(hold.probe());
-    }
-}
-
-#[pymethods]
-impl Trace {
-    #[new]
-    fn new() -> Self {
-        Self { probe: Mutex::default(), has_started: false.into() }
-    }
-
-    fn note_commit(&self) {
-        lock(&self.probe).iter().for_each(Probe::note_commit);
-    }
-
-    /// `None` until the request starts, and then true unless its lock is held.
-    #[getter]
-    fn released(&self) -> Option<bool> {
-        lock(&self.probe).as_ref().map(Probe::is_released).or(self.has_started.load(Relaxed).then_some(true))
-    }
 }

@@ -24,6 +24,7 @@ mod owner;
 mod package;
 mod process;
 mod request;
+mod sharing;
 mod system;
 mod testing;
 
@@ -44,7 +45,6 @@ fn native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<events::LoginRequest>()?;
     module.add_class::<events::LogMessage>()?;
     module.add_class::<hold::Hold>()?;
-    module.add_class::<hold::Trace>()?;
     module.add_class::<request::Request>()?;
     module.add_function(wrap_pyfunction!(package::adopt, module)?)?;
     module.add_function(wrap_pyfunction!(client::check_url, module)?)?;

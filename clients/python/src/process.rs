@@ -10,9 +10,11 @@ use std::time::Duration;
 use leasehold_binding::process::PerProcess;
 use leasehold_binding::{Connection, Failure, Queue, TestEngine, lock};
 use pyo3::prelude::*;
+use tokio::sync::watch;
 
 use crate::errors::raise;
 use crate::events::Event;
+use crate::sharing::Shared;
 use crate::{events, owner, package, system};
 
 /// How long the exit handler waits for releases and log messages.
@@ -28,6 +30,9 @@ pub(crate) struct Process {
     pub(crate) connections: Mutex<HashMap<(u64, usize), Arc<Connection>>>,
     /// The connections that the exit handler has let go. A daemon thread that holds a lock through one goes on using it.
     pub(crate) retired: Mutex<HashMap<(u64, usize), Weak<Connection>>>,
+    pub(crate) copies: Mutex<Shared>,
+    /// What ends each client's waits, by its memory address.
+    pub(crate) closings: Mutex<HashMap<usize, watch::Sender<()>>>,
     /// The test engines, by isolation number.
     pub(crate) test_engines: Mutex<HashMap<u64, TestEngine>>,
     has_service_thread: AtomicBool,
@@ -65,6 +70,8 @@ impl Process {
             events,
             connections,
             retired,
+            copies: Mutex::default(),
+            closings: Mutex::default(),
             test_engines,
             has_service_thread,
             is_exiting,
@@ -101,6 +108,7 @@ pub(crate) fn release_at_exit(py: Python<'_>, mut running_threads: HashSet<c_ulo
     lock(&process.retired).extend(connections.iter().map(|(key, each)| (*key, Arc::downgrade(each))));
     let retired = std::mem::take(&mut *connections);
     drop((connections, retired));
+    lock(&process.copies).take_recent();
     py.detach(|| process.shared.flush(EXIT_TIMEOUT));
     let is_subinterpreter = system::is_subinterpreter(py);
     if is_subinterpreter {

@@ -16,7 +16,7 @@ use crate::arguments::{self, Terms};
 use crate::call::Call;
 use crate::client::Client;
 use crate::errors::{is_loss, raise, warn_from_destructor};
-use crate::hold::{Hold, Trace};
+use crate::hold::Hold;
 use crate::{events, owner};
 
 /// What a request does if the lock is still busy after its timeout.
@@ -28,6 +28,8 @@ enum OnBusy {
     ReturnNone,
     /// Logs that the lock is busy, and returns `None`.
     Skip,
+    /// Refuses a job whose lock the caller's own transaction keeps.
+    Kept,
 }
 
 impl OnBusy {
@@ -53,6 +55,13 @@ impl OnBusy {
                     run.owner
                 ),
             )),
+            (Self::Kept, Acquired::Busy) => Err(Failure::new(
+                "Deadlock",
+                format!(
+                    "the job `{name}` cannot start another run, because its lock is kept until this transaction commits; \
+                     commit first, put the key into the job's name, or pass ends_with_block=True"
+                ),
+            )),
             (Self::Skip, Acquired::Busy) if !wanted.has_warned.load(Relaxed) => {
                 events::log(Level::Info, format!("skipped a call, because {} is busy", wanted.describe()));
                 Ok(())
@@ -69,7 +78,9 @@ pub(crate) struct Request {
     #[pyo3(get, name = "result_class")]
     class: Py<PyAny>,
     wanted: Arc<leasehold_binding::Request>,
-    trace: Option<Py<Trace>>,
+    /// The `Tracker` of `_kept.py`. A campaign has none.
+    #[pyo3(get)]
+    tracker: Option<Py<PyAny>>,
     on_busy: OnBusy,
     is_used: AtomicBool,
     /// Set between `__enter__` and `__exit__`.
@@ -80,7 +91,7 @@ pub(crate) struct Request {
 #[pymethods]
 impl Request {
     #[new]
-    #[pyo3(signature = (client, kind, names, terms, timeout, on_busy, result_class, trace=None, skips=None))]
+    #[pyo3(signature = (client, kind, names, terms, timeout, on_busy, result_class, tracker=None, skips=None))]
     #[expect(
         clippy::too_many_arguments,
         reason = "a second call could be interrupted, and leave the request unused"
@@ -93,7 +104,7 @@ impl Request {
         timeout: Option<f64>,
         on_busy: &str,
         result_class: Py<PyAny>,
-        trace: Option<Py<Trace>>,
+        tracker: Option<Py<PyAny>>,
         skips: Option<String>,
     ) -> PyResult<Self> {
         let spec = Spec { skips, ..arguments::spec(kind, names, terms, timeout)? };
@@ -102,29 +113,35 @@ impl Request {
             "raise" => OnBusy::Raise,
             "raise-unless-finished" => OnBusy::RaiseUnlessFinished,
             "skip" => OnBusy::Skip,
+            "kept" => OnBusy::Kept,
             _ => OnBusy::ReturnNone,
         };
         let (is_used, is_entered, guard) = Default::default();
-        Ok(Self { client, class: result_class, wanted, on_busy, trace, is_used, is_entered, guard })
+        Ok(Self { client, class: result_class, wanted, on_busy, tracker, is_used, is_entered, guard })
     }
 
     /// Starts to acquire the lock for this asyncio task, or else for a caller that blocks.
     #[pyo3(signature = (task=None))]
-    fn start<'py>(&self, py: Python<'py>, task: Option<Bound<'py, PyAny>>) -> PyResult<Call> {
+    fn start<'py>(&self, py: Python<'py>, task: Option<Bound<'py, PyAny>>) -> PyResult<Bound<'py, Call>> {
         self.is_used.store(true, Relaxed);
-        self.trace.iter().for_each(|trace| trace.get().has_started.store(true, Relaxed));
         let connection = self.client.get().connection(py)?;
-        let caller = owner::current(py, task, Arc::clone(&self.wanted))?;
+        let caller = owner::current(py, task.clone(), Arc::clone(&self.wanted))?;
+        if let Some(tracker) = &self.tracker {
+            let again = tracker.bind(py).call_method1("retake", (caller.owner.id, task))?;
+            if !again.is_none() {
+                return Ok(again.cast_into::<Call>()?);
+            }
+        }
         let owner = Owner { may_pass_guard: matches!(self.on_busy, OnBusy::ReturnNone), ..caller.owner };
         let task = Arc::clone(&self.wanted).start(connection, owner).map_err(raise)?;
+        let task = self.client.get().until_closed(task);
         let (wanted, class, on_busy) = (Arc::clone(&self.wanted), self.class.clone_ref(py), self.on_busy);
-        let trace = self.trace.as_ref().map(|trace| trace.clone_ref(py));
+        let tracker = self.tracker.as_ref().map(|tracker| tracker.clone_ref(py));
         let call = Call::start_with(py, task, move |py, acquired| {
             let Acquired::Held(held) = acquired else {
                 return on_busy.report(&wanted, &acquired).map(|()| py.None()).map_err(raise);
             };
             let hold = held.deliver();
-            trace.inspect(|trace| trace.get().follow(&hold));
             let scheduled = hold.scheduled();
             caller.note_grant();
             let guard = Hold::wrap(hold, Some(caller), class.bind(py))?;
@@ -134,9 +151,12 @@ impl Request {
             if wanted.spec().kind == Kind::Pool {
                 guard.setattr(py, "_pool", &wanted.spec().names[0])?;
             }
+            if let Some(Err(error)) = tracker.map(|tracker| tracker.call_method1(py, "granted", (&guard,))) {
+                return undo(guard.bind(py)).and(Err(error));
+            }
             Ok(guard)
         })?;
-        Ok(call.with_undo(Box::new(|guard| guard.getattr("_hold")?.call_method0("undo").map(drop))))
+        Bound::new(py, call.with_undo(Box::new(undo)))
     }
 
     /// Asks whether a new owner would have to wait, instead of taking the lock.
@@ -160,7 +180,7 @@ impl Request {
             ));
         }
         let enter = || {
-            let call = Bound::new(py, self.start(py, None)?)?;
+            let call = self.start(py, None)?;
             let guard = Call::wait(&call)?;
             // A pending signal would otherwise raise its exception before the block's first statement.
             py.check_signals().or_else(|error| call.get().cancel(py).and(Err(error)))?;
@@ -185,13 +205,30 @@ impl Request {
         self.is_entered.store(false, Relaxed);
         let Some(guard) = guard else { return Ok(()) };
         let hold = guard.bind(py).getattr("_hold")?.cast_into::<Hold>()?;
-        let result = match hold.get().exit(py, exception)? {
-            Some(release) => Call::wait(&Bound::new(py, release)?).map(drop),
-            None => Ok(()),
+        let release = |exception: Option<&Bound<'_, PyAny>>| -> PyResult<()> {
+            let Some(release) = hold.get().exit(py, exception)? else { return Ok(()) };
+            Call::wait(&Bound::new(py, release)?).map(drop)
+        };
+        // Reading these attributes runs no bytecode, so a signal cannot interrupt the release of a lock without a transaction.
+        let may_keep =
+            self.tracker.is_some() && guard.bind(py).getattr("_work")?.getattr("may_keep")?.is_truthy()?;
+        let is_kept = if may_keep {
+            guard.call_method1(py, "_keep", (exception,)).and_then(|kept| kept.is_truthy(py))
+        } else {
+            Ok(false)
+        };
+        let result = match is_kept {
+            Ok(true) => Ok(()),
+            Ok(false) => release(exception),
+            Err(error) if is_loss(error.value(py).as_any()) => Err(error),
+            Err(error) => {
+                let released = release(Some(error.value(py).as_any()));
+                released.and(Err(error))
+            }
         };
         let raised = result.as_ref().err().map(|error| error.value(py).as_any());
         if let Some(loss) = raised.or(exception).filter(|error| is_loss(error)) {
-            guard.call_method1(py, "_leave_block", (loss, exception.is_none()))?;
+            guard.call_method1(py, "_leave_block", (loss,))?;
         }
         result
     }
@@ -208,6 +245,10 @@ impl Request {
 
     /// Python looks this up before it calls `__aenter__`.
     fn __aexit__(&self) {}
+}
+
+fn undo(guard: &Bound<'_, PyAny>) -> PyResult<()> {
+    guard.getattr("_hold")?.call_method0("undo").map(drop)
 }
 
 impl Drop for Request {

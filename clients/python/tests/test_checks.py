@@ -140,12 +140,13 @@ def test_a_check_that_fails_switches_itself_off(locks: lh.Client, caplog: pytest
 @pytest.mark.parametrize("change", ['sqlalchemy.__version__ = "9.0"', "del sqlalchemy.engine.Connection"])
 def test_locks_work_beside_an_unknown_library(url: str, change: str) -> None:
     code = """
-        sys.stderr = sys.stdout
         for _ in range(2):
             locks.exclusive("m")(print)("locked")
     """
-    warning, *rest = run(url, code, before=f"import sqlalchemy; {change}").splitlines()
-    assert "sqlalchemy's unfenced commits is switched off" in warning
+    warning, *rest = run(
+        url, code, before=f"import sys, sqlalchemy; sys.stderr = sys.stdout; {change}"
+    ).splitlines()
+    assert "until sqlalchemy commits is switched off" in warning
     assert rest == ["locked"] * 2
 
 

@@ -60,24 +60,3 @@ def test_a_forked_child_and_its_parent_each_get_their_own_wakeups(url: str) -> N
             gevent.sleep(0.001)
     """
     assert run(url, code, before=PATCH) == "0"
-
-
-def test_a_thread_that_gevent_patches_after_the_import_counts_as_another_thread(url: str) -> None:
-    code = """
-        import contextvars, gevent, sqlalchemy
-        database = sqlalchemy.create_engine("sqlite://", poolclass=sqlalchemy.NullPool)
-        def work():
-            with database.begin() as connection:
-                connection.exec_driver_sql("SELECT 1")
-                gevent.sleep(60)
-        try:
-            with locks.mutex("m", at_most=0.5).lock() as guard:
-                threading.Thread(target=contextvars.copy_context().run, args=[work], daemon=True).start()
-                while True:
-                    gevent.sleep(0.01)
-                    guard.check()
-        except lh.Lost as error:
-            print(error.progress, flush=True)
-        os._exit(0)
-    """
-    assert run(url, code, before=f"import logging, leasehold_locks; logging.disable(); {PATCH}") == "partial"

@@ -6,7 +6,7 @@ import pytest
 from support import run
 
 ORMS = """
-import gc, logging, sys
+import logging, sys
 import django.conf, django.db.backends.utils, django.db.backends.base.base, django.db.transaction
 import django.db.backends.base.creation, sqlalchemy as sa, sqlalchemy.orm
 logging.basicConfig(stream=sys.stdout, format="%(message)s")
@@ -23,17 +23,14 @@ def in_own_directory(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("value", ["off", "on", "", "no"])
-def test_only_off_leaves_the_classes_and_the_heap_alone(
-    url: str, monkeypatch: pytest.MonkeyPatch, value: str
-) -> None:
+def test_only_off_leaves_the_classes_alone(url: str, monkeypatch: pytest.MonkeyPatch, value: str) -> None:
     monkeypatch.setenv("LEASEHOLD_HOOKS", value)
     before = f"""{ORMS}
 def methods():
     modules = [each for name, each in sys.modules.copy().items() if name.startswith(("django", "sqlalchemy"))]
     classes = {{cls for module in modules for cls in vars(module).values() if type(cls) is type}}
     return {{(cls, name): each for cls in classes for name, each in vars(cls).items() if callable(each)}}
-original, searches = methods(), []
-sys.addaudithook(lambda event, _: event in ("gc.get_referrers", "gc.get_objects") and searches.append(event))
+original = methods()
 """
     code = """
         lh.django.connect().exclusive("job", record=True)(lambda: None)()
@@ -43,38 +40,13 @@ sys.addaudithook(lambda event, _: event in ("gc.get_referrers", "gc.get_objects"
         with locks.mutex("m").lock() as guard, lh.fence.django(guard):
             pass
         now = methods()
-        print(any(now[key] is not original[key] for key in original), bool(searches))
+        print(any(now[key] is not original[key] for key in original))
     """
     *warnings, result = run(url, code, before=before).splitlines()
-    assert result == ("False False" if value == "off" else "True True")
+    assert result == str(value != "off")
     assert warnings == (
         ["LEASEHOLD_HOOKS is 'no', which counts as on; use on or off"] if value == "no" else []
     )
-
-
-@pytest.mark.parametrize(
-    ("imports", "expected"),
-    [
-        ("", "finished nothing-seen"),
-        ("import django.db", "partial partial"),
-        ("import sqlalchemy", "partial partial"),
-    ],
-)
-def test_progress_is_partial_beside_an_orm(
-    url: str, monkeypatch: pytest.MonkeyPatch, imports: str, expected: str
-) -> None:
-    monkeypatch.setenv("LEASEHOLD_HOOKS", "off")
-    code = """
-        for ends_early in False, True:
-            try:
-                with lh.testing.isolated() as faults, faults.mutex("m").lock() as guard:
-                    faults.lost("m")
-                    if ends_early:
-                        guard.check()
-            except lh.Lost as loss:
-                print(loss.progress)
-    """
-    assert run(url, code, before=f"import logging; logging.disable()\n{imports}").split() == expected.split()
 
 
 @pytest.mark.parametrize("orm", ["django", "sqlalchemy"])
@@ -94,16 +66,17 @@ def test_fences_and_until_commit_work_alike(
             session = sa.orm.Session(engine)
             own, begin, execute = (session,), session.begin, lambda sql: session.execute(sa.text(sql))
         with lh.testing.isolated() as faults:
-            for name, first in ("a", "SELECT 1"), ("b", "INSERT INTO sales VALUES (1)"):
+            for name in "ab":
                 try:
                     with faults.mutex(name).lock() as guard:
-                        with lh.fence.{orm}(guard, *own):
-                            execute(first)
+                        if name == "b":
+                            with begin():
+                                execute("INSERT INTO sales VALUES (1)")
                         faults.lost(name)
                         with lh.fence.{orm}(guard, *own):
                             execute("INSERT INTO sales VALUES (2)")
                 except lh.Lost as loss:
-                    print(loss.committed)
+                    print(loss.progress)
             try:
                 with begin():
                     lh.until_commit.{orm}(faults.mutex("c").lock(), *own)
@@ -112,4 +85,8 @@ def test_fences_and_until_commit_work_alike(
             except lh.Lost:
                 print(*execute("SELECT sum(n) FROM sales").fetchone())
     """
-    assert run(url, code, before=ORMS).split() == ["False", "True", "1"]
+    assert run(url, code, before=ORMS).split() == [
+        "rolled-back" if value == "on" else "partial",
+        "partial",
+        "1",
+    ]

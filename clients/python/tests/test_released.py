@@ -130,7 +130,7 @@ ATTRIBUTES = {
     "Campaign aio.Campaign": "term",
     "Client": "aio",
     "Claim": "looks_dead",
-    "Lost": "committed progress",
+    "Lost": "progress",
     "Run": "scheduled",
     "Stale": "token seen",
     ERRORS: "outcome",

@@ -112,9 +112,8 @@ def test_fenced_updates_are_not_lost_and_progress_is_each_threads_own(tmp_path: 
             with locks.mutex("stock").lock() as guard:
                 sell(guard)
         for steps, progress in (
-            ("lose sell", "nothing-seen"),
+            ("lose sell", "rolled-back"),
             ("sell lose sell", "partial"),
-            ("sell lose", "finished"),
         ):
             with pytest.raises(lh.Lost) as lost:
                 lose(f"{thread}/{progress}", steps)

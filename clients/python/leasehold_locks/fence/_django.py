@@ -8,7 +8,8 @@ from typing import Any
 
 from django.db.transaction import atomic
 
-from .._hosts import may_patch, test_blocks
+from .._django_hooks import Transaction
+from .._hosts import test_blocks
 from ..django import _connection
 from . import _triggers
 from ._monitor import Monitor
@@ -48,9 +49,9 @@ def transaction(marks: Marks, alias: str) -> Iterator[None]:
             for statement, name in fence.restore:
                 with connection.cursor() as cursor:
                     _run(cursor, statement, {"name": name})
+        if commits:
+            Transaction.of(connection).check()
         marks.check(commits=commits)
-    if commits:
-        marks.note_commit()
 
 
 def _run(cursor: Any, statement: str, values: Mapping[str, object]) -> None:
@@ -65,10 +66,7 @@ def _run(cursor: Any, statement: str, values: Mapping[str, object]) -> None:
 def _execute(monitor: Monitor, execute: Callable[..., Any], statement: object, *arguments: Any) -> Any:
     try:
         monitor.before(statement)
-        result = execute(statement, *arguments)
-        if not may_patch():
-            monitor.note_write(statement, arguments[-1]["cursor"])
-        return result
+        return execute(statement, *arguments)
     finally:
         monitor.after()
 

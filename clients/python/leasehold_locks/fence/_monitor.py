@@ -1,7 +1,7 @@
 """Keeps the statements of a fenced block inside its transaction, and rolls that back if the lock is lost."""
 
 import _thread
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
 
@@ -10,7 +10,6 @@ from .._errors import Lost
 from .._hosts import in_transaction, is_aborted
 from . import _statements, _triggers
 from ._sql import Marks, dialect_of
-from ._writes import writes
 
 _POLL_SECONDS = 0.05
 _DRIVER_ERRORS = {"DatabaseError", "InterfaceError", "DBAPIError"}
@@ -36,7 +35,7 @@ class Monitor:
             _triggers.run("SAVEPOINT leasehold_fence", dbapi)
         # Held while the background thread uses the connection.
         self._mutex = _thread.allocate_lock()
-        self.is_committing = self._is_running = self._is_stopped = False
+        self.is_committing = self._is_running = self._is_stopped = self._has_rolled_back = False
 
     def before(self, statement: object) -> None:
         if self._is_stopped:
@@ -55,26 +54,17 @@ class Monitor:
     def after(self) -> None:
         self._is_running = False
 
-    def noting_write(self, operation: Any, statement: object, cursor: object) -> Generator[Any, Any, Any]:
-        """Wraps an operation of psycopg, to record whether its statement has written.
-
-        For an ORM, the wrappers in `_commits` record the writes. If those are off, the ORM's fence calls
-        `note_write` itself.
-        """
-        result = yield from operation
-        self.note_write(statement, cursor)
-        return result
-
-    def note_write(self, statement: object, cursor: object) -> None:
-        state = self._marks.state
-        state.has_written = state.has_written or bool(writes(statement, cursor, self._dialect, self._driver))
-
     def _ended_early(self) -> RuntimeError:
         # The statement that ended the transaction may have committed it.
-        self._marks.state.note_sent()
+        self._marks.is_sent = True
         return _left("the fence's transaction has been ended inside its block")
 
+    def _note_end(self) -> None:
+        """Records that the application has ended the transaction through the driver, perhaps by a commit."""
+        self._marks.is_sent |= not self._has_rolled_back and in_transaction(self._driver) is False
+
     def _check(self) -> None:
+        self._note_end()
         self._marks.check()
         if in_transaction(self._driver) is False:
             raise self._ended_early()
@@ -109,7 +99,6 @@ class Monitor:
 
         An error from the commit is left unchanged, because the commit's outcome may be unknown.
         """
-        self._marks.note_begin()
         try:
             yield
         except Exception as error:
@@ -119,8 +108,6 @@ class Monitor:
                 except Lost as loss:
                     raise loss from error
             raise
-        finally:
-            self._marks.note_end(commits=False)
 
     @contextmanager
     def cancelling(self) -> Iterator[None]:
@@ -157,6 +144,8 @@ class Monitor:
                     if self._is_stopped or not is_ours():
                         return
                     if not self._is_running:
+                        self._note_end()
+                        self._has_rolled_back = True
                         return _roll_back(self._driver)
                     names = [
                         name for name in ("cancel_safe", "cancel", "interrupt") if hasattr(self._driver, name)

@@ -4,17 +4,20 @@ It uses cursors of its own, because the connection's factories may change the pl
 prepares no statement, because a pooler may not support that.
 """
 
-from collections.abc import AsyncIterator, Iterator
-from contextlib import ExitStack, asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Generator, Iterator
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from typing import Any
 from weakref import WeakSet, ref
 
-from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor
+from psycopg import AsyncConnection, AsyncCursor, AsyncTransaction, Connection, Cursor, Transaction
 from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
 
-from .._asyncio import committing
-from .._hosts import is_aborted
+from .. import _commits, _kept, _progress
+from .._asyncio import committing, wait
+from .._errors import Lost
+from .._hosts import is_aborted, sql_text
+from .._native import Call
 from ._monitor import Monitor
 from ._sql import Marks, nested
 from ._stragglers import Block, refuse_straggler
@@ -31,6 +34,25 @@ def transaction(marks: Marks, connection: object) -> object:
 def _require_idle(connection: Connection[Any] | AsyncConnection[Any]) -> None:
     if not connection.closed and connection.info.transaction_status != TransactionStatus.IDLE:
         raise nested("commit or roll back first, or connect with autocommit=True")
+
+
+class _Transaction(_commits.Transaction):
+    """A fence's transaction, which keeps the further locks under which it writes."""
+
+    def __init__(self, connection: Any) -> None:
+        super().__init__(connection)
+        # The fence waits for these when it ends, because that may take an `await`.
+        self.releases: list[Call] = []
+
+    def wait(self, release: Call) -> None:
+        self.releases.append(release)
+
+    def following(self, operation: Any, statement: object) -> Generator[Any, Any, Any]:
+        verb = _commits.classify(sql := sql_text(statement, self.handle()))
+        if verb == "WRITE":
+            self.write(_progress.current())
+        with self.statement(verb, sql):
+            return (yield from operation)
 
 
 class _Wait:
@@ -59,51 +81,70 @@ class _Wait:
         self.remove_if_unused()
         arguments = getattr(getattr(operation, "gi_frame", None), "f_locals", {})
         statement, monitor = arguments.get("query", arguments.get("statement")), self.monitor
+        # A nested `transaction` block sends its savepoints' statements without a cursor.
+        if monitor and isinstance(block := arguments.get("self"), Transaction | AsyncTransaction):
+            operation = _Transaction.of(connection).following(operation, _savepoint(block, arguments))
         try:
             if statement is not None:
                 self.sees_statements = True
                 refuse_straggler(connection)
                 if monitor:
                     monitor.before(statement)
-                    operation = monitor.noting_write(operation, statement, arguments.get("self"))
+                    operation = _Transaction.of(connection).following(operation, statement)
             return type(connection).wait(connection, operation, *args, **kwargs)
         finally:
             if monitor:
                 monitor.after()
 
 
+def _savepoint(block: Any, arguments: dict[str, Any]) -> str:
+    """Returns a statement with the effect of entering or leaving a nested `transaction` block."""
+    if "exc_val" not in arguments:
+        return f"SAVEPOINT s{id(block)}"
+    return f"ROLLBACK TO s{id(block)}" if arguments["exc_val"] or block.force_rollback else ""
+
+
 @contextmanager
-def _hooked(marks: Marks, connection: Any) -> Iterator[None]:
-    wait = connection.wait = connection.wait if isinstance(connection.wait, _Wait) else _Wait(connection)
+def _hooked(marks: Marks, connection: Any, releases: list[Call]) -> Iterator[_Transaction]:
+    hook = connection.wait = connection.wait if isinstance(connection.wait, _Wait) else _Wait(connection)
     try:
-        with marks.watching(connection), wait.block():
-            yield
+        with marks.watching(connection, connection), hook.block():
+            transaction, has_committed = _Transaction.of(connection), False
+            transaction.releases = releases
+            try:
+                yield transaction
+                has_committed = marks.is_sent
+            finally:
+                transaction.end(has_committed=has_committed)
     finally:
-        wait.remove_if_unused()
+        hook.remove_if_unused()
 
 
 @contextmanager
 def _monitored(marks: Marks, connection: Any) -> Iterator[None]:
-    wait = connection.wait
+    hook = connection.wait
     # The fence has already run its own statements to raise the marks, so `_Wait` must have seen some.
-    if not wait.sees_statements:
+    if not hook.sees_statements:
         raise RuntimeError(
             "the fence cannot see the statements of this version of psycopg; upgrade leasehold-locks"
         )
-    monitor = wait.monitor = Monitor(marks, "postgresql", connection)
+    monitor = hook.monitor = Monitor(marks, "postgresql", connection)
     try:
         with monitor.aborting() if isinstance(connection, Connection) else monitor.cancelling():
             yield
     finally:
-        wait.monitor = None
+        hook.monitor = None
     monitor.finish()
 
 
 @contextmanager
 def _sync(marks: Marks, connection: Connection[Any]) -> Iterator[None]:
     _require_idle(connection)
-    commits = False
-    with _hooked(marks, connection), connection.transaction():
+    releases: list[Call] = []
+    with ExitStack() as stack:
+        stack.callback(_kept.wait_for, releases, Call.wait)
+        transaction = stack.enter_context(_hooked(marks, connection, releases))
+        stack.enter_context(connection.transaction())
         with marks.raising("postgresql") as fence, Cursor(connection, row_factory=tuple_row) as cursor:
             for step in fence.steps:
                 cursor.execute(step.update, step.parameters, prepare=False)
@@ -116,16 +157,28 @@ def _sync(marks: Marks, connection: Connection[Any]) -> Iterator[None]:
         if commits := not is_aborted(connection):
             for statement, name in fence.restore:
                 Cursor(connection).execute(statement, {"name": name}, prepare=False)
+        transaction.check()
         marks.check(commits=commits)
-    if commits:
-        marks.note_commit()
 
 
 @asynccontextmanager
 async def _async(marks: Marks, connection: AsyncConnection[Any]) -> AsyncIterator[None]:
     _require_idle(connection)
-    commits = False
-    with _hooked(marks, connection), ExitStack() as stack:
+    releases: list[Call] = []
+    try:
+        async with _async_transaction(marks, connection, releases):
+            yield
+    finally:
+        for release in releases:
+            with suppress(Lost):
+                await wait(release)
+
+
+@asynccontextmanager
+async def _async_transaction(
+    marks: Marks, connection: AsyncConnection[Any], releases: list[Call]
+) -> AsyncIterator[None]:
+    with _hooked(marks, connection, releases) as transaction, ExitStack() as stack:
         async with connection.transaction():
             async with AsyncCursor(connection, row_factory=tuple_row) as cursor:
                 with marks.raising("postgresql") as fence:
@@ -140,7 +193,6 @@ async def _async(marks: Marks, connection: AsyncConnection[Any]) -> AsyncIterato
             if commits := not is_aborted(connection):
                 for statement, name in fence.restore:
                     await AsyncCursor(connection).execute(statement, {"name": name}, prepare=False)
+            transaction.check()
             marks.check(commits=commits)
             stack.enter_context(committing())
-    if commits:
-        marks.note_commit()

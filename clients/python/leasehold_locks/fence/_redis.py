@@ -5,10 +5,9 @@ from contextlib import asynccontextmanager, contextmanager
 from hashlib import sha1
 from typing import Any, Generic, TypeVar
 
-from .._errors import Stale
+from .. import _progress
 from .._lease import Lease
 from .._native import RedisFence
-from .._progress import Fence, statement
 from ._holders import sequencer
 
 Key = str | bytes
@@ -73,26 +72,14 @@ class _Commands(Generic[Reply]):
         from redis import ResponseError
 
         source, keys, arguments = call
-        state = Fence([self._holder._work] if isinstance(self._holder, Lease) else [])
-        state.has_written = writes
-        digest = sha1(source.encode(), usedforsecurity=False).hexdigest()
-        with statement(state, state.works):
-            try:
-                yield digest, [len(keys), *keys, *arguments]
-            except ResponseError as error:
-                try:
-                    self._fence.check_error(str(error))
-                except Stale:
-                    state.has_written = False
-                    state.note_refusal()
-                    raise
-                raise
-            finally:
-                if state.has_written:
-                    state.note_sent()
-        state.note_commit()
-        if writes and isinstance(self._holder, Lease):
-            self._holder._hold.note_commit()
+        if writes:
+            own = [self._holder._work] if isinstance(self._holder, Lease) else []
+            _progress.note_write([*own, *_progress.current()])
+        try:
+            yield sha1(source.encode(), usedforsecurity=False).hexdigest(), [len(keys), *keys, *arguments]
+        except ResponseError as error:
+            self._fence.check_error(str(error))
+            raise
 
 
 class FencedRedis(_Commands[Any]):

@@ -2,10 +2,9 @@
 
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
-from typing import Any
 
-from .. import _checks, _commits, _hosts, _progress
-from .._errors import Stale
+from .. import _checks, _commits, _hosts, _progress, _request
+from .._errors import Lost, Stale
 from .._lease import Lease
 from .._native import SqlFence
 from ._holders import listed, sequencer
@@ -46,29 +45,27 @@ class Marks:
         self.sequencers = [sequencer(holder) for holder in holders]
         self.table = table
         self.leases = [holder for holder in holders if isinstance(holder, Lease)]
-        self.state = _progress.Fence([lease._work for lease in self.leases])
+        self.writer = _progress.Writer()
+        # Whether COMMIT may have been sent.
+        self.is_sent = False
 
     @_hosts.block
-    def watching(self, driver: object, orm_connection: Any = None) -> Generator[None]:
-        """Registers the fence as open during the block, for `Lost.progress` and for `_checks`."""
-        self.state.is_open, self.state.leases = True, self.leases
-        _progress.note_begin(self.state)
-        _progress.note_use(self.state, self.state.works)
-        if orm_connection:
-            setattr(orm_connection, _progress.FENCE, self.state)
+    def watching(self, driver: object, *handles: object) -> Generator[None]:
+        """Registers the fence as open on these handles, for `Lost.progress` and for `_checks`."""
+        _request.install_hooks()
+        works = [*(lease._work for lease in self.leases), *_progress.current()]
+        self.writer.join(works)
         try:
-            with _checks.in_fence(driver, _commits.install):
+            with _checks.in_fence(driver), _commits.fenced(self.writer, *handles):
                 yield
         except BaseException as error:
-            if isinstance(error, Stale) or not all(lease.valid for lease in self.leases):
-                self.state.note_refusal()
+            if not self.is_sent and (isinstance(error, Stale) or not all(each.valid for each in self.leases)):
+                self.writer.is_refused = True
+            if isinstance(error, Lost) and self.writer.is_refused:
+                _commits.refused(error, works)
             raise
         finally:
-            self.state.is_open, self.state.leases = False, ()
-            if orm_connection:
-                # Django ends the transaction only after this block. Its outcome is already recorded, so other
-                # threads need not count the connection as still working.
-                setattr(orm_connection, _progress.USER, None)
+            self.writer.end(may_have_written=self.is_sent)
 
     def check(self, *, commits: bool = False) -> None:
         """Raises `Lost` if a lock has been lost. `commits` says that the caller sends COMMIT next.
@@ -77,34 +74,16 @@ class Marks:
         committed.
         """
         for lease in self.leases:
-            lease._check_before_commit(self.state)
-        if commits:
-            self.state.note_sent()
-
-    def note_begin(self) -> None:
-        for lease in self.leases:
-            lease._uncommitted.own.add(self.state)
-
-    def note_end(self, *, commits: bool) -> None:
-        for lease in self.leases:
-            if commits or lease._hold.remaining(None):
-                lease._uncommitted.own.discard(self.state)
-
-    def note_commit(self) -> None:
-        self.note_end(commits=True)
-        self.state.note_commit()
-        for lease in self.leases:
-            lease._hold.note_commit()
+            lease.check()
+        self.is_sent |= commits
 
     @contextmanager
     def raising(self, database: str, placeholder: str = "%({})s") -> Iterator[SqlFence]:
         """Yields the statements to run, and adds the remedy to the driver's error about a missing table."""
         placeholders = placeholder.format("name"), placeholder.format("token")
         fence = SqlFence(dialect_of(database), self.table, self.sequencers, placeholders)
-        self.note_begin()
         try:
             yield fence
-            self.state.is_admitted = all(lease.valid for lease in self.leases)
         except Exception as error:
             if any(words in str(error) for words in ("does not exist", "doesn't exist", "no such table")):
                 table = "" if self.table == TABLE else f", table={self.table!r}"
@@ -112,5 +91,3 @@ class Marks:
                     f"Create the table of marks: execute leasehold_locks.fence.schema({database!r}{table})."
                 )
             raise
-        finally:
-            self.note_end(commits=False)

@@ -10,7 +10,7 @@ from sqlalchemy import event, text
 from sqlalchemy.engine import Connection
 from sqlalchemy.orm import Session, scoped_session
 
-from .. import _hosts, _progress
+from .. import _hosts
 from .._asyncio import committing
 from .._errors import Lost
 from .._native import SqlFence
@@ -84,8 +84,7 @@ def _require_idle(target: Session | Connection) -> None:
 
 def _enter(target: Session | Connection, marks: Marks, stack: ExitStack) -> Monitor:
     connection = target.connection() if isinstance(target, Session) else target
-    vars(target)[_progress.FENCE] = marks.state
-    stack.enter_context(marks.watching(connection.connection.driver_connection, connection))
+    stack.enter_context(marks.watching(connection.connection.driver_connection, connection, target))
     with marks.raising(connection.dialect.name, ":{}") as fence:
         for step in fence.steps:
             connection.execute(text(step.update), step.parameters)
@@ -132,9 +131,8 @@ def _before_statement(connection: Connection, _cursor: object, statement: str, *
         monitor.before(statement)
 
 
-def _after_statement(conn: Connection, context: Any, statement: str, cursor: object, **_: object) -> None:
-    if (monitor := _monitors.get(conn)) and not _hosts.may_patch():
-        monitor.note_write(statement, cursor)
+def _after_statement(conn: Connection, context: Any, **_: object) -> None:
+    monitor = _monitors.get(conn)
     # MySQL's drivers read a streamed result later, and no other thread may use the connection meanwhile.
     if monitor and not (context and context.execution_options.get("stream_results")):
         monitor.after()
@@ -147,14 +145,11 @@ def _ending(connection: Connection, marks: Marks, fence: SqlFence, monitor: Moni
     It uses the connection's events, because they fire after a session's last flush, and also for a commit
     inside the block.
     """
-    reset, commits = _triggers.declare(fence, connection.connection.dbapi_connection), False
-
-    has_failed = False
+    reset, has_failed = _triggers.declare(fence, connection.connection.dbapi_connection), False
 
     def on_error(handle: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        nonlocal commits, has_failed
-        # A commit that is interrupted may still take effect.
-        commits, has_failed = commits and not isinstance(args[0], Exception), True
+        nonlocal has_failed
+        has_failed = True
         try:
             return handle(*args, **kwargs)
         finally:
@@ -172,7 +167,6 @@ def _ending(connection: Connection, marks: Marks, fence: SqlFence, monitor: Moni
                 raise
 
     def before_commit(_: Connection) -> None:
-        nonlocal commits
         withdraw_token(connection)
         try:
             will_commit = monitor.finish() and (not has_failed or _accepts_statements(connection))
@@ -184,8 +178,7 @@ def _ending(connection: Connection, marks: Marks, fence: SqlFence, monitor: Moni
             if not connection.invalidated:
                 connection.connection.rollback()
             raise
-        commits = monitor.is_committing = will_commit
-        marks.note_end(commits=commits)
+        monitor.is_committing = will_commit
 
     _monitors[connection] = monitor
     event.listen(connection, "commit", before_commit)
@@ -195,15 +188,10 @@ def _ending(connection: Connection, marks: Marks, fence: SqlFence, monitor: Moni
         # engine, not for one connection.
         with _hosts.wrapped(connection, "_handle_dbapi_exception", on_error):
             yield
-    except Lost as loss:
-        loss.committed |= commits
-        raise
     finally:
         del _monitors[connection]
         event.remove(connection, "commit", before_commit)
         event.remove(connection, "rollback", withdraw_token)
-        if commits:
-            marks.note_commit()
 
 
 def _accepts_statements(connection: Connection) -> bool:

@@ -2,7 +2,8 @@
 
 import re
 from collections.abc import Iterator
-from typing import Any
+
+from .._hosts import sql_text
 
 _NO_BACKSLASH_ESCAPES = 512
 _STRINGS = r"""'[^']*'|"[^"]*"|"""
@@ -39,7 +40,7 @@ _BODY = re.compile(r"CREATE (.* BEGIN ATOMIC (?!END )|(TEMP\w* )?TRIGGER .* BEGI
 
 def ending(statement: object, dialect: str, driver: object = None) -> str | None:
     """Returns the first words of the first statement that would end the transaction."""
-    sql = _text(statement, driver)
+    sql = sql_text(statement, driver)
     if ";" not in sql and _PLAIN.match(sql):
         return None
     is_literal = dialect == "mysql" and getattr(driver, "server_status", 0) & _NO_BACKSLASH_ESCAPES
@@ -52,18 +53,6 @@ def ending(statement: object, dialect: str, driver: object = None) -> str | None
         else:
             in_body = bool(_BODY.match(words))
     return None
-
-
-def _text(statement: Any, driver: object) -> str:
-    if hasattr(statement, "interpolations"):
-        # In psycopg's template strings, only the format `q` is SQL. The others are values and names.
-        return "".join(
-            part if isinstance(part, str) else _text(part.value, driver) if part.format_spec == "q" else " ? "
-            for part in statement
-        )
-    if hasattr(statement, "as_string"):
-        statement = statement.as_string(driver)
-    return statement.decode(errors="replace") if isinstance(statement, bytes) else str(statement)
 
 
 def _tokens(sql: str, pattern: re.Pattern[str]) -> Iterator[str]:

@@ -3,8 +3,9 @@
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 from programs import SERVER, line, running
@@ -39,3 +40,23 @@ def name() -> str:
 def database(request: pytest.FixtureRequest, server: Callable[[str], str], tmp_path: Path) -> str:
     """The URL of each kind of SQL database."""
     return f"sqlite:{tmp_path}/data.db" if request.param == "sqlite" else server(request.param)
+
+
+@pytest.fixture
+def table(database: str, name: str) -> str:
+    """A table with one row, whose column `n` is 0."""
+    from databases import sql
+
+    sql(database, f"CREATE TABLE {name} (n INTEGER)", f"INSERT INTO {name} VALUES (0)")
+    return name
+
+
+@pytest.fixture(params=["django", "sqlalchemy"])
+def begin(request: pytest.FixtureRequest, database: str) -> Any:
+    """A function that begins a transaction of each ORM."""
+    from databases import django_alias, engine
+    from orms import in_django, in_sqlalchemy
+
+    if request.param == "django":
+        return partial(in_django, django_alias(database))
+    return partial(in_sqlalchemy, engine(database))

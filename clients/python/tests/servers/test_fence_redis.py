@@ -113,17 +113,3 @@ def test_bad_arguments_are_refused_with_the_remedy(client: redis.Redis, name: st
             fenced.set(name, None)
         with pytest.raises(TypeError, match="into a list"):
             fenced.script("return 1", name)
-
-
-def test_a_loss_says_whether_a_write_has_taken_effect(
-    server: Callable[[str], str], name: str, isolated_locks: lh.testing.IsolatedLocks
-) -> None:
-    isolated_locks.lost(name)
-    guard, committed = isolated_locks.mutex(name).acquire(), []
-    with redis.Redis.from_url(server("redis")) as client, lh.fence.redis(guard, client, name) as fenced:
-        for command in "GET", "INCR":
-            fenced.command(command, name)
-            with pytest.raises(lh.Lost) as lost:
-                guard.check()
-            committed.append(lost.value.committed)
-    assert committed == [False, True]

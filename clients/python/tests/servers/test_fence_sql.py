@@ -17,7 +17,7 @@ from programs import COMMAND, PEER, output
 from psycopg.rows import dict_row
 from psycopg_pool import AsyncConnectionPool
 from sqlalchemy import Column, Integer, NullPool, Table, create_engine, event, text
-from sqlalchemy.exc import DBAPIError, InvalidRequestError
+from sqlalchemy.exc import InvalidRequestError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, registry, scoped_session, sessionmaker
 from support import eventually, in_loop
@@ -346,7 +346,7 @@ def test_bad_arguments_are_refused_with_the_remedy(postgres: str) -> None:
         lh.fence.schema("oracle")
 
 
-def test_a_loss_rolls_back_or_says_that_the_work_has_committed(
+def test_a_loss_says_whether_it_has_rolled_the_work_back(
     fenced: tuple[str, Fence], name: str, isolated_locks: IsolatedLocks
 ) -> None:
     url, fence = fenced
@@ -354,14 +354,17 @@ def test_a_loss_rolls_back_or_says_that_the_work_has_committed(
         execute(f"INSERT INTO {name} (n) VALUES (1)")
         isolated_locks.lost(name)
     with (
-        pytest.raises(lh.Lost, match="has committed") as late,
+        pytest.raises(lh.Lost) as late,
         isolated_locks.mutex(f"{name}2").lock() as guard,
     ):
         with fence(guard) as execute:
             execute(f"INSERT INTO {name} (n) VALUES (2)")
         isolated_locks.lost(guard.name)
-    assert (early.value.outcome, late.value.outcome) == ("not-applied", "applied")
-    assert (early.value.committed, pickle.loads(pickle.dumps(late.value)).committed) == (False, True)
+    assert (early.value.outcome, late.value.outcome) == ("not-applied", "unknown")
+    assert (pickle.loads(pickle.dumps(early.value)).progress, late.value.progress) == (
+        "rolled-back",
+        "partial",
+    )
     assert sql(url, f"SELECT n FROM {name}") == [2]
 
 
@@ -408,7 +411,7 @@ def test_a_loss_does_not_cancel_a_commit(
         isolated_locks.lost(name)
         assert sql(postgres, f"SELECT n FROM {name}") == []
         rival.rollback()
-    assert writer.exception().committed
+    assert writer.exception().progress == "partial"
     assert sql(postgres, f"SELECT n FROM {name}") == [1]
 
 
@@ -498,7 +501,7 @@ async def test_a_loss_after_a_commit_inside_the_block_says_so(
                     await session.commit()
                     isolated_locks.lost(guard.name)
                     await asyncio.Event().wait() if is_cancelled else guard.check()
-        assert loss.value.committed
+        assert loss.value.progress == "partial"
     await bind.dispose()
 
 
@@ -558,7 +561,7 @@ def test_a_hung_block_does_not_block_the_next_holder(
         execute("SELECT pg_sleep(600)") if in_statement else successor.result()
         execute(f"INSERT INTO {name} (n) VALUES (3)")
         pytest.fail("a statement ran after the loss")
-    assert (loss.value.committed, sql(url, f"SELECT n FROM {name}")) == (False, [2])
+    assert (loss.value.progress, sql(url, f"SELECT n FROM {name}")) == ("rolled-back", [2])
     assert ("canceling statement" in str(loss.value.__cause__)) == in_statement
 
 
@@ -676,38 +679,6 @@ def test_a_fence_that_cannot_see_statements_refuses(
         pytest.fail("entered")
 
 
-def test_after_a_caught_error_committed_follows_the_server(
-    fenced: tuple[str, Fence], name: str, isolated_locks: IsolatedLocks
-) -> None:
-    url, fence = fenced
-    with pytest.raises(lh.Lost) as loss, isolated_locks.mutex(name).lock() as guard:
-        with fence(guard) as execute:
-            execute(f"INSERT INTO {name} (n) VALUES (1)")
-            with pytest.raises(Exception, match="missing"):
-                execute("SELECT missing")
-        isolated_locks.lost(name)
-    assert loss.value.committed == bool(sql(url, f"SELECT n FROM {name}")) == (kind(url) != "postgres")
-
-
-@pytest.mark.parametrize("driver", ["psycopg", pytest.param("asyncpg", marks=pytest.mark.long)])
-@in_loop
-async def test_an_async_session_that_catches_an_error_has_not_committed(
-    postgres: str, name: str, isolated_locks: IsolatedLocks, driver: str
-) -> None:
-    sql(postgres, f"ALTER TABLE {name} ADD UNIQUE (seen) DEFERRABLE INITIALLY DEFERRED")
-    bind = create_async_engine(for_sqlalchemy(postgres, f"postgresql+{driver}"))
-    for in_commit in False, True:
-        guard = await isolated_locks.aio.mutex(name).acquire()
-        async with AsyncSession(bind) as session, lh.fence.sqlalchemy(guard, session):
-            await session.execute(text(f"INSERT INTO {name} VALUES (1, 0), (2, 0)"))
-            with pytest.raises(DBAPIError):
-                await (session.commit() if in_commit else session.execute(text("SELECT missing")))
-        with isolated_locks.lost(name), pytest.raises(lh.Lost) as loss:
-            await guard.release()
-        assert not loss.value.committed
-    await bind.dispose()
-
-
 @pytest.mark.skipif(sys.version_info < (3, 14), reason="template strings need Python 3.14")
 def test_the_values_of_a_template_string_stay_text(postgres: str, name: str) -> None:
     names = {"value": 'it\'s "late"; commit now', "code": psycopg.sql.SQL("COMMIT")}
@@ -719,27 +690,27 @@ def test_the_values_of_a_template_string_stay_text(postgres: str, name: str) -> 
 
 
 @pytest.mark.parametrize("checks", [False, True])
-def test_a_lost_fence_outweighs_an_earlier_commit(
+def test_a_lost_fence_after_a_commit_is_partial(
     fenced: tuple[str, Fence], name: str, isolated_locks: IsolatedLocks, checks: bool
 ) -> None:
     url, fence = fenced
     guards = isolated_locks.all([name]).acquire()
     with fence(guards) as execute:
         execute(f"INSERT INTO {name} (n) VALUES (1)")
-    with pytest.raises(lh.Lost, match="latest work has not committed") as loss, fence(guards) as execute:
+    with pytest.raises(lh.Lost) as loss, fence(guards) as execute:
         execute(f"INSERT INTO {name} (n) VALUES (2)")
         isolated_locks.lost(name)
         if checks:
             guards.check()
     with pytest.raises(lh.Lost) as release:
         guards.release()
-    assert (loss.value.committed, release.value.committed) == (False, False)
+    assert loss.value.progress == release.value.progress == "partial"
     assert sql(url, f"SELECT n FROM {name}") == [1]
 
 
 @pytest.mark.parametrize("work", ["read", "write", "fence"])
 @in_loop
-async def test_cancelled_work_outweighs_an_earlier_commit(
+async def test_cancelled_work_after_a_commit_is_partial(
     postgres: str, name: str, isolated_locks: IsolatedLocks, work: str
 ) -> None:
     bind = create_async_engine(for_sqlalchemy(postgres), poolclass=NullPool)
@@ -751,4 +722,4 @@ async def test_cancelled_work_outweighs_an_earlier_commit(
                 await session.execute(text(f"DELETE FROM {name}" if work == "write" else "SELECT 1"))
                 isolated_locks.lost(name)
                 await asyncio.Event().wait()
-    assert (loss.value.committed, sql(postgres, f"SELECT n FROM {name}")) == (work == "read", [1])
+    assert (loss.value.progress, sql(postgres, f"SELECT n FROM {name}")) == ("partial", [1])

@@ -67,7 +67,7 @@ def test_a_handler_answers_each_error_as_the_table_says(follow: Follow) -> None:
             if not is_finished:
                 guard.check()
 
-    assert status(lambda: lose_after_a_commit(is_finished=True)) == 202
+    assert status(lambda: lose_after_a_commit(is_finished=True)) == 500
     assert status(lambda: lose_after_a_commit(is_finished=False)) == 500
     with lh.testing.isolated() as faults, faults.unreachable():
         assert status(page.sell_fenced) == 503
@@ -76,20 +76,6 @@ def test_a_handler_answers_each_error_as_the_table_says(follow: Follow) -> None:
     with page.db.begin() as conn:
         conn.execute(page.text(f"UPDATE leasehold_fence SET exclusive_token = {2**53 - 1}"))
     assert status(page.sell_fenced) == 500
-
-
-def test_committed_can_be_true_with_nothing_stored(follow: Follow) -> None:
-    page = follow("lost-locks")
-
-    def only_read() -> None:
-        with lh.testing.isolated() as faults, page.locks.mutex("a").lock() as guard:
-            with page.db.connect() as conn, lh.fence.sqlalchemy(guard, conn):
-                conn.execute(page.text("SELECT quantity FROM stock"))
-            faults.lost("a")
-
-    with pytest.raises(lh.Lost) as raised:
-        only_read()
-    assert raised.value.committed
 
 
 def test_a_fourth_export_waits(follow: Follow) -> None:

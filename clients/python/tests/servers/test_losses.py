@@ -1,36 +1,65 @@
-"""What the error of a lost lock says. Most cases are in clients/binding/losses.json."""
+"""What the error of a lost lock says."""
 
 import asyncio
-import json
 import pickle
 from collections.abc import Callable, Iterator
-from contextlib import AsyncExitStack, closing, nullcontext, suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack
+from contextvars import copy_context
 from functools import partial
 from typing import Any
 
-import django
 import psycopg
 import pytest
 import redis
 from databases import django_alias, engine, for_sqlalchemy, sql
 from django.db import connections
 from django.db.transaction import atomic
-from programs import ROOT
 from sqlalchemy import NullPool, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
-from support import in_loop, run
+from support import in_loop
 
 import leasehold_locks as lh
 from leasehold_locks.testing import IsolatedLocks
 
-TABLE = json.loads((ROOT / "clients/binding/losses.json").read_text())
 WRITE = "INSERT INTO seats VALUES (1)"
+SCHEMA = "CREATE TABLE seats (n int)", "CREATE TABLE deferred (n int UNIQUE DEFERRABLE INITIALLY DEFERRED)"
+# A step is a word of `Player.play` or a statement. A list is a block, followed by its steps.
+CASES = {
+    "rolled-back": [
+        ["lock", ["fence", "write", "lose"]],
+        ["lock", ["fence", "write", "lose", "check"]],
+        ["lock", "lose", ["fence", "write"]],
+        ["lock", "lose", ["catch", ["fence", "write"]]],
+        ["lock", ["catch", ["fence", "write", "lose"]], ["fence", "write"]],
+        ["lock", ["catch", ["fence", "write", "fail"]], "lose", ["fence", "write"]],
+        ["lock", ["plain", "SELECT count(*) FROM seats"], "lose", ["fence", "write"]],
+        ["other", ["lock", ["fence", "write", "lose"]]],
+        ["plain", ["lock", "write"], "lose"],
+        ["other", ["fence", ["lock", "write"], "lose"]],
+    ],
+    "partial": [
+        ["lock", "lose"],
+        ["lock", "lose", "check"],
+        ["bare", "lose"],
+        ["lock", ["fence", "write"], "lose"],
+        ["lock", ["fence", "write"], "lose", ["fence", "write"]],
+        ["lock", ["fence", "write"], "overtake", ["catch", ["fence", "write"]], "lose"],
+        ["lock", ["catch", ["fence", "write", "fail"]], "lose", "check"],
+        ["lock", ["catch", ["fence", "INSERT INTO deferred VALUES (1), (1)"]], "lose", ["fence", "write"]],
+        ["lock", ["other", ["fence", "write"]], "lose", ["fence", "write"]],
+        ["other", ["fence", "write"], ["lock", ["fence", "write", "lose"]]],
+        ["lock", ["plain", "write"], "lose", ["fence", "write"]],
+        ["lock", ["plain", "write", "lose"]],
+        ["plain", ["lock", "write", "lose"]],
+    ],
+}
 
 
 @pytest.fixture(scope="session")
 def shop(server: Callable[[str], str]) -> str:
-    sql(url := server("postgres"), lh.fence.schema("postgres"), *TABLE["schema"])
+    sql(url := server("postgres"), lh.fence.schema("postgres"), *SCHEMA)
     return url
 
 
@@ -118,148 +147,50 @@ def player(
 
 @pytest.mark.parametrize("api", ["blocking", "aio"])
 @in_loop
-async def test_the_shared_cases(player: Player, api: str) -> None:
+async def test_progress_is_rolled_back_only_if_that_is_certain(player: Player, api: str) -> None:
     if api == "aio":
         player.locks = player.faults.aio
-    wrong = []
-    for case in TABLE["cases"]:
-        if player.begin or "'plain'" not in str(case["run"]):
-            loss = await player.loss(case["run"])
-            if (loss.committed, loss.progress) != (case.get("committed", loss.committed), case["progress"]):
-                wrong.append((case["name"], loss.committed, loss.progress))
-    assert wrong == []
+    for progress, cases in CASES.items():
+        for case in cases:
+            if player.begin or "'plain'" not in str(case):
+                loss = await player.loss(case)
+                assert (loss.progress, hasattr(loss, "committed")) == (progress, False), case
 
 
-@in_loop
-async def test_which_statements_write(player: Player) -> None:
-    for statement in TABLE["writes"] + TABLE["reads"]:
-        writes = statement in TABLE["writes"]
-        loss = await player.loss(["lock", ["fence", statement], "lose", ["fence", "write"]])
-        assert loss.committed == writes, statement
-        if player.begin:
-            loss = await player.loss(["bare", ["plain", statement], "lose"])
-            assert loss.committed == writes, statement
-            assert loss.progress == "partial" or not writes, statement
-
-
-def outcome(guard: lh.Guard, faults: IsolatedLocks) -> tuple[bool, str]:
-    with faults.lost(guard.name), pytest.raises(lh.Lost) as loss:
-        guard.release()
-    return loss.value.committed, loss.value.progress
-
-
-@pytest.mark.skipif(django.VERSION < (4, 2), reason="it uses psycopg 3")
-def test_other_routes_through_django(shop: str, isolated_locks: IsolatedLocks) -> None:
-    def copy() -> None:
-        with cursor.copy("COPY seats FROM STDIN") as rows:
-            rows.write_row([1])
-
-    with closing(connections[django_alias(shop)]) as connection, connection.cursor() as cursor:
-        for work, expected in [
-            (copy, (True, "partial")),
-            (partial(cursor.callproc, "sell"), (True, "partial")),
-            (partial(cursor.execute, psycopg.sql.SQL(WRITE)), (True, "partial")),
-            (partial(cursor.execute, "SELECT 1, sell()"), (False, "partial")),
-            (partial(cursor.execute, "SELECT count(*) FROM seats WHERE (n = 1)"), (False, "nothing-seen")),
-            (partial(cursor.execute, "SELECT ts_rank('a', 'a')"), (False, "partial")),
-        ]:
-            guard = isolated_locks.mutex("m").acquire()
-            work()
-            assert outcome(guard, isolated_locks) == expected, work
-
-
-@pytest.mark.skipif(django.VERSION < (4, 2), reason="it uses psycopg 3")
-@pytest.mark.parametrize("is_atomic", [False, True])
-@pytest.mark.parametrize("row", [1, "refused by the server", KeyError("given up")], ids=repr)
-@pytest.mark.parametrize("is_after_write", [False, True])
-def test_only_a_complete_copy_has_committed(
-    shop: str, isolated_locks: IsolatedLocks, row: object, is_atomic: bool, is_after_write: bool
-) -> None:
-    alias, count = django_alias(shop), partial(sql, shop, "SELECT count(*) FROM seats")
-    before, guard = count(), isolated_locks.mutex("m").acquire()
-    with closing(connections[alias]) as connection, connection.cursor() as cursor:
-        with atomic(alias) if is_atomic else nullcontext():
-            if is_after_write:
-                cursor.execute(WRITE)
-            # After a write, the COPY has a savepoint or a transaction of its own.
-            with suppress(KeyError, psycopg.DataError), atomic(alias) if is_after_write else nullcontext():
-                with cursor.copy("COPY seats FROM STDIN") as rows:
-                    rows.write_row([2])
-                    if isinstance(row, Exception):
-                        raise row
-                    rows.write_row([row])
-    is_stored = row == 1 or is_after_write
-    assert outcome(guard, isolated_locks) == (is_stored, "partial")
-    assert (count() != before) == is_stored
-
-
-def test_a_permit_sees_commits(shop: str, isolated_locks: IsolatedLocks) -> None:
-    guard = isolated_locks.semaphore("s", 2).acquire()
-    sql(shop, WRITE)
-    assert outcome(guard, isolated_locks) == (False, "partial")
-
-
-def test_a_redis_fence_has_written(
-    shop: str, server: Callable[[str], str], name: str, isolated_locks: IsolatedLocks
+@pytest.mark.parametrize("write", ["autocommit", "open", "redis", "driver commit"])
+def test_a_write_beside_the_refused_fence_is_partial(
+    shop: str, server: Callable[[str], str], name: str, isolated_locks: IsolatedLocks, write: str
 ) -> None:
     guard = isolated_locks.mutex(name).acquire()
-    with redis.Redis.from_url(server("redis")) as client, lh.fence.redis(guard, client, name) as fenced:
-        fenced.set(name, 1)
-    isolated_locks.lost(name)
-    with psycopg.connect(shop) as connection, pytest.raises(lh.Lost), lh.fence.psycopg(guard, connection):
-        pass
-    assert outcome(guard, isolated_locks) == (True, "partial")
+    with engine(shop).connect() as fenced, engine(shop).connect() as beside, ThreadPoolExecutor() as pool:
+        if write == "autocommit":
+            sql(shop, WRITE)
+        elif write == "open":
+            pool.submit(copy_context().run, beside.exec_driver_sql, WRITE).result()
+        elif write == "redis":
+            with redis.Redis.from_url(server("redis")) as client, lh.fence.redis(guard, client, name) as keys:
+                keys.set(name, 1)
+        with pytest.raises(lh.Lost) as loss, lh.fence.sqlalchemy(guard, fenced):  # noqa: PT012
+            fenced.exec_driver_sql(WRITE)
+            if write == "driver commit":
+                fenced.connection.commit()
+            isolated_locks.lost(name)
+    assert loss.value.progress == "partial"
+    with pytest.raises(lh.Lost):
+        guard.release()
 
 
 @in_loop
-async def test_jobs_reentries_and_async_sessions(shop: str, name: str, isolated_locks: IsolatedLocks) -> None:
-    locks = isolated_locks.aio
+async def test_a_cancelled_fence_is_rolled_back(shop: str, name: str, isolated_locks: IsolatedLocks) -> None:
     session = AsyncSession(create_async_engine(for_sqlalchemy(shop), poolclass=NullPool))
 
-    async def lose() -> None:
-        with isolated_locks.lost(name):
-            pass
-
-    async def sell(*, waits: bool = False, repeats: bool = False) -> None:
+    @isolated_locks.aio.exclusive(name, record=True)
+    async def sell() -> None:
         async with lh.fence.sqlalchemy(lh.current_guard(), session):
             await session.execute(text(WRITE))
-        await lose()
-        if repeats:
-            await sell()
-        if waits:
+            isolated_locks.lost(name)
             await asyncio.Event().wait()
 
-    async def inside_a_session() -> None:
-        async with session.begin():
-            await locked(lose)()
-
-    locked = locks.exclusive(name, reentrant=True)
-    for work, expected in [
-        (locks.exclusive(name, record=True)(sell), (True, "finished")),
-        (partial(locked(sell), waits=True), (True, "partial")),
-        (partial(locked(sell), repeats=True), (True, "partial")),
-        (locked(locked(sell)), (True, "partial")),
-        (inside_a_session, (False, "nothing-seen")),
-    ]:
-        with pytest.raises(lh.Lost) as loss:
-            await work()
-        assert (loss.value.committed, loss.value.progress) == expected, work
-
-
-@pytest.mark.parametrize("begin", ["create_engine('sqlite://').begin()", "orm.Session().begin()"])
-def test_the_first_lock_of_a_process_sees_the_transaction_around_it(url: str, begin: str) -> None:
-    code = f"""
-        import asyncio, logging
-        logging.disable()
-        from sqlalchemy import create_engine, orm
-        from leasehold_locks import Lost, testing
-        async def main():
-            try:
-                with testing.isolated() as faults, {begin}:
-                    async with faults.aio.mutex("m").lock():
-                        faults.lost("m")
-            except Lost as loss:
-                print(loss.progress)
-        asyncio.run(main())
-    """
-    assert run(url, code) == "nothing-seen"
+    with pytest.raises(lh.Lost) as loss:
+        await sell()
+    assert loss.value.progress == "rolled-back"

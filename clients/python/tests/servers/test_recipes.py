@@ -64,9 +64,9 @@ def test_fastapi(load: Load, postgres: str, locks: lh.Client) -> None:
         event.listen(
             page.engine.sync_engine, "commit", lambda _: held_at_commit.append(pool.submit(is_held).result())
         )
-        client.post("/wrong/42")
+        client.post("/restock/42")
         client.post("/sell/42")
-        assert held_at_commit == [False, True]
+        assert held_at_commit == [True, True]
     with lh.testing.isolated() as faults:
         page.test_a_busy_item_is_not_sold(faults)
 

@@ -1,7 +1,7 @@
 """Runs the modules of docs/django.md, which are imported before the test database exists."""
 
 from django.core.management import call_command
-from django.db import connection
+from django.db import connection, transaction
 from django.db.models.signals import pre_migrate
 from django.test import TestCase, TransactionTestCase
 from django.urls import path
@@ -11,8 +11,8 @@ from shop import views
 from shop.locks import locks
 from shop.models import Stock
 
-WRONG = "release_too_early", "read_too_early"
-urlpatterns = [path(f"{view}/<int:id>", getattr(views, view)) for view in ("sell", "restock", *WRONG)]
+VIEWS = "sell", "restock", "read_too_early"
+urlpatterns = [path(f"{view}/<int:id>", getattr(views, view)) for view in VIEWS]
 
 
 class Selling:
@@ -42,16 +42,19 @@ class Selling:
 
 
 class InATransaction(Selling, TestCase):
-    pass
+    def test_only_the_applications_transaction_keeps_a_lock(self) -> None:
+        mutex = locks.mutex("a")
+        with mutex.lock():
+            Stock.objects.create(id=1, quantity=5).delete()
+        assert not mutex.locked()
+        with transaction.atomic():
+            with mutex.lock():
+                Stock.objects.create(id=2, quantity=5)
+            assert mutex.locked()
+        assert not mutex.locked()
 
 
 class WithoutATransaction(Selling, TransactionTestCase):
-    def test_an_early_release_is_reported(self) -> None:
-        Stock.objects.create(id=42, quantity=5)
-        with self.assertLogs("leasehold_locks", "WARNING") as logs:
-            self.client.post("/release_too_early/42")
-        assert "was released before" in str(logs.output)
-
     def test_the_command_is_a_job(self) -> None:
         assert call_command("report") == "0 sold out"
         assert [run.scheduled.hour for run in locks.history("report")] == [3]
