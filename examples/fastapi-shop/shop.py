@@ -60,7 +60,7 @@ app = FastAPI(lifespan=lifespan)
 async def refuse(_: Request, error: lh.Error) -> JSONResponse:
     if isinstance(error, lh.InvalidInput):
         return JSONResponse({"detail": "no such item"}, 404)
-    if isinstance(error, lh.Lost) and error.progress != "nothing-seen":
+    if isinstance(error, lh.Lost) and error.progress != "rolled-back":
         return JSONResponse({"detail": "the order may or may not be stored"}, 500)
     return JSONResponse({"detail": "nothing was ordered; try again"}, 503, {"Retry-After": "1"})
 
@@ -85,12 +85,14 @@ async def place_order(name: str) -> dict[str, int]:
         if WITHOUT_LOCK:
             async with session.begin():
                 return await sell(session, name)
+        stored = None
         try:
             async with locks.mutex(f"stock/{name}").lock(timeout=15) as guard:
                 async with lh.fence.sqlalchemy(guard, session):
                     receipt = await sell(session, name)
-        except lh.Lost as lost:
+                stored = receipt
+        except lh.Lost:
             # The fence has kept a committed order correct, so the customer must not repeat it.
-            if lost.progress != "finished":
+            if stored is None:
                 raise
-        return receipt
+        return stored

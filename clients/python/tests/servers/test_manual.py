@@ -140,7 +140,7 @@ def test_the_examples_of_tests(isolated_locks: lh.Client) -> None:
     names["test_a_loss_is_reported"](isolated_locks)
 
 
-def test_only_the_wrong_examples_are_reported(
+def test_the_examples_with_a_session_log_nothing(
     url: str, locks: lh.Client, caplog: pytest.LogCaptureFixture
 ) -> None:
     class Stock:
@@ -156,4 +156,4 @@ def test_only_the_wrong_examples_are_reported(
             names = {"lh": lh, "locks": locks, "session": session, "Stock": Stock}
             exec(compile(example, example.splitlines()[0], "exec"), names)
         reported = [each.message for each in caplog.records if each.thread == get_ident()]
-        assert bool(reported) == example.startswith("# Wrong:"), (example, reported)
+        assert not reported, example
