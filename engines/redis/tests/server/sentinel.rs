@@ -334,20 +334,17 @@ async fn tokens_rise_after_a_failover_loses_a_release() {
 #[ignore = "long: needs a cluster"]
 async fn a_lock_lost_in_a_failover_is_reported_and_fenced() {
     let set = Sentinels::start().unwrap();
-    // The first holder renews after 20 s, and considers its lease valid until then. The failover must finish within
-    // that time.
-    let (first, second) = (client(&set.url(), 60 * SECOND).await, client(&set.url(), 60 * SECOND).await);
+    let (first, second) = (client(&set.url(), LONG).await, client(&set.url(), LONG).await);
     leave_replicas_behind(&set);
     let forgotten = first.mutex("r").unwrap().lock().await.unwrap();
     let old = set.kill_master().unwrap();
     set.await_new_master(old).unwrap();
     let held = within("the second has it", second.mutex("r").unwrap().lock()).await.unwrap();
-    // Asynchronous replication allows this failure: the lock has two holders.
-    assert!(forgotten.is_valid() && held.is_valid());
+    // Asynchronous replication allows this failure: the lock has two holders until the first has reconnected.
     assert!(held.token() > forgotten.token(), "{:?} after {:?}", held.token(), forgotten.token());
     // The token guards against it: a store that has seen the second holder's token refuses the first holder.
     fence_refuses(forgotten.token().get(), held.token().get()).await;
-    // The first holder learns of the loss at its next renewal.
+    // The first holder learns of the loss when it reconnects, long before a renewal is due.
     within("the first knows that it is lost", forgotten.lost()).await;
     assert!(held.is_valid());
     held.release().await.unwrap();

@@ -33,6 +33,9 @@ use crate::wire::sentinel::Master;
 
 /// The backoff between attempts to connect.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
+/// The longest delay between attempts while this engine has claims. After a restart, a new caller can get their locks
+/// until this engine has reconnected.
+const CLAIMED_DELAY_MAX: Duration = Duration::from_millis(250);
 /// In a cluster, the delay after a reconnect at which the inbox is subscribed a second time. That is needed because
 /// redis-rs can open two connections to replace a lost one, and silently drop the one that has the subscription.
 const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(1);
@@ -216,8 +219,12 @@ async fn maintain(
                 // Abandon the attempt, because it is for the old master.
                 _ = master.wait_for(|master| *master > announced) => continue,
             }
+            let (now, mut delay) = (shared.env.now(), backoff.delay());
+            if shared.claims.expects_any(now) {
+                delay = delay.min(CLAIMED_DELAY_MAX);
+            }
             tokio::select! {
-                () = clock.sleep_until(shared.env.now() + backoff.delay()) => backoff.advance(),
+                () = clock.sleep_until(now + delay) => backoff.advance(),
                 _ = master.wait_for(|master| *master > announced) => backoff.reset(),
             }
         };

@@ -110,6 +110,11 @@ impl Claims {
         self.lock().get(&id).is_some_and(|known| now < known.ttl_end)
     }
 
+    /// Whether the TTL of any claim has not ended.
+    pub(crate) fn expects_any(&self, now: Moment) -> bool {
+        self.lock().values().any(|known| now < known.ttl_end)
+    }
+
     /// The claims whose TTL has not ended, and that the server has not confirmed since `time`.
     pub(crate) fn unconfirmed_since(&self, time: Moment, now: Moment) -> Vec<(ClaimId, Known)> {
         let all = self.lock();
