@@ -192,7 +192,7 @@ impl Shared {
 }
 
 /// The result of `future`, or `None` if `timeout` passes first.
-pub(crate) async fn within<T>(timeout: Option<Duration>, future: impl Future<Output = T>) -> Option<T> {
+pub async fn within<T>(timeout: Option<Duration>, future: impl Future<Output = T>) -> Option<T> {
     let clock: &dyn Clock = &BootClock;
     clock.in_time(timeout.map_or(Moment::NEVER, |timeout| clock.now() + timeout), future).await
 }

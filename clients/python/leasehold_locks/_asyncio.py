@@ -77,12 +77,6 @@ async def wait(call: _native.Call | None, default: Any = None) -> Any:
     return call.result()
 
 
-async def acquire(request: _native.Request) -> Any:
-    """Acquires a lock for the current task."""
-    request.dismiss()
-    return await receive(request.start, current_task())
-
-
 async def receive(start: Callable[..., _native.Call], *args: object) -> Any:
     """Starts and awaits a call, and undoes it even if an exception arrives before `wait` has begun."""
     call = start(*args)

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, Unpack, overload
 
-from . import _arguments, _decorator, _native, _records, _request, _service, _system
+from . import _arguments, _closing, _decorator, _native, _records, _request, _service, _system
 from ._arguments import EngineOptions, Options, Seconds, Terms
 
 if TYPE_CHECKING:
@@ -106,6 +106,8 @@ class BaseClient:
             None if owner is None else _arguments.text("owner", owner),
             credentials,
             require == "correctness",
+            token=int.from_bytes(os.urandom(8)),
+            is_copy=False,
         )
         # Connections and transactions can begin before the first lock, so their hooks are installed now too.
         _request.install_hooks()
@@ -208,7 +210,7 @@ class BaseClient:
         return _records.ask(self._native, what, name=_arguments.name(name))
 
     def _close(self, timeout: Seconds | None, *, reopen: bool = False) -> _native.Call | None:
-        return self._native.close(_arguments.seconds("timeout", timeout), reopen)
+        return _closing.close(self._native, _arguments.seconds("timeout", timeout), reopen=reopen)
 
     def __repr__(self) -> str:
         return f"<{type(self).__module__}.{type(self).__name__} {self._engine}>"
@@ -238,9 +240,6 @@ class Handle:
         seconds = _arguments.seconds("timeout", timeout)
         terms = self._terms, seconds, on_busy, guard_class, self._ends_with_block
         return _request.create(self._client, kind, self._names, *terms)
-
-    def _start(self, kind: tuple[Any, ...], timeout: Seconds | None, guard_class: type) -> _native.Call:
-        return self._request(kind, timeout, "none", guard_class).start()
 
     def _locked(self, kind: tuple[Any, ...]) -> _native.Call:
         return _native.Request(self._client, kind, self._names, self._terms, None, "none", object).locked()
@@ -312,7 +311,12 @@ class BaseElection(Handle):
     def _campaign(self, address: str, campaign_class: type) -> _native.Request:
         ttl, _, at_most, _, fenced, _ = self._terms
         terms = (ttl, None, at_most, _arguments.text("address", address), fenced, False)
-        return _native.Request(self._client, self._kind, self._names, terms, None, "raise", campaign_class)
+        client = self._client
+
+        def create() -> Any:
+            return _closing.note(client, campaign_class(), is_for_block=True)
+
+        return _native.Request(client, self._kind, self._names, terms, None, "raise", create)
 
     def _leader(self) -> _native.Call:
         return _records.ask(self._client, "leader", name=self._names[0])

@@ -11,7 +11,7 @@ as broken and is switched off.
 import os
 import re
 import sys
-from collections.abc import Callable, Iterable, Iterator, Sized
+from collections.abc import Callable, Iterable, Iterator, Mapping, MappingView, MutableSequence, Set, Sized
 from contextlib import AsyncContextDecorator, ContextDecorator, contextmanager, suppress
 from contextvars import ContextVar
 from functools import cache
@@ -35,8 +35,8 @@ _LIBRARIES = {"contextlib", "django", "sqlalchemy"}
 _WRITE = re.compile(
     r"\s*(?:/\*.*?\*/\s*)?((?:INSERT|UPDATE|DELETE|REPLACE|MERGE)\s+(?:INTO |FROM )?\S+)", re.I
 )
-# Methods of the objects that Celery, Dramatiq and Huey make of a function.
-_TASK_METHODS = ("apply_async", "send_with_options", "call_local")
+# Methods of the objects that Celery, Dramatiq, Huey, Taskiq and Procrastinate make of a function.
+_TASK_METHODS = ("apply_async", "send_with_options", "call_local", "kiq", "defer_async")
 
 # One `[driver's connection, task]` list for each fence that is open in this context. A fence empties its list
 # when it ends, so that copies of the context also see that it has ended.
@@ -79,36 +79,37 @@ def _is_ours(frame: Any) -> bool:
 
 
 @_check
-def decorator_order(function: object, place: str) -> Exception | None:
-    """Detects `@exclusive` above a task framework's decorator, where the framework's calls bypass the lock.
+def decorator_order(function: Any, place: str) -> Exception | None:
+    """Detects `@exclusive` above a task framework's decorator, whose calls bypass the lock."""
+    import inspect
 
-    This is only a suspicion, because the application may wrap a task on purpose in order to call it directly.
-    """
-    if not any(hasattr(function.__class__, method) for method in _TASK_METHODS):
+    def is_task(each: object) -> bool:
+        return any(hasattr(each.__class__, method) for method in _TASK_METHODS)
+
+    if not is_task(inspect.unwrap(function, stop=is_task)):
         return None
-    return _suspect(
-        TypeError(
-            f"{place} is above a framework's decorator, whose calls bypass the lock; put it below that one"
-        )
+    return TypeError(
+        f"{place} is above a task's decorator, whose calls bypass the lock; put it below that one"
     )
 
 
 @_check
-def collection_in_name(cls: Any, template: str, value: object = None) -> Exception | None:
+def collection_in_name(value: object, template: str) -> Exception | None:
     """Detects a collection in a lock's name template, which yields one name instead of a lock for each item.
 
-    A tuple is accepted as a composite key. Another collection may be meant as one too, so this is only a
-    suspicion.
+    A tuple is accepted as a composite key. A list, set or map is refused. Another collection, such as a range
+    or an array, may be meant as a composite key too, so that is only a suspicion.
     """
+    cls: Any = type(value)
     has_own_text = cls.__str__ is not object.__str__ or cls.__format__ is not object.__format__
     is_collection = issubclass(cls, Sized) and issubclass(cls, Iterable) and not issubclass(cls, tuple)
     if not ((is_collection and not has_own_text) or (hasattr(cls, "ndim") and getattr(value, "ndim", False))):
         return None
-    message = (
+    error = TypeError(
         f"a {cls.__name__} in {template!r} makes one name, which locks none of its items; lock each with "
         "locks.all(), or name the parts of a composite key, as in {key[0]}/{key[1]}"
     )
-    return _suspect(TypeError(message))
+    return error if issubclass(cls, MutableSequence | Set | Mapping | MappingView) else _suspect(error)
 
 
 @_check

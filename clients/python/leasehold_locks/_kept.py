@@ -5,7 +5,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from weakref import ref
 
-from . import _checks, _native, _progress
+from . import _checks, _closing, _native, _progress
 from ._arguments import Terms
 from ._errors import Lost
 from ._progress import Work
@@ -17,6 +17,18 @@ if TYPE_CHECKING:
 # The work of each kept lock, by its engine and its name.
 _works: dict[tuple[object, str], Work] = {}
 register_at_fork(after_in_child=_works.clear)
+
+
+def _engine(client: _native.Client) -> object:
+    url = client.url
+    if not isinstance(url, Hashable):
+        return id(url)
+    return id(client) if isinstance(url, str) and url.startswith("memory") else url
+
+
+def is_any_kept(client: _native.Client) -> bool:
+    """Whether a lock in this client's engine is kept for a transaction."""
+    return any(engine == _engine(client) for engine, _ in _works.copy())
 
 
 class Kept:
@@ -122,13 +134,8 @@ class Tracker:
         self.client, self.kind, self.names, self.terms = client, kind, names, terms
         self._timeout, self._on_busy, self._guard_class, self._keeps = timeout, on_busy, guard_class, keeps
 
-    def engine(self) -> object:
-        url = self.client.url
-        if not isinstance(url, Hashable):
-            return id(url)
-        return id(self.client) if isinstance(url, str) and url.startswith("memory") else url
-
     def granted(self, guard: Any) -> None:
+        _closing.note(self.client, guard, is_for_block=self._on_busy != "none")
         known = _progress.works.get() if self.terms[5] else ()
         serial = guard._hold.serial
         if entered := [each for each in known if each.serial == serial]:
@@ -137,7 +144,7 @@ class Tracker:
             work = Work()
             work.name, work.owner, work.is_job = self.names[0], self.owner, self.kind[0] == "job"
             work.engine, work.ttl, work.generator, work.serial = (
-                self.engine(),
+                _engine(self.client),
                 self.terms[0],
                 self.generator,
                 serial,
@@ -154,7 +161,7 @@ class Tracker:
         self.owner = owner
         if not _works or not self._may_retake or self.kind[0] == "permits":
             return None
-        is_pool, engine = self.kind[0] == "pool", self.engine()
+        is_pool, engine = self.kind[0] == "pool", _engine(self.client)
         names = [f"{self.names[0]}/{member}" for member in self.kind[1]] if is_pool else self.names
         own = {name: work for name in names if (work := _works.get((engine, name))) and self._may_share(work)}
         if not own:

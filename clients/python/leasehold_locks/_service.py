@@ -38,6 +38,19 @@ def register_exit_handler() -> None:
     atexit.register(_release_at_exit)
 
 
+def _watch_worker(_: object = None) -> None:
+    """Runs the exit handler in a forked worker of `multiprocessing`, which skips `atexit`."""
+    multiprocessing = sys.modules["multiprocessing"]
+    if multiprocessing.parent_process() and multiprocessing.get_start_method(allow_none=True) != "spawn":
+        multiprocessing.util.Finalize(None, _release_in_worker, exitpriority=-sys.maxsize)
+
+
+def _release_in_worker() -> None:
+    # The worker may join its threads only after its finalizers, and they may still be working under a lock.
+    sys.modules["threading"]._shutdown()
+    _release_at_exit()
+
+
 def _release_at_exit() -> None:
     # Python has already joined the non-daemon threads, so all other threads are daemons. They may still be
     # working under their locks, so those locks are not released. `sys._current_frames` returns the
@@ -82,6 +95,11 @@ def start() -> None:
     _green.refuse_eventlet(waits=False)
     _green.note_hub()
     _started_in = os.getpid()
+    util: Any = sys.modules.get("multiprocessing.util")
+    if hasattr(util, "Finalize"):
+        _watch_worker()
+        # A worker that is still importing its main module drops its finalizers before it runs.
+        util.register_after_fork(_watch_worker, _watch_worker)
     # Python refuses to start threads while it exits. Locks work without these threads.
     with suppress(RuntimeError):
         _threads.add(_start_thread(_serve, logging.getLogger("leasehold_locks")))

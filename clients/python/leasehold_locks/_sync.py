@@ -2,9 +2,9 @@
 
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Any, Self, Unpack
+from typing import TYPE_CHECKING, Any, Self, Unpack, overload
 
-from . import _arguments, _native, _records
+from . import _arguments, _native, _records, _unstored
 from ._arguments import EngineOptions, Options, Seconds
 from ._base import BaseClient, BaseElection, BaseMutex, BasePool, BaseSemaphore, Credentials, Handle, Purpose
 from ._lease import BaseCampaign, BaseTerm, Lease, Leases, MemberLease
@@ -59,6 +59,16 @@ def _receive(start: Callable[..., _native.Call], *args: object) -> Any:
         raise
 
 
+def _acquire(handle: Handle, kind: tuple[Any, ...], timeout: Seconds | None, guard_class: type) -> Any:
+    call = handle._request(kind, timeout, "none", guard_class).start()
+    try:
+        _unstored.protect(guard := call.wait(), at_least=handle._terms[1])
+    except BaseException:
+        call.cancel()
+        raise
+    return guard
+
+
 class Guard(Lease):
     """A held lock. Any thread may release it. In a forked child it is invalid, and releases nothing."""
 
@@ -107,8 +117,13 @@ class Mutex(BaseMutex):
         return self._request(("mutex",), timeout, "raise", Guard)
 
     def acquire(self, timeout: Seconds | None = None) -> Guard | None:
-        """Returns a guard that you must release, or `None` if the lock is still taken after `timeout`."""
-        guard: Guard | None = _receive(self._start, ("mutex",), timeout, Guard)
+        """Returns a guard that you must release, or `None` if the lock is still taken after `timeout`.
+
+        Raises:
+            RuntimeError: The calling statement does not store the guard. At a module's top level and outside
+                loops, such a lock is held until the process ends instead.
+        """
+        guard: Guard | None = _acquire(self, ("mutex",), timeout, Guard)
         return guard
 
     def locked(self) -> bool:
@@ -148,12 +163,12 @@ class RwLock(Handle):
 
     def acquire_read(self, timeout: Seconds | None = None) -> Guard | None:
         """Acquires shared access; see `Mutex.acquire`."""
-        guard: Guard | None = _receive(self._start, ("read",), timeout, Guard)
+        guard: Guard | None = _acquire(self, ("read",), timeout, Guard)
         return guard
 
     def acquire_write(self, timeout: Seconds | None = None) -> Guard | None:
         """Acquires exclusive access; see `Mutex.acquire`."""
-        guard: Guard | None = _receive(self._start, ("write",), timeout, Guard)
+        guard: Guard | None = _acquire(self, ("write",), timeout, Guard)
         return guard
 
     def locked(self) -> bool:
@@ -172,7 +187,7 @@ class Semaphore(BaseSemaphore):
 
     def acquire(self, timeout: Seconds | None = None, *, permits: int = 1) -> Guard | None:
         """Acquires this many permits together; see `Mutex.acquire`."""
-        guard: Guard | None = _receive(self._start, self._kind(permits), timeout, Guard)
+        guard: Guard | None = _acquire(self, self._kind(permits), timeout, Guard)
         return guard
 
     def locked(self) -> bool:
@@ -189,7 +204,7 @@ class Pool(BasePool):
 
     def acquire(self, timeout: Seconds | None = None) -> PoolGuard | None:
         """Acquires one member; see `Mutex.acquire`."""
-        guard: PoolGuard | None = _receive(self._start, self._kind, timeout, PoolGuard)
+        guard: PoolGuard | None = _acquire(self, self._kind, timeout, PoolGuard)
         return guard
 
     def locked(self) -> bool:
@@ -206,7 +221,7 @@ class All(Handle):
 
     def acquire(self, timeout: Seconds | None = None) -> Guards | None:
         """Acquires all of them; see `Mutex.acquire`."""
-        guards: Guards | None = _receive(self._start, ("all",), timeout, Guards)
+        guards: Guards | None = _acquire(self, ("all",), timeout, Guards)
         return guards
 
     def locked(self) -> bool:
@@ -261,6 +276,10 @@ class Election(BaseElection):
         """Returns the current leader, if there is one. The answer may be out of date when it arrives."""
         return _records.leader(self._leader().wait())
 
+    @overload
+    def next_leader(self, after: int | None = None, timeout: None = None) -> Leader: ...
+    @overload
+    def next_leader(self, after: int | None = None, timeout: Seconds | None = None) -> Leader | None: ...
     def next_leader(self, after: int | None = None, timeout: Seconds | None = None) -> Leader | None:
         """Waits for a leader whose token is not `after`. Returns `None` after `timeout`."""
         return _records.leader(self._next_leader(after, timeout).wait())
@@ -270,7 +289,7 @@ class Client(BaseClient):
     """A client of one engine; see `connect`. Threads can share it, and `with` closes it.
 
     A forked child that uses it connects again. A pickled client carries only its configuration, which
-    includes any password in its URL.
+    includes any password in its URL. Its copies in one process share a connection.
     """
 
     @property
@@ -341,7 +360,10 @@ class Client(BaseClient):
         return _records.flag(self._ask_job("forget", name).wait())
 
     def close(self, timeout: Seconds | None = 5) -> None:
-        """Releases the client's locks and disconnects. Its guards are lost, and later calls raise `Closed`.
+        """Ends the client's waits, releases its locks and disconnects. Later calls raise `Closed`.
+
+        A lock stays with a running block, an open transaction, or another running thread or task that has
+        acquired it. The client then disconnects in the background after the last release.
 
         Raises:
             Unavailable: The engine did not confirm all releases within `timeout`; those locks expire.

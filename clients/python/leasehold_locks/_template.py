@@ -4,7 +4,7 @@ import inspect
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from string import Formatter
-from typing import Any, get_origin
+from typing import Any
 
 from . import _checks
 
@@ -92,14 +92,7 @@ class NameTemplate(Template):
     be misread in that way, so `Template` has no such check.
     """
 
-    def __init__(self, text: str, signature: inspect.Signature) -> None:
-        super().__init__(text, signature)
-        for _, field, _, _ in self.parse(text):
-            annotation = getattr(signature.parameters.get(field or ""), "annotation", None)
-            if (cls := get_origin(annotation) or annotation) in (list, set, frozenset, dict):
-                _checks.collection_in_name(cls, text)
-
     def _check(self, value: object, text: str) -> str:
         text = super()._check(value, text)
-        _checks.collection_in_name(type(value), self._text, value)
+        _checks.collection_in_name(value, self._text)
         return text

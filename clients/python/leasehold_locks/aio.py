@@ -11,11 +11,11 @@ cancelled while it waits leaves no claim. If a lock is lost, `async with` cancel
 import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import AbstractAsyncContextManager
-from typing import Self, Unpack
+from typing import Any, Self, Unpack, overload
 
-from . import _arguments, _records
+from . import _arguments, _records, _unstored
 from ._arguments import EngineOptions, Options, Seconds
-from ._asyncio import Scope, acquire, receive, wait
+from ._asyncio import Scope, current_task, receive, wait
 from ._base import BaseClient, BaseElection, BaseMutex, BasePool, BaseSemaphore, Credentials, Handle, Purpose
 from ._lease import BaseCampaign, BaseTerm, Lease, Leases, MemberLease
 from ._records import Leader, Queue, Run
@@ -59,6 +59,17 @@ def connect(
     return Client._create(url, ttl, owner, credentials, require, finishes, options)
 
 
+async def _acquire(handle: Handle, kind: tuple[Any, ...], timeout: Seconds | None, guard_class: type) -> Any:
+    task = current_task()
+    call = handle._request(kind, timeout, "none", guard_class).start(task)
+    try:
+        _unstored.protect(guard := await wait(call), at_least=handle._terms[1])
+    except BaseException:
+        call.cancel()
+        raise
+    return guard
+
+
 class Guard(Lease):
     """A held lock. Any task may release it."""
 
@@ -100,8 +111,13 @@ class Mutex(BaseMutex):
         return Scope(self._request(("mutex",), timeout, "raise", Guard))
 
     async def acquire(self, timeout: Seconds | None = None) -> Guard | None:
-        """Returns a guard that you must release, or `None` if the lock is still taken after `timeout`."""
-        guard: Guard | None = await acquire(self._request(("mutex",), timeout, "none", Guard))
+        """Returns a guard that you must release, or `None` if the lock is still taken after `timeout`.
+
+        Raises:
+            RuntimeError: The calling statement does not store the guard. At a module's top level and outside
+                loops, such a lock is held until the process ends instead.
+        """
+        guard: Guard | None = await _acquire(self, ("mutex",), timeout, Guard)
         return guard
 
     async def locked(self) -> bool:
@@ -135,12 +151,12 @@ class RwLock(Handle):
 
     async def acquire_read(self, timeout: Seconds | None = None) -> Guard | None:
         """Acquires shared access; see `Mutex.acquire`."""
-        guard: Guard | None = await acquire(self._request(("read",), timeout, "none", Guard))
+        guard: Guard | None = await _acquire(self, ("read",), timeout, Guard)
         return guard
 
     async def acquire_write(self, timeout: Seconds | None = None) -> Guard | None:
         """Acquires exclusive access; see `Mutex.acquire`."""
-        guard: Guard | None = await acquire(self._request(("write",), timeout, "none", Guard))
+        guard: Guard | None = await _acquire(self, ("write",), timeout, Guard)
         return guard
 
     async def locked(self) -> bool:
@@ -159,7 +175,7 @@ class Semaphore(BaseSemaphore):
 
     async def acquire(self, timeout: Seconds | None = None, *, permits: int = 1) -> Guard | None:
         """Acquires this many permits together; see `Mutex.acquire`."""
-        guard: Guard | None = await acquire(self._request(self._kind(permits), timeout, "none", Guard))
+        guard: Guard | None = await _acquire(self, self._kind(permits), timeout, Guard)
         return guard
 
     async def locked(self) -> bool:
@@ -176,7 +192,7 @@ class Pool(BasePool):
 
     async def acquire(self, timeout: Seconds | None = None) -> PoolGuard | None:
         """Acquires one member; see `Mutex.acquire`."""
-        guard: PoolGuard | None = await acquire(self._request(self._kind, timeout, "none", PoolGuard))
+        guard: PoolGuard | None = await _acquire(self, self._kind, timeout, PoolGuard)
         return guard
 
     async def locked(self) -> bool:
@@ -193,7 +209,7 @@ class All(Handle):
 
     async def acquire(self, timeout: Seconds | None = None) -> Guards | None:
         """Acquires all of them; see `Mutex.acquire`."""
-        guards: Guards | None = await acquire(self._request(("all",), timeout, "none", Guards))
+        guards: Guards | None = await _acquire(self, ("all",), timeout, Guards)
         return guards
 
     async def locked(self) -> bool:
@@ -247,6 +263,12 @@ class Election(BaseElection):
         """Returns the current leader, if there is one. The answer may be out of date when it arrives."""
         return _records.leader(await wait(self._leader()))
 
+    @overload
+    async def next_leader(self, after: int | None = None, timeout: None = None) -> Leader: ...
+    @overload
+    async def next_leader(
+        self, after: int | None = None, timeout: Seconds | None = None
+    ) -> Leader | None: ...
     async def next_leader(self, after: int | None = None, timeout: Seconds | None = None) -> Leader | None:
         """Waits for a leader whose token is not `after`. Returns `None` after `timeout`."""
         return _records.leader(await wait(self._next_leader(after, timeout)))

@@ -93,7 +93,8 @@ def _finishes() -> bool | None:
     return _arguments.optional_flag(name, getattr(conf.settings, name, None)) if has_settings else None
 
 
-def _announced_url(alias: str, schema: str | None, options: str) -> str:
+def _announced_url(alias: str, schema: str | None = None, options: str = "{}") -> str:
+    # Queued tasks store this function with the arguments that their release has had.
     found = _native.join_url(url(alias, schema=schema), options)
     location, warning = _native.locate(found)
     if "sslmode=no-verify" in found:

@@ -43,10 +43,7 @@ def logged(caplog: pytest.LogCaptureFixture) -> list[str]:
 
 
 GUESSES = {
-    "put it below": lambda locks: locks.exclusive("m")(CeleryTask()),
-    "a list in": lambda locks: locks.exclusive("{ids}")(sell),
-    "a dict in": lambda locks: locks.exclusive("{value}")(echo)({1: 2}),
-    "a dict_keys in": lambda locks: locks.exclusive("{value!r}")(echo)({1: 2}.keys()),
+    "a range in": lambda locks: locks.exclusive("{value}")(echo)(range(2)),
     "returned a generator": lambda locks: locks.exclusive("m")(echo)(n for n in [1]),
     "after its lock": lambda locks: asyncio.run(locks.exclusive("m")(asyncio.sleep)(0, rows(locks))),
     "declared for both": lambda locks: [locks.exclusive("j", once_for="k")(work) for work in (echo, sell)],
@@ -113,10 +110,10 @@ def test_an_unknown_mode_warns(
     locks: lh.Client, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setenv("LEASEHOLD_CHECKS", "no")
-    GUESSES["a dict in"](locks)
+    GUESSES["a range in"](locks)
     first, second = logged(caplog)
     assert "use warn, off or strict" in first
-    assert "a dict in" in second
+    assert "a range in" in second
 
 
 def test_a_check_that_fails_switches_itself_off(locks: lh.Client, caplog: pytest.LogCaptureFixture) -> None:

@@ -163,8 +163,9 @@ def test_a_held_gil_does_not_stop_renewals(url: str) -> None:
 
 
 def test_a_discarded_guard_warns_and_releases(locks: lh.Client) -> None:
+    guard = locks.mutex("m").acquire()
     with pytest.warns(RuntimeWarning, match="`m` was released because its guard was discarded") as caught:
-        locks.mutex("m").acquire()
+        del guard
     assert caught[0].filename == __file__
     assert is_free(locks.mutex("m"))
 
