@@ -28,11 +28,6 @@
         </includes>
       </resource>
       <resource>
-        <directory>../../python/leasehold_locks/fence</directory>
-        <targetPath>leasehold</targetPath>
-        <includes><include>_functions.py</include></includes>
-      </resource>
-      <resource>
         <directory>../../..</directory>
         <targetPath>META-INF</targetPath>
         <includes><include>LICENSE-*</include></includes>

@@ -39,10 +39,8 @@ class Routes {
 
   @ExceptionHandler
   ProblemDetail lockFailed(LeaseholdException error) {
-    if (error instanceof LostException lost && lost.progress() == LostException.Progress.FINISHED) {
-      return ProblemDetail.forStatusAndDetail(
-          HttpStatus.ACCEPTED, "the change is stored; do not repeat it");
-    }
+    // A reservation is one fenced transaction and a reconciliation is idempotent, so both can be
+    // repeated after any other error.
     if (error instanceof LostException lost && lost.progress() == LostException.Progress.PARTIAL) {
       return ProblemDetail.forStatusAndDetail(
           HttpStatus.INTERNAL_SERVER_ERROR, "the change may or may not be stored");

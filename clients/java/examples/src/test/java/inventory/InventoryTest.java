@@ -147,7 +147,7 @@ class InventoryTest {
                       while (true) {
                         long id = item.get();
                         switch (post(buyer % 2, "/items/" + id + "/reservations")) {
-                          case 200, 202 -> confirmed.incrementAndGet();
+                          case 200 -> confirmed.incrementAndGet();
                           case 409 -> item.compareAndSet(id, id + 1);
                           default -> Thread.sleep(50);
                         }

@@ -130,9 +130,9 @@ class SpringPagesTest {
     database.execute("DELETE FROM stock", "INSERT INTO stock VALUES (42, 10)");
   }
 
-  /** Another holder raises the stock from 10 to 100. The wrong methods lose that, or their sale. */
+  /** Another holder raises the stock from 10 to 100. */
   @ParameterizedTest
-  @CsvSource({"sell, 99", "sellTwo, 98", "sellCart, 99", "readTooEarly, 9", "sellTwoUnlocked, 100"})
+  @CsvSource({"sell, 99", "sellCart, 99"})
   void besideAnotherHolder(String method, int left) throws Exception {
     Guard guard = stock.acquire();
     Future<?> sale =
@@ -145,27 +145,24 @@ class SpringPagesTest {
   }
 
   @Test
-  void onlyTheRightMethodKeepsItsLockUntilTheCommit() {
+  void aCartKeepsItsLockUntilTheCommit() {
     transaction.executeWithoutResult(
         status -> {
-          call("releaseTooEarly", 42L);
-          assertThat(stock.isLocked()).isFalse();
           call("sellCart", Set.of(42L));
           assertThat(stock.isLocked()).isTrue();
         });
   }
 
-  @ParameterizedTest
-  @CsvSource({"onSale, 9", "recordTooEarly, 10"})
-  void anEventIsRepeatedAfterARollback(String method, int left) throws SQLException {
+  @Test
+  void anEventIsRepeatedAfterARollback() throws SQLException {
     transaction.executeWithoutResult(
         status -> {
-          call(method, method);
+          call("onSale", "event");
           status.setRollbackOnly();
         });
-    call(method, method);
-    call(method, method);
-    assertThat(database.number("SELECT quantity FROM stock")).isEqualTo(left);
+    call("onSale", "event");
+    call("onSale", "event");
+    assertThat(database.number("SELECT quantity FROM stock")).isEqualTo(9);
   }
 
   @Test
@@ -180,27 +177,21 @@ class SpringPagesTest {
   }
 
   @ParameterizedTest
-  @CsvSource({"true, true, 202", "true, false, 500", "false, false, 503"})
-  void theAnswerToALossDependsOnItsProgress(boolean commits, boolean returns, int status)
-      throws Exception {
+  @CsvSource({"true, 500", "false, 503"})
+  void theAnswerToALossDependsOnItsProgress(boolean returns, int status) throws Exception {
     try (TestEngine engine = new TestEngine();
         Client client = engine.connect()) {
+      Runnable lose =
+          () -> {
+            client.mutex("a").tryAcquire().orElseThrow().close();
+            engine.makeLost("a");
+          };
       var loss =
           Assertions.catchThrowableOfType(
               LeaseholdException.class,
-              () ->
-                  client
-                      .mutex("a")
-                      .run(
-                          guard -> {
-                            if (commits) {
-                              call("sell", 42L);
-                            }
-                            engine.makeLost("a");
-                            if (!returns) {
-                              guard.check();
-                            }
-                          }));
+              returns
+                  ? () -> client.mutex("a").run(guard -> engine.makeLost("a"))
+                  : () -> transaction.executeWithoutResult(none -> lose.run()));
       ProblemDetail answer =
           ReflectionTestUtils.invokeMethod(context.getBean("lockErrors"), "failed", loss);
       assertThat(answer.getStatus()).isEqualTo(status);

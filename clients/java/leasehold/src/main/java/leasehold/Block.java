@@ -1,5 +1,6 @@
 package leasehold;
 
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
 import org.jspecify.annotations.Nullable;
@@ -41,7 +42,6 @@ final class Block {
           : result;
     }
     guard.checks().returned(guard, result);
-    guard.returned();
     guard.close();
     return result;
   }
@@ -82,7 +82,7 @@ final class Block {
       Guard guard, Work<Guard, T, E> work) throws E {
     DEPTH.set(depth() + 1);
     try {
-      guard.commits.beginBlock();
+      guard.passOn().hold.beginBlock();
       return InterruptWatch.call(guard.bind(ThreadHolds.Source.BLOCK), work);
     } catch (Throwable e) {
       if (!guard.isDelivered) {
@@ -113,13 +113,11 @@ final class Block {
     var result = new CompletableFuture<T>();
     stage.whenComplete(
         (value, error) -> {
-          if (error == null) {
-            guard.returned();
-          } else {
+          if (error != null) {
             guard.failed(error);
           }
           guard
-              .releaseAsync(error != null)
+              .releaseAsync(error != null, List.of())
               .whenComplete((none, loss) -> complete(result, value, error != null ? error : loss));
         });
     return result;

@@ -1,6 +1,7 @@
 package leasehold;
 
 import java.lang.reflect.Method;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
@@ -22,6 +23,9 @@ final class Calls {
    * For each pending call, the future to complete when the native library sends the event `done`.
    */
   private static final Map<Long, CompletableFuture<Boolean>> SIGNALS = new ConcurrentHashMap<>();
+
+  /** The client of each pending acquisition. */
+  private static final Map<Long, Long> ACQUIRING = new ConcurrentHashMap<>();
 
   private Calls() {}
 
@@ -49,7 +53,7 @@ final class Calls {
     if (!response.has("pending")) {
       return result(response);
     }
-    long call = response.get("pending").integer();
+    long call = register(message, response);
     try {
       while (true) {
         var signal = new CompletableFuture<Boolean>();
@@ -60,6 +64,7 @@ final class Calls {
         wait.on(new Signal(signal));
       }
     } finally {
+      ACQUIRING.remove(call);
       if (response.has("pending")) {
         cancel(call);
       }
@@ -87,7 +92,7 @@ final class Calls {
         };
     Json response = send(message, 0);
     if (response.has("pending")) {
-      long call = response.get("pending").integer();
+      long call = register(message, response);
       future.whenComplete((value, error) -> cancel(call));
       poll(call, deliver);
     } else {
@@ -126,6 +131,30 @@ final class Calls {
   private static void cancel(long call) {
     send(Json.of("op", "cancel", "call", call), 0);
     SIGNALS.remove(call);
+    ACQUIRING.remove(call);
+  }
+
+  private static long register(Json message, Json response) {
+    long call = response.get("pending").integer();
+    if (message.get("op").text().equals("acquire")) {
+      long client = message.get("client").integer();
+      ACQUIRING.put(call, client);
+      if (Client.isClosed(client)) {
+        cancelAcquisitions(client);
+      }
+    }
+    return call;
+  }
+
+  /** Makes the client's pending acquisitions fail. */
+  static void cancelAcquisitions(long client) {
+    ACQUIRING.forEach(
+        (call, owner) -> {
+          if (owner == client) {
+            send(Json.of("op", "cancel", "call", call), 0);
+            onDone(call);
+          }
+        });
   }
 
   static void onDone(long call) {
@@ -147,8 +176,15 @@ final class Calls {
   /** Undoes the acquisition in this result, if it has one, and waits for the engine. */
   static void undo(Json result) {
     if (result.has("hold")) {
-      run(Json.of("op", "drop", "handle", result.get("hold"), "wait", true));
+      handles(result).forEach(each -> run(Json.of("op", "drop", "handle", each, "wait", true)));
     }
+  }
+
+  /** The handles of an acquisition; see {@link Retake#combine}. */
+  static List<Long> handles(Json held) {
+    return held.has("handles")
+        ? held.get("handles").list(Json::integer)
+        : List.of(held.get("hold").integer());
   }
 
   private static Json send(Json message, int waitMillis) {

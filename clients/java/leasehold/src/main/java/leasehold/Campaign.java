@@ -76,6 +76,10 @@ public final class Campaign implements AutoCloseable {
     }
   }
 
+  static void closeAll(Client client) {
+    OPEN.stream().filter(campaign -> campaign.request.client() == client).forEach(Campaign::close);
+  }
+
   private Json message(String op) {
     return Json.of("op", op, "hold", handle);
   }

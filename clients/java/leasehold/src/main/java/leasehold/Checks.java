@@ -2,7 +2,6 @@ package leasehold;
 
 import java.util.Locale;
 import java.util.Objects;
-import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.ConcurrentHashMap;
@@ -19,7 +18,6 @@ import org.jspecify.annotations.Nullable;
 final class Checks {
   private static final boolean IS_ON = readMode();
   private static final int WARNINGS_MAX = 100;
-  private static final String STALE_READS = "stale reads";
   private static final Pattern LAZY_TYPES =
       Pattern.compile(
           "java\\.util\\.(Spliterators\\$\\dAdapter|stream\\.BaseStream)|.*(Flow\\$|reactivestreams\\.)Publisher"
@@ -66,25 +64,6 @@ final class Checks {
     return !mode.equals("off");
   }
 
-  /**
-   * Starts to watch whether the work uses data that an ORM read before the lock was taken. Returns
-   * null if there is nothing to watch, as when another lock of this thread may have covered those
-   * reads.
-   */
-  @Nullable Supplier<Optional<String>> acquired(Request request) {
-    return run(
-        STALE_READS,
-        () ->
-            request.guardsData()
-                    && ThreadHolds.first(
-                            entry ->
-                                entry.guard().overlaps(request)
-                                    || entry.guard().guardsData() && !entry.guard().isJob())
-                        .isEmpty()
-                ? TransactionViews.current().watchStaleReads()
-                : null);
-  }
-
   void returned(Guard guard, @Nullable Object result) {
     warn(
         "lazy results",
@@ -98,37 +77,6 @@ final class Checks {
                     + ", which may run after the release; return a plain value or a"
                     + " CompletableFuture"
                 : null);
-  }
-
-  /** Runs the checks for work that has ended normally, on the thread that acquired the guard. */
-  void closed(Guard guard, Request request, @Nullable Supplier<Optional<String>> staleReads) {
-    if (staleReads != null) {
-      warn(
-          STALE_READS,
-          guard,
-          () -> staleReads.get().map(cause -> "may lose updates: " + cause).orElse(null));
-    }
-    warn("open transactions", guard, () -> openTransaction(guard, request));
-  }
-
-  /**
-   * Describes the problem if the guard is released inside an open writing transaction, or returns
-   * null. If another transaction has committed under the lock, as with REQUIRES_NEW, that one is
-   * assumed to be the lock's work, and there is no warning.
-   */
-  private static @Nullable String openTransaction(Guard guard, Request request) {
-    if (request.isUntilCommit()
-        || !request.guardsData()
-        || !Commits.isWriting()
-        || guard.commits.hasCommitted()
-        || !guard.isJob()
-            && ThreadHolds.first(entry -> entry.guard().covers(request)).isPresent()) {
-      return null;
-    }
-    return (guard.isJob()
-            ? "is recorded as done inside a transaction that can still roll back"
-            : "is released before its transaction commits, which can lose updates")
-        + "; begin the transaction inside the lock, or in Spring use untilCommit()";
   }
 
   void closedElsewhere(Guard guard) {
@@ -156,23 +104,19 @@ final class Checks {
    * Warns once for each problem and family of names, such as {@code stock/1} and {@code stock/2}.
    */
   private void warn(String check, Guard guard, Supplier<@Nullable String> findProblem) {
-    String problem = run(check, findProblem);
-    if (problem != null
-        && warned.size() < WARNINGS_MAX
-        && warned.add(guard.names().get(0).split("[/:\\d]", 2)[0] + problem)) {
-      Events.warn("`" + String.join("`, `", guard.names()) + "` " + problem);
-    }
-  }
-
-  private <T> @Nullable T run(String check, Supplier<@Nullable T> body) {
+    String problem = null;
     try {
-      return IS_ON && !broken.contains(check) ? body.get() : null;
+      problem = IS_ON && !broken.contains(check) ? findProblem.get() : null;
     } catch (RuntimeException | LinkageError e) {
       if (broken.add(check)) {
         Events.warn(
             "the check for " + check + " has failed and is now off; locks still work: " + e);
       }
-      return null;
+    }
+    if (problem != null
+        && warned.size() < WARNINGS_MAX
+        && warned.add(guard.names().get(0).split("[/:\\d]", 2)[0] + problem)) {
+      Events.warn("`" + String.join("`, `", guard.names()) + "` " + problem);
     }
   }
 }

@@ -25,11 +25,18 @@ public final class Client implements AutoCloseable {
 
   final Checks checks = new Checks();
   final @Nullable Boolean finishesOnStop;
+  final Duration ttl;
   private final long handle;
   private final String engine;
   private final @Nullable Callable<Login> credentials;
+  private volatile boolean isClosed;
 
-  Client(Json connected, @Nullable Callable<Login> credentials, @Nullable Boolean finishesOnStop) {
+  Client(
+      Json connected,
+      Duration ttl,
+      @Nullable Callable<Login> credentials,
+      @Nullable Boolean finishesOnStop) {
+    this.ttl = ttl;
     long id = connected.get("client").integer();
     this.handle = id;
     this.engine = connected.get("engine").text();
@@ -128,8 +135,11 @@ public final class Client implements AutoCloseable {
   }
 
   /**
-   * Releases the client's locks and disconnects. Its guards are lost, and later calls throw {@link
-   * IllegalStateException}.
+   * Ends the client's waits and campaigns, releases the guards that the calling thread has
+   * acquired, and disconnects. Later calls throw {@link IllegalStateException}.
+   *
+   * <p>A lock stays with a running block, an open transaction, or the other thread or the future
+   * that has acquired it. The client then disconnects in the background after the last release.
    *
    * <p>While the JVM shuts down, it acts as {@link #closeWhenIdle()}, because shutdown hooks run
    * beside threads that still work under their locks.
@@ -141,8 +151,36 @@ public final class Client implements AutoCloseable {
   public void close() {
     if (isShuttingDown()) {
       closeWhenIdle();
-    } else {
+      return;
+    }
+    isClosed = true;
+    List<Guard> guards = Lease.guardsOf(this);
+    if (guards.stream().noneMatch(Guard::isNeeded)) {
       send("close", "timeoutMs", CLOSE_TIMEOUT);
+      return;
+    }
+    closeWhenIdle();
+    Calls.cancelAcquisitions(handle);
+    for (Guard guard : guards) {
+      try {
+        if (guard.isOnlyCallers()) {
+          guard.close();
+        }
+      } catch (LostException expected) {
+        // The loss has been logged.
+      }
+    }
+    Campaign.closeAll(this);
+  }
+
+  static boolean isClosed(long handle) {
+    Client client = Optional.ofNullable(CLIENTS.get(handle)).map(Reference::get).orElse(null);
+    return client != null && client.isClosed;
+  }
+
+  void requireOpen() {
+    if (isClosed) {
+      throw new IllegalStateException("the client has been closed; connect again");
     }
   }
 

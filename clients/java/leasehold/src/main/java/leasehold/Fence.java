@@ -67,7 +67,7 @@ public final class Fence {
    * Runs the work in a new transaction, and commits it. Read inside the work, because earlier reads
    * may be out of date. Only the connection that is passed to the work is fenced. That connection
    * refuses to commit or roll back, and refuses all queries once the work has ended or the lock is
-   * lost.
+   * lost. An exclusive lock whose block ends inside the work is kept until the transaction ends.
    *
    * @throws StaleException before the work, if a later holder has entered
    * @throws LostException after a rollback, if the lock was lost before the commit; its cause is
@@ -79,15 +79,13 @@ public final class Fence {
     Arguments.required("the work", work);
     T result = null;
     boolean hasCommitted = false;
-    ThreadTransactions thread = ThreadTransactions.current();
-    boolean wasInside = thread.isInFence;
+    var locks = new Transaction(Transaction.Kind.WRITING, true);
     try (Connection connection = source.getConnection()) {
       boolean autoCommit = requireIdle(connection);
       connection.setAutoCommit(false);
-      try (var transaction = FencedTransaction.enter(lease, connection, table, false)) {
+      try (var transaction = FencedTransaction.enter(lease, connection, table, locks)) {
         transaction.markStart();
         try (var fenced = new FencedConnection(connection, transaction)) {
-          thread.isInFence = true;
           result = work.apply(fenced.handle);
         } catch (Exception e) {
           // If the work has unwrapped a driver's object, a loss reaches it as the driver's error.
@@ -97,9 +95,9 @@ public final class Fence {
           throw e;
         }
         transaction.prepareCommit();
+        locks.prepareCommit();
         connection.commit();
         hasCommitted = true;
-        transaction.committed();
       } catch (Throwable e) {
         try {
           connection.rollback();
@@ -117,7 +115,7 @@ public final class Fence {
       Events.LOG.log(
           Level.WARNING, "the fence has committed, but could not return its connection", e);
     } finally {
-      thread.isInFence = wasInside;
+      locks.end(hasCommitted);
     }
     return result;
   }

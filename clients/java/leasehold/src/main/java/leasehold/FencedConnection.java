@@ -10,7 +10,6 @@ import java.sql.DatabaseMetaData;
 import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
-import java.util.Set;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
@@ -21,15 +20,6 @@ import org.jspecify.annotations.Nullable;
  */
 final class FencedConnection implements AutoCloseable {
   private static final int MYSQL_DEADLOCK = 1213;
-
-  /**
-   * JDBC methods that write, or give access for writing, without passing SQL text that this class
-   * could inspect.
-   */
-  private static final Set<String> UNSEEN_WRITES =
-      Set.of(
-          "executeBatch executeLargeBatch insertRow updateRow deleteRow unwrap getCopyAPI"
-              .split(" "));
 
   /** The interfaces of a driver's class that a proxy can have, so that casts to them work. */
   private static final ClassValue<Class<?>[]> INTERFACES =
@@ -65,7 +55,7 @@ final class FencedConnection implements AutoCloseable {
     this.connection = connection;
     this.transaction = transaction;
     dialect = FencedTransaction.dialect(connection);
-    handle = (Connection) wrap(Connection.class, connection, null);
+    handle = (Connection) wrap(Connection.class, connection);
   }
 
   @Override
@@ -75,11 +65,7 @@ final class FencedConnection implements AutoCloseable {
     calls.unlock();
   }
 
-  /**
-   * Returns a proxy for a JDBC object. If that object is a prepared statement, {@code sql} is its
-   * text.
-   */
-  private Object wrap(Class<?> type, Object target, @Nullable String sql) {
+  private Object wrap(Class<?> type, Object target) {
     InvocationHandler handler =
         (proxy, method, arguments) ->
             switch (method.getName()) {
@@ -91,8 +77,8 @@ final class FencedConnection implements AutoCloseable {
               case "unwrap" ->
                   ((Class<?>) arguments[0]).isAssignableFrom(type)
                       ? proxy
-                      : call(target, method, arguments, sql);
-              default -> call(target, method, arguments, sql);
+                      : call(target, method, arguments);
+              default -> call(target, method, arguments);
             };
     ClassLoader loader = target.getClass().getClassLoader();
     try {
@@ -102,8 +88,7 @@ final class FencedConnection implements AutoCloseable {
     }
   }
 
-  private @Nullable Object call(
-      Object target, Method method, Object @Nullable [] arguments, @Nullable String prepared)
+  private @Nullable Object call(Object target, Method method, Object @Nullable [] arguments)
       throws Throwable {
     calls.lock();
     try {
@@ -122,16 +107,13 @@ final class FencedConnection implements AutoCloseable {
           target instanceof Statement statement && method.getName().startsWith("execute")
               ? execute(statement, method, arguments)
               : forward(target, method, arguments);
-      String sql = arguments != null && arguments[0] instanceof String text ? text : prepared;
-      transaction.hasWritten =
-          transaction.hasWritten || isWrite(target, method.getName(), sql, result);
       Class<?> type = method.getReturnType();
       boolean reachesConnection =
           Statement.class.isAssignableFrom(type)
               || type == ResultSet.class
               || type == DatabaseMetaData.class;
       return result != null && reachesConnection && type.isInterface()
-          ? wrap(type, result, sql)
+          ? wrap(type, result)
           : result;
     } catch (SQLException e) {
       if (!isClosed) {
@@ -155,19 +137,6 @@ final class FencedConnection implements AutoCloseable {
     } finally {
       transaction.running = null;
     }
-  }
-
-  private boolean isWrite(
-      Object target, String method, @Nullable String sql, @Nullable Object result)
-      throws SQLException {
-    if (sql == null || !(target instanceof Statement statement && method.startsWith("execute"))) {
-      return UNSEEN_WRITES.contains(method);
-    }
-    long rows =
-        result instanceof Number count
-            ? count.longValue()
-            : Boolean.FALSE.equals(result) ? statement.getUpdateCount() : -1;
-    return rows > 0 || new SqlScanner(sql, dialect, dialect.equals("mysql")).isWrite(rows);
   }
 
   /**

@@ -12,8 +12,6 @@ import java.util.List;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.locks.ReentrantLock;
-import java.util.function.Consumer;
-import leasehold.Transactions.Event;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -35,19 +33,12 @@ public final class FencedTransaction implements AutoCloseable {
   /** The statement in progress, if it is known. */
   volatile @Nullable Statement running;
 
-  /**
-   * Whether the transaction has written. It is always true for a framework's transaction, whose
-   * statements this library cannot see.
-   */
-  volatile boolean hasWritten;
-
-  private final Consumer<Event> events = Transactions.track();
   private final Lease lease;
   private final Connection connection;
   private final Json plan;
-  private final boolean isOutermost;
-  private volatile boolean isSettled;
-  private volatile @Nullable Long preparedNanos;
+
+  /** Identifies the transaction, for the progress of a loss. */
+  private final Object identity;
 
   /**
    * Held during a background rollback, so that the connection cannot pass to its next user
@@ -64,11 +55,11 @@ public final class FencedTransaction implements AutoCloseable {
   /** A statement that succeeds only in the transaction in which {@link #markStart} was called. */
   private @Nullable String continuityCheck;
 
-  private FencedTransaction(Lease lease, Connection connection, Json plan) {
+  private FencedTransaction(Lease lease, Connection connection, Json plan, Object identity) {
     this.lease = lease;
     this.connection = connection;
     this.plan = plan;
-    isOutermost = lease.commits.begin();
+    this.identity = identity;
   }
 
   /**
@@ -81,11 +72,12 @@ public final class FencedTransaction implements AutoCloseable {
    */
   public static FencedTransaction enter(Lease lease, Connection connection, String table)
       throws SQLException {
-    return enter(lease, connection, table, true);
+    Object managed = TransactionViews.current().current().orElse(null);
+    return enter(lease, connection, table, managed != null ? managed : new Object());
   }
 
-  static FencedTransaction enter(
-      Lease lease, Connection connection, String table, boolean isManaged) throws SQLException {
+  static FencedTransaction enter(Lease lease, Connection connection, String table, Object identity)
+      throws SQLException {
     if (Arguments.required("the connection", connection).getAutoCommit()) {
       throw new IllegalArgumentException("a fence needs a transaction; turn auto-commit off");
     }
@@ -117,18 +109,12 @@ public final class FencedTransaction implements AutoCloseable {
       }
       throw e;
     }
-    try {
-      Calls.run(message.with("rows", rows));
-      lease.checkHandle();
-    } catch (StaleException | LostException e) {
-      boolean isCommitted = lease.commits.refuseEntry(isManaged);
-      throw e instanceof LostException loss ? lease.commits.explain(loss, isCommitted) : e;
-    }
+    Calls.run(message.with("rows", rows));
+    lease.checkFor(identity);
     if (plan.has("declare")) {
       execute(connection, plan.get("declare").text());
     }
-    var transaction = new FencedTransaction(lease, connection, plan);
-    transaction.hasWritten = isManaged;
+    var transaction = new FencedTransaction(lease, connection, plan, identity);
     WORKING.add(transaction);
     return transaction;
   }
@@ -162,8 +148,9 @@ public final class FencedTransaction implements AutoCloseable {
         execute(connection, continuityCheck);
       }
     } catch (SQLException e) {
+      // The work may have committed by itself, which counts as another transaction.
+      lease.hold.noteCommit(new Object());
       checkLease(e);
-      events.accept(Event.COMMIT_SENT);
       throw new SQLException(
           "the fence's transaction has ended or failed inside the work, and earlier statements may"
               + " have committed; do not commit, roll back, catch a database error or run MySQL's"
@@ -183,15 +170,17 @@ public final class FencedTransaction implements AutoCloseable {
       }
     }
     endWork();
-    lease.checkUncommitted();
-    preparedNanos = System.nanoTime();
-    events.accept(Event.COMMIT_SENT);
-    lease.commits.prepareFence(hasWritten);
+    lease.hold.admit(lease, identity);
   }
 
-  void checkLease() {
+  /**
+   * Checks the lock without I/O.
+   *
+   * @throws LostException if the lock is no longer held, so that the transaction cannot commit
+   */
+  public void checkLease() {
     if (!lease.isValid()) {
-      lease.checkUncommitted();
+      lease.checkFor(identity);
     }
   }
 
@@ -308,13 +297,6 @@ public final class FencedTransaction implements AutoCloseable {
     }
   }
 
-  /** Notes that the transaction has committed, for {@link LostException#committed}. */
-  public void committed() {
-    isSettled = true;
-    events.accept(Event.CLOSED);
-    lease.commits.commitFence(isOutermost, hasWritten);
-  }
-
   /**
    * Removes the token that was declared to leasehold's triggers from the connection. A failure is
    * only logged, because the transaction may have committed.
@@ -322,17 +304,6 @@ public final class FencedTransaction implements AutoCloseable {
   @Override
   public void close() {
     endWork();
-    if (!isSettled) {
-      isSettled = true;
-      // Before prepareCommit(), a lost lock causes a rollback. After it, the commit may have been
-      // sent, so a broken connection leaves the outcome unknown.
-      lease.commits.end(isOutermost, false, preparedNanos == null ? !lease.isValid() : isBroken());
-      events.accept(Event.CLOSED);
-      if (isOutermost && preparedNanos != null) {
-        // Spring may commit it without a call of committed().
-        lease.commits.expectCommitAfter(preparedNanos);
-      }
-    }
     try {
       if (plan.has("reset")) {
         execute(connection, plan.get("reset").text());
@@ -340,14 +311,6 @@ public final class FencedTransaction implements AutoCloseable {
     } catch (SQLException e) {
       Events.LOG.log(
           Level.WARNING, "the fence could not withdraw its token from the connection", e);
-    }
-  }
-
-  private boolean isBroken() {
-    try {
-      return connection.isClosed();
-    } catch (SQLException e) {
-      return true;
     }
   }
 

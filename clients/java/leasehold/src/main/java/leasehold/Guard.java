@@ -1,15 +1,18 @@
 package leasehold;
 
 import java.lang.System.Logger.Level;
+import java.time.Duration;
 import java.time.Instant;
+import java.util.HashSet;
+import java.util.List;
+import java.util.Map;
 import java.util.Optional;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
-import java.util.function.Consumer;
-import java.util.function.Supplier;
-import leasehold.LostException.Progress;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -26,16 +29,22 @@ public final class Guard extends Lease implements AutoCloseable {
   volatile boolean isDelivered;
 
   private final Request request;
-  private final long owner;
   private final Json held;
   private final AtomicBoolean isClosed = new AtomicBoolean();
   private volatile ThreadHolds.@Nullable Entry binding;
   private final Thread acquirer = Thread.currentThread();
-  private final @Nullable Supplier<Optional<String>> staleReads;
+  private final long acquiredNanos = System.nanoTime();
+  private final Map<String, Hold> reentered;
+
+  /** The writing transactions in which the lock was taken. */
+  private final List<Transaction> around;
+
+  private final Runnable stopWatchingEntities;
+  private final AtomicBoolean isUsed = new AtomicBoolean(true);
 
   /**
    * The number of events that must still happen before the release: the closing of this guard, and
-   * with {@code untilCommit} the end of the transaction.
+   * the end of each transaction that has it.
    */
   private final AtomicInteger pending = new AtomicInteger(1);
 
@@ -46,20 +55,36 @@ public final class Guard extends Lease implements AutoCloseable {
   private final boolean stopsAtShutdown;
 
   private volatile boolean closesWithTransaction;
-  private volatile boolean isFinished;
+
+  /** Whether a block or a future, and not the acquiring thread, decides when to close it. */
+  private volatile boolean isPassedOn;
+
+  /** The transaction that has kept this guard beyond its block. */
+  private volatile @Nullable Transaction keeper;
+
   private volatile boolean isFailed;
   private volatile boolean isStopped;
 
   /** Whether an interrupt or a shutdown has reached the work, which may have finished anyway. */
   private volatile boolean isStopRequested;
 
-  Guard(Request request, long owner, Json held, Commits commits) {
-    super(held, commits);
+  Guard(
+      Request request,
+      Json held,
+      Hold hold,
+      Map<String, Hold> reentered,
+      List<Transaction> around) {
+    super(held, hold);
     this.request = request;
-    this.owner = owner;
     this.held = held;
+    this.reentered = reentered;
+    this.around = around;
     stopsAtShutdown = watchesStops() && !Client.isShuttingDown();
-    staleReads = checks().acquired(request);
+    stopWatchingEntities =
+        isExclusive() && !held.get("reentered").isTrue()
+            ? TransactionViews.current().watchEntities()
+            : () -> {};
+    holds().forEach(Hold::beginUse);
     open();
   }
 
@@ -115,18 +140,11 @@ public final class Guard extends Lease implements AutoCloseable {
     isStopRequested = true;
   }
 
-  @Override
-  public void check() {
-    if (!isClosed.get() && !Commits.isWriting()) {
-      commits.observe();
-    }
-    super.check();
-  }
-
   /**
    * Releases the lock and waits for the engine, even if the thread is interrupted. A release that
    * the engine does not confirm is logged, and retried in the background. A second call does
-   * nothing.
+   * nothing. Inside a transaction, the release may {@linkplain Options#endsWithBlock follow its
+   * end}.
    *
    * @throws LostException if the hold had already ended
    */
@@ -137,69 +155,89 @@ public final class Guard extends Lease implements AutoCloseable {
 
   /** Like {@link #close}, without blocking. Cancelling the future does not stop the release. */
   public CompletableFuture<@Nullable Void> closeAsync() {
-    return releaseAsync(false);
+    return releaseAsync(false, ThreadTransactions.active());
   }
 
   void release(boolean hasFailed) {
-    if (endWork(hasFailed)) {
+    if (isClosed()) {
+      return;
+    }
+    if (endWork(hasFailed, ThreadTransactions.active())) {
       releaseNow();
+    } else {
+      checkKept();
     }
   }
 
-  /**
-   * Notes that the work under this guard has returned. If the guard is a re-entry, the hold's work
-   * is not finished, because the outer call continues.
-   */
-  void returned() {
-    isFinished = !held.get("reentered").isTrue() && commits.isSettled();
-  }
-
-  /**
-   * Notes that the work under this guard has failed. If the error is a {@code LostException},
-   * possibly of an inner lock, its progress becomes {@code PARTIAL} if it was {@code FINISHED} or
-   * if a transaction under this guard may have committed.
-   */
+  /** Notes that the work under this guard has failed, possibly by the loss of an inner lock. */
   void failed(Throwable error) {
     if ((error instanceof CompletionException ? error.getCause() : error)
-            instanceof LostException loss
-        && (loss.progress() == Progress.FINISHED || commits.mayHaveCommitted())) {
-      loss.with(Progress.PARTIAL);
+        instanceof LostException loss) {
+      hold.widen(loss);
     }
-  }
-
-  private LostException explain(LostException loss) {
-    commits.revealLoss();
-    return isFinished ? commits.explain(loss).with(Progress.FINISHED) : commits.explain(loss);
   }
 
   private void releaseNow() {
-    try {
-      Calls.run(releaseMessage());
-    } catch (RuntimeException e) {
-      RuntimeException failure = e instanceof LostException loss ? explain(loss) : e;
-      ended(failure);
+    RuntimeException failure = null;
+    for (long each : handles) {
+      try {
+        Calls.run(releaseMessage(each));
+      } catch (RuntimeException e) {
+        failure = e;
+      }
+    }
+    ended(failure);
+    if (failure != null) {
       throw failure;
     }
-    ended(null);
   }
 
-  CompletableFuture<@Nullable Void> releaseAsync(boolean hasFailed) {
-    if (!endWork(hasFailed)) {
-      return CompletableFuture.completedFuture(null);
-    }
+  CompletableFuture<@Nullable Void> releaseAsync(boolean hasFailed, List<Transaction> active) {
     var result = new CompletableFuture<@Nullable Void>();
-    Calls.start(releaseMessage())
-        .whenComplete(
-            (none, error) -> {
-              Throwable failure = error instanceof LostException loss ? explain(loss) : error;
-              ended(failure);
-              Block.complete(result, null, failure);
-            });
+    if (isClosed()) {
+      result.complete(null);
+    } else if (endWork(hasFailed, active)) {
+      CompletableFuture.allOf(
+              handles.stream()
+                  .map(each -> Calls.start(releaseMessage(each)))
+                  .toArray(CompletableFuture<?>[]::new))
+          .whenComplete(
+              (none, error) -> {
+                Throwable failure = error instanceof CompletionException ? error.getCause() : error;
+                ended(failure);
+                Block.complete(result, null, failure);
+              });
+    } else {
+      try {
+        checkKept();
+        result.complete(null);
+      } catch (LostException e) {
+        result.completeExceptionally(e);
+      }
+    }
     return result;
   }
 
-  /** Notes how the work has ended, and returns whether to release now. */
-  private boolean endWork(boolean hasFailed) {
+  /** Reports a loss at the block's end, as a release would. */
+  private void checkKept() {
+    Transaction transaction = keeper;
+    if (transaction != null && !isValid()) {
+      transaction.check(this);
+    }
+  }
+
+  @Override
+  void ended(@Nullable Throwable error) {
+    endUse();
+    stopWatchingEntities.run();
+    super.ended(error);
+  }
+
+  /**
+   * Notes how the work has ended, and returns whether to release now. {@code active} has the
+   * transactions of the closing thread, which may have written under the lock.
+   */
+  private boolean endWork(boolean hasFailed, List<Transaction> active) {
     if (!beginClose()) {
       return false;
     }
@@ -209,13 +247,29 @@ public final class Guard extends Lease implements AutoCloseable {
     if (Thread.currentThread().isInterrupted() || stopsAtShutdown && Client.isShuttingDown()) {
       markStopRequested();
     }
-    commits.observe();
     if (acquirer != Thread.currentThread()) {
       checks().closedElsewhere(this);
-    } else if (!hasFailed) {
-      checks().closed(this, request, staleReads);
+    }
+    if (request.end() == Request.End.WITH_WRITES && isExclusive()) {
+      around.forEach(this::offerTo);
+      active.forEach(this::offerTo);
+    }
+    if (!isUntilCommit()) {
+      endUse();
     }
     return pending.decrementAndGet() == 0;
+  }
+
+  private void offerTo(Transaction transaction) {
+    if (transaction.keep(this)) {
+      keeper = transaction;
+    }
+  }
+
+  private void endUse() {
+    if (isUsed.getAndSet(false)) {
+      holds().forEach(Hold::endUse);
+    }
   }
 
   /**
@@ -266,50 +320,97 @@ public final class Guard extends Lease implements AutoCloseable {
 
   /** Delays the release until the caller's transaction has ended. */
   void joinTransaction() {
-    pending.incrementAndGet();
+    delayRelease();
     Transactions view = TransactionViews.current();
-    boolean writes = !view.isReadOnly();
     ThreadHolds.Entry entry = ThreadHolds.add(this, ThreadHolds.Source.TRANSACTION);
-    boolean isOutermost = writes && commits.begin();
-    Runnable beforeCommit =
+    view.current().orElseThrow().join(this);
+    view.runAfterEnd(
         () -> {
-          if (isDelivered && writes) {
-            checkUncommitted();
-          } else if (isDelivered) {
-            check();
-          }
-          if (isOutermost) {
-            commits.expectCommitAfter(System.nanoTime());
-          }
-        };
-    Consumer<Boolean> afterEnd =
-        hasCommitted -> {
           ThreadHolds.remove(entry);
-          if (!hasCommitted) {
-            isFailed = true;
-          }
-          if (writes) {
-            commits.end(isOutermost, hasCommitted, false);
-          }
           if (closesWithTransaction) {
             close();
           }
-          try {
-            if (pending.decrementAndGet() == 0) {
-              releaseNow();
-            }
-          } catch (LostException expected) {
-            // The loss has been logged, and cannot change the transaction's result.
-          }
-        };
+          leave();
+        });
+  }
+
+  void delayRelease() {
+    pending.incrementAndGet();
+  }
+
+  /** Ends one {@linkplain #delayRelease delay}. */
+  void leave() {
     try {
-      view.enlist(beforeCommit, afterEnd);
-    } catch (Throwable e) {
-      if (writes) {
-        commits.end(isOutermost, false, false);
+      if (pending.decrementAndGet() == 0) {
+        releaseNow();
       }
-      throw e;
+    } catch (LeaseholdException expected) {
+      // A loss has been logged, and cannot change the transaction's result.
     }
+  }
+
+  void markFailed() {
+    isFailed = true;
+  }
+
+  boolean isFailed() {
+    return isFailed;
+  }
+
+  boolean isClosed() {
+    return isClosed.get();
+  }
+
+  boolean isUntilCommit() {
+    return request.isUntilCommit();
+  }
+
+  /** Notes that a block or a future has this guard. */
+  Guard passOn() {
+    isPassedOn = true;
+    return this;
+  }
+
+  /**
+   * Whether work or a transaction may continue under this lock after the caller closes its client.
+   */
+  boolean isNeeded() {
+    return !isOnlyCallers() || pending.get() > 1 || around.stream().anyMatch(Transaction::isOpen);
+  }
+
+  /** Whether it is an open guard of no block, and of no other running thread. */
+  boolean isOnlyCallers() {
+    return isDelivered
+        && !isPassedOn
+        && !isClosed()
+        && (acquirer == Thread.currentThread() || !acquirer.isAlive());
+  }
+
+  /** Whether this guard's minimum hold lasts longer than the request would wait. */
+  boolean outlasts(Request other) {
+    return request.spec().get("atLeastMs").value() instanceof Duration minimum
+        && other.spec().get("timeoutMs").value() instanceof Duration timeout
+        && minimum.minusNanos(System.nanoTime() - acquiredNanos).compareTo(timeout) > 0;
+  }
+
+  /** The TTL. A configuration file may have set a longer one than the client's. */
+  long ttlNanos() {
+    return request.spec().get("ttlMs").value() instanceof Duration own
+        ? TimeUnit.NANOSECONDS.convert(own)
+        : Math.max(TimeUnit.NANOSECONDS.convert(client().ttl), remaining().toNanos());
+  }
+
+  Hold hold(String name) {
+    return reentered.getOrDefault(name, hold);
+  }
+
+  private Set<Hold> holds() {
+    if (reentered.isEmpty()) {
+      return Set.of(hold);
+    }
+    Set<Hold> all = new HashSet<>(reentered.values());
+    all.add(hold);
+    return all;
   }
 
   void closeWithTransaction() {
@@ -320,12 +421,12 @@ public final class Guard extends Lease implements AutoCloseable {
     return request.client().checks;
   }
 
-  private Json releaseMessage() {
+  private Json releaseMessage(long part) {
     return Json.of(
         "op",
         "release",
         "hold",
-        handle,
+        part,
         "failed",
         isFailed,
         "stopped",
@@ -343,7 +444,7 @@ public final class Guard extends Lease implements AutoCloseable {
 
   /** Undoes an acquisition that no caller has received. No minimum hold remains. */
   void discard() {
-    Calls.drop(handle);
+    handles.forEach(Calls::drop);
     pending.set(0);
     ended(null);
     beginClose();
@@ -352,14 +453,14 @@ public final class Guard extends Lease implements AutoCloseable {
 
   void abandon(Thread dead) {
     if (pending.getAndSet(0) > 0) {
-      Calls.run(Json.of("op", "abandon", "hold", handle));
+      handles.forEach(each -> Calls.run(Json.of("op", "abandon", "hold", each)));
       String message =
           "the thread `"
               + dead.getName()
               + "` has ended while it held "
               + names()
               + ", which will now expire; unlock in a finally block";
-      ended(commits.explain(new LostException(message, false), false));
+      ended(new LostException(message));
       Events.LOG.log(Level.WARNING, message);
     }
   }
@@ -383,8 +484,12 @@ public final class Guard extends Lease implements AutoCloseable {
     }
   }
 
-  long owner() {
-    return owner;
+  Client client() {
+    return request.client();
+  }
+
+  private boolean isExclusive() {
+    return guardsData() && !isShared();
   }
 
   boolean guardsData() {
@@ -392,7 +497,7 @@ public final class Guard extends Lease implements AutoCloseable {
   }
 
   boolean isJob() {
-    return request.kind().equals("job");
+    return request.isJob();
   }
 
   boolean isShared() {
@@ -428,7 +533,7 @@ public final class Guard extends Lease implements AutoCloseable {
         && names().size() == other.names().size();
   }
 
-  private boolean has(String name) {
+  boolean has(String name) {
     return names().contains(name)
         || request.kind().equals("pool") && request.names().contains(name);
   }

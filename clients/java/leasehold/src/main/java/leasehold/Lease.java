@@ -6,6 +6,7 @@ import java.util.Map;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
 /** A view of a held lock, or of several that were locked together. None of its methods does I/O. */
@@ -17,23 +18,36 @@ public abstract sealed class Lease permits Guard, Term {
   private static final Map<Long, Lease> OPEN = new ConcurrentHashMap<>();
 
   final long handle;
-  final Commits commits;
+
+  /** All its handles. There are several if it combines locks that a transaction has kept. */
+  final List<Long> handles;
+
+  final Hold hold;
   private final List<Json> grants;
   private final List<String> names;
   private final CompletableFuture<LostException> loss = new CompletableFuture<>();
   private volatile boolean isWatched;
   private volatile boolean isTokenRead;
 
-  Lease(Json held, Commits commits) {
-    this.commits = commits;
+  Lease(Json held, Hold hold) {
+    this.hold = hold;
     handle = held.get("hold").integer();
+    handles = Calls.handles(held);
     grants = held.get("grants").list();
     names = held.get("grants").list(grant -> grant.get("name").text());
   }
 
   /** A constructor's last step, so that one that fails leaves nothing registered. */
   final void open() {
-    OPEN.put(handle, this);
+    handles.forEach(each -> OPEN.put(each, this));
+  }
+
+  static List<Guard> guardsOf(Client client) {
+    return OPEN.values().stream()
+        .flatMap(lease -> lease instanceof Guard guard ? Stream.of(guard) : Stream.empty())
+        .filter(guard -> guard.isOn(client))
+        .distinct()
+        .toList();
   }
 
   /**
@@ -99,21 +113,16 @@ public abstract sealed class Lease permits Guard, Term {
 
   /** Returns how long the lock is held without another renewal; zero once the hold is over. */
   public Duration remaining() {
-    long nanos = Native.remainingNanos(handle);
-    if (nanos == 0 && OPEN.containsKey(handle)) {
-      commits.revealLoss();
+    long nanos = Long.MAX_VALUE;
+    for (long each : handles) {
+      nanos = Math.min(nanos, Native.remainingNanos(each));
     }
     return Duration.ofNanos(nanos);
   }
 
   /** Throws {@link LostException}, with the reason, unless the lock is held now. */
   public void check() {
-    try {
-      checkHandle();
-    } catch (LostException e) {
-      commits.revealLoss();
-      throw commits.explain(e);
-    }
+    handles.forEach(each -> Calls.run(Json.of("op", "check", "hold", each)));
   }
 
   /**
@@ -126,29 +135,16 @@ public abstract sealed class Lease permits Guard, Term {
   public void extend(Duration time) {
     Arguments.required("the extension", time);
     check();
-    try {
-      Calls.run(Json.of("op", "extend", "hold", handle, "durationMs", time));
-    } catch (LostException e) {
-      commits.revealLoss();
-      throw commits.explain(e);
-    }
+    handles.forEach(each -> Calls.run(Json.of("op", "extend", "hold", each, "durationMs", time)));
   }
 
-  /**
-   * Like {@link #check}, but the exception reports the work as not committed, because throwing it
-   * rolls the transaction back.
-   */
-  void checkUncommitted() {
+  /** Like {@link #check}, for a transaction that cannot commit without the lock. */
+  void checkFor(Object transaction) {
     try {
-      checkHandle();
+      check();
     } catch (LostException e) {
-      commits.revealLoss();
-      throw commits.explain(e, false);
+      throw hold.refuse(e, transaction);
     }
-  }
-
-  void checkHandle() {
-    Calls.run(Json.of("op", "check", "hold", handle));
   }
 
   /**
@@ -160,7 +156,7 @@ public abstract sealed class Lease permits Guard, Term {
     if (!isWatched) {
       isWatched = true;
       try {
-        Calls.run(Json.of("op", "watch", "hold", handle));
+        handles.forEach(each -> Calls.run(Json.of("op", "watch", "hold", each)));
       } catch (LostException expected) {
         // The release has begun, and completes the future.
       }
@@ -174,7 +170,7 @@ public abstract sealed class Lease permits Guard, Term {
 
   /** Notes that the handle has been freed, with the release's error if there was one. */
   void ended(@Nullable Throwable error) {
-    OPEN.remove(handle);
+    handles.forEach(OPEN::remove);
     if (error instanceof LostException reason) {
       loss.complete(reason);
     } else {
@@ -185,9 +181,7 @@ public abstract sealed class Lease permits Guard, Term {
   static void onLost(long handle, Json failure) {
     Lease lease = OPEN.get(handle);
     if (lease != null) {
-      lease.commits.revealLoss();
-      lease.loss.complete(
-          lease.commits.explain(new LostException(failure.get("message").text(), false)));
+      lease.loss.complete(new LostException(failure.get("message").text()));
     }
   }
 

@@ -34,7 +34,7 @@ public class LeaseholdException extends RuntimeException {
     return switch (failure.get("kind").text()) {
       case "InvalidInput" -> new IllegalArgumentException(message);
       case "Closed", "Deadlock" -> new IllegalStateException(message);
-      case "Lost" -> new LostException(message, false, outcome);
+      case "Lost" -> new LostException(message, outcome);
       case "Stale" ->
           new StaleException(
               message, failure.get("token").integer(), failure.get("seen").integer());

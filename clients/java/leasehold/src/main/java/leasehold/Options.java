@@ -58,9 +58,10 @@ public abstract sealed class Options<S> permits Lockable, RwLock, Job {
 
   /**
    * Returns a copy that stays held until the caller's transaction ends, even if it is closed or
-   * unlocked earlier. A lost lock fails the commit, and a job succeeds only if the transaction
-   * commits. The result of {@code acquire()} need not be closed. Mutexes and reader/writer locks
-   * become reentrant.
+   * unlocked earlier. Unlike a lock that a transaction {@linkplain #endsWithBlock keeps by
+   * default}, it may be of any kind, and is never given up to a waiting caller. A lost lock fails
+   * the commit, and a job succeeds only if the transaction commits. The result of {@code acquire()}
+   * need not be closed. Mutexes and reader/writer locks become reentrant.
    *
    * <p>Take the lock before the transaction's first read. Without a Spring transaction, taking it
    * throws {@link IllegalStateException}.
@@ -69,7 +70,21 @@ public abstract sealed class Options<S> permits Lockable, RwLock, Job {
     boolean canReenter = request.guardsData() && !request.kind().equals("job");
     return copy.apply(
         new Request(
-            request.client(), request.spec().with("reentrant", canReenter ? true : null), true));
+            request.client(),
+            request.spec().with("reentrant", canReenter ? true : null),
+            Request.End.WITH_TRANSACTION));
+  }
+
+  /**
+   * Returns a copy that is released when its block ends or its guard is closed, even inside a
+   * transaction. Use it only for a lock that does not protect that transaction's data.
+   *
+   * <p>By default, an exclusive lock is kept until a fence's transaction, or a Spring transaction
+   * that is not read-only, has ended. If another caller is waiting one TTL after the block, or
+   * later, the lock is given up and the commit throws {@link LostException}.
+   */
+  public S endsWithBlock() {
+    return copy.apply(new Request(request.client(), request.spec(), Request.End.WITH_BLOCK));
   }
 
   @Override

@@ -1,7 +1,9 @@
 package leasehold;
 
 import java.time.Duration;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import org.jspecify.annotations.Nullable;
@@ -10,13 +12,29 @@ import org.jspecify.annotations.Nullable;
  * A request for a lock: the client, and the JSON description of the lock ({@code spec}) that is
  * sent to the native library.
  */
-record Request(Client client, Json spec, boolean isUntilCommit) {
+record Request(Client client, Json spec, End end) {
   Request(Client client, Json spec) {
-    this(client, spec, false);
+    this(client, spec, End.WITH_WRITES);
+  }
+
+  /** When a lock ends if its block ends inside a transaction. */
+  enum End {
+    WITH_BLOCK,
+    /** With the transaction, if that may have written under an exclusive lock. */
+    WITH_WRITES,
+    WITH_TRANSACTION
+  }
+
+  boolean isUntilCommit() {
+    return end == End.WITH_TRANSACTION;
+  }
+
+  boolean isJob() {
+    return kind().equals("job");
   }
 
   Request with(@Nullable Object... fields) {
-    return new Request(client, spec.with(fields), isUntilCommit);
+    return new Request(client, spec.with(fields), end);
   }
 
   Request validated() {
@@ -57,7 +75,17 @@ record Request(Client client, Json spec, boolean isUntilCommit) {
   }
 
   private <E extends Exception> Reply acquire(Work<Json, Json, E> send) throws E {
-    if (isUntilCommit && !TransactionViews.current().isOpen()) {
+    try {
+      return acquire(ThreadTransactions.active(), send);
+    } catch (IllegalStateException e) {
+      client.requireOpen();
+      throw e;
+    }
+  }
+
+  private <E extends Exception> Reply acquire(List<Transaction> active, Work<Json, Json, E> send)
+      throws E {
+    if (isUntilCommit() && TransactionViews.current().current().isEmpty()) {
       throw new IllegalStateException(
           "untilCommit() of "
               + names()
@@ -65,9 +93,14 @@ record Request(Client client, Json spec, boolean isUntilCommit) {
               + " or a TransactionTemplate");
     }
     ThreadHolds.Entry holder = ThreadHolds.holder(this).orElse(null);
+    Reply retaken = Retake.attempt(this, active, holder != null, send);
+    if (retaken != null) {
+      return retaken;
+    }
     if (holder == null) {
       long owner = ThreadHolds.newOwner();
-      return new Reply(this, owner, send.apply(message(owner)), null);
+      Json result = send.apply(message(owner));
+      return new Reply(this, result, new Hold(owner, active), Map.of(), active);
     }
     Guard held = holder.guard();
     boolean wantsReentry = spec.has("reentrant") && held.covers(this);
@@ -76,22 +109,23 @@ record Request(Client client, Json spec, boolean isUntilCommit) {
     if (obstacle.isPresent() && !spec.has("timeoutMs") && !held.isShared()) {
       throw new IllegalStateException("deadlock on " + names() + ": " + obstacle.get());
     }
-    long owner = obstacle.isPresent() ? ThreadHolds.newOwner() : held.owner();
-    Json result;
-    try {
-      // Ask for re-entry only if this thread's guard covers the request. The same owner number may
-      // have another hold, which no longer belongs to this thread because its work returned a
-      // CompletionStage.
-      result = send.apply((wantsReentry ? this : with("reentrant", null)).message(owner));
-    } catch (LostException e) {
-      throw held.commits.explain(
-          e, held.commits.refuseEntry(false) || held.commits.isAfterCommit());
+    if (wantsReentry && obstacle.isEmpty() && held.handles.size() > 1) {
+      Map<String, Hold> holds = new HashMap<>();
+      names().forEach(name -> holds.put(name, held.hold(name)));
+      return Retake.combine(this, active, holds, send);
     }
+    Hold hold = held.hold(names().stream().filter(held::has).findFirst().orElseThrow());
+    long owner = obstacle.isPresent() ? ThreadHolds.newOwner() : hold.owner;
+    // Ask for re-entry only if this thread's guard covers the request. The same owner number may
+    // have another hold, which no longer belongs to this thread because its work returned a
+    // CompletionStage.
+    Json result = send.apply((wantsReentry ? this : with("reentrant", null)).message(owner));
     if (obstacle.isPresent() && !result.has("hold")) {
       client.checks.keptOut(holder, obstacle.get());
       result = result.with("message", result.get("message").text() + "; " + obstacle.get());
     }
-    return new Reply(this, owner, result, result.get("reentered").isTrue() ? held : null);
+    Hold granted = result.get("reentered").isTrue() ? hold : new Hold(owner, active);
+    return new Reply(this, result, granted, Map.of(), active);
   }
 
   /**
@@ -103,7 +137,7 @@ record Request(Client client, Json spec, boolean isUntilCommit) {
   }
 
   CompletableFuture<Guard> acquireAsync() {
-    if (isUntilCommit) {
+    if (isUntilCommit()) {
       throw new IllegalStateException(
           "a transaction belongs to its thread; use untilCommit() with acquire() or call()");
     }
@@ -111,8 +145,9 @@ record Request(Client client, Json spec, boolean isUntilCommit) {
     return Calls.start(
         validated().message(owner),
         result -> {
-          try (var reply = new Reply(this, owner, result, null)) {
-            return reply.guard().deliver();
+          var hold = new Hold(owner, List.of());
+          try (var reply = new Reply(this, result, hold, Map.of(), List.of())) {
+            return reply.guard().passOn().deliver();
           }
         },
         Guard::discard);
@@ -122,15 +157,28 @@ record Request(Client client, Json spec, boolean isUntilCommit) {
   static final class Reply implements AutoCloseable {
     final Json result;
     private final Request request;
-    private final long owner;
-    private final @Nullable Guard reentered;
+    private final Hold hold;
+    private final Map<String, Hold> reentered;
+    private final List<Transaction> around;
     private @Nullable Guard guard;
 
-    Reply(Request request, long owner, Json result, @Nullable Guard reentered) {
+    /** A lock belongs to {@code hold}, unless {@code reentered} has another hold for its name. */
+    Reply(
+        Request request,
+        Json result,
+        Hold hold,
+        Map<String, Hold> reentered,
+        List<Transaction> around) {
       this.request = request;
-      this.owner = owner;
       this.result = result;
+      this.hold = hold;
       this.reentered = reentered;
+      this.around = around;
+    }
+
+    /** A reply without a lock. */
+    Reply(Request request, Json result) {
+      this(request, result, new Hold(0, List.of()), Map.of(), List.of());
     }
 
     boolean isHeld() {
@@ -142,9 +190,10 @@ record Request(Client client, Json spec, boolean isUntilCommit) {
       if (!isHeld()) {
         throw new BusyException(result.get("message").text());
       }
-      guard =
-          new Guard(request, owner, result, reentered == null ? new Commits() : reentered.commits);
-      if (request.isUntilCommit) {
+      guard = new Guard(request, result, hold, reentered, around);
+      // The guard is registered first, so that a concurrent close() sees it or is seen here.
+      request.client.requireOpen();
+      if (request.isUntilCommit()) {
         guard.joinTransaction();
       }
       return guard;

@@ -1,21 +1,10 @@
 package leasehold;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
-import static java.util.stream.Collectors.toMap;
-
-import java.io.IOException;
-import java.io.InputStream;
-import java.util.Arrays;
-import java.util.HashSet;
-import java.util.List;
-import java.util.Locale;
-import java.util.Map;
-import java.util.Set;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
 /**
- * Finds SQL statements that end a transaction, or that write. Its test cases are in
+ * Finds SQL statements that end a transaction. Its test cases are in
  * clients/binding/statements.json.
  */
 final class SqlScanner {
@@ -50,35 +39,7 @@ final class SqlScanner {
   private static final Pattern SQLITE_BODY =
       Pattern.compile("(?i)CREATE\\s+(TEMP\\w*\\s+)?TRIGGER\\b");
 
-  /**
-   * The lists of SQL functions that do not write, keyed by each list's name in the resource {@code
-   * _functions.py}, which is shared with the Python client.
-   */
-  private static final Map<String, Set<String>> FUNCTIONS = readFunctions();
-
-  private static final String READS =
-      "(?:" + String.join("|", FUNCTIONS.getOrDefault("READS", Set.of("COUNT"))) + ")\\b";
-
-  private static final Pattern WRITE =
-      Pattern.compile(
-          "(?i)\\{|(INSERT|UPDATE|DELETE|REPLACE|MERGE|CALL|DO|EXECUTE|TRUNCATE"
-              + "|CREATE(?! TEMP)|ALTER|DROP|LOAD|REFRESH|COPY [^(].* FROM|(SELECT"
-              + "|WITH) .* INTO(?! @)|(WITH|EXPLAIN (\\( )?ANALYZE)\\b.* (INSERT|DELETE"
-              + "|(?<!FOR |KEY )UPDATE)) ");
-  private static final Pattern SELECTS_CALL =
-      Pattern.compile(
-          "(?i)(?=SELECT|WITH).*\\b(SELECT|FROM) (\\S+ \\. )?(?!" + READS + ")[\\w']+ \\(");
-
-  /**
-   * Matches the name of each called function, with its schema. A name after AS is skipped, because
-   * it is a type or an alias.
-   */
-  private static final Pattern CALLED =
-      Pattern.compile(
-          "(?<!\\S| AS )(?:PG_CATALOG \\. )?(?!" + READS + ")((?:\\S+ \\. )?[\\w']+) \\(");
-
   private final String sql;
-  private final String dialect;
   private final boolean isPostgres;
   private final boolean isMysql;
   private final boolean hasEscapes;
@@ -88,7 +49,6 @@ final class SqlScanner {
   /** With {@code hasEscapes}, a backslash escapes the next character in a plain string. */
   SqlScanner(String sql, String dialect, boolean hasEscapes) {
     this.sql = sql;
-    this.dialect = dialect;
     this.hasEscapes = hasEscapes;
     isPostgres = dialect.equals("postgres");
     isMysql = dialect.equals("mysql");
@@ -108,46 +68,6 @@ final class SqlScanner {
       }
     }
     return false;
-  }
-
-  /**
-   * Whether the executed SQL counts as a write. {@code rows} is its update count, or -1 if it has
-   * none.
-   */
-  boolean isWrite(long rows) {
-    String[] statements = code().replaceAll("\\s*+(\\w+|\\S)\\s*", "$1 ").split("; ");
-    if (rows == 0 && statements.length == 1 && statements[0].matches("(?i)(UPDATE|DELETE) .*")) {
-      return false;
-    }
-    return Arrays.stream(statements)
-        .anyMatch(words -> WRITE.matcher(words).lookingAt() || selectsUnknownFunction(words));
-  }
-
-  private boolean selectsUnknownFunction(String words) {
-    Set<String> catalog = FUNCTIONS.getOrDefault(dialect.toUpperCase(Locale.ROOT), Set.of());
-    return SELECTS_CALL.matcher(words).lookingAt()
-        && CALLED
-            .matcher(words.toUpperCase(Locale.ROOT))
-            .results()
-            .anyMatch(call -> !catalog.contains(call.group(call.groupCount())));
-  }
-
-  /**
-   * Reads the lists of functions that do not write. A repackaged jar may lack the file. Fences
-   * still work then, but more function calls count as writes.
-   */
-  private static Map<String, Set<String>> readFunctions() {
-    try (InputStream file = SqlScanner.class.getResourceAsStream("_functions.py")) {
-      return Pattern.compile("(?s)(\\w+) = r?\"{3}\\s*(.*?)\"{3}")
-          .matcher(file == null ? "" : new String(file.readAllBytes(), UTF_8))
-          .results()
-          .collect(
-              toMap(
-                  list -> list.group(1),
-                  list -> new HashSet<>(List.of(list.group(2).split("\\s+")))));
-    } catch (IOException e) {
-      return Map.of();
-    }
   }
 
   /**

@@ -1,9 +1,11 @@
 package leasehold;
 
+import java.util.List;
+
 /** One period in which a candidate leads. Its token is the term's number. */
 public final class Term extends Lease {
   Term(Json held) {
-    super(held, new Commits());
+    super(held, new Hold(0, List.of()));
     open();
   }
 
@@ -26,7 +28,6 @@ public final class Term extends Lease {
 
   void free() {
     Calls.drop(handle);
-    ended(
-        commits.explain(new LostException("the term of `" + name() + "` has ended", false), false));
+    ended(new LostException("the term of `" + name() + "` has ended"));
   }
 }

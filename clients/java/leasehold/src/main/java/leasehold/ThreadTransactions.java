@@ -1,45 +1,41 @@
 package leasehold;
 
-import java.util.Map;
-import java.util.Set;
-import java.util.concurrent.ConcurrentHashMap;
-import java.util.function.Consumer;
-import leasehold.Transactions.Event;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.concurrent.CopyOnWriteArrayList;
 import org.jspecify.annotations.Nullable;
 
-/**
- * The open transactions of one thread, and the latest time of each event. Any thread may read it.
- */
+/** The writing transactions of one thread. Any thread may read it. */
 final class ThreadTransactions {
   private static final ThreadLocal<ThreadTransactions> CURRENT =
       ThreadLocal.withInitial(ThreadTransactions::new);
 
-  /** Whether the thread is running the work of a {@link Fence}. Only that thread uses this. */
-  boolean isInFence;
+  /** The transactions that have not ended, including suspended ones. */
+  final List<Transaction> open = new CopyOnWriteArrayList<>();
 
-  private final Set<Object> open = ConcurrentHashMap.newKeySet();
-  private final Map<Event, Long> latest = new ConcurrentHashMap<>();
+  /** When the latest transaction that may have committed has ended. */
+  volatile @Nullable Long committedNanos;
 
   static ThreadTransactions current() {
     return CURRENT.get();
   }
 
-  Consumer<Event> begin() {
-    var transaction = new Object();
-    open.add(transaction);
-    return event -> {
-      if (event == Event.COMMIT_SENT || open.remove(transaction)) {
-        latest.put(event, System.nanoTime());
-      }
-    };
+  /** The transactions in which this thread can write now: its framework's, and its fences'. */
+  static List<Transaction> active() {
+    Transaction managed = TransactionViews.current().current().orElse(null);
+    List<Transaction> open = current().open;
+    if (open.isEmpty()) {
+      return List.of();
+    }
+    List<Transaction> active = new ArrayList<>(open);
+    active.removeIf(each -> each != managed && !each.isFence);
+    return active;
   }
 
-  /** Whether the thread has an open transaction, including a suspended one. */
-  boolean isOpen() {
-    return !open.isEmpty();
-  }
-
-  boolean has(Event event, @Nullable Long sinceNanos) {
-    return sinceNanos != null && latest.getOrDefault(event, sinceNanos) - sinceNanos > 0;
+  /** Whether another transaction has committed since this time, or has begun and is still open. */
+  boolean mayCommitBeside(Object transaction, long sinceNanos) {
+    return open.stream()
+            .anyMatch(other -> other != transaction && other.begunNanos - sinceNanos > 0)
+        || committedNanos != null && committedNanos - sinceNanos > 0;
   }
 }

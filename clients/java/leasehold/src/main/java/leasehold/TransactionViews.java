@@ -70,7 +70,7 @@ final class TransactionViews {
     Transactions usable = NONE;
     for (Transactions view : views) {
       try {
-        if (view.isOpen()) {
+        if (view.current().isPresent()) {
           return view;
         }
         usable = usable == NONE ? view : usable;

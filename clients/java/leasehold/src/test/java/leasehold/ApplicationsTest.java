@@ -5,8 +5,8 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import java.io.InputStream;
 import java.lang.ref.WeakReference;
+import java.util.Optional;
 import java.util.function.BiConsumer;
-import java.util.function.Consumer;
 import leasehold.support.Child;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
@@ -15,20 +15,21 @@ import org.junit.jupiter.api.Test;
 class ApplicationsTest extends WithEngine {
   /** An application with transactions of its own, which is also its view of them. */
   public static final class Application implements Transactions, BiConsumer<String, Object> {
-    private boolean isOpen;
+    private Transaction open;
     private boolean isUndeployed;
-    private Consumer<Boolean> afterEnd;
+    private Runnable afterEnd;
 
     @Override
     public void accept(String command, Object argument) {
       switch (command) {
         case "install" -> Transactions.install(this);
-        case "begin" -> isOpen = true;
+        case "begin" -> open = new Transaction(Transaction.Kind.WRITING);
         case "lock" -> ((Mutex) argument).untilCommit().tryAcquire().orElseThrow();
         case "run" -> ((Runnable) argument).run();
         case "commit" -> {
-          isOpen = false;
-          afterEnd.accept(true);
+          open.end(true);
+          open = null;
+          afterEnd.run();
         }
         case "connect" -> Leasehold.connect("memory:").close();
         default -> isUndeployed = true;
@@ -36,15 +37,15 @@ class ApplicationsTest extends WithEngine {
     }
 
     @Override
-    public boolean isOpen() {
+    public Optional<Transaction> current() {
       if (isUndeployed) {
         throw new NoClassDefFoundError("its class loader is closed");
       }
-      return isOpen;
+      return Optional.ofNullable(open);
     }
 
     @Override
-    public void enlist(Runnable beforeCommit, Consumer<Boolean> callback) {
+    public void runAfterEnd(Runnable callback) {
       afterEnd = callback;
     }
   }

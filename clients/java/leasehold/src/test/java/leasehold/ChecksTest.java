@@ -4,7 +4,6 @@ import static org.assertj.core.api.Assertions.assertThat;
 
 import java.util.Comparator;
 import java.util.List;
-import java.util.Optional;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.stream.Stream;
@@ -37,21 +36,19 @@ class ChecksTest extends WithEngine {
   @Test
   void aBrokenCheckLogsOnceAndTheLockWorks() throws Exception {
     var calls = new AtomicInteger();
-    Transactions.install(
-        new Transactions() {
+    var broken =
+        new FutureTask<>(() -> 1) {
           @Override
-          public Optional<String> staleReads() {
+          public boolean isDone() {
             calls.incrementAndGet();
             throw new NoSuchMethodError("renamed");
           }
-        });
+        };
     try (var warnings = new Warnings()) {
-      mutex.run(Guard::check);
-      mutex.run(guard -> assertThat(rival.isLocked()).isTrue());
+      mutex.call(guard -> broken);
+      mutex.call(guard -> broken);
       assertThat(warnings.count("is now off")).isOne();
       assertThat(calls).hasValue(1);
-    } finally {
-      Transactions.install(new Transactions() {});
     }
   }
 

@@ -12,6 +12,7 @@ import java.sql.Statement;
 import java.util.List;
 import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicBoolean;
+import leasehold.LostException.Progress;
 import leasehold.support.Await;
 import leasehold.support.Child;
 import leasehold.support.Database;
@@ -80,8 +81,8 @@ class FenceTest extends WithEngine {
                       sell(connection);
                       engine.makeLost(name);
                     }))
-        .hasMessageContaining("another transaction under it has")
-        .isInstanceOfSatisfying(LostException.class, e -> assertThat(e.committed()).isFalse());
+        .isInstanceOfSatisfying(
+            LostException.class, e -> assertThat(e.progress()).isEqualTo(Progress.PARTIAL));
     engine.restore(name);
     Guard next = other.mutex(name).acquire();
     fence.run(next, FenceTest::sell);
@@ -92,10 +93,12 @@ class FenceTest extends WithEngine {
                 assertThat(List.of(e.token(), e.seen()))
                     .containsExactly(old.token(name), next.token()));
     assertThatThrownBy(old::close)
-        .isInstanceOfSatisfying(LostException.class, e -> assertThat(e.committed()).isFalse());
+        .isInstanceOfSatisfying(
+            LostException.class, e -> assertThat(e.progress()).isEqualTo(Progress.PARTIAL));
     engine.makeLost(name);
     assertThatThrownBy(next::close)
-        .isInstanceOfSatisfying(LostException.class, e -> assertThat(e.committed()).isTrue());
+        .isInstanceOfSatisfying(
+            LostException.class, e -> assertThat(e.progress()).isEqualTo(Progress.PARTIAL));
     assertThat(database.number("SELECT count(*) FROM sales")).isEqualTo(2);
     assertThat(database.number("SELECT exclusive_token FROM leasehold_fence WHERE name = '''?🔒'"))
         .isEqualTo(next.token());

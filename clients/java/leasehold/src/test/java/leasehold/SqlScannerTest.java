@@ -6,7 +6,6 @@ import java.nio.file.Files;
 import leasehold.support.Servers;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
-import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
 
 class SqlScannerTest {
@@ -33,13 +32,6 @@ class SqlScannerTest {
     String insert = "INSERT INTO t VALUES ('" + "it''s\\n; commit".repeat(20_000);
     assertThat(ends(dialect, insert + "\\")).isFalse();
     assertThat(ends(dialect, insert + "'); COMMIT")).isTrue();
-  }
-
-  @ParameterizedTest
-  @CsvSource({"postgres, ts_rank, printf", "mysql, locate, ts_rank", "sqlite, printf, locate"})
-  void onlyTheCatalogOfTheSameServerCounts(String dialect, String own, String foreign) {
-    assertThat(new SqlScanner("SELECT " + own + "(a, b)", dialect, false).isWrite(-1)).isFalse();
-    assertThat(new SqlScanner("SELECT " + foreign + "(a, b)", dialect, false).isWrite(-1)).isTrue();
   }
 
   private static boolean ends(String dialect, String sql) {

@@ -7,7 +7,6 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
-import java.util.function.Consumer;
 import org.assertj.core.api.ThrowableAssert.ThrowingCallable;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
@@ -20,8 +19,8 @@ class UndoTest extends WithEngine {
   private static final Duration DAY = Duration.ofDays(1);
 
   private final Error failure = new Error("the view has failed");
-  private final List<Runnable> checks = new ArrayList<>();
-  private final List<Consumer<Boolean>> ends = new ArrayList<>();
+  private final Transaction transaction = new Transaction(Transaction.Kind.WRITING);
+  private final List<Runnable> ends = new ArrayList<>();
   private volatile String failing = "";
   private volatile boolean isOpen = true;
 
@@ -30,27 +29,20 @@ class UndoTest extends WithEngine {
     Transactions.install(
         new Transactions() {
           @Override
-          public boolean isOpen() {
-            return isOpen;
+          public Optional<Transaction> current() {
+            return isOpen ? Optional.of(transaction) : Optional.empty();
           }
 
           @Override
-          public boolean isReadOnly() {
-            pass("isReadOnly");
-            return false;
+          public Runnable watchEntities() {
+            pass("watchEntities");
+            return () -> {};
           }
 
           @Override
-          public Optional<String> staleReads() {
-            pass("staleReads");
-            return Optional.empty();
-          }
-
-          @Override
-          public void enlist(Runnable beforeCommit, Consumer<Boolean> afterEnd) {
+          public void runAfterEnd(Runnable action) {
             pass("enlist");
-            checks.add(beforeCommit);
-            ends.add(afterEnd);
+            ends.add(action);
             pass("enlisted");
           }
         });
@@ -58,6 +50,7 @@ class UndoTest extends WithEngine {
 
   @AfterEach
   void removeView() {
+    transaction.end(false);
     Transactions.install(new Transactions() {});
   }
 
@@ -68,9 +61,10 @@ class UndoTest extends WithEngine {
   }
 
   private void commit() {
-    checks.forEach(Runnable::run);
+    transaction.prepareCommit();
     isOpen = false;
-    ends.forEach(end -> end.accept(true));
+    transaction.end(true);
+    ends.forEach(Runnable::run);
   }
 
   private void isUndone(ThrowingCallable call) throws Exception {
@@ -80,7 +74,7 @@ class UndoTest extends WithEngine {
   }
 
   @ParameterizedTest
-  @ValueSource(strings = {"isReadOnly", "staleReads", "enlist", "enlisted"})
+  @ValueSource(strings = {"watchEntities", "enlist", "enlisted"})
   void noMinimumHoldRemainsAndTheTransactionCommits(String step) throws Exception {
     failing = step;
     Mutex lock = mutex.atLeast(DAY).untilCommit();
@@ -88,21 +82,21 @@ class UndoTest extends WithEngine {
     isUndone(lock::tryAcquire);
     isUndone(() -> lock.run(Guard::check));
     isUndone(lock.asLock()::lock);
-    isUndone(client.rwLock("a").read().untilCommit()::acquire);
     isUndone(client.all(List.of("a", "b")).atLeast(DAY).untilCommit()::acquire);
     commit();
   }
 
   @Test
   void everyOtherKindIsUndone() throws Exception {
-    failing = "isReadOnly";
-    isUndone(client.semaphore("a", 2).atLeast(DAY)::acquire);
-    isUndone(client.pool("a", List.of("1")).atLeast(DAY)::acquire);
+    failing = "enlist";
+    isUndone(client.rwLock("a").read().untilCommit()::acquire);
+    isUndone(client.semaphore("a", 2).atLeast(DAY).untilCommit()::acquire);
+    isUndone(client.pool("a", List.of("1")).atLeast(DAY).untilCommit()::acquire);
   }
 
   @Test
   void anAsynchronousCallIsUndone() throws Exception {
-    failing = "staleReads";
+    failing = "watchEntities";
     Guard held = other.semaphore("a", 1).acquire();
     var waiting = mutex.atLeast(DAY).acquireAsync();
     claims(2);
@@ -112,7 +106,7 @@ class UndoTest extends WithEngine {
   }
 
   @ParameterizedTest
-  @ValueSource(strings = {"isReadOnly", "staleReads", "enlisted"})
+  @ValueSource(strings = {"watchEntities", "enlisted"})
   void aJobHasNotRun(String step) throws Exception {
     failing = step;
     Job job = client.job("a").onceFor("monday").atLeast(DAY);
@@ -124,7 +118,7 @@ class UndoTest extends WithEngine {
   }
 
   @ParameterizedTest
-  @ValueSource(strings = {"isReadOnly", "enlist"})
+  @ValueSource(strings = {"enlist", "enlisted"})
   void theOuterHoldStays(String step) throws Exception {
     try (Guard outer = mutex.reentrant().acquire()) {
       failing = step;
@@ -132,19 +126,8 @@ class UndoTest extends WithEngine {
       failing = "";
       outer.check();
       assertThat(rival.tryAcquire()).isEmpty();
-      assertThat(outer.commits.isSettled()).isTrue();
     }
-    assertThat(rival.isLocked()).isFalse();
-  }
-
-  @Test
-  void aCampaignKeepsItsTermForTheNextCall() throws Exception {
-    try (Campaign campaign = client.election("a").campaign("here")) {
-      failing = "isReadOnly";
-      assertThatThrownBy(campaign::elected).isSameAs(failure);
-      failing = "";
-      campaign.elected().check();
-    }
+    commit();
     assertThat(rival.isLocked()).isFalse();
   }
 

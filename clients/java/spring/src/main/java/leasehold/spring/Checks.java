@@ -1,18 +1,17 @@
 package leasehold.spring;
 
 import java.lang.System.Logger.Level;
-import java.util.ArrayList;
 import java.util.Collection;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
+import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Flow;
 import java.util.concurrent.Future;
-import java.util.function.BooleanSupplier;
 import java.util.function.Function;
 import java.util.regex.Pattern;
 import java.util.stream.BaseStream;
@@ -34,7 +33,7 @@ import org.springframework.util.ClassUtils;
  * LEASEHOLD_CHECKS=strict}.
  */
 final class Checks {
-  private static final String ENTITIES = "earlier entities";
+  private static final String CALLS_ON_THIS = "calls on this";
   private static final Pattern DEFERRED_TYPES =
       Pattern.compile(
           "org\\.springframework\\.web\\..*\\.(DeferredResult|WebAsyncTask|\\w+Emitter|StreamingResponseBody)"
@@ -45,6 +44,8 @@ final class Checks {
   private final Set<String> warned = ConcurrentHashMap.newKeySet();
   private final Set<String> broken = ConcurrentHashMap.newKeySet();
   private final Map<String, LockedMethod> jobs = new ConcurrentHashMap<>();
+  private final CallsOnThis callsOnThis = new CallsOnThis();
+  private volatile boolean hasStarted;
 
   /**
    * Reads the mode without validating it, because {@code leasehold.Checks} warns of an unknown one.
@@ -79,9 +80,10 @@ final class Checks {
           methods.forEach(method -> declaration(method, type));
         });
     if (!methods.isEmpty()) {
-      atStart(
-          "calls on this",
-          () -> ProxyBypass.warnOfCallsOnThis(this, ClassUtils.getUserClass(type), methods));
+      atStart(CALLS_ON_THIS, () -> callsOnThis.scan(ClassUtils.getUserClass(type), methods));
+      if (hasStarted) {
+        atStart(CALLS_ON_THIS, () -> callsOnThis.report(this));
+      }
     }
   }
 
@@ -97,15 +99,6 @@ final class Checks {
     }
     method.names.forEach(
         name -> name.fields.forEach(field -> collection(method, name, field, field.type())));
-    if (!method.isJob()
-        && method.atLeast.isEmpty()
-        && method.scheduled.stream()
-            .anyMatch(each -> each.fixedRate() >= 0 || !each.fixedRateString().isEmpty())) {
-      warn(
-          method,
-          "with fixedRate, every instance runs it in each period; set oncePer to that period, or"
-              + " atLeast = \"0s\" if only overlap matters");
-    }
     if (method.annotation.fenced() && !method.isAsync && isStage) {
       warn(
           method,
@@ -151,6 +144,8 @@ final class Checks {
   }
 
   void started(ConfigurableListableBeanFactory beans, Collection<LockedMethod> methods) {
+    hasStarted = true;
+    atStart(CALLS_ON_THIS, () -> callsOnThis.report(this));
     run("early beans", () -> ProxyBypass.checkEarlyBeans(beans), IllegalStateException::new);
     atStart(
         "shared locks",
@@ -186,9 +181,10 @@ final class Checks {
         () -> {
           for (NameTemplate name : method.names) {
             for (NameTemplate.Field field : name.fields) {
-              if (field.type().isAssignableFrom(ArrayList.class)
-                  && field.read().apply(arguments) instanceof List) {
-                collection(method, name, field, List.class);
+              Object value = field.read().apply(arguments);
+              value = value instanceof Optional<?> optional ? optional.orElse(null) : value;
+              if (value instanceof Collection || value instanceof Map) {
+                collection(method, name, field, value.getClass());
               }
             }
           }
@@ -201,7 +197,7 @@ final class Checks {
     if (type.isArray()
         || Collection.class.isAssignableFrom(type)
         || Map.class.isAssignableFrom(type)) {
-      suspect(
+      throw new Refusal(
           method,
           "the name `"
               + name.text
@@ -210,34 +206,6 @@ final class Checks {
               + "}, which locks none of its items; lock each with Client.all(names), or pass its"
               + " text if it is one key");
     }
-  }
-
-  /**
-   * Checks for entities that were loaded before the lock. If the method has no transaction of its
-   * own, only strict mode checks here; otherwise {@code leasehold.Checks} warns at the release if
-   * the method has changed such an entity.
-   */
-  void entities(LockedMethod method) {
-    atCall(
-        ENTITIES,
-        () -> {
-          if (method.transaction != null && OpenEntityManager.hasEntities()) {
-            suspect(method, OpenEntityManager.PROBLEM);
-          } else if (mode.equals("strict") && OpenEntityManager.hasEntities()) {
-            BooleanSupplier hasChanged = OpenEntityManager.watchAll();
-            SpringTransactions.PRECONDITION.set(() -> beforeCommit(method, hasChanged));
-          }
-        });
-  }
-
-  private void beforeCommit(LockedMethod method, BooleanSupplier hasChanged) {
-    atCall(
-        ENTITIES,
-        () -> {
-          if (hasChanged.getAsBoolean()) {
-            suspect(method, OpenEntityManager.PROBLEM);
-          }
-        });
   }
 
   /**
@@ -320,6 +288,11 @@ final class Checks {
       throw new Refusal(method, problem);
     }
     warn(method, problem);
+  }
+
+  /** Warns from outside a check. */
+  void advise(LockedMethod method, String problem) {
+    atCall("advice", () -> warn(method, problem));
   }
 
   void warn(LockedMethod method, String problem) {

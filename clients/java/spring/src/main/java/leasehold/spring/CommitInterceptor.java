@@ -34,7 +34,7 @@ record CommitInterceptor(LockedMethods methods) implements MethodInterceptor {
   public @Nullable Object invoke(MethodInvocation call) throws Throwable {
     LockedMethod method = methods.of(call);
     boolean isFenced = method.annotation.fenced() && methods.properties.get().fence();
-    if (SpringTransactions.INSTANCE.isOpen()) {
+    if (holdsUntilCommit(method, isFenced)) {
       // Registered first, so that the fence is closed before the release.
       var completion = new Completion();
       if (isFenced) {
@@ -56,11 +56,10 @@ record CommitInterceptor(LockedMethods methods) implements MethodInterceptor {
           if (transaction.isNewTransaction()) {
             Jdbc.run(completion.fence, FencedTransaction::markStart);
           }
-          completion.guard = guard;
           completion.transaction = transaction;
           return call.proceed();
         } catch (Exception e) {
-          checkLoss(guard, e);
+          checkLoss(completion.fence == null ? guard::check : completion.fence::checkLease, e);
           throw e;
         }
       }
@@ -73,11 +72,23 @@ record CommitInterceptor(LockedMethods methods) implements MethodInterceptor {
     return call.proceed();
   }
 
+  private boolean holdsUntilCommit(LockedMethod method, boolean isFenced) {
+    SpringTransactions.State state = SpringTransactions.state().orElse(null);
+    if (state == null || !state.isOpen) {
+      return false;
+    }
+    if (method.annotation.endsWithBlock()) {
+      return method.transaction != null
+          && TransactionAspectSupport.currentTransactionStatus().isNewTransaction();
+    }
+    return !state.isTest || isFenced || methods.joinsTransaction(method);
+  }
+
   /**
    * If the failure is a database error and the lock is lost, throws {@code LostException} instead,
    * because the cancellation or rollback that follows a loss may have caused the error.
    */
-  private static void checkLoss(Guard guard, Exception failure) {
+  private static void checkLoss(Runnable check, Exception failure) {
     Throwable cause =
         Stream.<Throwable>iterate(failure, Objects::nonNull, Throwable::getCause)
             .limit(CAUSES_MAX)
@@ -90,7 +101,7 @@ record CommitInterceptor(LockedMethods methods) implements MethodInterceptor {
             || cause.getClass().getName().matches("(jakarta\\.persistence|org\\.hibernate)\\..*");
     try {
       if (isFromDatabase && !(failure instanceof LostException)) {
-        guard.check();
+        check.run();
       }
     } catch (LostException loss) {
       loss.initCause(cause);
@@ -99,21 +110,20 @@ record CommitInterceptor(LockedMethods methods) implements MethodInterceptor {
   }
 
   private static final class Completion implements TransactionSynchronization {
-    private @Nullable Guard guard;
     private @Nullable FencedTransaction fence;
     private @Nullable TransactionStatus transaction;
 
     @Override
     public void beforeCommit(boolean readOnly) {
-      if (guard == null || fence == null || transaction == null) {
+      if (fence == null || transaction == null) {
         throw new IllegalStateException(
             "the fence has not admitted this transaction; do not catch its exception");
       }
-      guard.check();
+      fence.checkLease();
       try {
         transaction.flush();
       } catch (RuntimeException e) {
-        checkLoss(guard, e);
+        checkLoss(fence::checkLease, e);
         throw e;
       }
       Jdbc.run(fence, FencedTransaction::prepareCommit);

@@ -21,11 +21,10 @@ record LockInterceptor(LockedMethods methods) implements MethodInterceptor {
     LockedMethod method = methods.of(call);
     Lockable<?> lock = method.lock(methods.client.get(), call.getArguments());
     methods.checks.arguments(method, call.getArguments());
-    Runnable outer = SpringTransactions.PRECONDITION.get();
     // If the method will suspend the caller's transaction, hide that transaction, so that the
-    // lock's checks do not mistake it for the method's own.
+    // lock is not kept for it.
     var suspended =
-        SpringTransactions.current().filter(state -> state.isOpen && method.suspendsTransaction());
+        SpringTransactions.state().filter(state -> state.isOpen && method.suspendsTransaction());
     try {
       suspended.ifPresent(state -> state.isOpen = false);
       if (!lock.isHeldByCurrentThread()) {
@@ -34,7 +33,6 @@ record LockInterceptor(LockedMethods methods) implements MethodInterceptor {
       return proceed(call, method, lock);
     } finally {
       suspended.ifPresent(state -> state.isOpen = true);
-      SpringTransactions.PRECONDITION.set(outer);
     }
   }
 
@@ -42,10 +40,11 @@ record LockInterceptor(LockedMethods methods) implements MethodInterceptor {
       throws Throwable {
     // Tells this lock's exceptions from those of a lock within the method.
     var hasStarted = new AtomicBoolean();
+    boolean isJob = method.isJob() || methods.fixedRates.isJob(method, call);
     Work<Guard, @Nullable Object, Throwable> work =
         guard -> {
           hasStarted.set(true);
-          if (method.isJob()) {
+          if (isJob) {
             methods.stopAtClose(guard);
           }
           try {
@@ -66,7 +65,7 @@ record LockInterceptor(LockedMethods methods) implements MethodInterceptor {
         };
     try {
       Object result =
-          method.isJob()
+          isJob
               ? method
                   .job(methods.client.get(), call.getArguments())
                   .call(method.timeout, work)
@@ -91,24 +90,26 @@ record LockInterceptor(LockedMethods methods) implements MethodInterceptor {
   }
 
   private void checkCaller(LockedMethod method) {
-    if (SpringTransactions.current().isEmpty()) {
-      if (SpringTransactions.HAS_HIBERNATE) {
-        if (method.annotation.fenced() && OpenEntityManager.hasEntities()) {
-          throw new IllegalStateException(
-              LockedMethod.describe(method.method)
-                  + ": a fence must precede the first read, but "
-                  + OpenEntityManager.PROBLEM);
-        }
-        methods.checks.entities(method);
+    SpringTransactions.State caller = SpringTransactions.state().orElse(null);
+    if (caller == null) {
+      if (SpringTransactions.HAS_HIBERNATE
+          && method.annotation.fenced()
+          && OpenEntityManager.hasEntities()) {
+        throw new IllegalStateException(
+            LockedMethod.describe(method.method)
+                + ": a fence must precede the first read, but the open EntityManager has entities"
+                + " from before the lock; set spring.jpa.open-in-view=false, take the lock before"
+                + " the first read, or clear it first");
       }
-    } else if (!method.suspendsTransaction()
-        && !method.annotation.joinTransaction()
-        && !methods.properties.get().joinTransaction()) {
+    } else if (!caller.isTest
+        && !method.suspendsTransaction()
+        && !method.annotation.endsWithBlock()
+        && !methods.joinsTransaction(method)) {
       throw new IllegalStateException(
           LockedMethod.describe(method.method)
-              + ": the caller's transaction would commit after the release; take the lock outside"
-              + " that transaction, or set joinTransaction = true to hold it until then (for"
-              + " transactional tests, leasehold.join-transaction=true)");
+              + ": the caller's transaction began before the lock, so its reads may be out of date;"
+              + " take the lock outside that transaction, set joinTransaction = true if it has read"
+              + " nothing yet, or set endsWithBlock = true if the lock does not protect its data");
     }
   }
 }

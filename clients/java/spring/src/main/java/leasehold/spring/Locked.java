@@ -24,7 +24,9 @@ import org.springframework.core.annotation.AliasFor;
  *   <li>A returned {@link CompletionStage} keeps the lock until it completes. Reactive types are
  *       refused.
  *   <li>With {@code @Scheduled}, a busy lock skips the call. With a cron expression, the method is
- *       a {@link Job} that succeeds once for each scheduled time, however it is called.
+ *       a {@link Job} that succeeds once for each scheduled time, however it is called. With a
+ *       {@code fixedRate}, the scheduler's calls succeed once in each period, unless {@link
+ *       #atLeast} is set.
  * </ul>
  *
  * <p>Texts may contain {@code ${property}}. Times are written as {@code 500ms}, {@code 5s} or
@@ -40,8 +42,8 @@ public @interface Locked {
 
   /**
    * The lock's name, or several to lock together. {@code {0}}, {@code {id}} and {@code {order.id}}
-   * stand for an argument or its property. A list gives one name, not one for each item. Write a
-   * literal brace twice.
+   * stand for an argument or its property. A list, a set or a map is refused. Write a literal brace
+   * twice.
    */
   @AliasFor("value")
   String[] name() default {};
@@ -66,6 +68,12 @@ public @interface Locked {
    */
   boolean joinTransaction() default false;
 
+  /**
+   * Allows a call within the caller's transaction, and releases the lock when the method returns.
+   * Set it only if the lock does not protect that transaction's data.
+   */
+  boolean endsWithBlock() default false;
+
   /** See {@link Options#ttl}. */
   String ttl() default "";
 
@@ -79,9 +87,8 @@ public @interface Locked {
   boolean atMostOnce() default false;
 
   /**
-   * Makes the method a job that runs once in this period across all instances. Use the same value
-   * as for the {@code fixedRate} or {@code fixedDelay} of its {@code @Scheduled}. See {@link
-   * Job#oncePer}.
+   * Makes the method a job that runs once in this period across all instances, however it is
+   * called. With a {@code fixedDelay}, use the same value. See {@link Job#oncePer}.
    */
   String oncePer() default "";
 

@@ -3,6 +3,7 @@ package leasehold.spring;
 import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
 import java.time.Duration;
+import java.time.temporal.ChronoUnit;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Objects;
@@ -15,6 +16,8 @@ import leasehold.Options;
 import org.jspecify.annotations.Nullable;
 import org.springframework.boot.convert.DurationStyle;
 import org.springframework.core.annotation.AnnotatedElementUtils;
+import org.springframework.format.annotation.DurationFormat;
+import org.springframework.format.datetime.standard.DurationFormatterUtils;
 import org.springframework.scheduling.annotation.Async;
 import org.springframework.scheduling.annotation.Scheduled;
 import org.springframework.scheduling.annotation.Schedules;
@@ -22,6 +25,7 @@ import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.annotation.AnnotationTransactionAttributeSource;
 import org.springframework.transaction.interceptor.TransactionAttribute;
 import org.springframework.util.ClassUtils;
+import org.springframework.util.StringUtils;
 import org.springframework.util.StringValueResolver;
 
 /** A method with a valid {@link Locked} annotation. */
@@ -40,6 +44,9 @@ final class LockedMethod {
   private final Optional<Duration> atMost;
   private final Optional<Duration> oncePer;
 
+  /** The first {@code fixedRate} of its schedules. */
+  final Optional<Duration> rate;
+
   LockedMethod(
       Method method,
       Class<?> beanClass,
@@ -55,6 +62,7 @@ final class LockedMethod {
             method, Scheduled.class, Schedules.class);
     schedule = new CronSchedule(scheduled, expressions);
     oncePer = time("oncePer", annotation.oncePer(), placeholders);
+    rate = scheduled.stream().flatMap(each -> rate(each, expressions).stream()).findFirst();
     skips = oncePer.isPresent() || annotation.skipIfBusy() || !scheduled.isEmpty();
     names =
         Arrays.stream(annotation.name())
@@ -86,13 +94,17 @@ final class LockedMethod {
         isJob() && (names.size() > 1 || annotation.joinTransaction()),
         "a job has one lock and its own transactions; give one name, and remove"
             + " joinTransaction");
+    refuse(
+        annotation.endsWithBlock() && (annotation.joinTransaction() || annotation.fenced()),
+        "joinTransaction and fenced need the lock until the commit; remove them or endsWithBlock");
     boolean hasCron = scheduled.stream().anyMatch(each -> !each.cron().isEmpty());
     refuse(
         (annotation.atMostOnce() || annotation.finishesOnStop() || annotation.failsOnStop())
             && !hasCron
-            && oncePer.isEmpty(),
-        "atMostOnce, finishesOnStop and failsOnStop need occurrences; add @Scheduled(cron = ...) or"
-            + " oncePer");
+            && oncePer.isEmpty()
+            && !wantsPeriod(),
+        "atMostOnce, finishesOnStop and failsOnStop need occurrences; add @Scheduled(cron = ...), a"
+            + " fixedRate without atLeast, or oncePer");
     refuse(
         annotation.polling() && !hasCron, "polling needs a schedule; add @Scheduled(cron = ...)");
     refuse(
@@ -113,6 +125,24 @@ final class LockedMethod {
 
   boolean isJob() {
     return !schedule.isEmpty() || oncePer.isPresent();
+  }
+
+  /** Whether its scheduler's calls should be a job, if {@link FixedRates} finds no obstacle. */
+  boolean wantsPeriod() {
+    return rate.isPresent() && atLeast.isEmpty() && !isJob();
+  }
+
+  private static Optional<Duration> rate(Scheduled scheduled, StringValueResolver resolver) {
+    ChronoUnit unit = scheduled.timeUnit().toChronoUnit();
+    if (scheduled.fixedRate() >= 0) {
+      return Optional.of(Duration.of(scheduled.fixedRate(), unit));
+    }
+    return Optional.ofNullable(resolver.resolveStringValue(scheduled.fixedRateString()))
+        .filter(StringUtils::hasText)
+        .map(
+            text ->
+                DurationFormatterUtils.detectAndParse(
+                    text, DurationFormat.Unit.fromChronoUnit(unit)));
   }
 
   /** Whether the method suspends a caller's transaction, and so commits before the release. */
@@ -137,14 +167,16 @@ final class LockedMethod {
 
   Job job(Client client, @Nullable Object[] arguments) {
     Job job = job(client, names.get(0).render(arguments));
-    return SpringTransactions.INSTANCE.isOpen() ? job.untilCommit() : job;
+    boolean joins =
+        SpringTransactions.state().filter(state -> state.isOpen && !state.isTest).isPresent();
+    return joins && !annotation.endsWithBlock() ? job.untilCommit() : job;
   }
 
   private Job job(Client client, String name) {
     Job job = configure(client.job(name));
     job =
-        oncePer.isPresent()
-            ? job.oncePer(oncePer.get())
+        schedule.isEmpty()
+            ? job.oncePer(oncePer.or(() -> rate).orElseThrow())
             : schedule.apply(job, annotation.polling());
     job = annotation.finishesOnStop() ? job.finishesOnStop() : job;
     job = annotation.failsOnStop() ? job.finishesOnStop(false) : job;
@@ -165,6 +197,7 @@ final class LockedMethod {
 
   private <S extends Options<S>> S configure(S plain) {
     S lock = annotation.fenced() ? plain.fenced() : plain;
+    lock = annotation.endsWithBlock() ? lock.endsWithBlock() : lock;
     lock = ttl.map(lock::ttl).orElse(lock);
     lock = atLeast.filter(time -> !time.isZero()).map(lock::atLeast).orElse(lock);
     return atMost.map(lock::atMost).orElse(lock);

@@ -44,6 +44,7 @@ final class LockedMethods
   private static final Duration CLOSE_TIMEOUT = Duration.ofSeconds(5);
 
   final Checks checks;
+  final FixedRates fixedRates;
   final Supplier<Client> client;
   final Supplier<LeaseholdProperties> properties;
   private final ConfigurableListableBeanFactory beans;
@@ -59,6 +60,7 @@ final class LockedMethods
     this.environment = environment;
     checks = new Checks(environment);
     client = SingletonSupplier.of(() -> beans.getBean(Client.class));
+    fixedRates = new FixedRates(checks, client);
     properties = SingletonSupplier.of(() -> beans.getBean(LeaseholdProperties.class));
   }
 
@@ -83,6 +85,9 @@ final class LockedMethods
       BeanDefinition definition =
           beans.containsBeanDefinition(name) ? beans.getMergedBeanDefinition(name) : null;
       checks.bean(method, bean, name, definition);
+      if (!AopUtils.isAopProxy(bean)) {
+        fixedRates.add(name, method);
+      }
     }
     return bean;
   }
@@ -101,6 +106,10 @@ final class LockedMethods
     return found;
   }
 
+  boolean joinsTransaction(LockedMethod method) {
+    return method.annotation.joinTransaction() || properties.get().joinTransaction();
+  }
+
   void stopAtClose(Guard job) {
     runningJobs.add(job);
     job.lost().whenComplete((loss, release) -> runningJobs.remove(job));
@@ -116,6 +125,10 @@ final class LockedMethods
   public void afterSingletonsInstantiated() {
     checks.started(beans, methods.values());
     methods.values().forEach(this::prepare);
+    fixedRates.start(beans);
+    if (SpringTransactions.HAS_HIBERNATE) {
+      EarlierEntities.listen(beans);
+    }
   }
 
   /**

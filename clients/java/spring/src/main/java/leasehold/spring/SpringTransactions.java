@@ -1,15 +1,13 @@
 package leasehold.spring;
 
-import java.util.HashSet;
 import java.util.Optional;
-import java.util.Set;
-import java.util.function.Consumer;
-import java.util.function.Supplier;
 import java.util.stream.Stream;
+import leasehold.Transaction;
 import leasehold.Transactions;
 import org.jspecify.annotations.Nullable;
 import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionExecutionListener;
+import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.util.ClassUtils;
@@ -20,19 +18,26 @@ final class SpringTransactions implements Transactions, TransactionExecutionList
 
   static final boolean HAS_HIBERNATE =
       Stream.of("org.hibernate.Session", "org.springframework.orm.jpa.EntityManagerHolder")
-          .allMatch(name -> ClassUtils.isPresent(name, Locked.class.getClassLoader()));
+          .allMatch(SpringTransactions::isPresent);
 
-  /** A check that each writing transaction of this thread must pass before it commits. */
-  static final ThreadLocal<Runnable> PRECONDITION = new ThreadLocal<>();
+  /** The class of spring-test that begins the transaction around a test. */
+  private static final String TEST_CONTEXT =
+      "org.springframework.test.context.transaction.TransactionContext";
 
-  private static final ThreadLocal<Long> LAST_COMMIT = new ThreadLocal<>();
+  private static final boolean HAS_TESTS = isPresent(TEST_CONTEXT);
+
+  /** How far that class can be from a listener, if the transaction manager has proxies. */
+  private static final int TEST_FRAMES_MAX = 32;
 
   private SpringTransactions() {}
 
+  private static boolean isPresent(String type) {
+    return ClassUtils.isPresent(type, Locked.class.getClassLoader());
+  }
+
   /** The state of this thread's transaction, if it has one. */
-  static Optional<State> current() {
-    if (!TransactionSynchronizationManager.isActualTransactionActive()
-        || !TransactionSynchronizationManager.isSynchronizationActive()) {
+  static Optional<State> state() {
+    if (!isActive()) {
       return Optional.empty();
     }
     for (var registered : TransactionSynchronizationManager.getSynchronizations()) {
@@ -40,88 +45,88 @@ final class SpringTransactions implements Transactions, TransactionExecutionList
         return Optional.of(state);
       }
     }
-    var state = new State();
+    return Optional.of(register(null, false));
+  }
+
+  private static boolean isActive() {
+    return TransactionSynchronizationManager.isActualTransactionActive()
+        && TransactionSynchronizationManager.isSynchronizationActive();
+  }
+
+  private static State register(@Nullable TransactionExecution execution, boolean isTest) {
+    var state = new State(execution, isTest);
     TransactionSynchronizationManager.registerSynchronization(state);
-    return Optional.of(state);
+    return state;
   }
 
   @Override
-  public void afterBegin(TransactionExecution transaction, @Nullable Throwable failure) {
-    current();
+  public void afterBegin(TransactionExecution execution, @Nullable Throwable failure) {
+    if (failure == null && execution.isNewTransaction() && isActive()) {
+      register(execution, HAS_TESTS && isBegunForTest());
+    }
   }
 
+  private static boolean isBegunForTest() {
+    return StackWalker.getInstance()
+        .walk(
+            frames ->
+                frames
+                    .limit(TEST_FRAMES_MAX)
+                    .anyMatch(frame -> frame.getClassName().equals(TEST_CONTEXT)));
+  }
+
+  /** Follows all of the application's callbacks, which may still write or take locks. */
   @Override
-  public void beforeCommit(TransactionExecution transaction) {
-    if (transaction.isNewTransaction() && !transaction.isReadOnly()) {
-      current().ifPresent(state -> state.events.accept(Event.COMMIT_SENT));
+  public void beforeCommit(TransactionExecution execution) {
+    if (execution.isNewTransaction()) {
+      state().filter(state -> state.execution == execution).ifPresent(State::prepareCommit);
     }
   }
 
   @Override
-  public boolean isOpen() {
-    return current().filter(state -> state.isOpen).isPresent();
+  public Optional<Transaction> current() {
+    return state().filter(state -> state.isOpen).map(state -> state.locks);
   }
 
   @Override
-  public boolean isReadOnly() {
-    return TransactionSynchronizationManager.isCurrentTransactionReadOnly();
-  }
-
-  @Override
-  public boolean hasCommittedSince(long nanoTime) {
-    return LAST_COMMIT.get() != null && LAST_COMMIT.get() - nanoTime > 0;
-  }
-
-  @Override
-  public Supplier<Optional<String>> watchStaleReads() {
-    return HAS_HIBERNATE && current().map(state -> state.isOpen).orElse(true)
-        ? OpenEntityManager.watchLatest()
-        : Optional::empty;
-  }
-
-  @Override
-  public void enlist(Runnable check, Consumer<Boolean> afterEnd) {
+  public void runAfterEnd(Runnable action) {
     TransactionSynchronizationManager.registerSynchronization(
         new TransactionSynchronization() {
-          /**
-           * The savepoints that were set after this registration. A rollback to any other savepoint
-           * undoes the work under the lock.
-           */
-          private final Set<Object> later = new HashSet<>();
-
-          private boolean isUndone;
-
-          @Override
-          public void savepoint(Object savepoint) {
-            later.add(savepoint);
-          }
-
-          @Override
-          public void savepointRollback(Object savepoint) {
-            isUndone |= !later.contains(savepoint);
-          }
-
-          @Override
-          public void beforeCommit(boolean readOnly) {
-            check.run();
-          }
-
           @Override
           public void afterCompletion(int status) {
-            afterEnd.accept(status == STATUS_COMMITTED && !isUndone);
+            action.run();
           }
         });
   }
 
+  @Override
+  public Runnable watchEntities() {
+    return HAS_HIBERNATE ? EarlierEntities.watch() : () -> {};
+  }
+
   /**
-   * The state of one transaction. Its callbacks run before the application's, which may release a
-   * lock.
+   * The state of one transaction. Its callbacks run before the application's, which may need a lock
+   * that the transaction has kept.
    */
   static final class State implements TransactionSynchronization {
     /** False after the commit, and around a locked method that suspends the transaction. */
     boolean isOpen = true;
 
-    private final Consumer<Event> events = Transactions.track();
+    final boolean isTest;
+    private final Transaction locks;
+
+    /** Null if the transaction manager is not a bean, and so has no listener. */
+    private final @Nullable TransactionExecution execution;
+
+    private State(@Nullable TransactionExecution execution, boolean isTest) {
+      this.execution = execution;
+      this.isTest = isTest;
+      locks =
+          new Transaction(
+              TransactionSynchronizationManager.isCurrentTransactionReadOnly()
+                  ? Transaction.Kind.READ_ONLY
+                  : isTest ? Transaction.Kind.TEST : Transaction.Kind.WRITING);
+    }
 
     @Override
     public int getOrder() {
@@ -129,31 +134,43 @@ final class SpringTransactions implements Transactions, TransactionExecutionList
     }
 
     @Override
+    public void savepoint(Object savepoint) {
+      locks.setSavepoint(savepoint);
+    }
+
+    @Override
+    public void savepointRollback(Object savepoint) {
+      locks.rollBackTo(savepoint);
+    }
+
+    @Override
     public void beforeCommit(boolean readOnly) {
-      if (!readOnly && PRECONDITION.get() != null) {
-        PRECONDITION.get().run();
+      if (execution == null) {
+        prepareCommit();
       }
+    }
+
+    private void prepareCommit() {
+      // JPA would flush inside the commit, where a kept lock can no longer be given up to a rival
+      // whose row lock blocks the flush.
+      if (locks.hasKeptLocks()
+          && execution instanceof TransactionStatus status
+          && HAS_HIBERNATE
+          && OpenEntityManager.flushesAtCommit()) {
+        status.flush();
+      }
+      locks.prepareCommit();
     }
 
     @Override
     public void afterCommit() {
-      isOpen = false;
-      if (!INSTANCE.isReadOnly()) {
-        LAST_COMMIT.set(System.nanoTime());
-        // Report COMMIT_SENT here too, because a transaction manager that is not a bean has no
-        // listener that reports it.
-        events.accept(Event.COMMIT_SENT);
-        events.accept(Event.COMMITTED);
-      }
+      afterCompletion(STATUS_COMMITTED);
     }
 
     @Override
     public void afterCompletion(int status) {
-      if (status != STATUS_COMMITTED && !INSTANCE.isReadOnly()) {
-        LAST_COMMIT.remove();
-        events.accept(status == STATUS_ROLLED_BACK ? Event.ROLLED_BACK : Event.UNKNOWN);
-      }
-      events.accept(Event.CLOSED);
+      isOpen = false;
+      locks.end(status == STATUS_COMMITTED);
     }
   }
 }

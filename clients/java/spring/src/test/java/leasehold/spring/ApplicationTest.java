@@ -11,7 +11,6 @@ import jakarta.persistence.Entity;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
 import jakarta.persistence.Id;
-import jakarta.persistence.LockModeType;
 import jakarta.persistence.PersistenceContext;
 import java.sql.SQLException;
 import java.time.Duration;
@@ -33,13 +32,11 @@ import leasehold.support.Await;
 import leasehold.support.Child;
 import leasehold.support.Database;
 import leasehold.support.Servers;
-import leasehold.support.Warnings;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
-import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.SpringBootVersion;
@@ -188,65 +185,39 @@ class ApplicationTest {
     assertThat(sold()).isZero();
   }
 
-  @ParameterizedTest
-  @ValueSource(booleans = {false, true})
-  void aChangeToAnEntityFromBeforeTheLockWarnsOrIsRefused(boolean isStrict) throws Exception {
+  @Test
+  void aFenceRefusesEntitiesFromBeforeTheLock() {
     var factory = context.getBean(EntityManagerFactory.class);
-    try (EntityManager openInView = factory.createEntityManager();
-        var warnings = new Warnings()) {
+    try (EntityManager openInView = factory.createEntityManager()) {
       TransactionSynchronizationManager.bindResource(factory, new EntityManagerHolder(openInView));
       shop.sellFenced(id);
       assertThatThrownBy(() -> shop.sellFenced(id)).hasMessageContaining("open-in-view=false");
-      Stock stale = openInView.find(Stock.class, id);
-      Runnable sale =
-          () ->
-              transaction.executeWithoutResult(
-                  status -> {
-                    stale.sold++;
-                    status.flush();
-                  });
-      (isStrict ? Contexts.STRICT : Contexts.TESTING)
-          .withBean(Counter.class)
-          .run(
-              other -> {
-                Counter counter = other.getBean(Counter.class);
-                counter.locked(() -> transaction.execute(status -> openInView.merge(new Stock())));
-                counter.locked(
-                    () -> {
-                      openInView.refresh(stale);
-                      sale.run();
-                    });
-                assertThat(warnings.count("open-in-view=false")).isZero();
-                if (isStrict) {
-                  assertThatThrownBy(counter::transactional)
-                      .hasMessageContaining("open-in-view=false");
-                  assertThatThrownBy(() -> counter.locked(sale))
-                      .hasMessageContaining("open-in-view=false");
-                } else {
-                  counter.transactional();
-                  counter.locked(sale);
-                  assertThat(warnings.count("open-in-view=false")).isEqualTo(2);
-                }
-              });
-      assertThat(sold()).isEqualTo(isStrict ? 2 : 3);
-      assertThat(warnings.count("is now off")).isZero();
     } finally {
       TransactionSynchronizationManager.unbindResource(factory);
     }
   }
 
-  @ParameterizedTest
-  @CsvSource({"NONE, 1", "PESSIMISTIC_WRITE, 0"})
-  void anEarlierReadInTheTransactionWarnsUnlessItLockedTheRow(LockModeType mode, int count) {
-    try (var warnings = new Warnings()) {
-      transaction.executeWithoutResult(
-          status -> {
-            Stock stock = context.getBean(EntityManager.class).find(Stock.class, id, mode);
-            client.mutex(mode.name()).untilCommit().tryAcquire().orElseThrow();
-            stock.sold++;
-          });
-      assertThat(warnings.count("may lose updates")).isEqualTo(count);
+  @Test
+  void aKeptLockIsGivenUpWhileTheFlushWaitsForTheRivalsRow() throws Exception {
+    Mutex brief = mutex.ttl(Duration.ofSeconds(3));
+    try (var rival = database.connect()) {
+      rival.setAutoCommit(false);
+      rival.createStatement().execute("UPDATE stock SET sold = 7 WHERE id = " + id);
+      var sale =
+          Await.inThread(
+              () ->
+                  transaction.execute(
+                      status -> {
+                        try (Guard guard = brief.tryAcquire().orElseThrow()) {
+                          guard.check();
+                          return context.getBean(EntityManager.class).find(Stock.class, id).sold++;
+                        }
+                      }));
+      Await.claims(client, "stock/" + id, 1);
+      mutex.run(guard -> rival.commit());
+      assertThatThrownBy(sale::get).hasCauseInstanceOf(LostException.class);
     }
+    assertThat(sold()).isEqualTo(7);
   }
 
   @Test
@@ -325,17 +296,6 @@ class ApplicationTest {
 
   @EnableTransactionManagement(order = 0)
   static class Reordered {}
-
-  static class Counter {
-    @Locked("counter")
-    @Transactional
-    public void transactional() {}
-
-    @Locked("counter")
-    public void locked(Runnable work) {
-      work.run();
-    }
-  }
 
   static class Plain {
     @Locked(name = "plain", fenced = true)

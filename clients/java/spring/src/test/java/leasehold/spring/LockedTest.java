@@ -190,9 +190,14 @@ class LockedTest {
         .isZero();
   }
 
-  @ParameterizedTest
-  @ValueSource(classes = {Cart.class, Wrapped.class})
-  void aGuessWarnsAndOnlyStrictRefuses(Class<?> bean) {
+  @Test
+  void aCollectionInANameFailsTheStart() {
+    Contexts.fails(Contexts.TESTING.withBean(Cart.class), "Client.all");
+  }
+
+  @Test
+  void aGuessWarnsAndOnlyStrictRefuses() {
+    Class<?> bean = Wrapped.class;
     assertThat(Contexts.warnings(Contexts.TESTING.withBean(bean), "@Locked on")).isOne();
     Contexts.fails(Contexts.STRICT.withBean(bean), "@Locked on");
   }
@@ -218,8 +223,9 @@ class LockedTest {
                 .contains("eu/Order[id=[1]]");
             shop.locked(() -> Mono.just(1));
             assertThat(warnings.count("collection") + warnings.count("after the release")).isZero();
-            assertThat(shop.names(new Order(7), List.of(1))).contains("eu/[1]");
-            assertThat(warnings.count("Client.all")).isOne();
+            assertThat(shop.names(new Order(7), List.of(1).toString())).contains("eu/[1]");
+            assertThatThrownBy(() -> shop.names(new Order(7), List.of(1)))
+                .hasMessageContaining("Client.all");
             shop.locked(() -> Mono.fromCallable(() -> 1));
             assertThat(warnings.count("after the release")).isOne();
           }
@@ -230,8 +236,6 @@ class LockedTest {
         .run(
             context -> {
               Shop shop = context.getBean(Shop.class);
-              assertThatThrownBy(() -> shop.names(new Order(7), List.of(1)))
-                  .hasMessageContaining("Client.all");
               assertThatThrownBy(() -> shop.locked(Mono::empty))
                   .hasMessageContaining("after the release");
             });
@@ -259,13 +263,22 @@ class LockedTest {
   }
 
   @Test
-  void aCallOnThisWarnsAtTheStart() {
+  void anUnprotectedCallOnThisFailsTheStart() {
+    Contexts.fails(Contexts.TESTING.withBean(Checkout.class), "checkOut() calls it on `this`");
+  }
+
+  @Test
+  void aCallOnThisThatMayHaveTheLockOnlyWarns() {
     try (var warnings = new Warnings()) {
       Contexts.TESTING
           .withBean(SelfCalling.class)
+          .withBean(Checkout.class)
+          .withBean(LockedCaller.class)
           .run(context -> assertThat(context).hasNotFailed());
-      assertThat(warnings.count("wrongly() calls it on `this`")).isOne();
-      assertThat(warnings.count("on `this`")).isOne();
+      for (String caller : List.of("notPublic", "belowALock", "underAnotherLock", "checkOut")) {
+        assertThat(warnings.count(caller + "() calls it on `this`")).as(caller).isOne();
+      }
+      assertThat(warnings.count("on `this`")).isEqualTo(4);
     }
   }
 
@@ -294,7 +307,7 @@ class LockedTest {
       return Optional.of(work.get());
     }
 
-    public void callsItself() {
+    void callsItself() {
       locked(Guard::current);
     }
 
@@ -386,8 +399,34 @@ class LockedTest {
       proxy.run();
     }
 
-    public void wrongly() {
+    void notPublic() {
       run();
+    }
+
+    @Locked("b")
+    public void underAnotherLock() {
+      run();
+      List.of(1).forEach(item -> belowALock());
+    }
+
+    public void belowALock() {
+      run();
+    }
+  }
+
+  static class Checkout {
+    public void checkOut() {
+      sell();
+    }
+
+    @Locked("a")
+    public void sell() {}
+  }
+
+  static class LockedCaller {
+    @Locked("a")
+    public void run(Checkout checkout) {
+      checkout.checkOut();
     }
   }
 

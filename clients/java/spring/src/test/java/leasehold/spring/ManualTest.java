@@ -61,7 +61,7 @@ class ManualTest {
                 database.user())
             .finish(0);
     assertThat(output.lines().filter(line -> line.matches("token \\d+"))).hasSize(2);
-    assertThat(database.number("SELECT quantity FROM stock")).isEqualTo(2);
+    assertThat(database.number("SELECT quantity FROM stock")).isOne();
     // The wrong example's export may print at any time.
     assertThat((output + "\n").replace("exporting\n", ""))
         .contains(Pages.blocks("docs/java.md", "text"));

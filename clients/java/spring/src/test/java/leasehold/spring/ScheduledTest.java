@@ -62,7 +62,7 @@ class ScheduledTest {
               Transactions.install(
                   new Transactions() {
                     @Override
-                    public boolean isOpen() {
+                    public Runnable watchEntities() {
                       throw new IllegalStateException("broken");
                     }
                   });
@@ -116,21 +116,15 @@ class ScheduledTest {
   }
 
   @Test
-  void anIntervalRunsOncePerPeriodOrWarns() {
-    try (var warnings = new Warnings()) {
-      Contexts.TESTING
-          .withBean(Digest.class)
-          .withPropertyValues("period=1h")
-          .run(
-              context -> {
-                assertThat(context.getBean(Digest.class).send()).isPresent();
-                assertThat(context.getBean(Digest.class).send()).isEmpty();
-              });
-      assertThat(warnings.count("set oncePer")).isZero();
-      Contexts.TESTING
-          .withBean(Digest.class)
-          .run(context -> assertThat(warnings.count("set oncePer")).isOne());
-    }
+  void oncePerAlsoSkipsTheApplicationsCalls() {
+    Contexts.TESTING
+        .withBean(Digest.class)
+        .withPropertyValues("period=1h")
+        .run(
+            context -> {
+              assertThat(context.getBean(Digest.class).send()).isPresent();
+              assertThat(context.getBean(Digest.class).send()).isEmpty();
+            });
   }
 
   @Test

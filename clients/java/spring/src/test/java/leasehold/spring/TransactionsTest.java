@@ -7,10 +7,8 @@ import static org.assertj.core.api.Assertions.catchThrowable;
 import static org.assertj.core.api.Assertions.catchThrowableOfType;
 
 import com.zaxxer.hikari.HikariDataSource;
-import java.nio.file.Files;
 import java.sql.SQLException;
 import java.util.List;
-import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import leasehold.Client;
 import leasehold.Fence;
@@ -23,14 +21,13 @@ import leasehold.Run;
 import leasehold.TestEngine;
 import leasehold.support.Await;
 import leasehold.support.Database;
-import leasehold.support.Servers;
-import leasehold.support.Warnings;
-import org.assertj.core.api.SoftAssertions;
 import org.assertj.core.api.ThrowableAssert.ThrowingCallable;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 import org.springframework.core.NestedExceptionUtils;
 import org.springframework.dao.DataAccessException;
 import org.springframework.jdbc.core.JdbcTemplate;
@@ -50,7 +47,6 @@ class TransactionsTest {
   private static Database database;
   private static HikariDataSource pool;
 
-  private final Warnings warnings = new Warnings();
   private final JdbcTemplate jdbc = new JdbcTemplate(pool);
   private TestEngine engine;
   private Client client;
@@ -60,7 +56,9 @@ class TransactionsTest {
   @BeforeAll
   static void start() throws Exception {
     database = Database.create("postgres");
-    database.execute("CREATE TABLE sales (id int)");
+    database.execute(
+        "CREATE TABLE sales (id int)",
+        "CREATE TABLE deferred (n int UNIQUE DEFERRABLE INITIALLY DEFERRED)");
     pool = new HikariDataSource();
     pool.setJdbcUrl(database.url());
     pool.setUsername(database.user());
@@ -74,7 +72,6 @@ class TransactionsTest {
 
   @AfterEach
   void clear() {
-    warnings.close();
     jdbc.execute("DELETE FROM sales; DELETE FROM leasehold_fence");
   }
 
@@ -122,25 +119,6 @@ class TransactionsTest {
   }
 
   @Test
-  void onlyAReleaseBeforeTheCommitWarns() {
-    run(
-        () -> {
-          mutex.run(guard -> shop.plain(() -> mutex.reentrant().run(Guard::check)));
-          shop.plain(() -> afterCommit(mutex.acquire()::close));
-          shop.plain(() -> shop.apart(this::sell));
-          shop.plain(() -> mutex.untilCommit().run(Guard::check));
-          shop.plain(() -> mutex.run(guard -> shop.separate(this::sell)));
-          shop.fenced(() -> shop.separate(this::sell));
-          assertThat(warnings.count("transaction")).isZero();
-          shop.plain(() -> client.mutex("stock/1").run(Guard::check));
-          shop.plain(() -> client.mutex("stock/2").run(Guard::check));
-          assertThat(warnings.count("released before its transaction commits")).isOne();
-          shop.plain(() -> client.job("b").run(Guard::check));
-          assertThat(warnings.count("can still roll back")).isOne();
-        });
-  }
-
-  @Test
   void untilCommitHoldsToTheEndAndALossRollsBack() {
     run(
         () -> {
@@ -161,7 +139,8 @@ class TransactionsTest {
                             lose();
                           }))
               .isInstanceOfSatisfying(
-                  LostException.class, e -> assertThat(e.committed()).isFalse());
+                  LostException.class,
+                  e -> assertThat(e.progress()).isEqualTo(Progress.ROLLED_BACK));
           assertThat(sold()).isOne();
         });
   }
@@ -185,7 +164,7 @@ class TransactionsTest {
   }
 
   @Test
-  void aLossAfterACommitSaysSo() {
+  void aLossAfterACommitIsPartial() {
     run(
         () -> {
           for (ThrowingCallable sale :
@@ -203,18 +182,13 @@ class TransactionsTest {
                                     mutex.asLock().lock();
                                   })),
                   () -> mutex.run(guard -> shop.plain(this::lose)))) {
-            assertThatThrownBy(sale)
-                .isInstanceOfSatisfying(
-                    LostException.class, e -> assertThat(e.committed()).isTrue());
+            assertProgress(Progress.PARTIAL, sale);
           }
-          assertThatThrownBy(() -> mutex.run(guard -> lose()))
-              .isInstanceOfSatisfying(
-                  LostException.class, e -> assertThat(e.committed()).isFalse());
         });
   }
 
   @Test
-  void anEarlierCommitDoesNotCountForWorkThatIsRolledBack() {
+  void anEarlierCommitMakesARollbackPartial() {
     run(
         () -> {
           ThrowingCallable lostSale =
@@ -250,7 +224,7 @@ class TransactionsTest {
                               sale.call();
                             }))
                 .isInstanceOfSatisfying(
-                    LostException.class, e -> assertThat(e.committed()).isFalse());
+                    LostException.class, e -> assertThat(e.progress()).isEqualTo(Progress.PARTIAL));
           }
           assertThat(sold()).isZero();
         });
@@ -329,41 +303,37 @@ class TransactionsTest {
         });
   }
 
-  @Test
-  void everySharedLossHasItsResult() throws Exception {
-    Map<String, List<?>> table =
-        new Yaml().load(Files.readString(Servers.CHECKOUT.resolve("clients/binding/losses.json")));
-    table.get("schema").forEach(statement -> jdbc.execute((String) statement));
-    var softly = new SoftAssertions();
+  /** A step is a word, or a list of a block and its steps; see {@link #play}. */
+  @ParameterizedTest
+  @CsvSource(
+      delimiter = '|',
+      textBlock =
+          """
+          PARTIAL     | [lock, lose]
+          PARTIAL     | [bare, lose]
+          PARTIAL     | [lock, [fence, write], lose]
+          ROLLED_BACK | [lock, [fence, write, lose]]
+          ROLLED_BACK | [bare, lose, [fence, write]]
+          PARTIAL     | [lock, [fence, write], [fence, write, lose]]
+          PARTIAL     | [lock, [plain, write], [fence, write, lose]]
+          ROLLED_BACK | [lock, [catch, [fence, write, fail]], [fence, write, lose]]
+          ROLLED_BACK | [lock, [catch, [plain, write, fail]], [fence, write, lose]]
+          PARTIAL     | [lock, [catch, [fence, write, lose]]]
+          PARTIAL     | [lock, [catch, [fence, violate]], [fence, write, lose]]
+          PARTIAL     | [lock, [catch, [plain, violate]], [fence, write, lose]]
+          PARTIAL     | [lock, [plain, write, lose, check]]
+          ROLLED_BACK | [plain, [lock, write, lose]]
+          ROLLED_BACK | [other, [fence, [lock, write, lose]]]
+          PARTIAL     | [other, [fence, write], [lock, [fence, write, lose]]]
+          """)
+  void onlyTheRefusalOfTheOnlyTransactionIsRolledBack(Progress expected, String steps) {
     run(
         () -> {
-          for (Object each : table.get("cases")) {
-            var row = (Map<?, ?>) each;
-            // The annotation has a fixed name, and needs a block to re-enter.
-            boolean suitsAnnotation = !row.get("run").toString().matches(".*(other|bare).*");
-            for (boolean isAnnotated : suitsAnnotation ? List.of(false, true) : List.of(false)) {
-              LostException loss = lossOf(row.get("run"), isAnnotated);
-              String name = row.get("name") + (isAnnotated ? ", with @Locked" : "");
-              softly
-                  .assertThat(loss.progress().name().replace('_', '-'))
-                  .as(name)
-                  .isEqualToIgnoringCase((String) row.get("progress"));
-              if (row.containsKey("committed")) {
-                softly.assertThat(loss.committed()).as(name).isEqualTo(row.get("committed"));
-              }
-            }
-          }
-          for (String kind : List.of("writes", "reads")) {
-            for (Object sql : table.get(kind)) {
-              var steps = List.of("lock", List.of("fence", sql), "lose", List.of("fence", "write"));
-              softly
-                  .assertThat(lossOf(steps, false).committed())
-                  .as("%s", sql)
-                  .isEqualTo(kind.equals("writes"));
-            }
+          // The annotation has a fixed name, and needs a block to re-enter.
+          for (boolean isAnnotated : List.of(false, !steps.matches(".*(other|bare).*"))) {
+            assertThat(lossOf(new Yaml().load(steps), isAnnotated).progress()).isEqualTo(expected);
           }
         });
-    softly.assertAll();
   }
 
   private LostException lossOf(Object step, boolean isAnnotated) {
@@ -404,12 +374,11 @@ class TransactionsTest {
         case "plain" -> shop.plain(body);
         case "catch" -> assertThatThrownBy(body);
         case "lose" -> lose();
-        case "overtake" ->
-            database.execute("UPDATE leasehold_fence SET exclusive_token = exclusive_token + 1");
         case "check" -> guard.check();
         case "fail" -> throw new IllegalStateException("sold out");
-        case "write" -> db.update("INSERT INTO seats VALUES (?)", 1);
-        default -> db.execute((String) step);
+        case "write" -> db.update("INSERT INTO sales VALUES (?)", 1);
+        case "violate" -> db.execute("INSERT INTO deferred VALUES (1), (1)");
+        default -> throw new IllegalArgumentException(step.toString());
       }
     }
   }
@@ -419,48 +388,33 @@ class TransactionsTest {
     run(
         () -> {
           ThrowingCallable lostAfterCommit = () -> shop.apart(() -> afterCommit(this::lose));
-          assertProgress(Progress.FINISHED, lostAfterCommit);
-          assertProgress(Progress.PARTIAL, () -> shop.plain(lostAfterCommit));
-          assertProgress(Progress.PARTIAL, () -> mutex.run(guard -> lostAfterCommit.call()));
-          assertProgress(Progress.NOTHING_SEEN, () -> shop.apart(this::lose));
-          assertProgress(Progress.FINISHED, () -> client.job("a").run(guard -> lose()));
+          assertProgress(Progress.PARTIAL, lostAfterCommit);
+          assertProgress(Progress.ROLLED_BACK, () -> shop.apart(this::lose));
+          assertProgress(Progress.ROLLED_BACK, () -> shop.fenced(this::lose));
+          assertProgress(Progress.ROLLED_BACK, () -> shop.plain(() -> shop.apart(this::lose)));
           assertProgress(
-              Progress.FINISHED,
-              () -> mutex.callAsync(guard -> CompletableFuture.runAsync(this::lose)).join());
+              Progress.PARTIAL, () -> mutex.run(guard -> shop.plain(() -> shop.apart(this::lose))));
+          assertProgress(Progress.PARTIAL, () -> client.job("a").run(guard -> lose()));
           assertProgress(
               Progress.PARTIAL,
-              () ->
-                  mutex
-                      .callAsync(
-                          guard -> {
-                            shop.plain(this::lose);
-                            return CompletableFuture.runAsync(guard::check);
-                          })
-                      .join());
+              () -> mutex.callAsync(guard -> CompletableFuture.runAsync(this::lose)).join());
         });
   }
 
   @Test
-  void anotherThreadSeesThatTheHoldersTransactionCanStillCommit() {
+  void aWriteOutsideATransactionIsNeverReportedAsRolledBack() {
     run(
         () -> {
-          assertLost(() -> mutex.run(guard -> shop.plain(() -> sellAndAsk(Progress.PARTIAL))));
-          assertThat(sold()).isOne();
-          assertLost(() -> shop.apart(() -> sellAndAsk(Progress.NOTHING_SEEN)));
-          assertLost(() -> shop.fenced(() -> sellAndAsk(Progress.NOTHING_SEEN)));
+          assertProgress(
+              Progress.PARTIAL,
+              () ->
+                  mutex.run(
+                      guard -> {
+                        sell();
+                        loseAndCheck();
+                      }));
           assertThat(sold()).isOne();
         });
-  }
-
-  private void sellAndAsk(Progress expected) {
-    Guard guard = Guard.current();
-    sell();
-    lose();
-    assertProgress(expected, () -> CompletableFuture.runAsync(guard::check).join());
-  }
-
-  private static void assertLost(ThrowingCallable work) {
-    assertThatThrownBy(work).isInstanceOf(LostException.class);
   }
 
   private static void assertProgress(Progress expected, ThrowingCallable work) {
