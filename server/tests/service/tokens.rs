@@ -30,7 +30,7 @@ impl TokensFile {
 
     /// Adds a bearer token to the file, and returns its secret.
     pub(crate) fn create(&self, grant: &Grant) -> String {
-        tokens::create(&self.path, grant, leasehold::Result::Ok).unwrap()
+        tokens::create(&self.path, grant, Ok::<_, leasehold::Error>).unwrap()
     }
 
     pub(crate) fn grant(&self, name: &str, prefixes: &[&str], rights: &[Right]) -> String {

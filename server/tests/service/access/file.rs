@@ -113,7 +113,9 @@ fn a_bad_file_is_refused_and_left_unchanged() {
     ] {
         fs::write(&file.path, &bytes).unwrap();
         messages.push(file.message(config.check()));
-        assert!(tokens::create(&file.path, &grant("a", &[], &[Right::Lock]), leasehold::Result::Ok).is_err());
+        assert!(
+            tokens::create(&file.path, &grant("a", &[], &[Right::Lock]), Ok::<_, leasehold::Error>).is_err()
+        );
         assert!(fs::read(&file.path).unwrap() == bytes);
     }
     messages.push(file.message(tokens::list(file.directory.path())));
