@@ -233,6 +233,7 @@ impl Job {
             return Err(fenced_out(lease, archive.index.token, "another caller"));
         }
         if !archive.index.belongs_to(&history.companion) {
+            history.companion.has_lost_archive = history.companion.has_archive();
             // Take over all pages of a forgotten job's archive, so that a later removal finds them.
             let pages = archive.index.pages.max(PAGES_AT_ONCE);
             if !archive.write_index(Index { version: VERSION, id: token, token, pending: 0, pages }).await? {

@@ -269,8 +269,11 @@ impl Attempt {
             let run = self.new_run(lease, start_ms, &occurrence);
             // Keep the warnings from earlier rounds of this update, because a retry may find the companion record already
             // changed, and would not produce them again.
-            for warning in [self.note_schedule(&mut history, &occurrence), self.note_ambiguity(&mut history)]
-            {
+            for warning in [
+                self.note_schedule(&mut history, &occurrence),
+                self.note_ambiguity(&mut history),
+                self.loss_of_keys(&history),
+            ] {
                 warnings.extend(warning.filter(|warning| !warnings.contains(warning)));
             }
             history.companion.make_room(job.schedule.key());
@@ -348,6 +351,17 @@ impl Attempt {
         };
         (delay > 2 * DELAY_SPREAD_MS && history.runs().iter().any(is_alike))
             .then(|| format!("its runs start {} min late; {LIKELY_CAUSE}", delay / 60_000))
+    }
+
+    /// Returns a warning if the archive is gone. Refusing would stop the job for every new key too.
+    fn loss_of_keys(&self, history: &History) -> Option<String> {
+        history.companion.has_lost_archive.then(|| {
+            format!(
+                "the records with all but the last 1,000 keys of `{}` are gone, so those keys can run again; check whether the server \
+                 has lost data, or release 0.8 has moved or served the job's route",
+                self.job.name
+            )
+        })
     }
 
     /// The records to write for the start of `run`. A job gets a companion record only once it has something to store that

@@ -55,6 +55,9 @@ pub(super) struct Companion {
     /// has the bit [`HAS_ARCHIVE`].
     #[serde(skip_serializing_if = "Option::is_none")]
     warned_ms: Option<u64>,
+    /// Whether this start has found that the archive is gone.
+    #[serde(skip)]
+    pub(super) has_lost_archive: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -357,15 +357,19 @@ impl Job {
     /// # Cancel safety
     /// If the future is dropped, the record may or may not be removed.
     pub async fn forget(&self) -> Result<bool> {
-        let mut existed = false;
+        let (mut existed, mut has_archive) = (false, false);
         self.update(Scope::Both, |texts| {
             existed |= texts.main.is_some();
+            has_archive |= texts.parse(&self.name).is_ok_and(|history| history.companion.has_archive());
             Ok(Change::Write(Texts::default(), ()))
         })
         .await?;
-        // The keys are void by now, so this only frees their space.
-        Box::pin(self.remove_archive()).await.map_err(|error| error.with_outcome(Outcome::Unknown))?;
-        Ok(existed)
+        // The keys are void by now, so this only frees their space. A job without an archive may have an earlier job's, but need not
+        // have a route for one.
+        match Box::pin(self.remove_archive()).await {
+            Err(error) if has_archive || error.is_transient() => Err(error.with_outcome(Outcome::Unknown)),
+            _ => Ok(existed),
+        }
     }
 
     /// Returns a warning with its remedy if the server can lose this job's record. The job would then run again.

@@ -224,6 +224,17 @@ async fn keys_survive_the_runs_of_release_0_8_and_are_void_once_it_forgets_the_j
 }
 
 #[tokio::test]
+async fn a_lost_archive_is_reported_once() {
+    let stream = Stream::new("job");
+    stream.fill(1010).await;
+    let (index, record) = &stream.records().await[2];
+    assert!(stream.store.swap(index, Some(record), None).await.unwrap());
+    for (key, warns) in [(2000, true), (2001, false)] {
+        assert_eq!(stream.hosts.warnings(&stream.job(key), EPOCH).await.unwrap().contains("are gone"), warns);
+    }
+}
+
+#[tokio::test]
 async fn a_listing_passes_over_the_archive_and_forgetting_removes_it_even_if_damaged() {
     for damaged in [None, Some(2), Some(3)] {
         let stream = Stream::new("job");
@@ -256,7 +267,7 @@ async fn old_keys_are_removed_while_the_job_runs_and_an_old_job_loses_its_archiv
         listed.unwrap().remove(0).unwrap()
     };
     stream.fill(1500).await;
-    wall.0.store(EPOCH + DAY, SeqCst);
+    wall.0.store(EPOCH + DAY + HOUR, SeqCst);
     assert_eq!(stream.runs(2000..2005).await, 5);
     let (guard, started) = start(client, &stream.job(2005)).await;
     let job = old().await;
