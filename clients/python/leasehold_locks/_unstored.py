@@ -39,10 +39,8 @@ class _Code:
             return step.positions and (step.positions.lineno, step.positions.col_offset)
 
         call = self._steps[index]
-        return call.opname.startswith("CALL") and any(
-            step.argval == name and step.opname.startswith("LOAD") and start(step) == start(call)
-            for step in self._steps[:index]
-        )
+        loads = [step for step in self._steps[:index] if "LOAD" in step.opname and step.argval == name]
+        return call.opname.startswith("CALL") and start(call) in map(start, loads)
 
     def use(self, offset: int, callee: str) -> _Use:
         """What becomes of the true result of `callee`, which the instruction at `offset` calls or awaits."""
