@@ -21,9 +21,9 @@ register_at_fork(after_in_child=_works.clear)
 
 def _engine(client: _native.Client) -> object:
     url = client.url
-    if not isinstance(url, Hashable):
-        return id(url)
-    return id(client) if isinstance(url, str) and url.startswith("memory") else url
+    if isinstance(url, str):
+        return id(client) if url.startswith("memory") else url
+    return url if isinstance(url, Hashable) else id(url)
 
 
 def is_any_kept(client: _native.Client) -> bool:
@@ -140,18 +140,15 @@ class Tracker:
         serial = guard._hold.serial
         if entered := [each for each in known if each.serial == serial]:
             work = entered[0]
+            work.guards = [each for each in work.guards if each() is not None]
         else:
             work = Work()
             work.name, work.owner, work.is_job = self.names[0], self.owner, self.kind[0] == "job"
-            work.engine, work.ttl, work.generator, work.serial = (
-                _engine(self.client),
-                self.terms[0],
-                self.generator,
-                serial,
-            )
+            work.engine, work.client_id, work.serial = _engine(self.client), id(self.client), serial
+            work.ttl, work.generator = self.terms[0], self.generator
             _progress.enter(work)
         work.keeps |= self._keeps
-        work.guards = [*(each for each in work.guards if each() is not None), ref(guard)]
+        work.guards.append(ref(guard))
         guard._work = work
         if self._whole:
             self._whole[0]._borrow(guard, self._whole[1])
@@ -182,6 +179,9 @@ class Tracker:
 
     def _may_share(self, work: Work) -> bool:
         if work.is_in_block() and not self.terms[5]:
+            return False
+        # A try through another client stands for another caller, for example in a test of exclusion.
+        if self._timeout == 0 and work.client_id != id(self.client):
             return False
         transactions = work.transactions.copy()
         if self.within is not None:

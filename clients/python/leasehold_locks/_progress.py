@@ -24,7 +24,7 @@ class Work:
     """
 
     # These describe the request that acquired the lock. They must not keep its client alive.
-    name, owner, is_job = "", 0, False
+    name, owner, client_id, is_job = "", 0, 0, False
     engine: object = None
     ttl: float | None = None
     generator: tuple[int, object] | None = None

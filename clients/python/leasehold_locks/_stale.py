@@ -16,6 +16,8 @@ class _Known(NamedTuple):
     states: set[Any]
     # Whether it had begun a transaction on MySQL, whose later queries may read a snapshot from that time.
     has_snapshot: bool
+    # The attributes that have passed the comparison, and whose values are therefore from under the lock.
+    compared: set[tuple[Any, str]]
 
 
 def note_use(session: Any, under: list[Work]) -> _Known | None:
@@ -25,9 +27,13 @@ def note_use(session: Any, under: list[Work]) -> _Known | None:
     if known is None or known.granted < granted:
         states = {state for state in session.identity_map.all_states() if not state.expired}
         binds = getattr(session.get_transaction(), "_connections", ())
-        has_snapshot = any(bind.dialect.name in ("mysql", "mariadb") for bind in binds)
-        known = vars(session)[_KNOWN] = _Known(granted, states, has_snapshot)
+        has_snapshot = any(map(_is_mysql, binds))
+        known = vars(session)[_KNOWN] = _Known(granted, states, has_snapshot, set())
     return known
+
+
+def _is_mysql(bind: Any) -> bool:
+    return bind.dialect.name in ("mysql", "mariadb")
 
 
 def note_attached(session: Any, state: Any) -> None:
@@ -44,7 +50,7 @@ def refuse_overwrites(session: Any, under: list[Work]) -> None:
     states = [each for each in session._dirty_states if each.key and each not in session._deleted]
     # Lock the rows in the order of a flush, so that two sessions do not deadlock.
     for state in sorted(states, key=_order):
-        if (known.has_snapshot or state in known.states) and (changed := _overwritten(session, state)):
+        if (known.has_snapshot or state in known.states) and (changed := _overwritten(session, state, known)):
             raise StaleDataError(
                 f"{state.class_.__name__} {state.identity} has values from before the lock "
                 f"`{under[-1].name}`, and would overwrite a newer `{changed}`; roll back, and "
@@ -56,13 +62,15 @@ def _order(state: Any) -> tuple[str, str]:
     return state.mapper.base_mapper.class_.__name__, "".join(f"{each!s:>20}" for each in state.identity)
 
 
-def _written(state: Any) -> dict[Any, list[tuple[str, Any, Any]]]:
+def _written(state: Any, known: _Known) -> dict[Any, list[tuple[str, Any, Any]]]:
     """Returns the attribute, the column and the loaded value of each change, by table."""
     from sqlalchemy import Column
     from sqlalchemy.sql import ClauseElement
 
     found: dict[Any, list[tuple[str, Any, Any]]] = {}
     for key in state.committed_state.keys() & state.mapper.column_attrs.keys():
+        if (state, key) in known.compared:
+            continue
         added, _, deleted = state.attrs[key].history
         # An expression such as `Stock.sold + 1` is computed from the newest row.
         if added and (isinstance(added[0], ClauseElement) or hasattr(added[0], "__clause_element__")):
@@ -73,7 +81,7 @@ def _written(state: Any) -> dict[Any, list[tuple[str, Any, Any]]]:
     return found
 
 
-def _overwritten(session: Any, state: Any) -> str | None:
+def _overwritten(session: Any, state: Any, known: _Known) -> str | None:
     """Returns an attribute that is about to be written, and whose column has changed in the database."""
     from sqlalchemy import select
 
@@ -82,7 +90,7 @@ def _overwritten(session: Any, state: Any) -> str | None:
         mapper.get_property_by_column(column): value
         for column, value in zip(mapper.primary_key, state.identity, strict=True)
     }
-    for table, changes in _written(state).items():
+    for table, changes in _written(state, known).items():
         keys = {
             column: mapper.get_property_by_column(column) for column in mapper._pks_by_table.get(table, ())
         }
@@ -104,6 +112,7 @@ def _overwritten(session: Any, state: Any) -> str | None:
                 connection, query, column, loaded, stored
             ):
                 return key
+            known.compared.add((state, key))
     return None
 
 
@@ -121,6 +130,9 @@ def _differs(connection: Any, query: Any, column: Any, loaded: Any, stored: Any)
         return _as_json(loaded) != _as_json(stored)
     if type(loaded) is type(stored) and isinstance(loaded, str | bytes | int):
         return bool(loaded.rstrip(" ") != stored.rstrip(" ") if isinstance(loaded, str) else loaded != stored)
+    if issubclass(kind, types.Float | types.Numeric) and isinstance(stored, float) and _is_mysql(connection):
+        # MySQL returns a FLOAT with six digits, and MariaDB cannot cast to every such type.
+        return stored not in (float(loaded), float(f"{float(loaded):.6g}"))
     rounded = types.Numeric, types.Float, types.Integer, types.DateTime, types.Date, types.Time
     if issubclass(kind, rounded) and connection.dialect.name != "sqlite":
         loaded = cast(loaded, column.type)

@@ -117,7 +117,8 @@ def test_only_the_same_transaction_takes_a_kept_lock(
         with locks.all(["a", "b"]).lock() as first, locks.pool("p", [1]).lock():
             transaction.count(table)
         assert pool.submit(locks.mutex("a").acquire, 0).result() is None
-        with other.mutex("a").lock(0) as guard:
+        assert other.mutex("a").acquire(0) is None
+        with other.mutex("a").lock() as guard:
             assert guard.token == first[0].token
             assert locks.mutex("a").acquire(0) is None
             with locks.mutex("a", reentrant=True).lock(0):

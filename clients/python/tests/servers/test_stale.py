@@ -15,6 +15,9 @@ from support import in_loop
 
 import leasehold_locks as lh
 
+# SQLAlchemy 1.4 warns of decimals on SQLite.
+pytestmark = pytest.mark.filterwarnings("ignore:Dialect sqlite")
+
 Color = enum.Enum("Color", "red green")
 
 
@@ -84,7 +87,6 @@ def test_other_writes_pass(database: str, item: Any, name: str, locks: lh.Client
     assert sql(database, f"SELECT sold FROM {name}") == [2 if way in ("expression", "refresh") else 1]
 
 
-@pytest.mark.filterwarnings("ignore::sqlalchemy.exc.SAWarning")
 @pytest.mark.parametrize(
     ("key", "values"),
     [

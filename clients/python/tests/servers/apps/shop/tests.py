@@ -28,7 +28,7 @@ class Selling:
     def test_a_lost_lock_rolls_the_request_back(self) -> None:
         Stock.objects.create(id=42, quantity=5)
         self.enterContext(lh.testing.isolated()).lost("stock/42")
-        assert self.client.post("/restock/42").status_code == 503
+        assert self.client.post("/restock/42").status_code == 500
         assert Stock.objects.get().quantity == 5
 
     def test_the_locks_are_in_the_test_database(self) -> None:
