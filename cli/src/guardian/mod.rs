@@ -14,6 +14,7 @@ mod children;
 #[cfg_attr(target_os = "linux", path = "linux/events.rs")]
 #[cfg_attr(target_os = "macos", path = "macos/events.rs")]
 mod events;
+mod helpers;
 mod inherited;
 // The macOS module uses only `ps`, so its tests run on Linux too.
 #[cfg(all(test, target_os = "linux"))]

@@ -135,6 +135,9 @@ fn start_witness(group: i32) -> Option<Child> {
     })
 }
 
+/// A blocked signal is pending even if it is ignored, but `leasehold` never reports such a signal.
 fn pending(process: Pid) -> SigSet {
-    listed(process.as_raw_pid(), "ShdPnd:", &FORWARDED).unwrap_or_else(|_| SigSet::empty())
+    let list = |field| listed(process.as_raw_pid(), field, &FORWARDED).unwrap_or_else(|_| SigSet::empty());
+    let pending = list("ShdPnd:");
+    pending.iter().filter(|&signal| !list("SigIgn:").contains(signal)).collect()
 }

@@ -15,7 +15,7 @@ use super::events::Events;
 use super::process::{Denied, is_detached, named};
 use super::relay::{Reach, Relay};
 use super::schedule::{Order, Schedule};
-use super::{Ending, Incoming, Message, News, RESCAN, Reaped, Report, Task, reap, tree};
+use super::{Ending, Incoming, Message, News, RESCAN, Reaped, Report, Task, helpers, reap, tree};
 use crate::exit::LOST;
 use crate::output::{error, warning_even_if_quiet};
 use crate::signals::{STOPS, listed};
@@ -24,6 +24,8 @@ use crate::signals::{STOPS, listed};
 const LINGER: Duration = Duration::from_secs(1);
 /// How long a process may take to detach, or to die of a signal from the command, before it counts as work that is left.
 const SETTLE: Duration = Duration::from_millis(400);
+/// How long a process may take to shut down after a SIGTERM from the command, and exit with 143.
+const SHUTDOWN: Duration = Duration::from_secs(5);
 /// How often leftovers are scanned after [`SETTLE`], because no event shows that one has detached.
 const POLL: Duration = Duration::from_millis(100);
 const KILLED: Ending = Ending::Killed(NixSignal::SIGKILL as u8);
@@ -45,6 +47,10 @@ pub(super) struct Guardian {
     stage: Stage,
     /// The result of the run.
     ending: Ending,
+    /// When the command exited.
+    exited_at: Moment,
+    /// The leftovers that have only served the command, and so cannot fail the run.
+    helpers: HashSet<Pid>,
     /// Whether detached processes are left running. That ends as soon as anything stops the command.
     spares_detached: bool,
     /// See [`Task::next_run`].
@@ -74,6 +80,8 @@ impl Guardian {
         Self {
             stage: Stage::Running(command),
             ending: KILLED,
+            exited_at: Moment::NEVER,
+            helpers: HashSet::new(),
             spares_detached: !task.stop_leftovers,
             next_run: task.next_run.map_or(Moment::NEVER, Moment::from_nanos),
             schedule,
@@ -117,8 +125,10 @@ impl Guardian {
                     self.command_ended(ending)?;
                 }
                 Reaped::Child(pid, _) if self.relay.witness() == Some(pid) => self.relay.forget_witness(),
-                // A process that ended before the command is no leftover, unless it was one that a shell could not start.
-                Reaped::Child(_, ending) if has_zombies && !matches!(ending, Ending::Exited(126 | 127)) => {}
+                // A helper, or a process that ended before the command, is no work, unless a shell could not start it.
+                Reaped::Child(pid, ending)
+                    if (self.helpers.remove(&pid) || has_zombies)
+                        && !matches!(ending, Ending::Exited(126 | 127)) => {}
                 Reaped::Child(_, ending) => {
                     leftover.map_or(Ok(()), |name| self.leftover_ended(&name, ending))?
                 }
@@ -140,13 +150,16 @@ impl Guardian {
 
     /// The processes that must be gone before the lock is released.
     fn remaining(&self) -> io::Result<Vec<Pid>> {
-        let mut all = tree::descendants()?;
-        all.retain(|&pid| !self.is_spared(pid));
+        let (mut all, is_spared) = (tree::descendants()?, self.spared()?);
+        all.retain(|&pid| !is_spared(pid));
         Ok(all)
     }
 
-    fn is_spared(&self, pid: Pid) -> bool {
-        self.relay.witness() == Some(pid) || self.spares_detached && is_detached(pid)
+    /// Returns a function that says whether a process is neither awaited nor stopped.
+    fn spared(&self) -> io::Result<impl Fn(Pid) -> bool + use<>> {
+        let (witness, spares) = (self.relay.witness(), self.spares_detached);
+        let helpers = if spares { helpers::of_detached(&tree::descendants()?) } else { HashSet::new() };
+        Ok(move |pid| witness == Some(pid) || spares && (is_detached(pid) || helpers.contains(&pid)))
     }
 
     fn command_ended(&mut self, ending: Ending) -> io::Result<()> {
@@ -165,6 +178,9 @@ impl Guardian {
             _ => Stage::Lingering { until: now + SETTLE },
         };
         (self.ending, self.next_run) = (ending, self.next_run.max(now + LINGER));
+        if matches!(self.stage, Stage::Awaiting { .. }) {
+            (self.exited_at, self.helpers) = (now, helpers::of_command(&tree::descendants()?));
+        }
         self.report(Report::Exited);
         Ok(())
     }
@@ -173,12 +189,16 @@ impl Guardian {
     fn leftover_ended(&mut self, name: &str, ending: Ending) -> io::Result<()> {
         self.notice_stop()?;
         let Stage::Awaiting { name_at } = self.stage else { return Ok(()) };
-        // A command may end its helpers as it exits, by `kill` or by closing their pipes.
-        let is_dismissed =
-            [NixSignal::SIGTERM, NixSignal::SIGKILL, NixSignal::SIGPIPE].into_iter().any(|signal| {
-                [Ending::Killed(signal as u8), Ending::Exited(128 | signal as u8)].contains(&ending)
-            });
-        if ending != Ending::Exited(0) && !(is_dismissed && name_at.is_some()) {
+        // A command may end a process with `kill` as it exits. SIGPIPE means that the process's reader needs no more.
+        let is = |signal: NixSignal| {
+            [Ending::Killed(signal as u8), Ending::Exited(128 | signal as u8)].contains(&ending)
+        };
+        let is_dismissed = is(NixSignal::SIGPIPE)
+            || name_at.is_some()
+                && [NixSignal::SIGHUP, NixSignal::SIGTERM, NixSignal::SIGKILL].into_iter().any(is)
+            || ending == Ending::Exited(128 | NixSignal::SIGTERM as u8)
+                && BootClock.now().since(self.exited_at) < SHUTDOWN;
+        if ending != Ending::Exited(0) && !is_dismissed {
             error(format_args!("{name}, which the command left running, {ending}"));
             if self.ending == Ending::Exited(0) {
                 self.ending = ending;
@@ -306,12 +326,13 @@ impl Guardian {
         self.signal(Signal::TERM, |pid| asked.insert(pid))?;
         self.asked = asked;
         // A suspended process would not handle SIGTERM until it is resumed.
-        tree::signal_all(Signal::CONT, |pid| !self.is_spared(pid)).map(drop)
+        self.signal(Signal::CONT, |_| true)
     }
 
     /// Signals those of the [remaining](Self::remaining) processes that `select` accepts.
     fn signal(&mut self, signal: Signal, mut select: impl FnMut(Pid) -> bool) -> io::Result<()> {
-        let denied = tree::signal_all(signal, |pid| !self.is_spared(pid) && select(pid))?;
+        let is_spared = self.spared()?;
+        let denied = tree::signal_all(signal, |pid| !is_spared(pid) && select(pid))?;
         self.deny(&denied);
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! Processes that outlive the command of `run`.
 
+use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use nix::sys::signal::{Signal, kill, killpg};
@@ -120,6 +121,65 @@ fn only_work_that_is_left_can_fail_the_run() {
     scene.gate.say("go");
     let ended = running.end();
     assert_eq!(ended.code(), 0, "{ended:?}");
+}
+
+#[test]
+fn a_helper_of_the_command_is_awaited_but_cannot_fail_the_run() {
+    for (script, code) in [
+        ("exec 3> >(read -u 4 go 4< gate; exit 255)", 0),
+        ("read line < <(echo a; read go < gate; exec yes)", 0),
+        // The reader of a pipeline in the background is work, also if it does not ignore SIGINT.
+        (
+            "head -n 1 gate | env --default-signal=INT sh -c 'echo > steps; read go; exit 3' & read up < steps",
+            3,
+        ),
+    ] {
+        let scene = Scene::new();
+        let mut running = Running::start(scene.world.leasehold(&["run", "demo", "bash", "-c", script]));
+        running.says(WAITING);
+        scene.gate.say("go");
+        assert_eq!(running.end().code(), code, "{script}");
+    }
+}
+
+/// A shared ssh connection through a jump host has this shape.
+#[test]
+fn the_helper_of_a_daemon_keeps_running() {
+    for code in [0, 3] {
+        let mut scene = Scene::new();
+        let script = format!(
+            "exec > /dev/null 2>&1; mkfifo up
+            setsid sh -c 'echo $$ > daemon; exec 3< ask; echo > up; head -n 1 <&3' | cat | sh -c 'read line && echo alive > steps' &
+            read line < up; exit {code}"
+        );
+        let ended = scene.world.run(&["demo"], &script).end();
+        assert_eq!(ended.code(), code, "{ended:?}");
+        scene.assert_daemon_runs();
+    }
+}
+
+#[test]
+fn an_ignored_signal_to_the_group_stops_nothing() {
+    let mut scene = Scene::new();
+    let script = "until [ $(wc -w < /proc/$PPID/task/$PPID/children) = 2 ]; do sleep 0.02; done
+        echo in > steps; read go < ask; head -n 1 gate > done &";
+    let mut command = Command::new("env");
+    scene.world.at_home(command.args([
+        "--ignore-signal=INT",
+        env!("CARGO_BIN_EXE_leasehold"),
+        "run",
+        "demo",
+        "-c",
+        script,
+    ]));
+    command.process_group(0);
+    let mut running = Running::start(command);
+    assert_eq!(scene.steps.line(), "in");
+    killpg(running.pid(), Signal::SIGINT).unwrap();
+    scene.ask.say("go");
+    running.says(WAITING);
+    scene.gate.say("whole");
+    assert_eq!((running.end().code(), &*scene.world.read("done")), (0, "whole\n"));
 }
 
 #[test]

@@ -1,0 +1,66 @@
+//! Tells background work from *helpers*: processes that only serve another process through a pipe, as ssh's proxy command and a
+//! shell's process substitution do. Without `/proc`, no process is a helper.
+
+use std::collections::HashSet;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+
+use nix::sys::signal::Signal;
+use rustix::process::{Pid, getpid};
+
+use super::process::is_detached;
+use crate::signals::listed;
+
+/// The helpers of detached processes among `all`.
+pub(super) fn of_detached(all: &[Pid]) -> HashSet<Pid> {
+    with_their_helpers(all.iter().copied().filter(|&process| is_detached(process)).collect(), all)
+}
+
+/// The helpers of a command that has just exited, among its leftovers. A leftover that has exited too no longer shows its input, so
+/// it counts as a helper unless a shell has started it in the background.
+pub(super) fn of_command(leftovers: &[Pid]) -> HashSet<Pid> {
+    let fed: HashSet<_> = leftovers.iter().flat_map(|&process| outputs(process)).collect();
+    let is_helper = |&process: &Pid| {
+        let has_exited = || fs::read(path(process, "cmdline")).is_ok_and(|words| words.is_empty());
+        input(process).map_or_else(has_exited, |pipe| !fed.contains(&pipe))
+            && (!ignores_interrupt(process) || ignores_interrupt(getpid()))
+    };
+    with_their_helpers(leftovers.iter().copied().filter(is_helper).collect(), leftovers)
+}
+
+/// Adds those of `all` whose input one of `served` writes, directly or through others.
+fn with_their_helpers(mut served: Vec<Pid>, all: &[Pid]) -> HashSet<Pid> {
+    let others = all.iter().filter(|process| !served.contains(process));
+    let mut readers: Vec<_> = others.filter_map(|&process| Some((process, input(process)?))).collect();
+    let mut next = 0;
+    while next < served.len() && !readers.is_empty() {
+        let pipes = outputs(served[next]);
+        served.extend(readers.extract_if(.., |(_, pipe)| pipes.contains(pipe)).map(|(process, _)| process));
+        next += 1;
+    }
+    served.into_iter().collect()
+}
+
+/// A shell makes its background processes ignore SIGINT.
+fn ignores_interrupt(process: Pid) -> bool {
+    listed(process.as_raw_pid(), "SigIgn:", &[Signal::SIGINT]).is_ok_and(|set| set.contains(Signal::SIGINT))
+}
+
+/// The pipe that is the process's standard input, unless that is the input of `leasehold` itself.
+fn input(process: Pid) -> Option<PathBuf> {
+    let target = |process| fs::read_link(path(process, "fd/0")).ok();
+    target(process)
+        .filter(|it| it.to_string_lossy().starts_with("pipe:") && target(getpid()).as_ref() != Some(it))
+}
+
+/// The files and pipes that the process can write. A descriptor's link has the permissions with which it was opened.
+fn outputs(process: Pid) -> Vec<PathBuf> {
+    let links = fs::read_dir(path(process, "fd")).into_iter().flatten().flatten();
+    let writable = links.filter(|link| link.metadata().is_ok_and(|it| it.permissions().mode() & 0o200 != 0));
+    writable.filter_map(|link| fs::read_link(link.path()).ok()).collect()
+}
+
+fn path(process: Pid, file: &str) -> String {
+    format!("/proc/{}/{file}", process.as_raw_pid())
+}
