@@ -3,7 +3,7 @@
 // Different settings prove nothing, because they may lead to the same server. They only start a test, and the proof is that two
 // replicas have granted one lock at the same time. A replica that fails or is late is left out.
 
-import { randomUUID } from "node:crypto";
+import { randomInt } from "node:crypto";
 
 import { LinkedController, type Signal } from "./abort.js";
 import { LeaseholdError } from "./errors.js";
@@ -80,7 +80,8 @@ async function check(replicas: Replica[]): Promise<void> {
   const digest = ({ info, url }: Replica) => info.engine_digest ?? url;
   const distinct = replicas.filter((one) => one === replicas.find((other) => digest(other) === digest(one)));
   if (distinct.length < 2) return;
-  const unique = `leasehold-replicas-${randomUUID()}`;
+  // The names are few, because some engines keep a record of each.
+  const unique = `leasehold-replicas-${randomInt(256)}`;
   const names = [...new Set(distinct.flatMap(({ info }) => testNames(info, unique)))];
   for (const found of await Promise.all(names.map((name) => holders(name, distinct)))) {
     if (found.length < 2) continue;

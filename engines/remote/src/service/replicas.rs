@@ -20,6 +20,8 @@ use crate::wire;
 const INFO_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long each request for a test lock may take.
 const TEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// How many names the test lock can have. Clients that connect together rarely meet, and engines that keep a record of each name keep few.
+const TEST_NAMES: u128 = 256;
 
 /// One comparison. It has connections of its own.
 pub(super) struct Comparison<'a> {
@@ -52,7 +54,7 @@ impl<'a> Comparison<'a> {
             return Ok(());
         }
         let addresses: Vec<_> = distinct.iter().map(|(address, _)| **address).collect();
-        let unique = format!("leasehold-replicas-{:032x}", self.transport.env.rng.next());
+        let unique = format!("leasehold-replicas-{}", self.transport.env.rng.next() % TEST_NAMES);
         let names: BTreeSet<_> = distinct.iter().flat_map(|(_, info)| test_names(info, &unique)).collect();
         for holders in join_all(names.iter().map(|name| self.holders(name, &addresses))).await {
             if let [one, other, ..] = holders[..] {
