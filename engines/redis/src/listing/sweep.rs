@@ -23,7 +23,8 @@ use crate::wire::{self, escaped};
 const KEY: &str = "leasehold:{swp}";
 /// The shortest time between two turns of one client. The server allows one turn a second among all clients.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// The most `SCAN` requests in a turn.
+/// The most `SCAN` requests in a turn that find nothing to delete. The others are not limited, so that the sweep keeps up with any
+/// rate of new names.
 const STEPS: usize = 4;
 
 /// Starts a turn in the background, if the server needs sweeps and one is due.
@@ -53,12 +54,14 @@ async fn turn(inner: &Inner) -> Result<()> {
     let (mut nth, mut cursor) = (nth.parse().unwrap_or(0_usize), cursor.to_owned());
     let masters = Vec::from_iter(layout(inner, session).await?.masters);
     let pattern = [b"leasehold:{???}:", &escaped(prefix)[..], b"*"].concat();
-    for _ in 0..STEPS {
+    let mut idle_steps = 0;
+    while idle_steps < STEPS {
         let node = masters.get(nth).and_then(Option::as_ref);
         // After an error the scan continues with the next node, because the cursor may be another server's.
         let scanned = scan(inner, session, node, cursor.as_bytes(), &pattern, "hash").await;
         let (next, queues) = scanned.unwrap_or_else(|_| (b"0".to_vec(), Vec::new()));
-        join_all(queues.iter().map(|queue| remove_expired(inner, session, queue))).await;
+        let deleted = join_all(queues.iter().map(|queue| remove_expired(inner, session, queue))).await;
+        idle_steps += usize::from(!deleted.contains(&true));
         cursor = String::from_utf8_lossy(&next).into_owned();
         if cursor == "0" {
             nth = if nth < masters.len().saturating_sub(1) { nth + 1 } else { 0 };
@@ -72,12 +75,16 @@ async fn turn(inner: &Inner) -> Result<()> {
 }
 
 /// Removes a queue's expired claims, and the queue with the last of them. Every script does that first, so this ends a claim
-/// that does not exist.
-async fn remove_expired(inner: &Inner, session: &Session, queue: &[u8]) {
-    let Some(Ok(key)) = queue.get(b"leasehold:{xyz}:".len()..).map(str::from_utf8) else { return };
+/// that does not exist. Returns whether the queue is gone.
+async fn remove_expired(inner: &Inner, session: &Session, queue: &[u8]) -> bool {
+    let Some(Ok(key)) = queue.get(b"leasehold:{xyz}:".len()..).map(str::from_utf8) else { return false };
+    let is_missing =
+        async |key: &[u8]| matches!(session.send(cmd("EXISTS").arg(key)).await, Ok(Value::Int(0)));
     // A queue whose plain key exists is in use, and that is cheaper to ask.
-    if matches!(session.send(cmd("EXISTS").arg(key)).await, Ok(Value::Int(0))) {
-        let leave = wire::Leave::new(LockKey::new("", key), ClaimId(0), Manner::Evict, None);
-        let _ = session.run_one(inner.scripts(), &leave).await;
+    if !is_missing(key.as_bytes()).await {
+        return false;
     }
+    let leave = wire::Leave::new(LockKey::new("", key), ClaimId(0), Manner::Evict, None);
+    let _ = session.run_one(inner.scripts(), &leave).await;
+    is_missing(queue).await
 }
