@@ -47,7 +47,9 @@ final class EarlierEntities {
   static void listen(ListableBeanFactory beans) {
     try {
       for (var factory : beans.getBeanProvider(EntityManagerFactory.class)) {
-        if (factory.getMetamodel().getClass().getName().startsWith("org.hibernate.")) {
+        // A test's mock has no metamodel.
+        Object model = factory.getMetamodel();
+        if (model != null && model.getClass().getName().startsWith("org.hibernate.")) {
           factory
               .unwrap(SessionFactoryImplementor.class)
               .getServiceRegistry()
