@@ -126,8 +126,9 @@ def install() -> None:
 
     connection_created.connect(_watch)
     # These calls do not pass through `execute_wrappers`.
-    get = CursorWrapper.__getattr__
-    CursorWrapper.__getattr__ = lambda self, name: (
+    cursor_class: Any = CursorWrapper
+    get = cursor_class.__getattr__
+    cursor_class.__getattr__ = lambda self, name: (
         _attribute(get, self, name) if name in _BYPASSES else get(self, name)
     )
     _hosts.wrap(
