@@ -20,8 +20,6 @@ export function keyOf({ space }: Backend, name: string): string {
 
 /** A function under a lock, or the time from `acquire` to the call of `release`. */
 export class Block {
-  /** Resolves when the lock has really been released. */
-  readonly released: Promise<void>;
   /** The kept locks that the transaction has taken again, and whether their new block has begun. */
   readonly lent = new Map<string, boolean>();
   /** When the minimum hold ends. The transaction cannot take the lock again before that. */
@@ -35,7 +33,8 @@ export class Block {
   readonly #around = enclosing(Transaction);
   /** The transactions that keep the lock, and have not ended. */
   readonly #keepers = new Set<Transaction>();
-  #onReleased!: () => void;
+  #released: Promise<void> | undefined;
+  #onReleased: ((released: Promise<void>) => void) | undefined;
   #ended: Promise<void> | undefined;
   #timer: Timer | undefined;
 
@@ -47,8 +46,12 @@ export class Block {
     private readonly onKept: (block: Block) => void,
     private readonly lender?: Transaction,
   ) {
-    this.released = new Promise((resolve) => (this.#onReleased = resolve));
     this.heldUntil = now() + (options.atLeastMs ?? 0);
+  }
+
+  /** Resolves when the lock has really been released. Read it before the release, which an ordinary block need not do. */
+  get released(): Promise<void> {
+    return (this.#released ??= new Promise((resolve) => (this.#onReleased = resolve)));
   }
 
   get #isKept(): boolean {
@@ -80,7 +83,9 @@ export class Block {
     const canKeep =
       held.isDelivered && held.locks[0].mode === "exclusive" && !(endsWithBlock || isTerm || lender);
     const around = [...this.#around, ...enclosing(Transaction)].filter((it) => it.wroteAt >= this.#begunAt);
-    [this.endedAt, this.hasFailed] = [stamp(), hasFailed];
+    this.hasFailed = hasFailed;
+    if (around.length + held.writers.size === 0) return this.#release();
+    this.endedAt = stamp();
     for (const transaction of new Set([...held.writers, ...around])) {
       // The release makes the lock's own fence roll back, which is right after a failure.
       const isRefused = transaction.isOpen && transaction.locks.includes(held);
@@ -108,7 +113,9 @@ export class Block {
 
   #release(): Promise<void> {
     this.#timer?.clear();
-    return this.held.release(this.hasFailed).then(this.#onReleased);
+    const released = this.held.release(this.hasFailed);
+    this.#onReleased?.(released);
+    return released;
   }
 
   #checkLater(): void {

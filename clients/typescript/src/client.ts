@@ -219,7 +219,7 @@ export class Client implements AsyncDisposable {
         const run = async (lease: JobLease) => {
           try {
             const result = await work(lease);
-            void (await rejectedIn(result));
+            await rejectedIn(result);
             return result;
           } finally {
             held.wasStopped = isCancelled(held, options);
@@ -388,19 +388,17 @@ export class Client implements AsyncDisposable {
 
   #acquire(names: Names, options: AnyOptions): Promise<Block> {
     const isList = Array.isArray(names);
-    const list = [names].flat();
-    for (const name of isList ? (names as unknown[]) : [names]) this.#checkName(name);
+    const list = (isList ? names : [names]) as string[];
+    for (const name of list) this.#checkName(name);
     checkOptions(options, isList ? RULES.mutex : RULES.lock);
     const { members } = options;
     if (members) checkOptions(options, RULES.pool);
     for (const member of members ?? []) this.#checks?.name(member);
     const native = isList || members ? this.#native(isList ? "an array of names" : "a pool") : undefined;
-    const request = async (wanted: string[], terms: Terms) => {
+    const request = (wanted: string[], terms: Terms) => {
       const what = members ? { kind: "pool", names: list, members } : { kind: "all", names: wanted };
-      return this.#hold(
-        await (native?.lock(what, terms) ?? this.#backend.acquire(names as string, terms)),
-        options,
-      );
+      const call = native?.lock(what, terms) ?? this.#backend.acquire(names as string, terms);
+      return call.then((grant) => this.#hold(grant, options));
     };
     const mutexes = members?.map((member) => `${list.join()}/${member}`) ?? list;
     const reentry = (options.of ?? options.permits) ? undefined : this.#reentry(mutexes, options);
@@ -451,18 +449,18 @@ export class Client implements AsyncDisposable {
       stop.throwIfAborted();
       held.check();
       const lease = build();
-      const { result, rejected } = await runInside(held, async () => {
+      const result = await runInside(held, () => {
         held.isDelivered = true;
-        const result = await work(lease);
-        const settled = rejectedIn(result);
-        return { result, rejected: settled ? await settled : [] };
+        return work(lease);
       });
+      const settled = rejectedIn(result);
+      const rejected = settled && (await settled);
       const refusal = this.#checks?.result(result, held);
       if (refusal) throw refusal;
-      await block.end(rejected.length > 0);
+      await block.end(!!rejected?.size);
       const loss = held.loss();
       if (loss) throw loss;
-      return rejected.length > 0 ? withUnhandled(result, new Set(rejected)) : result;
+      return rejected?.size ? withUnhandled(result, rejected) : result;
     } catch (error) {
       await block.end(true);
       const loss = held.loss();

@@ -16,7 +16,8 @@ export function isRunning(value: unknown): value is Promise<unknown> {
 }
 
 /** Waits until the promises in `result` have settled, and returns the rejected ones, or `undefined` if there is no promise. */
-export function rejectedIn(result: unknown): Promise<Promise<unknown>[]> | undefined {
+export function rejectedIn(result: unknown): Promise<Set<Promise<unknown>>> | undefined {
+  if (!isArray(result)) return undefined;
   const promises: Promise<unknown>[] = [];
   const search = (value: unknown, depth: number) => {
     if (isRunning(value)) promises.push(value);
@@ -24,8 +25,8 @@ export function rejectedIn(result: unknown): Promise<Promise<unknown>[]> | undef
   };
   search(result, DEPTH_MAX);
   if (promises.length === 0) return undefined;
-  return Promise.allSettled(promises).then((ends) =>
-    promises.filter((_, nth) => ends[nth]?.status === "rejected"),
+  return Promise.allSettled(promises).then(
+    (ends) => new Set(promises.filter((_, nth) => ends[nth]?.status === "rejected")),
   );
 }
 

@@ -403,7 +403,7 @@ test("fences", async (t) => {
       await consume(message, () => answers.push("again"));
       process.stdout.write(answers.join(), () => process.exit());`;
     // This server's role is `leasehold`, so a schema of that name would come first in the pool's `search_path`.
-    const program = evaluate(t, transformSync(code, { loader: "ts" }).code, {
+    const program = evaluate(t, transformSync(code, { loader: "ts", target: "node20" }).code, {
       LEASEHOLD_ENGINE: `${postgres.url}?schema=locks`,
       DATABASE_URL: postgres.url,
       REDIS_URL: redisServer.url,

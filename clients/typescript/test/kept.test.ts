@@ -65,7 +65,7 @@ test("kept locks", async (t) => {
           const { rows } = await tx.query<{ sold: number }>("SELECT sold FROM stock");
           await tx.query("UPDATE stock SET sold = $1", [Number(rows[0]?.sold) + 1]);
         });
-      const order = () => transaction((tx) => Promise.all([tx, tx, tx].map(sell)).then(() => sleep(20)));
+      const order = () => transaction((tx) => Promise.all([tx, tx, tx].map(sell)).then(() => sleep(200)));
       await Promise.all(Array.from({ length: 6 }, order));
       assert.deepEqual((await pool.query("SELECT sold FROM stock")).rows, [{ sold: 18 }]);
       await service.assertFree("stock");
@@ -247,7 +247,7 @@ test("kept locks", async (t) => {
   });
 
   await t.test("a fence waits for an array of promises, and rolls back if one fails", async () => {
-    void (await transaction((tx) => [1, 2].map((ms) => sleep(ms).then(() => tx.query(WRITE)))));
+    await Promise.all(await transaction((tx) => [1, 2].map((ms) => sleep(ms).then(() => tx.query(WRITE)))));
     await assert.rejects(
       transaction((tx) => [tx.query(WRITE), fail()]),
       SOLD_OUT,

@@ -68,7 +68,7 @@ test("a rejection in an array fails the job and stays unhandled, and a lazy quer
       assert.fail("started");
     }
   }
-  void (await locks.withLock("b", () => [new Query(String)]));
+  assert.equal((await locks.withLock("b", () => [new Query(String)])).length, 1);
   const code = `new (await import("leasehold")).Client({ url: "memory:" }).withLock("a", () => [Promise.reject(new Error())])`;
   assert.equal(await evaluate(t, code).ended, 1);
 });

@@ -84,9 +84,7 @@ export async function pg<T>(
       transaction.run(async (tx) => {
         const result = await work(tx);
         // If the work has returned an array of promises, a failure among them must prevent the commit.
-        await (
-          await rejectedIn(result)
-        )?.[0];
+        await Promise.all((await rejectedIn(result)) ?? []);
         return result;
       }),
     );

@@ -13,13 +13,16 @@ import { evaluate, startServer } from "../support/native.js";
 import { defer, eventually, freePort } from "../support/process.js";
 import { aborted, CHECKOUT, client, LONG, Service } from "../support/service.js";
 
-const on = (kind: string, isReleased = false) => async (t: TestContext) => {
-  const { url, stop } = await startServer(kind);
-  defer(t, stop);
-  const binary =
-    isReleased ? execFileSync(join(CHECKOUT, ".ci/released"), { encoding: "utf8" }).trim() : undefined;
-  return Service.start(t, { engine: url, binary });
-};
+const on =
+  (kind: string, isReleased = false) =>
+  async (t: TestContext) => {
+    const { url, stop } = await startServer(kind);
+    defer(t, stop);
+    const binary = isReleased
+      ? execFileSync(join(CHECKOUT, ".ci/released"), { encoding: "utf8" }).trim()
+      : undefined;
+    return Service.start(t, { engine: url, binary });
+  };
 
 testBursts("Redis", 2000, on("redis"));
 testBursts("etcd", 100, on("etcd"));

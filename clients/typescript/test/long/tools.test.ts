@@ -24,7 +24,7 @@ const FILES = {
       jest.advanceTimersByTime(1e8);
       await sleep(3300);
       expect([renewed.signal.aborted, limited.signal.aborted]).toEqual([false, true]);
-      await locks.close();
+      await Promise.all([renewed.release(), locks.close()]);
     }, 60000);`,
   "freed.test.js": `const { Client, TestEngine } = require("leasehold");
     const kept = new Client({ url: process.env.ENGINE, onWarning() {} });
