@@ -84,7 +84,7 @@ export async function pg<T>(
       transaction.run(async (tx) => {
         const result = await work(tx);
         // If the work has returned an array of promises, a failure among them must prevent the commit.
-        await Promise.all((await rejectedIn(result)) ?? []);
+        for (const failure of (await rejectedIn(result)) ?? []) await failure;
         return result;
       }),
     );
