@@ -17,7 +17,7 @@ _MYSQL_DEADLOCK = 1213
 _VERB = re.compile(r"(?:[\s(]|/\*.*?\*/|--[^\n]*)*(\w*)", re.S)
 _READS = {"SHOW", "SET", "RESET", "PRAGMA", "DESCRIBE", "DESC", "USE", "BEGIN", "START", "FETCH", "CLOSE", ""}
 _QUERIES = {"SELECT", "WITH", "VALUES", "TABLE", "EXPLAIN", "DECLARE"}
-_CHANGE = re.compile(r"\b(?:INTO(?! @)|(?<!FOR )(?<!KEY )UPDATE\s|DELETE\s+FROM)|;\s*\w", re.I)
+_CHANGE = re.compile(r"\b(?:INTO\b(?! @)|(?<!FOR )(?<!KEY )UPDATE\s|DELETE\s+FROM)|;\s*\w", re.I)
 _CALL = re.compile(r"""\s*SELECT\b(?:(?!.*\bFROM\b).*[\w"`]\(|[\s\w,.*"]*\bFROM\s+[\w."]+\()""", re.I | re.S)
 # Applications call these to set a transaction up or to read, for example in a listener of each BEGIN.
 _BUILT_IN = re.compile(
@@ -49,6 +49,8 @@ class Transaction:
     """
 
     is_aborted = False
+    # Whether an application can drop it without ending it.
+    may_be_abandoned = False
 
     def __init__(self, handle: Any) -> None:
         # The reference is weak, so that an abandoned session is collected and its locks are released.

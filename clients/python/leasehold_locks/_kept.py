@@ -5,7 +5,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from weakref import ref
 
-from . import _checks, _closing, _native, _progress
+from . import _abandoned, _checks, _closing, _native, _progress
 from ._arguments import Terms
 from ._errors import Lost
 from ._progress import Work
@@ -90,6 +90,9 @@ def keep(guard: Any, exception: BaseException | None) -> bool:
     work.kept, work.is_undone, guard._is_kept = Kept(guard, exception), False, True
     # Another thread may have ended the last transaction meanwhile.
     settle(work)
+    for transaction in work.transactions.copy():
+        if transaction.may_be_abandoned:
+            _abandoned.watch(transaction)
     return True
 
 
@@ -195,6 +198,9 @@ class Tracker:
         return _native.Request(*arguments, tracker)
 
     def _skip_or_refuse(self, work: Work, task: object) -> _native.Call | None:
+        if (kept := work.kept) and kept.has_failed:
+            # The failed run may have dropped its session.
+            _abandoned.collect()
         if not (kept := work.kept):
             return None
         kept.share().undo()

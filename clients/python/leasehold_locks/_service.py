@@ -89,6 +89,19 @@ def repeat(work: Callable[[], object]) -> None:
         _threads.add(_start_thread(_repeat, work))
 
 
+def later(seconds: float, work: Callable[[], object]) -> None:
+    """Runs `work` once in the background. The delay must be shorter than the exit handler's wait."""
+
+    def run(_: None) -> None:
+        _green.original("time", "sleep")(seconds)
+        if not _green.spawn(work):
+            work()
+        _threads.discard(thread)
+
+    with suppress(RuntimeError):
+        _threads.add(thread := _start_thread(run, None))
+
+
 def start() -> None:
     """Starts the threads. The native module calls this once in each process."""
     global _started_in

@@ -41,6 +41,7 @@ class OfConnection(_commits.Transaction):
     """It wraps its connection's private methods, because no event follows a connection's commit."""
 
     wait = staticmethod(wait)
+    may_be_abandoned = True
 
     @staticmethod
     def hook(handle: Any) -> None:
@@ -78,12 +79,12 @@ class OfSession(_commits.Transaction):
     """Its writes are the session's pending changes. A flush passes their locks on to the connections."""
 
     wait = staticmethod(wait)
+    may_be_abandoned = True
 
     @staticmethod
     def hook(handle: Any) -> None:
         from sqlalchemy import event
 
-        event.listen(handle, "before_commit", _before_commit)
         event.listen(handle, "after_commit", _after_commit)
         event.listen(handle, "after_transaction_end", _after_end)
 
@@ -128,13 +129,6 @@ def share(source: _commits.Transaction, target: _commits.Transaction) -> None:
     target.locks |= source.locks
     for transactions in source.guards.values():
         transactions.add(target)
-
-
-def _before_commit(session: Any) -> None:
-    if (transaction := vars(session).get(STATE)) and transaction.guards:
-        # Otherwise the commit would flush after the check, and the lock could be lost while that flush waits.
-        session.flush()
-        transaction.check()
 
 
 def _after_commit(session: Any) -> None:
@@ -202,16 +196,27 @@ def _follow(connection: Any, sql: str, run: Callable[[], Any]) -> Any:
 def _note_change(session: Any) -> None:
     if under := _progress.current():
         _stale.note_use(session, under)
-        # Changes during a flush are sent by that flush, or by the commit's next one.
-        if not session._flushing:
-            OfSession.of(session).write(under)
+        OfSession.of(session).write(under)
 
 
 def _flush(flush: Callable[..., None], session: Any, *args: Any, **kwargs: Any) -> None:
     pending: OfSession | None = vars(session).get(STATE)
-    if not pending and not _progress.works.get():
-        return flush(session, *args, **kwargs)
     changed = tuple(pending.works) if pending else ()
+    if pending or _progress.works.get():
+        _flush_under(changed, session, partial(flush, session, *args, **kwargs))
+    else:
+        flush(session, *args, **kwargs)
+    if pending := vars(session).get(STATE):
+        # A listener of the flush may have made a change under a lock of its own.
+        for work in [work for work in pending.works if work.kept and work not in changed]:
+            for connection, *_ in getattr(session.get_transaction(), "_connections", {}).values():
+                if _will_commit_later(connection):
+                    OfConnection.of(connection).adopt(work)
+        if session._is_clean():
+            pending.flushed()
+
+
+def _flush_under(changed: tuple[Work, ...], session: Any, flush: Callable[[], None]) -> None:
     outer, token = _progress.works.get(), _flushing.set(changed)
     # The changes may have been made in another context, such as that of another call in FastAPI's pool.
     added = [work for work in changed if work not in outer]
@@ -219,13 +224,10 @@ def _flush(flush: Callable[..., None], session: Any, *args: Any, **kwargs: Any) 
     try:
         if under := _progress.current():
             _stale.refuse_overwrites(session, under)
-        flush(session, *args, **kwargs)
+        flush()
     finally:
         _flushing.reset(token)
         _progress.works.set(tuple(work for work in _progress.works.get() if work not in added))
-    if pending and session._is_clean():
-        pending.flushed()
-    return None
 
 
 def _begin(begin: Callable[..., Any], handle: Any, *args: Any, **kwargs: Any) -> Any:

@@ -109,7 +109,9 @@ def _refusal(guard: object, callee: FrameType) -> Exception | None:
         if use == "dropped" and code.co_name == "<module>":
             frame.f_globals.setdefault("_leasehold_guards", []).append(guard)
             break
-        if use != "returned" and _checks.mode() != "off":
+        if use != "returned":
+            if _checks.mode() == "off":
+                break
             return RuntimeError(
                 f"{code.co_filename}:{frame.f_lineno} does not store the guard from {method}(), so the lock "
                 f"would end at once; write `guard = lock.{method}(...)` and release it after the work, use "

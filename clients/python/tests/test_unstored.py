@@ -105,3 +105,15 @@ def test_the_top_level_keeps_its_guard_until_the_exit(url: str, locks: lh.Client
     """
     assert run(url, code).split() == ["True", "refused", "refused"]
     assert is_free(locks.mutex("a"))
+
+
+def test_without_checks_the_top_level_keeps_no_guard_of_a_function(url: str) -> None:
+    code = """
+        def work():
+            if locks.mutex("a").acquire(timeout=0):
+                print("worked")
+        work()
+        locks.mutex("a").acquire().release()
+    """
+    before = "import os, warnings; os.environ['LEASEHOLD_CHECKS'] = 'off'; warnings.simplefilter('ignore')"
+    assert run(url, code, before=before) == "worked"

@@ -4,11 +4,15 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
+from sqlalchemy import event
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
 from .. import _asyncio, _native
+from .._commits import STATE
 from .._sqlalchemy_hooks import OfSession, of_connections, share, wait
 from ._guards import add, find, old_snapshot, remove, request_of
+
+_LISTENS = f"{STATE}_listens"
 
 
 def acquire(lock: object, session: Any) -> object:
@@ -31,6 +35,9 @@ def acquire(lock: object, session: Any) -> object:
 def _acquire(session: Session, request: _native.Request, start: Callable[[], _native.Call]) -> object:
     transaction = session.get_transaction() or session.begin()
     own = OfSession.of(session)
+    if not vars(session).get(_LISTENS):
+        event.listen(session, "before_commit", _before_commit)
+        vars(session)[_LISTENS] = True
     if (guard := find(own, request)) is None:
         outers = own.outer(transaction)
         for outer in outers:
@@ -55,6 +62,13 @@ def _acquire(session: Session, request: _native.Request, start: Callable[[], _na
                     remove(each, guard)
             raise
     return guard
+
+
+def _before_commit(session: Session) -> None:
+    if (transaction := vars(session).get(STATE)) and transaction.guards:
+        # Otherwise the commit would flush after the check, and the lock could be lost while that flush waits.
+        session.flush()
+        transaction.check()
 
 
 def _refuse_old_snapshot(transaction: SessionTransaction) -> None:

@@ -17,7 +17,7 @@ from databases import django_alias, engine, for_sqlalchemy, sql
 from django.db import connections
 from django.db.transaction import atomic
 from orms import in_django
-from sqlalchemy import Column, Integer, Table, select, text
+from sqlalchemy import Column, Integer, Table, event, select, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, registry
 from sqlalchemy.pool import NullPool
@@ -303,6 +303,60 @@ def test_pending_changes_count(database: str, row: Any, locks: lh.Client, change
 
 
 @on_sqlite
+@pytest.mark.parametrize("flushes", [False, True])
+def test_an_idle_process_frees_the_lock_of_an_abandoned_session(
+    database: str, row: Any, locks: lh.Client, flushes: bool
+) -> None:
+    @locks.exclusive("job", once_for="{n}")
+    def job(n: int, fails: bool) -> None:
+        session = Session(bind)
+        session.add(row(n=n))
+        if flushes:
+            session.flush()
+        if fails:
+            raise KeyError
+        session.commit()
+
+    bind, thresholds = engine(database, connect_args={"check_same_thread": False}), gc.get_threshold()
+    gc.set_threshold(0)
+    try:
+        with suppress(KeyError):
+            job(1, fails=True)
+        job(1, fails=False)
+        with suppress(KeyError):
+            job(2, fails=True)
+        eventually(lambda: not held(locks))
+    finally:
+        gc.set_threshold(*thresholds)
+    assert ends(locks) == ["failed", "succeeded", "failed"]
+
+
+@on_sqlite
+def test_a_lock_in_a_listener_of_the_flush_is_kept(database: str, row: Any, locks: lh.Client) -> None:
+    @event.listens_for(row, "before_insert")
+    def number(_mapper: object, connection: Any, target: Any) -> None:
+        with locks.mutex("m").lock(0):
+            target.n = max(connection.scalars(select(row.n))) + 1
+
+    with Session(engine(database)) as session:
+        session.add(row())
+        session.flush()
+        with session.begin_nested():
+            pass
+        assert held(locks) == ["m"]
+        session.commit()
+        assert held(locks) == []
+
+
+@on_sqlite
+def test_a_sessions_own_listener_makes_the_first_change(database: str, row: Any, locks: lh.Client) -> None:
+    with Session(engine(database)) as session, locks.mutex("m").lock():
+        event.listen(session, "before_commit", lambda _: session.add(row(n=1)))
+        session.commit()
+        assert session.get(row, 1)
+
+
+@on_sqlite
 def test_a_commit_inside_the_block_keeps_nothing(database: str, row: Any, locks: lh.Client) -> None:
     with Session(engine(database)) as session:
         with locks.mutex("m").lock():
@@ -458,6 +512,7 @@ def test_which_statements_write() -> None:
         assert classify(statement) == "WRITE", statement
     for statement in (
         "SELECT 1;",
+        "SELECT t.intolerance FROM t",
         'SELECT count(*), "t"."update" FROM "t" WHERE (n IN (1, 2)) FOR NO KEY UPDATE NOWAIT',
         "(SELECT n FROM t) UNION (SELECT max(n) FROM t)",
         "WITH x AS (SELECT n FROM t FOR UPDATE ) SELECT EXISTS(SELECT 1 FROM x)",
