@@ -79,7 +79,7 @@ public final class Fence {
     Arguments.required("the work", work);
     T result = null;
     boolean hasCommitted = false;
-    var locks = new Transaction(Transaction.Kind.WRITING, true);
+    var locks = new Transaction(Transaction.Kind.WRITING, () -> true);
     try (Connection connection = source.getConnection()) {
       boolean autoCommit = requireIdle(connection);
       connection.setAutoCommit(false);

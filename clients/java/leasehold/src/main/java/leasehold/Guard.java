@@ -81,9 +81,7 @@ public final class Guard extends Lease implements AutoCloseable {
     this.around = around;
     stopsAtShutdown = watchesStops() && !Client.isShuttingDown();
     stopWatchingEntities =
-        isExclusive() && !held.get("reentered").isTrue()
-            ? TransactionViews.current().watchEntities()
-            : () -> {};
+        isExclusive() && !isReentry() ? TransactionViews.current().watchEntities() : () -> {};
     holds().forEach(Hold::beginUse);
     open();
   }
@@ -489,7 +487,12 @@ public final class Guard extends Lease implements AutoCloseable {
   }
 
   private boolean isExclusive() {
-    return guardsData() && !isShared();
+    return !request.kind().equals("permits") && !isShared();
+  }
+
+  /** Whether it has only entered holds that other guards have acquired. */
+  boolean isReentry() {
+    return held.get("reentered").isTrue();
   }
 
   boolean guardsData() {

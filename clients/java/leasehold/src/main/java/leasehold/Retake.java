@@ -17,8 +17,11 @@ final class Retake {
       Request request, List<Transaction> active, boolean hasHolder, Work<Json, Json, E> send)
       throws E {
     List<Transaction> open = ThreadTransactions.current().open;
-    if (open.isEmpty() || !request.guardsData()) {
+    if (open.isEmpty() || request.kind().equals("permits")) {
       return null;
+    }
+    if (request.kind().equals("pool")) {
+      return anyMember(request, active, send);
     }
     Map<String, Hold> holds = new HashMap<>();
     for (String name : request.names()) {
@@ -99,6 +102,25 @@ final class Retake {
         results.forEach(Calls::undo);
       }
     }
+  }
+
+  /** Re-enters a kept member of the pool that is not in use, or else returns null. */
+  private static <E extends Exception> Request.@Nullable Reply anyMember(
+      Request request, List<Transaction> active, Work<Json, Json, E> send) throws E {
+    for (String member : request.spec().get("members").list(Json::text)) {
+      String name = request.names().get(0) + "/" + member;
+      for (Transaction transaction : active) {
+        Guard kept = transaction.kept(request.client(), name);
+        if (kept != null && !kept.hold(name).isInUse() && !kept.outlasts(request)) {
+          Request mutex =
+              request.with(
+                  "kind", "mutex", "names", List.of(name), "members", null, "reentrant", true);
+          Json result = send.apply(mutex.message(kept.hold(name).owner)).with("member", member);
+          return new Request.Reply(request, result, kept.hold(name), Map.of(), active);
+        }
+      }
+    }
+    return null;
   }
 
   /** Asks the engine whether the call is for the occurrence that the transaction has run. */

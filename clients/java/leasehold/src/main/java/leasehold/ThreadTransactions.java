@@ -20,7 +20,7 @@ final class ThreadTransactions {
     return CURRENT.get();
   }
 
-  /** The transactions in which this thread can write now: its framework's, and its fences'. */
+  /** The transactions in which this thread can write now. */
   static List<Transaction> active() {
     Transaction managed = TransactionViews.current().current().orElse(null);
     List<Transaction> open = current().open;
@@ -28,7 +28,7 @@ final class ThreadTransactions {
       return List.of();
     }
     List<Transaction> active = new ArrayList<>(open);
-    active.removeIf(each -> each != managed && !each.isFence);
+    active.removeIf(each -> each != managed && !each.isAttached.getAsBoolean());
     return active;
   }
 

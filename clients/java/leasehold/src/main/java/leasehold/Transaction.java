@@ -7,6 +7,7 @@ import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.BooleanSupplier;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -21,7 +22,7 @@ public final class Transaction {
   /** The transactions that have kept locks, and have not begun to commit. */
   private static final Set<Transaction> KEEPING = ConcurrentHashMap.newKeySet();
 
-  final boolean isFence;
+  final BooleanSupplier isAttached;
   final long begunNanos = System.nanoTime();
   private final Kind kind;
   private final ThreadTransactions thread = ThreadTransactions.current();
@@ -35,14 +36,14 @@ public final class Transaction {
   private volatile State state = State.OPEN;
   private @Nullable GivenUp givenUp;
 
-  /** Notes that the calling thread has begun a transaction. */
-  public Transaction(Kind kind) {
-    this(kind, false);
-  }
-
-  Transaction(Kind kind, boolean isFence) {
+  /**
+   * Notes that the calling thread has begun a transaction. While it is not the {@linkplain
+   * Transactions#current current} one, {@code isAttached} tells whether the thread can still write
+   * in it, as it can inside a transaction on another database.
+   */
+  public Transaction(Kind kind, BooleanSupplier isAttached) {
     this.kind = kind;
-    this.isFence = isFence;
+    this.isAttached = isAttached;
     if (kind != Kind.READ_ONLY) {
       thread.open.add(this);
     }
@@ -148,7 +149,7 @@ public final class Transaction {
   synchronized boolean keep(Guard guard) {
     if (kind != Kind.WRITING
         || !isOpen()
-        || guard.names().stream().allMatch(name -> has(guard, name))) {
+        || guard.isReentry() && guard.names().stream().allMatch(name -> has(guard, name))) {
       return false;
     }
     if (givenUp != null) {

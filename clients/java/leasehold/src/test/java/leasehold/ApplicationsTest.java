@@ -23,7 +23,7 @@ class ApplicationsTest extends WithEngine {
     public void accept(String command, Object argument) {
       switch (command) {
         case "install" -> Transactions.install(this);
-        case "begin" -> open = new Transaction(Transaction.Kind.WRITING);
+        case "begin" -> open = new Transaction(Transaction.Kind.WRITING, () -> false);
         case "lock" -> ((Mutex) argument).untilCommit().tryAcquire().orElseThrow();
         case "run" -> ((Runnable) argument).run();
         case "commit" -> {

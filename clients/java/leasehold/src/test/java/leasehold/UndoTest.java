@@ -19,7 +19,7 @@ class UndoTest extends WithEngine {
   private static final Duration DAY = Duration.ofDays(1);
 
   private final Error failure = new Error("the view has failed");
-  private final Transaction transaction = new Transaction(Transaction.Kind.WRITING);
+  private final Transaction transaction = new Transaction(Transaction.Kind.WRITING, () -> false);
   private final List<Runnable> ends = new ArrayList<>();
   private volatile String failing = "";
   private volatile boolean isOpen = true;

@@ -13,6 +13,7 @@ import java.util.Date;
 import java.util.List;
 import java.util.Objects;
 import java.util.stream.Collectors;
+import java.util.stream.Stream;
 import org.hibernate.Session;
 import org.hibernate.SessionBuilder;
 import org.hibernate.SessionFactory;
@@ -28,6 +29,9 @@ import org.hibernate.type.ComponentType;
 import org.hibernate.type.ManyToOneType;
 import org.hibernate.type.Type;
 import org.jspecify.annotations.Nullable;
+import org.springframework.boot.json.JsonParseException;
+import org.springframework.boot.json.JsonParser;
+import org.springframework.boot.json.JsonParserFactory;
 
 /** Compares the state with which an entity was loaded to its row, before an update. */
 final class RowComparison {
@@ -136,8 +140,8 @@ final class RowComparison {
   }
 
   /**
-   * Whether a column may have rounded or padded a value in this way. After the session has written
-   * an entity, its state has the values that were sent.
+   * Whether a column may have rounded, padded or reformatted a value in this way. After the session
+   * has written an entity, its state has the values that were sent.
    */
   private static boolean isStoredAs(@Nullable Object sent, @Nullable Object stored) {
     if (sent instanceof BigDecimal exact && stored instanceof BigDecimal rounded) {
@@ -148,10 +152,11 @@ final class RowComparison {
       float single = exact.floatValue();
       return rounded.equals(exact)
           || rounded == single
-          || rounded == Double.parseDouble(Float.toString(single));
+          || rounded == Double.parseDouble(Float.toString(single))
+          || isDecimal(exact, rounded);
     }
     if (sent instanceof String text && stored instanceof String padded) {
-      return text.stripTrailing().equals(padded.stripTrailing());
+      return text.stripTrailing().equals(padded.stripTrailing()) || isSameJson(text, padded);
     }
     if (toTemporal(sent) instanceof Temporal exact
         && toTemporal(stored) instanceof Temporal rounded
@@ -163,6 +168,28 @@ final class RowComparison {
       return Duration.between(exact, rounded).abs().compareTo(Duration.ofNanos(unit)) < 0;
     }
     return Objects.deepEquals(sent, stored);
+  }
+
+  /** A double does not show its column's scale, so this assumes at least two places. */
+  private static boolean isDecimal(double exact, double rounded) {
+    if (!Double.isFinite(exact) || !Double.isFinite(rounded)) {
+      return false;
+    }
+    BigDecimal stored = BigDecimal.valueOf(rounded);
+    return isStoredAs(BigDecimal.valueOf(exact), stored.setScale(Math.max(stored.scale(), 2)));
+  }
+
+  /** A JSON column changes the spaces, and the order of keys. */
+  private static boolean isSameJson(String sent, String stored) {
+    if (!Stream.of(sent, stored).allMatch(text -> text.matches("(?s)\\s*[\\[{].*[]}]\\s*"))) {
+      return false;
+    }
+    try {
+      JsonParser parser = JsonParserFactory.getJsonParser();
+      return parser.parseList("[" + sent + "]").equals(parser.parseList("[" + stored + "]"));
+    } catch (JsonParseException e) {
+      return false;
+    }
   }
 
   private static @Nullable Object toTemporal(@Nullable Object value) {

@@ -1,5 +1,8 @@
 package leasehold.spring;
 
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
 import java.util.Optional;
 import java.util.stream.Stream;
 import leasehold.Transaction;
@@ -8,6 +11,7 @@ import org.jspecify.annotations.Nullable;
 import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionExecutionListener;
 import org.springframework.transaction.TransactionStatus;
+import org.springframework.transaction.support.ResourceHolderSupport;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.util.ClassUtils;
@@ -115,17 +119,40 @@ final class SpringTransactions implements Transactions, TransactionExecutionList
     final boolean isTest;
     private final Transaction locks;
 
+    /** The connections and sessions with which it began, by their keys. */
+    private final List<Map.Entry<Object, Object>> resources = new ArrayList<>();
+
     /** Null if the transaction manager is not a bean, and so has no listener. */
     private final @Nullable TransactionExecution execution;
 
     private State(@Nullable TransactionExecution execution, boolean isTest) {
       this.execution = execution;
       this.isTest = isTest;
+      TransactionSynchronizationManager.getResourceMap()
+          .forEach(
+              (key, resource) -> {
+                if (resource instanceof ResourceHolderSupport holder
+                    && holder.isSynchronizedWithTransaction()) {
+                  resources.add(Map.entry(key, holder));
+                }
+              });
       locks =
           new Transaction(
               TransactionSynchronizationManager.isCurrentTransactionReadOnly()
                   ? Transaction.Kind.READ_ONLY
-                  : isTest ? Transaction.Kind.TEST : Transaction.Kind.WRITING);
+                  : isTest ? Transaction.Kind.TEST : Transaction.Kind.WRITING,
+              this::isAttached);
+    }
+
+    /**
+     * Another manager's transaction suspends only this one's callbacks. Its connection stays bound
+     * to the thread, and takes writes.
+     */
+    private boolean isAttached() {
+      Map<Object, Object> bound = TransactionSynchronizationManager.getResourceMap();
+      return isOpen
+          && !resources.isEmpty()
+          && resources.stream().allMatch(each -> bound.get(each.getKey()) == each.getValue());
     }
 
     @Override

@@ -19,14 +19,17 @@ import java.io.Serializable;
 import java.math.BigDecimal;
 import java.time.Instant;
 import java.util.List;
+import java.util.concurrent.locks.Lock;
 import java.util.function.Consumer;
+import java.util.stream.IntStream;
 import javax.sql.DataSource;
 import leasehold.Client;
-import leasehold.Guard;
 import leasehold.Mutex;
 import leasehold.support.Database;
 import leasehold.support.Warnings;
 import org.hibernate.annotations.DynamicUpdate;
+import org.hibernate.annotations.JdbcTypeCode;
+import org.hibernate.type.SqlTypes;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.jdbc.core.JdbcTemplate;
@@ -56,12 +59,13 @@ class EntitiesTest {
     database.execute(
         "CREATE TABLE item (id int PRIMARY KEY, sold int, price numeric(6, 2), seen timestamp(0)"
             + " NULL, code char(8), settings text, width int, counter_id int, kind text, data"
-            + " text)",
+            + " text, weight numeric(6, 2), tags "
+            + (kind.equals("postgres") ? "jsonb)" : "json)"),
         "CREATE TABLE line (a int, b int, sold int)",
         "INSERT INTO line VALUES (1, 1, 0)",
         "CREATE TABLE counter (id int PRIMARY KEY, sold int, views int)",
         "INSERT INTO counter VALUES (1, 0, 0), (2, 0, 0)",
-        "INSERT INTO item VALUES (1, 0, 1, NULL, 'a', 'dark', 1, 1, 'A', 'x')");
+        "INSERT INTO item VALUES (1, 0, 1, NULL, 'a', 'dark', 1, 1, 'A', 'x', 1, '[1, 2]')");
     DataSource source = new DriverManagerDataSource(database.url(), database.user(), "");
     var bean = new LocalContainerEntityManagerFactoryBean();
     bean.setDataSource(source);
@@ -81,7 +85,8 @@ class EntitiesTest {
                 transaction = new TransactionTemplate(context.getBean(JpaTransactionManager.class));
                 mutex = context.getBean(Client.class).mutex("a");
                 changedColumnsAreRefused();
-                anEarlierReadInTheTransactionIsRefused();
+                anEarlierReadInTheTransactionIsRefused(1);
+                anEarlierReadInTheTransactionIsRefused(2);
                 otherChangesPass();
                 roundedValuesPass();
               });
@@ -96,6 +101,8 @@ class EntitiesTest {
             "price = 1.01",
             "settings = 'light'",
             "width = 2",
+            "weight = 1.01",
+            "tags = '[2, 1]'",
             "counter_id = 2",
             "counter_id = NULL",
             "kind = 'B'")) {
@@ -114,7 +121,8 @@ class EntitiesTest {
         .isInstanceOf(ObjectOptimisticLockingFailureException.class);
   }
 
-  private void anEarlierReadInTheTransactionIsRefused() {
+  private void anEarlierReadInTheTransactionIsRefused(int entries) {
+    Lock lock = mutex.asLock();
     assertThatThrownBy(
             () ->
                 transaction.executeWithoutResult(
@@ -122,11 +130,10 @@ class EntitiesTest {
                       Counter counter = entities.find(Counter.class, 1);
                       new JdbcTemplate(
                               new DriverManagerDataSource(database.url(), database.user(), ""))
-                          .execute("UPDATE counter SET sold = 7");
-                      try (Guard guard = mutex.tryAcquire().orElseThrow()) {
-                        guard.check();
-                        counter.sold++;
-                      }
+                          .execute("UPDATE counter SET sold = " + (5 + entries));
+                      IntStream.range(0, entries).forEach(i -> lock.lock());
+                      counter.sold++;
+                      IntStream.range(0, entries).forEach(i -> lock.unlock());
                     }))
         .isInstanceOf(ObjectOptimisticLockingFailureException.class);
   }
@@ -153,6 +160,8 @@ class EntitiesTest {
     item.price = new BigDecimal("1.005");
     item.seen = Instant.parse("2026-01-01T00:00:00.654321987Z");
     item.code = "b";
+    item.weight = 1.0 / 3;
+    item.tags = "{\"size\":1,\"a\":[1,2]}";
     try (EntityManager open = factory.createEntityManager()) {
       TransactionSynchronizationManager.bindResource(factory, new EntityManagerHolder(open));
       transaction.executeWithoutResult(status -> entities.persist(item));
@@ -182,6 +191,10 @@ class EntitiesTest {
     BigDecimal price;
     Instant seen;
     String code;
+    double weight;
+
+    @JdbcTypeCode(SqlTypes.JSON)
+    String tags;
 
     @Enumerated(EnumType.STRING)
     Kind kind;

@@ -36,6 +36,7 @@ import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Import;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
+import org.springframework.jdbc.datasource.DelegatingDataSource;
 import org.springframework.test.annotation.DirtiesContext;
 import org.springframework.test.context.ContextConfiguration;
 import org.springframework.test.context.TestContextManager;
@@ -183,6 +184,63 @@ class KeptLocksTest {
                 mutex.run(Guard::check);
               });
     }
+  }
+
+  @Test
+  void aPoolsMemberIsKeptAndTakenAgain() throws Throwable {
+    var accounts = client.pool("accounts", List.of("x", "y"));
+    shop.plain(
+        () -> {
+          String first = accounts.call(Guard::member);
+          assertThat(isLocked("accounts/" + first)).isTrue();
+          for (int i = 0; i < 3; i++) {
+            accounts.run(
+                guard -> {
+                  assertThat(guard.member()).isIn("x", "y");
+                  assertThat(guard.name()).isEqualTo("accounts/" + guard.member());
+                  accounts.run(
+                      inner -> {
+                        assertThat(inner.member()).isNotEqualTo(guard.member());
+                        assertThat(accounts.tryAcquire()).isEmpty();
+                      });
+                });
+          }
+          assertThat(other.inspect("")).hasSize(2);
+        });
+  }
+
+  @Test
+  void anotherManagersTransactionDoesNotSuspendTheOuterOne() throws Throwable {
+    var second =
+        new TransactionTemplate(new DataSourceTransactionManager(new DelegatingDataSource(pool)));
+    Runnable sale =
+        () ->
+            second.executeWithoutResult(
+                status -> {
+                  try (Guard guard = mutex.tryAcquire().orElseThrow()) {
+                    sell(guard);
+                  }
+                });
+    shop.plain(
+        () -> {
+          shop.separate(sale::run);
+          assertThat(isLocked("a")).isFalse();
+          sale.run();
+          assertThat(isLocked("a")).isTrue();
+          sale.run();
+        });
+    assertThat(sold()).isEqualTo(3);
+  }
+
+  @Test
+  void aJobWhoseWorkReentersItsLockStillWaitsForTheCommit() throws Throwable {
+    Job job = client.job("import").onceFor("monday");
+    shop.plain(
+        () -> {
+          job.run(guard -> client.mutex("import").reentrant().run(this::sell));
+          rollBack();
+        });
+    assertThat(job.history()).map(Run::succeeded).containsExactly(false);
   }
 
   @Test
