@@ -15,8 +15,10 @@ export interface Host {
 }
 
 export interface Backend {
-  /** Identifies where the locks are stored. Clients with an equal `space` are known to share their locks. */
+  /** Describes where the locks are stored, for warnings. It omits options such as a region, so two engines can have the same. */
   readonly space: string;
+  /** Clients with an equal `identity` are known to share their locks. It may contain a password. */
+  readonly identity: string;
   acquire(name: string, options: Terms): Promise<Grant>;
   /** Yields a grant for each term as leader, and never finishes. The caller releases a term before it asks for the next. */
   campaign(name: string, options: Terms): AsyncGenerator<Grant, void>;

@@ -14,8 +14,8 @@ const REMEDY =
   "or set `endsWithBlock` if the lock does not protect the transaction's data";
 
 /** Identifies a lock in `Transaction.kept`. */
-export function keyOf({ space }: Backend, name: string): string {
-  return `${space}\n${name}`;
+export function keyOf({ identity }: Backend, name: string): string {
+  return `${identity}\n${name}`;
 }
 
 /** A function under a lock, or the time from `acquire` to the call of `release`. */

@@ -337,11 +337,15 @@ export class Client implements AsyncDisposable {
     const timer = this.#checks?.close(this.#closeTimeoutMs);
     while (this.#operations > 0) await new Promise<void>((resolve) => this.#onIdle.push(resolve));
     timer?.clear();
-    const released = Promise.all([...this.#inUse].map(({ released }) => released));
-    const closed = released.then(() => this.#backend.close());
-    if (this.#inUse.size === 0 || (await keepAlive(within(this.#closeTimeoutMs, released))))
-      return keepAlive(closed);
-    for (const { held } of this.#inUse) {
+    const releaseOf = (blocks: Block[]) => Promise.all(blocks.map(({ released }) => released));
+    const closed = releaseOf([...this.#inUse]).then(() => this.#backend.close());
+    // A transaction around this call cannot end before the call has returned.
+    const own = new Set(enclosing(Transaction).flatMap(({ kept }) => [...kept.values()]));
+    const others = [...this.#inUse].filter((block) => !own.has(block));
+    const keepsSome = others.length < this.#inUse.size;
+    if (others.length === 0 || (await keepAlive(within(this.#closeTimeoutMs, releaseOf(others)))))
+      return keepsSome ? undefined : keepAlive(closed);
+    for (const { held } of others) {
       if (held.isHeld)
         held.warn(
           "`close` leaves it held, because its work may still be running; release it first, or raise `closeTimeoutMs`",

@@ -6,13 +6,13 @@ import { types } from "node:util";
 const DEPTH_MAX = 4;
 
 /**
- * Whether this is one of JavaScript's own promises, from any realm. A subclass with its own `then` may be a query, as in
- * postgres.js, which must not be started.
+ * Whether this is one of JavaScript's own promises, from any realm, or one of a library such as Bluebird. Any other thenable may be
+ * a query, which must not be started. So may a subclass with its own `then`, as in postgres.js.
  */
 export function isRunning(value: unknown): value is Promise<unknown> {
-  return (
-    types.isPromise(value) && (value.then === Promise.prototype.then || value.constructor.name === "Promise")
-  );
+  if (typeof value !== "object" || !value || types.isProxy(value) || !("then" in value)) return false;
+  if ((value.constructor as { name: string } | undefined)?.name === "Promise") return true;
+  return types.isPromise(value) ? value.then === Promise.prototype.then : value instanceof Promise;
 }
 
 /** Waits until the promises in `result` have settled, and returns the rejected ones, or `undefined` if there is no promise. */

@@ -25,6 +25,7 @@ const THREAD_IDLE_MS = 10_000;
 
 export class Remote implements Backend {
   readonly space: string;
+  readonly identity: string;
   readonly #service: Service;
   readonly #context: Context;
   readonly #inUse = new Set<Claim>();
@@ -45,7 +46,7 @@ export class Remote implements Backend {
     const doubt = options.url === undefined && ignoredEngine(settings);
     if (doubt) warn(warning(doubt));
     const owner = { settings, inUse: this.#inUse, stop };
-    this.space = settings.urls.toSorted().join();
+    this.space = this.identity = settings.urls.toSorted().join();
     this.#service = new Service(settings, warn, typeof bearerToken === "function" ? bearerToken : undefined);
     this.#isCompared = settings.urls.length < 2;
     this.#context = {

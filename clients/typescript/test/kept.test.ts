@@ -178,11 +178,32 @@ test("kept locks", async (t) => {
       assert.equal(await takeWrites(), 0);
     });
 
+    await it("a new client takes a kept lock again", async (locks, t) => {
+      await transaction(async (tx) => {
+        await locks.withLock("again", LONG, () => tx.query(WRITE));
+        await client(t, { url }).withLock("again", { timeoutMs: 0 }, () => tx.query(WRITE));
+      });
+      await service.assertFree("again");
+      assert.equal(await takeWrites(), 2);
+    });
+
+    await it("close does not wait for the transaction around it", async (_, t) => {
+      const locks = client(t, { url, closeTimeoutMs: 3000 });
+      await transaction(async (tx) => {
+        await locks.withLock("inside", LONG, () => tx.query(WRITE));
+        await locks.close();
+        assert.ok(await isHeld("inside"));
+      });
+      await service.assertFree("inside");
+      assert.equal(await takeWrites(), 1);
+      assert.doesNotMatch(locks.warnings.join(), /leaves it held/);
+    });
+
     await it("close leaves a kept lock to its transaction", async (_, t) => {
       const locks = client(t, { url });
       await transaction(async (tx) => {
         await locks.withLock("closing", LONG, () => tx.query(WRITE));
-        await locks.close();
+        await outside(() => locks.close());
         await warns(locks, /`close` leaves it held/);
         assert.ok(await isHeld("closing"));
       });
@@ -190,6 +211,17 @@ test("kept locks", async (t) => {
       assert.equal(await takeWrites(), 1);
     });
   }
+
+  await t.test("a kept lock does not stand in for its namesake on another engine", async (t) => {
+    const [first, second] = [client(t, { url: "memory:" }), client(t, { url: "memory:" })];
+    const rival = await second.acquire("a", LONG);
+    await transaction(async (tx) => {
+      await first.withLock("a", LONG, () => tx.query(WRITE));
+      assert.equal(await second.tryAcquire("a"), null);
+    });
+    await rival.release();
+    assert.equal(await takeWrites(), 1);
+  });
 
   await t.test("an array of names and a pool use the locks that are kept", async () => {
     await transaction(async (tx) => {

@@ -73,6 +73,20 @@ test("a rejection in an array fails the job and stays unhandled, and a lazy quer
   assert.equal(await evaluate(t, code).ended, 1);
 });
 
+test("the promises of other libraries in an array keep the lock too", async (t) => {
+  const locks = client(t, { url: "memory:" });
+  const count = () => sleep(50).then(async () => (await locks.inspect()).length);
+  const wrap = (prototype: object, running: Promise<number>) =>
+    Object.assign(Object.create(prototype) as Promise<number>, { then: running.then.bind(running) });
+  // Bluebird and Q have a class of their own with this name, and got's requests only inherit from the native class.
+  const { Promise: Other } = { Promise: class extends Object {} };
+  for (const { prototype } of [Other, Promise]) {
+    const result = await locks.withLock("a", () => [wrap(prototype, count())]);
+    assert.deepEqual(await Promise.all(result), [1]);
+  }
+  assert.doesNotMatch(locks.warnings.join(), /returned/);
+});
+
 test("a collection in a name and an object in a key are refused", async (t) => {
   const [locks, unchecked] = [client(t, { url: "memory:" }), clientWith(t, "LEASEHOLD_CHECKS", "off")];
   const values: unknown[] = [new Set([1]), new Map(), new Map().keys(), [{}, {}]];

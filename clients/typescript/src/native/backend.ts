@@ -1,5 +1,7 @@
 // The backend for an engine's URL.
 
+import { randomUUID } from "node:crypto";
+
 import type { Signal } from "../abort.js";
 import type { Backend, Grant, Host } from "../backend.js";
 import { LeaseholdError, messageOf } from "../errors.js";
@@ -40,6 +42,7 @@ type Answer = Granted | { status: "busy"; message: string };
 export class Native implements Backend, Listener {
   /** The engine's URL. At the client's first use, it is replaced by its normalized form. */
   space: string;
+  readonly identity: string;
   #handle: number | undefined;
 
   constructor(
@@ -48,6 +51,8 @@ export class Native implements Backend, Listener {
     private readonly host: Host,
   ) {
     this.space = url;
+    // Each client of `memory:` has an engine of its own.
+    this.identity = url.startsWith("memory:") ? randomUUID() : JSON.stringify([url, options.options ?? {}]);
     for (const option of ["bearerToken", "bearerTokenFile", "tls"] as const) {
       if (options[option] === undefined) continue;
       throw invalid(
