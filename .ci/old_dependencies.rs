@@ -1,5 +1,6 @@
 //! An application on rusqlite 0.29 and sqlx 0.8, which `.ci/install` builds outside the workspace and runs.
 
+use leasehold::IfFree;
 use leasehold_fence::Sequencer;
 use leasehold_fence::sql::{Dialect, Table, schema};
 use leasehold_testkit::mariadb::MariaDb;
@@ -17,7 +18,7 @@ async fn main() -> Outcome {
     let guard = mutex.lock().await?;
     let old = Sequencer::from(&guard);
     let other_client = leasehold::connect("sqlite:").await?;
-    assert!(other_client.mutex("stock")?.try_lock().await?.is_none());
+    assert!(other_client.mutex("stock")?.try_lock().await.if_free()?.is_none());
     guard.release().await?;
     let guard = mutex.lock().await?;
     let new = Sequencer::from(&guard);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use comfy_table::{Table, presets};
 use leasehold_bench::measure::median;
-use leasehold_core::{Client, Result};
+use leasehold_core::{Client, IfFree, Result};
 use leasehold_testkit::proxy::{Rule, Way};
 use serde::Serialize;
 use tokio::task::JoinSet;
@@ -70,7 +70,7 @@ pub(crate) async fn steady(
         let (mutex, client) = (client.mutex(&format!("{prefix}/{nth}"))?, client.clone());
         calls.spawn(async move {
             let began = client.clock().now();
-            let guard = mutex.lock_timeout(TIMEOUT).await.ok()??;
+            let guard = mutex.lock_within(TIMEOUT).await.if_free().ok()??;
             let granted = client.clock().now();
             client.clock().sleep_until(granted + work).await;
             guard.release().await.ok().map(|()| granted.since(began))

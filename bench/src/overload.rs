@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use comfy_table::{Table, presets};
 use leasehold_bench::measure::per_second;
-use leasehold_core::{Client, Env, Moment, Result};
+use leasehold_core::{Client, Env, IfFree, Moment, Result};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
@@ -96,7 +96,7 @@ impl Step {
         while clock.now() < self.counted.end {
             let (nth, timeout) = self.draw();
             let (name, is_held) = &self.locks[nth];
-            let result = match client.mutex(name)?.lock_timeout(timeout).await {
+            let result = match client.mutex(name)?.lock_within(timeout).await.if_free() {
                 Ok(Some(guard)) => {
                     grants += u64::from(self.counted.contains(&clock.now()));
                     hold_turn(clock, self.work, is_held).await?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use comfy_table::{Table, presets};
 use leasehold_bench::measure::per_second;
-use leasehold_core::{Client, Env, Moment, Result};
+use leasehold_core::{Client, Env, IfFree, Moment, Result};
 use leasehold_testkit::proxy::{Rule, Way};
 use serde::Serialize;
 use tokio::task::JoinSet;
@@ -118,7 +118,7 @@ async fn buy(
     let mut grants = 0;
     while env.now() < counted.end {
         let item = client.mutex(&format!("{prefix}/{}", env.rng.next() % change.items))?;
-        if let Ok(Some(guard)) = item.lock_timeout(change.timeout).await {
+        if let Ok(Some(guard)) = item.lock_within(change.timeout).await.if_free() {
             env.clock.sleep_until(env.now() + work).await;
             grants += u64::from(guard.release().await.is_ok() && counted.contains(&env.now()));
         }

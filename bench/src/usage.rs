@@ -9,7 +9,7 @@ use clap::ValueEnum;
 use comfy_table::{Table, presets};
 use leasehold_bench::measure::per_second;
 use leasehold_core::claim::CAPACITY_MAX;
-use leasehold_core::{Client, Env, Error, ErrorKind, Moment, Result};
+use leasehold_core::{Client, Env, Error, ErrorKind, IfFree, Moment, Result};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
@@ -143,8 +143,8 @@ impl Run {
         let name = &self.name;
         let guard = match self.pattern {
             Pattern::Wait | Pattern::Handoff => Some(client.mutex(name)?.lock().await?),
-            Pattern::Try => client.mutex(name)?.try_lock().await?,
-            Pattern::Timeout => client.mutex(name)?.lock_timeout(self.timeout).await?,
+            Pattern::Try => client.mutex(name)?.try_lock().await.if_free()?,
+            Pattern::Timeout => client.mutex(name)?.lock_within(self.timeout).await.if_free()?,
             Pattern::Readers if is_writer => Some(client.rwlock(name)?.write().await?),
             Pattern::Readers => Some(client.rwlock(name)?.read().await?),
             Pattern::Permits => {

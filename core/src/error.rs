@@ -32,7 +32,7 @@ pub enum ErrorKind {
     Closed,
     /// A bug, or an unforeseen situation.
     Unexpected,
-    /// The lock was still taken when the wait ended. Methods that return an `Option` report that as `None` instead.
+    /// The lock was still taken when the wait ended. [`if_free`](crate::IfFree::if_free) turns this error into `None`.
     Busy,
 }
 

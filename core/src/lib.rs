@@ -50,8 +50,8 @@ pub use engine::{
 pub use error::{Error, ErrorKind, Outcome, Result};
 pub use lock::job::{self, Job};
 pub use lock::{
-    All, Campaign, DEPTH_MAX, Election, Guard, Guards, Hierarchy, Leader, Lease, Mode, Mutex, Node, Permit,
-    Pool, PoolGuard, Role, Roles, RwLock, Semaphore, Term,
+    All, Campaign, DEPTH_MAX, Election, Guard, Guards, Hierarchy, IfFree, Leader, Lease, Mode, Mutex, Node,
+    Permit, Pool, PoolGuard, Role, Roles, RwLock, Semaphore, Term,
 };
 #[doc(hidden)]
 pub use lock::{AsHold, UndeliveredReservation};

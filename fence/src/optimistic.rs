@@ -42,7 +42,7 @@ where
 
 #[cfg(test)]
 mod tests {
-    use leasehold_core::{Client, Env, Memory, Result};
+    use leasehold_core::{Client, Env, IfFree, Memory, Result};
 
     use super::*;
 
@@ -60,7 +60,7 @@ mod tests {
         assert_eq!(optimistic(2, &lock, &mut attempt, force).await?, "attempted");
         assert_eq!(optimistic(3, &lock, &mut attempt, force).await?, "forced");
         assert_eq!(tries, 5);
-        assert!(lock.try_lock().await?.is_some(), "it was let go");
+        assert!(lock.try_lock().await.if_free()?.is_some(), "it was let go");
         Ok(())
     }
 }

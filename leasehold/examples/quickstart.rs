@@ -4,6 +4,7 @@
 //! in two terminals and they take turns.
 #![expect(clippy::print_stdout, reason = "an example is there to be read")]
 
+use leasehold::IfFree;
 use std::time::Duration;
 
 #[tokio::main(flavor = "current_thread")]
@@ -13,7 +14,7 @@ async fn main() -> leasehold::Result<()> {
     println!("{url} serves {:?}", locks.info().purpose());
 
     let lock = locks.mutex("quickstart")?.ttl(Duration::from_secs(10));
-    let guard = match lock.try_lock().await? {
+    let guard = match lock.try_lock().await.if_free()? {
         Some(guard) => guard,
         None => {
             println!("somebody else has it; waiting in the queue");

@@ -101,7 +101,7 @@ pub use leasehold_core::{
 pub use leasehold_core::{Job, job};
 
 // Errors.
-pub use leasehold_core::{Error, ErrorKind, Outcome, Result};
+pub use leasehold_core::{Error, ErrorKind, IfFree, Outcome, Result};
 
 // What an engine guarantees.
 pub use leasehold_core::engine::{

@@ -4,7 +4,7 @@
 use std::io::{Read, Write, pipe};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use leasehold::{Env, ErrorKind, Query, blocking};
+use leasehold::{Env, ErrorKind, IfFree, Query, blocking};
 use nix::sys::signal::{Signal, raise};
 use nix::sys::wait::waitpid;
 use nix::unistd::{ForkResult, alarm, fork};
@@ -77,7 +77,7 @@ fn a_forked_child_neither_uses_nor_ends_its_parents_locks() {
 
     let used = in_child(&mut inherited, |(locks, guard)| {
         let errors = [
-            locks.mutex("other").unwrap().try_lock().unwrap_err(),
+            locks.mutex("other").unwrap().try_lock().if_free().unwrap_err(),
             locks.inspect(Query::default()).unwrap_err(),
             guard.release().unwrap_err(),
             locks.shutdown(std::time::Duration::from_secs(5)).unwrap_err(),
@@ -87,6 +87,6 @@ fn a_forked_child_neither_uses_nor_ends_its_parents_locks() {
     assert_eq!(used, "[true, true, true, true]");
 
     let (locks, guard) = inherited.unwrap();
-    assert!(locks.mutex("job").unwrap().try_lock().unwrap().is_none(), "the parent still holds it");
+    assert!(locks.mutex("job").unwrap().try_lock().if_free().unwrap().is_none(), "the parent still holds it");
     guard.release().unwrap();
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use leasehold::examine::{Finding, Severity};
 use leasehold::url::EngineUrl;
-use leasehold::{Client, Engine, Guard, Mutex, Result};
+use leasehold::{Client, Engine, Guard, IfFree, Mutex, Result};
 
 use super::checkup::Checkup;
 use super::trial;
@@ -56,7 +56,7 @@ pub(super) async fn examine(
 
 /// Tries the lock at the replica `other`, while `guard` holds it through the replica `first`.
 async fn compare(first: &str, guard: &Guard, other: &str, mutex: &Mutex) -> Result<Finding> {
-    let second = mutex.try_lock().await?;
+    let second = mutex.try_lock().await.if_free()?;
     trial::check_valid(guard)?;
     let Some(second) = second else {
         return Ok(Finding::fine("replicas", format!("{other} refused a lock that {first} had granted")));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use leasehold::examine::{Finding, Severity};
 use leasehold::observe::{Event, Observer, What};
-use leasehold::{Client, Engine, EngineInfo, Env, Error, ErrorKind, Guard, Mutex, Result, Token};
+use leasehold::{Client, Engine, EngineInfo, Env, Error, ErrorKind, Guard, IfFree, Mutex, Result, Token};
 use tokio::sync::Notify;
 
 use super::checkup::Checkup;
@@ -64,7 +64,7 @@ pub(super) async fn run(checkup: &Checkup, [first, second]: [Arc<dyn Engine>; 2]
         checkup.keep(Client::builder_dyn(second).ttl(ttl).observer(queued.clone()).spawn()?).mutex(&name)?;
 
     let holder = acquire(&first).await?;
-    if second.try_lock().await?.is_some() {
+    if second.try_lock().await.if_free()?.is_some() {
         return two_holders(&holder);
     }
     let is_queued = queued.0.notified();
@@ -87,7 +87,7 @@ pub(super) async fn run(checkup: &Checkup, [first, second]: [Arc<dyn Engine>; 2]
 /// Starts with a non-blocking attempt, because that returns the engine's error at once, whereas `lock` retries for a whole
 /// TTL.
 pub(super) async fn acquire(mutex: &Mutex) -> Result<Guard> {
-    match mutex.try_lock().await? {
+    match mutex.try_lock().await.if_free()? {
         Some(guard) => Ok(guard),
         None => mutex.lock().await,
     }

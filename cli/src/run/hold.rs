@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow::{self, Break, Continue};
 
-use leasehold::{ErrorKind, Guard, Lease, Moment, Permit, Result};
+use leasehold::{ErrorKind, Guard, IfFree, Lease, Moment, Permit, Result};
 
 use super::plan::Mode;
 use super::refused::{self, Busy};
@@ -133,18 +133,24 @@ async fn ask(session: &Session) -> Result<Option<Hold>> {
     let (name, wait) = (plan.name.as_str(), session.wait);
     if !plan.members.is_empty() {
         let members = plan.members.iter().filter_map(|lock| pool::member(&plan.name, lock));
-        let held = on_terms!(client.pool(name, members)?, plan).lock_timeout(wait).await?;
+        let held = on_terms!(client.pool(name, members)?, plan).lock_within(wait).await.if_free()?;
         return Ok(held.map(|member| Hold::Guard(member.into_guard())));
     }
     let guard = match plan.mode {
         Mode::Permits(permits) => {
             let semaphore = on_terms!(client.semaphore(name, permits.of)?, plan);
-            return Ok(semaphore.acquire_many_timeout(permits.wanted, wait).await?.map(Hold::Permit));
+            return Ok(semaphore
+                .acquire_many_within(permits.wanted, wait)
+                .await
+                .if_free()?
+                .map(Hold::Permit));
         }
-        Mode::Shared => on_terms!(client.rwlock(name)?, plan).read_timeout(wait).await?,
+        Mode::Shared => on_terms!(client.rwlock(name)?, plan).read_within(wait).await.if_free()?,
         // Take the write side of a reader/writer lock, so that runs with `--shared` can be its readers.
-        Mode::Exclusive if info.shared => on_terms!(client.rwlock(name)?, plan).write_timeout(wait).await?,
-        Mode::Exclusive => on_terms!(client.mutex(name)?, plan).lock_timeout(wait).await?,
+        Mode::Exclusive if info.shared => {
+            on_terms!(client.rwlock(name)?, plan).write_within(wait).await.if_free()?
+        }
+        Mode::Exclusive => on_terms!(client.mutex(name)?, plan).lock_within(wait).await.if_free()?,
     };
     Ok(guard.map(Hold::Guard))
 }

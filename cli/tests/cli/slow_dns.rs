@@ -4,6 +4,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::process::Command;
 
+use leasehold_core::IfFree;
 use leasehold_testkit::consul::Consul;
 use leasehold_testkit::dynamodb::DynamoDb;
 use leasehold_testkit::etcd::Etcd;
@@ -112,7 +113,7 @@ fn a_lookup_that_uses_most_of_an_attempt_is_named_on_s3_and_dynamodb() {
 async fn a_rust_program_connects_to_redis() {
     if let Ok(url) = std::env::var("SLOW_ENGINE") {
         let client = leasehold::connect(&url).await.unwrap();
-        assert!(client.mutex("a").unwrap().try_lock().await.unwrap().is_some());
+        assert!(client.mutex("a").unwrap().try_lock().await.if_free().unwrap().is_some());
     } else {
         let (servers, slow) = (Servers::start(Kind::One, &Redis::builder()).unwrap(), SlowDns::new(3));
         let mut child = Command::new(std::env::current_exe().unwrap());

@@ -27,11 +27,6 @@ pub struct Failure {
     pub message: String,
     /// `not-applied`, `applied` or `unknown`.
     pub outcome: &'static str,
-    /// For `Lost`: whether a transaction had committed under the lock.
-    pub committed: bool,
-    /// If `committed` is true: the remark about that transaction, with which the message ends.
-    #[serde(skip)]
-    pub remark: &'static str,
     /// For `Stale`: the token that the fence refused.
     pub token: Option<u64>,
     /// For `Stale`: the fence's mark, which is the highest token that the storage has seen.
@@ -42,7 +37,7 @@ impl Failure {
     /// A failure that has changed nothing.
     pub fn new(kind: &'static str, message: impl Into<String>) -> Self {
         let message = message.into();
-        Self { kind, message, outcome: "not-applied", committed: false, remark: "", token: None, seen: None }
+        Self { kind, message, outcome: "not-applied", token: None, seen: None }
     }
 
     /// The failure for using a client that has been closed.
@@ -66,10 +61,6 @@ impl Failure {
 
     pub(crate) fn is_unavailable(&self) -> bool {
         self.kind == "Unavailable"
-    }
-
-    pub(crate) fn is_loss(&self) -> bool {
-        self.kind == "Lost"
     }
 }
 

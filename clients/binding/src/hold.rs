@@ -148,7 +148,6 @@ pub(crate) struct State {
     pub(crate) is_delivered: AtomicBool,
     /// Whether a long wait for this hold has already been reported.
     pub(crate) has_stalled: AtomicBool,
-    has_committed: AtomicBool,
     must_read_token: AtomicBool,
 }
 
@@ -180,19 +179,6 @@ impl State {
             Some(Hold { state: Arc::clone(self), grants, is_reentry: true, is_released: false.into() })
         })?;
         Some(hold.check(None).map(|()| Undelivered(hold)))
-    }
-
-    /// Converts an error. If the lock was lost after a transaction had committed under it, the failure says so, because the
-    /// caller might otherwise repeat the work.
-    fn explain(&self, error: Error) -> Failure {
-        let mut failure = Failure::from(error);
-        if failure.is_loss() && self.has_committed.load(Relaxed) {
-            failure.committed = true;
-            failure.remark =
-                "; a transaction under it has committed all the same, so do not repeat that work";
-            failure.message += failure.remark;
-        }
-        failure
     }
 }
 
@@ -235,7 +221,6 @@ impl Undelivered {
             })),
             is_delivered: false.into(),
             has_stalled: false.into(),
-            has_committed: false.into(),
             must_read_token: (is_fenced && !grants.is_empty()).into(),
         });
         process.holds.insert(&state);
@@ -311,11 +296,6 @@ impl Hold {
         self.with(|owned| (!self.is_reentry).then(|| owned.is_stopped = true));
     }
 
-    /// Notes that a transaction has committed under this hold. The error for a later loss then mentions the commit.
-    pub fn note_commit(&self) {
-        self.state.has_committed.store(true, Relaxed);
-    }
-
     /// The time for which the lease at `index` stays valid. Without an index, the shortest such time among all leases.
     pub fn remaining(&self, index: Option<usize>) -> Duration {
         self.leases(index).iter().flatten().map(Lease::remaining).min().unwrap_or_default()
@@ -324,7 +304,7 @@ impl Hold {
     /// Fails with the reason if the lease at `index` is no longer valid. Without an index, checks all leases.
     pub fn check(&self, index: Option<usize>) -> Result<()> {
         if let Some(leases) = self.leases(index) {
-            return leases.iter().try_for_each(Lease::check).map_err(|error| self.state.explain(error));
+            return leases.iter().try_for_each(Lease::check).map_err(Failure::from);
         }
         let message = if self.state.process.is_current() {
             "the lock has been released"
@@ -347,7 +327,7 @@ impl Hold {
             (None, Some(leases)) => leases.iter().try_for_each(|lease| lease.extend(span)),
             (None, None) => return self.check(index),
         };
-        extended.map_err(|error| self.state.explain(error))
+        extended.map_err(Failure::from)
     }
 
     fn as_term(&self) -> Option<Term> {
@@ -412,7 +392,7 @@ impl Hold {
                     connection.log.warn(format!("a release is not confirmed, and is being retried: {error}"));
                     Ok(())
                 }
-                result => result.map_err(|error| state.explain(error)),
+                result => result.map_err(Failure::from),
             }
         })
     }

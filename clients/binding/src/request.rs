@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use leasehold::clock::BootClock;
-use leasehold::{Clock, Guard, Name, Query};
+use leasehold::{Clock, Guard, IfFree, Name, Query};
 use leasehold_core::UndeliveredReservation;
 
 use crate::election::Campaign;
@@ -191,7 +191,7 @@ impl Request {
                 let lock = with_terms!(self, $lock);
                 match self.timeout {
                     None => Some(Box::pin(lock.$forever($($argument)?)).await?),
-                    Some(timeout) => Box::pin(lock.$timed($($argument,)? timeout)).await?,
+                    Some(timeout) => Box::pin(lock.$timed($($argument,)? timeout)).await.if_free()?,
                 }
             }};
         }
@@ -204,7 +204,7 @@ impl Request {
         let client = connection.client(name, self.timeout).await?;
         self.refuse_nested(&client).await?;
         let single = |guard: Guard| Held::Guards(vec![guard], None);
-        let lock = async |mutex: leasehold::Mutex| Ok(acquire!(mutex, lock / lock_timeout()));
+        let lock = async |mutex: leasehold::Mutex| Ok(acquire!(mutex, lock / lock_within()));
         if let Some(schedule) = &self.schedule {
             let mutex = lock(client.mutex(name)?.take_over_dead());
             let (skips, keep) = (self.spec.skips.is_some(), |guard| keep(single(guard)));
@@ -214,16 +214,16 @@ impl Request {
         }
         let held = match self.spec.kind {
             Kind::Mutex | Kind::Job | Kind::Campaign => lock(client.mutex(name)?).await?.map(single),
-            Kind::Read => acquire!(client.rwlock(name)?, read / read_timeout()).map(single),
-            Kind::Write => acquire!(client.rwlock(name)?, write / write_timeout()).map(single),
+            Kind::Read => acquire!(client.rwlock(name)?, read / read_within()).map(single),
+            Kind::Write => acquire!(client.rwlock(name)?, write / write_within()).map(single),
             Kind::Permits => acquire!(
                 client.semaphore(name, self.capacity)?,
-                acquire_many / acquire_many_timeout(self.weight)
+                acquire_many / acquire_many_within(self.weight)
             )
             .map(|permit| Held::Permit(permit, self.weight)),
-            Kind::All => acquire!(client.all(self.locks.iter().map(Name::as_str))?, lock / lock_timeout())
+            Kind::All => acquire!(client.all(self.locks.iter().map(Name::as_str))?, lock / lock_within())
                 .map(|guards| Held::Guards(guards.into_iter().collect(), None)),
-            Kind::Pool => acquire!(client.pool(name, &self.spec.members)?, lock / lock_timeout())
+            Kind::Pool => acquire!(client.pool(name, &self.spec.members)?, lock / lock_within())
                 .map(|held| single(held.into_guard())),
         };
         let acquired = held.map(keep).map_or(Acquired::Busy, Acquired::Held);

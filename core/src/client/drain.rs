@@ -19,7 +19,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ErrorKind::Busy`] if a lock is still held. The client then refuses new calls, but does not release that lock while
-    /// work may be running under it: exit and let it expire, or call `shutdown`. Otherwise, the errors of `shutdown`.
+    /// work may be running under it: exit and let it expire, or stop that work. Otherwise, the errors of `shutdown`.
     ///
     /// # Cancel safety
     /// If the future is dropped, the client may be open or closed, and no longer caches reads. No hold has been ended.
@@ -33,8 +33,7 @@ impl Client {
         }
         // A lock may have been granted just before the client closed.
         let Some(hold) = self.still_held(until).await else { return self.shutdown(CONFIRM_TIMEOUT).await };
-        let message =
-            format!("a lock is still in use after {timeout:?}; wait longer, or end it with `shutdown`");
+        let message = format!("a lock is still in use after {timeout:?}; wait longer, or stop its work");
         Err(Error::new(ErrorKind::Busy, "shutdown", message).with("lock", &hold.key().name))
     }
 

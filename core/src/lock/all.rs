@@ -10,7 +10,7 @@ use tokio::task::coop::unconstrained;
 
 use super::lease::loss_first;
 use super::sequence::{acquire_in_order, any_lost};
-use super::within::within;
+use super::within::{busy, within};
 use super::{Guard, Lease, Mode, WorkGuard, granted, run_under, terms, timeout};
 use crate::client::{Client, Request, Terms, Timeout};
 use crate::error::{Error, ErrorKind, Result};
@@ -55,7 +55,7 @@ impl Client {
 
 impl All {
     terms!();
-    within!(lock_timeout -> Guards: lock_within, run_within, run_detached(leases: Vec<Lease>));
+    within!(lock_within: run_within, run_detached(leases: Vec<Lease>));
 
     fn name(&self) -> String {
         let shown: Vec<_> = self.names.iter().take(5).map(Name::as_str).collect();
@@ -76,27 +76,27 @@ impl All {
         self.acquire(Timeout::Never).await.map(granted)
     }
 
-    /// Acquires all mutexes without waiting in a queue. Returns `None` if any of them has a holder or a waiter.
+    /// Acquires all mutexes without waiting in a queue. Fails as `Busy` if any of them has a holder or a waiter.
     ///
     /// # Errors
     /// As [`lock`](Self::lock).
     ///
     /// # Cancel safety
     /// As [`lock`](Self::lock).
-    pub async fn try_lock(&self) -> Result<Option<Guards>> {
-        self.acquire(Timeout::Zero).await
+    pub async fn try_lock(&self) -> Result<Guards> {
+        self.lock_within(Duration::ZERO).await
     }
 
-    /// Waits for at most `span` in total. Returns `None` if the time ends and a lock was seen taken.
+    /// Waits for at most `span` in total. Fails as `Busy` if the time ends and a lock was seen taken.
     ///
     /// # Errors
-    /// As [`Mutex::lock_timeout`](super::Mutex::lock_timeout), and [`Unavailable`](ErrorKind::Unavailable) if `span` is too short
+    /// As [`Mutex::lock_within`](super::Mutex::lock_within), and [`Unavailable`](ErrorKind::Unavailable) if `span` is too short
     /// for this many free locks.
     ///
     /// # Cancel safety
     /// As [`lock`](Self::lock).
-    pub async fn lock_timeout(&self, span: Duration) -> Result<Option<Guards>> {
-        self.acquire(timeout(span)).await
+    pub async fn lock_within(&self, span: Duration) -> Result<Guards> {
+        self.acquire(timeout(span)).await?.ok_or_else(|| busy(self.name(), span))
     }
 
     /// Acquires all mutexes, runs `work` and releases them. The work receives the leases in the caller's order, and is

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::sequence::acquire_in_order;
-use super::within::within;
+use super::within::{busy, within};
 use super::{Guard, Lease, Mode, granted, run_under, rwlock, terms, timeout};
 use crate::client::{Client, Terms, Timeout};
 use crate::error::{Error, ErrorKind, Result};
@@ -22,8 +22,8 @@ pub const DEPTH_MAX: usize = 16;
 /// # async fn example(locks: leasehold_core::Client) -> leasehold_core::Result<()> {
 /// let warehouse = locks.hierarchy("warehouse")?;
 /// let eu = warehouse.node("warehouse/eu")?.lock().await?;
-/// assert!(warehouse.node("warehouse/eu/berlin")?.try_lock().await?.is_none());
-/// assert!(warehouse.node("warehouse/us")?.try_lock().await?.is_some());
+/// assert!(warehouse.node("warehouse/eu/berlin")?.try_lock().await.is_err());
+/// assert!(warehouse.node("warehouse/us")?.try_lock().await.is_ok());
 /// # eu.release().await }
 /// ```
 #[derive(Clone, Debug)]
@@ -123,7 +123,7 @@ impl Hierarchy {
 
 impl Node {
     terms!();
-    within!(lock_timeout -> Guard: lock_within, run_within, run_detached(lease: Lease));
+    within!(lock_within: run_within, run_detached(lease: Lease));
 
     /// The lock's name.
     pub fn name(&self) -> &Name {
@@ -142,26 +142,26 @@ impl Node {
         self.acquire(Timeout::Never).await.map(granted)
     }
 
-    /// Acquires the node without waiting in a queue. Returns `None` if it or a node above or below it is held or awaited.
+    /// Acquires the node without waiting in a queue. Fails as `Busy` if it or a node above or below it is held or awaited.
     ///
     /// # Errors
     /// As [`lock`](Self::lock).
     ///
     /// # Cancel safety
     /// As [`lock`](Self::lock).
-    pub async fn try_lock(&self) -> Result<Option<Guard>> {
-        self.acquire(Timeout::Zero).await
+    pub async fn try_lock(&self) -> Result<Guard> {
+        self.lock_within(Duration::ZERO).await
     }
 
-    /// Waits for at most `span` in total. Returns `None` on timeout.
+    /// Waits for at most `span` in total. Fails as `Busy` on timeout.
     ///
     /// # Errors
-    /// As [`Mutex::lock_timeout`](super::Mutex::lock_timeout).
+    /// As [`Mutex::lock_within`](super::Mutex::lock_within).
     ///
     /// # Cancel safety
     /// As [`lock`](Self::lock).
-    pub async fn lock_timeout(&self, span: Duration) -> Result<Option<Guard>> {
-        self.acquire(timeout(span)).await
+    pub async fn lock_within(&self, span: Duration) -> Result<Guard> {
+        self.acquire(timeout(span)).await?.ok_or_else(|| busy(self.name(), span))
     }
 
     /// Acquires the node, runs `work` and releases the node. The work is cancelled (dropped) as soon as one of the holds is lost.

@@ -34,6 +34,7 @@ pub use pool::{Pool, PoolGuard};
 pub use reservation::UndeliveredReservation;
 pub use rwlock::RwLock;
 pub use semaphore::Semaphore;
+pub use within::IfFree;
 
 /// The option setters of every kind of lock.
 macro_rules! terms {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::within::within;
+use super::within::{busy, within};
 use super::{Guard, Lease, Mode, acquire, granted, run_under, terms, timeout};
 use crate::client::{Client, Request, Terms, Timeout};
 use crate::error::Result;
@@ -33,7 +33,7 @@ impl Client {
 
 impl Mutex {
     terms!();
-    within!(lock_timeout -> Guard: lock_within, run_within, run_detached(lease: Lease));
+    within!(lock_within: run_within, run_detached(lease: Lease));
 
     /// The lock's name.
     pub fn name(&self) -> &Name {
@@ -56,7 +56,8 @@ impl Mutex {
         acquire(&self.client, self.request(), Timeout::Never, Guard::new(Mode::Exclusive)).await.map(granted)
     }
 
-    /// Acquires the lock without waiting in the queue. Returns `None` if it has a holder or a waiter.
+    /// Acquires the lock without waiting in the queue. Fails as [`Busy`](crate::ErrorKind::Busy) if it has a holder or a waiter;
+    /// [`if_free`](crate::IfFree::if_free) turns that into `None`.
     ///
     /// If this client is still ending an earlier claim on this lock, such as a dropped guard's, waits up to 5 s for that first.
     ///
@@ -65,13 +66,12 @@ impl Mutex {
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the claim.
-    pub async fn try_lock(&self) -> Result<Option<Guard>> {
-        acquire(&self.client, self.request(), Timeout::Zero, Guard::new(Mode::Exclusive)).await
+    pub async fn try_lock(&self) -> Result<Guard> {
+        self.lock_within(Duration::ZERO).await
     }
 
-    /// Waits in the queue for at most `span`. Returns `None` if the lock is still busy. With a zero `span` this is
-    /// [`try_lock`](Self::try_lock). A busy lock is `Ok(None)`, so `?` alone continues without the lock. To get an error
-    /// instead, use [`lock_within`](Self::lock_within).
+    /// Waits in the queue for at most `span`. Fails as `Busy` if the lock is still busy. With a zero `span` this is
+    /// [`try_lock`](Self::try_lock).
     ///
     /// # Errors
     /// As [`lock`](Self::lock), but the engine must answer within `span`. If it does not, the error is
@@ -80,8 +80,10 @@ impl Mutex {
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the claim, which loses its position in the queue.
-    pub async fn lock_timeout(&self, span: Duration) -> Result<Option<Guard>> {
-        acquire(&self.client, self.request(), timeout(span), Guard::new(Mode::Exclusive)).await
+    pub async fn lock_within(&self, span: Duration) -> Result<Guard> {
+        acquire(&self.client, self.request(), timeout(span), Guard::new(Mode::Exclusive))
+            .await?
+            .ok_or_else(|| busy(self.name(), span))
     }
 
     /// Acquires the lock, runs `work` and releases the lock. The work is cancelled (dropped) as soon as the lock is

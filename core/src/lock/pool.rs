@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::future::select_all;
 use xxhash_rust::xxh64::xxh64;
 
-use super::within::within;
+use super::within::{busy, within};
 use super::{Guard, Lease, Mode, acquire, granted, pool_ranges, remaining, run_under, terms, timeout};
 use crate::claim::WAITING_TTL_MAX;
 use crate::client::{Client, Request, SHORT_TIMEOUT, Terms, Timeout};
@@ -101,7 +101,7 @@ impl Pool {
     pub const MEMBERS_MAX: usize = 1024;
 
     terms!();
-    within!(lock_timeout -> PoolGuard: lock_within, run_within, run_detached(member: String, lease: Lease));
+    within!(lock_within: run_within, run_detached(member: String, lease: Lease));
 
     fn name(&self) -> &str {
         &self.prefix[..self.prefix.len() - 1]
@@ -152,7 +152,7 @@ impl Pool {
         self.acquire(Timeout::Never).await.map(granted)
     }
 
-    /// Acquires a member that has neither a holder nor a waiter, or returns `None`. It does not queue, so it can
+    /// Acquires a member that has neither a holder nor a waiter, or fails as `Busy`. It does not queue, so it can
     /// overtake a caller that is waiting for the pool.
     ///
     /// # Errors
@@ -160,19 +160,19 @@ impl Pool {
     ///
     /// # Cancel safety
     /// Dropping the future withdraws its claims.
-    pub async fn try_lock(&self) -> Result<Option<PoolGuard>> {
-        self.acquire(Timeout::Zero).await
+    pub async fn try_lock(&self) -> Result<PoolGuard> {
+        self.lock_within(Duration::ZERO).await
     }
 
-    /// Waits for at most `span`, and then [tries](Self::try_lock) once more, for up to 5 s. Returns `None` if all members are busy.
+    /// Waits for at most `span`, and then [tries](Self::try_lock) once more, for up to 5 s. Fails as `Busy` if all members are busy.
     ///
     /// # Errors
-    /// As [`lock`](Self::lock) and [`Mutex::lock_timeout`](super::Mutex::lock_timeout).
+    /// As [`lock`](Self::lock) and [`Mutex::lock_within`](super::Mutex::lock_within).
     ///
     /// # Cancel safety
     /// Dropping the future withdraws its claims, which loses its position in the queue.
-    pub async fn lock_timeout(&self, span: Duration) -> Result<Option<PoolGuard>> {
-        self.acquire(timeout(span)).await
+    pub async fn lock_within(&self, span: Duration) -> Result<PoolGuard> {
+        self.acquire(timeout(span)).await?.ok_or_else(|| busy(self.name(), span))
     }
 
     /// Acquires a member, runs `work` with it and its lease, and releases it. The work is cancelled (dropped) if the lock is lost.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::cache::Cache;
-use super::within::within;
+use super::within::{busy, within};
 use super::{Guard, Lease, Mode, acquire, granted, run_under, terms, timeout};
 use crate::claim::CAPACITY_MAX;
 use crate::client::{Client, Request, Terms, Timeout};
@@ -37,8 +37,8 @@ impl Client {
 
 impl RwLock {
     terms!();
-    within!(read_timeout -> Guard: read_within, run_read_within, run_read_detached(lease: Lease));
-    within!(write_timeout -> Guard: write_within, run_write_within, run_write_detached(lease: Lease));
+    within!(read_within: run_read_within, run_read_detached(lease: Lease));
+    within!(write_within: run_write_within, run_write_detached(lease: Lease));
 
     /// The lock's name.
     pub fn name(&self) -> &Name {
@@ -80,26 +80,26 @@ impl RwLock {
         self.acquire(Mode::Shared, Timeout::Never).await.map(granted)
     }
 
-    /// Acquires shared access without waiting in the queue. Returns `None` if the lock is busy.
+    /// Acquires shared access without waiting in the queue. Fails as `Busy` if the lock is busy.
     ///
     /// # Errors
     /// As [`Mutex::lock`](super::Mutex::lock).
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the claim.
-    pub async fn try_read(&self) -> Result<Option<Guard>> {
-        self.acquire(Mode::Shared, Timeout::Zero).await
+    pub async fn try_read(&self) -> Result<Guard> {
+        self.read_within(Duration::ZERO).await
     }
 
-    /// Waits in the queue for at most `span`. Returns `None` if the lock is still busy.
+    /// Waits in the queue for at most `span`. Fails as `Busy` if the lock is still busy.
     ///
     /// # Errors
-    /// As [`Mutex::lock_timeout`](super::Mutex::lock_timeout).
+    /// As [`Mutex::lock_within`](super::Mutex::lock_within).
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the claim, which loses its position in the queue.
-    pub async fn read_timeout(&self, span: Duration) -> Result<Option<Guard>> {
-        self.acquire(Mode::Shared, timeout(span)).await
+    pub async fn read_within(&self, span: Duration) -> Result<Guard> {
+        self.acquire(Mode::Shared, timeout(span)).await?.ok_or_else(|| busy(self.name(), span))
     }
 
     /// Acquires shared access, runs `work` and releases the lock. The work is cancelled if the lock is lost.
@@ -127,26 +127,26 @@ impl RwLock {
         self.acquire(Mode::Exclusive, Timeout::Never).await.map(granted)
     }
 
-    /// Acquires exclusive access without waiting in the queue. Returns `None` if the lock is busy.
+    /// Acquires exclusive access without waiting in the queue. Fails as `Busy` if the lock is busy.
     ///
     /// # Errors
     /// As [`Mutex::lock`](super::Mutex::lock).
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the claim.
-    pub async fn try_write(&self) -> Result<Option<Guard>> {
-        self.acquire(Mode::Exclusive, Timeout::Zero).await
+    pub async fn try_write(&self) -> Result<Guard> {
+        self.write_within(Duration::ZERO).await
     }
 
-    /// Waits in the queue for at most `span`. Returns `None` if the lock is still busy.
+    /// Waits in the queue for at most `span`. Fails as `Busy` if the lock is still busy.
     ///
     /// # Errors
-    /// As [`Mutex::lock_timeout`](super::Mutex::lock_timeout).
+    /// As [`Mutex::lock_within`](super::Mutex::lock_within).
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the claim, which loses its position in the queue.
-    pub async fn write_timeout(&self, span: Duration) -> Result<Option<Guard>> {
-        self.acquire(Mode::Exclusive, timeout(span)).await
+    pub async fn write_within(&self, span: Duration) -> Result<Guard> {
+        self.acquire(Mode::Exclusive, timeout(span)).await?.ok_or_else(|| busy(self.name(), span))
     }
 
     /// Acquires exclusive access, runs `work` and releases the lock. The work is cancelled if the lock is lost.

@@ -31,7 +31,7 @@ impl Client {
 
 impl Semaphore {
     terms!();
-    within!(acquire_timeout -> Permit: acquire_within, run_within, run_detached(lease: Lease));
+    within!(acquire_within: run_within, run_detached(lease: Lease));
 
     /// The lock's name.
     pub fn name(&self) -> &Name {
@@ -49,26 +49,26 @@ impl Semaphore {
         self.acquire_many(1).await
     }
 
-    /// Acquires one permit without waiting in the queue. Returns `None` if that is not possible.
+    /// Acquires one permit without waiting in the queue. Fails as `Busy` if that is not possible.
     ///
     /// # Errors
     /// As [`acquire_many`](Self::acquire_many).
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the claim.
-    pub async fn try_acquire(&self) -> Result<Option<Permit>> {
-        self.try_acquire_many(1).await
+    pub async fn try_acquire(&self) -> Result<Permit> {
+        self.acquire_within(Duration::ZERO).await
     }
 
-    /// Waits at most `span` for one permit. Returns `None` on timeout.
+    /// Waits at most `span` for one permit. Fails as `Busy` on timeout.
     ///
     /// # Errors
-    /// As [`acquire_many_timeout`](Self::acquire_many_timeout).
+    /// As [`acquire_many_within`](Self::acquire_many_within).
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the claim, which loses its position in the queue.
-    pub async fn acquire_timeout(&self, span: Duration) -> Result<Option<Permit>> {
-        self.acquire_many_timeout(1, span).await
+    pub async fn acquire_within(&self, span: Duration) -> Result<Permit> {
+        self.acquire_many_within(1, span).await
     }
 
     /// Waits in the queue for several permits, which are granted together.
@@ -84,38 +84,29 @@ impl Semaphore {
         acquire(&self.client, self.request(permits), Timeout::Never, Permit::new).await.map(granted)
     }
 
-    /// Acquires several permits without waiting in the queue. Returns `None` if that is not possible.
+    /// Acquires several permits without waiting in the queue. Fails as `Busy` if that is not possible.
     ///
     /// # Errors
     /// As [`acquire_many`](Self::acquire_many).
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the claim.
-    pub async fn try_acquire_many(&self, permits: u32) -> Result<Option<Permit>> {
-        acquire(&self.client, self.request(permits), Timeout::Zero, Permit::new).await
+    pub async fn try_acquire_many(&self, permits: u32) -> Result<Permit> {
+        self.acquire_many_within(permits, Duration::ZERO).await
     }
 
-    /// Waits at most `span` for several permits. Returns `None` on timeout.
+    /// Waits at most `span` for several permits. Fails as `Busy` on timeout.
     ///
     /// # Errors
-    /// As [`acquire_many`](Self::acquire_many), and as [`Mutex::lock_timeout`](super::Mutex::lock_timeout) if the engine
+    /// As [`acquire_many`](Self::acquire_many), and as [`Mutex::lock_within`](super::Mutex::lock_within) if the engine
     /// does not answer.
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the claim, which loses its position in the queue.
-    pub async fn acquire_many_timeout(&self, permits: u32, span: Duration) -> Result<Option<Permit>> {
-        acquire(&self.client, self.request(permits), timeout(span), Permit::new).await
-    }
-
-    /// Like [`acquire_within`](Self::acquire_within), for several permits.
-    ///
-    /// # Errors
-    /// [`Busy`](crate::ErrorKind::Busy), and as [`acquire_many_timeout`](Self::acquire_many_timeout).
-    ///
-    /// # Cancel safety
-    /// Dropping the future withdraws the claim, which loses its position in the queue.
     pub async fn acquire_many_within(&self, permits: u32, span: Duration) -> Result<Permit> {
-        self.acquire_many_timeout(permits, span).await?.ok_or_else(|| busy(&self.name, span))
+        acquire(&self.client, self.request(permits), timeout(span), Permit::new)
+            .await?
+            .ok_or_else(|| busy(self.name(), span))
     }
 
     /// Acquires one permit, runs `work` and releases the permit. The work is cancelled if the permit is lost.

@@ -1,5 +1,4 @@
-//! The `*_within` and `*_detached` methods: waits with a timeout that report a busy lock as an error, and run work under the
-//! lock. ADR 78 gives the reasons.
+//! The error for a busy lock, and the `run_within` and `run_detached` methods. ADR 78 gives the reasons.
 
 use std::fmt::Display;
 use std::panic::resume_unwind;
@@ -8,21 +7,36 @@ use std::time::Duration;
 use super::{WorkGuard, release_after_work};
 use crate::error::{Error, ErrorKind, Outcome};
 
-/// Defines three methods on top of a lock's `$timeout` method. The lock must have a method `name`, for the error message.
-macro_rules! within {
-    ($timeout:ident -> $guard:ty: $within:ident, $run:ident, $detached:ident($($argument:ident: $type:ty),+)) => {
-        #[doc = concat!("Like [`", stringify!($timeout), "`](Self::", stringify!($timeout), "), but a busy lock is an error, so `?`")]
-        /// never continues without the lock. With `Duration::ZERO` it is a try.
-        ///
-        /// # Errors
-        /// [`Busy`](crate::ErrorKind::Busy) if the lock is still taken after `span`, and the errors of that method.
-        ///
-        /// # Cancel safety
-        /// Dropping the future withdraws the claim, which loses its position in the queue.
-        pub async fn $within(&self, span: Duration) -> Result<$guard> {
-            self.$timeout(span).await?.ok_or_else(|| super::within::busy(self.name(), span))
-        }
+/// Turns the error for a busy lock into `None`.
+///
+/// ```
+/// # use leasehold_core::{IfFree, Mutex, Result};
+/// # async fn example(mutex: Mutex) -> Result<()> {
+/// if let Some(guard) = mutex.try_lock().await.if_free()? {
+///     guard.release().await?;
+/// }
+/// # Ok(()) }
+/// ```
+pub trait IfFree<G> {
+    /// Returns the guard, or `None` if the error is [`Busy`](ErrorKind::Busy).
+    ///
+    /// # Errors
+    /// Any other error.
+    fn if_free(self) -> Result<Option<G>, Error>;
+}
 
+impl<G> IfFree<G> for Result<G, Error> {
+    fn if_free(self) -> Result<Option<G>, Error> {
+        match self {
+            Err(error) if error.kind() == ErrorKind::Busy => Ok(None),
+            other => other.map(Some),
+        }
+    }
+}
+
+/// Defines two methods on top of a lock's `$within` method.
+macro_rules! within {
+    ($within:ident: $run:ident, $detached:ident($($argument:ident: $type:ty),+)) => {
         /// Waits at most `span` for the lock, runs `work` and releases the lock. The work has no time limit, and is cancelled
         /// (dropped) as soon as the lock is lost.
         ///
@@ -70,7 +84,11 @@ macro_rules! within {
 pub(super) use within;
 
 pub(super) fn busy(name: impl Display, span: Duration) -> Error {
-    let message = format!("the lock is still busy after {span:?}; retry later, or wait longer");
+    let message = if span.is_zero() {
+        "the lock is busy; retry later, or wait for it".into()
+    } else {
+        format!("the lock is still busy after {span:?}; retry later, or wait longer")
+    };
     Error::new(ErrorKind::Busy, "lock", message).with("lock", name)
 }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use leasehold_core::engine::Left;
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{
-    Claim, ClaimId, ClaimRef, Client, Clock, Engine, Env, Error, ErrorKind, Leave, Manner, Memory, Moment,
-    Name, Outcome, Reply, Standing,
+    Claim, ClaimId, ClaimRef, Client, Clock, Engine, Env, Error, ErrorKind, IfFree, Leave, Manner, Memory,
+    Moment, Name, Outcome, Reply, Standing,
 };
 
 use crate::common::queue_lengths;
@@ -124,7 +124,7 @@ impl Link {
         let mutexes: Vec<_> =
             (0..480).map(|n| clients[n % count].mutex(&format!("m{n}")).unwrap().ttl(HOUR)).collect();
         let tries = futures_util::future::join_all(mutexes.iter().map(|mutex| mutex.try_lock()));
-        assert!(self.run(tries).await.iter().all(Result::is_err));
+        assert!(self.run(tries).await.into_iter().all(|tried| tried.if_free().is_err()));
         self.pass(Duration::from_secs(1)).await;
         clients
     }
@@ -182,7 +182,7 @@ async fn a_failed_reservation_does_not_take_the_lock_later() {
 #[tokio::test]
 async fn an_unanswered_join_does_not_take_the_lock_later() {
     let (link, client) = Link::connect(Fault::Hangs);
-    link.run(client.mutex("m").unwrap().lock_timeout(Duration::from_secs(1))).await.unwrap_err();
+    link.run(client.mutex("m").unwrap().lock_within(Duration::from_secs(1))).await.if_free().unwrap_err();
     link.recovers().await;
 }
 
@@ -204,7 +204,7 @@ async fn a_refused_try_does_not_take_the_lock_later() {
     let (link, client) = Link::connect(Fault::None);
     let (mutex, holder) = (client.mutex("m").unwrap(), client.mutex("m").unwrap().lock().await.unwrap());
     link.wire.lock().unwrap().fault = Fault::Resends;
-    assert!(link.run(mutex.try_lock()).await.unwrap().is_none());
+    assert!(link.run(mutex.try_lock()).await.if_free().unwrap().is_none());
     holder.release().await.unwrap();
     link.recovers().await;
 }
@@ -220,8 +220,8 @@ async fn evictions_wait_for_an_unanswered_last_try() {
         link.pass(Duration::from_millis(250)).await;
         link.wire.lock().unwrap().fault = Fault::Hangs;
     };
-    let waiter = permits.acquire_timeout(Duration::from_millis(751));
-    assert!(link.run(async { tokio::join!(waiter, hang_next_try).0 }).await.unwrap().is_none());
+    let waiter = permits.acquire_within(Duration::from_millis(751));
+    assert!(link.run(async { tokio::join!(waiter, hang_next_try).0 }).await.if_free().unwrap().is_none());
     assert_eq!(link.wire.lock().unwrap().held_back.len(), 2, "the join's copy and the last try");
     link.pass(Duration::from_secs(3)).await;
     assert_eq!(link.take_leaves(), []);
@@ -296,7 +296,10 @@ async fn evictions_leave_room_on_a_slow_engine_and_keep_up_on_a_fast_one() {
 async fn only_a_claim_that_outlasts_the_longest_pause_is_evicted_for_long() {
     for (seconds, is_evicted) in [(30, false), (31, true)] {
         let (link, client) = Link::connect(Fault::Outage);
-        link.run(client.mutex("m").unwrap().ttl(Duration::from_secs(seconds)).try_lock()).await.unwrap_err();
+        link.run(client.mutex("m").unwrap().ttl(Duration::from_secs(seconds)).try_lock())
+            .await
+            .if_free()
+            .unwrap_err();
         link.pass(MINUTE * 3).await;
         link.take_leaves();
         link.pass(MINUTE).await;
@@ -307,7 +310,7 @@ async fn only_a_claim_that_outlasts_the_longest_pause_is_evicted_for_long() {
 #[tokio::test]
 async fn the_repetitions_end_with_the_client() {
     let (link, client) = Link::connect(Fault::Outage);
-    link.run(client.mutex("m").unwrap().try_lock()).await.unwrap_err();
+    link.run(client.mutex("m").unwrap().try_lock()).await.if_free().unwrap_err();
     link.pass(Duration::from_secs(5)).await;
     assert!(link.take_leaves().contains(&Manner::Evict));
     // No time passes, so a shutdown that waited for the repetitions would never end.
@@ -316,7 +319,7 @@ async fn the_repetitions_end_with_the_client() {
     assert_eq!(link.take_leaves(), []);
 
     let (link, client) = Link::connect(Fault::Outage);
-    link.run(client.mutex("m").unwrap().try_lock()).await.unwrap_err();
+    link.run(client.mutex("m").unwrap().try_lock()).await.if_free().unwrap_err();
     drop(client);
     link.pass(Duration::from_secs(5)).await;
     assert_eq!(Arc::strong_count(&link.wire), 1, "the driver has ended");

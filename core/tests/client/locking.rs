@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use leasehold_core::observe::{Event, Observer, What};
 use leasehold_core::{
-    ClaimId, ClaimRef, Client, Env, ErrorKind, Guarantee, Guard, Manner, Memory, Outcome, Query,
+    ClaimId, ClaimRef, Client, Env, ErrorKind, Guarantee, Guard, IfFree, Manner, Memory, Outcome, Query,
 };
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -53,7 +53,7 @@ async fn a_hundred_tasks_take_turns() {
 async fn who_drops_a_guard_leaves_the_lock_free() {
     let mutex = client().mutex("m").unwrap();
     for _ in 0..100 {
-        drop(mutex.try_lock().await.unwrap().expect("nobody else wants it"));
+        drop(mutex.try_lock().await.expect("nobody else wants it"));
     }
 }
 
@@ -61,8 +61,8 @@ async fn who_drops_a_guard_leaves_the_lock_free() {
 async fn who_did_not_get_it_is_not_in_the_way_of_the_next() {
     let mutex = client().mutex("m").unwrap();
     for _ in 0..100 {
-        let held = mutex.try_lock().await.unwrap().expect("nobody else wants it any more");
-        assert!(mutex.try_lock().await.unwrap().is_none());
+        let held = mutex.try_lock().await.expect("nobody else wants it any more");
+        assert!(mutex.try_lock().await.if_free().unwrap().is_none());
         drop(held);
     }
 }
@@ -87,11 +87,11 @@ async fn readers_share_writers_do_not() {
     let lock = client.rwlock("rw").unwrap();
     let (a, b) = (lock.read().await.unwrap(), lock.read().await.unwrap());
     assert_ne!(a.token(), b.token());
-    assert!(lock.try_write().await.unwrap().is_none());
+    assert!(lock.try_write().await.if_free().unwrap().is_none());
     drop(a);
     b.release().await.unwrap();
     let writer = lock.write().await.unwrap();
-    assert!(lock.read_timeout(Duration::from_millis(30)).await.unwrap().is_none());
+    assert!(lock.read_within(Duration::from_millis(30)).await.if_free().unwrap().is_none());
     writer.release().await.unwrap();
 }
 
@@ -101,7 +101,7 @@ async fn a_minimum_hold_outlasts_a_shorter_maximum_hold() {
     let limited = lock.clone().at_least(Duration::from_secs(3600)).at_most(Duration::from_millis(80));
     let error = limited.run(|_| std::future::pending::<()>()).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Lost);
-    assert!(lock.lock_timeout(Duration::from_millis(300)).await.unwrap().is_none());
+    assert!(lock.lock_within(Duration::from_millis(300)).await.if_free().unwrap().is_none());
 }
 
 #[tokio::test]
@@ -115,7 +115,9 @@ async fn renewal_keeps_a_short_lease_and_at_most_ends_it() {
     let lock = client.mutex("m").unwrap().at_most(Duration::from_millis(80));
     let err = lock.run(|_| std::future::pending::<()>()).await.unwrap_err();
     assert_eq!(err.kind(), ErrorKind::Lost);
-    assert!(client.mutex("m").unwrap().lock_timeout(Duration::from_secs(5)).await.unwrap().is_some());
+    assert!(
+        client.mutex("m").unwrap().lock_within(Duration::from_secs(5)).await.if_free().unwrap().is_some()
+    );
 }
 
 #[tokio::test]
@@ -128,7 +130,9 @@ async fn an_at_least_hold_does_not_begin_for_who_never_got_it() {
     // It is let in, and given up before it hears of that.
     held.release().await.unwrap();
     drop(waiting);
-    assert!(client.mutex("m").unwrap().lock_timeout(Duration::from_secs(60)).await.unwrap().is_some());
+    assert!(
+        client.mutex("m").unwrap().lock_within(Duration::from_secs(60)).await.if_free().unwrap().is_some()
+    );
 }
 
 #[tokio::test]
@@ -141,7 +145,7 @@ async fn nor_does_it_if_the_client_is_shut_down() {
     assert!(waiting.as_mut().now_or_never().is_none());
     held.release().await.unwrap();
     two.shutdown(Duration::from_secs(60)).await.unwrap();
-    assert!(one.mutex("m").unwrap().lock_timeout(Duration::from_secs(60)).await.unwrap().is_some());
+    assert!(one.mutex("m").unwrap().lock_within(Duration::from_secs(60)).await.if_free().unwrap().is_some());
 }
 
 #[test]
@@ -169,7 +173,7 @@ async fn a_future_that_is_kept_and_not_polled_does_not_keep_the_lock() {
     let mut kept = Box::pin(lock.lock());
     assert!(kept.as_mut().now_or_never().is_none());
     held.release().await.unwrap();
-    let next = lock.lock_timeout(Duration::from_secs(60)).await.unwrap().expect("nobody has it");
+    let next = lock.lock_within(Duration::from_secs(60)).await.expect("nobody has it");
     next.release().await.unwrap();
     kept.await.unwrap().release().await.unwrap();
 }
@@ -189,7 +193,7 @@ fn a_lock_given_up_when_nothing_is_renewed_any_more_is_left() {
         drop(joins);
         answers.add_permits(10);
         let free = Client::new(told.memory.clone()).unwrap().mutex("m").unwrap();
-        let freed = free.lock_timeout(Duration::from_secs(20)).await.unwrap();
+        let freed = free.lock_within(Duration::from_secs(20)).await.if_free().unwrap();
         freed.expect("nobody wants it any more").release().await.unwrap();
     });
 }
@@ -257,7 +261,7 @@ async fn observers_hear_the_whole_story() {
     let client = Client::builder(Memory::new(Env::system())).observer(log.clone()).spawn().unwrap();
     let lock = client.mutex("m").unwrap().ttl(Duration::from_secs(3));
     let guard = lock.lock().await.unwrap();
-    assert!(lock.try_lock().await.unwrap().is_none());
+    assert!(lock.try_lock().await.if_free().unwrap().is_none());
     guard.renewed(guard.deadline()).await;
     guard.release().await.unwrap();
     assert_eq!(*log.0.lock().unwrap(), ["acquired", "queued 1", "timed out", "renewed", "released"]);
@@ -299,7 +303,7 @@ async fn every_story_has_one_end() {
     }
     drop(lock.lock().await.unwrap());
     let held = lock.lock().await.unwrap();
-    assert!(lock.lock_timeout(Duration::from_millis(1)).await.unwrap().is_none());
+    assert!(lock.lock_within(Duration::from_millis(1)).await.if_free().unwrap().is_none());
     assert!(lock.lock().now_or_never().is_none());
     let mut waiting = pin!(lock.lock());
     assert!(waiting.as_mut().now_or_never().is_none());
@@ -330,10 +334,10 @@ async fn an_observer_that_panics_leaves_no_lock_behind() {
     let lock = client.mutex("m").unwrap();
     let its = lock.clone();
     assert!(tokio::spawn(async move { its.lock().await.map(drop) }).await.unwrap_err().is_panic());
-    let held = other.lock_timeout(Duration::from_secs(5)).await.unwrap().expect("it is free");
+    let held = other.lock_within(Duration::from_secs(5)).await.expect("it is free");
     assert!(tokio::spawn(async move { lock.lock().await.map(drop) }).await.unwrap_err().is_panic());
     held.release().await.unwrap();
-    assert!(other.lock_timeout(Duration::from_secs(5)).await.unwrap().is_some());
+    assert!(other.lock_within(Duration::from_secs(5)).await.if_free().unwrap().is_some());
 }
 
 #[tokio::test]
@@ -364,7 +368,7 @@ async fn bad_terms_are_refused_before_anything_is_sent() {
     }
     let _held = client.semaphore("s", 3).unwrap().acquire().await.unwrap();
     said.push(client.semaphore("s", 4).unwrap().acquire().await.unwrap_err().to_string());
-    said.push(client.mutex("s").unwrap().try_lock().await.unwrap_err().to_string());
+    said.push(client.mutex("s").unwrap().try_lock().await.if_free().unwrap_err().to_string());
     insta::assert_debug_snapshot!(said);
 }
 
@@ -378,7 +382,8 @@ fn slow() -> (Arc<Semaphore>, Client) {
 #[tokio::test]
 async fn an_engine_that_does_not_answer_has_not_said_that_the_lock_is_busy() {
     let (_answers, client) = slow();
-    let error = client.mutex("m").unwrap().lock_timeout(Duration::from_millis(20)).await.unwrap_err();
+    let error =
+        client.mutex("m").unwrap().lock_within(Duration::from_millis(20)).await.if_free().unwrap_err();
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::Unknown));
     assert!(error.to_string().contains("use a longer timeout than 20ms, or a try"), "{error}");
 }
@@ -387,10 +392,10 @@ async fn an_engine_that_does_not_answer_has_not_said_that_the_lock_is_busy() {
 async fn who_has_no_time_to_wait_in_the_queue_still_waits_for_the_answer() {
     let (answers, client) = slow();
     let lock = client.mutex("m").unwrap();
-    let mut locking = pin!(lock.lock_timeout(Duration::ZERO));
+    let mut locking = pin!(lock.lock_within(Duration::ZERO));
     assert!(locking.as_mut().now_or_never().is_none());
     answers.add_permits(1);
-    assert!(locking.await.unwrap().is_some());
+    assert!(locking.await.is_ok());
 }
 
 #[tokio::test]

@@ -8,7 +8,8 @@ use std::time::Duration;
 use leasehold_core::clock::Sleep;
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{
-    Claim, Client, Engine, EngineInfo, Env, ErrorKind, Guard, Memory, Page, Query, Reply, Result, Standing,
+    Claim, Client, Engine, EngineInfo, Env, ErrorKind, Guard, IfFree, Memory, Page, Query, Reply, Result,
+    Standing,
 };
 
 use crate::together::ManualClock;
@@ -94,7 +95,7 @@ async fn a_timeout_is_busy_whichever_request_it_cuts_off() {
     for members in [2, 16, 40] {
         let pool = engine.client().pool("p", 0..members).unwrap();
         for millis in (100..5000).step_by(300) {
-            let result = pool.lock_timeout(Duration::from_millis(millis)).await;
+            let result = pool.lock_within(Duration::from_millis(millis)).await.if_free();
             assert!(matches!(result, Ok(None)), "{members} members, {millis} ms: {result:?}");
         }
     }
@@ -105,12 +106,12 @@ async fn a_timeout_during_an_outage_is_an_error() {
     let engine = Distant::new(100);
     let _held = engine.hold(2).await;
     let pool = engine.client().pool("p", 0..2).unwrap();
-    let (result, ()) = tokio::join!(pool.lock_timeout(Duration::from_secs(3)), async {
+    let (result, ()) = tokio::join!(pool.lock_within(Duration::from_secs(3)), async {
         engine.sleep(Duration::from_secs(1)).await;
         engine.is_down.store(true, SeqCst);
     });
     assert_eq!(result.unwrap_err().kind(), ErrorKind::Unavailable);
-    let short = pool.lock_timeout(Duration::from_millis(100)).await;
+    let short = pool.lock_within(Duration::from_millis(100)).await.if_free();
     assert_eq!(short.unwrap_err().kind(), ErrorKind::Unavailable);
 }
 
@@ -119,9 +120,9 @@ async fn a_last_try_reaches_the_end_of_a_large_pool_and_keeps_one_member() {
     let engine = Distant::new(100);
     let _held = engine.hold(1022).await;
     let pool = engine.client().pool("p", 0..1024).unwrap().at_least(Duration::from_secs(3600));
-    let _first = pool.lock_timeout(Duration::from_millis(200)).await.unwrap().unwrap();
-    let _second = pool.try_lock().await.unwrap().unwrap();
-    assert!(pool.try_lock().await.unwrap().is_none());
+    let _first = pool.lock_within(Duration::from_millis(200)).await.unwrap();
+    let _second = pool.try_lock().await.unwrap();
+    assert!(pool.try_lock().await.if_free().unwrap().is_none());
 }
 
 #[tokio::test]
@@ -138,7 +139,13 @@ async fn a_waiter_gets_a_last_member_that_always_has_other_waiters() {
         };
         let waiter = async {
             engine.sleep(Duration::from_secs(1)).await;
-            engine.client().pool("p", 0..members).unwrap().lock_timeout(Duration::from_secs(300)).await
+            engine
+                .client()
+                .pool("p", 0..members)
+                .unwrap()
+                .lock_within(Duration::from_secs(300))
+                .await
+                .if_free()
         };
         tokio::select! {
             _ = async { tokio::join!(rival(), rival(), rival()) } => panic!("the rivals have failed"),

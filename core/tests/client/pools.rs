@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_core::{Client, Env, Memory, Pool, PoolGuard};
+use leasehold_core::{Client, Env, IfFree, Memory, Pool, PoolGuard};
 use tokio::task::JoinHandle;
 
 use crate::common::queue_lengths;
@@ -28,10 +28,10 @@ async fn members_are_mutexes_that_other_lists_and_operators_share() {
     let _serviced = client.mutex("gpu/0").unwrap().lock().await.unwrap();
     let _other_kind = client.semaphore("gpu/1", 2).unwrap().acquire().await.unwrap();
     let (old, new) = (client.pool("gpu", 0..3).unwrap(), client.pool("gpu", 2..4).unwrap());
-    let (two, three) = (old.lock().await.unwrap(), new.try_lock().await.unwrap().unwrap());
+    let (two, three) = (old.lock().await.unwrap(), new.try_lock().await.unwrap());
     assert_eq!([two.member(), three.name().as_str()], ["2", "gpu/3"]);
-    assert!(new.try_lock().await.unwrap().is_none());
-    assert!(old.lock_timeout(Duration::from_millis(20)).await.unwrap().is_none());
+    assert!(new.try_lock().await.if_free().unwrap().is_none());
+    assert!(old.lock_within(Duration::from_millis(20)).await.if_free().unwrap().is_none());
     let token = two.token();
     two.release().await.unwrap();
     assert!(new.run(|member, lease| async move { member == "2" && lease.token() > token }).await.unwrap());
@@ -66,7 +66,7 @@ async fn of_two_members_that_are_granted_together_only_one_gets_the_minimum_hold
     until_claims(&client, 5).await;
     drop(both);
     let _held = waiter.await.unwrap();
-    assert!(pool.try_lock().await.unwrap().is_some());
+    assert!(pool.try_lock().await.if_free().unwrap().is_some());
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use crate::common::{Told, queue_lengths};
 use crate::together::ManualClock;
 use futures_util::FutureExt;
 use leasehold_core::observe::{Event, Observer, What};
-use leasehold_core::{ClaimId, Client, Env, ErrorKind, Memory, Outcome};
+use leasehold_core::{ClaimId, Client, Env, ErrorKind, IfFree, Memory, Outcome};
 use tokio::sync::Semaphore;
 
 const LONG: Duration = Duration::from_secs(3600);
@@ -157,5 +157,5 @@ async fn what_is_dropped_after_the_driver_has_gone_is_released() {
     drop(driver);
     drop(guard);
     let other = Client::new(engine).unwrap().mutex("m").unwrap();
-    assert!(other.lock_timeout(Duration::from_secs(5)).await.unwrap().is_some());
+    assert!(other.lock_within(Duration::from_secs(5)).await.if_free().unwrap().is_some());
 }

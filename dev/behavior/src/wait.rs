@@ -64,7 +64,7 @@ pub(crate) async fn patiently<T>(
     Err(Failure::Trouble(format!("every attempt stalled, the last for longer than {:?}", span / 2)))
 }
 
-/// Calls a `lock_timeout` with a short timeout. A timeout that ends before the engine's first answer is an `Unavailable` error by
+/// Calls a `lock_within` with a short timeout. A timeout that ends before the engine's first answer is an `Unavailable` error by
 /// contract, so the timeout grows until it covers a round trip.
 pub(crate) async fn briefly<T>(call: impl AsyncFn(Duration) -> Result<T, Error>) -> Verdict<T> {
     patiently(Duration::from_millis(100), async |timeout| {

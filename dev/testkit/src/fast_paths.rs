@@ -126,7 +126,7 @@ pub async fn are_never_the_only_way<E: Engine>(
         let client = Client::builder(open(filter.addr, env(&clock)).await).spawn().unwrap();
         let mutex = |name: &str| client.mutex(&format!("{}/{name}", filter.addr)).unwrap();
         let lock = async |name: &str| match is_try {
-            true => mutex(name).try_lock().await.unwrap().unwrap(),
+            true => mutex(name).try_lock().await.unwrap(),
             false => mutex(name).lock().await.unwrap(),
         };
         filter.set(Some(fault));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use leasehold_core::kit::Work;
 use leasehold_core::mark::Mark;
 use leasehold_core::{
-    Client, Engine, EngineInfo, Env, Error, ErrorKind, Memory, Name, Pattern, Query, Result,
+    Client, Engine, EngineInfo, Env, Error, ErrorKind, IfFree, Memory, Name, Pattern, Query, Result,
 };
 
 use crate::{Config, Connector, EngineUrl, Move, Phase, Placement, RouteConfig};
@@ -108,7 +108,7 @@ async fn only_neighbouring_phases_run_side_by_side() {
                 [first, second].map(|phase| servers.client([moving("**", from, phase, to)]));
             for name in (0..8).map(|n| n.to_string()) {
                 let guard = running.mutex(&name).unwrap().lock().await.unwrap();
-                let tried = newcomer.mutex(&name).unwrap().try_lock().await;
+                let tried = newcomer.mutex(&name).unwrap().try_lock().await.if_free();
                 if (first, second) == (Phase::Old, Phase::New) {
                     assert_eq!(tried.unwrap_err().kind(), ErrorKind::Refused);
                 } else {

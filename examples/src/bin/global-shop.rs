@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use leasehold::{Client, ErrorKind};
+use leasehold::{Client, ErrorKind, IfFree};
 use leasehold_examples::{Outcome, say};
 use leasehold_testkit::etcd::Etcd;
 use leasehold_testkit::proxy::Proxy;
@@ -74,7 +74,7 @@ async fn median_latency(locks: &Client, name: &str) -> Outcome<Duration> {
 }
 
 async fn state(locks: &Client, name: &str) -> Outcome<&'static str> {
-    match locks.mutex(name)?.fenced().lock_timeout(Duration::from_secs(5)).await {
+    match locks.mutex(name)?.fenced().lock_within(Duration::from_secs(5)).await.if_free() {
         Ok(Some(guard)) => Ok(guard.release().await.map(|()| "is acquired")?),
         Ok(None) => Ok("is busy"),
         // Another engine would give the lock a second home, so there is no fallback.

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use leasehold::{Client, Lease, Mode};
+use leasehold::{Client, IfFree, Lease, Mode};
 use leasehold_examples::{Outcome, Stage, database, reopen, say, unique, work};
 use leasehold_fence::Sequencer;
 use leasehold_fence::sql::Table;
@@ -51,9 +51,9 @@ async fn with(locks: &Client, shop: &Path, name: &str) -> Outcome {
         async move { lock.run(run).await }
     });
     begun.await?;
-    let impatient = locks.mutex(name)?.try_lock().await?;
+    let impatient = locks.mutex(name)?.try_lock().await.if_free()?;
     say(format_args!("a caller that does not wait {}", told(impatient.is_some())));
-    let patient = locks.mutex(name)?.ttl(TTL_OF_A_RESERVATION).lock_timeout(TIMEOUT).await?;
+    let patient = locks.mutex(name)?.ttl(TTL_OF_A_RESERVATION).lock_within(TIMEOUT).await.if_free()?;
     say(format_args!("a caller that waits for 5 s {}", told(patient.is_some())));
     let renewed = counting.await???;
     say(format_args!("the count's lock was {}renewed", if renewed { "" } else { "not " }));

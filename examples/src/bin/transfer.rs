@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold::Client;
+use leasehold::{Client, IfFree};
 use leasehold_examples::{Outcome, Stage, say, unique};
 use tokio::sync::Barrier;
 
@@ -38,12 +38,12 @@ async fn transfer(
 ) -> Outcome<bool> {
     if together {
         both.wait().await;
-        let guards = locks.all([from, to])?.lock_timeout(TIMEOUT).await?;
+        let guards = locks.all([from, to])?.lock_within(TIMEOUT).await.if_free()?;
         return Ok(guards.is_some());
     }
     let _from = locks.mutex(&from)?.lock().await?;
     both.wait().await;
-    let to = locks.mutex(&to)?.lock_timeout(TIMEOUT).await?;
+    let to = locks.mutex(&to)?.lock_within(TIMEOUT).await.if_free()?;
     // Keep the first lock until both transfers have timed out.
     both.wait().await;
     Ok(to.is_some())

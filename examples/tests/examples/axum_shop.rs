@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, io};
 
-use leasehold::{Client, Query};
+use leasehold::{Client, IfFree, Query};
 use leasehold_testkit::Worker;
 use leasehold_testkit::events::{BOUND, until, within};
 use leasehold_testkit::postgres::Postgres;
@@ -167,7 +167,7 @@ async fn an_order_outlives_its_caller_and_delays_the_shutdown(program: &Path, ti
     kill(site.instances[0].0.pid(), Signal::SIGTERM).unwrap();
     let mutex = site.locks.mutex("stock/kettle").unwrap();
     assert!(
-        mutex.lock_timeout(Duration::from_secs(2)).await.unwrap().is_none(),
+        mutex.lock_within(Duration::from_secs(2)).await.if_free().unwrap().is_none(),
         "the lock is free under the order"
     );
     let second = order(&site.instances[1].1).await.unwrap();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use leasehold_core::client::Open;
 use leasehold_core::observe::{What, fence_refused};
-use leasehold_core::{Builder, ClaimId, Client, Engine, Env, ErrorKind, Memory, Name};
+use leasehold_core::{Builder, ClaimId, Client, Engine, Env, ErrorKind, IfFree, Memory, Name};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 
 use super::*;
@@ -126,8 +126,8 @@ fn each_outcome_of_a_wait_is_counted_and_the_gauges_return_to_zero() {
         let client = client();
         let lock = client.mutex("a/1").unwrap();
         let guard = lock.lock().await.unwrap();
-        assert!(lock.try_lock().await.unwrap().is_none());
-        assert!(lock.lock_timeout(Duration::from_millis(1)).await.unwrap().is_none());
+        assert!(lock.try_lock().await.if_free().unwrap().is_none());
+        assert!(lock.lock_within(Duration::from_millis(1)).await.if_free().unwrap().is_none());
         let [cancelled, next, closed] = [(); 3].map(|()| queued(lock.lock()));
         scraper.has(&["holds{@} 1", "waiters{@} 3"]);
         drop(cancelled);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use leasehold_core::job::Ran;
 use leasehold_core::kit::wrapper;
 use leasehold_core::observe::fence_refused;
-use leasehold_core::{Client, Engine, EngineInfo, Env, Memory};
+use leasehold_core::{Client, Engine, EngineInfo, Env, IfFree, Memory};
 use tracing::Instrument;
 use tracing_subscriber::fmt::format::FmtSpan;
 
@@ -52,7 +52,7 @@ async fn spans_are_children_of_the_callers_span() {
     let lock = client().mutex("m").unwrap();
     let guard = lock.lock().instrument(info_span!("checkout")).await.unwrap();
     let token = format!("token={}", guard.token());
-    assert!(lock.try_lock().await.unwrap().is_none());
+    assert!(lock.try_lock().await.if_free().unwrap().is_none());
     guard.release().await.unwrap();
     let fields = r#"{engine="memory" lock="m""#;
     assert_logged(&["checkout:lock.acquire", fields, r#"outcome="acquired""#, &token, "close"]);

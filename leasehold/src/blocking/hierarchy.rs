@@ -45,7 +45,7 @@ impl Hierarchy {
 impl Node {
     terms!();
     name!();
-    acquire!(Guard: lock / try_lock / lock_timeout / lock_within());
+    acquire!(Guard: lock / try_lock / lock_within());
     run_within!(run_within / lock_within, |guard| &guard => &Lease);
 
     /// Acquires the node, runs `work` and releases the node; see [`Mutex::run`](super::Mutex::run).

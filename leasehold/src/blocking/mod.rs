@@ -321,9 +321,9 @@ pub struct All {
     runtime: Arc<Background>,
 }
 
-/// Defines the forms of an acquisition: waiting, trying, and the two with a timeout.
+/// Defines the forms of an acquisition: waiting, trying, and waiting with a timeout.
 macro_rules! acquire {
-    ($guard:ident: $now:ident / $try:ident / $timeout:ident / $within:ident ($($arg:ident: $of:ty),*)) => {
+    ($guard:ident: $now:ident / $try:ident / $within:ident ($($arg:ident: $of:ty),*)) => {
         /// Blocks until the lock is acquired.
         ///
         /// # Errors
@@ -333,25 +333,15 @@ macro_rules! acquire {
             Ok($guard { guard, runtime: Arc::clone(&self.runtime) })
         }
 
-        /// Acquires the lock without waiting. Returns `None` if it is busy.
+        /// Acquires the lock without waiting. Fails as `Busy` if it is taken.
         ///
         /// # Errors
         /// As the async method of the same name.
-        pub fn $try(&self, $($arg: $of),*) -> Result<Option<$guard>> {
-            let guard = self.runtime.block_on(self.lock.$try($($arg),*))?;
-            Ok(guard.map(|guard| $guard { guard, runtime: Arc::clone(&self.runtime) }))
+        pub fn $try(&self, $($arg: $of),*) -> Result<$guard> {
+            self.$within($($arg,)* Duration::ZERO)
         }
 
-        /// Blocks for at most `span`. Returns `None` if the lock is still busy.
-        ///
-        /// # Errors
-        /// As the async method of the same name.
-        pub fn $timeout(&self, $($arg: $of,)* span: Duration) -> Result<Option<$guard>> {
-            let guard = self.runtime.block_on(self.lock.$timeout($($arg,)* span))?;
-            Ok(guard.map(|guard| $guard { guard, runtime: Arc::clone(&self.runtime) }))
-        }
-
-        /// Blocks for at most `span`. A busy lock is an error, so `?` never continues without it.
+        /// Blocks for at most `span`. Fails as `Busy` if the lock is still taken.
         ///
         /// # Errors
         /// As the async method of the same name.
@@ -417,7 +407,7 @@ impl Guard {
 impl Mutex {
     terms!();
     name!();
-    acquire!(Guard: lock / try_lock / lock_timeout / lock_within());
+    acquire!(Guard: lock / try_lock / lock_within());
     run_within!(run_within / lock_within, |guard| &guard => &Lease);
 
     /// Acquires the lock, runs `work` and releases the lock. A thread cannot be cancelled, so `work` should check
@@ -449,9 +439,9 @@ impl Mutex {
 impl RwLock {
     terms!();
     name!();
-    acquire!(Guard: read / try_read / read_timeout / read_within());
+    acquire!(Guard: read / try_read / read_within());
     run_within!(run_read_within / read_within, |guard| &guard => &Lease);
-    acquire!(Guard: write / try_write / write_timeout / write_within());
+    acquire!(Guard: write / try_write / write_within());
     run_within!(run_write_within / write_within, |guard| &guard => &Lease);
 
     /// Lets readers share one claim for up to `bound`; see [`leasehold::RwLock::cached`](core::RwLock::cached).
@@ -464,13 +454,13 @@ impl RwLock {
 impl Semaphore {
     terms!();
     name!();
-    acquire!(Permit: acquire / try_acquire / acquire_timeout / acquire_within());
+    acquire!(Permit: acquire / try_acquire / acquire_within());
     run_within!(run_within / acquire_within, |guard| &guard => &Lease);
-    acquire!(Permit: acquire_many / try_acquire_many / acquire_many_timeout / acquire_many_within(permits: u32));
+    acquire!(Permit: acquire_many / try_acquire_many / acquire_many_within(permits: u32));
 }
 
 impl All {
     terms!();
-    acquire!(Guards: lock / try_lock / lock_timeout / lock_within());
+    acquire!(Guards: lock / try_lock / lock_within());
     run_within!(run_within / lock_within, |guard| &guard.iter().map(|guard| Lease::clone(guard)).collect::<Vec<_>>() => &[Lease]);
 }

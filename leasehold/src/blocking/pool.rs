@@ -34,7 +34,7 @@ impl Client {
 
 impl Pool {
     terms!();
-    acquire!(PoolGuard: lock / try_lock / lock_timeout / lock_within());
+    acquire!(PoolGuard: lock / try_lock / lock_within());
     run_within!(run_within / lock_within, |guard| guard.member() => &str, &guard => &Lease);
 
     /// Acquires a member, runs `work` with it and its lease, and releases it; see [`Mutex::run`](super::Mutex::run).

@@ -1,15 +1,15 @@
 use std::time::Duration;
 
 use crate::job::{End, Ran, Run};
-use crate::{ClaimRef, ErrorKind, Manner, Query};
+use crate::{ClaimRef, ErrorKind, IfFree, Manner, Query};
 
 #[test]
 fn a_node_excludes_its_parent() {
     let tree = super::connect("memory:").unwrap().hierarchy("w").unwrap();
     let (parent, child) = (tree.node("w").unwrap(), tree.node("w/eu").unwrap());
-    let inside = child.run(|lease| (lease.ancestors().len(), parent.try_lock().unwrap().is_none()));
+    let inside = child.run(|lease| (lease.ancestors().len(), parent.try_lock().if_free().unwrap().is_none()));
     assert_eq!(inside.unwrap(), (1, true));
-    assert!(parent.try_lock().unwrap().is_some());
+    assert!(parent.try_lock().if_free().unwrap().is_some());
 }
 
 #[test]
@@ -21,7 +21,7 @@ fn cached_reads_share_a_claim_that_is_released_in_the_background() {
     drop(forever);
     let brief = prices.clone().cached(Duration::from_millis(10));
     drop(brief.read().unwrap());
-    assert!(prices.write_timeout(Duration::from_secs(60)).unwrap().is_some());
+    assert!(prices.write_within(Duration::from_secs(60)).if_free().unwrap().is_some());
 }
 
 #[test]
@@ -73,6 +73,6 @@ fn a_pool_gives_each_holder_another_member() {
     let pool = super::connect("memory:").unwrap().pool("gpu", 0..2).unwrap();
     let first = pool.lock().unwrap();
     assert_eq!(first.member(), "0");
-    assert!(pool.run(|member, _| member == "1" && pool.try_lock().unwrap().is_none()).unwrap());
+    assert!(pool.run(|member, _| member == "1" && pool.try_lock().if_free().unwrap().is_none()).unwrap());
     first.release().unwrap();
 }

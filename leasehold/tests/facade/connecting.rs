@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold::{ErrorKind, Guarantee, Purpose, blocking};
+use leasehold::{ErrorKind, Guarantee, IfFree, Purpose, blocking};
 
 #[tokio::test]
 async fn bad_urls_are_refused_with_what_to_do() {
@@ -33,7 +33,7 @@ fn blocking_locks_exclude_each_other() {
     let url = format!("sqlite:{}", folder.path().join("locks.db").display());
     let (ours, theirs) = (blocking::connect(&url).unwrap(), blocking::connect(&url).unwrap());
     let guard = ours.mutex("m").unwrap().lock().unwrap();
-    assert!(theirs.mutex("m").unwrap().try_lock().unwrap().is_none());
+    assert!(theirs.mutex("m").unwrap().try_lock().if_free().unwrap().is_none());
     let waiter = std::thread::spawn(move || theirs.mutex("m").unwrap().lock().unwrap().token());
     let token = guard.token();
     guard.release().unwrap();
@@ -41,10 +41,17 @@ fn blocking_locks_exclude_each_other() {
     let sum = ours.mutex("m").unwrap().run(|lease| u64::from(lease.is_valid()) + 1).unwrap();
     assert_eq!(sum, 2);
     let permit = ours.semaphore("s", 2).unwrap().acquire_many(2).unwrap();
-    assert!(ours.semaphore("s", 2).unwrap().acquire_timeout(Duration::from_millis(20)).unwrap().is_none());
+    assert!(
+        ours.semaphore("s", 2)
+            .unwrap()
+            .acquire_within(Duration::from_millis(20))
+            .if_free()
+            .unwrap()
+            .is_none()
+    );
     drop(permit);
     let reader = ours.rwlock("rw").unwrap().read().unwrap();
-    assert!(ours.rwlock("rw").unwrap().try_write().unwrap().is_none());
+    assert!(ours.rwlock("rw").unwrap().try_write().if_free().unwrap().is_none());
     reader.release().unwrap();
     ours.shutdown(Duration::from_secs(5)).unwrap();
 }
@@ -55,7 +62,7 @@ fn blocking_code_has_several_locks_at_once_and_elections() {
     let both = locks.all(["a", "b"]).unwrap();
     let guards = both.lock().unwrap();
     assert!(guards.is_valid() && guards[1].token() > guards[0].token());
-    assert!(locks.mutex("b").unwrap().try_lock().unwrap().is_none());
+    assert!(locks.mutex("b").unwrap().try_lock().if_free().unwrap().is_none());
     guards.release().unwrap();
     let election = locks.election("e").unwrap();
     assert_eq!(election.leader().unwrap(), None);
@@ -84,7 +91,7 @@ fn a_configuration_routes_names_to_files_beside_it() {
     let routed = blocking::connect(&url).unwrap();
     let _guard = routed.mutex("a/1").unwrap().lock().unwrap();
     let direct = blocking::connect(&format!("sqlite:{}", directory.path().join("a.db").display())).unwrap();
-    assert!(direct.mutex("a/1").unwrap().try_lock().unwrap().is_none());
+    assert!(direct.mutex("a/1").unwrap().try_lock().if_free().unwrap().is_none());
 
     std::fs::write(&path, text.replace("a.db", "a.db?mod=rw")).unwrap();
     let error = blocking::connect(&url).unwrap_err();

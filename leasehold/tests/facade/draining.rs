@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use leasehold::observe::{Event, Observer, What};
 use leasehold::testing::TestEngine;
-use leasehold::{ErrorKind, Result};
+use leasehold::{ErrorKind, IfFree, Result};
 use leasehold_testkit::events::{BOUND, within};
 
 use crate::within::{abandon_work, until_claims};
@@ -18,7 +18,7 @@ async fn it_waits_for_work_which_may_take_further_locks() -> Result<()> {
     let (stopping, other) = (engine.connect().await?, engine.connect().await?);
     let finish = abandon_work(&stopping).await;
     let work = async {
-        assert!(other.mutex("m")?.lock_timeout(Duration::from_millis(20)).await?.is_none());
+        assert!(other.mutex("m")?.lock_within(Duration::from_millis(20)).await.if_free()?.is_none());
         let further = stopping.mutex("further")?.lock().await?;
         finish.send(()).expect("the work is still running");
         other.mutex("m")?.lock_within(BOUND).await?.release().await?;
@@ -41,7 +41,7 @@ async fn after_its_timeout_a_lock_in_use_stays_held_and_waiters_fail() -> Result
     assert_eq!(waited.unwrap_err().kind(), ErrorKind::Closed);
     let busy = stopped.unwrap_err();
     assert_eq!(busy.kind(), ErrorKind::Busy);
-    assert!(busy.to_string().ends_with("end it with `shutdown` (lock: m)"), "{busy}");
+    assert!(busy.to_string().ends_with("stop its work (lock: m)"), "{busy}");
     until_claims(&locks, 1).await;
 
     // A change of the faults makes the renewal due.

@@ -1,7 +1,7 @@
 //! Options that are given beside a URL.
 
 use leasehold::url::EngineUrl;
-use leasehold::{ErrorKind, blocking, url_with_options};
+use leasehold::{ErrorKind, IfFree, blocking, url_with_options};
 
 fn is_built(url: &str) -> bool {
     let scheme = EngineUrl::parse(url).map_or("postgres".into(), |url| url.scheme().to_owned());
@@ -139,5 +139,5 @@ fn a_client_locks_where_the_url_that_is_joined_by_hand_locks() {
     let by_hand = blocking::connect(&format!("{url}?min_in_flight=9")).unwrap();
     let beside = blocking::connect(&join(&format!("{url}\n"), "mode=rw").unwrap()).unwrap();
     let _guard = by_hand.mutex("m").unwrap().lock().unwrap();
-    assert!(beside.mutex("m").unwrap().try_lock().unwrap().is_none());
+    assert!(beside.mutex("m").unwrap().try_lock().if_free().unwrap().is_none());
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use leasehold::examine::Severity::{Unknown, Unsafe, Warning};
-use leasehold::{Durability, ErrorKind, Query};
+use leasehold::{Durability, ErrorKind, IfFree, Query};
 use leasehold_testkit::crash::a_lost_hold_is_fenced;
 use leasehold_testkit::events::{until, within};
 use leasehold_testkit::findings::Findings;
@@ -27,7 +27,7 @@ async fn a_minority_may_be_down_and_tokens_rise() {
     let url = url_of_all(&nodes);
     let (one, two) = (leasehold::connect(&url).await.unwrap(), leasehold::connect(&url).await.unwrap());
     let first = one.mutex("m").unwrap().lock().await.unwrap();
-    assert!(two.mutex("m").unwrap().try_lock().await.unwrap().is_none());
+    assert!(two.mutex("m").unwrap().try_lock().await.if_free().unwrap().is_none());
     nodes[0].kill().unwrap();
     nodes[3].kill().unwrap();
     assert!(first.is_valid());
@@ -79,11 +79,11 @@ async fn a_node_that_has_lost_a_hold_in_a_restart_abstains() {
     until("all nodes have it", async || nodes.iter().all(|node| has(node, "lock:m"))).await;
     nodes[0].restart().unwrap();
     until("the node is paused", async || has(&nodes[0], "leasehold:{off}:lock:")).await;
-    let free = connect().await.mutex("free").unwrap().try_lock().await.unwrap();
+    let free = connect().await.mutex("free").unwrap().try_lock().await.if_free().unwrap();
     assert!(free.is_some() && guard.is_valid() && !has(&nodes[0], "lock:free"));
     nodes[1].restart().unwrap();
     within("the holder learns of its loss", guard.lost()).await;
-    let other = connect().await.mutex("m").unwrap().lock_timeout(Duration::from_millis(300)).await;
+    let other = connect().await.mutex("m").unwrap().lock_within(Duration::from_millis(300)).await.if_free();
     assert!(!matches!(other, Ok(Some(_))));
 }
 
@@ -145,7 +145,7 @@ async fn nodes_may_be_asked_one_by_one() {
     let url = format!("{}&ask=one-by-one", url_of_all(&nodes));
     let (one, two) = (leasehold::connect(&url).await.unwrap(), leasehold::connect(&url).await.unwrap());
     let first = one.mutex("m").unwrap().lock().await.unwrap();
-    assert!(two.mutex("m").unwrap().try_lock().await.unwrap().is_none());
+    assert!(two.mutex("m").unwrap().try_lock().await.if_free().unwrap().is_none());
     nodes[0].kill().unwrap();
     let first_token = first.token();
     first.release().await.unwrap();
@@ -215,7 +215,7 @@ fn a_process_that_finds_it_busy_and_ends_leaves_nothing_behind() {
         }
         runtime().block_on(async {
             let locks = leasehold::connect(&url).await.unwrap();
-            assert!(locks.mutex("m").unwrap().try_lock().await.unwrap().is_none());
+            assert!(locks.mutex("m").unwrap().try_lock().await.if_free().unwrap().is_none());
             locks.shutdown(Duration::from_secs(10)).await.unwrap();
         });
         for node in &nodes {
@@ -283,7 +283,7 @@ async fn a_writable_replica_has_no_vote() {
     for error in [listed.unwrap_err(), connected.unwrap_err()] {
         assert!(error.to_string().contains("replica"), "{error}");
     }
-    assert!(locks.mutex("m").unwrap().try_lock().await.is_err());
+    assert!(locks.mutex("m").unwrap().try_lock().await.if_free().is_err());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

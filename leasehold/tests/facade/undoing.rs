@@ -4,9 +4,9 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use leasehold::Client;
 use leasehold::job::{Calendar, Ran};
 use leasehold::observe::{Event, Observer, What};
+use leasehold::{Client, IfFree};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -38,7 +38,7 @@ async fn a_panicking_observer_leaves_no_minimum_hold() {
         let locks = leasehold::connect("memory:").add_observer(observer).await.unwrap();
         assert!(tokio::spawn(acquire(locks.clone(), kind)).await.unwrap_err().is_panic());
         for name in ["a", "b", "a/x"] {
-            let guard = locks.mutex(name).unwrap().lock_timeout(Duration::from_secs(60)).await;
+            let guard = locks.mutex(name).unwrap().lock_within(Duration::from_secs(60)).await.if_free();
             assert!(guard.unwrap().is_some(), "{kind} has left `{name}` taken");
         }
     }

@@ -3,8 +3,9 @@
 use std::future::pending;
 use std::time::Duration;
 
+use leasehold::job::Ran;
 use leasehold::testing::{Fault, TestEngine};
-use leasehold::{Client, Error, ErrorKind, Outcome, Query, Result, blocking};
+use leasehold::{Client, Error, ErrorKind, IfFree, Outcome, Query, Result, blocking};
 use leasehold_testkit::events::{BOUND, until, within};
 use tokio::sync::oneshot;
 
@@ -89,6 +90,32 @@ fn so_does_every_blocking_kind() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_try_of_every_kind_fails_if_the_lock_is_busy() -> Result<()> {
+    macro_rules! check {
+        ($lock:expr, $rival:ident, $try:ident($($permits:expr)?)) => {
+            let lock = $lock;
+            let rival = lock.$rival().await?;
+            assert_eq!(lock.$try($($permits)?).await.unwrap_err().kind(), ErrorKind::Busy);
+            assert!(lock.$try($($permits)?).await.if_free()?.is_none());
+            rival.release().await?;
+            lock.$try($($permits)?).await?.release().await?;
+        };
+    }
+    let locks = leasehold::connect("memory:").await?;
+    check!(locks.mutex("m")?, lock, try_lock());
+    check!(locks.rwlock("r")?, write, try_read());
+    check!(locks.rwlock("w")?, read, try_write());
+    check!(locks.semaphore("s", 1)?, acquire, try_acquire());
+    check!(locks.semaphore("t", 2)?, acquire, try_acquire_many(2));
+    check!(locks.all(["a", "b"])?, lock, try_lock());
+    check!(locks.hierarchy("h")?.node("h/n")?, lock, try_lock());
+    check!(locks.pool("p", [0])?, lock, try_lock());
+    locks.shutdown(BOUND).await?;
+    assert_eq!(locks.mutex("m")?.try_lock().await.if_free().unwrap_err().kind(), ErrorKind::Closed);
+    Ok(())
+}
+
+#[tokio::test]
 async fn the_error_names_the_lock_and_the_wait() -> Result<()> {
     let gpus = leasehold::connect("memory:").await?.semaphore("gpu", 3)?;
     let _two = gpus.acquire_many_within(2, BOUND).await?;
@@ -116,6 +143,9 @@ async fn a_loss_says_whether_the_work_has_finished() -> Result<()> {
         assert_eq!(within("the call ends", mutex.run_within(BOUND, work)).await, expected);
         engine.clear("m")?;
     }
+    let job = engine.connect().await?.job("m")?;
+    let ran = job.run(async |_| engine.set("m", Fault::Lost)).await;
+    assert_eq!(ran.map(|_| 0).map_err(Failure::from), lost(Outcome::Applied));
     Ok(())
 }
 
@@ -155,6 +185,13 @@ async fn a_shutdown_leaves_every_kind_of_lock_to_its_running_work() -> Result<()
     }
     each_kind!(locks, check);
 
+    let stop = async |_| locks.shutdown(Duration::from_millis(20)).await;
+    let ran = locks.job("job")?.run(stop).await?;
+    assert!(
+        matches!(&ran, Ran::Here { output: Err(busy), unrecorded: None } if busy.kind() == ErrorKind::Busy)
+    );
+
+    let locks = engine.connect().await?;
     let cached = locks.rwlock("cached")?.cached(10 * BOUND);
     let (read, stopped) =
         tokio::join!(biased; cached.run_read(|_| tokio::task::yield_now()), locks.shutdown(BOUND));
@@ -189,7 +226,7 @@ pub(crate) async fn abandon_work(locks: &Client) -> oneshot::Sender<()> {
 async fn detached_work_keeps_its_lock_without_its_caller() -> Result<()> {
     let locks = leasehold::connect("memory:").await?;
     let finish = abandon_work(&locks).await;
-    assert!(locks.mutex("m")?.lock_timeout(Duration::from_millis(20)).await?.is_none());
+    assert!(locks.mutex("m")?.lock_within(Duration::from_millis(20)).await.if_free()?.is_none());
     finish.send(()).expect("the work is still running");
     locks.mutex("m")?.lock_within(BOUND).await?.release().await
 }

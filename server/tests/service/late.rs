@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex};
 
 use leasehold::{
-    Claim, Client, Engine, EngineInfo, Env, Error, ErrorKind, Leave, Manner, Memory, Outcome, Reach, Reply,
-    Standing,
+    Claim, Client, Engine, EngineInfo, Env, Error, ErrorKind, IfFree, Leave, Manner, Memory, Outcome, Reach,
+    Reply, Standing,
 };
 use leasehold_core::engine::Left;
 use leasehold_core::kit::wrapper::Wrapper;
@@ -119,6 +119,6 @@ async fn a_client_removes_its_late_claim_without_the_right_admin() {
     let service = Service::over(link.clone(), |config| config.tokens = Some(tokens.path.clone())).await;
     let client = leasehold::connect(&format!("leasehold://{}?token={token}", service.address)).await.unwrap();
     let mutex = client.mutex("late/m").unwrap().at_least(std::time::Duration::from_secs(600));
-    mutex.try_lock().await.unwrap_err();
+    mutex.try_lock().await.if_free().unwrap_err();
     link.recovers("late/m").await;
 }

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use leasehold::{
-    Claim, ClaimId, ClaimRef, Client, Durability, Engine, Env, Error, Guard, Hint, Manner, Meta, Name, Query,
-    Reach, Refresh, Result, Standing,
+    Claim, ClaimId, ClaimRef, Client, Durability, Engine, Env, Error, Guard, Hint, IfFree, Manner, Meta,
+    Name, Query, Reach, Refresh, Result, Standing,
 };
 
 use crate::support::{Service, eventually, within};
@@ -29,7 +29,7 @@ async fn lock(client: &Client, name: &str) -> Guard {
 }
 
 async fn try_lock(client: &Client, name: &str) -> Result<Option<Guard>> {
-    within(client.mutex(name)?.try_lock()).await
+    within(client.mutex(name)?.try_lock()).await.if_free()
 }
 
 async fn listed(client: &Client, name: &Name) -> Vec<ClaimId> {

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
 use leasehold::{
-    Claim, ClaimRef, Client, Engine, EngineInfo, Env, Leave, Manner, Memory, Reach, Reply, Standing,
+    Claim, ClaimRef, Client, Engine, EngineInfo, Env, IfFree, Leave, Manner, Memory, Reach, Reply, Standing,
 };
 use leasehold_core::engine::Left;
 use leasehold_core::kit::wrapper::Wrapper;
@@ -125,7 +125,7 @@ async fn queued_try_is_withdrawn_unless_it_has_a_key() {
 }
 
 async fn is_busy(client: &Client) -> bool {
-    within(client.mutex("m").unwrap().try_lock()).await.unwrap().is_none()
+    within(client.mutex("m").unwrap().try_lock()).await.if_free().unwrap().is_none()
 }
 
 #[tokio::test]

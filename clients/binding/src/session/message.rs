@@ -28,7 +28,6 @@ pub(super) enum Message {
     Check { hold: u64, index: Option<usize> },
     Extend { hold: u64, duration_ms: f64 },
     Watch { hold: u64 },
-    Committed { hold: u64 },
     Release(Release),
     Abandon { hold: u64 },
     Drop { handle: u64, wait: Option<bool> },

@@ -73,7 +73,6 @@ impl Session {
                 self.entry(hold)?.hold.extend(None, duration_ms).and_then(done)
             }
             Message::Watch { hold } => self.watch(hold).and_then(done),
-            Message::Committed { hold } => done(self.holds.get(hold).map(|entry| entry.hold.note_commit())),
             Message::Release(release) => self.release(&release),
             Message::Abandon { hold } => done(self.holds.remove(hold).map(|entry| entry.hold.abandon())),
             Message::Drop { handle, wait } => {

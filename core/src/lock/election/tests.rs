@@ -2,7 +2,7 @@ use std::sync::Mutex;
 
 use super::*;
 use crate::observe::{Event, Observer, What};
-use crate::{ClaimRef, Env, Manner, Memory, NAME_BYTES_MAX};
+use crate::{ClaimRef, Env, IfFree, Manner, Memory, NAME_BYTES_MAX};
 
 const LONG: Duration = Duration::from_secs(3600);
 
@@ -57,7 +57,7 @@ async fn a_campaign_waits_for_a_plain_candidate_and_knows_its_address() {
         drop(plain);
         campaign.elected().await.map(drop).unwrap();
         assert_eq!(campaign.role().leader(), election.leader().await.unwrap());
-        assert!(election.candidate("plain").try_lock().await.unwrap().is_none());
+        assert!(election.candidate("plain").try_lock().await.if_free().unwrap().is_none());
     }
 }
 

@@ -94,7 +94,10 @@ impl Attempt {
     /// later occurrence has started, or its attempts are used up.
     fn check_start(&self, occurrence: &Occurrence) -> Result<()> {
         let message = match (occurrence, self.job.attempts) {
-            (Occurrence { in_other_zone: Some((run, message)), .. }, _) if self.is_final(run) => {
+            (
+                Occurrence { in_other_zone: Some((run, message)), starts, starts_in_other_zones, .. },
+                limit,
+            ) if self.is_final(run) || limit.is_some_and(|limit| starts + starts_in_other_zones >= limit) => {
                 message.clone()
             }
             (Occurrence { due_ms: Some(due), overtaken_by: Some(later), .. }, _) => format!(

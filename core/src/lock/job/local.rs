@@ -45,14 +45,16 @@ impl Calendar {
     }
 
     /// If the caller gave no zone, and `run` was for the local time `own` in another zone, explains why the call must fail.
-    pub(super) fn repetition(&self, own: &LocalTime, run: &Run) -> Option<String> {
-        let other = run.0.local.as_ref().filter(|other| other.ms == own.ms && other.zone != own.zone)?;
+    /// `follows_gap` says that the history has dropped the runs before `run`, which then stands for all earlier times too.
+    pub(super) fn repetition(&self, own: &LocalTime, run: &Run, follows_gap: bool) -> Option<String> {
+        let covers = |other: &&LocalTime| other.ms == own.ms || follows_gap && other.ms > own.ms;
+        let other = run.0.local.as_ref().filter(covers).filter(|other| other.zone != own.zone)?;
         (self.source != Source::Given).then(|| {
             format!(
                 "{} has already run this job for {} in the time zone {}, and this host would repeat it in {}; give the schedule the \
                  same zone on every host, as with `--timezone {}`, and start it by that zone's clock",
                 run.owner(),
-                timestamp(own.ms).to_string().replace('T', " ").trim_end_matches('Z'),
+                timestamp(other.ms).to_string().replace('T', " ").trim_end_matches('Z'),
                 other.zone,
                 own.zone,
                 other.zone

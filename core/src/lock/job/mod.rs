@@ -270,6 +270,7 @@ impl Job {
         let Some(guard) = guard else {
             return Ok(skipped(&attempt, attempt.taken_by().await?).await);
         };
+        guard.begin_work()?;
         let ran = match attempt.begin(&guard).await? {
             Begin::Skipped(run) => Ok(skipped(&attempt, Some(run)).await),
             Begin::Started(started) => {
@@ -286,7 +287,9 @@ impl Job {
         // If the lease expired only after the work had ended, that is not reported as a loss.
         let must_be_held = matches!(ran, Ok(Ran::Here { .. })) && guard.is_valid();
         match guard.release().await {
-            Err(error) if must_be_held && error.kind() == ErrorKind::Lost => Err(error),
+            Err(error) if must_be_held && error.kind() == ErrorKind::Lost => {
+                Err(after_work(error, matches!(ran, Ok(Ran::Here { output: Ok(_), .. }))))
+            }
             // The driver retries a release that fails.
             _ => ran,
         }
@@ -399,6 +402,11 @@ async fn skipped<T>(attempt: &Attempt, run: Option<Run>) -> Ran<T> {
     run.map_or(Ran::Busy, Ran::Elsewhere)
 }
 
+/// Gives a loss the outcome `Applied` if the work has returned `Ok`.
+fn after_work(lost: Error, has_succeeded: bool) -> Error {
+    if has_succeeded { lost.with_outcome(Outcome::Applied) } else { lost }
+}
+
 /// Awaits the work of a started run while the lease is valid, and records its end.
 async fn run_started<T, E>(
     started: Started,
@@ -410,12 +418,13 @@ async fn run_started<T, E>(
     let output = tokio::select! {
         biased;
         () = lease.lost() => None,
-        output = work => Some(output).filter(|_| lease.is_valid()),
+        output = work => Some(output),
     };
-    let Some(output) = output else {
+    let has_succeeded = matches!(output, Some(Ok(_)));
+    let Some(output) = output.filter(|_| lease.is_valid()) else {
         // The loss is the error to report, whether or not it can be recorded.
         drop(started.finish(End::LockLost).await);
-        return Err(lease.lost_error());
+        return Err(after_work(lease.lost_error(), has_succeeded));
     };
     let unrecorded = started.finish(if output.is_ok() { End::Succeeded } else { End::Failed }).await.err();
     Ok(Ran::Here { output, unrecorded })

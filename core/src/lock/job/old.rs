@@ -8,6 +8,7 @@ use super::Job;
 use super::companion::{self, Key, hash};
 use super::history::{History, Run, from_millis, to_millis};
 use super::records::{self, Change, Scope, Texts};
+use crate::IfFree;
 use crate::client::Client;
 use crate::engine::{ListingHandle, Query};
 use crate::error::{ErrorKind, Result};
@@ -85,7 +86,7 @@ impl Client {
     /// If the future is dropped, the records may or may not be removed.
     #[doc(hidden)]
     pub async fn forget_old_job(&self, old: &OldJob) -> Result<bool> {
-        let guard = match self.mutex(old.name.as_str())?.try_lock().await {
+        let guard = match self.mutex(old.name.as_str())?.try_lock().await.if_free() {
             Ok(Some(guard)) => guard,
             Ok(None) => return Ok(false),
             // The name is in use as another kind of lock.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use jiff::tz::TimeZone;
 
 use super::calendar::{Calendar, EARLY_MAX, timestamp};
-use super::history::{History, KEY_BYTES_MAX, Run};
+use super::history::{History, KEY_BYTES_MAX, RUNS_KEPT, Run};
 use super::local::LocalTime;
 use crate::error::{Error, ErrorKind, Result};
 use crate::url::format_duration;
@@ -48,6 +48,8 @@ pub(super) struct Occurrence {
     /// latest run for that local time in another zone, with the message for a call that would repeat it.
     pub(super) local: Option<LocalTime>,
     pub(super) in_other_zone: Option<(Run, String)>,
+    /// How often other zones have started that local time.
+    pub(super) starts_in_other_zones: u32,
 }
 
 impl Schedule {
@@ -137,9 +139,13 @@ fn by_calendar(calendar: &Calendar, history: &History, called_ms: u64, now_ms: u
     };
     let Some(last) = history.last_scheduled() else { return Ok(found) };
     check_date(last, slot.period().max(EARLY_MAX.as_millis() as u64), now_ms)?;
-    for run in history.scheduled_runs() {
-        if let Some(message) = found.local.as_ref().and_then(|own| calendar.repetition(own, &run)) {
+    for (nth, run) in history.scheduled_runs().into_iter().enumerate() {
+        let follows_gap = nth == 0 && history.runs.len() >= RUNS_KEPT;
+        if let Some(message) =
+            found.local.as_ref().and_then(|own| calendar.repetition(own, &run, follows_gap))
+        {
             found.in_other_zone = Some((run.clone(), message));
+            found.starts_in_other_zones += 1;
         }
         // Under other rules for the zone, a run for a later time can be due within this slot. Its success settles this slot too.
         let is_early = run.is_success()

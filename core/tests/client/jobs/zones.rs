@@ -71,6 +71,27 @@ async fn a_second_zone_runs_if_it_was_given_or_the_time_has_a_wildcard_or_the_fi
 }
 
 #[tokio::test]
+async fn a_second_zone_repeats_no_time_that_has_left_the_history() {
+    let (hosts, cron) = (Hosts::new(), "0,15,30,45 9-17 * * *");
+    let [berlin, new_york] = ["Europe/Berlin", "America/New_York"].map(|zone| hosts.assumed(cron, zone));
+    for quarter in 0..24 {
+        assert!(hosts.call(&berlin, at("01-04 08:00") + quarter * HOUR / 4).await);
+    }
+    assert!(hosts.refusal(&new_york, at("01-04 14:00")).await.contains("`--timezone Europe/Berlin`"));
+    assert!(hosts.call(&new_york, at("01-04 20:00")).await, "15:00 has not run");
+}
+
+#[tokio::test]
+async fn a_second_zone_gets_no_attempts_of_its_own() {
+    let hosts = Hosts::new();
+    hosts.wall.0.store(at("01-04 02:00"), SeqCst);
+    assert!(ran(&hosts.assumed("0 3 * * *", "Europe/Berlin").attempts(1), Err(())).await);
+    let utc = hosts.assumed("0 3 * * *", "UTC");
+    assert!(hosts.refusal(&utc.clone().attempts(1), at("01-04 03:00")).await.contains("Europe/Berlin"));
+    assert!(hosts.call(&utc.attempts(2), at("01-04 03:00")).await);
+}
+
+#[tokio::test]
 async fn a_zone_with_the_same_offset_is_skipped() {
     let hosts = Hosts::new();
     assert!(hosts.call(&hosts.assumed("0 3 * * *", "Europe/Berlin"), at("01-04 02:00")).await);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::{FutureExt, poll};
 use leasehold_core::observe::What;
-use leasehold_core::{ErrorKind, Mode, RwLock};
+use leasehold_core::{ErrorKind, IfFree, Mode, RwLock};
 use tokio::sync::Semaphore;
 
 use super::LONG;
@@ -33,8 +33,8 @@ async fn clones_share_a_claim_and_separate_handles_do_not() {
     let (id, mode) = (first.id(), first.mode());
     first.release().await.unwrap();
     assert_eq!(mode, Mode::Shared);
-    assert_eq!(lock.clone().try_read().await.unwrap().unwrap().id(), id);
-    assert_eq!(lock.read_timeout(LONG).await.unwrap().unwrap().id(), id);
+    assert_eq!(lock.clone().try_read().await.unwrap().id(), id);
+    assert_eq!(lock.read_within(LONG).await.unwrap().id(), id);
     assert_eq!(lock.run_read(async |lease| lease.id()).await.unwrap(), id);
     assert_ne!(plain(&world).cached(BOUND).read().await.unwrap().id(), id);
     assert_eq!(world.queues().await, [1], "a dropped cache releases its claim");
@@ -91,7 +91,7 @@ async fn a_writer_on_the_same_cache_does_not_wait_for_the_bound() {
     let world = World::new();
     let lock = plain(&world).cached(LONG);
     drop(lock.read().await.unwrap());
-    drop(lock.try_write().await.unwrap().expect("the idle claim is evicted"));
+    drop(lock.try_write().await.expect("the idle claim is evicted"));
 
     // A claim that is granted ahead of a waiting writer is not cached.
     let holder = plain(&world).write().await.unwrap();
@@ -130,7 +130,7 @@ async fn a_cancelled_or_stalled_reader_does_not_block_the_others() {
         let writer = plain(&world).write().await.unwrap();
         let (mut first, mut second) = (Box::pin(lock.read()), Box::pin(lock.read()));
         assert!(poll!(&mut first).is_pending() && poll!(&mut second).is_pending());
-        assert!(lock.try_read().await.unwrap().is_none());
+        assert!(lock.try_read().await.if_free().unwrap().is_none());
         if cancelled {
             drop(first);
         } else {
@@ -145,7 +145,7 @@ async fn a_cancelled_or_stalled_reader_does_not_block_the_others() {
 async fn a_timeout_behind_another_reader_does_not_report_an_outage_as_busy() {
     let (world, _answers) = silent();
     let lock = plain(&world).cached(BOUND);
-    let (mut first, mut second) = (Box::pin(lock.read()), Box::pin(lock.read_timeout(BOUND)));
+    let (mut first, mut second) = (Box::pin(lock.read()), Box::pin(lock.read_within(BOUND)));
     assert!(poll!(&mut first).is_pending());
     for _ in 0..2 {
         assert!(poll!(&mut second).is_pending());
@@ -185,7 +185,7 @@ fn the_cache_needs_no_runtime() {
     drop(lock.read().now_or_never().unwrap().unwrap());
     for released in [false, true] {
         assert!(driver.as_mut().now_or_never().is_none());
-        assert_eq!(other.try_write().now_or_never().unwrap().unwrap().is_some(), released);
+        assert_eq!(other.try_write().now_or_never().unwrap().if_free().unwrap().is_some(), released);
         clock.advance(BOUND);
     }
 }

@@ -9,7 +9,7 @@ use futures_util::poll;
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::observe::What;
 use leasehold_core::route::{Lane, Route, Router, Tier};
-use leasehold_core::{DEPTH_MAX, Engine, ErrorKind, Memory, Name, Node, Result};
+use leasehold_core::{DEPTH_MAX, Engine, ErrorKind, IfFree, Memory, Name, Node, Result};
 
 use super::LONG;
 use super::support::{TTL, World};
@@ -30,12 +30,12 @@ async fn a_timeout_or_cancellation_leaves_no_hold_on_the_ancestors() {
     let world = World::new();
     let held = node(&world, "w/eu").lock().await.unwrap();
     let below = node(&world, "w/eu/berlin").at_least(LONG);
-    let mut timed = Box::pin(below.lock_timeout(Duration::from_secs(1)));
+    let mut timed = Box::pin(below.lock_within(Duration::from_secs(1)));
     let mut cancelled = Box::pin(below.lock());
     assert!(poll!(&mut timed).is_pending() && poll!(&mut cancelled).is_pending());
     assert_eq!(world.queues().await, [3, 3]);
     world.advance(Duration::from_secs(1));
-    assert!(timed.await.unwrap().is_none());
+    assert!(timed.await.if_free().unwrap().is_none());
     drop((cancelled, held));
     world.expect_queues(&[]).await;
 }
@@ -71,7 +71,7 @@ async fn run_cancels_the_work_when_an_ancestor_is_lost() {
 async fn minimum_and_maximum_holds_cover_the_ancestors() {
     let world = World::new();
     node(&world, "w/eu").at_least(TTL).lock().await.unwrap().release().await.unwrap();
-    assert!(node(&world, "w").try_lock().await.unwrap().is_none());
+    assert!(node(&world, "w").try_lock().await.if_free().unwrap().is_none());
     world.advance(TTL);
     let guard = node(&world, "w/eu").at_most(TTL / 10).lock().await.unwrap();
     world.advance(TTL / 10);
@@ -115,7 +115,7 @@ async fn under_mandatory_fencing_only_the_nodes_own_token_must_be_read() {
     fenced.run(async |lease| lease.token()).await.unwrap();
     assert_eq!(unread(), 0);
     let guard = fenced.lock().await.unwrap();
-    assert!(fenced.try_lock().await.unwrap().is_none());
+    assert!(fenced.try_lock().await.if_free().unwrap().is_none());
     drop(guard);
     assert_eq!(unread(), 1);
 }

@@ -10,8 +10,8 @@ use leasehold_core::engine::Left;
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::observe::What;
 use leasehold_core::{
-    Campaign, Engine, Error, ErrorKind, Lease, Leave, Memory, Outcome, Query, Reply, Result, Role, Term,
-    Token,
+    Campaign, Engine, Error, ErrorKind, IfFree, Lease, Leave, Memory, Outcome, Query, Reply, Result, Role,
+    Term, Token,
 };
 use tokio::sync::Semaphore;
 
@@ -191,9 +191,12 @@ async fn a_reservation_lasts_for_its_duration_whatever_the_ttl() {
         let mutex = world.client.mutex("m").unwrap();
         let token = mutex.reserve(span).await.unwrap().unwrap();
         pass(&world, span - STEP).await;
-        assert!(mutex.try_lock().await.unwrap().is_none());
+        assert!(mutex.try_lock().await.if_free().unwrap().is_none());
         world.advance(STEP);
-        assert!(!mutex.end_reservation(token).await.unwrap() && mutex.try_lock().await.unwrap().is_some());
+        assert!(
+            !mutex.end_reservation(token).await.unwrap()
+                && mutex.try_lock().await.if_free().unwrap().is_some()
+        );
     }
 }
 
@@ -262,7 +265,7 @@ async fn a_long_outage_during_the_call_yields_a_token_that_ends_the_reservation(
         let token = tokio::join!(mutex.reserve(TTL * 9), pass(&world, outage)).0.unwrap().unwrap();
         is_cut.store(false, Relaxed);
         pass(&world, 2 * SECOND).await;
-        assert!(mutex.try_lock().await.unwrap().is_none());
+        assert!(mutex.try_lock().await.if_free().unwrap().is_none());
         assert!(!mutex.end_reservation(Token::new(token.get() + 1).unwrap()).await.unwrap());
         assert!(mutex.end_reservation(token).await.unwrap());
         world.expect_queues(&[]).await;

@@ -16,7 +16,7 @@ use std::time::Duration;
 use crate::common::{Told, queue_lengths};
 use futures_util::FutureExt;
 use leasehold_core::clock::{Clock, Moment, Sleep};
-use leasehold_core::{ClaimRef, Client, Env, ErrorKind, Guards, Manner, Memory, Query, Result};
+use leasehold_core::{ClaimRef, Client, Env, ErrorKind, Guards, IfFree, Manner, Memory, Query, Result};
 pub(crate) use manual::ManualClock;
 use tokio::sync::Semaphore;
 
@@ -71,15 +71,15 @@ async fn all_or_none_are_held() {
     let client = client();
     let all = client.all(["a", "b", "c"]).unwrap();
     let theirs = client.mutex("b").unwrap().lock().await.unwrap();
-    assert!(all.try_lock().await.unwrap().is_none());
-    assert!(all.lock_timeout(Duration::from_millis(20)).await.unwrap().is_none());
+    assert!(all.try_lock().await.if_free().unwrap().is_none());
+    assert!(all.lock_within(Duration::from_millis(20)).await.if_free().unwrap().is_none());
     let mut given_up = Box::pin(all.lock());
     assert!(given_up.as_mut().now_or_never().is_none());
     drop(given_up);
     // `a` was held on the way, and is free again.
-    drop(client.mutex("a").unwrap().try_lock().await.unwrap().expect("nobody has it"));
+    drop(client.mutex("a").unwrap().try_lock().await.expect("nobody has it"));
     theirs.release().await.unwrap();
-    let guards = all.try_lock().await.unwrap().expect("nobody has any of them");
+    let guards = all.try_lock().await.expect("nobody has any of them");
     assert!(guards.is_valid() && !guards.remaining().is_zero());
     drop(guards);
     for name in ["a", "b", "c"] {
@@ -121,12 +121,12 @@ async fn who_did_not_get_all_has_no_at_least_hold() {
     let client = client();
     let (one, all) = (client.mutex("a").unwrap(), client.all(["a", "b"]).unwrap().at_least(LONG));
     let theirs = client.mutex("b").unwrap().lock().await.unwrap();
-    assert!(all.try_lock().await.unwrap().is_none());
-    let free = one.try_lock().await.unwrap().expect("nothing was done under it");
+    assert!(all.try_lock().await.if_free().unwrap().is_none());
+    let free = one.try_lock().await.expect("nothing was done under it");
     free.release().await.unwrap();
     theirs.release().await.unwrap();
     all.lock().await.unwrap().release().await.unwrap();
-    assert!(one.try_lock().await.unwrap().is_none());
+    assert!(one.try_lock().await.if_free().unwrap().is_none());
 }
 
 #[tokio::test]
@@ -193,7 +193,7 @@ async fn silent_for(before: Duration, left: Duration) -> Result<Option<Guards>> 
     let client = Client::builder(told).env(env).spawn().unwrap();
     let theirs = client.mutex("a").unwrap().lock().await.unwrap();
     let all = client.all(["a", "b"]).unwrap();
-    let mut ours = pin!(all.lock_timeout(before + left));
+    let mut ours = pin!(all.lock_within(before + left));
     let mut until = async |lengths: &[usize]| {
         while queue_lengths(client.engine().as_ref()).await != lengths {
             assert!(ours.as_mut().now_or_never().is_none());
@@ -205,7 +205,7 @@ async fn silent_for(before: Duration, left: Duration) -> Result<Option<Guards>> 
     theirs.release().await.unwrap();
     until(&[1, 1]).await;
     clock.advance(left);
-    ours.await
+    ours.await.if_free()
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold::{Error, ErrorKind};
+use leasehold::{Error, ErrorKind, IfFree};
 use leasehold_testkit::cluster::{Cluster, Member};
 use leasehold_testkit::consul::Consul;
 use leasehold_testkit::etcd::Etcd;
@@ -110,7 +110,8 @@ async fn without_a_leader_a_lock_waits_until_its_timeout_and_names_the_cause(set
 
     // The timeout counts even if the TTL is shorter.
     let (started, timeout) = (setup.env.now(), 5 * SECOND);
-    let reply = client.mutex("m")?.ttl(client.info().ttl_min.max(2 * SECOND)).lock_timeout(timeout).await;
+    let reply =
+        client.mutex("m")?.ttl(client.info().ttl_min.max(2 * SECOND)).lock_within(timeout).await.if_free();
     ensure!(
         reply.as_ref().is_err_and(|error| names(error, lock_cause)),
         "without a leader a lock returns {reply:?}"

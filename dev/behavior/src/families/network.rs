@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use leasehold::ErrorKind;
+use leasehold::{ErrorKind, IfFree};
 use leasehold_testkit::proxy::{Proxy, Way};
 
 use super::{ORDERED, SECOND};
@@ -81,7 +81,7 @@ async fn a_cancelled_join_that_arrives_late_leaves_nothing(setup: Setup) -> Verd
     setup.until("the key is deleted", async || Ok(stored(&setup)? == 0)).await?;
     for way in [Way::ToServer, Way::ToClient] {
         proxy.hold_way(way);
-        let reply = mutex.lock_timeout(SECOND / 5).await;
+        let reply = mutex.lock_within(SECOND / 5).await.if_free();
         ensure!(
             reply.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unavailable),
             "a lock without a reply returns {reply:?}"
@@ -90,7 +90,7 @@ async fn a_cancelled_join_that_arrives_late_leaves_nothing(setup: Setup) -> Verd
         let undone = async {
             setup
                 .until("the lock is free", async || {
-                    Ok(setup.ask(async || mutex.try_lock().await).await?.is_some())
+                    Ok(setup.ask(async || mutex.try_lock().await.if_free()).await?.is_some())
                 })
                 .await?;
             setup.until("the key is deleted", async || Ok(stored(&setup)? == 0)).await

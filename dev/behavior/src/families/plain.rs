@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use leasehold::{Name, Query};
+use leasehold::{IfFree, Name, Query};
 use leasehold_testkit::requests::hand_overs;
 
 use super::{SECOND, TABLES, TTL};
@@ -98,7 +98,7 @@ async fn claims_wait_for_a_plain_client(setup: Setup) -> Verdict {
     let (client, plain) = (setup.client_at(&db.url, 10 * SECOND).await?, Plain { db: &db, owner: "plain" });
     let mutex = client.mutex("m")?;
     ensure!(plain.lock("m")?, "a new lock is not free");
-    ensure!(mutex.try_lock().await?.is_none(), "a claim gets a plain client's lock");
+    ensure!(mutex.try_lock().await.if_free()?.is_none(), "a claim gets a plain client's lock");
     let shown = client.inspect(Query::exactly(&Name::new("m")?)).await?;
     let holder = &shown.queues[0].claims[0];
     ensure!(holder.is_foreign() && &*holder.meta.owner == "plain", "the plain client is shown as {holder:?}");

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use leasehold::job::Ran;
-use leasehold::{Client, Guard, Name};
+use leasehold::{Client, Guard, IfFree, Name};
 use leasehold_testkit::etcd::Etcd;
 use leasehold_testkit::postgres::Pooler;
 use leasehold_testkit::proxy::failover::FailoverProxy;
@@ -46,7 +46,7 @@ async fn story(setup: Setup, relay: Relay) -> Verdict {
     let listed: Vec<_> = probe.queues().await?.into_iter().map(|queue| queue.name).collect();
     ensure!(listed.iter().eq([&locked.name, &tried.name]), "the listing has {listed:?}");
     for claim in [locked, tried] {
-        let second = other.mutex(claim.name.as_str())?.try_lock().await?;
+        let second = other.mutex(claim.name.as_str())?.try_lock().await.if_free()?;
         ensure!(second.is_none(), "{} has two holders", claim.name);
         probe.refresh(&claim).await?.held()?;
         probe.leave(&claim).await?;

@@ -1,7 +1,7 @@
 //! Locks that belong to a SQL session: PostgreSQL's advisory locks and MySQL's `GET_LOCK`.
 
 use futures_util::future::try_join_all;
-use leasehold::{Leave, Manner, Standing};
+use leasehold::{IfFree, Leave, Manner, Standing};
 use tokio::task::JoinSet;
 
 use super::{SECOND, SESSION_LOCKS, TTL, join_once, timed_out};
@@ -118,7 +118,10 @@ async fn the_longest_claim_sets_the_session_timeout(setup: Setup) -> Verdict {
     passing.join(&passing.claim("passes", 6 * SECOND)).await?.held()?;
     let other = setup.client().await?;
     drop(setup.within("the 6 s claim expires", other.mutex(&setup.name("passes"))?.lock()).await??);
-    ensure!(other.mutex(&setup.name("long"))?.try_lock().await?.is_none(), "two clients hold the lock");
+    ensure!(
+        other.mutex(&setup.name("long"))?.try_lock().await.if_free()?.is_none(),
+        "two clients hold the lock"
+    );
     Ok(())
 }
 

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use leasehold::{Client, Guard, Mode, Moment, RwLock};
+use leasehold::{Client, Guard, IfFree, Mode, Moment, RwLock};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
@@ -102,9 +102,9 @@ async fn acquire(client: &Client, lock: &RwLock, rng: &mut StdRng) -> leasehold:
     let patience = Duration::from_millis(rng.random_range(1..5_000));
     match rng.random_range(0..10) {
         0..4 => lock.write().await.map(Some),
-        4..6 => lock.write_timeout(patience).await,
-        6..8 => lock.read_timeout(patience).await,
-        8 => lock.try_write().await,
+        4..6 => lock.write_within(patience).await.if_free(),
+        6..8 => lock.read_within(patience).await.if_free(),
+        8 => lock.try_write().await.if_free(),
         // Drop the future before it completes.
         _ => tokio::select! {
             biased;

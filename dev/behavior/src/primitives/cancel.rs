@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use leasehold::claim::{Claim, Leave, Refresh};
 use leasehold::engine::Standing;
-use leasehold::{Client, Env, Mutex, Result};
+use leasehold::{Client, Env, IfFree, Mutex, Result};
 
 use crate::broken::{Fault, Inner, broken, queue};
 use crate::setup::Setup;
@@ -196,7 +196,7 @@ async fn release_dropped_at_every_await_point_releases(setup: Setup) -> Verdict 
 async fn try_lock_dropped_at_every_await_point_leaks_nothing(setup: Setup) -> Verdict {
     at_every_point(&setup, async |lock, theirs, polls| {
         let holder = theirs.lock().await?;
-        let tried = polled(polls, lock.try_lock()).await.transpose()?;
+        let tried = polled(polls, lock.try_lock()).await.map(IfFree::if_free).transpose()?;
         ensure!(!matches!(tried, Some(Some(_))), "a held lock was had by trying");
         drop(holder.release().await);
         Ok(tried.is_some())
@@ -224,11 +224,11 @@ async fn a_dropped_future_does_not_fail_the_next_try(setup: Setup) -> Verdict {
         let locked = polled(polls, lock.lock()).await.transpose()?;
         let ended = locked.is_some();
         drop(locked);
-        let Some(guard) = lock.try_lock().await? else {
+        let Some(guard) = lock.try_lock().await.if_free()? else {
             return Err(Failure::Violation(format!("a lock that was dropped at poll {polls} is busy")));
         };
         drop(polled(1, guard.release()).await);
-        ensure!(lock.try_lock().await?.is_some(), "the lock is busy after a dropped release");
+        ensure!(lock.try_lock().await.if_free()?.is_some(), "the lock is busy after a dropped release");
         if ended {
             break;
         }
@@ -243,19 +243,31 @@ async fn a_failed_try_does_not_fail_the_next_try(setup: Setup) -> Verdict {
     let tree = client.hierarchy(&root)?;
     for holder in [&client, &other] {
         let guard = holder.hierarchy(&root)?.node(&eu)?.lock().await?;
-        ensure!(tree.node(&root)?.try_lock().await?.is_none(), "the root is free while a child is held");
-        ensure!(tree.node(&us)?.try_lock().await?.is_some(), "a sibling is busy after a failed try");
+        ensure!(
+            tree.node(&root)?.try_lock().await.if_free()?.is_none(),
+            "the root is free while a child is held"
+        );
+        ensure!(
+            tree.node(&us)?.try_lock().await.if_free()?.is_some(),
+            "a sibling is busy after a failed try"
+        );
 
         // A database cancels a wait for a session lock in the background, after `leave` has returned.
         if !client.info().own_queues {
-            let waited = tree.node(&root)?.lock_timeout(Duration::from_millis(50)).await;
+            let waited = tree.node(&root)?.lock_within(Duration::from_millis(50)).await.if_free();
             ensure!(!matches!(waited, Ok(Some(_))), "the root is free while a child is held");
-            ensure!(tree.node(&us)?.try_lock().await?.is_some(), "a sibling is busy after a timeout");
+            ensure!(
+                tree.node(&us)?.try_lock().await.if_free()?.is_some(),
+                "a sibling is busy after a timeout"
+            );
         }
 
         let mutex = holder.mutex(&busy)?.lock().await?;
-        ensure!(client.all([&free, &busy])?.try_lock().await?.is_none(), "a held lock is free");
-        ensure!(client.mutex(&free)?.try_lock().await?.is_some(), "a lock is busy after a failed `all`");
+        ensure!(client.all([&free, &busy])?.try_lock().await.if_free()?.is_none(), "a held lock is free");
+        ensure!(
+            client.mutex(&free)?.try_lock().await.if_free()?.is_some(),
+            "a lock is busy after a failed `all`"
+        );
         mutex.release().await?;
         guard.release().await?;
     }

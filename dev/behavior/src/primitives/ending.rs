@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use leasehold::{ClaimRef, Client, ErrorKind, Guard, Manner, Query, blocking};
+use leasehold::{ClaimRef, Client, ErrorKind, Guard, IfFree, Manner, Query, blocking};
 use tokio::sync::oneshot;
 
 use crate::setup::Setup;
@@ -47,7 +47,7 @@ async fn who_drops_a_guard_is_not_in_its_own_way(setup: Setup) -> Verdict {
         mutex.lock().await?.release().await?;
         for turn in 0..4 {
             ensure!(
-                mutex.try_lock().await?.is_some(),
+                mutex.try_lock().await.if_free()?.is_some(),
                 "task {nth} is told in turn {turn} that its lock is busy"
             );
         }
@@ -193,7 +193,7 @@ async fn run_releases_when_the_work_is_done(setup: Setup) -> Verdict {
     let lock = client.mutex(&setup.name("m"))?;
     let inner = lock.clone();
     let (valid, busy) = lock
-        .run(|lease| async move { (lease.is_valid(), inner.try_lock().await.map(|g| g.is_none())) })
+        .run(|lease| async move { (lease.is_valid(), inner.try_lock().await.if_free().map(|g| g.is_none())) })
         .await?;
     ensure!(valid && busy?, "the work was not done under the lock");
     setup.emptied(&client).await
@@ -247,9 +247,10 @@ fn blocking_round(url: &str, name: &str) -> Verdict {
     let lock = locks.mutex(name)?;
     let guard = lock.lock()?;
     ensure!(guard.is_valid(), "what was just locked is not valid");
-    ensure!(lock.try_lock()?.is_none(), "a held lock was had by trying");
-    let waited =
-        briefly(async |timeout| lock.lock_timeout(timeout)).now_or_never().expect("nothing in it awaits")?;
+    ensure!(lock.try_lock().if_free()?.is_none(), "a held lock was had by trying");
+    let waited = briefly(async |timeout| lock.lock_within(timeout).if_free())
+        .now_or_never()
+        .expect("nothing in it awaits")?;
     ensure!(waited.is_none(), "a held lock was had by waiting");
     let (token, waiter) = (guard.token(), lock.clone());
     let waiting = std::thread::spawn(move || waiter.lock().map(|g| g.token()));
@@ -263,7 +264,7 @@ fn blocking_round(url: &str, name: &str) -> Verdict {
     if locks.info().shared {
         let shared = locks.rwlock(&format!("{name} rw"))?;
         let (one, two) = (shared.read()?, shared.read()?);
-        ensure!(shared.try_write()?.is_none(), "a writer came between readers");
+        ensure!(shared.try_write().if_free()?.is_none(), "a writer came between readers");
         one.release()?;
         two.release()?;
     }

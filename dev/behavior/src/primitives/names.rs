@@ -1,6 +1,6 @@
 //! Names: similar names are different locks, and invalid names are refused.
 
-use leasehold::{ErrorKind, NAME_BYTES_MAX};
+use leasehold::{ErrorKind, IfFree, NAME_BYTES_MAX};
 
 use crate::setup::Setup;
 use crate::test::{Test, test};
@@ -68,7 +68,7 @@ async fn names_that_look_alike_are_different_locks(setup: Setup) -> Verdict {
     let client = setup.client().await?;
     let mut guards = Vec::new();
     for name in ALIKE {
-        let got = client.mutex(&setup.name(name))?.try_lock().await?;
+        let got = client.mutex(&setup.name(name))?.try_lock().await.if_free()?;
         guards.push(got.ok_or_else(|| Failure::Violation(format!("`{name}` counts as another's name")))?);
     }
     let mut held: Vec<String> = guards.iter().map(|g| g.name().to_string()).collect();
@@ -79,7 +79,7 @@ async fn names_that_look_alike_are_different_locks(setup: Setup) -> Verdict {
         guards.iter().filter(|g| !shown.iter().any(|name| name == g.name().as_str())).collect();
     ensure!(shown == held, "inspect shows {shown:?}\nand not {unseen:?}");
     for (name, guard) in ALIKE.iter().zip(&guards) {
-        let busy = client.mutex(&setup.name(name))?.try_lock().await?.is_none();
+        let busy = client.mutex(&setup.name(name))?.try_lock().await.if_free()?.is_none();
         ensure!(
             busy,
             "`{name}` is held, and was had once more; checking its first holder gives {:?}",
@@ -108,8 +108,8 @@ async fn the_longest_names_differ_in_their_last_byte(setup: Setup) -> Verdict {
     let client = setup.client().await?;
     let stem = setup.name("");
     let stem = format!("{stem}{}", "x".repeat(NAME_BYTES_MAX - 1 - stem.len()));
-    let one = client.mutex(&format!("{stem}1"))?.try_lock().await?;
-    let two = client.mutex(&format!("{stem}2"))?.try_lock().await?;
+    let one = client.mutex(&format!("{stem}1"))?.try_lock().await.if_free()?;
+    let two = client.mutex(&format!("{stem}2"))?.try_lock().await.if_free()?;
     ensure!(one.is_some() && two.is_some(), "the last byte of a long name does not count");
     drop((one, two));
     setup.emptied(&client).await

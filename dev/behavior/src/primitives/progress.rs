@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::{try_join, try_join_all};
-use leasehold::{Client, Mutex};
+use leasehold::{Client, IfFree, Mutex};
 
 use crate::broken::{queue, tries, with};
 use crate::setup::Setup;
@@ -47,13 +47,13 @@ async fn a_released_lock_goes_to_the_next_try_while_others_keep_trying(setup: Se
         let is_released = Cell::new(false);
         let keep_trying = async |mutex: &Mutex| loop {
             let is_last = is_released.get();
-            match mutex.try_lock().await? {
+            match mutex.try_lock().await.if_free()? {
                 None if !is_last => tokio::task::yield_now().await,
                 won => return Ok::<_, Failure>(won),
             }
         };
         let release = async {
-            ensure!(mutexes[1].try_lock().await?.is_none(), "a try got a held lock");
+            ensure!(mutexes[1].try_lock().await.if_free()?.is_none(), "a try got a held lock");
             guard.release().await?;
             is_released.set(true);
             Ok(())
@@ -74,7 +74,7 @@ async fn callers_that_have_timed_out_leave_the_lock_to_one_that_stays(setup: Set
     let holder = mutexes[0].lock().await?;
     let give_up = async |mutex: &Mutex| {
         // A slow machine may need longer than the timeout for a join, which is an error.
-        let won = mutex.lock_timeout(Duration::from_millis(300)).await.ok().flatten();
+        let won = mutex.lock_within(Duration::from_millis(300)).await.if_free().ok().flatten();
         ensure!(won.is_none(), "a caller got a held lock");
         Ok(())
     };
@@ -84,7 +84,7 @@ async fn callers_that_have_timed_out_leave_the_lock_to_one_that_stays(setup: Set
         seen.queued(1).await;
         // A client's try waits for its withdrawals.
         for mutex in &mutexes {
-            ensure!(mutex.try_lock().await?.is_none(), "a try got a held lock");
+            ensure!(mutex.try_lock().await.if_free()?.is_none(), "a try got a held lock");
         }
         let probe = setup.probe_of(clients[0].engine().clone(), setup.env.clone());
         let left = probe.standing_in(&probe.claim("m", setup.ttl())).await?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::setup::Setup;
 use crate::test::{SHARED, Test, test};
 use crate::verdict::{Failure, Verdict, ensure};
+use leasehold_core::IfFree;
 
 pub(crate) fn tests() -> Vec<Test> {
     vec![
@@ -22,7 +23,7 @@ async fn a_node_excludes_its_branch_and_not_its_siblings(setup: Setup) -> Verdic
     let us = theirs.node(&setup.name("w/us"))?;
     drop(setup.within("a sibling is acquired", us.lock()).await??.release().await);
     for name in ["w/eu/berlin", "w/eu", "w"] {
-        let guard = theirs.node(&setup.name(name))?.try_lock().await?;
+        let guard = theirs.node(&setup.name(name))?.try_lock().await.if_free()?;
         ensure!(guard.is_none(), "`{name}` was acquired while `w/eu` is held");
     }
     drop(eu);
@@ -53,7 +54,7 @@ async fn cached_readers_share_a_claim_until_their_own_writer_comes(setup: Setup)
     // Under faults a claim may be at risk, and is then replaced.
     ensure!(second.id() == claim.id() || setup.stack.has_faults(), "two cached reads took two claims");
     drop((first, second));
-    let theirs = two.rwlock(&setup.name("rw"))?.try_write().await?;
+    let theirs = two.rwlock(&setup.name("rw"))?.try_write().await.if_free()?;
     ensure!(theirs.is_none(), "a writer was acquired beside a cached claim");
     let writer = setup.within("the cache's own writer is acquired", lock.write()).await??;
     ensure!(!claim.is_valid() && writer.token() > claim.token(), "{writer:?} did not follow {claim:?}");
@@ -71,7 +72,7 @@ async fn cached_readers_do_not_starve_a_writer(setup: Setup) -> Verdict {
     let readers = async {
         loop {
             one.clock().sleep_until(one.clock().now() + BOUND / 10).await;
-            let Some(next) = setup.ask(async || lock.try_read().await).await? else { break };
+            let Some(next) = setup.ask(async || lock.try_read().await.if_free()).await? else { break };
             reader = next;
         }
         drop(reader);

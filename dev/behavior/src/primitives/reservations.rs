@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold::{ClaimRef, ErrorKind, Manner};
+use leasehold::{ClaimRef, ErrorKind, IfFree, Manner};
 
 use crate::setup::Setup;
 use crate::test::{AT_LEAST, CALM, Test, test};
@@ -38,7 +38,7 @@ async fn another_client_ends_only_that_reservation(setup: Setup) -> Verdict {
 
     ensure!(mutex.reserve(LONG).await? > Some(first), "the next reservation has no higher token");
     ensure!(!mutex.end_reservation(first).await?, "a late call has found something");
-    ensure!(mutex.try_lock().await?.is_none(), "a late call has ended the next reservation");
+    ensure!(mutex.try_lock().await.if_free()?.is_none(), "a late call has ended the next reservation");
     Ok(())
 }
 
@@ -69,7 +69,7 @@ async fn bad_reservations_are_refused(setup: Setup) -> Verdict {
         let refused = mutex.reserve(span).await;
         ensure!(refused.as_ref().is_err_and(|error| error.kind() == kind), "{span:?} gives {refused:?}");
     }
-    let forged = mutex.payload("#leasehold-reservation 7").try_lock().await;
+    let forged = mutex.payload("#leasehold-reservation 7").try_lock().await.if_free();
     ensure!(
         forged.as_ref().is_err_and(|error| error.kind() == ErrorKind::InvalidInput),
         "the mark gives {forged:?}"

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use futures_util::future::try_join_all;
-use leasehold::Mode;
+use leasehold::{IfFree, Mode};
 use tokio::sync::Barrier;
 
 use crate::setup::Setup;
@@ -84,7 +84,7 @@ async fn a_writer_is_not_starved_by_readers(setup: Setup) -> Verdict {
         async move { lock.write().await }
     });
     setup.within("the writer waits", seen.queued(1)).await?;
-    ensure!(lock.try_read().await?.is_none(), "a reader overtook a waiting writer");
+    ensure!(lock.try_read().await.if_free()?.is_none(), "a reader overtook a waiting writer");
     let late: Vec<_> = (0..4)
         .map(|_| {
             let lock = lock.clone();
@@ -144,7 +144,7 @@ async fn a_big_request_is_not_starved_by_small_ones(setup: Setup) -> Verdict {
         async move { semaphore.acquire_many(4).await }
     });
     setup.within("the big request waits", seen.queued(1)).await?;
-    ensure!(semaphore.try_acquire().await?.is_none(), "a small request overtook a big one");
+    ensure!(semaphore.try_acquire().await.if_free()?.is_none(), "a small request overtook a big one");
     drop(small);
     let big = setup.within("the big request is granted", big).await???;
     ensure!(big.is_valid(), "what has just been granted is not valid");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold::{ErrorKind, Mode, Query};
+use leasehold::{ErrorKind, IfFree, Mode, Query};
 
 use crate::broken::{time, with};
 use crate::setup::Setup;
@@ -113,13 +113,13 @@ async fn busy_is_none_and_leaves_nothing(setup: Setup) -> Verdict {
     let guard = one.mutex(&name)?.lock().await?;
     let lock = two.mutex(&name)?;
     for _ in 0..5 {
-        let tried = lock.try_lock().await?;
+        let tried = lock.try_lock().await.if_free()?;
         ensure!(
             tried.is_none(),
             "a held lock was had by trying; checking its first holder gives {:?}",
             guard.check()
         );
-        let waited = briefly(async |timeout| lock.lock_timeout(timeout).await).await?;
+        let waited = briefly(async |timeout| lock.lock_within(timeout).await.if_free()).await?;
         ensure!(
             waited.is_none(),
             "a held lock was had by waiting a little; checking its first holder gives {:?}",
@@ -129,8 +129,7 @@ async fn busy_is_none_and_leaves_nothing(setup: Setup) -> Verdict {
     setup.thinned(&two, 1).await?;
     ensure!(guard.is_valid(), "the holder was disturbed");
     drop(guard.release().await);
-    let got = setup.within("patience is rewarded", lock.lock_timeout(Duration::from_secs(20))).await??;
-    ensure!(got.is_some(), "a free lock was not had");
+    let got = setup.within("patience is rewarded", lock.lock_within(Duration::from_secs(20))).await??;
     drop(got);
     setup.emptied(&two).await
 }
@@ -163,11 +162,14 @@ async fn a_mutex_and_a_writer_wait_for_each_other(setup: Setup) -> Verdict {
         let (mutex, rwlock) = (two.mutex(&name)?, two.rwlock(&name)?);
         let first =
             if mutex_first { one.mutex(&name)?.lock().await? } else { one.rwlock(&name)?.write().await? };
-        let attempt =
-            async || match if mutex_first { rwlock.try_write().await } else { mutex.try_lock().await } {
-                Err(error) if error.is_transient() => Err(error),
-                answer => Ok(answer),
-            };
+        let attempt = async || match if mutex_first {
+            rwlock.try_write().await.if_free()
+        } else {
+            mutex.try_lock().await.if_free()
+        } {
+            Err(error) if error.is_transient() => Err(error),
+            answer => Ok(answer),
+        };
         let tried = setup.ask(attempt).await?;
         if setup.info.separate_kinds {
             ensure!(
@@ -225,12 +227,12 @@ async fn bad_terms_are_refused(setup: Setup) -> Verdict {
         lock.clone().at_most(Duration::ZERO),
         lock.clone().payload(&"x".repeat(2000)),
     ] {
-        let refused = bad.try_lock().await;
+        let refused = bad.try_lock().await.if_free();
         let kind = refused.as_ref().err().map(leasehold::Error::kind);
         ensure!(kind == Some(ErrorKind::InvalidInput), "{bad:?} gives {refused:?}");
     }
     if !client.info().at_least {
-        let refused = lock.at_least(Duration::from_secs(1)).try_lock().await;
+        let refused = lock.at_least(Duration::from_secs(1)).try_lock().await.if_free();
         let kind = refused.as_ref().err().map(leasehold::Error::kind);
         ensure!(
             kind == Some(ErrorKind::Unsupported),

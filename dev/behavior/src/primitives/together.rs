@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use futures_util::future::try_join_all;
+use leasehold_core::IfFree;
 
 use crate::setup::Setup;
 use crate::test::{ONE_QUEUE, Test, test};
@@ -61,14 +62,17 @@ async fn all_are_held_or_none(setup: Setup) -> Verdict {
     let names = ["a", "b", "c"].map(|name| setup.name(name));
     let all = one.all(&names)?;
     let theirs = two.mutex(&names[1])?.lock().await?;
-    ensure!(all.try_lock().await?.is_none(), "one of three is held, and all were had by trying");
-    let waited = briefly(async |timeout| all.lock_timeout(timeout).await).await?;
+    ensure!(all.try_lock().await.if_free()?.is_none(), "one of three is held, and all were had by trying");
+    let waited = briefly(async |timeout| all.lock_within(timeout).await.if_free()).await?;
     ensure!(waited.is_none(), "one of three is held, and all were had by waiting a little");
     setup.thinned(&two, 1).await?;
     drop(theirs.release().await);
     let guards = setup.within("all are had", setup.ask(async || all.lock().await)).await??;
     ensure!(guards.is_valid() && guards.len() == 3, "three locks are held as {guards:?}");
-    ensure!(two.mutex(&names[2])?.try_lock().await?.is_none(), "one of three that are held was had");
+    ensure!(
+        two.mutex(&names[2])?.try_lock().await.if_free()?.is_none(),
+        "one of three that are held was had"
+    );
     drop(guards);
     setup.emptied(&two).await
 }

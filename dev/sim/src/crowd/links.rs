@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use leasehold_core::Client;
 use leasehold_core::client::rules::Flaw;
+use leasehold_core::{Client, IfFree};
 
 use super::overload::hold_all;
 use super::server::{Cost, Lag};
@@ -70,7 +70,7 @@ pub(super) fn arrive(
         let (client, name) = (client.clone(), dice.below(u64::MAX).to_string());
         results.spawn(stage, async move {
             client.clock().sleep_until(at).await;
-            let guard = client.mutex(&name).unwrap().lock_timeout(timeout).await.ok()??;
+            let guard = client.mutex(&name).unwrap().lock_within(timeout).await.if_free().ok()??;
             let waited = client.clock().now().since(at);
             guard.release().await.ok().map(|()| waited)
         });
@@ -156,7 +156,7 @@ fn callers_that_time_out_on_held_locks_do_not_harm_the_others() {
     calls((&stage, &client), (500, Duration::ZERO), async |client, nth| {
         client.clock().sleep_until(client.clock().now() + 2 * MS * nth as u32).await;
         for _ in 0..8 {
-            drop(client.mutex(&(nth % 100).to_string()).unwrap().lock_timeout(SECOND).await);
+            drop(client.mutex(&(nth % 100).to_string()).unwrap().lock_within(SECOND).await.if_free());
         }
     });
     let free = arrive(&stage, &client, 200, SECOND, 8 * SECOND);
@@ -205,7 +205,7 @@ fn a_renewed_lease_does_not_throttle_the_burst_of_an_idle_client() {
         client.mutex("held").unwrap().ttl(3 * SECOND).lock().await.unwrap()
     });
     let burst = calls((&stage, &client), (300, 2 * SECOND), async |client, nth| {
-        client.mutex(&nth.to_string())?.lock_timeout(SECOND).await
+        client.mutex(&nth.to_string())?.lock_within(SECOND).await.if_free()
     });
     assert_eq!(burst.iter().flatten().flatten().count(), 300);
 }
@@ -233,8 +233,9 @@ fn a_slow_or_silent_server_is_not_called_overloaded() {
             client
                 .mutex(&nth.to_string())
                 .unwrap()
-                .lock_timeout(SECOND)
+                .lock_within(SECOND)
                 .await
+                .if_free()
                 .err()
                 .map(|error| error.to_string())
         });
@@ -269,7 +270,7 @@ fn share_after_a_stall(link: Link, timeout: Duration, min_in_flight: usize) -> f
         stage.spawn(async move {
             loop {
                 let name = dice.below(u64::MAX).to_string();
-                let guard = client.mutex(&name).unwrap().lock_timeout(timeout).await.ok().flatten();
+                let guard = client.mutex(&name).unwrap().lock_within(timeout).await.if_free().ok().flatten();
                 results.push(guard.as_ref().map(|_| Duration::ZERO));
                 if let Some(guard) = guard {
                     drop(guard.release().await);

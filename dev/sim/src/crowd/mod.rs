@@ -26,7 +26,7 @@ use std::time::Duration;
 use futures_util::TryStreamExt;
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::client::TTL_DEFAULT;
-use leasehold_core::{Client, Guard, Name, Result};
+use leasehold_core::{Client, Guard, IfFree, Name, Result};
 
 use crate::check::{Rule, Violation};
 use crate::dice::Dice;
@@ -236,7 +236,9 @@ impl Shop {
             let (shop, client) = (self.clone(), clients[nth % clients.len()].clone());
             self.executor.spawn(0, async move {
                 shop.expect_no_error(async {
-                    if let Some(guard) = client.mutex(ITEM)?.lock_timeout(Duration::from_secs(2)).await? {
+                    if let Some(guard) =
+                        client.mutex(ITEM)?.lock_within(Duration::from_secs(2)).await.if_free()?
+                    {
                         shop.take_turn(guard).await;
                     }
                     Ok(())

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::poll_immediate;
 use leasehold_core::client::rules::Flaw;
 use leasehold_core::observe::{Event, Observer, Wait};
-use leasehold_core::{Client, ErrorKind, Guard, Name};
+use leasehold_core::{Client, ErrorKind, Guard, IfFree, Name};
 
 use super::ITEM;
 use super::server::Cost;
@@ -111,7 +111,7 @@ fn a_free_lock_is_never_called_busy_and_its_failed_callers_are_counted() {
             let counted = Arc::new(Overloads::default());
             let client = stage.start(Client::builder(stage.server.clone()).observer(counted.clone()));
             let results = calls((stage, &client), (2000, SECOND), move |client, nth| async move {
-                client.rwlock(&(nth % names).to_string())?.read_timeout(TIMEOUT).await
+                client.rwlock(&(nth % names).to_string())?.read_within(TIMEOUT).await.if_free()
             });
             let errors: Vec<_> = results.iter().filter_map(|result| result.as_ref().err()).collect();
             for error in &errors {

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use leasehold_core::{Client, Result, Token};
+use leasehold_core::{Client, IfFree, Result, Token};
 
 use super::ITEM;
 use super::server::Cost;
@@ -79,8 +79,8 @@ impl Caller {
             self.executor.sleep(dice.span(Duration::ZERO, PAUSE_MAX)).await;
             let began = self.executor.now();
             let guard = match self.timeout {
-                Some(timeout) => mutex.lock_timeout(timeout).await?,
-                None => mutex.try_lock().await?,
+                Some(timeout) => mutex.lock_within(timeout).await.if_free()?,
+                None => mutex.try_lock().await.if_free()?,
             };
             let Some(guard) = guard else {
                 lock(history).refused.push(began..self.executor.now());

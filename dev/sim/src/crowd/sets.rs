@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use leasehold_core::observe::{Event, Observer, What};
-use leasehold_core::{Client, ErrorKind, Guard, Name, Query};
+use leasehold_core::{Client, ErrorKind, Guard, IfFree, Name, Query};
 
 use super::links::MS;
 use super::server::{Cost, Lag};
@@ -143,7 +143,7 @@ fn a_try_stops_at_the_first_busy_lock() {
     let stage = distant(0, Duration::ZERO);
     let (_theirs, before) = (hold(&stage, "00001"), stage.server.requests());
     let is_busy = calls((&stage, &stage.client()), (1, SECOND), async |client, _| {
-        client.all(names(9)).unwrap().try_lock().await.unwrap().is_none()
+        client.all(names(9)).unwrap().try_lock().await.if_free().unwrap().is_none()
     });
     assert_eq!((is_busy[0], stage.server.requests() - before), (true, 3));
 }
@@ -153,7 +153,9 @@ fn one_of_two_identical_calls_wins() {
     for (seed, timeout) in (0..20).zip([Duration::ZERO, SECOND].into_iter().cycle()) {
         let (stage, results) = (distant(seed, seed as u32 * TRIP / 10), Results::new());
         for client in [stage.client(), stage.client()] {
-            results.spawn(&stage, async move { client.all(names(9)).unwrap().lock_timeout(timeout).await });
+            results.spawn(&stage, async move {
+                client.all(names(9)).unwrap().lock_within(timeout).await.if_free()
+            });
         }
         stage.run_for(2 * SECOND);
         assert_eq!(results.take().into_iter().filter_map(Result::unwrap).count(), 1, "seed {seed}");
@@ -195,7 +197,7 @@ fn contended_carts_keep_their_rate() {
 /// Locks `count` free names with a maximum hold of a second. Returns whether they were still valid after half a second of work.
 fn works_within_a_short_limit(stage: &Stage, count: usize, timeout: Duration) -> bool {
     let results = calls((stage, &stage.client()), (1, 20 * SECOND), |client, _| async move {
-        let guards = client.all(names(count)).unwrap().at_most(SECOND).lock_timeout(timeout).await;
+        let guards = client.all(names(count)).unwrap().at_most(SECOND).lock_within(timeout).await.if_free();
         client.clock().sleep_until(client.clock().now() + SECOND / 2).await;
         guards.is_ok_and(|guards| guards.is_some_and(|guards| guards.is_valid()))
     });

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use leasehold_core::Client;
 use leasehold_core::client::rules::Flaw;
+use leasehold_core::{Client, IfFree};
 
 use super::links::{FAST, IDLE, Link, MS, arrive, summary};
 use super::overload::hold_all;
@@ -28,7 +28,7 @@ fn buy(
             loop {
                 sleep(Duration::from_micros(dice.below(3000))).await;
                 let item = client.mutex(&dice.below(items).to_string()).unwrap();
-                if let Ok(Some(guard)) = item.lock_timeout(timeout).await {
+                if let Ok(Some(guard)) = item.lock_within(timeout).await.if_free() {
                     grants.push(());
                     sleep(5 * MS).await;
                     drop(guard.release().await);
@@ -97,7 +97,14 @@ fn callers_of_held_locks_are_told_busy_over_a_slow_link() {
         let are_busy = calls((&stage, &client), (600, 8 * SECOND), move |client, nth| async move {
             client.clock().sleep_until(client.clock().now() + 10 * MS * nth as u32).await;
             let mutex = client.mutex(&(nth % 300).to_string()).unwrap();
-            matches!(if is_try { mutex.try_lock().await } else { mutex.lock_timeout(SECOND).await }, Ok(None))
+            matches!(
+                if is_try {
+                    mutex.try_lock().await.if_free()
+                } else {
+                    mutex.lock_within(SECOND).await.if_free()
+                },
+                Ok(None)
+            )
         });
         assert_eq!(are_busy.iter().filter(|is_busy| **is_busy).count(), 600, "tries: {is_try}");
     }

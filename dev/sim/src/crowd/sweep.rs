@@ -5,7 +5,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use leasehold_core::{Client, Guard, Result};
+use leasehold_core::{Client, Guard, IfFree, Result};
 
 use super::server::Cost;
 use super::stage::Stage;
@@ -36,8 +36,8 @@ impl Call {
         let (mutex, clock) = (client.mutex(name)?, client.clock());
         match self {
             Self::Wait => mutex.lock().await.map(Some),
-            Self::Timeout => mutex.lock_timeout(TIMEOUT).await,
-            Self::Try => mutex.try_lock().await,
+            Self::Timeout => mutex.lock_within(TIMEOUT).await.if_free(),
+            Self::Try => mutex.try_lock().await.if_free(),
             Self::Cancelled => clock.in_time(clock.now() + TIMEOUT, mutex.lock()).await.transpose(),
         }
     }

@@ -8,7 +8,7 @@ use futures_util::future::poll_immediate;
 use leasehold_core::client::TTL_DEFAULT;
 use leasehold_core::ledger::QUEUE_CLAIMS_MAX;
 use leasehold_core::observe::{Event, Observer, What};
-use leasehold_core::{ClaimId, Client, ErrorKind, Guard, Name, Result};
+use leasehold_core::{ClaimId, Client, ErrorKind, Guard, IfFree, Name, Result};
 
 use super::server::Cost;
 use super::stage::Stage;
@@ -126,7 +126,9 @@ fn past_the_limit_a_caller_is_refused_and_a_try_is_busy_without_a_request() {
     let _holder = hold(&stage, &client);
     assert!(calls((&stage, &client), (QUEUE_CLAIMS_MAX - 1, SECOND / 10), take_item).is_empty());
     let (requests, moment) = (stage.server.requests(), Duration::from_micros(50));
-    let tried = calls((&stage, &client), (1, moment), async |client, _| client.mutex(ITEM)?.try_lock().await);
+    let tried = calls((&stage, &client), (1, moment), async |client, _| {
+        client.mutex(ITEM)?.try_lock().await.if_free()
+    });
     assert!(matches!(tried[..], [Ok(None)]), "{tried:?}");
     let refused = calls((&stage, &client), (2, moment), take_item);
     assert!(matches!(&refused[..], [Err(error)] if error.kind() == ErrorKind::QueueFull), "{refused:?}");
@@ -137,11 +139,13 @@ fn past_the_limit_a_caller_is_refused_and_a_try_is_busy_without_a_request() {
 fn tries_beyond_the_window_get_a_free_lock() {
     let stage = stage();
     let client = stage.client();
-    let readers =
-        calls((&stage, &client), (300, SECOND), async |client, _| client.rwlock("rw")?.try_read().await);
+    let readers = calls((&stage, &client), (300, SECOND), async |client, _| {
+        client.rwlock("rw")?.try_read().await.if_free()
+    });
     assert_eq!(readers.iter().filter(|reader| matches!(reader, Ok(Some(_)))).count(), 300);
-    let tries =
-        calls((&stage, &client), (300, SECOND), async |client, _| client.mutex(ITEM)?.try_lock().await);
+    let tries = calls((&stage, &client), (300, SECOND), async |client, _| {
+        client.mutex(ITEM)?.try_lock().await.if_free()
+    });
     assert_eq!(tries.iter().filter(|tried| matches!(tried, Ok(Some(_)))).count(), 1);
     assert_eq!(tries.iter().filter(|tried| matches!(tried, Ok(None))).count(), 299);
 }
@@ -156,10 +160,10 @@ fn every_caller_learns_of_an_outage_in_about_the_same_time() {
             move |client: Client, nth: usize| client.mutex(&format!("m{}", if distinct { nth } else { 0 }));
         let on = (&stage, &client);
         let tried = calls(on, (1000, 11 * SECOND), move |client, nth| async move {
-            mutex(client, nth)?.try_lock().await.map(drop)
+            mutex(client, nth)?.try_lock().await.if_free().map(drop)
         });
         let timed = calls(on, (1000, 3 * SECOND), move |client, nth| async move {
-            mutex(client, nth)?.lock_timeout(2 * SECOND).await.map(drop)
+            mutex(client, nth)?.lock_within(2 * SECOND).await.if_free().map(drop)
         });
         let patient = calls(on, (1000, TTL_DEFAULT + 20 * SECOND), move |client, nth| async move {
             mutex(client, nth)?.lock().await.map(drop)
@@ -222,7 +226,9 @@ fn a_wait_in_the_backlog_has_one_start_and_one_end() {
     let on = (&stage, &client);
     let holder = hold(&stage, &stage.client());
     calls(on, (50, SECOND), take_item);
-    let timed = calls(on, (40, 2 * SECOND), async |client, _| client.mutex(ITEM)?.lock_timeout(SECOND).await);
+    let timed = calls(on, (40, 2 * SECOND), async |client, _| {
+        client.mutex(ITEM)?.lock_within(SECOND).await.if_free()
+    });
     assert_eq!(timed.iter().filter(|result| matches!(result, Ok(None))).count(), 40);
     calls(on, (30, SECOND), async |client, nth| poll_immediate(take_item(client, nth)).await);
     drop(holder);
@@ -275,7 +281,12 @@ fn a_burst_of_tries_shares_its_refusals_except_with_tries_of_less_weight() {
         if nth == 0 {
             client.clock().sleep_until(client.clock().now() + Duration::from_micros(1)).await;
         }
-        (nth, if nth == 0 { lock.try_read().await } else { lock.try_write().await }.unwrap().is_some())
+        (
+            nth,
+            if nth == 0 { lock.try_read().await.if_free() } else { lock.try_write().await.if_free() }
+                .unwrap()
+                .is_some(),
+        )
     });
     assert_eq!((tried.len(), tried.iter().filter(|(nth, won)| *won != (*nth == 0)).count()), (1001, 0));
     assert!(
@@ -298,7 +309,7 @@ fn callers_of_many_locks_are_all_served_by_an_overloaded_server() {
         stage.server.stall(12 * SECOND);
         let served = calls((&stage, &stage.client()), (LOCKS, 600 * SECOND), move |client, nth| async move {
             let mutex = client.mutex(&nth.to_string()).unwrap();
-            while !matches!(mutex.lock_timeout(timeout).await, Ok(Some(_))) {}
+            while !matches!(mutex.lock_within(timeout).await.if_free(), Ok(Some(_))) {}
         });
         assert_eq!(served.len(), LOCKS, "{base:?} and {per_row:?} for each row, timeout {timeout:?}");
     }
@@ -311,7 +322,7 @@ fn abandoned_joins_on_an_unreachable_shard_do_not_block_other_locks() {
     let client = stage.client();
     for (shard, granted) in [("down", 0), ("up", 100)] {
         let results = calls((&stage, &client), (100, 2 * SECOND), move |client, nth| async move {
-            client.mutex(&format!("{shard}{nth}"))?.lock_timeout(SECOND).await
+            client.mutex(&format!("{shard}{nth}"))?.lock_within(SECOND).await.if_free()
         });
         assert_eq!(results.iter().flatten().flatten().count(), granted, "{shard}");
     }

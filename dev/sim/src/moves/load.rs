@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::{Client, ErrorKind, Guard, Result};
+use leasehold_core::{Client, ErrorKind, Guard, IfFree, Result};
 
 use super::fleet::Fleet;
 use crate::check::{Rule, Violation};
@@ -69,14 +69,14 @@ fn draw(fleet: &Fleet, dice: &mut Dice) -> Want {
 async fn acquire(client: &Client, name: &str, want: &Want) -> Result<Option<Guard>> {
     let (mutex, rwlock) = (client.mutex(name)?.ttl(want.ttl), client.rwlock(name)?.ttl(want.ttl));
     match (want.kind, want.weight, want.verb) {
-        (Kind::Mutex, _, Verb::Try) => mutex.try_lock().await,
-        (Kind::Mutex, _, Verb::Timeout(span)) => mutex.lock_timeout(span).await,
+        (Kind::Mutex, _, Verb::Try) => mutex.try_lock().await.if_free(),
+        (Kind::Mutex, _, Verb::Timeout(span)) => mutex.lock_within(span).await.if_free(),
         (Kind::Mutex, ..) => mutex.lock().await.map(Some),
-        (_, 1, Verb::Try) => rwlock.try_read().await,
-        (_, 1, Verb::Timeout(span)) => rwlock.read_timeout(span).await,
+        (_, 1, Verb::Try) => rwlock.try_read().await.if_free(),
+        (_, 1, Verb::Timeout(span)) => rwlock.read_within(span).await.if_free(),
         (_, 1, _) => rwlock.read().await.map(Some),
-        (.., Verb::Try) => rwlock.try_write().await,
-        (.., Verb::Timeout(span)) => rwlock.write_timeout(span).await,
+        (.., Verb::Try) => rwlock.try_write().await.if_free(),
+        (.., Verb::Timeout(span)) => rwlock.write_within(span).await.if_free(),
         _ => rwlock.write().await.map(Some),
     }
 }

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use leasehold_core::{Client, Clock, ErrorKind, Guard, Guards, Lease, Manner, Moment, Permit, Query, Result};
+use leasehold_core::{
+    Client, Clock, ErrorKind, Guard, Guards, IfFree, Lease, Manner, Moment, Permit, Query, Result,
+};
 
 use crate::check::{Rule, Violation};
 use crate::dice::Dice;
@@ -324,8 +326,8 @@ async fn acquire(client: &Client, want: &Want, call: CallId) -> Result<Option<He
                 lock = lock.at_most(most);
             }
             match want.verb {
-                Verb::Try => lock.$try_it($($n)?).await.map(|held| held.map($wrap)),
-                Verb::Timeout(span) => lock.$timed($($n,)? span).await.map(|held| held.map($wrap)),
+                Verb::Try => lock.$try_it($($n)?).await.map($wrap).if_free(),
+                Verb::Timeout(span) => lock.$timed($($n,)? span).await.map($wrap).if_free(),
                 _ => lock.$lock_it($($n)?).await.map(|held| Some($wrap(held))),
             }
         }};
@@ -334,19 +336,19 @@ async fn acquire(client: &Client, want: &Want, call: CallId) -> Result<Option<He
     match want.kind {
         Kind::Mutex if !want.with.is_empty() => {
             let names = std::iter::once(&want.resource).chain(&want.with).map(|&other| resource_name(other));
-            by!(client.all(names)?, Held::Several, lock(), try_lock, lock_timeout)
+            by!(client.all(names)?, Held::Several, lock(), try_lock, lock_within)
         }
-        Kind::Mutex => by!(client.mutex(&name)?, Held::Guard, lock(), try_lock, lock_timeout),
+        Kind::Mutex => by!(client.mutex(&name)?, Held::Guard, lock(), try_lock, lock_within),
         Kind::RwLock if want.weight == 1 => {
-            by!(client.rwlock(&name)?, Held::Guard, read(), try_read, read_timeout)
+            by!(client.rwlock(&name)?, Held::Guard, read(), try_read, read_within)
         }
-        Kind::RwLock => by!(client.rwlock(&name)?, Held::Guard, write(), try_write, write_timeout),
+        Kind::RwLock => by!(client.rwlock(&name)?, Held::Guard, write(), try_write, write_within),
         Kind::Semaphore(permits) => by!(
             client.semaphore(&name, permits)?,
             Held::Permit,
             acquire_many(want.weight),
             try_acquire_many,
-            acquire_many_timeout
+            acquire_many_within
         ),
     }
 }

@@ -51,7 +51,7 @@ pub enum Verb {
     Lock,
     /// `try_lock`.
     Try,
-    /// `lock_timeout`.
+    /// `lock_within`.
     Timeout(Duration),
     /// `lock`, dropped after so many polls.
     DropAfterPolls(u32),

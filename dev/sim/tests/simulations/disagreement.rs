@@ -7,8 +7,8 @@ use leasehold_core::engine::{Left, Reach, Swap};
 use leasehold_core::kit::Work;
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{
-    Claim, Client, Engine, EngineInfo, Env, ErrorKind, Guard, Leave, Memory, Page, Pattern, Query, Refresh,
-    Reply, Result, Standing,
+    Claim, Client, Engine, EngineInfo, Env, ErrorKind, Guard, IfFree, Leave, Memory, Page, Pattern, Query,
+    Refresh, Reply, Result, Standing,
 };
 use leasehold_sim::clock::{Course, SimClock};
 use leasehold_sim::dice::{Dice, SimRng};
@@ -145,7 +145,8 @@ impl Site {
     fn lock(&self, client: &Client, name: &str) -> Result<Guard, ErrorKind> {
         let (mutex, (sender, result)) =
             (client.mutex(name).unwrap().ttl(120 * SECOND), std::sync::mpsc::channel());
-        self.executor.spawn(3, async move { sender.send(mutex.lock_timeout(SECOND / 4).await).unwrap() });
+        self.executor
+            .spawn(3, async move { sender.send(mutex.lock_within(SECOND / 4).await.if_free()).unwrap() });
         self.run_for(2 * SECOND);
         result.try_recv().unwrap().map(Option::unwrap).map_err(|error| error.kind())
     }

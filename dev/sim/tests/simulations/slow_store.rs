@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leasehold_core::kit::record::memory::{MemoryStore, Network, Table};
 use leasehold_core::kit::record::{self, Options, RecordEngine};
-use leasehold_core::{Client, Env, ErrorKind};
+use leasehold_core::{Client, Env, ErrorKind, IfFree};
 use leasehold_sim::clock::{Course, SimClock};
 use leasehold_sim::dice::{Dice, SimRng};
 use leasehold_sim::executor::{Executor, Step};
@@ -76,7 +76,7 @@ async fn hold(executor: &Executor, client: &Client, timeout: Duration, tenths: u
     let mutex = client.mutex("m").unwrap().ttl(TTL);
     let guard = loop {
         // A store with more writes than it can take is unavailable.
-        match mutex.lock_timeout(timeout).await {
+        match mutex.lock_within(timeout).await.if_free() {
             Ok(Some(guard)) => break guard,
             Ok(None) => {}
             Err(error) => assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}"),

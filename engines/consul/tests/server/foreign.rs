@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::{Child, Stdio};
 
-use leasehold_core::Standing;
+use leasehold_core::{IfFree, Standing};
 use leasehold_testkit::consul::Consul as Server;
 use leasehold_testkit::proxy::{Proxy, Way};
 
@@ -20,7 +20,7 @@ async fn consul_lock_excludes_leasehold_until_it_releases() {
     let mut theirs = consul_lock(&server, &script);
     until("consul lock holds", async || held.exists()).await;
     let mutex = client.mutex("m").unwrap();
-    assert!(mutex.try_lock().await.unwrap().is_none());
+    assert!(mutex.try_lock().await.if_free().unwrap().is_none());
     fs::write(&done, "").unwrap();
     drop(within("it is our turn", mutex.lock()).await.unwrap());
     assert!(theirs.wait().unwrap().success());

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_core::{Client, Error, ErrorKind, Outcome};
+use leasehold_core::{Client, Error, ErrorKind, IfFree, Outcome};
 use leasehold_testkit::consul::Consul as Server;
 
 use crate::support::*;
@@ -23,9 +23,9 @@ async fn a_non_lock_key_is_reported_and_left_unchanged() {
         let read_key = || server.api("GET", "/v1/kv/m/.lock", "").unwrap().ok().unwrap();
         let before = read_key();
         for error in [
-            client.mutex("m").unwrap().try_lock().await.map(drop).unwrap_err(),
+            client.mutex("m").unwrap().try_lock().await.if_free().map(drop).unwrap_err(),
             client.mutex("m").unwrap().lock().await.map(drop).unwrap_err(),
-            client.semaphore("m", 3).unwrap().try_acquire().await.map(drop).unwrap_err(),
+            client.semaphore("m", 3).unwrap().try_acquire().await.if_free().map(drop).unwrap_err(),
         ] {
             assert_eq!(
                 (error.kind(), error.outcome()),
@@ -44,7 +44,7 @@ async fn a_non_lock_key_is_reported_and_left_unchanged() {
     for beside in ["m", "m/config", "m/.lock2", "m/.leasehold/config", "mm/.lock"] {
         server.api("PUT", &format!("/v1/kv/{beside}"), "somebody's").unwrap().ok().unwrap();
     }
-    let held = client.mutex("m").unwrap().try_lock().await.unwrap().expect("nobody holds it");
+    let held = client.mutex("m").unwrap().try_lock().await.expect("nobody holds it");
     held.release().await.unwrap();
     assert_eq!(server.ctl(["kv", "get", "m/.leasehold/config"]).unwrap(), "somebody's\n");
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use leasehold_core::url::EngineUrl;
-use leasehold_core::{Claim, Engine, Env, ErrorKind, Query, Standing};
+use leasehold_core::{Claim, Engine, Env, ErrorKind, IfFree, Query, Standing};
 use leasehold_dynamodb::{Config, DynamoDb, schema};
 use leasehold_testkit::dynamodb::DynamoDb as Server;
 use leasehold_testkit::time::{self, SkewedClock};
@@ -60,7 +60,7 @@ async fn python_dynamodb_lock_and_leasehold_exclude_each_other() {
     let mut last = None;
     for _ in 0..2 {
         assert_eq!(command(&mut theirs, "try r").await, "held");
-        assert!(lock.try_lock().await.unwrap().is_none());
+        assert!(lock.try_lock().await.if_free().unwrap().is_none());
         assert_eq!(command(&mut theirs, "release r").await, "released");
         let guard = lock.lock().await.unwrap();
         assert!(last < Some(guard.token()), "tokens rise over what others do to the item");
@@ -89,7 +89,7 @@ async fn python_dynamodb_lock_and_leasehold_exclude_each_other() {
     assert_eq!(command(&mut theirs, "try r").await, "busy");
     permit.release().await.unwrap();
     assert_eq!(command(&mut theirs, "try r").await, "held");
-    assert!(permits.try_acquire().await.unwrap().is_none());
+    assert!(permits.try_acquire().await.if_free().unwrap().is_none());
 }
 
 /// python-dynamodb-lock replaces the whole item, which removes the last token.

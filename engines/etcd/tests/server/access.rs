@@ -1,7 +1,7 @@
 //! Access control: users, passwords and certificates, and the error messages for clients that are refused.
 
 use futures_util::future::join_all;
-use leasehold_core::{Client, Engine, Error, ErrorKind, Query};
+use leasehold_core::{Client, Engine, Error, ErrorKind, IfFree, Query};
 use leasehold_testkit::etcd::Etcd as Node;
 use leasehold_testkit::proxy::{Proxy, Rule, Way};
 
@@ -202,7 +202,7 @@ async fn certificates() {
     let client = client(&node.url(), 30 * SECOND).await;
     assert!(knows_version(&client).await);
     let guard = client.mutex("r").unwrap().lock().await.unwrap();
-    assert!(client.mutex("r").unwrap().try_lock().await.unwrap().is_none());
+    assert!(client.mutex("r").unwrap().try_lock().await.if_free().unwrap().is_none());
     guard.release().await.unwrap();
     until("nothing is left", async || lock_keys(&node).is_empty()).await;
     let (at, folder) = (node.addr(), node.folder().display());

@@ -3,6 +3,7 @@
 
 use std::fs;
 
+use leasehold_core::IfFree;
 use leasehold_testkit::etcd::{Bare, Etcd as Node};
 use leasehold_testkit::scratch;
 
@@ -18,7 +19,7 @@ async fn etcdctl_lock_excludes_leasehold_until_it_releases() {
     let mut theirs =
         etcdctl_lock(&node, "lock/r", &format!("until [ -e {} ]; do sleep 0.01; done", done.display()));
     until("etcdctl holds", async || lock_keys(&node).len() == 1).await;
-    assert!(client.mutex("r").unwrap().try_lock().await.unwrap().is_none());
+    assert!(client.mutex("r").unwrap().try_lock().await.if_free().unwrap().is_none());
     let page = client.inspect(leasehold_core::Query { limit: 10, ..Default::default() }).await.unwrap();
     let holder = &page.queues[0].claims[0];
     assert!(holder.is_foreign());
@@ -110,7 +111,7 @@ async fn the_lock_service_and_leasehold_exclude_each_other() {
     let lease = bare.grant(60).await.unwrap();
     let key = bare.lock("lock/r", lease).await.unwrap();
     let mutex = client.mutex("r").unwrap();
-    assert!(mutex.try_lock().await.unwrap().is_none());
+    assert!(mutex.try_lock().await.if_free().unwrap().is_none());
     let waiting = tokio::spawn({
         let mutex = mutex.clone();
         async move { mutex.lock().await.unwrap() }

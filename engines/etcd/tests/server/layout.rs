@@ -1,7 +1,7 @@
 //! What is stored in etcd. The layout is that of etcd's own lock, except that the key also contains the claim's id.
 
-use leasehold_core::Engine;
 use leasehold_core::engine::Durability;
+use leasehold_core::{Engine, IfFree};
 use leasehold_testkit::etcd::Etcd as Node;
 
 use crate::support::*;
@@ -66,7 +66,7 @@ async fn a_dropped_client_leaves_no_keys_or_leases() {
     let client = client(&node.url(), LONG).await;
     let guards =
         [client.mutex("a").unwrap().lock().await.unwrap(), client.mutex("b").unwrap().lock().await.unwrap()];
-    let waiting = client.mutex("a").unwrap().try_lock().await.unwrap();
+    let waiting = client.mutex("a").unwrap().try_lock().await.if_free().unwrap();
     assert!(waiting.is_none());
     drop(guards);
     client.shutdown(BOUND).await.unwrap();
@@ -83,11 +83,11 @@ async fn readers_and_permits_share_a_lock_up_to_its_capacity() {
     let client = client(&node.url(), 30 * SECOND).await;
     let readers = client.rwlock("rw").unwrap();
     let (one, two) = (readers.read().await.unwrap(), readers.read().await.unwrap());
-    assert!(readers.try_write().await.unwrap().is_none());
+    assert!(readers.try_write().await.if_free().unwrap().is_none());
     let permits = client.semaphore("permits", 3).unwrap();
     let (some, last) = (permits.acquire_many(2).await.unwrap(), permits.acquire().await.unwrap());
-    assert!(permits.try_acquire().await.unwrap().is_none());
-    let refused = client.semaphore("permits", 4).unwrap().try_acquire().await.unwrap_err();
+    assert!(permits.try_acquire().await.if_free().unwrap().is_none());
+    let refused = client.semaphore("permits", 4).unwrap().try_acquire().await.if_free().unwrap_err();
     assert!(refused.to_string().contains('3'), "{refused}");
     assert_eq!(names(&**client.engine(), "", 10).await, ["permits", "rw"]);
     assert_eq!(lock_keys(&node).len(), 4);

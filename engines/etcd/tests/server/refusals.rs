@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use leasehold_core::examine::Severity;
-use leasehold_core::{ErrorKind, Outcome};
+use leasehold_core::{ErrorKind, IfFree, Outcome};
 use leasehold_testkit::etcd::Etcd as Node;
 use leasehold_testkit::findings::Findings;
 
@@ -32,9 +32,9 @@ async fn a_non_lock_key_is_reported_and_left_unchanged() {
         }
         let before = fields(&node, key)("ModRevision");
         for error in [
-            client.mutex("r").unwrap().try_lock().await.map(drop).unwrap_err(),
+            client.mutex("r").unwrap().try_lock().await.if_free().map(drop).unwrap_err(),
             client.mutex("r").unwrap().lock().await.map(drop).unwrap_err(),
-            client.semaphore("r", 3).unwrap().try_acquire().await.map(drop).unwrap_err(),
+            client.semaphore("r", 3).unwrap().try_acquire().await.if_free().map(drop).unwrap_err(),
         ] {
             assert_eq!(
                 (error.kind(), error.outcome()),
@@ -51,14 +51,14 @@ async fn a_non_lock_key_is_reported_and_left_unchanged() {
     insta::assert_debug_snapshot!(errors);
     let unreadable = format!("lock/r/{}-{:032x}", lease.trim_start_matches('0'), 1);
     node.ctl(["put", &unreadable, "precious", "--lease", lease]).unwrap();
-    let error = client.mutex("r").unwrap().try_lock().await.map(drop).unwrap_err().to_string();
+    let error = client.mutex("r").unwrap().try_lock().await.if_free().map(drop).unwrap_err().to_string();
     assert!(error.contains("its value is not a claim's record"), "{error}");
     node.ctl(["del", &unreadable]).unwrap();
     until("nothing of ours is left", async || lock_keys(&node).is_empty()).await;
     // Keys outside the lock's own prefix do not affect it.
     node.ctl(["put", "lock/r", "precious"]).unwrap();
     node.ctl(["put", "lock/rs/x", "precious"]).unwrap();
-    assert!(client.mutex("r").unwrap().try_lock().await.unwrap().is_some());
+    assert!(client.mutex("r").unwrap().try_lock().await.if_free().unwrap().is_some());
 }
 
 #[tokio::test]
@@ -107,7 +107,7 @@ async fn a_full_database_is_reported() {
         full && node.ctl(["alarm", "list"]).unwrap().contains("NOSPACE")
     })
     .await;
-    let error = client.mutex("r").unwrap().try_lock().await.map(drop).unwrap_err();
+    let error = client.mutex("r").unwrap().try_lock().await.if_free().map(drop).unwrap_err();
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::Unknown), "{error:?}");
     insta::assert_snapshot!(error.to_string().replace(&node.addr().to_string(), "NODE"));
     Findings::of(&**client.engine()).await.has("limits", Severity::Warning, "alarm:NOSPACE");

@@ -1,8 +1,8 @@
 //! Locks that another client or an operator ends, and how their holders are notified.
 
-use leasehold_core::Guard;
 use leasehold_core::Manner;
 use leasehold_core::claim::ClaimRef;
+use leasehold_core::{Guard, IfFree};
 use leasehold_testkit::etcd::{Bare, Etcd as Node};
 
 use crate::support::*;
@@ -89,7 +89,7 @@ async fn a_foreign_lock_cannot_be_revoked_or_evicted() {
     let bare = Bare::connect(&node.addr().to_string()).await.unwrap();
     let lease = bare.grant(600).await.unwrap();
     bare.lock("lock/r", lease).await.unwrap();
-    assert!(operator.mutex("r").unwrap().try_lock().await.unwrap().is_none());
+    assert!(operator.mutex("r").unwrap().try_lock().await.if_free().unwrap().is_none());
     let page = operator.inspect(leasehold_core::Query { limit: 1, ..Default::default() }).await.unwrap();
     let claim = ClaimRef { name: page.queues[0].name.clone(), id: page.queues[0].claims[0].id };
     let error = operator.unlock(claim.clone(), Manner::Revoke).await.unwrap_err();

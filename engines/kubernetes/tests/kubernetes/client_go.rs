@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_core::{Claim, Standing};
+use leasehold_core::{Claim, IfFree, Standing};
 use leasehold_testkit::Server;
 use leasehold_testkit::events::{SECOND, until, within};
 use leasehold_testkit::kubernetes::{Kubernetes, NAMESPACE};
@@ -55,7 +55,7 @@ async fn leasehold_and_client_go_exclude_each_other() {
 
     guard.release().await.unwrap();
     until("the scheduler leads", async || has_led(&scheduler)).await;
-    assert!(mutex.try_lock().await.unwrap().is_none());
+    assert!(mutex.try_lock().await.if_free().unwrap().is_none());
     assert_eq!(open(&cluster.url()).await.names("", 10).await, [NAME]);
     let identity = spec(&cluster)["holderIdentity"].take();
     let waiting = tokio::spawn(async move { mutex.lock().await });
@@ -82,6 +82,6 @@ async fn leasehold_and_client_go_take_over_after_a_crash() {
 
     scheduler.kill().unwrap();
     let mutex = client(&cluster.url(), TTL).await.mutex(NAME).unwrap();
-    assert!(mutex.try_lock().await.unwrap().is_none());
+    assert!(mutex.try_lock().await.if_free().unwrap().is_none());
     assert!(within("the waiter holds", mutex.lock()).await.unwrap().token() > first);
 }

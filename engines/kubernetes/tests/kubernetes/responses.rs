@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold_core::{Claim, ErrorKind, Outcome};
+use leasehold_core::{Claim, ErrorKind, IfFree, Outcome};
 use leasehold_testkit::events::{ask, until};
 use leasehold_testkit::kubernetes::Kubernetes;
 use leasehold_testkit::mock::{HttpMock, Request, Response, response, response_with};
@@ -124,7 +124,7 @@ async fn a_rate_limited_acquisition_names_the_rate_option() {
     let mock = Mock::start([]);
     let client = client(&format!("{}&rate=4", mock.url), Duration::from_secs(60)).await;
     let locks: Vec<_> = (0..40).map(|n| client.mutex(&format!("lock-{n}")).unwrap()).collect();
-    let results = join_all(locks.iter().map(async |lock| lock.try_lock().await)).await;
+    let results = join_all(locks.iter().map(async |lock| lock.try_lock().await.if_free())).await;
     let error = results.last().unwrap().as_ref().unwrap_err();
     assert!(error.is_transient() && error.to_string().contains("raise `rate`"), "{error:?}");
 }

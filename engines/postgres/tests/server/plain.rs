@@ -1,7 +1,7 @@
 //! PostgreSQL-specific cases of sharing `distributed_locks` with plain clients: programs that lock by inserting a row. The
 //! conformance suite checks that leasehold and such clients exclude each other.
 
-use leasehold_core::Claim;
+use leasehold_core::{Claim, IfFree};
 use leasehold_testkit::postgres::Postgres as Server;
 
 use crate::support::*;
@@ -33,7 +33,7 @@ async fn a_plain_lock_without_expiry_is_held_until_deleted() {
             format!("INSERT INTO distributed_locks (lock_name, owner_id, expires_at) VALUES ('m', {row})");
         server.sql(&put).unwrap();
         let mutex = locks.mutex("m").unwrap();
-        assert!(mutex.try_lock().await.unwrap().is_none(), "{row}");
+        assert!(mutex.try_lock().await.if_free().unwrap().is_none(), "{row}");
         let shown =
             locks.engine().inspect(leasehold_core::Query::exactly(&claim("m", 0).name)).await.unwrap();
         assert!(shown.queues[0].claims[0].is_foreign());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::claim::Manner;
-use leasehold_core::{Claim, Client, ErrorKind, Outcome, Query, Standing};
+use leasehold_core::{Claim, Client, ErrorKind, IfFree, Outcome, Query, Standing};
 use leasehold_testkit::proxy::{Proxy, Way};
 use leasehold_testkit::redis::Redis as Server;
 
@@ -127,8 +127,8 @@ async fn a_lock_survives_the_crash_of_a_durable_server() {
     within("it is renewed", guard.renewed(deadline)).await;
     assert!(guard.is_valid());
     let (mutex, rwlock) = (theirs.mutex("r").unwrap(), theirs.rwlock("s").unwrap());
-    assert!(mutex.try_lock().await.unwrap().is_none());
-    assert!(rwlock.try_write().await.unwrap().is_none());
+    assert!(mutex.try_lock().await.if_free().unwrap().is_none());
+    assert!(rwlock.try_write().await.if_free().unwrap().is_none());
     let last = guard.token();
     guard.release().await.unwrap();
     assert!(mutex.lock().await.unwrap().token() > last);
@@ -179,7 +179,7 @@ async fn a_client_whose_server_was_paused_leaves_nothing_behind() {
     server.pause().unwrap();
     // While the server does not answer, a guard is dropped, one wait times out, and another is cancelled.
     drop(dropped);
-    let given_up = ours.mutex("s").unwrap().lock_timeout(SECOND).await;
+    let given_up = ours.mutex("s").unwrap().lock_within(SECOND).await.if_free();
     assert!(!matches!(given_up, Ok(Some(_))));
     let cancelled = tokio::spawn({
         let lock = ours.mutex("t").unwrap();

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use leasehold_core::{Engine, ErrorKind, Hint, Query, Standing};
+use leasehold_core::{Engine, ErrorKind, Hint, IfFree, Query, Standing};
 use leasehold_testkit::redis::Redis as Server;
 use leasehold_testkit::{Worker, python};
 use rslock::LockManager;
@@ -34,9 +34,9 @@ async fn redis_py_and_leasehold_exclude_each_other() {
 
     // By default, redis-py's lock has no TTL.
     assert_eq!(reply_to(&mut theirs, "try lock:r").await, "held");
-    assert!(lock.try_lock().await.unwrap().is_none());
+    assert!(lock.try_lock().await.if_free().unwrap().is_none());
     assert_eq!(reply_to(&mut theirs, "release lock:r").await, "released");
-    let guard = lock.try_lock().await.unwrap().unwrap();
+    let guard = lock.try_lock().await.unwrap();
     assert_eq!(reply_to(&mut theirs, "try lock:r").await, "busy");
     assert_eq!(reply_to(&mut theirs, "try lock:r 5").await, "busy");
 
@@ -58,7 +58,7 @@ async fn redis_py_and_leasehold_exclude_each_other() {
     assert_eq!(reply_to(&mut theirs, "try lock:r").await, "busy");
     permit.release().await.unwrap();
     assert_eq!(reply_to(&mut theirs, "try lock:r 30").await, "held");
-    assert!(permits.try_acquire().await.unwrap().is_none());
+    assert!(permits.try_acquire().await.if_free().unwrap().is_none());
     assert_eq!(reply_to(&mut theirs, "release lock:r").await, "released");
     assert_eq!(server.keys(), [""; 0]);
 }
@@ -74,7 +74,7 @@ async fn rslock_and_leasehold_exclude_each_other() {
 
     // rslock's value is 20 random bytes, which need not be valid text.
     let held = theirs.lock("lock:r", LONG).await.unwrap();
-    assert!(lock.try_lock().await.unwrap().is_none());
+    assert!(lock.try_lock().await.if_free().unwrap().is_none());
     let held = theirs.extend(&held, LONG).await.unwrap();
     let (waited, ()) = tokio::join!(within("ours gets in", lock.lock()), theirs.unlock(&held));
     let guard = waited.unwrap();
@@ -85,7 +85,7 @@ async fn rslock_and_leasehold_exclude_each_other() {
     assert_eq!(server.get("lock:r"), Some(guard.id().to_string()));
     guard.release().await.unwrap();
     let held = theirs.lock("lock:r", LONG).await.unwrap();
-    assert!(ours.rwlock("r").unwrap().try_read().await.unwrap().is_none());
+    assert!(ours.rwlock("r").unwrap().try_read().await.if_free().unwrap().is_none());
     theirs.unlock(&held).await;
     assert_eq!(server.keys(), [""; 0]);
 }

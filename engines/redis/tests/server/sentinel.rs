@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use leasehold_core::clock::BootClock;
 use leasehold_core::examine::Severity;
-use leasehold_core::{Claim, Clock, Engine, Env, ErrorKind, Guard, Hint, Moment, Outcome, Query};
+use leasehold_core::{Claim, Clock, Engine, Env, ErrorKind, Guard, Hint, IfFree, Moment, Outcome, Query};
 use leasehold_testkit::findings::Findings;
 use leasehold_testkit::proxy::{Fate, Proxy};
 use leasehold_testkit::redis::{Redis as Server, Sentinels};
@@ -390,7 +390,7 @@ async fn a_grant_waits_for_replicas() {
     for resource in &cut {
         observer.release(&key(resource, 1)).await;
     }
-    let refused = second.mutex("cut").unwrap().lock_timeout(2 * SECOND).await;
+    let refused = second.mutex("cut").unwrap().lock_within(2 * SECOND).await.if_free();
     assert!(!matches!(refused, Ok(Some(_))), "granted without a replica");
     let master = set.master().unwrap();
     until("nothing is left of it", async || master.keys().is_empty()).await;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use leasehold_core::engine::{Durability, Validity};
-use leasehold_core::{Engine, ErrorKind, Outcome, Query, Standing};
+use leasehold_core::{Engine, ErrorKind, IfFree, Outcome, Query, Standing};
 use leasehold_testkit::events::within;
 use leasehold_testkit::mock::{header, response, response_with};
 use leasehold_testkit::requests::{One, token, without_hedges};
@@ -18,7 +18,7 @@ async fn a_waiter_in_another_client_gets_a_higher_token() {
     let (one, two) = (client(&url, ttl).await, client(&url, ttl).await);
     let first = one.mutex("jobs/Night").unwrap().lock().await.unwrap();
     let (first_token, mutex) = (first.token(), two.mutex("jobs/Night").unwrap());
-    assert!(mutex.try_lock().await.unwrap().is_none());
+    assert!(mutex.try_lock().await.if_free().unwrap().is_none());
     let (second, released) =
         within("the handoff", async { tokio::join!(mutex.lock(), first.release()) }).await;
     released.unwrap();

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use leasehold_core::engine::ClockKind;
-use leasehold_core::{Client, Engine, Error, ErrorKind, Guard, Moment, Name, Query, Result};
+use leasehold_core::{Client, Engine, Error, ErrorKind, Guard, IfFree, Moment, Name, Query, Result};
 
 use crate::agreement::announcement::{self, OwnRoutes, SeenRoutes};
 use crate::agreement::notice::Notice;
@@ -239,7 +239,7 @@ impl Watch {
         let reader = client.rwlock(name.as_str())?.ttl(Duration::from_millis(notice.ttl_ms));
         let claim = |payload: &String| {
             let reader = reader.clone().payload(payload);
-            async move { reader.read_timeout(CLAIM_TIMEOUT).await }
+            async move { reader.read_within(CLAIM_TIMEOUT).await.if_free() }
         };
         // The claim with the notice is acquired before the claims with the routes. If another client saw these routes without a
         // notice, it would assume that they come from an older release, and would yield to them.

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use leasehold_core::engine::Reach;
-use leasehold_core::{Engine, Error, ErrorKind, Guard, Result};
+use leasehold_core::{Engine, Error, ErrorKind, Guard, IfFree, Result};
 
 use crate::connection::tier::Tier;
 use crate::schema::identity::Identity;
@@ -48,7 +48,7 @@ impl Tier {
             return Ok(same);
         }
         let held = self.probe().await?;
-        let tried = other.connect().await?.client.mutex(held.name().as_str())?.try_lock().await;
+        let tried = other.connect().await?.client.mutex(held.name().as_str())?.try_lock().await.if_free();
         let same = tried.map_err(|error| other.label(error))?.is_none();
         if !held.is_valid() {
             return Err(self.too_slow());
@@ -68,7 +68,7 @@ impl Tier {
     /// Locks a name that has never been used.
     pub(crate) async fn probe(&self) -> Result<Guard> {
         let name = format!("{}#leasehold-probe-{:032x}", crate::OWN_NAME, self.host().env.rng.next());
-        let locked = self.connect().await?.client.mutex(&name)?.lock_timeout(PROBE_TIMEOUT).await;
+        let locked = self.connect().await?.client.mutex(&name)?.lock_within(PROBE_TIMEOUT).await.if_free();
         locked.map_err(|error| self.label(error))?.ok_or_else(|| self.too_slow())
     }
 

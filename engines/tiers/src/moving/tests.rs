@@ -7,8 +7,8 @@ use leasehold_core::engine::{Refusal, Swap, TokensRise};
 use leasehold_core::job::{Call, JobStore, Records};
 use leasehold_core::kit::{Work, wrapper};
 use leasehold_core::{
-    Claim, ClaimId, Client, Engine, EngineInfo, Env, ErrorKind, Guarantee, ListingHandle, Memory, Meta, Name,
-    Page, Query, Result, Standing,
+    Claim, ClaimId, Client, Engine, EngineInfo, Env, ErrorKind, Guarantee, IfFree, ListingHandle, Memory,
+    Meta, Name, Page, Query, Result, Standing,
 };
 
 use crate::tests::{Servers, client, config, moving, route, token};
@@ -266,7 +266,7 @@ async fn listing_shows_the_old_token_of_a_pre_cut_over_holder() {
             if nth == 4 {
                 token(&new, "other").await.unwrap();
             }
-            guards.push(both.mutex(&nth.to_string()).unwrap().try_lock().await.unwrap().unwrap());
+            guards.push(both.mutex(&nth.to_string()).unwrap().try_lock().await.unwrap());
         }
         assert!(guards[4].token().get() > guards[3].token().get() + (1 << 44));
         for (guard, client) in guards.iter().flat_map(|guard| [(guard, &both), (guard, &new)]) {
@@ -287,7 +287,17 @@ async fn a_minimum_hold_survives_the_cut_over() {
         Client::new(servers.get("a")).unwrap().mutex("x/1").unwrap().at_least(Duration::from_secs(3600));
     job.lock().await.unwrap().release().await.unwrap();
     servers.token([moving("x/**", "a", Phase::New, "b")], "x/2").await.unwrap();
-    assert!(servers.client([route("x/**", "b")]).mutex("x/1").unwrap().try_lock().await.unwrap().is_none());
+    assert!(
+        servers
+            .client([route("x/**", "b")])
+            .mutex("x/1")
+            .unwrap()
+            .try_lock()
+            .await
+            .if_free()
+            .unwrap()
+            .is_none()
+    );
 }
 
 #[tokio::test]
@@ -299,9 +309,9 @@ async fn a_reservation_survives_the_cut_over_but_copies_cannot_be_ended() {
         let token = client.mutex("x/1").unwrap().reserve(Duration::from_secs(3600)).await.unwrap().unwrap();
         client.shutdown(Duration::from_secs(60)).await.unwrap();
         let mutex = servers.client(after).mutex("x/1").unwrap();
-        assert!(mutex.try_lock().await.unwrap().is_none());
+        assert!(mutex.try_lock().await.if_free().unwrap().is_none());
         assert_eq!(mutex.end_reservation(token).await.unwrap(), can_end);
-        assert_eq!(mutex.try_lock().await.unwrap().is_some(), can_end);
+        assert_eq!(mutex.try_lock().await.if_free().unwrap().is_some(), can_end);
     }
 }
 

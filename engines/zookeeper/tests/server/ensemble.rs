@@ -3,7 +3,7 @@
 use futures_util::future::join;
 use leasehold_core::claim::Manner;
 use leasehold_core::examine::Severity;
-use leasehold_core::{Client, Engine, ErrorKind, Guard, Name, Query, Token};
+use leasehold_core::{Client, Engine, ErrorKind, Guard, IfFree, Name, Query, Token};
 use leasehold_testkit::findings::Findings;
 use leasehold_testkit::zookeeper::{Ensemble, Mode, ZooKeeper as Server};
 use tokio::task::JoinHandle;
@@ -127,7 +127,7 @@ async fn without_a_quorum_locking_fails_and_the_error_says_why() {
     })
     .await;
     // Either the wait times out first or the connection fails first, depending on timing.
-    match client.mutex("m").unwrap().lock_timeout(2 * SECOND).await.map(|guard| guard.is_some()) {
+    match client.mutex("m").unwrap().lock_within(2 * SECOND).await.if_free().map(|guard| guard.is_some()) {
         Ok(got_it) => assert!(!got_it, "nobody can have it without a majority"),
         Err(error) => assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}"),
     }

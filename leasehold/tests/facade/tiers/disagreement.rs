@@ -1,6 +1,7 @@
 //! Clients whose files disagree.
 
 use leasehold::ErrorKind::Refused;
+use leasehold::IfFree;
 use leasehold_testkit::events::until;
 
 use super::{Site, assert_fails, is_free, route, shut_down, stock};
@@ -19,7 +20,7 @@ async fn a_newcomer_is_refused_only_on_the_routes_that_disagree() {
 
     shut_down(running).await;
     let jobs = newcomer.mutex("jobs/1").unwrap();
-    until("the newcomer is admitted", async || matches!(jobs.try_lock().await, Ok(Some(_)))).await;
+    until("the newcomer is admitted", async || matches!(jobs.try_lock().await.if_free(), Ok(Some(_)))).await;
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ mod routes;
 
 use std::time::Duration;
 
-use leasehold::{Client, Error, ErrorKind, Query};
+use leasehold::{Client, Error, ErrorKind, IfFree, Query};
 use leasehold_testkit::TempDir;
 use leasehold_testkit::events::BOUND;
 
@@ -71,14 +71,14 @@ fn stock(engines: &[&str], moving: Option<(&str, &[&str])>) -> String {
 
 /// Whether the lock is free. It is released again.
 async fn is_free(client: &Client, name: &str) -> bool {
-    let Some(guard) = client.mutex(name).unwrap().try_lock().await.unwrap() else { return false };
+    let Some(guard) = client.mutex(name).unwrap().try_lock().await.if_free().unwrap() else { return false };
     guard.release().await.unwrap();
     true
 }
 
 /// Checks that a lock fails with this kind of error, whose report has these words.
 async fn assert_fails(client: &Client, name: &str, kind: ErrorKind, words: &[&str]) {
-    let attempt = async { client.mutex(name)?.try_lock().await };
+    let attempt = async { client.mutex(name)?.try_lock().await.if_free() };
     let error: Error = attempt.await.unwrap_err();
     assert_eq!(error.kind(), kind, "{}", error.report());
     assert!(words.iter().all(|word| error.report().contains(word)), "{}", error.report());

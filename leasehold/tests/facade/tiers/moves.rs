@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use leasehold::{Client, Token};
+use leasehold::{Client, IfFree, Token};
 use leasehold_testkit::etcd::Etcd;
 use leasehold_testkit::events::{until, within};
 use leasehold_testkit::redis::Redis;
@@ -159,5 +159,5 @@ async fn a_claim_that_the_new_engine_denies_does_not_stay_on_the_old_one() {
     super::assert_fails(&both, "stock/2", leasehold::ErrorKind::Denied, &["tier: b"]).await;
     let old = leasehold::connect(&site.engines[0].1).await.unwrap();
     // The claim's TTL is longer than this wait.
-    assert!(old.mutex("stock/2").unwrap().lock_timeout(super::TTL / 2).await.unwrap().is_some());
+    assert!(old.mutex("stock/2").unwrap().lock_within(super::TTL / 2).await.if_free().unwrap().is_some());
 }

@@ -1,6 +1,6 @@
 //! A tier that is down or hangs.
 
-use leasehold::ErrorKind;
+use leasehold::{ErrorKind, IfFree};
 use leasehold_testkit::events::{SECOND, ask, within};
 use leasehold_testkit::proxy::{Proxy, Way};
 use leasehold_testkit::redis::Redis;
@@ -36,7 +36,7 @@ async fn a_tier_that_is_down_at_start_has_no_fallback_and_is_used_when_it_return
     let _near = client.mutex("near/1").unwrap().lock().await.unwrap();
 
     let far = client.mutex("far/1").unwrap();
-    let error = far.lock_timeout(SECOND / 4).await.unwrap_err();
+    let error = far.lock_within(SECOND / 4).await.if_free().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{}", error.report());
     assert_eq!(tiers.site.locks_in("near").await, ["near/1"]);
 

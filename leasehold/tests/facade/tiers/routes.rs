@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use leasehold::observe::{Event, Observer, What};
-use leasehold::{ErrorKind, Query};
+use leasehold::{ErrorKind, IfFree, Query};
 use leasehold_testkit::redis::Redis;
 
 use super::{Site, assert_fails, is_free, route};
@@ -38,7 +38,7 @@ async fn all_takes_locks_across_routes_or_none() {
     let both = one.all(["stock/1", "carts/1"]).unwrap();
 
     let taken = two.mutex("stock/1").unwrap().lock().await.unwrap();
-    assert!(both.try_lock().await.unwrap().is_none());
+    assert!(both.try_lock().await.if_free().unwrap().is_none());
     two.mutex("carts/1").unwrap().lock().await.unwrap().release().await.unwrap();
     taken.release().await.unwrap();
 
@@ -114,7 +114,7 @@ async fn a_name_with_a_region_has_one_home_and_a_per_region_name_one_in_each_reg
     let _stock = eu.mutex("inventory/us/1").unwrap().lock().await.unwrap();
     assert!(!is_free(&us, "inventory/us/1").await);
     let _eu_cart = eu.mutex("carts/1").unwrap().lock().await.unwrap();
-    let _us_cart = us.mutex("carts/1").unwrap().try_lock().await.unwrap().unwrap();
+    let _us_cart = us.mutex("carts/1").unwrap().try_lock().await.unwrap();
     assert_eq!(site.locks_in("east").await, ["carts/1"]);
     assert_eq!(site.locks_in("west").await, ["carts/1", "inventory/us/1"]);
     assert_fails(&eu, "inventory/asia/1", ErrorKind::InvalidInput, &["asia", "eu, us"]).await;

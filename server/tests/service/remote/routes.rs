@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use leasehold::remote::wire;
-use leasehold::{EngineInfo, ErrorKind, Guarantee, Name, Purpose, Query};
+use leasehold::{EngineInfo, ErrorKind, Guarantee, IfFree, Name, Purpose, Query};
 use leasehold_testkit::TempDir;
 use leasehold_testkit::dynamodb::DynamoDb;
 use leasehold_testkit::redis::Redis;
@@ -71,7 +71,7 @@ async fn the_client_applies_the_routes_of_the_service() {
         ErrorKind::InvalidInput,
         "`pay/*`, `jobs/**`",
     );
-    let too_long = client.mutex("jobs/1").unwrap().ttl(TTL).try_lock().await.unwrap_err();
+    let too_long = client.mutex("jobs/1").unwrap().ttl(TTL).try_lock().await.if_free().unwrap_err();
     assert_says(&too_long, ErrorKind::InvalidInput, "at most 6m");
     let companion = Name::new("pay/1").unwrap().companion("leader").unwrap();
     assert!(client.route(&companion).unwrap().unwrap().fencing_required);

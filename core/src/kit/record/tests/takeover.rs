@@ -3,6 +3,7 @@
 use std::pin::pin;
 
 use super::*;
+use crate::IfFree;
 use crate::job::{Begin, Ran};
 
 const STEP: Duration = Duration::from_millis(50);
@@ -49,7 +50,7 @@ impl Fixture {
     /// Whether a new process gets a permit with this timeout.
     async fn takes(&self, capacity: u32, timeout: Duration) -> bool {
         let lock = self.process().semaphore("m", capacity).unwrap().take_over_dead();
-        lock.acquire_many_timeout(1, timeout).await.unwrap().is_some()
+        lock.acquire_many_within(1, timeout).await.if_free().unwrap().is_some()
     }
 
     fn dead_claims(&self) -> usize {
@@ -83,7 +84,7 @@ async fn a_renewal_ends_the_watch() {
 async fn a_plain_try_a_strict_timeout_and_a_long_ttl_start_no_watch() {
     let mut fixture = Fixture::after_crash(&[claim(1)]);
     let mutex = fixture.process().mutex("m").unwrap();
-    assert!(matches!(fixture.within(STEP, mutex.try_lock()).await, Some(Ok(None))));
+    assert!(matches!(fixture.within(STEP, mutex.try_lock()).await.map(IfFree::if_free), Some(Ok(None))));
     fixture.strict_timeout = true;
     assert_eq!(fixture.within(STEP, fixture.takes(1, Duration::ZERO)).await, Some(false));
     let fixture = Fixture::after_crash(&[Claim { ttl: 61 * SECOND, ..claim(1) }]);

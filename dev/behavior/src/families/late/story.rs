@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use leasehold::clock::BootClock;
 use leasehold::engine::{ClaimView, Query};
-use leasehold::{ClaimRef, Client, Clock, ErrorKind, Guard, Manner, Mode, Moment, Mutex, Token};
+use leasehold::{ClaimRef, Client, Clock, ErrorKind, Guard, IfFree, Manner, Mode, Moment, Mutex, Token};
 use tokio::task::JoinSet;
 
 use crate::fault_injection::history::{Hold, check};
@@ -136,11 +136,11 @@ impl<'a> Story<'a> {
                     self.excuse(payload);
                 }
             }
-            Step::BusyReservation => history.use_briefly(own.try_lock().await).await?,
+            Step::BusyReservation => history.use_briefly(own.try_lock().await.if_free()).await?,
             Step::AbandonedWait => {
                 let (payload, span) =
                     (self.payload(), if self.setup.info.at_least { HOUR } else { Duration::ZERO });
-                let result = own.payload(&payload).at_least(span).lock_timeout(MOMENT).await;
+                let result = own.payload(&payload).at_least(span).lock_within(MOMENT).await.if_free();
                 let is_granted = matches!(result, Ok(Some(_)));
                 history.use_briefly(result).await?;
                 if is_granted {
@@ -152,7 +152,7 @@ impl<'a> Story<'a> {
                 self.pass_on().await?;
             }
             Step::Release => self.pass_on().await?,
-            Step::FreeTry => history.use_briefly(own.try_lock().await).await?,
+            Step::FreeTry => history.use_briefly(own.try_lock().await.if_free()).await?,
             Step::MinimumHold => {
                 let asked = BootClock.now();
                 let guard = lock(own.at_least(SHORT), history.clone()).await?;
@@ -169,7 +169,7 @@ impl<'a> Story<'a> {
                         None => pause(MOMENT).await,
                     }
                 }
-                history.use_briefly(other.lock_timeout(SHORT).await).await?;
+                history.use_briefly(other.lock_within(SHORT).await.if_free()).await?;
             }
             Step::EndReservation => {
                 let (token, payload, index) = self.reservation.take().expect("the step before has reserved");

@@ -1,6 +1,6 @@
 //! What happens to locks when their session ends or their server stops.
 
-use leasehold_core::{Engine, ErrorKind, Standing};
+use leasehold_core::{Engine, ErrorKind, IfFree, Standing};
 use leasehold_testkit::crash::terminated_session_loses_its_holds;
 use leasehold_testkit::mariadb::MariaDb as Server;
 use leasehold_testkit::proxy::Proxy;
@@ -193,7 +193,7 @@ async fn after_a_crash_holders_are_notified_before_waiters_acquire() {
         let name = format!("lock {n}");
         let guard = locks.mutex(&name).unwrap().lock().await.unwrap();
         let mutex = others.mutex(&name).unwrap();
-        assert!(mutex.try_lock().await.unwrap().is_none());
+        assert!(mutex.try_lock().await.if_free().unwrap().is_none());
         guards.push(guard);
         waiting.push(tokio::spawn(async move { mutex.lock().await.unwrap() }));
     }
@@ -226,7 +226,7 @@ async fn a_failover_allows_two_holders_until_the_old_primary_stops() {
     replica.promote().unwrap();
     // Name no database, because the replica may not have received it yet.
     let there = url(&replica).replace("/leasehold", "");
-    let second = client(&there).await.mutex("m").unwrap().try_lock().await.unwrap().unwrap();
+    let second = client(&there).await.mutex("m").unwrap().try_lock().await.unwrap();
     assert!(first.is_valid());
     assert!(second.token() > first.token(), "its server was started later");
     primary.kill().unwrap();
