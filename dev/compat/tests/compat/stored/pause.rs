@@ -1,5 +1,6 @@
 //! The pause that 7d93b8f0 stored when it recreated lost lock tables, one second before [`WALL_CLOCK`].
 
+use leasehold::IfFree;
 use leasehold_testkit::Server;
 
 use super::engines::WALL_CLOCK;
@@ -15,7 +16,14 @@ pub(super) async fn assert_pause_continues(server: &Server, url: &str, directory
         assert_eq!(warnings.iter().any(|text| text.contains("paused")), is_paused, "{warnings:?}");
         // The release has asked for the first of these during the pause.
         for name in ["asked", &format!("new/{seconds}")] {
-            let token = locks.mutex(name).unwrap().try_lock().await.unwrap().map(|guard| guard.token().get());
+            let token = locks
+                .mutex(name)
+                .unwrap()
+                .try_lock()
+                .await
+                .if_free()
+                .unwrap()
+                .map(|guard| guard.token().get());
             assert_eq!(token.is_none(), is_paused, "`{name}` after {seconds} s");
             assert!(token.is_none_or(|token| token > last), "`{name}`: token {token:?} after {last}");
         }

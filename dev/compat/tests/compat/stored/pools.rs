@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leasehold::{Client, Engine};
+use leasehold::{Client, Engine, IfFree};
 use leasehold_testkit::events::until;
 
 use super::engines::{UPTIME, queues, stopped};
@@ -24,7 +24,7 @@ async fn positions(engine: &dyn Engine) -> Vec<(String, usize)> {
 pub(super) async fn assert_pool_continues(engine: &Arc<dyn Engine>) {
     let client = Client::builder_dyn(engine.clone()).env(stopped(UPTIME)).owner("newcomer").spawn().unwrap();
     let pool = client.pool("gpu", [1, 0]).unwrap();
-    assert!(pool.try_lock().await.unwrap().is_none());
+    assert!(pool.try_lock().await.if_free().unwrap().is_none());
     let until_queued = async |is_queued: bool| {
         until("the pool's queues change", async || positions(&**engine).await.is_empty() != is_queued).await;
         positions(&**engine).await
