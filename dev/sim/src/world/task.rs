@@ -303,7 +303,7 @@ impl Task {
         if let Some(Err(error)) = match old {
             Some(old) => Some(old.shutdown(patience).await),
             None => None,
-        } && error.kind() != ErrorKind::Unavailable
+        } && !matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Busy)
         {
             self.violated(Rule::NoSurprise, format!("a shutdown fails: {error:?}"));
         }
