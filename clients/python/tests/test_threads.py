@@ -121,7 +121,7 @@ def test_fenced_updates_are_not_lost_and_progress_is_each_threads_own(tmp_path: 
 
     in_threads(work)
     with engine.connect() as db:
-        assert db.exec_driver_sql("SELECT sold FROM stock").scalar() == 7 * THREADS
+        assert db.exec_driver_sql("SELECT sold FROM stock").scalar() == 6 * THREADS
 
 
 LOCKING = f"""

@@ -98,9 +98,9 @@ record Request(Client client, Json spec, End end) {
       return retaken;
     }
     if (holder == null) {
-      long owner = ThreadHolds.newOwner();
-      Json result = send.apply(message(owner));
-      return new Reply(this, result, new Hold(owner, active), Map.of(), active);
+      // Nothing may fail between the grant and its reply, so the hold is created first.
+      var fresh = new Hold(ThreadHolds.newOwner(), active);
+      return new Reply(this, send.apply(message(fresh.owner)), fresh, Map.of(), active);
     }
     Guard held = holder.guard();
     boolean wantsReentry = spec.has("reentrant") && held.covers(this);

@@ -108,7 +108,7 @@ class JvmTest {
   @CsvSource({
     "run, Block",
     "job, InterruptWatch",
-    "job, Commits",
+    "job, Hold",
     "lock, CallStack",
     "reentrant, CallStack",
     "campaign, Campaign"
