@@ -53,10 +53,10 @@ function cleanUp(): void {
   for (const cleanup of cleanups) cleanup(isIdle);
 }
 
-/** The immediate runs only if another listener of `beforeExit` gives the event loop new work. */
+/** The timer runs only if another listener of `beforeExit` starts new work. An immediate would keep Bun from exiting. */
 function noteIdle(): void {
   isIdle = true;
-  setImmediate(() => (isIdle = false)).unref();
+  setTimeout(() => (isIdle = false), 0).unref();
 }
 
 /**
