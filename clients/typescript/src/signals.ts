@@ -5,7 +5,7 @@ import timers from "node:timers";
 import { sharedByCopies } from "./global.js";
 
 const STOP_SIGNALS = ["SIGINT", "SIGTERM", "SIGQUIT"] as const;
-const { setImmediate } = timers;
+const { setTimeout } = timers;
 
 /**
  * `isIdle` means that the event loop has run out of work. After `process.exit()` or an uncaught exception, a database may still be
