@@ -17,7 +17,7 @@ impl Hold {
         self.state.serial
     }
 
-    /// Re-enters the acquisition for its lock `name`, whoever the caller is. Returns `None` after the release.
+    /// Re-enters the acquisition for its lock `name`, without checking the owner. Returns `None` after the release.
     pub fn share(&self, name: &str) -> Option<Self> {
         let grants = &self.state.grants;
         let grant = grants.get(grants.binary_search_by(|grant| grant.name.as_str().cmp(name)).ok()?)?.clone();
