@@ -1,8 +1,8 @@
 //! Our client on an engine, with the engine's requests counted.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use leasehold_core::engine::Left;
@@ -12,6 +12,7 @@ use leasehold_core::{
     Reply, Result, Standing,
 };
 
+use leasehold_core::sync::Unpoisoned;
 use thread_local::ThreadLocal;
 
 use crate::entrant::{Entrant, Locker, Role, Seat};
@@ -91,7 +92,7 @@ impl Ours {
             let (engine, env, running) = (Arc::clone(&engine), env.clone(), Arc::clone(&running));
             Box::pin(async move {
                 let ours = Self::new(engine, &env, load.ttl)?;
-                *running.lock().unwrap_or_else(PoisonError::into_inner) = Some(ours.client.clone());
+                *running.lock().unpoisoned() = Some(ours.client.clone());
                 let measured = match load.case {
                     Case::Pair => workload::pair(&env, &ours, load).await?,
                     Case::Handoff => workload::handoff(&env, &ours, load).await?,

@@ -1,6 +1,6 @@
 //! `leasehold bench`: measures an engine's performance from this machine.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold::route::Router;
@@ -9,6 +9,7 @@ use leasehold::{EngineInfo, Env, Error, ErrorKind, Name};
 use leasehold_bench::{
     Case, Choice, Load, Ours, Progress, Row, Running, parse_seconds, parse_tasks, rounds, runtime, table,
 };
+use leasehold_core::sync::Unpoisoned;
 
 use crate::engine::{LEAVE_PATIENCE, Source, leave};
 use crate::exit::{End, Failure};
@@ -66,7 +67,7 @@ pub(crate) fn bench(source: &Source, args: &BenchArgs) -> Result<End, Failure> {
         let work = measure(source, loads, args.case.is_some(), &running);
         let measured = signals.or(work).await.map_err(Failure::internal("signals"))?;
         // Shut the client down. Otherwise a signal or an error would leave thousands of locks held until their TTL ends.
-        let client = running.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let client = running.lock().unpoisoned().take();
         if let Some(client) = client {
             leave(&client, &signals, LEAVE_PATIENCE).await;
         }

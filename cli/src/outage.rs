@@ -1,13 +1,14 @@
 //! Waits for an unreachable engine, and logs its outages.
 
 use std::convert::Infallible;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use leasehold::clock::BootClock;
 use leasehold::observe::{EngineRequest, Event, Observer};
 use leasehold::{Client, Clock, EngineInfo, Error, ErrorKind, Lease, Moment, Name, Query};
 use leasehold_core::kit::outage::OutageLog;
+use leasehold_core::sync::Unpoisoned;
 
 use crate::engine::{Source, connect_for, connect_once, connect_route_once};
 use crate::exit::{Failure, UNAVAILABLE};
@@ -81,7 +82,7 @@ impl Observer for Requests {
         // Ignore `leave`: an engine can end a claim of a lost session without contacting its server, so a success proves
         // nothing.
         if request.verb != "leave" {
-            let mut since = FAILING_SINCE.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut since = FAILING_SINCE.lock().unpoisoned();
             *since = request.error.map(|_| since.unwrap_or_else(|| BootClock.now()));
         }
     }
@@ -89,7 +90,7 @@ impl Observer for Requests {
 
 /// Resolves once the requests of a waiter have failed for `limit`.
 pub(crate) async fn longer_than(limit: Duration, client: &Client, name: &Name) -> Failure {
-    let since = || *FAILING_SINCE.lock().unwrap_or_else(PoisonError::into_inner);
+    let since = || *FAILING_SINCE.lock().unpoisoned();
     while since().is_none_or(|since| BootClock.now() < since + limit) {
         BootClock.sleep_until(BootClock.now() + INTERVAL).await;
     }

@@ -3,11 +3,12 @@
 //! No global logger is installed, because the database drivers would log statements and credentials to it.
 
 use std::fmt::Display;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock};
 
 use leasehold::clock::BootClock;
 use leasehold::observe::{Event, Observer, What};
 use leasehold::{ClaimId, Clock, Moment};
+use leasehold_core::sync::Unpoisoned;
 use log::{Level, Metadata};
 
 use crate::output::{self, span};
@@ -55,7 +56,7 @@ fn write(level: Level, text: impl Display) {
 /// The id of the claim that this process queued last. It is taken from the `Queued` event, because the client reveals the id of
 /// a waiting claim in no other way.
 pub(crate) fn queued() -> Option<ClaimId> {
-    *QUEUED.lock().unwrap_or_else(PoisonError::into_inner)
+    *QUEUED.lock().unpoisoned()
 }
 
 /// Logs the events of this process's claims.
@@ -67,7 +68,7 @@ impl Observer for Events {
         let name = event.name;
         match event.what {
             What::Queued { ahead } => {
-                *QUEUED.lock().unwrap_or_else(PoisonError::into_inner) = Some(event.id);
+                *QUEUED.lock().unpoisoned() = Some(event.id);
                 info(format_args!("queued for `{name}`, {ahead} ahead"));
             }
             What::Acquired { token, waited } => {

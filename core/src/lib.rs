@@ -6,7 +6,6 @@
 pub mod claim;
 pub mod client;
 pub mod clock;
-mod compat;
 pub mod credentials;
 pub mod engine;
 mod error;
@@ -23,17 +22,13 @@ mod name;
 pub mod observe;
 mod pattern;
 pub mod route;
+pub mod sync;
 #[doc(hidden)]
 pub mod system;
 #[doc(hidden)]
 pub mod testing;
 #[cfg(feature = "tls")]
 pub mod tls;
-/// Empty without the feature `tls`. The `leasehold` crate re-exports this module by name, and cannot tell whether
-/// another crate has enabled the feature.
-#[cfg(not(feature = "tls"))]
-#[doc(hidden)]
-pub mod tls {}
 mod token;
 pub mod url;
 mod util;
@@ -42,8 +37,6 @@ pub mod warnings;
 pub use claim::{Claim, ClaimId, ClaimRef, Leave, Manner, Meta, Refresh};
 pub use client::{Builder, Client, Driver};
 pub use clock::{Clock, Env, Moment, Rng};
-#[doc(hidden)]
-pub use compat::{contended, gather, inbox, insist, ordered, releases, rows, sessions, succession};
 pub use engine::{
     Batch, Engine, EngineInfo, Guarantee, Hint, Hints, ListingHandle, Page, Query, Reply, Standing,
 };

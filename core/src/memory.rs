@@ -3,7 +3,7 @@
 //! It serves one process. Each call completes synchronously and returns a ready future.
 
 use std::pin::Pin;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use crate::job::{JobStore, MemoryJobs};
 use crate::kit::inbox::{Inbox, State};
 use crate::kit::listing::kept_page;
 use crate::ledger::{Ledger, QUEUE_CLAIMS_MAX};
+use crate::sync::Unpoisoned;
 use crate::util::Work;
 
 /// Locks between the tasks and threads of one process.
@@ -67,7 +68,6 @@ impl Memory {
     /// Applies a batch and notifies the claims that it grants.
     fn apply<T, A>(&self, items: &[A], mut step: impl FnMut(&mut Ledger, &A) -> T) -> Reply<T> {
         let mut woken = SmallVec::<[Waker; 1]>::new();
-        // Poisoning is harmless: the ledger panics only when it runs out of tokens, and before it has changed anything.
         let mut state = self.shared.inbox.lock();
         let State { slots, extra: ledger } = &mut *state;
         let results = match items {
@@ -146,7 +146,7 @@ impl Engine for Memory {
     }
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
-        let mut setting = self.shared.setting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut setting = self.shared.setting.lock().unpoisoned();
         if let Some(change) = change.filter(|change| change.expected == *setting) {
             *setting = Some(change.new);
         }

@@ -1,12 +1,13 @@
 //! Events of claims, for metrics, traces and logs. leasehold itself logs nothing.
 
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use crate::claim::ClaimId;
 use crate::error::{Error, ErrorKind};
 use crate::name::Name;
+use crate::sync::Unpoisoned;
 use crate::token::Token;
 
 /// Something that happened to a claim.
@@ -219,10 +220,10 @@ static FENCE_OBSERVERS: RwLock<Vec<FenceObserver>> = RwLock::new(Vec::new());
 /// Calls `observer` with the lock's name whenever a fence in this process refuses a stale token. Fences belong to no client, so
 /// the observer stays registered for the life of the process.
 pub fn on_fence_refusal(observer: impl Fn(&str) + Send + Sync + 'static) {
-    FENCE_OBSERVERS.write().unwrap_or_else(PoisonError::into_inner).push(Box::new(observer));
+    FENCE_OBSERVERS.write().unpoisoned().push(Box::new(observer));
 }
 
 /// Reports that a fence has refused a stale token of this lock. For authors of fences.
 pub fn fence_refused(name: &str) {
-    FENCE_OBSERVERS.read().unwrap_or_else(PoisonError::into_inner).iter().for_each(|observer| observer(name));
+    FENCE_OBSERVERS.read().unpoisoned().iter().for_each(|observer| observer(name));
 }

@@ -2,7 +2,7 @@
 //! take effect at once. Not part of the stable API.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use crate::client::{Request, Shared};
 use crate::engine::{Alarms, ClaimView, Left, Query};
 use crate::kit::wrapper;
+use crate::sync::Unpoisoned;
 use crate::{
     Claim, ClaimId, ClaimRef, Client, Engine, Env, Error, ErrorKind, Leave, Manner, Memory, Meta, Name,
     Refresh, Reply, Result, Standing,
@@ -58,7 +59,7 @@ impl Faults {
 
     /// Registers a client, so that its guards learn of an injected loss at once.
     pub fn attach(&self, client: &Client) {
-        self.clients.lock().unwrap_or_else(PoisonError::into_inner).push(client.downgrade());
+        self.clients.lock().unpoisoned().push(client.downgrade());
     }
 
     /// Sets or clears the fault of one lock, or of the whole engine if `name` is `None`. By the time this returns, the
@@ -109,7 +110,7 @@ impl Faults {
     fn take_away(&self, name: &Name, successor: Option<Claim>) {
         self.evict(name, |claim| claim.token.is_some() || successor.is_some());
         self.memory.join(successor.as_slice()).now_or_never();
-        let clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let clients = self.clients.lock().unpoisoned().clone();
         for client in clients.iter().filter_map(Weak::upgrade) {
             let now = client.env.now();
             for hold in client.registry.held(now).iter().filter(|hold| hold.key().name == *name) {

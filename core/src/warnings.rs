@@ -4,10 +4,11 @@
 //! They can arise at any time, long after [`EngineInfo::warnings`](crate::EngineInfo::warnings) was filled. leasehold logs
 //! nothing itself, so a program should add the `Tracing` observer or call [`set_handler`].
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
 
 use crate::error::Result;
 use crate::examine::Finding;
+use crate::sync::Unpoisoned;
 
 static HANDLER: RwLock<Option<fn(&str)>> = RwLock::new(None);
 static DEAD_CLAIM_HANDLER: OnceLock<fn(&str)> = OnceLock::new();
@@ -19,13 +20,13 @@ tokio::task_local! {
 /// Sets the function that receives the warnings of all engines in this process. It is called during requests, so it must not
 /// block or panic.
 pub fn set_handler(handler: fn(&str)) {
-    *HANDLER.write().unwrap_or_else(PoisonError::into_inner) = Some(handler);
+    *HANDLER.write().unpoisoned() = Some(handler);
 }
 
 /// Like [`set_handler`], unless there is a handler. Not part of the stable API.
 #[doc(hidden)]
 pub fn set_default_handler(handler: fn(&str)) {
-    HANDLER.write().unwrap_or_else(PoisonError::into_inner).get_or_insert(handler);
+    HANDLER.write().unpoisoned().get_or_insert(handler);
 }
 
 /// Sets a function that receives the warnings about claims that look dead, in place of the general handler. Only the first call
@@ -40,7 +41,7 @@ pub(crate) fn emit_dead_claim(warning: &str) {
 }
 
 pub(crate) fn emit(warning: &impl ToString) {
-    let handler = *HANDLER.read().unwrap_or_else(PoisonError::into_inner);
+    let handler = *HANDLER.read().unpoisoned();
     if let Some(handler) = handler {
         handler(&warning.to_string());
     }
@@ -80,7 +81,7 @@ pub async fn explain<T>(opening: impl Future<Output = Result<T>>) -> Result<T> {
 async fn collect<T>(is_examining: bool, work: impl Future<Output = T>) -> (T, Vec<Finding>) {
     let collector = Arc::new(Collector { is_examining, findings: Mutex::new(Some(Vec::new())) });
     let output = COLLECTOR.scope(Arc::clone(&collector), work).await;
-    let findings = collector.findings.lock().unwrap_or_else(PoisonError::into_inner).take();
+    let findings = collector.findings.lock().unpoisoned().take();
     (output, findings.unwrap_or_default())
 }
 
@@ -94,7 +95,7 @@ struct Collector {
 impl Collector {
     /// Adds a finding. Returns `false` if it is too late, because the findings have already been returned.
     fn add(&self, finding: &Finding) -> bool {
-        let mut findings = self.findings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut findings = self.findings.lock().unpoisoned();
         let Some(findings) = &mut *findings else { return false };
         if !findings.contains(finding) {
             findings.push(finding.clone());
@@ -120,7 +121,7 @@ impl Default for Reporter {
 impl Reporter {
     /// Reports a warning, unless it repeats the previous one.
     pub fn warn(&self, finding: Finding) {
-        let previous = self.last.lock().unwrap_or_else(PoisonError::into_inner).replace(finding.clone());
+        let previous = self.last.lock().unpoisoned().replace(finding.clone());
         if previous.as_ref() != Some(&finding)
             && !self.collector.upgrade().is_some_and(|collector| collector.add(&finding))
         {
@@ -130,7 +131,7 @@ impl Reporter {
 
     /// Records that the condition has ended, so that it is reported again if it recurs.
     pub fn clear(&self) {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.last.lock().unpoisoned() = None;
     }
 
     /// Whether the engine was opened within a call of [`examine`] that is still running.

@@ -59,6 +59,8 @@ extern crate self as leasehold_core;
 mod search;
 #[path = "ROOT/dev/sim/src/sample.rs"]
 mod sample;
+#[path = "ROOT/core/src/sync.rs"]
+mod sync;
 mod kit { pub mod handoff; }
 use {std::collections::HashMap, std::time::Duration};
 mod claim { pub(crate) use crate::{ClaimId, WAITING_TTL_MAX}; }

@@ -2,8 +2,9 @@
 //! The `tower` module also uses it to fence HTTP and gRPC services.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Mode, Name};
 use tokio::sync::{Notify, OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
@@ -71,19 +72,24 @@ impl Memory {
         for (gate, hold) in gates.iter().zip(sequencer.path()) {
             turns.push(gate.turn(hold.mode()).await);
         }
-        let marks: Vec<_> = gates.iter().map(|gate| *locked(&gate.marks)).collect();
+        let marks: Vec<_> = gates.iter().map(|gate| *gate.marks.lock().unpoisoned()).collect();
         sequencer.admit(&marks)?;
         // Since the check above, only another reader can have changed these marks, and only where this caller is a reader too. A
         // reader's mark never makes another reader stale, so `admit` does not fail here.
         for (gate, hold) in gates.iter().zip(sequencer.path()) {
-            locked(&gate.marks).admit(hold.mode(), hold.token())?;
+            gate.marks.lock().unpoisoned().admit(hold.mode(), hold.token())?;
         }
         Ok(Entered { sequencer, _turns: turns })
     }
 
     /// The marks of a lock.
     pub fn marks(&self, name: &Name) -> Marks {
-        locked(&self.gates).get(name).map(|gate| *locked(&gate.marks)).unwrap_or_default()
+        self.gates
+            .lock()
+            .unpoisoned()
+            .get(name)
+            .map(|gate| *gate.marks.lock().unpoisoned())
+            .unwrap_or_default()
     }
 
     /// Resolves once a later holder that conflicts with `who` has entered or is waiting to enter. This does not report a refusal
@@ -107,7 +113,7 @@ impl Memory {
     }
 
     fn gate(&self, name: &Name) -> Arc<Gate> {
-        let mut gates = locked(&self.gates);
+        let mut gates = self.gates.lock().unpoisoned();
         if let Some(gate) = gates.get(name) {
             return Arc::clone(gate);
         }
@@ -128,7 +134,7 @@ impl Gate {
     async fn overtaken(&self, hold: &Sequencer) -> Stale {
         loop {
             let arrival = self.arrival.notified();
-            let mut arrived = *locked(&self.arrived);
+            let mut arrived = *self.arrived.lock().unpoisoned();
             if let Err(stale) = arrived.admit(hold.mode(), hold.token()) {
                 return stale;
             }
@@ -137,7 +143,7 @@ impl Gate {
     }
 
     fn announce(&self, who: &Sequencer) {
-        let admitted = locked(&self.arrived).admit(who.mode(), who.token()).is_ok();
+        let admitted = self.arrived.lock().unpoisoned().admit(who.mode(), who.token()).is_ok();
         if admitted {
             self.arrival.notify_waiters();
         }
@@ -149,11 +155,6 @@ impl Entered {
     pub fn sequencer(&self) -> &Sequencer {
         &self.sequencer
     }
-}
-
-/// Ignores poisoning, because no code under these mutexes can panic halfway.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

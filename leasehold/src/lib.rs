@@ -121,13 +121,6 @@ pub use leasehold_core::route::{self, Route};
 // Time and randomness.
 pub use leasehold_core::{Clock, Env, Moment, Rng, clock};
 
-// For engine authors, who find these documented in `leasehold-core`. They stay here for existing code.
-#[doc(hidden)]
-pub use leasehold_core::{
-    Batch, Claim, Hint, Hints, Leave, Mint, Refresh, Reply, Standing, claim, client, contended, engine,
-    gather, inbox, insist, ledger, ordered, releases, rows, sessions, succession, tls,
-};
-
 // The engines.
 #[cfg(feature = "consul")]
 pub use leasehold_consul as consul;

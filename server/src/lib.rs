@@ -32,7 +32,6 @@ compile_error!(
 // - `access`: finds the principal of a request.
 // - `tokens`: the file of bearer tokens.
 // - `config`: the settings, and reading the files that they name.
-// - `sync`: locking a mutex.
 //
 // Terms used throughout:
 //
@@ -54,7 +53,6 @@ mod queue;
 mod server;
 mod service;
 mod state;
-mod sync;
 pub mod tokens;
 
 pub use config::{Config, Limits, Tls};

@@ -2,8 +2,9 @@
 //! the server's own lock service. All tasks share one connection.
 
 use std::io;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Error, ErrorKind, Result};
 use leasehold_testkit::etcd::Bare;
 
@@ -127,7 +128,7 @@ impl Locker for Service {
 
     async fn seat(&self, name: &str) -> Result<ServiceSeat> {
         let lease = self.bare.grant(self.seconds).await.map_err(refused)?;
-        self.leases.lock().unwrap_or_else(PoisonError::into_inner).push(lease);
+        self.leases.lock().unpoisoned().push(lease);
         let name = format!("{}/{name}", self.prefix);
         Ok(ServiceSeat { bare: self.bare.clone(), lease, name, key: None })
     }
@@ -137,7 +138,7 @@ impl Locker for Service {
     }
 
     async fn close(&self) -> Result<()> {
-        let leases = std::mem::take(&mut *self.leases.lock().unwrap_or_else(PoisonError::into_inner));
+        let leases = std::mem::take(&mut *self.leases.lock().unpoisoned());
         for lease in leases {
             self.bare.revoke(lease).await.map_err(refused)?;
         }

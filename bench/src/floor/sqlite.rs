@@ -2,9 +2,10 @@
 //! own, on one connection for all tasks. No token, no queue, no TTL; whoever finds the row there asks again.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Env, Error, ErrorKind, Result};
 use rusqlite::{Connection, params};
 
@@ -92,7 +93,7 @@ impl Locker for Bare {
 impl BareSeat {
     /// Runs one statement, which is one transaction; how many rows it changed.
     fn execute(&self, sql: &str) -> Result<usize> {
-        let connection = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
+        let connection = self.connection.lock().unpoisoned();
         let mut statement = connection.prepare_cached(sql).map_err(refused)?;
         statement.execute(params![self.name]).map_err(refused)
     }

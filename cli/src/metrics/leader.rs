@@ -1,9 +1,10 @@
 //! Whether this process leads, for the thread that answers `/leader`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use leasehold::Term;
+use leasehold_core::sync::Unpoisoned;
 
 /// The current term of this process, and a flag that says whether its command is running. `None` while it does not lead.
 type Lead = Option<(Term, Arc<AtomicBool>)>;
@@ -12,7 +13,7 @@ static LEAD: Mutex<Lead> = Mutex::new(None);
 static IS_CANDIDATE: AtomicBool = AtomicBool::new(false);
 
 fn lead() -> MutexGuard<'static, Lead> {
-    LEAD.lock().unwrap_or_else(PoisonError::into_inner)
+    LEAD.lock().unpoisoned()
 }
 
 /// Call this before the endpoint starts.

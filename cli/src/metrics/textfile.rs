@@ -8,13 +8,14 @@ use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
 use leasehold::Clock;
 use leasehold::clock::BootClock;
 use leasehold::metrics::raw::LOST;
+use leasehold_core::sync::Unpoisoned;
 use metrics_exporter_prometheus::formatting::sanitize_label_value;
 
 use super::{IS_STOPPED, NEXT_SUCCESS, losses};
@@ -73,7 +74,7 @@ impl Textfile {
     }
 
     pub(super) fn update(&self, samples: &str, may_be_skipped: bool) -> Result<(), String> {
-        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut written = self.written.lock().unpoisoned();
         if written.finished {
             return Ok(());
         }
@@ -91,7 +92,7 @@ impl Textfile {
         let next = success
             .and(NEXT_SUCCESS.get())
             .and_then(|time| Some(time.duration_since(UNIX_EPOCH).ok()?.as_secs()));
-        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut written = self.written.lock().unpoisoned();
         written.finished = true;
         let (last_run, is_skipped) =
             ([Some(code.into()), Some(now), success, next], matches!(end, Ok(End::Skipped(_))));

@@ -6,10 +6,11 @@
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::AsFd;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
 use anstream::{AutoStream, ColorChoice, adapter};
+use leasehold_core::sync::Unpoisoned;
 use nix::errno::Errno;
 use nix::libc::PIPE_BUF;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -82,7 +83,7 @@ impl Queue {
 }
 
 fn queue() -> MutexGuard<'static, Queue> {
-    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
+    QUEUE.lock().unpoisoned()
 }
 
 /// From now on [`write_line`] does not wait for stderr. Call [`flush`] before the process exits.
@@ -127,7 +128,7 @@ fn write_queued() {
     loop {
         let Some((text, count)) = locked.pop() else {
             CHANGED.notify_all();
-            locked = CHANGED.wait(locked).unwrap_or_else(PoisonError::into_inner);
+            locked = CHANGED.wait(locked).unpoisoned();
             continue;
         };
         locked.is_writing = true;

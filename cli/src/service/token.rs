@@ -5,8 +5,8 @@ use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 
-use leasehold::engine::word;
 use leasehold::url::format_duration;
+use leasehold_core::engine::word;
 use leasehold_server::tokens::{self, Entry, Grant};
 
 use super::args::{Action, CreateArgs, ListArgs, RevokeArgs, Right, TokenArgs};

@@ -1,15 +1,16 @@
 //! An operation that runs as a task, and the two ways to wait for it: blocking a thread, or being woken.
 
 use std::mem::forget;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use leasehold_core::sync::Unpoisoned;
 use tokio::task::{AbortHandle, JoinHandle};
 
-use crate::{Failure, Process, Result, lock};
+use crate::{Failure, Process, Result};
 
 enum State<T> {
     Running(BoxFuture<'static, Result<T>>),
@@ -62,7 +63,7 @@ impl<T> Call<T> {
 
     /// Whether an earlier `block` or `poll` has seen the call finish.
     pub fn is_done(&self) -> bool {
-        self.process.is_current() && matches!(*lock(&self.state), Some(State::Done(_)))
+        self.process.is_current() && matches!(*self.state.lock().unpoisoned(), Some(State::Done(_)))
     }
 
     /// Drives the runtime in this thread for at most `timeout`. Returns whether the call has finished.
@@ -73,11 +74,11 @@ impl<T> Call<T> {
         if !self.process.is_current() {
             return true;
         }
-        let running = lock(&self.state).take_if(|state| matches!(state, State::Running(_)));
+        let running = self.state.lock().unpoisoned().take_if(|state| matches!(state, State::Running(_)));
         let Some(State::Running(mut task)) = running else { return true };
         let output = self.process.runtime.block_on(timeout, &mut task);
         let is_done = output.is_some();
-        *lock(&self.state) = Some(output.map_or(State::Running(task), State::Done));
+        *self.state.lock().unpoisoned() = Some(output.map_or(State::Running(task), State::Done));
         is_done
     }
 
@@ -86,7 +87,7 @@ impl<T> Call<T> {
         if !self.process.is_current() {
             return true;
         }
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock().unpoisoned();
         let Some(State::Running(task)) = &mut *state else { return true };
         let Poll::Ready(output) = task.poll_unpin(&mut Context::from_waker(waker)) else {
             self.process.runtime.drive_in_background();
@@ -102,7 +103,7 @@ impl<T> Call<T> {
             let message = "this lock or campaign belongs to the parent of this forked process; ask for it again in the child";
             return Err(Failure::new("Closed", message));
         }
-        let state = lock(&self.state).take();
+        let state = self.state.lock().unpoisoned().take();
         let output = state.and_then(|state| match state {
             State::Done(output) => Some(output),
             State::Running(task) => task.now_or_never(),
@@ -113,7 +114,7 @@ impl<T> Call<T> {
     /// Withdraws the call's claim, or releases the lock that it has got. It has no effect once the result is taken.
     pub fn cancel(&self) {
         if self.process.is_current() {
-            let state = lock(&self.state).take();
+            let state = self.state.lock().unpoisoned().take();
             self.abort.iter().for_each(AbortHandle::abort);
             // The withdrawal starts at once, because an interrupted process may exit without its exit handlers.
             if self.abort.is_some() && matches!(state, Some(State::Running(_))) {
@@ -127,7 +128,7 @@ impl<T> Drop for Call<T> {
     fn drop(&mut self) {
         self.cancel();
         if !self.process.is_current() {
-            forget((self.abort.take(), self.state.get_mut().unwrap_or_else(PoisonError::into_inner).take()));
+            forget((self.abort.take(), self.state.get_mut().unpoisoned().take()));
         }
     }
 }

@@ -9,13 +9,14 @@ use futures_util::FutureExt;
 use leasehold::observe::{Event, Observer, What};
 use leasehold::{Builder, Client, Error, ErrorKind, Guarantee, Lease, Name, Purpose, Query};
 use leasehold_core::kit::dns;
+use leasehold_core::sync::Unpoisoned;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use crate::location::location;
 use crate::runtime::within;
 use crate::skip::FailedHolds;
-use crate::{Failure, Log, Process, Result, Settings, TestEngine, lock};
+use crate::{Failure, Log, Process, Result, Settings, TestEngine};
 
 /// A caller with a shorter timeout still waits this long for the connection, so that its first call can succeed.
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
@@ -71,7 +72,7 @@ impl Connection {
 
     /// Whether the connection belongs to this process and has not failed permanently. If not, the client opens another.
     pub fn is_usable(&self) -> bool {
-        self.process.is_current() && (self.has_waiters() || !lock(&self.attempt).has_failed())
+        self.process.is_current() && (self.has_waiters() || !self.attempt.lock().unpoisoned().has_failed())
     }
 
     /// Registers a campaign that waits for the engine to become reachable. Until the result is dropped, each call retries a
@@ -89,7 +90,7 @@ impl Connection {
     pub(crate) async fn client(&self, name: &str, timeout: Option<Duration>) -> Result<Client> {
         self.test_engine.iter().try_for_each(|engine| engine.0.reach(name))?;
         if self.has_waiters() {
-            match &mut *lock(&self.attempt) {
+            match &mut *self.attempt.lock().unpoisoned() {
                 attempt if attempt.is_closed => return Err(Failure::closed()),
                 attempt if attempt.has_failed() => {
                     *attempt = Attempt::start(self.process, &self.settings, &self.log)
@@ -107,7 +108,7 @@ impl Connection {
     }
 
     fn connected(&self) -> impl Future<Output = Result<Client>> + use<> {
-        let mut result = lock(&self.attempt).result.clone();
+        let mut result = self.attempt.lock().unpoisoned().result.clone();
         async move {
             let result = result.wait_for(Option::is_some).await.ok().and_then(|result| result.clone());
             result.unwrap_or_else(|| Err(Failure::closed()))
@@ -136,10 +137,10 @@ impl Connection {
     }
 
     fn close(&self, timeout: Duration) -> impl Future<Output = Result<()>> + use<> {
-        lock(&self.attempt).is_closed = true;
+        self.attempt.lock().unpoisoned().is_closed = true;
         // Let an attempt to open SQLite finish, because it creates its files on a thread that an abort would leave running.
         if !self.settings.url.starts_with("sqlite") {
-            lock(&self.attempt).task.abort();
+            self.attempt.lock().unpoisoned().task.abort();
         }
         let (connected, alive) = (self.connected(), self.alive.clone());
         async move {
@@ -161,7 +162,7 @@ impl Connection {
 
     /// Logs a warning, unless this connection has logged it before.
     pub(crate) fn warn_once(&self, warning: &str) {
-        let mut warned = lock(&self.warned);
+        let mut warned = self.warned.lock().unpoisoned();
         if !warned.contains(warning) {
             warned.insert(warning.to_owned());
             self.log.warn(warning);
@@ -180,7 +181,7 @@ impl Connection {
     pub(crate) fn report_unread_token(&self, lease: &Lease) {
         let name = lease.name();
         self.warn_once(&format!("the lock `{name}` is declared as fenced, but its token was not read"));
-        let client = lock(&self.attempt).result.borrow().clone();
+        let client = self.attempt.lock().unpoisoned().result.borrow().clone();
         let (Some(metrics), Some(Ok(client))) = (&self.settings.metrics, client) else { return };
         let route = client.route(name).ok().flatten();
         let lane = route.and_then(|route| client.engine().router()?.lanes().into_iter().nth(route.lane));

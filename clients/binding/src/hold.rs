@@ -13,13 +13,14 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use leasehold::job::{End, Started};
 use leasehold::{ClaimRef, Error, ErrorKind, Guard, Lease, Manner, Mode, Moment, Name, Permit, Term, Token};
+use leasehold_core::sync::Unpoisoned;
 use leasehold_fence::Sequencer;
 use tokio::task::coop::unconstrained;
 
 use crate::election::{self, Campaign};
 use crate::runtime::within;
 use crate::spec::duration;
-use crate::{Connection, Failure, Owner, Process, Result, job, lock};
+use crate::{Connection, Failure, Owner, Process, Result, job};
 
 /// How long the undoing of an acquisition waits for the engine. The client keeps trying after that.
 const UNDO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -154,11 +155,11 @@ pub(crate) struct State {
 impl State {
     /// Calls `work` with the held resources. Returns `None` after the release, and in a forked child.
     pub(crate) fn with<T>(&self, work: impl FnOnce(&mut Owned) -> Option<T>) -> Option<T> {
-        self.process.is_current().then(|| lock(&self.owned))?.as_mut().and_then(work)
+        self.process.is_current().then(|| self.owned.lock().unpoisoned())?.as_mut().and_then(work)
     }
 
     fn take_if(&self, condition: impl FnOnce(&mut Owned) -> bool) -> Option<Owned> {
-        let owned = self.process.is_current().then(|| lock(&self.owned))?.take_if(condition)?;
+        let owned = self.process.is_current().then(|| self.owned.lock().unpoisoned())?.take_if(condition)?;
         self.process.holds.remove(self);
         Some(owned)
     }

@@ -8,10 +8,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use leasehold::{Lease, Mode, Name};
+use leasehold_core::sync::Unpoisoned;
 
 use crate::failure::MAKE_REENTRANT;
 use crate::hold::{Grant, Held, State};
-use crate::{Connection, Failure, Kind, Request, Result, Undelivered, lock};
+use crate::{Connection, Failure, Kind, Request, Result, Undelivered};
 
 const ANY_OWNER: RangeInclusive<u64> = 0..=u64::MAX;
 
@@ -93,21 +94,27 @@ impl Holds {
     }
 
     pub(crate) fn insert(&self, state: &Arc<State>) {
-        lock(&self.states).extend(state.keys().map(|key| (key, Arc::clone(state))));
+        self.states.lock().unpoisoned().extend(state.keys().map(|key| (key, Arc::clone(state))));
     }
 
     pub(crate) fn remove(&self, state: &State) {
-        let mut states = lock(&self.states);
+        let mut states = self.states.lock().unpoisoned();
         state.keys().for_each(|key| drop(states.remove(&key)));
     }
 
     pub(crate) fn delivered(&self) -> Vec<Arc<State>> {
-        lock(&self.states).values().filter(|state| state.is_delivered.load(Relaxed)).cloned().collect()
+        self.states
+            .lock()
+            .unpoisoned()
+            .values()
+            .filter(|state| state.is_delivered.load(Relaxed))
+            .cloned()
+            .collect()
     }
 
     fn on(&self, name: &Name, owners: RangeInclusive<u64>) -> Vec<Arc<State>> {
         let keys = (name.clone(), *owners.start(), 0)..=(name.clone(), *owners.end(), u64::MAX);
-        lock(&self.states).range(keys).map(|(_, state)| Arc::clone(state)).collect()
+        self.states.lock().unpoisoned().range(keys).map(|(_, state)| Arc::clone(state)).collect()
     }
 
     /// The holds on this lock that cannot be released while `owner` waits.

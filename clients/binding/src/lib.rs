@@ -29,14 +29,13 @@ mod skip;
 mod spec;
 mod testing;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 pub use call::Call;
 pub use connection::Connection;
 pub use failure::{Failure, Result, use_keyword_arguments};
 pub use hold::{Grant, Hold, Undelivered};
 pub use holds::Owner;
 pub use job::{JobSpec, Skip};
+pub use leasehold_core::sync::Unpoisoned;
 pub use location::{location, other_engine_warning};
 pub use log::{Code, Level, Log};
 pub use process::Process;
@@ -47,8 +46,3 @@ pub use session::Session;
 pub use settings::{LoginRequest, Settings, check_url, credentials, join_url};
 pub use spec::{Kind, Spec};
 pub use testing::{Fault, TestEngine};
-
-/// Locks a mutex and ignores poisoning, because no mutex in this crate guards state that a panic could leave half changed.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -8,10 +8,11 @@ use leasehold::metrics::facade::{
     Unit,
 };
 use leasehold::metrics::{BUCKETS, Metrics};
+use leasehold_core::sync::Unpoisoned;
 use serde_json::{Value, json};
 
+use crate::Result;
 use crate::process::PerProcess;
-use crate::{Result, lock};
 
 /// Creates the observer for [`Settings::metrics`](crate::Settings::metrics), which labels locks by the name patterns in
 /// `groups`. From this call on, the refusals of this process's fences are counted too.
@@ -40,7 +41,7 @@ pub fn changes() -> Value {
 fn describe(is_wanted: impl Fn(&mut Numbers) -> bool) -> Value {
     let registry = registry();
     let entry = |(key, series): (&Key, &Arc<Series>)| {
-        let numbers = lock(&series.numbers);
+        let numbers = series.numbers.lock().unpoisoned();
         json!({
             "name": key.name(),
             "type": series.kind,
@@ -51,7 +52,12 @@ fn describe(is_wanted: impl Fn(&mut Numbers) -> bool) -> Value {
             "buckets": numbers.buckets,
         })
     };
-    registry.series.iter().filter(|(_, series)| is_wanted(&mut lock(&series.numbers))).map(entry).collect()
+    registry
+        .series
+        .iter()
+        .filter(|(_, series)| is_wanted(&mut series.numbers.lock().unpoisoned()))
+        .map(entry)
+        .collect()
 }
 
 #[derive(Default)]
@@ -62,7 +68,7 @@ struct Registry {
 
 fn registry() -> MutexGuard<'static, Registry> {
     static REGISTRY: PerProcess<Mutex<Registry>> = PerProcess::empty();
-    lock(REGISTRY.get_or_init(Mutex::default))
+    REGISTRY.get_or_init(Mutex::default).lock().unpoisoned()
 }
 
 struct Series {
@@ -122,7 +128,7 @@ impl facade::Recorder for Recorder {
 
 impl CounterFn for Series {
     fn increment(&self, value: u64) {
-        lock(&self.numbers).value += value as f64;
+        self.numbers.lock().unpoisoned().value += value as f64;
     }
 
     fn absolute(&self, value: u64) {
@@ -132,21 +138,21 @@ impl CounterFn for Series {
 
 impl GaugeFn for Series {
     fn increment(&self, value: f64) {
-        lock(&self.numbers).value += value;
+        self.numbers.lock().unpoisoned().value += value;
     }
 
     fn decrement(&self, value: f64) {
-        lock(&self.numbers).value -= value;
+        self.numbers.lock().unpoisoned().value -= value;
     }
 
     fn set(&self, value: f64) {
-        lock(&self.numbers).value = value;
+        self.numbers.lock().unpoisoned().value = value;
     }
 }
 
 impl HistogramFn for Series {
     fn record(&self, value: f64) {
-        let mut numbers = lock(&self.numbers);
+        let mut numbers = self.numbers.lock().unpoisoned();
         numbers.value += value;
         numbers.count += 1;
         numbers.buckets.iter_mut().for_each(|(bound, count)| *count += u64::from(value <= *bound));

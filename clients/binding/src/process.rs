@@ -5,13 +5,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
+use leasehold_core::sync::Unpoisoned;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::holds::Holds;
 pub use crate::runtime::Pause;
 use crate::runtime::Runtime;
-use crate::{Failure, Result, lock};
+use crate::{Failure, Result};
 
 static GENERATION: AtomicU32 = AtomicU32::new(0);
 static PROCESS: PerProcess<Process> = PerProcess::empty();
@@ -69,7 +70,7 @@ impl Process {
     /// This process's state, which is started if need be. No other thread may fork meanwhile.
     pub fn get() -> Result<&'static Self> {
         static STARTING: Mutex<()> = Mutex::new(());
-        let _starting = lock(&STARTING);
+        let _starting = STARTING.lock().unpoisoned();
         if let Some(process) = Self::current() {
             return Ok(process);
         }

@@ -1,10 +1,10 @@
 //! The queue through which tasks send events to the host language.
 
 use std::mem::take;
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
-use crate::lock;
+use leasehold_core::sync::Unpoisoned;
 
 pub(crate) type Wake = Box<dyn Fn() + Send + Sync>;
 
@@ -27,12 +27,12 @@ impl<T> Queue<T> {
 
     /// Adds an event without waiting.
     pub fn push(&self, event: T) {
-        let mut open = lock(&self.events);
+        let mut open = self.events.lock().unpoisoned();
         let Some(events) = &mut *open else { return };
         events.push(event);
         if events.len() == 1 {
             drop(open);
-            match &*lock(&self.wake) {
+            match &*self.wake.lock().unpoisoned() {
                 Some(wake) => wake(),
                 None => self.changed.notify_one(),
             }
@@ -43,13 +43,13 @@ impl<T> Queue<T> {
     pub fn drain(&self, timeout: Duration) -> Option<Vec<T>> {
         let is_idle =
             |events: &mut Option<Vec<T>>| !timeout.is_zero() && events.as_ref().is_some_and(Vec::is_empty);
-        let waited = self.changed.wait_timeout_while(lock(&self.events), timeout, is_idle);
-        waited.unwrap_or_else(PoisonError::into_inner).0.as_mut().map(take)
+        let waited = self.changed.wait_timeout_while(self.events.lock().unpoisoned(), timeout, is_idle);
+        waited.unpoisoned().0.as_mut().map(take)
     }
 
     pub(crate) fn close(&self) {
-        let _events = lock(&self.events).take();
-        let _wake = lock(&self.wake).take();
+        let _events = self.events.lock().unpoisoned().take();
+        let _wake = self.wake.lock().unpoisoned().take();
         self.changed.notify_all();
     }
 }

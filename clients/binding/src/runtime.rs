@@ -13,11 +13,10 @@ use std::time::Duration;
 
 use leasehold::clock::BootClock;
 use leasehold::{Clock, Moment};
+use leasehold_core::sync::Unpoisoned;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
-
-use crate::lock;
 
 /// The background thread takes over when no caller has driven the runtime for this long. Tasks can stall for twice as long.
 const TAKE_OVER_AFTER: Duration = Duration::from_millis(4);
@@ -120,10 +119,14 @@ impl Runtime {
         let (report, pause) = (Arc::clone(&paused), Pause(Arc::clone(&resumed)));
         self.spawn(async move {
             report.set();
-            drop(resumed.changed.wait_while(lock(&resumed.is_set), |is_set| !*is_set));
+            drop(resumed.changed.wait_while(resumed.is_set.lock().unpoisoned(), |is_set| !*is_set));
         });
         self.drive_in_background();
-        drop(paused.changed.wait_timeout_while(lock(&paused.is_set), PAUSE_TIMEOUT, |is_set| !*is_set));
+        drop(
+            paused
+                .changed
+                .wait_timeout_while(paused.is_set.lock().unpoisoned(), PAUSE_TIMEOUT, |is_set| !*is_set),
+        );
         pause
     }
 }
@@ -147,7 +150,7 @@ struct Latch {
 
 impl Latch {
     fn set(&self) {
-        *lock(&self.is_set) = true;
+        *self.is_set.lock().unpoisoned() = true;
         self.changed.notify_one();
     }
 }
@@ -158,8 +161,8 @@ impl Shared {
         let (sleeping, waking) = (Arc::clone(&driver), Arc::clone(&driver));
         let tokio = Builder::new_current_thread()
             .enable_all()
-            .on_thread_park(move || *lock(&sleeping) = Driver::Asleep(None))
-            .on_thread_unpark(move || lock(&waking).note_waking())
+            .on_thread_park(move || *sleeping.lock().unpoisoned() = Driver::Asleep(None))
+            .on_thread_unpark(move || waking.lock().unpoisoned().note_waking())
             .build()?;
         let (callers, is_driving, step_aside, is_needed) = Default::default();
         Ok(Self { tokio, callers, driver, is_driving, step_aside, is_needed })
@@ -179,7 +182,7 @@ impl Shared {
             let callers = self.callers.load(SeqCst);
             thread::park_timeout(TAKE_OVER_AFTER);
             if !self.is_needed.load(SeqCst) && self.callers.load(SeqCst) == callers {
-                if !lock(&self.driver).watch_if_asleep() {
+                if !self.driver.lock().unpoisoned().watch_if_asleep() {
                     return;
                 }
                 thread::park();
@@ -229,7 +232,7 @@ mod tests {
             let shared = Arc::new(Shared::new().unwrap());
             let (own, (reply, request)) = (Arc::clone(&shared), oneshot::channel());
             let thread = thread::spawn(move || own.tokio.block_on(request).unwrap());
-            until(|| matches!(*lock(&shared.driver), Driver::Asleep(_)));
+            until(|| matches!(*shared.driver.lock().unpoisoned(), Driver::Asleep(_)));
             Self { shared, reply, thread }
         }
 
@@ -240,7 +243,7 @@ mod tests {
                 shared.wait_for_turn();
                 shared.drive_between_callers();
             });
-            let is_watched = || matches!(*lock(&self.shared.driver), Driver::Asleep(Some(_)));
+            let is_watched = || matches!(*self.shared.driver.lock().unpoisoned(), Driver::Asleep(Some(_)));
             until(|| is_watched() || self.shared.is_driving.load(SeqCst));
             Runtime { shared: Arc::clone(&self.shared), background: background.thread().clone() }
         }

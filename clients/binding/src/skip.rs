@@ -7,9 +7,10 @@ use std::sync::{LazyLock, Mutex};
 
 use leasehold::clock::BootClock;
 use leasehold::{Client, Clock, Moment, Name};
+use leasehold_core::sync::Unpoisoned;
 use serde_json::Value;
 
-use crate::{Acquired, Connection, Failure, Kind, Owner, Request, Result, Skip, lock};
+use crate::{Acquired, Connection, Failure, Kind, Owner, Request, Result, Skip};
 
 const NESTED: &str = "this call runs inside the lock's holder; remove one of the two calls, or give the inner one another name";
 
@@ -20,13 +21,13 @@ pub(crate) struct FailedHolds(Mutex<HashMap<Name, Moment>>);
 
 impl FailedHolds {
     pub(crate) fn insert(&self, name: &Name, until: Moment) {
-        let (mut holds, now) = (lock(&self.0), BootClock.now());
+        let (mut holds, now) = (self.0.lock().unpoisoned(), BootClock.now());
         holds.retain(|_, until| *until > now);
         holds.insert(name.clone(), until);
     }
 
     fn contains(&self, name: &Name) -> bool {
-        lock(&self.0).get(name).is_some_and(|until| *until > BootClock.now())
+        self.0.lock().unpoisoned().get(name).is_some_and(|until| *until > BootClock.now())
     }
 }
 

@@ -6,8 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::task::{Wake, Waker};
 use std::time::Duration;
 
+use leasehold_binding::Result;
+use leasehold_binding::Unpoisoned;
 use leasehold_binding::process::generation;
-use leasehold_binding::{Result, lock};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 
@@ -107,7 +108,7 @@ impl Call {
         crate::metrics::write(py)?;
         let result = output.map_err(raise)?(py)?;
         if let Some((_, taken)) = self.1.as_ref().filter(|_| !result.is_none(py)) {
-            *lock(taken) = Some(result.clone_ref(py));
+            *taken.lock().unpoisoned() = Some(result.clone_ref(py));
         }
         Ok(result)
     }
@@ -116,7 +117,7 @@ impl Call {
     pub(crate) fn cancel(&self, py: Python<'_>) -> PyResult<()> {
         self.0.cancel();
         let Some((undo, taken)) = &self.1 else { return Ok(()) };
-        let result = lock(taken).take();
+        let result = taken.lock().unpoisoned().take();
         result.map_or(Ok(()), |result| undo(result.bind(py)))
     }
 }
@@ -164,7 +165,7 @@ impl Port {
         // Empty the socket before taking the keys, so that a key that is added meanwhile is either taken or announced by a
         // new byte.
         drop((&self.shared.reader).read(&mut [0; 16]));
-        take(&mut lock(&self.shared.finished))
+        take(&mut self.shared.finished.lock().unpoisoned())
     }
 }
 
@@ -175,7 +176,7 @@ struct Completion {
 
 impl Wake for Completion {
     fn wake(self: Arc<Self>) {
-        let mut finished = lock(&self.port.finished);
+        let mut finished = self.port.finished.lock().unpoisoned();
         finished.push(self.key);
         if finished.len() == 1 {
             drop(finished);

@@ -7,7 +7,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use leasehold::job::End;
-use leasehold_binding::{Connection, Failure, Log, Result, Settings, lock, query, within};
+use leasehold_binding::Unpoisoned;
+use leasehold_binding::{Connection, Failure, Log, Result, Settings, query, within};
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
@@ -66,12 +67,14 @@ impl Client {
         let (process, isolation) = (Process::get(py)?, testing::isolation());
         let key = (isolation, self.address());
         let usable = |connections: &HashMap<_, Arc<Connection>>| {
-            let connection =
-                connections.get(&key).cloned().or_else(|| lock(&process.retired).get(&key)?.upgrade());
+            let connection = connections
+                .get(&key)
+                .cloned()
+                .or_else(|| process.retired.lock().unpoisoned().get(&key)?.upgrade());
             let connection = connection.filter(|connection| connection.is_usable());
             if self.is_closed.load(Relaxed) { Some(Err(Failure::closed())) } else { connection.map(Ok) }
         };
-        let known = usable(&lock(&process.connections));
+        let known = usable(&process.connections.lock().unpoisoned());
         if let Some(connection) = known {
             return connection.map_err(raise);
         }
@@ -101,16 +104,16 @@ impl Client {
             owner: self.owner.clone(),
             credentials: credentials.unwrap_or_default(),
             needs_correctness: self.needs_correctness,
-            metrics: lock(&metrics::OBSERVER).clone(),
+            metrics: metrics::OBSERVER.lock().unpoisoned().clone(),
         };
         // Another thread may have connected or closed the client meanwhile.
-        let mut connections = lock(&process.connections);
+        let mut connections = process.connections.lock().unpoisoned();
         let connection = usable(&connections).unwrap_or_else(|| {
             let log = Log::new(|level, _, text| events::log(level, text));
             let shared = shares.then(|| Key::new(&settings, self.token.filter(|_| needs_token)));
             let open = || Connection::open(process.shared, settings, log);
             let connection = match shared {
-                Some(shared) => lock(&process.copies).get(shared, !is_in_memory, open),
+                Some(shared) => process.copies.lock().unpoisoned().get(shared, !is_in_memory, open),
                 None => open(),
             };
             connections.insert(key, Arc::clone(&connection));
@@ -125,8 +128,9 @@ impl Client {
         &self,
         task: F,
     ) -> impl Future<Output = Result<T>> + use<T, F> {
-        let closed = Process::current()
-            .map(|process| lock(&process.closings).entry(self.address()).or_default().subscribe());
+        let closed = Process::current().map(|process| {
+            process.closings.lock().unpoisoned().entry(self.address()).or_default().subscribe()
+        });
         let is_closed = self.is_closed.load(Relaxed);
         let closed = async move {
             if !is_closed
@@ -155,13 +159,17 @@ impl Client {
     /// Gives up the connections that this process has made: to the URL's engine, and to test engines.
     fn take_connections(&self) -> Vec<Arc<Connection>> {
         let Some(process) = Process::current() else { return Vec::new() };
-        let (engines, mut connections) = (lock(&process.test_engines), lock(&process.connections));
+        let (engines, mut connections) =
+            (process.test_engines.lock().unpoisoned(), process.connections.lock().unpoisoned());
         engines
             .keys()
             .chain(&[0])
             .map(|isolation| (*isolation, self.address()))
             .flat_map(|key| {
-                [connections.remove(&key), lock(&process.retired).remove(&key).and_then(|old| old.upgrade())]
+                [
+                    connections.remove(&key),
+                    process.retired.lock().unpoisoned().remove(&key).and_then(|old| old.upgrade()),
+                ]
             })
             .flatten()
             .collect()
@@ -214,8 +222,8 @@ impl Client {
     /// Ends the client's waits. Unless `reopen` is set, later calls fail.
     fn stop(&self, reopen: bool) {
         self.is_closed.fetch_or(!reopen, Relaxed);
-        if let Some(closing) =
-            Process::current().and_then(|process| lock(&process.closings).remove(&self.address()))
+        if let Some(closing) = Process::current()
+            .and_then(|process| process.closings.lock().unpoisoned().remove(&self.address()))
         {
             closing.send_replace(());
         }
@@ -233,7 +241,7 @@ impl Client {
         let Some(process) = Process::current() else { return Ok(None) };
         let is_sole_user = !has_others && !self.is_copy && !self.token.is_some_and(sharing::was_pickled_here);
         // A test runner drops its database after `close`, so no connection may stay open for later copies.
-        let (own, recent) = (self.take_connections(), lock(&process.copies).take_recent());
+        let (own, recent) = (self.take_connections(), process.copies.lock().unpoisoned().take_recent());
         if own.is_empty() && recent.is_empty() && unused.is_empty() {
             return Ok(None);
         }
@@ -258,7 +266,7 @@ impl Client {
                 connection.shutdown(timeout).await?;
             }
             for connection in shared {
-                let is_last = lock(&process.copies).withdraw(&connection);
+                let is_last = process.copies.lock().unpoisoned().withdraw(&connection);
                 if is_last {
                     connection.shutdown(timeout).await?;
                 }
@@ -301,7 +309,7 @@ impl Drop for Client {
     fn drop(&mut self) {
         self.take_connections();
         if let Some(process) = Process::current() {
-            lock(&process.closings).remove(&self.address());
+            process.closings.lock().unpoisoned().remove(&self.address());
         }
     }
 }

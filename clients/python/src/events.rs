@@ -4,7 +4,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leasehold::Credentials;
-use leasehold_binding::{Level, lock};
+use leasehold_binding::Level;
+use leasehold_binding::Unpoisoned;
 use pyo3::prelude::*;
 use tokio::sync::watch;
 
@@ -73,7 +74,7 @@ impl LoginRequest {
 
 impl LoginRequest {
     fn reply(&self, result: Result<(Option<&str>, &str), String>) {
-        if let Some(request) = lock(&self.request).take() {
+        if let Some(request) = self.request.lock().unpoisoned().take() {
             request.reply(result);
         }
     }

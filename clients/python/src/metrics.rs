@@ -3,7 +3,8 @@
 use std::sync::{Mutex, OnceLock};
 
 use leasehold::metrics::Metrics;
-use leasehold_binding::{lock, metrics};
+use leasehold_binding::Unpoisoned;
+use leasehold_binding::metrics;
 use pyo3::prelude::*;
 
 use crate::errors::raise;
@@ -18,8 +19,9 @@ static WRITER: OnceLock<Py<PyAny>> = OnceLock::new();
 pub(crate) fn enable_metrics(groups: Vec<String>) -> PyResult<bool> {
     crate::system::prepare_for_forks();
     let observer = metrics::observer(&groups).map_err(raise)?;
-    let was_enabled = lock(&OBSERVER).replace(observer).is_some();
-    Ok(was_enabled || Process::current().is_none_or(|process| lock(&process.connections).is_empty()))
+    let was_enabled = OBSERVER.lock().unpoisoned().replace(observer).is_some();
+    Ok(was_enabled
+        || Process::current().is_none_or(|process| process.connections.lock().unpoisoned().is_empty()))
 }
 
 /// Every series, or those that have changed since the last such call, as JSON.

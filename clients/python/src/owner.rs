@@ -7,7 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
-use leasehold_binding::{Owner, Request, lock};
+use leasehold_binding::Unpoisoned;
+use leasehold_binding::{Owner, Request};
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyString, PyWeakrefReference};
 
@@ -237,7 +238,7 @@ fn contexts(py: Python<'_>) -> PyResult<Vec<Bound<'_, PyAny>>> {
 fn thread_number() -> u64 {
     thread_local!(static NUMBER: Arc<u64> = {
         let number = Arc::new(new_number());
-        lock(&THREADS).insert(crate::system::thread_ident(), Arc::downgrade(&number));
+        THREADS.lock().unpoisoned().insert(crate::system::thread_ident(), Arc::downgrade(&number));
         number
     });
     NUMBER.try_with(|number| **number).unwrap_or_else(|_| new_number())
@@ -245,7 +246,7 @@ fn thread_number() -> u64 {
 
 /// Calls `work` with the numbers that these running Python threads have in an [`Owner`]. No thread gets a number meanwhile.
 pub(crate) fn with_thread_numbers(idents: &HashSet<c_ulong>, work: impl FnOnce(&[u64])) {
-    let threads = lock(&THREADS);
+    let threads = THREADS.lock().unpoisoned();
     work(&idents.iter().filter_map(|ident| Some(*threads.get(ident)?.upgrade()?)).collect::<Vec<_>>());
 }
 

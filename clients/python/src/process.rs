@@ -7,8 +7,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use leasehold_binding::Unpoisoned;
 use leasehold_binding::process::PerProcess;
-use leasehold_binding::{Connection, Failure, Queue, TestEngine, lock};
+use leasehold_binding::{Connection, Failure, Queue, TestEngine};
 use pyo3::prelude::*;
 use tokio::sync::watch;
 
@@ -104,11 +105,15 @@ pub(crate) fn release_at_exit(py: Python<'_>, mut running_threads: HashSet<c_ulo
     running_threads.remove(&system::thread_ident());
     owner::with_thread_numbers(&running_threads, |numbers| process.shared.release_except(numbers));
     // A connection that nothing else uses now shuts down, which completes the releases of dropped guards and cancelled waits.
-    let mut connections = lock(&process.connections);
-    lock(&process.retired).extend(connections.iter().map(|(key, each)| (*key, Arc::downgrade(each))));
+    let mut connections = process.connections.lock().unpoisoned();
+    process
+        .retired
+        .lock()
+        .unpoisoned()
+        .extend(connections.iter().map(|(key, each)| (*key, Arc::downgrade(each))));
     let retired = std::mem::take(&mut *connections);
     drop((connections, retired));
-    lock(&process.copies).take_recent();
+    process.copies.lock().unpoisoned().take_recent();
     py.detach(|| process.shared.flush(EXIT_TIMEOUT));
     let is_subinterpreter = system::is_subinterpreter(py);
     if is_subinterpreter {

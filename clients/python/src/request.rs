@@ -7,7 +7,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
-use leasehold_binding::{Acquired, Failure, Kind, Level, Owner, Skip, Spec, lock};
+use leasehold_binding::Unpoisoned;
+use leasehold_binding::{Acquired, Failure, Kind, Level, Owner, Skip, Spec};
 use pyo3::exceptions::{PyRuntimeError, PyTypeError};
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
@@ -186,7 +187,7 @@ impl Request {
             py.check_signals().or_else(|error| call.get().cancel(py).and(Err(error)))?;
             if !guard.is_none(py) {
                 guard.bind(py).getattr("_hold")?.cast::<Hold>()?.get().is_for_block.store(true, Relaxed);
-                *lock(&self.guard) = Some(guard.clone_ref(py));
+                *self.guard.lock().unpoisoned() = Some(guard.clone_ref(py));
             }
             Ok(guard)
         };
@@ -201,7 +202,7 @@ impl Request {
         exception: Option<&Bound<'_, PyAny>>,
         _traceback: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
-        let guard = lock(&self.guard).take();
+        let guard = self.guard.lock().unpoisoned().take();
         self.is_entered.store(false, Relaxed);
         let Some(guard) = guard else { return Ok(()) };
         let hold = guard.bind(py).getattr("_hold")?.cast_into::<Hold>()?;

@@ -3,8 +3,9 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Mutex, Weak};
 
+use leasehold_binding::Unpoisoned;
 use leasehold_binding::process::PerProcess;
-use leasehold_binding::{Connection, Settings, lock};
+use leasehold_binding::{Connection, Settings};
 
 /// How many connections stay open for later copies, because a worker drops its copy after each task.
 const RECENT_MAX: usize = 8;
@@ -13,11 +14,11 @@ const RECENT_MAX: usize = 8;
 static PICKLED: PerProcess<Mutex<HashSet<u64>>> = PerProcess::empty();
 
 pub(crate) fn note_pickled(token: u64) {
-    lock(PICKLED.get_or_init(Mutex::default)).insert(token);
+    PICKLED.get_or_init(Mutex::default).lock().unpoisoned().insert(token);
 }
 
 pub(crate) fn was_pickled_here(token: u64) -> bool {
-    PICKLED.get().is_some_and(|tokens| lock(tokens).contains(&token))
+    PICKLED.get().is_some_and(|tokens| tokens.lock().unpoisoned().contains(&token))
 }
 
 /// All that distinguishes one connection from another.

@@ -4,7 +4,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use leasehold_binding::{Fault, TestEngine, lock};
+use leasehold_binding::Unpoisoned;
+use leasehold_binding::{Fault, TestEngine};
 use pyo3::prelude::*;
 
 use crate::call::Call;
@@ -18,7 +19,7 @@ pub(crate) fn isolation() -> u64 {
 }
 
 pub(crate) fn engine(process: &Process, isolation: u64) -> TestEngine {
-    lock(&process.test_engines).entry(isolation).or_default().clone()
+    process.test_engines.lock().unpoisoned().entry(isolation).or_default().clone()
 }
 
 /// Sets the isolation, and returns the previous one.
@@ -31,8 +32,9 @@ pub(crate) fn isolate(isolation: u64) -> u64 {
 #[pyfunction]
 pub(crate) fn close_test_engine(py: Python<'_>, isolation: u64) -> PyResult<Call> {
     let process = Process::get(py)?;
-    lock(&process.test_engines).remove(&isolation);
-    let connections: Vec<_> = lock(&process.connections).extract_if(|key, _| key.0 == isolation).collect();
+    process.test_engines.lock().unpoisoned().remove(&isolation);
+    let connections: Vec<_> =
+        process.connections.lock().unpoisoned().extract_if(|key, _| key.0 == isolation).collect();
     Call::cleanup(py, async move {
         for (_, connection) in connections {
             // Whether the discarded engine confirms the releases does not matter.

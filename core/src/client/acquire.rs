@@ -11,7 +11,6 @@ use crate::client::join::{Joined, Joining, Load};
 use crate::client::report::WaitReport;
 use crate::client::request::{Request, Timeout};
 use crate::client::retry::{Arrival, Limits, RetryState, held_back};
-use crate::client::rules::Flaw;
 use crate::client::runtime::FreeWorker;
 use crate::client::wait::Waiting;
 use crate::client::{Client, closed};
@@ -223,8 +222,7 @@ impl<'a> Acquisition<'a> {
             let joined = joining.send(self.at_most).await;
             self.is_passive = joining.is_passive && matches!(joined, Ok(Joined::Held(_)));
             let timed_out = matches!(joined, Ok(Joined::TimedOut(_)));
-            self.retry.found_taken |=
-                timed_out && (joining.was_taken() || shared.flaw == Some(Flaw::HeldBackIsBusy));
+            self.retry.found_taken |= timed_out && joining.was_taken();
             if is_try && matches!(joined, Ok(Joined::Busy)) || timed_out && self.retry.found_taken {
                 joining.report_timeout(self.retry.limits);
             }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::client::admission::gate::Gate;
 use crate::client::admission::window::Window;
 use crate::client::registry::Registry;
-use crate::client::rules::{Flaw, Rules};
+use crate::client::rules::Rules;
 use crate::client::runtime::{self, FreeWorker};
 use crate::client::{Client, ClientHandle, Driver, Shared, TTL_DEFAULT};
 use crate::clock::Env;
@@ -37,7 +37,6 @@ pub struct Builder<E = Arc<dyn Engine>> {
     engine: E,
     env: Env,
     rules: Rules,
-    flaw: Option<Flaw>,
     owner: Option<Arc<str>>,
     ttl: Duration,
     required: Vec<Guarantee>,
@@ -54,7 +53,6 @@ impl<E> Builder<E> {
             engine,
             env: Env::system(),
             rules: Rules::default(),
-            flaw: None,
             owner: None,
             ttl: TTL_DEFAULT,
             required: Vec::new(),
@@ -115,14 +113,6 @@ impl<E> Builder<E> {
         self.rules = rules;
         self
     }
-
-    /// Introduces a deliberate bug into admission control, so that the simulator can test that it detects the bug. Not part
-    /// of the stable API.
-    #[doc(hidden)]
-    pub fn flaw(mut self, flaw: Option<Flaw>) -> Self {
-        self.flaw = flaw;
-        self
-    }
 }
 
 impl<E: AsMut<Credentials>> Builder<E> {
@@ -145,15 +135,14 @@ impl<E: Open> Builder<E> {
     }
 
     async fn open(self) -> Result<Builder> {
-        let Self { engine, env, rules, flaw, owner, ttl, required, observer, added, own_thread, faults } =
-            self;
+        let Self { engine, env, rules, owner, ttl, required, observer, added, own_thread, faults } = self;
         let name = engine.engine_name();
         let observers = || observer.iter().chain(&added).filter_map(|observer| Some((observer, name?)));
         observers().for_each(|(observer, name)| observer.connecting(name));
         let engine = engine.open().await.inspect_err(|error| {
             observers().for_each(|(observer, name)| observer.connect_failed(name, error));
         })?;
-        Ok(Builder { engine, env, rules, flaw, owner, ttl, required, observer, added, own_thread, faults })
+        Ok(Builder { engine, env, rules, owner, ttl, required, observer, added, own_thread, faults })
     }
 }
 
@@ -207,11 +196,10 @@ impl Builder {
         let shared = Arc::new(Shared {
             engine: Arc::clone(&self.engine),
             window: Arc::new(Window::new(info.window)),
-            gate: Gate::new(&info, Arc::clone(&self.env.clock), Arc::clone(&registry.wakeup), self.flaw),
+            gate: Gate::new(&info, Arc::clone(&self.env.clock), Arc::clone(&registry.wakeup)),
             info,
             env: self.env.clone(),
             rules: self.rules,
-            flaw: self.flaw,
             owner: Arc::clone(owner),
             ttl: self.ttl,
             runtime: OnceLock::new(),

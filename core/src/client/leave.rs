@@ -41,7 +41,6 @@ use crate::client::admission::window::{Window, Withdrawal};
 use crate::client::evictions::LateJoin;
 use crate::client::hold::Hold;
 use crate::client::registry::Task;
-use crate::client::rules::Flaw;
 use crate::client::runtime::FreeWorker;
 use crate::client::send::Permit;
 use crate::clock::Moment;
@@ -185,7 +184,7 @@ impl Shared {
     ) {
         let leaving = leaving.in_window(&self.window);
         match call {
-            Some(call) if !self.registry.is_driver_gone() && self.flaw != Some(Flaw::EarlyWithdrawal) => {
+            Some(call) if !self.registry.is_driver_gone() => {
                 self.registry.push(Task::AfterJoin {
                     call,
                     permit,

@@ -70,7 +70,7 @@ use registry::{Registry, Task};
 pub use request::FENCED_OPTION;
 pub(crate) use request::{RESERVATION_MARK, Request, Terms, Timeout};
 pub(crate) use retry::SHORT_TIMEOUT;
-use rules::{Flaw, Rules};
+use rules::Rules;
 use runtime::FreeWorker;
 use send::Unsent;
 
@@ -111,7 +111,6 @@ pub(crate) struct Shared {
     pub(crate) info: EngineInfo,
     pub(crate) env: Env,
     pub(crate) rules: Rules,
-    flaw: Option<Flaw>,
     pub(crate) owner: Arc<str>,
     pub(crate) ttl: Duration,
     /// The driver's runtime, which engines may need.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
 use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Wake;
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use crate::client::runtime::FreeWorker;
 use crate::client::send::Permit;
 use crate::clock::Moment;
 use crate::engine::{Left, Reply, Standing};
+use crate::sync::Unpoisoned;
 use crate::util;
 
 /// A `leave` without an answer is repeated after this long.
@@ -159,8 +160,7 @@ impl Inner {
 
 impl Registry {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // Poisoning is harmless: no code under this mutex can panic partway through an update.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock().unpoisoned()
     }
 
     /// Counts a claim as joining. Returns `false` if the client is closed. Otherwise call [`end_join`](Self::end_join) once the claim

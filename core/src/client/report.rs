@@ -1,9 +1,9 @@
 //! Reports claims, waits and engine requests to the client's observers.
 
 use std::mem::take;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use crate::claim::ClaimRef;
@@ -15,6 +15,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::mark::Mark;
 use crate::name::Name;
 use crate::observe::{EngineRequest, Event, Observer, OnWaitEnd, Wait, WaitOutcome, What};
+use crate::sync::Unpoisoned;
 
 impl Shared {
     pub(super) fn is_observed(&self) -> bool {
@@ -28,7 +29,7 @@ impl Shared {
     /// Reports each warning of an engine or a route once.
     pub(super) fn report_warnings(&self, info: &EngineInfo) {
         for warning in &info.warnings {
-            let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut warned = self.warned.lock().unpoisoned();
             if !warned.contains(warning) {
                 warned.insert(warning.clone());
                 drop(warned);

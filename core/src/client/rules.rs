@@ -59,22 +59,3 @@ impl Default for Rules {
         }
     }
 }
-
-/// A deliberate mistake in admission control, which one of the simulator's rules must detect. Not part of the stable API.
-#[doc(hidden)]
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub enum Flaw {
-    /// Every request is sent at once, so renewals queue behind joins in the engine.
-    NoBudget,
-    /// A waiting claim keeps its part of the budget, as with a semaphore around each call.
-    WaitersBlockJoins,
-    /// A caller that times out while it is held back is told that its lock is busy.
-    HeldBackIsBusy,
-    /// Joins that are held back are sent in any order, even without overload.
-    Unordered,
-    /// Under overload, only recent joins are sent.
-    OldestNeverServed,
-    /// A withdrawal does not wait for the answer to its join.
-    EarlyWithdrawal,
-}

@@ -5,7 +5,6 @@
 //! wait for that long, and lists the lock meanwhile so that the engine observes the claim. The engine still decides when the
 //! claim ends.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -15,6 +14,7 @@ use crate::client::{Client, Request};
 use crate::clock::Moment;
 use crate::engine::{ClaimView, EngineInfo, Query, QueueView};
 use crate::name::Name;
+use crate::sync::Unpoisoned;
 use crate::warnings;
 
 /// The longest time by which watching dead claims may exceed the caller's timeout.
@@ -103,8 +103,7 @@ impl Client {
     fn warn(&self, name: &Name, advice: &str) {
         let text = format!("`{name}` is busy, but {advice}").replace(char::is_control, " ");
         let last = &self.shared().last_warning;
-        let previous =
-            std::mem::replace(&mut *last.lock().unwrap_or_else(PoisonError::into_inner), text.clone());
+        let previous = std::mem::replace(&mut *last.lock().unpoisoned(), text.clone());
         if previous != text {
             warnings::emit_dead_claim(&text);
         }

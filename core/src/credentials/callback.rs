@@ -1,7 +1,7 @@
 //! Runs a credential callback: one call at a time, in the background, with a cached result.
 
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -11,6 +11,7 @@ use super::{CALLBACK_FAILED, Login};
 use crate::clock::{Env, Moment};
 use crate::error::{Error, ErrorKind, Result};
 use crate::mark::Mark;
+use crate::sync::Unpoisoned;
 use crate::util::Work;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -39,7 +40,7 @@ impl Callback {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unpoisoned()
     }
 
     pub(super) fn cached(&self) -> Option<Login> {

@@ -12,11 +12,12 @@ mod slots;
 use std::collections::VecDeque;
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Wake, Waker, ready};
 
 use tokio::task::coop;
 
+use crate::sync::Unpoisoned;
 use crate::util::Work;
 use slots::Slots;
 
@@ -292,8 +293,7 @@ impl<Op: Send + 'static, Out: Send + 'static> Drop for SlotHandle<Op, Out> {
 
 impl<Op, Out> Shared<Op, Out> {
     fn lock(&self) -> MutexGuard<'_, State<Op, Out>> {
-        // Poisoning is harmless: no batch runs under this mutex, and no code under it can panic partway through an update.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unpoisoned()
     }
 }
 

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::SetOnce;
@@ -19,6 +19,7 @@ use crate::clock::{BootClock, Clock, Moment};
 use crate::error::Error;
 use crate::examine::{Finding, Severity};
 use crate::mark::{Mark, Marked};
+use crate::sync::Unpoisoned;
 use crate::warnings::Reporter;
 
 const REMEDY: &str = "check the name servers, or raise `timeout` in the engine URL";
@@ -76,7 +77,7 @@ struct Host {
 
 fn with_hosts<T>(work: impl FnOnce(&mut BTreeMap<String, Host>, Moment) -> T) -> T {
     static HOSTS: LazyLock<Mutex<(forkguard::Guard, BTreeMap<String, Host>)>> = LazyLock::new(Mutex::default);
-    let (process, hosts) = &mut *HOSTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let (process, hosts) = &mut *HOSTS.lock().unpoisoned();
     if process.detected_fork() {
         // Forget the inherited lookups, because their threads exist only in the parent process.
         std::mem::forget(std::mem::take(hosts));

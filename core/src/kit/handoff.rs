@@ -18,13 +18,14 @@
 //! program that forwards the claims of other processes cannot prevent reuse, so it must call [`disable_local_handoff`].
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use hashbrown::HashMap;
 
 use crate::claim::{ClaimId, WAITING_TTL_MAX};
 use crate::clock::Moment;
+use crate::sync::Unpoisoned;
 use crate::token::Token;
 
 /// How long an entry is kept, at least, after its last update. This is the longest TTL that a waiter can have.
@@ -132,8 +133,7 @@ impl Entries {
 
 impl Handoff {
     fn lock(&self) -> MutexGuard<'_, Entries> {
-        // Poisoning is harmless: no code under this mutex can panic partway through an update.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unpoisoned()
     }
 
     /// Records a reply in which the claim `id` is still waiting, at the position `behind` if that is known.

@@ -8,9 +8,10 @@
 //! twice the time that the faster of them took. And renewals that are overdue at the same time share one new connection.
 
 use std::pin::pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use crate::sync::Unpoisoned;
 use crate::{Batch, Env, Moment, Refresh, Result};
 
 /// A renewal is overdue after `ttl / OVERDUE_DIVISOR`. A leader with the longest grace period has about an eighth of the TTL
@@ -91,7 +92,7 @@ impl Hedge {
     }
 
     fn latest(&self) -> MutexGuard<'_, (Moment, [Duration; 2])> {
-        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+        self.latest.lock().unpoisoned()
     }
 
     fn overdue_at(&self, sent: Moment, ttl: Duration) -> Moment {

@@ -5,7 +5,7 @@
 
 use std::error::Error as StdError;
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::task::{Context, Poll};
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fmt, io, iter, vec};
@@ -27,6 +27,7 @@ use rustls::pki_types::ServerName;
 
 use super::retry::Attempts;
 use super::{Work, failover};
+use crate::sync::Unpoisoned;
 
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
@@ -102,7 +103,7 @@ impl Pool {
     }
 
     fn client(&self) -> MutexGuard<'_, Client<Https, Full<Bytes>>> {
-        self.client.lock().unwrap_or_else(PoisonError::into_inner)
+        self.client.lock().unpoisoned()
     }
 
     /// Makes later requests open new connections. Requests in flight keep theirs.

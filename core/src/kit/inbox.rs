@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 use futures_util::Stream;
@@ -14,6 +14,7 @@ use hashbrown::hash_map::Entry;
 
 use crate::claim::ClaimId;
 use crate::engine::{Hint, Hints};
+use crate::sync::Unpoisoned;
 
 /// How many hints are kept for claims that have no watcher yet. The notification of a grant can arrive before the waiter has
 /// read the reply to its `join`.
@@ -152,8 +153,7 @@ impl<T: Send + 'static> Inbox<T> {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, State<T>> {
-        // Poisoning is harmless: no code under this mutex can panic partway through an update.
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock().unpoisoned()
     }
 }
 

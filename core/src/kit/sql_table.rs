@@ -15,7 +15,7 @@ pub mod loss;
 mod stall;
 mod sweep;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -28,6 +28,7 @@ use crate::kit::batcher::{Batcher, Submitted};
 use crate::kit::detach::{DetachOnDrop, detach_on_drop};
 use crate::kit::hedge::{Hedge, shortest_ttl};
 use crate::name::Name;
+use crate::sync::Unpoisoned;
 use crate::util::Work;
 
 pub use stall::{Stall, Stalls};
@@ -292,7 +293,7 @@ impl<R: From<Op> + Send + 'static> Renewals<R> {
     }
 
     fn batcher(&self) -> MutexGuard<'_, Batcher<R, Answer<R>>> {
-        self.batcher.lock().unwrap_or_else(PoisonError::into_inner)
+        self.batcher.lock().unpoisoned()
     }
 
     async fn reconnect(&self) -> bool {

@@ -3,7 +3,9 @@
 use std::any::Any;
 use std::cell::Cell;
 use std::fmt;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, Weak};
+
+use crate::sync::Unpoisoned;
 
 const INCOMPLETE: &str = "this listing may be incomplete, because the Redis Cluster is moving keys between its nodes; list again \
                           when `redis-cli --cluster check` shows no open slots";
@@ -110,7 +112,7 @@ impl ListingHandle {
     }
 
     fn entries(&self) -> MutexGuard<'_, Vec<Entry>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unpoisoned()
     }
 }
 

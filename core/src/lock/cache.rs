@@ -1,6 +1,6 @@
 //! Cached reads: the readers of one handle and its clones share one claim for a bounded time.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use super::guard::Held;
@@ -9,6 +9,7 @@ use crate::claim::ClaimId;
 use crate::client::{Client, Request, Timeout};
 use crate::clock::Moment;
 use crate::error::{Error, ErrorKind, Result};
+use crate::sync::Unpoisoned;
 
 /// How long a reader waits for another reader's acquisition before it asks the engine itself. The wait is limited because
 /// the other reader's future may no longer be polled.
@@ -76,7 +77,7 @@ impl Cache {
 
     fn state(&self) -> MutexGuard<'_, State> {
         // No code under this mutex can panic halfway through a change.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unpoisoned()
     }
 
     fn get(&self, client: &Client, request: Request<'_>) -> Option<Guard> {

@@ -1,10 +1,11 @@
 //! Warns about a pool member whose name looks like a range or a list, such as `gpu0-gpu3`.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use super::Pool;
 use crate::name::Name;
+use crate::sync::Unpoisoned;
 use crate::warnings;
 
 /// The members that have already caused a warning. They are remembered because a program may create a new pool handle for
@@ -16,7 +17,7 @@ pub(super) fn warn(pool: &str, members: &[Name]) {
     for name in members {
         let member = &name.as_str()[pool.len() + 1..];
         let Some(list) = intended_list(member, members.len() == 1) else { continue };
-        let mut reported = REPORTED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reported = REPORTED.lock().unpoisoned();
         if reported.len() < REPORTED_MAX && reported.insert(name.clone()) {
             drop(reported);
             warnings::emit(&format!(

@@ -1,7 +1,7 @@
 //! The CAs that a client trusts, and its own certificate.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
@@ -11,6 +11,7 @@ use rustls::sign::CertifiedKey;
 use super::reload::{Parse, Reloaded, Version, unusable};
 use super::{expiry, system_cas, x509};
 use crate::error::Result;
+use crate::sync::Unpoisoned;
 use crate::warnings::Reporter;
 
 /// How long the system's CAs are cached. They are hundreds of files, too many to read for each connection.
@@ -75,7 +76,7 @@ pub(super) struct SystemCas(Mutex<Option<(u64, Arc<Trust>)>>);
 
 impl SystemCas {
     pub(super) fn cached(&self, now: UnixTime) -> Option<Arc<Trust>> {
-        let (read, trust) = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
+        let (read, trust) = self.0.lock().unpoisoned().clone()?;
         (now.as_secs().abs_diff(read) < SYSTEM_CAS_SECONDS).then_some(trust)
     }
 
@@ -83,7 +84,7 @@ impl SystemCas {
     /// it.
     pub(super) fn read(&self, now: UnixTime) -> Arc<Trust> {
         let trust = Arc::new(Trust::new(system_cas()));
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((now.as_secs(), Arc::clone(&trust)));
+        *self.0.lock().unpoisoned() = Some((now.as_secs(), Arc::clone(&trust)));
         trust
     }
 }

@@ -2,10 +2,11 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use crate::error::{Error, ErrorKind, Result};
 use crate::examine::{Finding, Severity};
+use crate::sync::Unpoisoned;
 use crate::warnings::Reporter;
 
 /// A value that is parsed from `N` files together.
@@ -51,7 +52,7 @@ impl<T: Parse<N>, const N: usize> Reloaded<T, N> {
         match self.read_again(&last) {
             Ok(current) => {
                 self.unusable.clear();
-                *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&current);
+                *self.last.lock().unpoisoned() = Arc::clone(&current);
                 current
             }
             Err(error) => {
@@ -65,7 +66,7 @@ impl<T: Parse<N>, const N: usize> Reloaded<T, N> {
 
     /// What the files held when they were last read.
     pub(super) fn last(&self) -> Arc<Version<T, N>> {
-        Arc::clone(&self.last.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.last.lock().unpoisoned())
     }
 
     /// Reads the files, and parses them if they have changed. Comparing the contents detects a write, a rename and a new

@@ -4,7 +4,7 @@
 //! its own release, and `try_lock` would report the lock as busy.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 use crate::claim::{Claim, ClaimId, ClaimRef};
 use crate::clock::Env;
 use crate::name::Name;
+use crate::sync::Unpoisoned;
 use crate::util::Work;
 
 /// A `join` waits for pending releases for at most the TTL that its claim has as a waiter, divided by this.
@@ -30,8 +31,7 @@ pub struct Release(Releases, (Name, ClaimId));
 
 impl Releases {
     fn lock(&self) -> MutexGuard<'_, Pending> {
-        // Poisoning is harmless: no code under this mutex can panic partway through an update.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unpoisoned()
     }
 
     /// Records that the release of this claim has begun.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use leasehold::claim::{CAPACITY_MAX, Claim, ClaimId, Leave, Manner, Meta, Refresh, WAITING_TTL_MAX};
-use leasehold::engine::{Batch, Hints, Query, QueueView, Refusal, Standing};
 use leasehold::{Engine, Env, Moment, Name, Result, Token};
+use leasehold_core::claim::{CAPACITY_MAX, Claim, ClaimId, Leave, Manner, Meta, Refresh, WAITING_TTL_MAX};
+use leasehold_core::engine::{Batch, Hints, Query, QueueView, Refusal, Standing};
 
 use crate::verdict::{Failure, Verdict, ensure, note};
 use crate::wait::Waits;

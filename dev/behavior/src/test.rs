@@ -3,8 +3,8 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use leasehold::engine::{ClockKind, Durability, TokensRise, Wakeups};
 use leasehold::{EngineInfo, Reach};
+use leasehold_core::engine::{ClockKind, Durability, TokensRise, Wakeups};
 
 use crate::broken::Break;
 use crate::servers;

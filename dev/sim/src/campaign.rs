@@ -3,9 +3,11 @@
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use leasehold_core::sync::Unpoisoned;
 
 use crate::check::{Rule, Violation};
 use crate::mutation::Mutation;
@@ -96,7 +98,7 @@ impl Campaign {
                             return;
                         }
                         let (report, failure) = twice(self.realm, seed, self.mutation);
-                        let mut summary = summary.lock().unwrap_or_else(PoisonError::into_inner);
+                        let mut summary = summary.lock().unpoisoned();
                         summary.add(&report);
                         if let Some(failure) = failure {
                             summary.failures.insert(seed, failure);
@@ -106,7 +108,7 @@ impl Campaign {
                 });
             }
         });
-        summary.into_inner().unwrap_or_else(PoisonError::into_inner)
+        summary.into_inner().unpoisoned()
     }
 }
 

@@ -5,10 +5,11 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use leasehold_core::Rng;
+use leasehold_core::sync::Unpoisoned;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
-use crate::executor::{lock, nanos};
+use crate::executor::nanos;
 
 /// A generator whose numbers are the same on every platform and in every release of the rand crate.
 #[derive(Clone, Debug)]
@@ -65,6 +66,6 @@ impl SimRng {
 
 impl Rng for SimRng {
     fn next(&self) -> u128 {
-        lock(&self.0).0.random()
+        self.0.lock().unpoisoned().0.random()
     }
 }

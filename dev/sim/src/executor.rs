@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
+
+use leasehold_core::sync::Unpoisoned;
 
 use crate::dice::Dice;
 
@@ -59,7 +61,7 @@ impl Wake for TaskWaker {
 
     fn wake_by_ref(self: &Arc<Self>) {
         if !self.queued.swap(true, Ordering::Relaxed) {
-            lock(&self.ready).push(self.id);
+            self.ready.lock().unpoisoned().push(self.id);
         }
     }
 }
@@ -95,11 +97,6 @@ pub enum Step {
     Idle,
 }
 
-/// Locks what cannot be left half-changed: a panic ends the whole run.
-pub(crate) fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl std::fmt::Debug for Executor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Executor").field("now", &Duration::from_nanos(self.now())).finish_non_exhaustive()
@@ -123,7 +120,7 @@ impl Executor {
     /// The same where only messages and sleep take time, not work.
     pub fn instant(nodes: usize, dice: Dice) -> Self {
         let executor = Self::new(nodes, dice);
-        lock(&executor.0.state).poll_nanos = 0;
+        executor.0.state.lock().unpoisoned().poll_nanos = 0;
         executor
     }
 
@@ -134,7 +131,7 @@ impl Executor {
 
     /// Starts a task on a node.
     pub fn spawn(&self, node: NodeId, work: impl Future<Output = ()> + Send + 'static) {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock().unpoisoned();
         let queued = Arc::new(TaskWaker {
             id: state.tasks.len(),
             queued: AtomicBool::new(false),
@@ -151,7 +148,7 @@ impl Executor {
     }
 
     fn timer(&self, at: True, action: Action) -> TimerKey {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock().unpoisoned();
         state.timer_count += 1;
         let key = (at, state.timer_count);
         state.timers.insert(key, action);
@@ -160,7 +157,7 @@ impl Executor {
 
     /// Takes back what was to be done, if it has not been done.
     pub fn cancel(&self, key: TimerKey) {
-        let action = lock(&self.0.state).timers.remove(&key);
+        let action = self.0.state.lock().unpoisoned().timers.remove(&key);
         drop(action);
     }
 
@@ -177,19 +174,19 @@ impl Executor {
 
     /// Stops polling the tasks of a node. Its timers and its messages go on.
     pub fn pause(&self, node: NodeId) {
-        lock(&self.0.state).nodes[node].paused = true;
+        self.0.state.lock().unpoisoned().nodes[node].paused = true;
     }
 
     /// Polls them again.
     pub fn resume(&self, node: NodeId) {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock().unpoisoned();
         state.nodes[node].paused = false;
-        lock(&self.0.ready).append(&mut state.nodes[node].parked);
+        self.0.ready.lock().unpoisoned().append(&mut state.nodes[node].parked);
     }
 
     /// Ends all tasks of a node without letting them run. What their destructors do stays inside the node.
     pub fn kill(&self, node: NodeId) {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock().unpoisoned();
         let dead: Vec<Work> =
             state.tasks.iter_mut().filter(|t| t.node == node).filter_map(|t| t.work.take()).collect();
         drop(state);
@@ -198,7 +195,7 @@ impl Executor {
 
     /// Ends all tasks of all nodes.
     pub fn clear(&self) {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock().unpoisoned();
         let dead: Vec<Work> = state.tasks.iter_mut().filter_map(|t| t.work.take()).collect();
         let timers = std::mem::take(&mut state.timers);
         drop(state);
@@ -207,10 +204,10 @@ impl Executor {
 
     /// One step, not beyond `limit`.
     pub fn step(&self, limit: True) -> Step {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock().unpoisoned();
         let now = self.now();
         let next = state.timers.first_key_value().map(|(key, _)| *key);
-        let ready = lock(&self.0.ready).len();
+        let ready = self.0.ready.lock().unpoisoned().len();
         match next {
             Some((at, _)) if at <= now || (ready == 0 && at <= limit) => {
                 self.0.now.store(at.max(now), Ordering::Relaxed);
@@ -233,7 +230,7 @@ impl Executor {
     /// Polls one of the ready tasks.
     fn poll_one(&self, mut state: MutexGuard<'_, State>, ready: usize) -> Step {
         let pick = state.dice.below(ready as u64) as usize;
-        let id = lock(&self.0.ready).swap_remove(pick);
+        let id = self.0.ready.lock().unpoisoned().swap_remove(pick);
         let node = state.tasks[id].node;
         if state.nodes[node].paused {
             state.nodes[node].parked.push(id);
@@ -249,7 +246,7 @@ impl Executor {
         drop(state);
         let done = work.as_mut().poll(&mut Context::from_waker(&waker)).is_ready();
         if !done {
-            lock(&self.0.state).tasks[id].work = Some(work);
+            self.0.state.lock().unpoisoned().tasks[id].work = Some(work);
         }
         Step::Polled(node)
     }

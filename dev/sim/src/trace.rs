@@ -6,9 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leasehold_core::observe::{Event as Observed, Observer, What};
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{ClaimId, ErrorKind, Hint, Standing, Token};
 
-use crate::executor::{Executor, NodeId, True, lock};
+use crate::executor::{Executor, NodeId, True};
 use crate::world::want::Want;
 
 /// The number of a task's call of `lock` or its like.
@@ -156,7 +157,7 @@ impl Log {
 
     /// Adds an event.
     pub fn add(&self, now: True, event: &Event) {
-        let mut inner = lock(&self.0);
+        let mut inner = self.0.lock().unpoisoned();
         inner.count += 1;
         (now, event).hash(&mut inner.hasher);
         if let Some(events) = &mut inner.events {
@@ -166,13 +167,13 @@ impl Log {
 
     /// How many events there were, and their hash.
     pub fn digest(&self) -> (u64, u64) {
-        let inner = lock(&self.0);
+        let inner = self.0.lock().unpoisoned();
         (inner.count, inner.hasher.finish())
     }
 
     /// What happened when, if it was kept.
     pub fn take(&self) -> Vec<(True, Event)> {
-        lock(&self.0).events.take().unwrap_or_default()
+        self.0.lock().unpoisoned().events.take().unwrap_or_default()
     }
 
     /// The same as text.

@@ -8,7 +8,9 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
+
+use leasehold_core::sync::Unpoisoned;
 
 use crate::{scratch, tools};
 
@@ -17,7 +19,7 @@ const SOURCE: &str = include_str!("clock.c");
 /// The library, compiled once.
 fn library() -> io::Result<&'static [u8]> {
     static LIBRARY: Mutex<Option<&[u8]>> = Mutex::new(None);
-    let mut library = LIBRARY.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut library = LIBRARY.lock().unpoisoned();
     if let Some(library) = *library {
         return Ok(library);
     }

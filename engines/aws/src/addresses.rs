@@ -2,10 +2,11 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use leasehold_core::kit::failover::resolve;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Env, Moment};
 
 /// How long the result of a DNS lookup is used while requests succeed.
@@ -30,7 +31,7 @@ impl Addresses {
     }
 
     fn cache(&self) -> MutexGuard<'_, Cache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock().unpoisoned()
     }
 
     /// The addresses in the order in which to try them. If a lookup fails, or takes more than a third of the time left, the

@@ -1,7 +1,7 @@
 //! Sends one signed request to the first address of the endpoint that serves it.
 
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use hyper::body::Bytes;
@@ -11,6 +11,7 @@ use leasehold_core::kit::failover::first_ready;
 use leasehold_core::kit::http::{Connector, Failure, Pool, Response};
 use leasehold_core::kit::record::ServerClock;
 use leasehold_core::kit::retry::Attempts;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Env, Moment, Outcome, Result};
 use rustls::ClientConfig;
 
@@ -66,7 +67,7 @@ impl Transport {
     }
 
     pub(crate) fn server_clock(&self) -> Option<ServerClock> {
-        *self.clock.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.clock.lock().unpoisoned()
     }
 
     /// Makes later requests open new connections.
@@ -128,7 +129,7 @@ impl Transport {
             }
             no_response(failure)
         })?;
-        *self.clock.lock().unwrap_or_else(PoisonError::into_inner) =
+        *self.clock.lock().unpoisoned() =
             response.date().map(|seconds| ServerClock::new(seconds, sent, self.env.now()));
         let decoded = decode(&response);
         match &decoded {

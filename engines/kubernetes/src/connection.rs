@@ -3,7 +3,7 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hyper::body::Bytes;
@@ -16,6 +16,7 @@ use leasehold_core::kit::http::{Chunks, Failure};
 use leasehold_core::kit::record::ServerClock;
 use leasehold_core::kit::retry::{Attempts, jitter};
 use leasehold_core::mark::Mark;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Env, Error, ErrorKind, Moment, Outcome, Result};
 use serde_json::Value;
 
@@ -78,7 +79,7 @@ impl Connection {
 
     /// The server's clock according to the latest response with a `Date` header.
     pub(crate) fn server_clock(&self) -> Option<ServerClock> {
-        *self.clock.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.clock.lock().unpoisoned()
     }
 
     /// Sends a request, retries it until the timeout, and returns the response as [`Call::decode`] interprets it. A retried
@@ -233,8 +234,7 @@ impl Connection {
 
     fn note_clock(&self, date: Option<u64>, sent: Moment) {
         if let Some(seconds) = date {
-            *self.clock.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some(ServerClock::new(seconds, sent, self.env.now()));
+            *self.clock.lock().unpoisoned() = Some(ServerClock::new(seconds, sent, self.env.now()));
         }
     }
 

@@ -1,10 +1,11 @@
 //! The rate limiter. It enforces the configured request rate and the server's `Retry-After`, and gives priority to the requests
 //! of lock holders.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use leasehold_core::examine::{Finding, Severity};
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::warnings::Reporter;
 use leasehold_core::{Env, Moment};
 
@@ -68,7 +69,7 @@ impl Limiter {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unpoisoned()
     }
 
     /// Holds requests back, because the server has asked for a pause.

@@ -1,6 +1,6 @@
 //! The namespace as a store of records: one Lease for each lock, for each job record and for the setting.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::stream::BoxStream;
@@ -10,6 +10,7 @@ use leasehold_core::job::JobStore;
 use leasehold_core::kit::record::document::{self, Cells, Kind, Texts};
 use leasehold_core::kit::record::{Read, Record, ServerClock, Store, Write, Written};
 use leasehold_core::kit::retry::Attempts;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Claim, Error, Meta, Name, Query, Result};
 use serde_json::Value;
 
@@ -43,7 +44,7 @@ impl LeaseStore {
 
     /// Returns and remembers the shortest TTL of the holders in `record`. If there are none, returns the remembered TTL.
     fn holder_ttl(&self, record: Option<&Record>) -> Duration {
-        let mut latest = self.holder_ttl.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.holder_ttl.lock().unpoisoned();
         let lives = record.into_iter().flat_map(record::holders).map(|claim| claim.life);
         *latest = lives.min().unwrap_or(*latest);
         *latest

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use leasehold_core::claim::{self, ClaimId};
 use leasehold_core::engine::EngineInfo;
 use leasehold_core::kit::retry::Resent;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Error, ErrorKind};
 use redis::{Cmd, RedisError, RedisResult, Value};
 use tokio::sync::Semaphore;
@@ -122,8 +123,7 @@ pub(crate) struct FastPathClaims(Mutex<BTreeSet<ClaimId>>);
 
 impl FastPathClaims {
     pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeSet<ClaimId>> {
-        // Poisoning is harmless, because no update can panic halfway.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unpoisoned()
     }
 
     /// Takes a claim off the fast path if a later leave in this batch is for the same lock. The lock is then contended,

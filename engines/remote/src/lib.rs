@@ -8,7 +8,7 @@
 // - `service`: the state that all requests share.
 // - `connection`: HTTP requests, and failover between addresses.
 // - `config`, `error`: options and URLs; failures as leasehold errors.
-// - `wire`, `sync`: the JSON bodies; locking a mutex.
+// - `wire`: the JSON bodies.
 mod config;
 mod connection;
 mod doctor;
@@ -18,7 +18,6 @@ mod listing;
 mod queue;
 mod records;
 mod service;
-mod sync;
 pub mod wire;
 
 pub use config::Config;

@@ -10,6 +10,7 @@ use leasehold_core::engine::{Alarms, Left, Lifeline, TimesLeft};
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
 use leasehold_core::route::{Lane, Route, Router, Tier};
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{
     Claim, ClaimId, ClaimRef, Engine, EngineInfo, Env, Error, Guarantee, Hint, Hints, Leave, ListingHandle,
     Name, Page, Query, Refresh, Reply, Result, Standing,
@@ -21,7 +22,7 @@ use crate::listing;
 use crate::queue::Dispatcher;
 use crate::routing::table::Table;
 use crate::support::batch::{ByAddress, split};
-use crate::support::host::{Connector, Host, lock};
+use crate::support::host::{Connector, Host};
 use crate::support::info;
 
 /// Creates the routing engine. It does no I/O: engines are connected when the first name is locked.
@@ -169,7 +170,7 @@ impl Router for Tiers {
 
     fn require(&self, guarantees: &[Guarantee]) -> Result<()> {
         self.0.table.homes().try_for_each(|home| home.require(guarantees))?;
-        let mut required = lock(&self.0.required);
+        let mut required = self.0.required.lock().unpoisoned();
         required.retain(|known| !guarantees.contains(known));
         required.extend(guarantees);
         Ok(())

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::url::format_duration;
 use leasehold_core::{
     Claim, Engine, EngineInfo, Error, ErrorKind, Guarantee, Name, Refresh, Reply, Result, Standing,
@@ -13,7 +14,7 @@ use crate::agreement::Agreement;
 use crate::routing::home::Home;
 use crate::routing::table::Table;
 use crate::support::batch::{ByAddress, Method, fail_all, split};
-use crate::support::host::{Host, lock};
+use crate::support::host::Host;
 
 /// The routing engine's state, which its `Engine`, `Router` and `JobStore` implementations share.
 pub(crate) struct Dispatcher {
@@ -39,7 +40,7 @@ impl Dispatcher {
     async fn check(&self, home: &Home, max_wait: Duration) -> Result<()> {
         let (checked, surveyed) = join(home.check(), self.agreement.survey(home, max_wait)).await;
         checked?;
-        home.require(&lock(&self.required).clone())?;
+        home.require(&self.required.lock().unpoisoned().clone())?;
         surveyed
     }
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use leasehold::engine::word;
 use leasehold::{EngineInfo, TokensRise, Wakeups};
+use leasehold_core::engine::word;
 
 use crate::page;
 

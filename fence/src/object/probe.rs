@@ -1,7 +1,8 @@
 //! Checks that a store enforces the conditions of a put. Some S3-compatible stores accept the headers and ignore them.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
+use leasehold_core::sync::Unpoisoned;
 use object_store::path::Path;
 use object_store::{ObjectStore, PutMode, Result, UpdateVersion};
 
@@ -14,7 +15,7 @@ static VERIFIED: Mutex<Vec<Weak<dyn ObjectStore>>> = Mutex::new(Vec::new());
 /// Sends two puts that must be rejected, unless this store has already passed. They repeat `object`, which was just stored
 /// at `path`, so they need no other permission and do not change its content if the store accepts them.
 pub(super) async fn verify(store: &Arc<dyn ObjectStore>, path: &Path, object: &Object) -> Result<()> {
-    let verified = || VERIFIED.lock().unwrap_or_else(PoisonError::into_inner);
+    let verified = || VERIFIED.lock().unpoisoned();
     let this = Arc::downgrade(store);
     if verified().iter().any(|other| other.ptr_eq(&this)) {
         return Ok(());

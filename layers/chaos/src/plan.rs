@@ -1,8 +1,9 @@
 //! Fault probabilities, and the seeded generator that draws faults from them.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use leasehold_core::sync::Unpoisoned;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -95,7 +96,7 @@ impl Dice {
 
     fn rng(&self) -> MutexGuard<'_, StdRng> {
         // A generator has no state that a panic could leave half changed.
-        self.rng.lock().unwrap_or_else(PoisonError::into_inner)
+        self.rng.lock().unpoisoned()
     }
 
     /// Always draws the same number of random values, so that changing one probability does not change the rest of the

@@ -4,12 +4,13 @@ use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leasehold_core::clock::BootClock;
 use leasehold_core::examine::Finding;
 use leasehold_core::kit::thread;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::warnings::Reporter;
 use leasehold_core::{Clock, Moment};
 use metrics::{Gauge, Label, gauge};
@@ -37,7 +38,7 @@ impl Ages {
         let (gauge, (recent, others)) = (gauge!(name, labels.to_vec()), Default::default());
         gauge.increment(0.0);
         let ages = Arc::new(Self { series: (name, labels.to_vec()), gauge, recent, others });
-        let (mut sampler, process) = (lock(&SAMPLER), std::process::id());
+        let (mut sampler, process) = (SAMPLER.lock().unpoisoned(), std::process::id());
         if sampler.as_ref().is_none_or(|(owner, _)| *owner != process) {
             let (sender, added) = channel();
             std::mem::forget(sampler.replace((process, sender)));
@@ -52,18 +53,18 @@ impl Ages {
 
     pub(crate) fn begin(&self, id: u64) {
         if !self.swap_recent(id, 0, id) {
-            lock(&self.others).insert(id, None);
+            self.others.lock().unpoisoned().insert(id, None);
         }
     }
 
     /// Has no effect on an id that has ended.
     pub(crate) fn restart(&self, id: u64) {
-        lock(&self.others).entry(id).and_modify(|since| *since = None);
+        self.others.lock().unpoisoned().entry(id).and_modify(|since| *since = None);
     }
 
     pub(crate) fn end(&self, id: u64) {
         if !self.swap_recent(id, id, 0) {
-            lock(&self.others).remove(&id);
+            self.others.lock().unpoisoned().remove(&id);
         }
     }
 
@@ -73,7 +74,7 @@ impl Ages {
 
     fn sample(&self, now: Moment) -> Duration {
         // Lock the map first, so that `end` finds an id that has been moved out of its slot.
-        let mut others = lock(&self.others);
+        let mut others = self.others.lock().unpoisoned();
         let recent = self.recent.iter().map(|slot| slot.swap(0, SeqCst));
         others.extend(recent.filter(|id| *id != 0).map(|id| (id, None)));
         others.values_mut().map(|since| now.since(*since.get_or_insert(now))).max().unwrap_or_default()
@@ -96,10 +97,6 @@ fn keep_sampling(added: &Receiver<Arc<Ages>>) {
             ages.gauge.set(oldest.get(&ages.series).map_or(0, Duration::as_secs) as f64);
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

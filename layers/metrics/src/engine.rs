@@ -1,10 +1,11 @@
 //! Records the events of one client on one engine.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use leasehold_core::clock::BootClock;
 use leasehold_core::observe::{EngineRequest, Event, Observer, Wait, What};
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Clock, Name};
 
 use crate::groups::Groups;
@@ -44,7 +45,7 @@ impl EngineMetrics {
     }
 
     fn record_role(&self, election: &Name, leader: bool) {
-        let mut elections = self.elections.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut elections = self.elections.lock().unpoisoned();
         if elections.len() < ELECTIONS_MAX || elections.contains_key(election) {
             let led = elections.insert(election.clone(), leader).unwrap_or(false);
             let (leads, changes, began) = self.series(election).election(election.as_str());

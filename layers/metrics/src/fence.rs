@@ -1,8 +1,9 @@
 //! Counts the refusals of fences, which belong to the process and not to a client.
 
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{LazyLock, Mutex, MutexGuard};
 
 use leasehold_core::observe::on_fence_refusal;
+use leasehold_core::sync::Unpoisoned;
 use metrics::{Counter, counter};
 
 use crate::groups::{GROUPS_MAX, Groups};
@@ -15,7 +16,7 @@ static GROUPS: LazyLock<Mutex<Groups>> = LazyLock::new(|| {
 });
 
 fn groups() -> MutexGuard<'static, Groups> {
-    GROUPS.lock().unwrap_or_else(PoisonError::into_inner)
+    GROUPS.lock().unpoisoned()
 }
 
 fn refusals(group: &str) -> Counter {

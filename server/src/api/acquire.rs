@@ -7,10 +7,10 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use leasehold::claim::WAITING_TTL_MAX;
-use leasehold::client::rules::drift;
 use leasehold::remote::wire::{Code, Problem, millis};
 use leasehold::{CAPACITY_MAX, ClaimRef, Meta, Moment, Name};
+use leasehold_core::claim::WAITING_TTL_MAX;
+use leasehold_core::client::rules::drift;
 use serde::{Deserialize, Serialize};
 
 use super::hold::Lease;

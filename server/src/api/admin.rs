@@ -6,9 +6,9 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use leasehold::engine::word;
 use leasehold::remote::wire::{Code, Problem, Remove};
 use leasehold::{ClaimId, ClaimRef, ClaimView, Manner, Name, Outcome, Query, Result};
+use leasehold_core::engine::word;
 use serde::{Deserialize, Serialize};
 
 use crate::access::Principal;

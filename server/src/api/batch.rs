@@ -8,9 +8,10 @@ use axum::extract::State;
 use axum::response::IntoResponse;
 use axum::{Extension, Json};
 use futures_util::{StreamExt, stream};
-use leasehold::engine::{Left, Refusal};
 use leasehold::remote::wire::{self, BATCH_MAX, Batch, Code, Problem, Results, millis};
-use leasehold::{ClaimId, Error, ErrorKind, Hint, Leave, Meta, Refresh, Standing};
+use leasehold::{ClaimId, Error, ErrorKind, Meta};
+use leasehold_core::engine::{Left, Refusal};
+use leasehold_core::{Hint, Leave, Refresh, Standing};
 use serde::Deserialize;
 
 use crate::http::extract::{Body, Caller, Params};

@@ -11,6 +11,7 @@ use hashbrown::HashMap;
 use leasehold::remote::wire::Problem;
 use leasehold::{ClaimId, Moment, Name, Query, QueueView, Token};
 use leasehold_core::kit::forward::{STANDBY_COMPANION, find_holder};
+use leasehold_core::sync::Unpoisoned;
 use serde::Deserialize;
 use tokio::sync::watch;
 
@@ -22,7 +23,6 @@ use crate::queue::terms::check_wait;
 use crate::service::{Service, unanswered};
 use crate::state::load::FULL_READ;
 use crate::state::turns::Turn;
-use crate::sync::lock;
 use crate::tokens::right::Right;
 
 /// The pause between two reads of a name that has followers.
@@ -172,7 +172,7 @@ impl Followers {
         service: &Arc<Service>,
         followed: Followed,
     ) -> watch::Receiver<Option<Reading>> {
-        let mut polls = lock(&self.polls);
+        let mut polls = self.polls.lock().unpoisoned();
         let sender = polls.entry(followed.clone()).or_insert_with(|| {
             let sender = watch::Sender::new(None);
             tokio::spawn(Arc::clone(self).poll(Arc::clone(service), followed, sender.clone()));
@@ -203,7 +203,7 @@ impl Followers {
                 () = read_and_pause => {}
                 () = sender.closed() => {}
             }
-            let mut polls = lock(&self.polls);
+            let mut polls = self.polls.lock().unpoisoned();
             if sender.is_closed() {
                 polls.remove(&followed);
                 return;

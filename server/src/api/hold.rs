@@ -6,9 +6,10 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use leasehold::client::rules::drift;
 use leasehold::remote::wire::{Code, Problem, millis};
-use leasehold::{Manner, Outcome, Refresh, Standing, Token};
+use leasehold::{Manner, Outcome, Token};
+use leasehold_core::client::rules::drift;
+use leasehold_core::{Refresh, Standing};
 use serde::{Deserialize, Serialize};
 
 use crate::http::extract::{Body, Caller};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use leasehold::engine::word;
 use leasehold::remote::wire::{Costs, Description, Engine, Info, Route, millis};
+use leasehold_core::engine::word;
 
 use crate::http::extract::Caller;
 use crate::service::Service;

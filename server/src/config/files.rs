@@ -7,9 +7,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leasehold::{Env, Error, ErrorKind, Result};
+use leasehold_core::sync::Unpoisoned;
 use log::Level;
-
-use crate::sync::lock;
 
 /// The maximum size of a file, in bytes.
 pub(crate) const FILE_BYTES_MAX: usize = 4 << 20;
@@ -90,7 +89,7 @@ impl<T> Reloaded<T> {
     }
 
     pub(crate) fn get(&self) -> Arc<T> {
-        Arc::clone(&lock(&self.value))
+        Arc::clone(&self.value.lock().unpoisoned())
     }
 
     /// Reloads the files for as long as the service runs, and logs each change once. `what` names the value in the log.
@@ -106,7 +105,7 @@ impl<T> Reloaded<T> {
         what: &str,
         fault: fn(&T) -> Option<String>,
     ) {
-        let mut seen = Ok(std::mem::take(&mut *lock(&self.initial)));
+        let mut seen = Ok(std::mem::take(&mut *self.initial.lock().unpoisoned()));
         let (mut held_back, mut logged_fault) = (None, None);
         loop {
             let current_fault = fault(&self.get());
@@ -127,7 +126,7 @@ impl<T> Reloaded<T> {
                 held_back = parsed.ok();
             }
             if let Some(new) = held_back.take_if(|new| is_no_worse(new)) {
-                *lock(&self.value) = Arc::new(new);
+                *self.value.lock().unpoisoned() = Arc::new(new);
                 log(Level::Info, &format!("reloaded {what}"));
             }
         }

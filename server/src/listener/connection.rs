@@ -18,6 +18,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use leasehold::remote::wire::{Code, Problem};
+use leasehold_core::sync::Unpoisoned;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -28,7 +29,6 @@ use super::progress::{RequestBody, Socket};
 use super::table::{Phase, Slot};
 use crate::api::admission::survives_hang_up;
 use crate::service::Service;
-use crate::sync::lock;
 
 /// The largest head of a request, in bytes. It also limits the growth of a connection's buffers.
 const HEAD_BYTES_MAX: usize = 32 * 1024;
@@ -92,7 +92,7 @@ impl Connection {
     async fn serve_http(&self, stream: &mut dyn Stream) {
         let open = OpenRequest::default();
         self.exchange(stream, Arc::clone(&open)).await;
-        let unanswered = lock(&open).take().filter(|_| self.slot.survives_hang_up());
+        let unanswered = open.lock().unpoisoned().take().filter(|_| self.slot.survives_hang_up());
         if let Some(request) = unanswered {
             request.await;
         }
@@ -104,10 +104,10 @@ impl Connection {
         let handler = service_fn(move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(peer);
             slot.set_survives_hang_up(survives_hang_up(request.uri().path()));
-            *lock(&open) = Some(Box::pin(handle(router.clone(), Arc::clone(&slot), request)));
+            *open.lock().unpoisoned() = Some(Box::pin(handle(router.clone(), Arc::clone(&slot), request)));
             let open = Arc::clone(&open);
             poll_fn(move |cx| {
-                let mut open = lock(&open);
+                let mut open = open.lock().unpoisoned();
                 let response = ready!(open.as_mut().map_or(Poll::Pending, |open| open.as_mut().poll(cx)));
                 *open = None;
                 Poll::Ready(Ok::<_, Infallible>(response))

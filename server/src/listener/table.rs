@@ -7,9 +7,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leasehold::{Env, Moment};
+use leasehold_core::sync::Unpoisoned;
 use tokio::sync::Notify;
-
-use crate::sync::lock;
 
 /// How long a connection stays open after a response. It is longer than the 60 s after which most proxies close theirs.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
@@ -62,7 +61,7 @@ impl Table {
     /// [`EVICTION_GRACE`].
     pub(super) fn evict(&self) {
         let now = self.env.now();
-        if let Some(oldest) = lock(&self.evictable).first_entry()
+        if let Some(oldest) = self.evictable.lock().unpoisoned().first_entry()
             && oldest.key().0 + EVICTION_GRACE <= now
         {
             oldest.remove().notify_one();
@@ -94,8 +93,8 @@ struct State {
 impl Slot {
     pub(super) fn enter(&self, phase: Phase) {
         let now = self.table.env.now();
-        let mut state = lock(&self.state);
-        let mut evictable = lock(&self.table.evictable);
+        let mut state = self.state.lock().unpoisoned();
+        let mut evictable = self.table.evictable.lock().unpoisoned();
         evictable.remove(&(state.since, self.id));
         (state.phase, state.since) = (phase, now);
         if phase != Phase::Handling {
@@ -104,7 +103,7 @@ impl Slot {
     }
 
     pub(super) fn phase(&self) -> Phase {
-        lock(&self.state).phase
+        self.state.lock().unpoisoned().phase
     }
 
     pub(super) fn set_survives_hang_up(&self, survives: bool) {
@@ -122,7 +121,7 @@ impl Slot {
     }
 
     pub(super) fn set_write_blocked(&self, blocked: bool) {
-        let since = &mut lock(&self.state).write_blocked;
+        let since = &mut self.state.lock().unpoisoned().write_blocked;
         *since = blocked.then(|| since.unwrap_or_else(|| self.table.env.now()));
     }
 
@@ -148,7 +147,7 @@ impl Slot {
     }
 
     fn deadline(&self) -> Moment {
-        let (state, timeout) = (lock(&self.state), self.table.read_timeout);
+        let (state, timeout) = (self.state.lock().unpoisoned(), self.table.read_timeout);
         let of_phase = match state.phase {
             Phase::Reading => state.since + timeout,
             Phase::Body | Phase::Handling => Moment::NEVER,
@@ -160,14 +159,15 @@ impl Slot {
     /// Whether `Table::evict` has chosen this connection, by removing it from `evictable`. If the connection has entered another
     /// phase since then, the eviction is cancelled and the connection stays open.
     fn is_evicted(&self) -> bool {
-        let state = lock(&self.state);
-        state.phase != Phase::Handling && !lock(&self.table.evictable).contains_key(&(state.since, self.id))
+        let state = self.state.lock().unpoisoned();
+        state.phase != Phase::Handling
+            && !self.table.evictable.lock().unpoisoned().contains_key(&(state.since, self.id))
     }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let since = lock(&self.state).since;
-        lock(&self.table.evictable).remove(&(since, self.id));
+        let since = self.state.lock().unpoisoned().since;
+        self.table.evictable.lock().unpoisoned().remove(&(since, self.id));
     }
 }

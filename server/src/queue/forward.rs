@@ -4,13 +4,11 @@ use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold::engine::{Left, Refusal};
 use leasehold::remote::wire::Problem;
-use leasehold::{
-    Batch, Claim, ClaimRef, Error, ErrorKind, Leave, Manner, Moment, Name, Outcome, Refresh, Reply, Result,
-    Standing,
-};
+use leasehold::{ClaimRef, Error, ErrorKind, Manner, Moment, Name, Outcome, Result};
+use leasehold_core::engine::{Left, Refusal};
 use leasehold_core::kit::forward::Pass;
+use leasehold_core::{Batch, Claim, Leave, Refresh, Reply, Standing};
 
 use crate::service::{ENGINE_TIMEOUT, Service, Verb, unanswered};
 use crate::state::claims::Ending;

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
+use leasehold::QueueView;
 use leasehold::remote::wire::{Code, Problem};
-use leasehold::{Claim, QueueView, Standing};
 use leasehold_core::kit::forward::is_same_lock;
+use leasehold_core::{Claim, Standing};
 
 use super::key::OwnClaim;
 use crate::service::Service;

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt, stream};
-use leasehold::Leave;
+use leasehold_core::Leave;
+use leasehold_core::sync::Unpoisoned;
 use tokio::sync::Notify;
 
 use crate::service::{ENGINE_TIMEOUT, Service};
-use crate::sync::lock;
 
 /// The pause between two sweeps for expired claims.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -53,7 +53,9 @@ impl Service {
                 for (evictions, limiter) in self.evictions.iter().zip(&self.limiters) {
                     let most =
                         if limiter.is_holding_back() { 0 } else { self.engine.info().batch_max.max(1) };
-                    let Some(batch) = lock(evictions).take(self.env.now(), most) else { continue };
+                    let Some(batch) = evictions.lock().unpoisoned().take(self.env.now(), most) else {
+                        continue;
+                    };
                     // This has a task of its own, so that an engine that hangs delays no other engine's evictions.
                     let (engine, clock) = (Arc::clone(&self.engine), Arc::clone(&self.env.clock));
                     tokio::spawn(async move { batch.send(&*engine, &*clock, ENGINE_TIMEOUT).await });

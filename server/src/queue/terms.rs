@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use leasehold::remote::wire::{Code, Problem, WAIT_MAX, millis};
-use leasehold::{Claim, EngineInfo, Meta, TTL_DEFAULT};
+use leasehold::{EngineInfo, Meta, TTL_DEFAULT};
+use leasehold_core::Claim;
 use leasehold_core::kit::forward;
 
 use super::key::OwnClaim;

@@ -11,13 +11,15 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt, stream};
-use leasehold::claim::WAITING_TTL_MAX;
-use leasehold::engine::Refusal;
-use leasehold::{Manner, Moment, Outcome, Refresh, Standing};
+use leasehold::{Manner, Moment, Outcome};
+use leasehold_core::claim::WAITING_TTL_MAX;
+use leasehold_core::engine::Refusal;
 use leasehold_core::kit::forward::{
     Admission, Entry, LateJoin, Pass, Ticket, is_same_lock, may_join_late, refused,
 };
 use leasehold_core::ledger::QUEUE_CLAIMS_MAX;
+use leasehold_core::sync::Unpoisoned;
+use leasehold_core::{Refresh, Standing};
 use tokio::sync::{Notify, watch};
 
 use super::repeat::gone;
@@ -26,7 +28,6 @@ use crate::service::{ENGINE_TIMEOUT, Service};
 use crate::state::claim_id::second_id;
 use crate::state::claims::{Ending, Shape};
 use crate::state::waiters::{End, Status, Subscription, Waiter};
-use crate::sync::lock;
 
 /// A waiting claim is refreshed this many times in each TTL.
 const REFRESHES: u32 = 3;
@@ -74,7 +75,7 @@ enum Woken<T> {
 impl Service {
     /// Subscribes a request to its claim's task, and starts the task if it is not running yet.
     pub(crate) fn subscribe(self: &Arc<Self>, wanted: Wait) -> Subscription {
-        let mut tasks = lock(&self.waiters.tasks);
+        let mut tasks = self.waiters.tasks.lock().unpoisoned();
         let id = second_id(wanted.terms.claim.id);
         let asked = if wanted.is_try { Status::Trying } else { Status::Pending };
         if let Some(waiter) = tasks.get(&id) {
@@ -117,11 +118,11 @@ async fn run(service: Arc<Service>, waiter: Arc<Waiter>, wanted: Wait) {
     }
     if !task.wanted.keyed
         && !matches!(end, End::Held { .. })
-        && let Some(late) = lock(&task.late_join).take()
+        && let Some(late) = task.late_join.lock().unpoisoned().take()
         && let Some(evictions) =
             service.lane_of(Some(&late.claim.name)).and_then(|lane| service.evictions.get(lane))
     {
-        lock(evictions).add(late, service.env.now());
+        evictions.lock().unpoisoned().add(late, service.env.now());
     }
     let outcome = match end {
         End::Held { .. } => Some("acquired"),
@@ -257,7 +258,7 @@ impl Task<'_> {
         let replies = service.join(pass, &self.wanted.principal, slice::from_ref(claim), was_try).await;
         if may_join_late(&*service.engine, (&claim.name, claim.id), replies.results.first()) {
             let (since, blocks_for) = (service.env.now(), claim.ttl.max(claim.at_least));
-            *lock(&self.late_join) = Some(LateJoin { claim: claim.key(), since, blocks_for });
+            *self.late_join.lock().unpoisoned() = Some(LateJoin { claim: claim.key(), since, blocks_for });
         }
         replies.only().map(|(sent, standing)| QueueReply { sent, standing, was_try })
     }
@@ -381,7 +382,8 @@ impl Task<'_> {
     /// Removes the task from the table if `condition` returns true, and returns that result. The table stays locked meanwhile, so
     /// no new request can subscribe between the check and the removal.
     fn unregister(&self, condition: impl FnOnce() -> bool) -> bool {
-        let (mut tasks, id) = (lock(&self.service.waiters.tasks), second_id(self.wanted.terms.claim.id));
+        let (mut tasks, id) =
+            (self.service.waiters.tasks.lock().unpoisoned(), second_id(self.wanted.terms.claim.id));
         let holds = condition();
         if holds && tasks.get(&id).is_some_and(|waiter| Arc::ptr_eq(waiter, self.waiter)) {
             tasks.remove(&id);

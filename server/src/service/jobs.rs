@@ -10,8 +10,8 @@ use super::{ENGINE_TIMEOUT, Service, unanswered};
 use crate::access::Principal;
 use crate::state::jobs::{Job, Jobs};
 use crate::state::snapshot::Cache;
-use crate::sync::lock;
 use leasehold_core::kit::listing::await_listing;
+use leasehold_core::sync::Unpoisoned;
 
 /// The number of records that a scan requests in one page.
 const SCAN_PAGE: usize = 128;
@@ -47,7 +47,7 @@ impl Service {
         prefixes.sort_unstable();
         prefixes.dedup_by(|later, earlier| later.starts_with(&**earlier));
         let cache = {
-            let mut scans = lock(&self.job_scans);
+            let mut scans = self.job_scans.lock().unpoisoned();
             Arc::clone(scans.entry(prefixes.clone()).or_insert_with(|| Arc::new(Cache::new())))
         };
         let service = Arc::clone(self);

@@ -7,11 +7,11 @@ use leasehold::{ClockKind, Error, ErrorKind, ListingHandle, Moment, Name, Page, 
 use leasehold_core::kit::listing::{self, await_listing};
 use leasehold_core::kit::outage::may_pass;
 use leasehold_core::mark::Mark;
+use leasehold_core::sync::Unpoisoned;
 use log::Level;
 
 use super::health::{Cause, State};
 use super::{ENGINE_TIMEOUT, Service, Verb, unanswered};
-use crate::sync::lock;
 
 /// The shortest time between the starts of two logged outages, so that an engine that fails some requests cannot flood the log.
 const OUTAGE_GAP_MIN: Duration = Duration::from_secs(5);
@@ -46,7 +46,7 @@ impl Service {
     /// the engine works again.
     pub(crate) fn record_answer(&self, name: Option<&Name>, verb: Verb, sent: Moment) {
         let Some((health, target)) = self.health_of(name) else { return };
-        let mut state = lock(&health.0);
+        let mut state = health.0.lock().unpoisoned();
         let Some(reads_failed) = state.outage else { return };
         // If the engine has sessions, a renewal proves nothing, because the engine can answer it without asking its server. A
         // read does prove recovery there, because it needs a working cluster.
@@ -88,7 +88,7 @@ impl Service {
             error
         };
         let is_outage = error.kind() == ErrorKind::Unavailable || is_refusal && verb != Verb::Scan;
-        let (mut state, now) = (lock(&health.0), self.env.now());
+        let (mut state, now) = (health.0.lock().unpoisoned(), self.env.now());
         if let Some(reads_failed) = &mut state.outage {
             *reads_failed |= is_outage && verb.is_read();
             if is_outage && state.logged.as_mut().is_some_and(|logged| logged.update(&error, now)) {

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use leasehold::Moment;
+use leasehold_core::sync::Unpoisoned;
 
 use super::Service;
-use crate::sync::lock;
 
 /// The shortest time between two warnings with the same cause.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -14,7 +14,7 @@ impl Service {
     /// Logs a warning, unless a warning with the same `cause` was logged recently. A client must not be able to choose the text
     /// of `cause`, because each distinct cause stays in the table.
     pub(crate) fn warn_throttled(&self, cause: &str, line: &str) {
-        let (mut causes, now) = (lock(&self.throttled), self.env.now());
+        let (mut causes, now) = (self.throttled.lock().unpoisoned(), self.env.now());
         let (next, omitted) = causes.entry_ref(cause).or_insert((Moment::BOOT, 0));
         if now < *next {
             *omitted += 1;

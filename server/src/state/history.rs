@@ -8,10 +8,10 @@ use std::time::Duration;
 use hashbrown::HashMap;
 use leasehold::remote::wire::millis;
 use leasehold::{Moment, Name, QueueView};
+use leasehold_core::sync::Unpoisoned;
 use serde::Serialize;
 
 use super::snapshot::{Snapshot, is_held};
-use crate::sync::lock;
 
 /// How long a sample is kept.
 const WINDOW: Duration = Duration::from_secs(600);
@@ -82,7 +82,7 @@ impl Observation {
 impl History {
     /// Adds a sample, unless its interval already has one.
     pub(crate) fn record(&self, observation: &Observation) {
-        let (mut samples, at) = (lock(&self.0), observation.snapshot.began);
+        let (mut samples, at) = (self.0.lock().unpoisoned(), observation.snapshot.began);
         let interval = |at: Moment| u128::from(at.as_nanos()) / INTERVAL.as_nanos();
         if samples.back().is_none_or(|last| interval(last.at) < interval(at)) {
             samples.retain(|sample| at.since(sample.at) <= WINDOW);
@@ -98,8 +98,14 @@ impl History {
                 counts.fold((0, 0), |sums, (_, waiters)| (sums.0 + waiters, sums.1 + 1));
             Point { age_ms: millis(now.since(sample.at)), waiters, contended, partial: sample.partial }
         };
-        let samples =
-            lock(&self.0).iter().filter(|sample| now.since(sample.at) <= WINDOW).map(point).collect();
+        let samples = self
+            .0
+            .lock()
+            .unpoisoned()
+            .iter()
+            .filter(|sample| now.since(sample.at) <= WINDOW)
+            .map(point)
+            .collect();
         Series { window_ms: millis(WINDOW), interval_ms: millis(INTERVAL), samples }
     }
 }
@@ -125,7 +131,7 @@ mod tests {
     fn one_sample_per_interval_is_kept_for_the_window() {
         let history = History::default();
         (0..=2000).for_each(|at| history.record(&observation(at, 0..3)));
-        assert_eq!(lock(&history.0).len(), 121);
+        assert_eq!(history.0.lock().unpoisoned().len(), 121);
         let samples = history.series(second(2590), &|_| true).samples;
         let points: Vec<_> =
             samples.iter().map(|point| (point.age_ms, point.waiters, point.contended)).collect();

@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use hashbrown::HashMap;
 use leasehold::{ListingHandle, Moment};
-
-use crate::sync::lock;
+use leasehold_core::sync::Unpoisoned;
 
 /// A listing is forgotten if no page is requested for this long.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -28,7 +27,7 @@ pub(crate) struct Listings(Mutex<HashMap<Key, (ListingHandle, Moment)>>);
 impl Listings {
     /// Removes a listing to read its next page. An unknown listing gets a new handle.
     pub(crate) fn take(&self, key: &Key) -> ListingHandle {
-        lock(&self.0).remove(key).map(|(handle, _)| handle).unwrap_or_default()
+        self.0.lock().unpoisoned().remove(key).map(|(handle, _)| handle).unwrap_or_default()
     }
 
     /// Keeps an unfinished listing for its next page.
@@ -36,7 +35,8 @@ impl Listings {
         if handle.bytes() == 0 {
             return;
         }
-        let (mut listings, size) = (lock(&self.0), |handle: &ListingHandle| handle.bytes().max(BYTES_MIN));
+        let (mut listings, size) =
+            (self.0.lock().unpoisoned(), |handle: &ListingHandle| handle.bytes().max(BYTES_MIN));
         while size(&handle) + listings.values().map(|(other, _)| size(other)).sum::<usize>() > BYTES_MAX
             && let Some(oldest) =
                 listings.iter().min_by_key(|(_, (_, used))| *used).map(|(key, _)| key.clone())
@@ -48,7 +48,7 @@ impl Listings {
 
     /// Frees the listings that their clients have abandoned.
     pub(crate) fn forget_idle(&self, now: Moment) {
-        lock(&self.0).retain(|_, (_, used)| now.since(*used) < IDLE_MAX);
+        self.0.lock().unpoisoned().retain(|_, (_, used)| now.since(*used) < IDLE_MAX);
     }
 }
 

@@ -4,11 +4,11 @@ use std::sync::{Arc, Mutex};
 
 use hashbrown::HashMap;
 use leasehold::remote::wire::{Code, Problem};
+use leasehold_core::sync::Unpoisoned;
 
 use super::turns::Turns;
 use crate::access::Access;
 use crate::config::Limits;
-use crate::sync::lock;
 
 /// The limits on costly work grow with the limit on connections. For each `CONNECTIONS_PER_TURN` allowed connections, a principal
 /// may have in progress one large read, one scrape or dashboard overview, and 2 MiB of large request bodies.
@@ -76,7 +76,7 @@ impl Load {
 
     /// Counts a new open request, or rejects it if a limit has been reached.
     pub(crate) fn admit<'a>(&'a self, principal: &'a Arc<str>) -> Result<Admitted<'a>, Problem> {
-        let Open { total, by_principal } = &mut *lock(&self.open);
+        let Open { total, by_principal } = &mut *self.open.lock().unpoisoned();
         let own = by_principal.entry(Arc::clone(principal)).or_default();
         let detail = if *own >= self.principal_max {
             format!(
@@ -101,13 +101,13 @@ impl Load {
 
     /// The number of open requests that currently count towards the limits.
     pub(crate) fn open(&self) -> usize {
-        lock(&self.open).total
+        self.open.lock().unpoisoned().total
     }
 }
 
 impl Drop for Admitted<'_> {
     fn drop(&mut self) {
-        let open = &mut *lock(&self.load.open);
+        let open = &mut *self.load.open.lock().unpoisoned();
         open.total -= 1;
         if let Some(own) = open.by_principal.get_mut(self.principal) {
             *own -= 1;

@@ -5,9 +5,8 @@ use std::sync::{Arc, Mutex};
 use hashbrown::HashMap;
 use leasehold::Outcome;
 use leasehold::remote::wire::{Code, Problem};
+use leasehold_core::sync::Unpoisoned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
-use crate::sync::lock;
 
 /// How many principals can use their whole share at once.
 const SHARES: usize = 4;
@@ -34,7 +33,9 @@ impl Turns {
     /// Waits until `weight` is free, in FIFO order. The weight must not exceed a share.
     pub(crate) async fn take(&self, principal: &Arc<str>, weight: u32) -> Turn {
         let new = || Arc::new(Semaphore::new(self.share));
-        let own = Arc::clone(lock(&self.by_principal).entry(Arc::clone(principal)).or_insert_with(new));
+        let own = Arc::clone(
+            self.by_principal.lock().unpoisoned().entry(Arc::clone(principal)).or_insert_with(new),
+        );
         let take = async |from: Arc<Semaphore>| from.acquire_many_owned(weight).await.expect("never closed");
         Turn { _permits: [take(own).await, take(Arc::clone(&self.total)).await] }
     }

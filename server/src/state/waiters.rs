@@ -11,10 +11,10 @@ use hashbrown::HashMap;
 use leasehold::remote::wire::Problem;
 use leasehold::{ClaimId, Moment, Name, Token};
 use leasehold_core::kit::forward::Window;
+use leasehold_core::sync::Unpoisoned;
 use tokio::sync::{Notify, watch};
 
 use super::claim_id::second_id;
-use crate::sync::lock;
 
 pub(crate) struct Waiters {
     /// Lets only a few waiters of each lock join the engine's queue at a time. The others wait in this replica's *backlog*, in
@@ -127,12 +127,12 @@ impl Waiters {
     }
 
     pub(crate) fn has(&self, id: ClaimId) -> bool {
-        lock(&self.tasks).contains_key(&second_id(id))
+        self.tasks.lock().unpoisoned().contains_key(&second_id(id))
     }
 
     /// [Cancels](Subscription::cancel) the wait for this claim, if there is one.
     pub(crate) async fn cancel(&self, id: ClaimId) {
-        let waiter = lock(&self.tasks).get(&second_id(id)).cloned();
+        let waiter = self.tasks.lock().unpoisoned().get(&second_id(id)).cloned();
         if let Some(waiter) = waiter {
             Subscription { status: waiter.status.subscribe(), waiter }.cancel().await;
         }
@@ -141,7 +141,9 @@ impl Waiters {
     /// How many waiters of each lock have not joined the engine's queue yet, and so appear in no listing.
     pub(crate) fn backlogs(&self) -> HashMap<Name, usize> {
         let mut backlogs = HashMap::new();
-        for waiter in lock(&self.tasks).values().filter(|waiter| waiter.in_backlog.load(Ordering::Relaxed)) {
+        for waiter in
+            self.tasks.lock().unpoisoned().values().filter(|waiter| waiter.in_backlog.load(Ordering::Relaxed))
+        {
             *backlogs.entry(waiter.name.clone()).or_default() += 1;
         }
         backlogs

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use leasehold::engine::word;
+use leasehold_core::engine::word;
 use serde::{Deserialize, Serialize};
 
 use crate::config::files::refusal;

@@ -2,12 +2,10 @@
 
 use std::sync::{Arc, Mutex};
 
-use leasehold::{
-    Claim, Client, Engine, EngineInfo, Env, Error, ErrorKind, IfFree, Leave, Manner, Memory, Outcome, Reach,
-    Reply, Standing,
-};
+use leasehold::{Client, Engine, EngineInfo, Env, Error, ErrorKind, IfFree, Manner, Memory, Outcome, Reach};
 use leasehold_core::engine::Left;
 use leasehold_core::kit::wrapper::Wrapper;
+use leasehold_core::{Claim, Leave, Reply, Standing};
 use leasehold_server::Right;
 use serde_json::json;
 

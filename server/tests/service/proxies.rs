@@ -2,7 +2,8 @@
 
 use std::net::SocketAddr;
 
-use leasehold::{ClaimRef, Refresh, Standing};
+use leasehold::ClaimRef;
+use leasehold_core::{Refresh, Standing};
 use leasehold_testkit::balancer::{Balancer, Kind};
 use leasehold_testkit::etcd::Etcd;
 use leasehold_testkit::redis::Redis;

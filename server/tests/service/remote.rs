@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use leasehold::{
-    Claim, ClaimId, ClaimRef, Client, Durability, Engine, Env, Error, Guard, Hint, IfFree, Manner, Meta,
-    Name, Query, Reach, Refresh, Result, Standing,
+    ClaimId, ClaimRef, Client, Durability, Engine, Env, Error, Guard, IfFree, Manner, Meta, Name, Query,
+    Reach, Result,
 };
+use leasehold_core::{Claim, Hint, Refresh, Standing};
 
 use crate::support::{Service, eventually, within};
 

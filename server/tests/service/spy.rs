@@ -6,10 +6,11 @@ use std::sync::{Arc, Mutex};
 
 use leasehold::job::JobStore;
 use leasehold::route::Router;
-use leasehold::{Engine, Leave, ListingHandle, Page, Query, Reply, Result};
+use leasehold::{Engine, ListingHandle, Page, Query, Result};
 use leasehold_core::engine::Left;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::wrapper::Wrapper;
+use leasehold_core::{Leave, Reply};
 use leasehold_testkit::TempDir;
 
 #[derive(Debug)]

@@ -3,11 +3,10 @@
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
-use leasehold::{
-    Claim, ClaimRef, Client, Engine, EngineInfo, Env, IfFree, Leave, Manner, Memory, Reach, Reply, Standing,
-};
+use leasehold::{ClaimRef, Client, Engine, EngineInfo, Env, IfFree, Manner, Memory, Reach};
 use leasehold_core::engine::Left;
 use leasehold_core::kit::wrapper::Wrapper;
+use leasehold_core::{Claim, Leave, Reply, Standing};
 use leasehold_testkit::mock::{HttpMock, forward};
 use serde_json::{Value, json};
 

@@ -1,8 +1,9 @@
 //! The hand-over: a session for each task. Whoever does not get the key waits until it is free, and so do all others.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use leasehold_core::Result;
+use leasehold_core::sync::Unpoisoned;
 
 use super::bare::{Bare, Servers};
 use super::odd;
@@ -24,7 +25,7 @@ impl Herd {
 
     fn sessions(&self) -> std::sync::MutexGuard<'_, Vec<String>> {
         // A list: no change of it can be half done.
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sessions.lock().unpoisoned()
     }
 }
 

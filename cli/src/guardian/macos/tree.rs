@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
+use leasehold_core::sync::Unpoisoned;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, waitpid};
 
@@ -72,7 +73,7 @@ fn send(mut processes: Vec<Pid>, signal: Signal) -> Vec<Pid> {
 }
 
 fn seen() -> std::sync::MutexGuard<'static, Seen> {
-    SEEN.lock().unwrap_or_else(PoisonError::into_inner)
+    SEEN.lock().unpoisoned()
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "it can fail on Linux")]

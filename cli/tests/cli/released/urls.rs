@@ -6,9 +6,9 @@ use std::thread;
 use std::time::Duration;
 
 use leasehold::tiers::Connector;
-use leasehold::tls::Tls;
 use leasehold::url::EngineUrl;
 use leasehold::{Env, UrlConnector};
+use leasehold_core::tls::Tls;
 
 use super::stdout;
 use crate::support::{Running, World};

@@ -6,7 +6,9 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::{Failure, Result, lock};
+use leasehold_core::sync::Unpoisoned;
+
+use crate::{Failure, Result};
 
 /// One table of handles. Its map is `None` once the table is closed.
 pub(super) struct Handles<T>(Mutex<Option<HashMap<u64, T>>>);
@@ -21,7 +23,7 @@ impl<T> Handles<T> {
     pub(super) fn insert(&self, value: T) -> Result<u64> {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         let id = NEXT.fetch_add(1, Relaxed);
-        lock(&self.0).as_mut().ok_or_else(Failure::closed)?.insert(id, value);
+        self.0.lock().unpoisoned().as_mut().ok_or_else(Failure::closed)?.insert(id, value);
         Ok(id)
     }
 
@@ -29,15 +31,15 @@ impl<T> Handles<T> {
     where
         T: Clone,
     {
-        lock(&self.0).as_ref()?.get(&id).cloned()
+        self.0.lock().unpoisoned().as_ref()?.get(&id).cloned()
     }
 
     pub(super) fn remove(&self, id: u64) -> Option<T> {
-        lock(&self.0).as_mut()?.remove(&id)
+        self.0.lock().unpoisoned().as_mut()?.remove(&id)
     }
 
     /// Takes all objects, and refuses new ones.
     pub(super) fn close(&self) -> impl Iterator<Item = T> {
-        lock(&self.0).take().unwrap_or_default().into_values()
+        self.0.lock().unpoisoned().take().unwrap_or_default().into_values()
     }
 }

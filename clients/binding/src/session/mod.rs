@@ -12,8 +12,9 @@ use std::sync::{Arc, Mutex, Weak};
 use std::task::{Wake, Waker};
 use std::time::Duration;
 
-use crate::{Call, Failure, Hold, Level, LoginRequest, Process, Queue, Result, TestEngine, lock, queue};
+use crate::{Call, Failure, Hold, Level, LoginRequest, Process, Queue, Result, TestEngine, queue};
 use handles::Handles;
+use leasehold_core::sync::Unpoisoned;
 use message::{Answer, Event, Message, Response};
 use operations::Client;
 
@@ -52,9 +53,9 @@ impl Session {
     /// never after [`close`](Self::close). It must neither block nor use the session.
     pub fn open(wake: Option<queue::Wake>) -> Result<Self> {
         let (process, events) = (Process::get()?, Arc::new(Queue::new(wake)));
-        lock(&QUEUES).push(Arc::downgrade(&events));
+        QUEUES.lock().unpoisoned().push(Arc::downgrade(&events));
         leasehold::warnings::set_handler(|warning| {
-            if let Some(events) = lock(&QUEUES).iter().find_map(Weak::upgrade) {
+            if let Some(events) = QUEUES.lock().unpoisoned().iter().find_map(Weak::upgrade) {
                 events.push(Event::Log {
                     client: None,
                     level: Level::Warning,
@@ -136,7 +137,7 @@ impl Session {
 
     /// Cancels all calls, releases all holds, and [flushes](Self::flush). Dropping the session does that without waiting.
     pub fn close(&self, timeout: Duration) {
-        lock(&QUEUES).retain(|events| events.as_ptr() != Arc::as_ptr(&self.events));
+        QUEUES.lock().unpoisoned().retain(|events| events.as_ptr() != Arc::as_ptr(&self.events));
         drop(catch_unwind(AssertUnwindSafe(|| {
             self.events.close();
             self.calls.close().for_each(|call| call.cancel());

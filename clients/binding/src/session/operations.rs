@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use leasehold::job::End;
+use leasehold_core::sync::Unpoisoned;
 use serde_json::json;
 
 use super::message::{Answer, Connect, Event, Granted, Held, Message, Release};
@@ -12,7 +13,7 @@ use crate::query::millis;
 use crate::spec::{duration, positive_duration};
 use crate::{
     Acquired, Call, Connection, Failure, Grant, Hold, Kind, Log, Owner, Request, Result, Settings, Spec,
-    TestEngine, check_url, credentials, election, fence, join_url, lock, metrics,
+    TestEngine, check_url, credentials, election, fence, join_url, metrics,
 };
 
 pub(super) struct Client {
@@ -31,8 +32,10 @@ impl Session {
             Message::Connect(connect) => done(self.connect(connect)?),
             Message::Close { client, timeout_ms, when_idle } => {
                 let timeout = duration("the timeout", timeout_ms)?;
-                let connection =
-                    self.clients.remove(client).and_then(|client| lock(&client.connection).take());
+                let connection = self
+                    .clients
+                    .remove(client)
+                    .and_then(|client| client.connection.lock().unpoisoned().take());
                 if when_idle == Some(true) {
                     return self.cleanup(connection.map(|connection| connection.close_when_idle(timeout)));
                 }
@@ -162,7 +165,7 @@ impl Session {
     /// The client's connection. A new one is opened at the first use, and after one has failed.
     fn connection(&self, id: u64) -> Result<Arc<Connection>> {
         let client = self.clients.get(id).ok_or_else(Failure::closed)?;
-        let mut connection = lock(&client.connection);
+        let mut connection = client.connection.lock().unpoisoned();
         if let Some(usable) = connection.as_ref().filter(|connection| connection.is_usable()) {
             return Ok(Arc::clone(usable));
         }
@@ -240,7 +243,7 @@ impl Session {
             }
             Ok(())
         };
-        lock(&entry.watch).get_or_insert_with(|| Call::start(self.process, report, drop));
+        entry.watch.lock().unpoisoned().get_or_insert_with(|| Call::start(self.process, report, drop));
         Ok(())
     }
 

@@ -11,7 +11,7 @@ use std::os::fd::{AsRawFd, FromRawFd, IntoRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::sync::Mutex;
 
-use leasehold_binding::lock;
+use leasehold_binding::Unpoisoned;
 use nix::libc;
 
 /// The lowest descriptor number for tokio's socket pair. It is below 256, which is the default limit on macOS.
@@ -25,7 +25,7 @@ static PAIR: Mutex<Option<Pair>> = Mutex::new(None);
 
 /// Call this attached to the interpreter, before a process starts its runtime.
 pub(crate) fn prepare_signal_pipe() -> Result<()> {
-    match &mut *lock(&PAIR) {
+    match &mut *PAIR.lock().unpoisoned() {
         Some(pair) if pair.iter().all(|(number, known)| inode(*number) == *known) => {}
         Some(pair) => reopen(pair)?,
         none => *none = Some(open()?),

@@ -36,7 +36,7 @@ struct Submitted<'a> {
 impl Limiter {
     /// A limiter for this engine.
     pub fn new(info: &EngineInfo, clock: Arc<dyn Clock>) -> Self {
-        Self { gate: Gate::new(info, clock, Arc::default(), None), dispatcher: Mutex::new(()) }
+        Self { gate: Gate::new(info, clock, Arc::default()), dispatcher: Mutex::new(()) }
     }
 
     /// Counts refreshes or leaves as in flight. They never wait, but they leave less room for joins.

@@ -1,17 +1,17 @@
 //! Shares a [`Scheduler`] between the callers and the task that sends the held-back requests.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Wake;
 
 use super::scheduler::{Ending, Flight, Kind, Scheduler};
 use crate::client::registry::Wakeup;
-use crate::client::rules::Flaw;
 use crate::client::runtime::FreeWorker;
 use crate::clock::{Clock, Moment};
 use crate::engine::{EngineInfo, Standing};
 use crate::error::{Error, Result};
 use crate::ledger::QUEUE_CLAIMS_MAX;
 use crate::name::Name;
+use crate::sync::Unpoisoned;
 
 #[derive(Debug)]
 pub(crate) struct Gate<T> {
@@ -42,19 +42,14 @@ pub(crate) struct PendingCall<'a, T> {
 }
 
 impl<T> Gate<T> {
-    pub(crate) fn new(
-        info: &EngineInfo,
-        clock: Arc<dyn Clock>,
-        wakeup: Arc<Wakeup>,
-        flaw: Option<Flaw>,
-    ) -> Arc<Self> {
-        let scheduler = Mutex::new(Scheduler::new(info, flaw));
+    pub(crate) fn new(info: &EngineInfo, clock: Arc<dyn Clock>, wakeup: Arc<Wakeup>) -> Arc<Self> {
+        let scheduler = Mutex::new(Scheduler::new(info));
         Arc::new(Self { scheduler, is_bypassed: info.window >= QUEUE_CLAIMS_MAX, clock, wakeup })
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Scheduler<T>> {
         // Nothing under this lock can panic between two changes that belong together.
-        self.scheduler.lock().unwrap_or_else(PoisonError::into_inner)
+        self.scheduler.lock().unpoisoned()
     }
 
     pub(crate) const fn begin_call<'a>(&'a self, name: &'a Name, began: Moment) -> PendingCall<'a, T> {

@@ -6,7 +6,7 @@
 //! The window does no I/O, reads no clock and knows no engine.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use crate::clock::Moment;
 use crate::error::Error;
 use crate::ledger::QUEUE_CLAIMS_MAX;
 use crate::name::Name;
+use crate::sync::Unpoisoned;
 
 /// The time between two sweeps, which remove futures that are no longer polled. A caller that is not polled between two sweeps
 /// loses its slot, or is skipped in the backlog. A caller that is being polled keeps its position, because it reports to the
@@ -153,8 +154,7 @@ impl Window {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Poisoning is harmless: no code under this mutex can panic partway through an update.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unpoisoned()
     }
 
     /// Changes a lock's entry if it exists, and then admits the next caller if there is room.

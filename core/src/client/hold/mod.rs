@@ -9,7 +9,7 @@ mod state;
 mod tests;
 
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -23,6 +23,7 @@ use crate::client::rules::{Rules, drift};
 use crate::clock::Moment;
 use crate::engine::Standing;
 use crate::error::{Error, ErrorKind, Outcome, Result};
+use crate::sync::Unpoisoned;
 use crate::token::Token;
 pub(crate) use state::{End, Phase, RefreshResult, Reported, State};
 
@@ -111,8 +112,7 @@ impl Hold {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
-        // Poisoning is harmless: state changes are plain assignments, which a panic cannot leave half done.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unpoisoned()
     }
 
     /// When the driver must next call [`due`](Self::due).

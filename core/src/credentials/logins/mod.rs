@@ -23,13 +23,14 @@ mod tests;
 
 use std::fmt;
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use crate::clock::{Env, Moment};
 use crate::credentials::callback::{Callback, RETRY_PAUSE};
 use crate::credentials::{Credentials, Login};
 use crate::error::{ErrorKind, Result};
+use crate::sync::Unpoisoned;
 use crate::url::EngineUrl;
 
 /// How often requests read the files again.
@@ -159,7 +160,7 @@ impl Logins {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock().unpoisoned()
     }
 
     /// The state with the callback's latest result, and with the files as they were at most `max_age` ago.

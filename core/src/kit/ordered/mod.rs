@@ -36,7 +36,7 @@ mod tests;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures_util::stream;
 use tokio::runtime::Handle;
@@ -53,6 +53,7 @@ use crate::error::{Error, Result};
 use crate::examine::Finding;
 use crate::job::JobStore;
 use crate::name::Name;
+use crate::sync::Unpoisoned;
 use crate::util::Work;
 use crate::util::releases::Releases;
 
@@ -152,8 +153,7 @@ impl<S: Store> Ordered<S> {
 
 impl<S: Store> Inner<S> {
     fn table(&self) -> MutexGuard<'_, table::Table> {
-        // Poisoning is harmless: no code under this mutex can panic partway through an update.
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock().unpoisoned()
     }
 
     /// Makes the maintenance task run at this time, or earlier.

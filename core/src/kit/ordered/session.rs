@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use crate::clock::{Env, Moment};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kit::hedge::Hedge;
 use crate::kit::ordered::store::{SessionId, Store};
+use crate::sync::Unpoisoned;
 
 /// A refresh needs no heartbeat if the last one is more recent than `ttl / FRESH_DIVISOR`. The heartbeat's age is deducted
 /// from the lease, so relying on an older heartbeat would leave a holder less time to retry its next renewal.
@@ -63,7 +64,7 @@ impl Session {
     }
 
     fn heartbeat(&self) -> MutexGuard<'_, Heartbeat> {
-        self.heartbeat.lock().unwrap_or_else(PoisonError::into_inner)
+        self.heartbeat.lock().unpoisoned()
     }
 
     /// Whether the last confirmed heartbeat is younger than the session's timeout divided by `divisor`.
@@ -121,7 +122,7 @@ pub(super) struct Usable {
 impl Pool {
     pub(super) fn lock(&self) -> MutexGuard<'_, BTreeMap<Duration, Arc<Session>>> {
         // A panic cannot leave the map half updated.
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock().unpoisoned()
     }
 
     fn find(&self, ttl: Duration) -> Option<Arc<Session>> {

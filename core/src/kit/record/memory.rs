@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use super::{Read, Record, Store, Versioned, Write, Written};
 use crate::engine::Swap;
 use crate::kit::retry::Attempts;
+use crate::sync::Unpoisoned;
 use crate::{Claim, Error, ErrorKind, Meta, Name, Query, Result, Rng, Token};
 
 /// How many bytes of owners and payloads a record has room for.
@@ -79,7 +80,7 @@ impl<N: Network> MemoryStore<N> {
     ) -> Result<T> {
         for _ in 0..self.attempts_max {
             let (table, request) = (self.table.clone(), request.clone());
-            let deliver = move || request(&mut table.0.lock().unwrap_or_else(PoisonError::into_inner));
+            let deliver = move || request(&mut table.0.lock().unpoisoned());
             // The attempt is never marked as settled, because the network may have delivered the request more than once.
             attempts.start();
             if let Some(reply) = self.network.send(deliver).await {

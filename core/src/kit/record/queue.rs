@@ -1,6 +1,6 @@
 //! One lock: its cached record, and the conditional writes that change it.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use hashbrown::HashMap;
 use tokio::sync::oneshot;
@@ -16,6 +16,7 @@ use super::{Read, Record, Store, StoredClaim, Versioned, Write, Written};
 use crate::claim::WAITING_TTL_MAX;
 use crate::engine::{Left, QueueView};
 use crate::kit::retry::{Attempts, jitter};
+use crate::sync::Unpoisoned;
 use crate::{Claim, Error, ErrorKind, Hint, Moment, Name, Outcome, Result, Standing, Token};
 
 /// After this many transient errors from the server, a join or a renewal fails. The client retries these itself, and needs
@@ -84,8 +85,7 @@ impl<S: Store> LockQueue<S> {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Poisoning is harmless: no code under this mutex can panic partway through an update.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unpoisoned()
     }
 
     /// Whether this client is timing the expiry of any claim. If this queue were dropped, that timing would have to start

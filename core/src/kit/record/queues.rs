@@ -1,11 +1,12 @@
 //! The registry of the locks that this client uses, by name.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use hashbrown::HashMap;
 
 use super::Store;
 use super::queue::LockQueue;
+use crate::sync::Unpoisoned;
 use crate::{Moment, Name};
 
 /// Unused queues are not removed while there are fewer queues than this.
@@ -28,7 +29,7 @@ impl<S: Store> LockQueues<S> {
 
     /// The queue of a lock, which is created if necessary.
     pub(super) fn of(&self, name: &Name, now: Moment) -> Arc<LockQueue<S>> {
-        let mut registry = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut registry = self.0.lock().unpoisoned();
         if let Some(queue) = registry.by_name.get(name.as_str()) {
             return queue.clone();
         }

@@ -1,7 +1,7 @@
 //! Follows a record through the store's watch, with one stream for all of a client's waiters on the lock.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -14,6 +14,7 @@ use super::{Store, Versioned};
 use crate::kit::Work;
 use crate::kit::backoff::Backoff;
 use crate::kit::retry::jitter;
+use crate::sync::Unpoisoned;
 
 /// The longest pause before a watch is opened again. Waiters poll during it.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
@@ -56,7 +57,7 @@ pub(super) fn subscribe<S: Store>(
     queue: &Arc<LockQueue<S>>,
     spawn: impl Fn(Work<()>),
 ) -> Option<Subscription> {
-    let mut current = queue.watch.subscription.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut current = queue.watch.subscription.lock().unpoisoned();
     if let Some(subscription) = current.upgrade() {
         return Some(subscription);
     }

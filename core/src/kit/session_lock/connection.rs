@@ -1,10 +1,11 @@
 //! A session that connects on demand and reconnects after it is lost.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use super::{CLOSE_UNUSED_AFTER, Server, Session, Sessions};
+use crate::sync::Unpoisoned;
 use crate::{Error, ErrorKind, Moment, Outcome, Result};
 
 /// After a failure to connect, requests get the same error for this long.
@@ -31,8 +32,7 @@ impl<L> Default for LazyConnection<L> {
 
 impl<L: Session> LazyConnection<L> {
     fn current(&self) -> MutexGuard<'_, Option<Arc<L>>> {
-        // Poisoning is harmless: every update is a single assignment.
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock().unpoisoned()
     }
 
     /// The current session, unless it has ended.

@@ -37,7 +37,7 @@ mod wait;
 use std::fmt;
 use std::hash::Hash;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use futures_util::stream;
@@ -50,6 +50,7 @@ use crate::clock::InTime;
 use crate::engine::{Alarms, Batch, Hints, QueueView, Reply, Standing};
 use crate::kit::detach::detach_on_drop;
 use crate::kit::inbox::Inbox;
+use crate::sync::Unpoisoned;
 use crate::util::releases::Releases;
 use crate::{Claim, Env, Error, Moment, Name, Result, Token};
 
@@ -388,7 +389,7 @@ impl<S: Server> Sessions<S> {
 
     /// All open sessions.
     pub fn all(&self) -> Vec<Arc<S::Session>> {
-        let opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
+        let opened = self.opened.lock().unpoisoned();
         opened.iter().filter_map(Weak::upgrade).filter(|session| !session.is_over()).collect()
     }
 
@@ -453,7 +454,7 @@ impl<S: Server> Sessions<S> {
 
     async fn open(self: &Arc<Self>) -> Result<Arc<S::Session>> {
         let session = self.server.open(&Arc::downgrade(self)).await?;
-        let mut opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut opened = self.opened.lock().unpoisoned();
         opened.retain(|session| session.strong_count() > 0);
         opened.push(Arc::downgrade(&session));
         // Dropping the driver closes only the sessions in `opened`. If that happened while this session was connecting,
@@ -465,8 +466,7 @@ impl<S: Server> Sessions<S> {
     }
 
     fn table(&self) -> MutexGuard<'_, LockTable<S::Key, S::Session>> {
-        // Poisoning is harmless: no code under this mutex can panic partway through an update.
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock().unpoisoned()
     }
 
     fn now(&self) -> Moment {

@@ -2,13 +2,14 @@
 //! hold no lock while it waits. A lock that it acquires stays on that session until it is released.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::lock_table::{Command, HeldLock, PendingWait};
 use super::{CLOSE_UNUSED_AFTER, Server, Session, Sessions, Waited};
+use crate::sync::Unpoisoned;
 use crate::{Moment, Result, Token};
 
 /// The interval at which a waiter polls if no waiting session is available.
@@ -30,13 +31,13 @@ impl<L: Session> Pool<L> {
 
     /// Stores a session that holds no lock, for reuse before `until`.
     fn put(&self, session: Arc<L>, permit: OwnedSemaphorePermit, until: Moment) {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner).push((session, until));
+        self.idle.lock().unpoisoned().push((session, until));
         drop(permit);
     }
 
     /// Closes the sessions that have been unused for too long. Returns when the next one is due.
     pub(super) fn close_idle(&self, now: Moment) -> Moment {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock().unpoisoned();
         let over: Vec<_> = idle.extract_if(.., |(_, until)| *until <= now).collect();
         let next = idle.iter().map(|(_, until)| *until).min().unwrap_or(Moment::NEVER);
         drop(idle);
@@ -49,7 +50,7 @@ impl<L: Session> Pool<L> {
     /// Takes an unused session. It skips those past the server's idle timeout, because some drivers do not notice that
     /// an idle connection was closed.
     fn take(&self, now: Moment) -> Option<Arc<L>> {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock().unpoisoned();
         std::iter::from_fn(|| idle.pop())
             .map(|(session, _)| session)
             .find(|session| !session.left(now).is_zero())

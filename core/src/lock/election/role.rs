@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::pin::Pin;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use super::Leader;
 use crate::error::{Error, Result};
 use crate::lock::Lease;
+use crate::sync::Unpoisoned;
 use crate::token::Token;
 use crate::util::outage::Cause;
 
@@ -156,8 +157,7 @@ impl Stream for Roles {
     type Item = Result<Role>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let status =
-            ready!(self.statuses.get_mut().unwrap_or_else(PoisonError::into_inner).poll_next_unpin(cx));
+        let status = ready!(self.statuses.get_mut().unpoisoned().poll_next_unpin(cx));
         Poll::Ready(status.map(|status| {
             let Status { role, outage } = status?;
             self.outage = outage;

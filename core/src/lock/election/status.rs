@@ -1,7 +1,7 @@
 //! Publishes a campaign's role, together with any outage that prevents updates to it. Also logs the campaign's outages and
 //! its end.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -12,6 +12,7 @@ use crate::client::Client;
 use crate::clock::Moment;
 use crate::error::{Error, ErrorKind, Result};
 use crate::name::Name;
+use crate::sync::Unpoisoned;
 use crate::util::outage::OutageLog;
 
 /// An engine that keeps failing and recovering causes at most this many warnings in each period.
@@ -52,7 +53,7 @@ impl Publisher {
 
     /// The failures that the next role is published with.
     pub(super) fn failures(&self) -> MutexGuard<'_, Failures> {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
+        self.failures.lock().unpoisoned()
     }
 
     /// Publishes `role` with the leader that was seen last.
@@ -78,8 +79,7 @@ impl Publisher {
     /// The warning to log if an outage has begun, changed or ended. A change that exceeds the rate limit is reported after a
     /// later poll, if it still applies then.
     fn warning(&self, outage: Option<&Error>) -> Option<String> {
-        let (mut log, now) =
-            (self.log.lock().unwrap_or_else(PoisonError::into_inner), self.client.clock().now());
+        let (mut log, now) = (self.log.lock().unpoisoned(), self.client.clock().now());
         if now >= log.period_end {
             (log.period_end, log.warnings) = (now + WARNINGS_PERIOD, 0);
         }

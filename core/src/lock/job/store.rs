@@ -1,7 +1,7 @@
 //! The engine's side of jobs: a text for each name, changed by compare-and-set.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 
 use futures_util::future::{BoxFuture, ready};
 
@@ -9,6 +9,7 @@ use crate::engine::{EngineInfo, ListingHandle, Query};
 use crate::error::{Error, ErrorKind, Result};
 use crate::listing::kept::kept;
 use crate::name::Name;
+use crate::sync::Unpoisoned;
 
 /// The longest job record, in bytes of UTF-8.
 pub const RECORD_BYTES_MAX: usize = 48 * 1024;
@@ -116,7 +117,7 @@ pub struct MemoryJobs(Mutex<BTreeMap<Name, String>>);
 
 impl MemoryJobs {
     fn records(&self) -> MutexGuard<'_, BTreeMap<Name, String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unpoisoned()
     }
 }
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use leasehold::claim::{Claim, ClaimId, Leave, Meta};
 use leasehold::clock::BootClock;
-use leasehold::engine::Query;
 use leasehold::job::Records;
 use leasehold::{Clock, Name, Result};
+use leasehold_core::claim::{Claim, ClaimId, Leave, Meta};
+use leasehold_core::engine::Query;
 
 use super::{Fault, Inner};
 

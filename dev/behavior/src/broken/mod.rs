@@ -12,15 +12,16 @@ pub(crate) mod tries;
 use std::collections::HashMap;
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use leasehold::claim::{Claim, ClaimId, ClaimRef, Leave, Manner, Refresh};
-use leasehold::engine::Swap;
-use leasehold::engine::{Batch, Engine, Hints, Left, Page, Query, Refusal, Reply, Standing};
 use leasehold::job::{Call, JobStore, Records};
 use leasehold::{Env, Name, Result};
+use leasehold_core::claim::{Claim, ClaimId, ClaimRef, Leave, Manner, Refresh};
+use leasehold_core::engine::Swap;
+use leasehold_core::engine::{Batch, Engine, Hints, Left, Page, Query, Refusal, Reply, Standing};
 use leasehold_core::kit::wrapper::Wrapper;
+use leasehold_core::sync::Unpoisoned;
 
 const BUSY: Standing = Standing::Refused(Refusal::Busy);
 
@@ -248,7 +249,7 @@ impl<T> Default for Memo<T> {
 
 impl<T: Clone> Memo<T> {
     fn lock(&self) -> MutexGuard<'_, HashMap<ClaimId, T>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unpoisoned()
     }
 
     pub(crate) fn put(&self, id: ClaimId, value: T) -> Option<T> {

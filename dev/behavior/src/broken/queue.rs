@@ -1,9 +1,9 @@
 //! Faults of the queue: wrong positions, wrong replies and wrong hints.
 
 use futures_util::{StreamExt, stream};
-use leasehold::claim::{Claim, ClaimId, ClaimRef, Leave, Manner, Refresh};
-use leasehold::engine::{Batch, Hint, Hints, Left, Standing};
 use leasehold::{Error, ErrorKind, Page, Query, Result, Token};
+use leasehold_core::claim::{Claim, ClaimId, ClaimRef, Leave, Manner, Refresh};
+use leasehold_core::engine::{Batch, Hint, Hints, Left, Standing};
 
 use super::{Fault, Inner, Memo, only};
 

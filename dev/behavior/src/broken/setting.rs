@@ -1,7 +1,7 @@
 //! Faults of the setting.
 
 use leasehold::Result;
-use leasehold::engine::Swap;
+use leasehold_core::engine::Swap;
 
 use super::{Fault, Inner};
 

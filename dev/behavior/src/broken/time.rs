@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold::claim::{Claim, Leave, Manner, Refresh, WAITING_TTL_MAX};
 use leasehold::clock::BootClock;
-use leasehold::engine::Standing;
 use leasehold::{Clock, Engine, Env, Query, Result};
+use leasehold_core::claim::{Claim, Leave, Manner, Refresh, WAITING_TTL_MAX};
+use leasehold_core::engine::Standing;
 
 use super::{Fault, Inner, Memo, broken};
 

@@ -1,11 +1,12 @@
 //! Faults of tokens: numbers that do not rise when they should.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
-use leasehold::claim::{Claim, ClaimId, Leave, Refresh};
-use leasehold::engine::Standing;
 use leasehold::{Engine, Env, Name, Result, Token};
+use leasehold_core::claim::{Claim, ClaimId, Leave, Refresh};
+use leasehold_core::engine::Standing;
+use leasehold_core::sync::Unpoisoned;
 
 use super::{Fault, Inner, Memo, broken};
 
@@ -54,7 +55,7 @@ pub(crate) struct TokenAnew(Mutex<u64>);
 
 impl Mints for TokenAnew {
     fn mint(&self, _name: &Name, _id: ClaimId, token: Token) -> u64 {
-        let mut asked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut asked = self.0.lock().unpoisoned();
         *asked += 1;
         token.get() + *asked
     }
@@ -76,7 +77,7 @@ pub(crate) struct TokensRepeat(Mutex<HashMap<Name, u64>>);
 
 impl Mints for TokensRepeat {
     fn mint(&self, name: &Name, _id: ClaimId, token: Token) -> u64 {
-        let mut first = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut first = self.0.lock().unpoisoned();
         *first.entry(name.clone()).or_insert(token.get())
     }
 }
@@ -93,7 +94,7 @@ struct Graves {
 
 impl Mints for TokenOfTheDead {
     fn mint(&self, name: &Name, id: ClaimId, token: Token) -> u64 {
-        let mut graves = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut graves = self.0.lock().unpoisoned();
         let token = match graves.last.get(name) {
             Some((last, token)) if *last == id || !graves.left.contains(last) => *token,
             _ => token.get(),
@@ -103,7 +104,7 @@ impl Mints for TokenOfTheDead {
     }
 
     fn left(&self, id: ClaimId) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).left.insert(id);
+        self.0.lock().unpoisoned().left.insert(id);
     }
 }
 
@@ -201,7 +202,7 @@ impl Fault for RaisesForTheDead {
             let stand_in = Claim { id: ClaimId(!id.0), raise, ..known };
             let key = stand_in.key();
             to.join(stand_in).await?;
-            to.leave(Leave { claim: key, manner: leasehold::claim::Manner::Release }).await?;
+            to.leave(Leave { claim: key, manner: leasehold_core::claim::Manner::Release }).await?;
         }
         Ok(standing)
     }

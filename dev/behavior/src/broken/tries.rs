@@ -2,9 +2,9 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use leasehold::claim::{Claim, ClaimRef, Leave, Manner};
-use leasehold::engine::Standing;
 use leasehold::{Query, Result};
+use leasehold_core::claim::{Claim, ClaimRef, Leave, Manner};
+use leasehold_core::engine::Standing;
 
 use super::{BUSY, Fault, Inner, Memo};
 

@@ -1,8 +1,8 @@
 //! Rule 2 of the engine contract, third clause, and the trait's documentation of batches: results are per claim, in the
 //! order of the items.
 
-use leasehold::claim::Claim;
-use leasehold::engine::{Refusal, Standing};
+use leasehold_core::claim::Claim;
+use leasehold_core::engine::{Refusal, Standing};
 
 use crate::broken::{queue, with};
 use crate::probe::LONG;

@@ -4,9 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold::claim::WAITING_TTL_MAX;
-use leasehold::engine::Standing;
-use leasehold::{Claim, Env};
+use leasehold::Env;
+use leasehold_core::Claim;
+use leasehold_core::claim::WAITING_TTL_MAX;
+use leasehold_core::engine::Standing;
 use leasehold_testkit::time::SkewedClock;
 
 use crate::broken::{time, with};

@@ -1,7 +1,7 @@
 //! Rule 5 of the engine contract: hints, and what they guarantee.
 
 use futures_util::StreamExt;
-use leasehold::engine::{Hint, Standing};
+use leasehold_core::engine::{Hint, Standing};
 
 use crate::broken::{queue, with};
 use crate::probe::LONG;

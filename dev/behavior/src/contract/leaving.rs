@@ -1,6 +1,6 @@
 //! Rule 3 of the engine contract: `leave` works whatever the client knows about the claim.
 
-use leasehold::claim::Manner;
+use leasehold_core::claim::Manner;
 
 use crate::broken::{broken, queue, time, with};
 use crate::probe::{LONG, NEXT_IS_HELD};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use leasehold::claim::{Claim, Manner};
-use leasehold::engine::Left;
+use leasehold_core::claim::{Claim, Manner};
+use leasehold_core::engine::Left;
 
 use crate::broken::{queue, with};
 use crate::probe::{LONG, Probe};

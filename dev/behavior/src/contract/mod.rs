@@ -1,4 +1,4 @@
-//! A test for every rule and clause of the contract (the module docs of `leasehold::engine`). The tests call the trait
+//! A test for every rule and clause of the contract (the module docs of `leasehold_core::engine`). The tests call the trait
 //! directly, and each lists the broken engines that it must catch.
 
 mod batches;

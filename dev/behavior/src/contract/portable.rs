@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use leasehold::Claim;
+use leasehold_core::Claim;
 
 use crate::broken::{broken, queue, tokens, with};
 use crate::probe::{LONG, Probe};

@@ -1,7 +1,8 @@
 //! Rule 9 of the engine contract: a proposed token is accepted if and only if it is above all earlier tokens.
 
-use leasehold::engine::Standing;
-use leasehold::{Claim, Token};
+use leasehold::Token;
+use leasehold_core::Claim;
+use leasehold_core::engine::Standing;
 
 use crate::broken::{tokens, with};
 use crate::probe::{LONG, Probe};

@@ -1,8 +1,8 @@
 //! Rules 1, 2 and 8 of the engine contract: repeated joins, refreshes, the finality of `Gone`, and claims of one client.
 
 use futures_util::future::try_join;
-use leasehold::claim::{Claim, Manner};
-use leasehold::engine::Standing;
+use leasehold_core::claim::{Claim, Manner};
+use leasehold_core::engine::Standing;
 
 use crate::broken::{queue, time, tokens, with};
 use crate::probe::{LONG, Probe, Told};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use futures_util::future::try_join;
-use leasehold::engine::{SETTING_BYTES_MAX, Swap};
 use leasehold::{Engine, ErrorKind};
+use leasehold_core::engine::{SETTING_BYTES_MAX, Swap};
 use tokio::sync::Mutex;
 
 use crate::broken::{setting, with};

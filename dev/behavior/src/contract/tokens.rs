@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use leasehold::claim::Manner;
 use leasehold::{Env, Token};
+use leasehold_core::claim::Manner;
 use leasehold_testkit::time::SkewedClock;
 
 use crate::broken::{tokens, with};

@@ -1,8 +1,8 @@
 //! Rule 10 of the engine contract: after a try, the claim is held or does not exist.
 
 use futures_util::future::try_join_all;
-use leasehold::claim::Claim;
-use leasehold::engine::Standing;
+use leasehold_core::claim::Claim;
+use leasehold_core::engine::Standing;
 
 use crate::broken::{tries, with};
 use crate::probe::{LONG, Probe};

@@ -15,7 +15,8 @@ mod table;
 use std::slice;
 use std::time::Duration;
 
-use leasehold::{Claim, Error, Outcome, Result, Standing};
+use leasehold::{Error, Outcome, Result};
+use leasehold_core::{Claim, Standing};
 
 use crate::probe::Probe;
 use crate::test::Test;

@@ -1,6 +1,7 @@
 //! Names without the test's prefix, which would hide what is special about `..` or `%session`.
 
-use leasehold::{Claim, Name, Query, Standing};
+use leasehold::{Name, Query};
+use leasehold_core::{Claim, Standing};
 use leasehold_testkit::names;
 
 use crate::probe::LONG;

@@ -1,6 +1,6 @@
 //! A SQL server restarts, stalls or loses its tables, or its clock steps.
 
-use leasehold::{Refresh, Standing};
+use leasehold_core::{Refresh, Standing};
 
 use super::{SECOND, TABLES, TTL, timed_out};
 use crate::servers::database::{Database, Own};

@@ -1,6 +1,6 @@
 //! A claim that has left its queue, and that a late copy of its `join` has queued again.
 
-use leasehold::claim::Manner;
+use leasehold_core::claim::Manner;
 
 use super::TTL;
 use crate::setup::Setup;

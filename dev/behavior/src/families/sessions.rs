@@ -1,7 +1,8 @@
 //! Locks that belong to a SQL session: PostgreSQL's advisory locks and MySQL's `GET_LOCK`.
 
 use futures_util::future::try_join_all;
-use leasehold::{IfFree, Leave, Manner, Standing};
+use leasehold::{IfFree, Manner};
+use leasehold_core::{Leave, Standing};
 use tokio::task::JoinSet;
 
 use super::{SECOND, SESSION_LOCKS, TTL, join_once, timed_out};

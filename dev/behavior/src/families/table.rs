@@ -1,8 +1,9 @@
 //! Queues in SQL tables: polling, retries, batches and many waiters.
 
 use futures_util::future::try_join_all;
-use leasehold::engine::Refusal;
-use leasehold::{Guard, Leave, Manner, Mutex, Standing, Wakeups};
+use leasehold::{Guard, Manner, Mutex, Wakeups};
+use leasehold_core::engine::Refusal;
+use leasehold_core::{Leave, Standing};
 
 use super::{TABLES, TTL, join_once};
 use crate::probe::LONG;

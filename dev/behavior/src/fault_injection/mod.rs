@@ -10,8 +10,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold::engine::Query;
 use leasehold::{Client, Engine, EngineInfo, Env};
+use leasehold_core::engine::Query;
 use tokio::sync::watch;
 
 use crate::servers::ensemble::Kind;

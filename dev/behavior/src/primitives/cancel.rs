@@ -4,9 +4,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use leasehold::claim::{Claim, Leave, Refresh};
-use leasehold::engine::Standing;
 use leasehold::{Client, Env, IfFree, Mutex, Result};
+use leasehold_core::claim::{Claim, Leave, Refresh};
+use leasehold_core::engine::Standing;
 
 use crate::broken::{Fault, Inner, broken, queue};
 use crate::setup::Setup;

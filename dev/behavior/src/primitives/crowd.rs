@@ -3,12 +3,13 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use futures_util::future::try_join_all;
-use leasehold::claim::{Claim, ClaimId, Leave, Refresh};
-use leasehold::engine::{Query, Standing};
 use leasehold::{Client, Name, Result};
+use leasehold_core::claim::{Claim, ClaimId, Leave, Refresh};
+use leasehold_core::engine::{Query, Standing};
+use leasehold_core::sync::Unpoisoned;
 
 use crate::broken::{Fault, Inner, broken};
 use crate::seen::Seen;
@@ -36,11 +37,11 @@ struct Counts {
 
 impl Counts {
     fn note(&self, id: ClaimId) {
-        self.claims.lock().unwrap_or_else(PoisonError::into_inner).insert(id);
+        self.claims.lock().unpoisoned().insert(id);
     }
 
     fn claims(&self) -> usize {
-        self.claims.lock().unwrap_or_else(PoisonError::into_inner).len()
+        self.claims.lock().unpoisoned().len()
     }
 }
 

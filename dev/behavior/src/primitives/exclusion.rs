@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use leasehold::engine::Wakeups;
+use leasehold_core::engine::Wakeups;
 use leasehold_testkit::Worker;
 use tokio::sync::Barrier;
 

@@ -1,8 +1,9 @@
 //! First come, first served.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use futures_util::future::try_join_all;
+use leasehold_core::sync::Unpoisoned;
 
 use crate::broken::{queue, with};
 use crate::setup::Setup;
@@ -30,7 +31,7 @@ async fn waiters_get_it_in_the_order_in_which_they_came(setup: Setup) -> Verdict
         let (lock, order) = (client.mutex(&name)?, Arc::clone(&order));
         waiters.push(tokio::spawn(async move {
             let guard = lock.lock().await?;
-            order.lock().unwrap_or_else(PoisonError::into_inner).push((at, guard.token()));
+            order.lock().unpoisoned().push((at, guard.token()));
             drop(guard.release().await);
             Ok::<_, Failure>(())
         }));
@@ -40,7 +41,7 @@ async fn waiters_get_it_in_the_order_in_which_they_came(setup: Setup) -> Verdict
     for waiter in setup.within("all get it", try_join_all(waiters)).await?? {
         waiter?;
     }
-    let order = order.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let order = order.lock().unpoisoned().clone();
     ensure!(order.is_sorted(), "they came as 0, 1, 2 ... and got it as {order:?}");
     setup.emptied(&one).await
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use leasehold::engine::ClockKind;
 use leasehold::{Mode, Moment, Token};
+use leasehold_core::engine::ClockKind;
 use leasehold_fence::Marks;
 use leasehold_testkit::Worker;
 

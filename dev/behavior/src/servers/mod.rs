@@ -12,7 +12,7 @@ mod unreplicated;
 
 use std::io;
 use std::process::Command;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use leasehold_testkit::consul::{self, Consul};
 use leasehold_testkit::dynamodb::DynamoDb;
@@ -26,6 +26,7 @@ use leasehold_testkit::zookeeper::{Ensemble, ZooKeeper};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::stack::Stack;
+use leasehold_core::sync::Unpoisoned;
 use nemesis::{FaultInjector, Plan};
 pub(crate) use running::Servers;
 use running::{GetLocks, Sessions};
@@ -236,7 +237,7 @@ pub(crate) fn shared(stack: &Stack) -> io::Result<Option<Arc<dyn Servers>>> {
         }
         None => return Ok(None),
     };
-    let mut running = startable.running.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut running = startable.running.lock().unpoisoned();
     if let Some(servers) = running.as_ref().and_then(Weak::upgrade) {
         return Ok(Some(servers));
     }

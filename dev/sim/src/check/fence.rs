@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use leasehold_core::Token;
+use leasehold_core::sync::Unpoisoned;
 
 use super::{Rule, Violation};
-use crate::executor::{True, lock};
+use crate::executor::True;
 
 /// What the storage knows of a resource.
 #[derive(Debug, Default)]
@@ -29,7 +30,7 @@ pub struct Storage {
 impl Storage {
     /// A holder raises the fence and reads; `None` if it is refused.
     pub fn enter(&self, resource: usize, token: Token, exclusive: bool) -> Option<u64> {
-        let mut registers = lock(&self.registers);
+        let mut registers = self.registers.lock().unpoisoned();
         let register = registers.entry(resource).or_default();
         let least = if exclusive { register.exclusive.max(register.shared) } else { register.exclusive };
         if token.get() < least {
@@ -45,7 +46,7 @@ impl Storage {
         if self.enter(resource, token, true).is_none() {
             return Ok(false);
         }
-        let mut registers = lock(&self.registers);
+        let mut registers = self.registers.lock().unpoisoned();
         let register = registers.entry(resource).or_default();
         if register.version != read {
             let what = format!(

@@ -12,7 +12,9 @@ pub mod tokens;
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
-use crate::executor::{True, lock};
+use leasehold_core::sync::Unpoisoned;
+
+use crate::executor::True;
 
 /// A rule.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, PartialOrd, Ord)]
@@ -95,11 +97,11 @@ pub struct Verdict(Arc<Mutex<Option<Violation>>>);
 impl Verdict {
     /// Takes note of a violation, if it is the first.
     pub fn violated(&self, violation: Violation) {
-        lock(&self.0).get_or_insert(violation);
+        self.0.lock().unpoisoned().get_or_insert(violation);
     }
 
     /// The violation, if there was one.
     pub fn get(&self) -> Option<Violation> {
-        lock(&self.0).clone()
+        self.0.lock().unpoisoned().clone()
     }
 }

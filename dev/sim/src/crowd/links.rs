@@ -4,12 +4,11 @@
 
 use std::time::Duration;
 
-use leasehold_core::client::rules::Flaw;
 use leasehold_core::{Client, IfFree};
 
 use super::overload::hold_all;
 use super::server::{Cost, Lag};
-use super::stage::Stage;
+use super::stage::{NO_BUDGET, Stage};
 use super::tests::{Results, SECOND, calls};
 use crate::dice::Dice;
 use crate::sample::sample;
@@ -91,9 +90,9 @@ pub(super) fn summary(results: &Results<Option<Duration>>) -> (f64, Duration) {
 fn sweep(courses: &[&[Link]], rates: &[u64], span: Duration) {
     let mut failed = Vec::new();
     for (&links, &rate) in sample(courses, 2).flat_map(|links| rates.iter().map(move |rate| (links, rate))) {
-        let [(share, wait), (_, best_wait)] = [None, Some(Flaw::NoBudget)].map(|flaw| {
+        let [(share, wait), (_, best_wait)] = [0, NO_BUDGET].map(|min_in_flight| {
             let mut stage = Stage::new(0, IDLE, 16);
-            stage.flaw = flaw;
+            stage.server.set_min_in_flight(min_in_flight);
             let results =
                 arrive(&stage, &stage.client(), rate, SECOND, SECOND + span * (links.len() as u32 - 1));
             links[0].run_for(&stage, SECOND);

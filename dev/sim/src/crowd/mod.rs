@@ -30,7 +30,8 @@ use leasehold_core::{Client, Guard, IfFree, Name, Result};
 
 use crate::check::{Rule, Violation};
 use crate::dice::Dice;
-use crate::executor::{Executor, lock, nanos};
+use crate::executor::{Executor, nanos};
+use leasehold_core::sync::Unpoisoned;
 use server::Cost;
 use stage::Stage;
 
@@ -99,9 +100,9 @@ pub fn run(seed: u64, window: usize) -> Result<Report, Violation> {
     let shop = Shop { executor: stage.executor.clone(), tally: Arc::default() };
     let clients: Vec<Client> = (0..clients).map(|_| stage.client()).collect();
     let rate = |span: Duration| {
-        let grants = lock(&shop.tally).grants;
+        let grants = shop.tally.lock().unpoisoned().grants;
         stage.run_for(span);
-        let tally = lock(&shop.tally);
+        let tally = shop.tally.lock().unpoisoned();
         tally.violation.clone().map_or(Ok((tally.grants - grants) as f64 / span.as_secs_f64()), Err)
     };
 
@@ -136,7 +137,7 @@ pub fn run(seed: u64, window: usize) -> Result<Report, Violation> {
         shop.open(&stage, &clients, tasks);
     }
     let limit = stage.executor.now() + nanos(4 * TTL_DEFAULT);
-    while lock(&shop.tally).flooding {
+    while shop.tally.lock().unpoisoned().flooding {
         require(stage.executor.now() < limit, || "the flood has not been served in two minutes".into())?;
         rate(SPAN)?;
     }
@@ -158,7 +159,11 @@ fn require(met: bool, otherwise: impl FnOnce() -> String) -> Result<(), Violatio
 
 impl Shop {
     fn violated(&self, rule: Rule, what: String) {
-        lock(&self.tally).violation.get_or_insert(Violation::at(self.executor.now(), rule, what));
+        self.tally.lock().unpoisoned().violation.get_or_insert(Violation::at(
+            self.executor.now(),
+            rule,
+            what,
+        ));
     }
 
     async fn expect_no_error(&self, work: impl Future<Output = Result<()>>) {
@@ -169,38 +174,38 @@ impl Shop {
 
     /// Starts the crowd.
     fn open(&self, stage: &Stage, clients: &[Client], tasks: usize) {
-        let mut tally = lock(&self.tally);
+        let mut tally = self.tally.lock().unpoisoned();
         (tally.closing, tally.running) = (false, tasks);
         for client in clients.iter().cycle().take(tasks) {
             let (shop, client) = (self.clone(), client.clone());
             stage.spawn(async move {
                 let turns = async {
-                    while !lock(&shop.tally).closing {
+                    while !shop.tally.lock().unpoisoned().closing {
                         shop.take_turn(client.mutex(ITEM)?.lock().await?).await;
                     }
                     Ok(())
                 };
                 shop.expect_no_error(turns).await;
-                lock(&shop.tally).running -= 1;
+                shop.tally.lock().unpoisoned().running -= 1;
             });
         }
     }
 
     /// Runs until every task of the crowd has had its last turn.
     fn close(&self, stage: &Stage) -> Result<(), Violation> {
-        lock(&self.tally).closing = true;
+        self.tally.lock().unpoisoned().closing = true;
         stage.run_for(2 * TTL_DEFAULT);
-        let tally = lock(&self.tally);
+        let tally = self.tally.lock().unpoisoned();
         tally.violation.clone().map_or(Ok(()), Err)?;
         require(tally.running == 0, || format!("{} tasks were never served", tally.running))
     }
 
     async fn take_turn(&self, _guard: Guard) {
-        if std::mem::replace(&mut lock(&self.tally).inside, true) {
+        if std::mem::replace(&mut self.tally.lock().unpoisoned().inside, true) {
             self.violated(Rule::Exclusion, "two tasks hold the lock".into());
         }
         self.executor.sleep(Duration::from_millis(1)).await;
-        let mut tally = lock(&self.tally);
+        let mut tally = self.tally.lock().unpoisoned();
         (tally.inside, tally.grants) = (false, tally.grants + 1);
     }
 
@@ -214,7 +219,7 @@ impl Shop {
     }
 
     async fn flood(self, client: Client, locks: usize) {
-        lock(&self.tally).flooding = true;
+        self.tally.lock().unpoisoned().flooding = true;
         let take = async |nth| {
             let guard = client.mutex(&format!("flood/{nth}"))?.lock().await?;
             Ok((nth % 8 == 0).then_some(guard))
@@ -227,7 +232,7 @@ impl Shop {
             Ok(())
         })
         .await;
-        lock(&self.tally).flooding = false;
+        self.tally.lock().unpoisoned().flooding = false;
     }
 
     /// Starts a caller with a timeout after each `gap`.

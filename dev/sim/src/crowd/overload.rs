@@ -1,4 +1,4 @@
-//! The rules that hold under any load. Each is checked on the client, and must fail for a client with a deliberate flaw.
+//! The rules that hold under any load. `admission_flaws.py` checks that they fail for a client with a deliberate flaw.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::poll_immediate;
-use leasehold_core::client::rules::Flaw;
 use leasehold_core::observe::{Event, Observer, Wait};
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Client, ErrorKind, Guard, IfFree, Name};
 
 use super::ITEM;
@@ -15,17 +15,7 @@ use super::server::Cost;
 use super::stage::Stage;
 use super::sweep::{COST, Call, DISTINCT, TIMEOUT, start};
 use super::tests::{Results, SECOND, calls};
-use crate::executor::lock;
 use crate::sample::sample;
-
-/// Checks that `rule` is true of the client, and false with the flaw.
-fn holds_without(flaw: Flaw, rule: impl Fn(&mut Stage) -> bool) {
-    for flaw in sample([None, Some(flaw)], 1) {
-        let mut stage = Stage::new(0, COST, 16);
-        stage.flaw = flaw;
-        assert_eq!(rule(&mut stage), flaw.is_none(), "with the flaw {flaw:?}");
-    }
-}
 
 /// Another client holds the locks `0` to `count - 1`, and need not renew them.
 pub(super) fn hold_all(stage: &Stage, count: usize) -> Vec<Guard> {
@@ -49,38 +39,34 @@ fn takes_nested_locks(stage: &Stage, client: &Client) -> bool {
 
 #[test]
 fn the_load_of_a_client_never_costs_it_a_lock() {
-    holds_without(Flaw::NoBudget, |stage| {
-        let counts = start(stage, &[stage.client()], Call::Timeout, DISTINCT, 8.0);
-        stage.run_for(6 * SECOND);
-        lock(&counts).lost == 0
-    });
+    let stage = &Stage::new(0, COST, 16);
+    let counts = start(stage, &[stage.client()], Call::Timeout, DISTINCT, 8.0);
+    stage.run_for(6 * SECOND);
+    assert_eq!(counts.lock().unpoisoned().lost, 0);
 }
 
 /// The server can refresh about 800 waiters.
 #[test]
 fn more_waiters_than_the_server_can_refresh_block_no_free_lock_and_are_all_served() {
     const WAITERS: usize = 3000;
-    holds_without(Flaw::WaitersBlockJoins, |stage| {
-        let (mut guards, client, served) = (hold_all(stage, WAITERS), stage.client(), Results::new());
-        for nth in 0..WAITERS {
-            let client = client.clone();
-            served.spawn(stage, async move { Call::Wait.make(&client, &nth.to_string()).await.is_ok() });
-        }
-        stage.run_for(SECOND);
-        // First while the waiters are still joining, and then long after.
-        if !takes_nested_locks(stage, &client) {
-            return false;
-        }
-        stage.run_for(30 * SECOND);
-        assert!(takes_nested_locks(stage, &client));
-        // Most of these have no place in the server's queues, and none becomes free for them.
-        guards.truncate(WAITERS - 100);
-        stage.run_for(30 * SECOND);
-        assert_eq!(served.take(), [true; 100]);
-        drop(guards);
-        stage.run_for(60 * SECOND);
-        served.take() == [true; WAITERS - 100]
-    });
+    let stage = &Stage::new(0, COST, 16);
+    let (mut guards, client, served) = (hold_all(stage, WAITERS), stage.client(), Results::new());
+    for nth in 0..WAITERS {
+        let client = client.clone();
+        served.spawn(stage, async move { Call::Wait.make(&client, &nth.to_string()).await.is_ok() });
+    }
+    stage.run_for(SECOND);
+    // First while the waiters are still joining, and then long after.
+    assert!(takes_nested_locks(stage, &client));
+    stage.run_for(30 * SECOND);
+    assert!(takes_nested_locks(stage, &client));
+    // Most of these have no place in the server's queues, and none becomes free for them.
+    guards.truncate(WAITERS - 100);
+    stage.run_for(30 * SECOND);
+    assert_eq!(served.take(), [true; 100]);
+    drop(guards);
+    stage.run_for(60 * SECOND);
+    assert_eq!(served.take(), [true; WAITERS - 100]);
 }
 
 #[test]
@@ -107,40 +93,38 @@ impl Observer for Overloads {
 fn a_free_lock_is_never_called_busy_and_its_failed_callers_are_counted() {
     // Readers of one lock are held back by its window, and callers of many locks by the budget.
     for names in [1, 2000] {
-        holds_without(Flaw::HeldBackIsBusy, |stage| {
-            let counted = Arc::new(Overloads::default());
-            let client = stage.start(Client::builder(stage.server.clone()).observer(counted.clone()));
-            let results = calls((stage, &client), (2000, SECOND), move |client, nth| async move {
-                client.rwlock(&(nth % names).to_string())?.read_within(TIMEOUT).await.if_free()
-            });
-            let errors: Vec<_> = results.iter().filter_map(|result| result.as_ref().err()).collect();
-            for error in &errors {
-                assert!(
-                    error.kind() == ErrorKind::Unavailable && error.to_string().contains("held back"),
-                    "{error}"
-                );
-            }
-            assert_eq!(counted.0.load(Relaxed), errors.len());
-            !errors.is_empty() && !results.iter().any(|result| matches!(result, Ok(None)))
+        let stage = &Stage::new(0, COST, 16);
+        let counted = Arc::new(Overloads::default());
+        let client = stage.start(Client::builder(stage.server.clone()).observer(counted.clone()));
+        let results = calls((stage, &client), (2000, SECOND), move |client, nth| async move {
+            client.rwlock(&(nth % names).to_string())?.read_within(TIMEOUT).await.if_free()
         });
+        let errors: Vec<_> = results.iter().filter_map(|result| result.as_ref().err()).collect();
+        for error in &errors {
+            assert!(
+                error.kind() == ErrorKind::Unavailable && error.to_string().contains("held back"),
+                "{error}"
+            );
+        }
+        assert_eq!(counted.0.load(Relaxed), errors.len());
+        assert!(!errors.is_empty() && !results.iter().any(|result| matches!(result, Ok(None))));
     }
 }
 
 #[test]
 fn waiters_that_a_burst_holds_back_keep_their_order() {
-    holds_without(Flaw::Unordered, |stage| {
-        let (client, order) = (stage.client(), Results::new());
-        calls((stage, &client), (300, SECOND / 100), async |client, nth| {
-            Call::Wait.make(&client, &nth.to_string()).await.map(drop)
-        });
-        for nth in 0..40 {
-            let client = client.clone();
-            order.spawn(stage, async move { Call::Wait.make(&client, ITEM).await.map(|_| nth).unwrap() });
-            stage.run_for(SECOND / 10_000);
-        }
-        stage.run_for(5 * SECOND);
-        order.take().into_iter().eq(0..40)
+    let stage = &Stage::new(0, COST, 16);
+    let (client, order) = (stage.client(), Results::new());
+    calls((stage, &client), (300, SECOND / 100), async |client, nth| {
+        Call::Wait.make(&client, &nth.to_string()).await.map(drop)
     });
+    for nth in 0..40 {
+        let client = client.clone();
+        order.spawn(stage, async move { Call::Wait.make(&client, ITEM).await.map(|_| nth).unwrap() });
+        stage.run_for(SECOND / 10_000);
+    }
+    stage.run_for(5 * SECOND);
+    assert!(order.take().into_iter().eq(0..40));
 }
 
 #[test]
@@ -172,7 +156,7 @@ fn a_caller_without_a_timeout_is_not_starved() {
         });
         served == [true; 30]
     };
-    holds_without(Flaw::OldestNeverServed, |stage| all_are_served(stage, Call::Timeout, DISTINCT));
+    assert!(all_are_served(&Stage::new(0, COST, 16), Call::Timeout, DISTINCT));
     for (call, names) in sample([(Call::Timeout, 1), (Call::Cancelled, 1), (Call::Timeout, 20)], 1) {
         assert!(all_are_served(&Stage::new(0, COST, 16), call, names), "{call:?} on {names} locks");
     }
@@ -180,20 +164,19 @@ fn a_caller_without_a_timeout_is_not_starved() {
 
 #[test]
 fn a_withdrawal_never_overtakes_its_join() {
-    holds_without(Flaw::EarlyWithdrawal, |stage| {
-        // Longer than a waiter's TTL, after which the client stops expecting an answer.
-        stage.server.join_delay = 8 * SECOND;
-        // The first joins are sent by their callers, and some of the others by the driver.
-        calls((stage, &stage.client()), (200, 12 * SECOND), async |client, nth| {
-            let name = nth.to_string();
-            if nth % 2 == 0 {
-                drop(poll_immediate(Call::Wait.make(&client, &name)).await);
-            } else {
-                drop(Call::Timeout.make(&client, &name).await);
-            }
-        });
-        (0..200).all(|nth| stage.server.queue_length(&Name::new(&nth.to_string()).unwrap()) == 0)
+    let stage = &mut Stage::new(0, COST, 16);
+    // Longer than a waiter's TTL, after which the client stops expecting an answer.
+    stage.server.join_delay = 8 * SECOND;
+    // The first joins are sent by their callers, and some of the others by the driver.
+    calls((stage, &stage.client()), (200, 12 * SECOND), async |client, nth| {
+        let name = nth.to_string();
+        if nth % 2 == 0 {
+            drop(poll_immediate(Call::Wait.make(&client, &name)).await);
+        } else {
+            drop(Call::Timeout.make(&client, &name).await);
+        }
     });
+    assert!((0..200).all(|nth| stage.server.queue_length(&Name::new(&nth.to_string()).unwrap()) == 0));
 }
 
 /// Each caller could take five locks a second.

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Client, IfFree, Result, Token};
 
 use super::ITEM;
@@ -14,7 +15,7 @@ use super::server::Cost;
 use super::stage::Stage;
 use crate::check::{Rule, Violation};
 use crate::dice::Dice;
-use crate::executor::{Executor, True, lock, nanos};
+use crate::executor::{Executor, True, nanos};
 use crate::sample::sample;
 
 const SPAN: Duration = Duration::from_secs(5);
@@ -49,12 +50,12 @@ pub(super) fn run(seed: u64, queues_tries: bool) -> Result<(), Violation> {
         let (history, dice) = (Arc::clone(&history), Dice::new(seed, 10 + nth));
         stage.spawn(async move {
             if let Err(error) = caller.call_until_end(dice, &history).await {
-                lock(&history).error = Some(error.to_string());
+                history.lock().unpoisoned().error = Some(error.to_string());
             }
         });
     }
     stage.run_for(2 * SPAN);
-    let mut history = lock(&history);
+    let mut history = history.lock().unpoisoned();
     history.won.sort_by_key(|(_, token)| *token);
     match &history.error {
         Some(error) => Err(Violation::new(Rule::NoSurprise, error)),
@@ -83,13 +84,13 @@ impl Caller {
                 None => mutex.try_lock().await.if_free()?,
             };
             let Some(guard) = guard else {
-                lock(history).refused.push(began..self.executor.now());
+                history.lock().unpoisoned().refused.push(began..self.executor.now());
                 continue;
             };
             let token = guard.token();
             self.executor.sleep(self.work).await;
             guard.release().await?;
-            lock(history).won.push((began..self.executor.now(), token));
+            history.lock().unpoisoned().won.push((began..self.executor.now(), token));
         }
         Ok(())
     }

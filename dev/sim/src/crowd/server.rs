@@ -9,6 +9,7 @@ use std::time::Duration;
 use leasehold_core::engine::{Alarms, Lifeline, no_alarms};
 use leasehold_core::kit::inbox::Inbox;
 use leasehold_core::ledger::Ledger;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{
     Batch, Claim, ClaimRef, Engine, EngineInfo, Hint, Hints, Leave, Moment, Name, Page, Query, Refresh,
     Reply, Result, Standing,
@@ -16,7 +17,7 @@ use leasehold_core::{
 use tokio::sync::oneshot;
 
 use crate::dice::Dice;
-use crate::executor::{Executor, True, lock, nanos};
+use crate::executor::{Executor, True, nanos};
 
 /// The server's time for one claim of a request.
 #[derive(Clone, Copy, Debug)]
@@ -94,13 +95,13 @@ impl SlowServer {
 
     /// Executes nothing for this long. Requests keep arriving.
     pub(super) fn stall(&self, span: Duration) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock().unpoisoned();
         state.busy_until = state.busy_until.max(self.executor.now()) + nanos(span);
     }
 
     #[cfg(test)]
     pub(super) fn set_lag(&self, lag: Lag) {
-        lock(&self.state).lag = lag;
+        self.state.lock().unpoisoned().lag = lag;
     }
 
     #[cfg(test)]
@@ -111,12 +112,12 @@ impl SlowServer {
     /// The number of requests so far.
     #[cfg(test)]
     pub(super) fn requests(&self) -> u64 {
-        lock(&self.state).requests
+        self.state.lock().unpoisoned().requests
     }
 
     /// The number of live claims in a queue.
     pub(super) fn queue_length(&self, name: &Name) -> usize {
-        let (state, now) = (lock(&self.state), Moment::from_nanos(self.executor.now()));
+        let (state, now) = (self.state.lock().unpoisoned(), Moment::from_nanos(self.executor.now()));
         state
             .ledger
             .queue(name)
@@ -124,7 +125,7 @@ impl SlowServer {
     }
 
     fn page(&self, query: &Query) -> Page {
-        lock(&self.state).ledger.inspect(Moment::from_nanos(self.executor.now()), query)
+        self.state.lock().unpoisoned().ledger.inspect(Moment::from_nanos(self.executor.now()), query)
     }
 
     fn request<A: Clone + Send + 'static, T: Send + 'static>(
@@ -141,7 +142,7 @@ impl SlowServer {
             (self.cost.base + self.cost.per_row * rows) * same.len() as u32
         };
         let cost: Duration = items.chunk_by(|a, b| name(a) == name(b)).map(cost).sum();
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock().unpoisoned();
         state.requests += 1;
         state.busy_until = state.busy_until.max(self.executor.now() + nanos(self.delay)) + nanos(cost);
         let Lag { all, jitter, commit, shard } = state.lag;
@@ -152,7 +153,7 @@ impl SlowServer {
         let (server, items, (sender, receiver)) = (self.clone(), items.to_vec(), oneshot::channel());
         self.executor.at(state.busy_until, move || {
             let now = server.executor.now();
-            let ledger = &mut lock(&server.state).ledger;
+            let ledger = &mut server.state.lock().unpoisoned().ledger;
             let answers: Batch<_> =
                 items.iter().map(|item| Ok(apply(ledger, Moment::from_nanos(now), item))).collect();
             let (inbox, granted) = (server.inbox.clone(), ledger.hand_overs().collect::<Vec<_>>());

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use leasehold_core::client::rules::Flaw;
 use leasehold_core::{Client, IfFree};
 
 use super::links::{FAST, IDLE, Link, MS, arrive, summary};
 use super::overload::hold_all;
 use super::server::Cost;
-use super::stage::Stage;
+use super::stage::{NO_BUDGET, Stage};
 use super::tests::{Results, SECOND, calls};
 use crate::dice::Dice;
 use crate::sample::sample;
@@ -39,9 +38,9 @@ fn buy(
 }
 
 /// The share of the orders that get their lock after the link has changed, and the buyers' grants.
-fn on_link(link: Link, crowd: (u64, u64), timeout: Duration, flaw: Option<Flaw>) -> (f64, usize) {
+fn on_link(link: Link, crowd: (u64, u64), timeout: Duration, min_in_flight: usize) -> (f64, usize) {
     let (mut stage, grants) = (Stage::new(0, IDLE, 16), Results::new());
-    stage.flaw = flaw;
+    stage.server.set_min_in_flight(min_in_flight);
     let clients = [stage.client()];
     buy(&stage, &clients, crowd, timeout, &grants);
     let orders = arrive(&stage, &clients[0], 200, SECOND, 6 * SECOND);
@@ -55,7 +54,7 @@ fn on_link(link: Link, crowd: (u64, u64), timeout: Duration, flaw: Option<Flaw>)
 fn a_bad_link_fails_no_order_and_costs_the_buyers_little() {
     for link in sample([Link::Jitter(100), Link::Delay(250), Link::Delay(400)], 1) {
         let [(orders, grants), (_, best)] =
-            [None, Some(Flaw::NoBudget)].map(|flaw| on_link(link, (60, 20), SECOND, flaw));
+            [0, NO_BUDGET].map(|min_in_flight| on_link(link, (60, 20), SECOND, min_in_flight));
         assert!(orders >= 0.99, "{orders} on {link:?}");
         assert!(!matches!(link, Link::Jitter(_)) || 5 * grants >= 4 * best, "{grants} of {best} on {link:?}");
     }
@@ -65,7 +64,7 @@ fn a_bad_link_fails_no_order_and_costs_the_buyers_little() {
 fn buyers_that_keep_timing_out_fail_no_order() {
     for (crowd, timeout) in sample([((400, 5), SECOND), ((100, 20), 50 * MS)], 1) {
         for link in sample([Link::Jitter(100), Link::Delay(250)], 1) {
-            let (orders, _) = on_link(link, crowd, timeout, None);
+            let (orders, _) = on_link(link, crowd, timeout, 0);
             assert!(orders >= 0.99, "{orders} beside {crowd:?} on {link:?}");
         }
     }

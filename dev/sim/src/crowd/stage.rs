@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::client::Builder;
-use leasehold_core::client::rules::Flaw;
 use leasehold_core::{Client, Env};
 
 use super::server::{Cost, SlowServer};
@@ -12,11 +11,14 @@ use crate::clock::{Course, SimClock};
 use crate::dice::{Dice, SimRng};
 use crate::executor::{Executor, Step, nanos};
 
+/// A `min_in_flight` at which a client holds no request back.
+#[cfg(test)]
+pub(super) const NO_BUDGET: usize = 1 << 16;
+
 #[derive(Debug)]
 pub(super) struct Stage {
     pub(super) executor: Executor,
     pub(super) server: SlowServer,
-    pub(super) flaw: Option<Flaw>,
     env: Env,
 }
 
@@ -25,7 +27,7 @@ impl Stage {
         let executor = Executor::new(1, Dice::new(seed, 2));
         let clock = SimClock::new(executor.clone(), Course::new(Duration::ZERO, 0, 0));
         let env = Env { clock: Arc::new(clock), rng: Arc::new(SimRng::new(Dice::new(seed, 3))) };
-        Self { server: SlowServer::new(&executor, cost, window), executor, flaw: None, env }
+        Self { server: SlowServer::new(&executor, cost, window), executor, env }
     }
 
     pub(super) fn client(&self) -> Client {
@@ -33,8 +35,7 @@ impl Stage {
     }
 
     pub(super) fn start(&self, builder: Builder) -> Client {
-        let (client, driver) =
-            builder.env(self.env.clone()).flaw(self.flaw).build().expect("no guarantee is required");
+        let (client, driver) = builder.env(self.env.clone()).build().expect("no guarantee is required");
         self.spawn(driver.run());
         client
     }

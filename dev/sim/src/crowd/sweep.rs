@@ -5,12 +5,12 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Client, Guard, IfFree, Result};
 
 use super::server::Cost;
 use super::stage::Stage;
 use crate::dice::Dice;
-use crate::executor::lock;
 use crate::sample::sample;
 
 pub(super) const COST: Cost = Cost { base: Duration::from_millis(2), per_row: Duration::from_micros(20) };
@@ -63,7 +63,7 @@ pub(super) fn start(
         let (mutex, counts) = (client.mutex(&format!("other/{nth}")).unwrap(), Arc::clone(&counts));
         stage.spawn(async move {
             mutex.ttl(Duration::from_secs(2)).lock().await.unwrap().lost().await;
-            lock(&counts).lost += 1;
+            counts.lock().unpoisoned().lost += 1;
         });
         stage.run_for(5 * COST.base);
     }
@@ -75,9 +75,9 @@ pub(super) fn start(
             let (client, name, counts) = (dice.pick(&clients).clone(), dice.below(names), Arc::clone(&all));
             executor.spawn(0, async move {
                 if let Ok(Some(guard)) = call.make(&client, &name.to_string()).await {
-                    lock(&counts).granted += 1;
+                    counts.lock().unpoisoned().granted += 1;
                     client.clock().sleep_until(client.clock().now() + WORK).await;
-                    lock(&counts).lost += u32::from(!guard.is_valid());
+                    counts.lock().unpoisoned().lost += u32::from(!guard.is_valid());
                     // The other guards are dropped.
                     if guard.token().get().is_multiple_of(2) {
                         drop(guard.release().await);
@@ -101,9 +101,9 @@ fn sweep(clients: usize, names: &[u64], loads: &[f64], seconds: u64) {
                 let clients: Vec<_> = (0..clients).map(|_| stage.client()).collect();
                 let counts = start(&stage, &clients, call, names, load);
                 stage.run_for(half);
-                lock(&counts).granted = 0;
+                counts.lock().unpoisoned().granted = 0;
                 stage.run_for(half);
-                let Counts { granted, lost } = *lock(&counts);
+                let Counts { granted, lost } = *counts.lock().unpoisoned();
                 let share = f64::from(granted) / half.as_secs_f64() / CAPACITY;
                 print!("  {load}x {share:.2} ({lost} lost)");
                 if lost > 0 || share < least_share(names, call) * load.min(1.0) {

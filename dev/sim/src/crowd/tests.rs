@@ -8,12 +8,12 @@ use futures_util::future::poll_immediate;
 use leasehold_core::client::TTL_DEFAULT;
 use leasehold_core::ledger::QUEUE_CLAIMS_MAX;
 use leasehold_core::observe::{Event, Observer, What};
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{ClaimId, Client, ErrorKind, Guard, IfFree, Name, Result};
 
 use super::server::Cost;
 use super::stage::Stage;
 use super::{ITEM, run};
-use crate::executor::lock;
 use crate::sample::sample;
 
 const WINDOW: usize = 16;
@@ -36,16 +36,16 @@ impl<T: Send + 'static> Results<T> {
         let results = Arc::clone(&self.0);
         stage.spawn(async move {
             let result = task.await;
-            lock(&results).push(result);
+            results.lock().unpoisoned().push(result);
         });
     }
 
     pub(super) fn push(&self, result: T) {
-        lock(&self.0).push(result);
+        self.0.lock().unpoisoned().push(result);
     }
 
     pub(super) fn take(&self) -> Vec<T> {
-        std::mem::take(&mut lock(&self.0))
+        std::mem::take(&mut self.0.lock().unpoisoned())
     }
 }
 
@@ -215,7 +215,7 @@ impl Observer for Events {
             What::Withdrawn { .. } => "withdrawn",
             _ => return,
         };
-        lock(&self.0).entry(event.id).or_default().push(word);
+        self.0.lock().unpoisoned().entry(event.id).or_default().push(word);
     }
 }
 
@@ -250,7 +250,12 @@ fn a_wait_in_the_backlog_has_one_start_and_one_end() {
     assert_eq!(queue_length(&stage), 1);
 
     let mut histories = BTreeMap::new();
-    lock(&events.0).values().for_each(|words| *histories.entry(words.join(", ")).or_insert(0) += 1);
+    events
+        .0
+        .lock()
+        .unpoisoned()
+        .values()
+        .for_each(|words| *histories.entry(words.join(", ")).or_insert(0) += 1);
     let expected =
         [("queued, acquired, released", 50), ("queued, timed out", 40), ("queued, withdrawn", 30 + 60)];
     assert_eq!(histories, expected.into_iter().map(|(words, count)| (words.to_owned(), count)).collect());

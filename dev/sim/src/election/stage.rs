@@ -4,12 +4,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leasehold_core::client::rules::Rules;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Campaign, Client, Election, Env, Role, Term, Token};
 
 use crate::check::{Rule, Verdict, Violation};
 use crate::clock::SimClock;
 use crate::dice::{Dice, SimRng};
-use crate::executor::{Executor, NodeId, Step, lock, nanos};
+use crate::executor::{Executor, NodeId, Step, nanos};
 use crate::mutation::Mutation;
 use crate::network::engine::SimEngine;
 use crate::network::server::{Make, Server};
@@ -85,7 +86,7 @@ impl Stage {
         self.processes[node] = Process::Follower(Arc::clone(&latest));
         self.executor.spawn(node, async move {
             while let Some(role) = roles.next().await {
-                *lock(&latest) = role.unwrap();
+                *latest.lock().unpoisoned() = role.unwrap();
             }
         });
     }
@@ -113,7 +114,7 @@ impl Stage {
         match &self.processes[node] {
             Process::Down => None,
             Process::Candidate(campaign) => Some(campaign.role()),
-            Process::Follower(latest) => Some(lock(latest).clone()),
+            Process::Follower(latest) => Some(latest.lock().unpoisoned().clone()),
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures_util::future::join_all;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Client, Env};
 use leasehold_tiers::{Config, RouteMove};
 use tokio::sync::{Notify, oneshot};
@@ -13,7 +14,7 @@ use super::{Migration, Mistake, detours, load};
 use crate::check::Verdict;
 use crate::clock::SimClock;
 use crate::dice::{Dice, SimRng};
-use crate::executor::{Executor, NodeId, lock};
+use crate::executor::{Executor, NodeId};
 use crate::network::server::{Make, Server};
 use crate::trace::{CallId, Ear, Event, Log};
 use crate::world::plan::Plan;
@@ -97,7 +98,7 @@ impl Fleet {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+        self.state.lock().unpoisoned()
     }
 
     pub(super) fn trace(&self, event: &Event) {

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use leasehold_core::engine::{Left, Swap};
 use leasehold_core::kit::Work;
 use leasehold_core::kit::wrapper::Wrapper;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Engine, EngineInfo, Error, ErrorKind, Leave, Outcome, Page, Query, Reply, Result};
 use leasehold_tiers::Connector;
 use tokio::sync::oneshot;
@@ -14,7 +15,7 @@ use tokio::sync::oneshot;
 use super::fleet::Fleet;
 use super::migration::ENGINES;
 use super::{Mistake, nemesis};
-use crate::executor::{NodeId, lock, nanos};
+use crate::executor::{NodeId, nanos};
 use crate::network::engine::SimEngine;
 use crate::network::server::Server;
 use crate::trace::{Event, Speaker};
@@ -129,7 +130,7 @@ impl Wrapper for Connection {
             nemesis::disturb_cut_over(&fleet, node);
         }
         self.process.request(move || {
-            let mut setting = lock(&fleet.stores[store].setting);
+            let mut setting = fleet.stores[store].setting.lock().unpoisoned();
             if let Some(change) = change.as_ref().filter(|change| change.expected == *setting) {
                 let text = format!("stores in {}: {}", ENGINES[store], change.new);
                 fleet.trace(&Event::Says(Speaker::Client(node), text));

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_core::sync::Unpoisoned;
 use leasehold_tiers::Phase;
 
 use super::Mistake;
@@ -11,7 +12,7 @@ use super::fleet::Fleet;
 use super::migration::{cuts_over_to_shards, phase};
 use crate::check::{Rule, Violation};
 use crate::dice::Dice;
-use crate::executor::{NodeId, lock, nanos};
+use crate::executor::{NodeId, nanos};
 use crate::trace::{Event, Speaker};
 
 /// Without faults, a step must have served its clients after this many TTLs and [`EXPIRY`].
@@ -42,7 +43,7 @@ pub(super) async fn run(fleet: Arc<Fleet>) {
             || step + 1 == fleet.steps.len();
         await_service(&fleet, step, everywhere).await;
         if fleet.mistake == Some(Mistake::LoseOffset) && phase(config) == Some(Phase::New) {
-            fleet.stores.iter().for_each(|store| *lock(&store.setting) = None);
+            fleet.stores.iter().for_each(|store| *store.setting.lock().unpoisoned() = None);
         }
     }
     fleet.state().finished = true;

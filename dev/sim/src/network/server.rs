@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use leasehold_core::engine::Left;
 use leasehold_core::kit::inbox::Inbox;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{ClaimId, Clock, Error, ErrorKind, Hint, Moment, Outcome, Page, Query, Standing, Token};
 use tokio::sync::oneshot;
 
@@ -12,7 +13,7 @@ use crate::check::Verdict;
 use crate::check::book::Book;
 use crate::clock::SimClock;
 use crate::dice::Dice;
-use crate::executor::{Executor, NodeId, True, lock, nanos};
+use crate::executor::{Executor, NodeId, True, nanos};
 use crate::mutation::Mutation;
 use crate::network::broken::Store;
 use crate::network::faults::{Fate, Faults, Hinting, LAST_ARRIVAL};
@@ -135,25 +136,25 @@ impl Server {
 
     /// What the checks know of the claims.
     pub(crate) fn book<T>(&self, look: impl FnOnce(&Book) -> T) -> T {
-        look(&lock(&self.0.state).book)
+        look(&self.0.state.lock().unpoisoned().book)
     }
 
     /// Who stands where, as the engine has it now.
     pub(crate) fn page(&self) -> Page {
         let now = self.now();
-        lock(&self.0.state).store.inspect(now, &Query { limit: usize::MAX, ..Query::default() })
+        self.0.state.lock().unpoisoned().store.inspect(now, &Query { limit: usize::MAX, ..Query::default() })
     }
 
     /// The engine stops: what is on its way to it or from it is lost.
     pub(crate) fn stop(&self) {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock().unpoisoned();
         state.up = false;
         state.epoch += 1;
     }
 
     /// It starts again.
     pub(crate) fn start(&self) {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock().unpoisoned();
         let gap = state.dice.below(1000);
         state.store.restart(gap);
         state.up = true;
@@ -161,7 +162,7 @@ impl Server {
 
     /// It has lost its data, and starts again.
     pub(crate) fn wipe(&self) {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock().unpoisoned();
         state.store = Store::new(self.0.clock.wall_micros(), self.0.mutation);
         state.book.wiped();
         state.up = true;
@@ -169,7 +170,7 @@ impl Server {
 
     /// Nothing gets from a node to the engine or back, until it does.
     pub(crate) fn cut(&self, node: NodeId, cut: bool) {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock().unpoisoned();
         if cut {
             state.cut.insert(node)
         } else {
@@ -179,17 +180,17 @@ impl Server {
 
     /// When this token was proposed for the first time.
     pub(crate) fn proposed_at(&self, token: Token) -> Option<True> {
-        lock(&self.0.state).proposed.get(&token).copied()
+        self.0.state.lock().unpoisoned().proposed.get(&token).copied()
     }
 
     /// A process connects.
     pub(crate) fn connect(&self, peer: &Peer) {
-        lock(&self.0.state).connected.insert((peer.node, peer.life), peer.inbox.clone());
+        self.0.state.lock().unpoisoned().connected.insert((peer.node, peer.life), peer.inbox.clone());
     }
 
     /// All waiters of all processes are told to look, as after a new connection.
     pub(crate) fn look(&self) {
-        let inboxes: Vec<Inbox> = lock(&self.0.state).connected.values().cloned().collect();
+        let inboxes: Vec<Inbox> = self.0.state.lock().unpoisoned().connected.values().cloned().collect();
         inboxes.iter().for_each(Inbox::look);
     }
 
@@ -205,7 +206,7 @@ impl Server {
     pub(crate) fn send(&self, peer: &Peer, request: Request) -> Receiver {
         let now = self.0.executor.now();
         let (sender, receiver) = oneshot::channel();
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock().unpoisoned();
         state.requests += 1;
         let (verb, ids) = describe(&request);
         let joins =
@@ -247,7 +248,7 @@ impl Server {
             let at = self.0.faults.arrival(now, delay, &mut state.dice);
             let (server, peer, number) = (self.clone(), peer.clone(), call.number);
             self.0.executor.at(at, move || {
-                let mut state = lock(&server.0.state);
+                let mut state = server.0.state.lock().unpoisoned();
                 if state.up && !state.cut.contains(&peer.node) {
                     server.apply(&mut state, &peer, number, &request);
                 }
@@ -259,7 +260,7 @@ impl Server {
     /// A request arrives for the first time.
     fn receive(&self, peer: &Peer, request: &Request, call: &Arc<Call>, fate: Fate, limit: u64) {
         let now = self.0.executor.now();
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock().unpoisoned();
         let delay = self.0.faults.delay(now, &mut state.dice);
         let back = self.0.faults.arrival(now, delay, &mut state.dice).min(limit.max(now));
         if state.cut.contains(&peer.node) {
@@ -391,7 +392,7 @@ impl Server {
             let at = faults.arrival(now, delay, &mut state.dice);
             let (server, epoch, inbox, node) = (self.clone(), state.epoch, peer.inbox.clone(), peer.node);
             self.0.executor.at(at, move || {
-                let state = lock(&server.0.state);
+                let state = server.0.state.lock().unpoisoned();
                 let arrives = state.epoch == epoch && !state.cut.contains(&node);
                 drop(state);
                 if arrives {
@@ -406,7 +407,7 @@ impl Server {
     fn answer_from(&self, node: NodeId, call: &Arc<Call>, at: True, epoch: u32, answer: Answer) {
         let (server, call) = (self.clone(), Arc::clone(call));
         self.0.executor.at(at, move || {
-            if lock(&server.0.state).cut.contains(&node) {
+            if server.0.state.lock().unpoisoned().cut.contains(&node) {
                 let (now, faults) = (server.0.executor.now(), &server.0.faults);
                 let last = faults.until + nanos(LAST_ARRIVAL);
                 let late = (now + nanos(faults.timeout)).min(last).max(now);
@@ -423,10 +424,10 @@ impl Server {
     }
 
     fn answer(&self, call: &Call, epoch: u32, answer: Answer) {
-        if lock(&self.0.state).epoch != epoch {
+        if self.0.state.lock().unpoisoned().epoch != epoch {
             return self.fail(call, "the connection is broken", Outcome::Unknown);
         }
-        if let Some(sender) = lock(&call.sender).take() {
+        if let Some(sender) = call.sender.lock().unpoisoned().take() {
             self.log(&Event::Answers(call.number));
             // Nobody may be there any more to hear it.
             drop(sender.send(Ok(answer)));
@@ -439,10 +440,10 @@ impl Server {
     }
 
     fn fail(&self, call: &Call, why: &'static str, outcome: Outcome) {
-        if let Some(sender) = lock(&call.sender).take() {
+        if let Some(sender) = call.sender.lock().unpoisoned().take() {
             self.log(&Event::Fails(call.number, why));
             if outcome == Outcome::Unknown {
-                lock(&self.0.state).book.doubted(&call.joins);
+                self.0.state.lock().unpoisoned().book.doubted(&call.joins);
             }
             drop(sender.send(Err(unavailable(why, outcome))));
         }

@@ -3,10 +3,11 @@
 use std::sync::{Arc, Mutex};
 
 use leasehold_core::kit::record::memory::Network;
+use leasehold_core::sync::Unpoisoned;
 use tokio::sync::oneshot;
 
 use crate::dice::Dice;
-use crate::executor::{Executor, lock, nanos};
+use crate::executor::{Executor, nanos};
 use crate::network::faults::Faults;
 
 /// Delays, loses and duplicates requests, and delays and loses replies.
@@ -29,7 +30,7 @@ impl Network for Link {
         request: impl Fn() -> T + Send + Sync + 'static,
     ) -> impl Future<Output = Option<T>> + Send {
         let Self { executor, faults, .. } = self;
-        let (now, dice, request) = (executor.now(), &mut *lock(&self.dice), Arc::new(request));
+        let (now, dice, request) = (executor.now(), &mut *self.dice.lock().unpoisoned(), Arc::new(request));
         let fate = faults.fate(now, dice);
         if let Some(delay) = fate.duplicate {
             let request = Arc::clone(&request);

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use leasehold_core::Guard;
 use leasehold_core::client::rules::{DRIFT_PER_MILLE, DRIFT_REST, drift};
+use leasehold_core::sync::Unpoisoned;
 
 use super::part;
 use super::stage::{A, B, Stage, split_at};
 use super::story::Figure;
-use crate::executor::{lock, nanos};
+use crate::executor::nanos;
 use crate::trace::Speaker;
 
 /// A holds and works, while B waits.
@@ -30,7 +31,7 @@ pub(super) fn normal(stage: &Arc<Stage>) -> Vec<Figure> {
     let rounds = 4 * stage.servers.len() as u64 * nanos(stage.terms.latency);
     stage.play(ends + part(ttl, 10) + rounds);
     let mut figures = Vec::new();
-    if let [Some(first), second] = &*lock(&stage.holdings) {
+    if let [Some(first), second] = &*stage.holdings.lock().unpoisoned() {
         let elapsed = first.began - first.asked;
         figures.push(Figure::span("elapsed", elapsed, "from the first request to the last response"));
         let rest = super::story::span(nanos(DRIFT_REST));
@@ -67,7 +68,7 @@ pub(super) fn crash(stage: &Arc<Stage>) -> Vec<Figure> {
     stage.at(dies, |stage| stage.crash(A));
     stage.play(nanos(ttl) + part(ttl, 8));
     let mut figures = vec![Figure::time("crash", dies, "A dies without releasing")];
-    if let [_, Some(second)] = &*lock(&stage.holdings) {
+    if let [_, Some(second)] = &*stage.holdings.lock().unpoisoned() {
         figures.push(Figure::time("next holder", second.began, "B acquires the lock when A's lease expires"));
         figures.push(Figure::span(
             "nobody held",
@@ -131,10 +132,10 @@ pub(super) fn partition(stage: &Arc<Stage>) -> Vec<Figure> {
     });
     stage.play(nanos(ttl) + part(ttl, 2));
     let mut figures = vec![Figure::time("split", split, "and clocks jump, unnoticed by the clients")];
-    if let Some(both) = *lock(&stage.believers) {
+    if let Some(both) = *stage.believers.lock().unpoisoned() {
         figures.push(Figure::time("two believers", both, "each holds by its own clock"));
     }
-    if let [Some(first), Some(second)] = &*lock(&stage.holdings) {
+    if let [Some(first), Some(second)] = &*stage.holdings.lock().unpoisoned() {
         figures.push(Figure::number("token of A", first.token.get(), "accepted by a majority"));
         figures.push(Figure::number(
             "token of B",
@@ -184,7 +185,7 @@ pub(super) fn fencing(stage: &Arc<Stage>) -> Vec<Figure> {
     });
     stage.play(nanos(ttl) + part(ttl, 8));
     let mut figures = Vec::new();
-    if let [Some(first), Some(second)] = &*lock(&stage.holdings) {
+    if let [Some(first), Some(second)] = &*stage.holdings.lock().unpoisoned() {
         figures.push(Figure::number("token of A", first.token.get(), "of the first hold"));
         figures.push(Figure::number(
             "token of B",

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leasehold_core::engine::Wakeups;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Client, Engine, EngineInfo, Env, Guard, Lease, Token};
 use leasehold_fence::{Memory, Stale};
 use leasehold_quorum::{Config, Order, Quorum};
@@ -13,7 +14,7 @@ use super::{Terms, Walk, part};
 use crate::check::Verdict;
 use crate::clock::{Course, SimClock};
 use crate::dice::{Dice, SimRng};
-use crate::executor::{Executor, NodeId, Step, True, lock, nanos};
+use crate::executor::{Executor, NodeId, Step, True, nanos};
 use crate::network::engine::SimEngine;
 use crate::network::faults::{Faults, Hinting};
 use crate::network::server::{Make, Server};
@@ -161,9 +162,9 @@ impl Stage {
     pub(super) fn play(&self, until: True) {
         while self.executor.step(until) != Step::Idle {}
         // What destructors do is no part of it.
-        *lock(&self.heard) = self.log.take();
+        *self.heard.lock().unpoisoned() = self.log.take();
         self.executor.clear();
-        *lock(&self.clients) = [None, None];
+        *self.clients.lock().unpoisoned() = [None, None];
     }
 
     pub(super) fn says(&self, who: Speaker, what: impl Into<String>) {
@@ -174,7 +175,7 @@ impl Stage {
     pub(super) async fn lock(&self, who: NodeId) -> Option<Guard> {
         let asked = self.now();
         self.says(Speaker::Client(who), "requests the lock");
-        let client = lock(&self.clients)[who].clone()?;
+        let client = self.clients.lock().unpoisoned()[who].clone()?;
         let mutex = client.mutex(LOCK).map(|mutex| mutex.ttl(self.terms.ttl));
         let locked = match mutex {
             Ok(mutex) => mutex.lock().await,
@@ -186,7 +187,8 @@ impl Stage {
                 let valid = super::story::span(nanos(remaining));
                 self.says(Speaker::Client(who), format!("holds with token {token}, valid for {valid}"));
                 let lease = Lease::clone(&guard);
-                lock(&self.holdings)[who] = Some(Holding { asked, began, token, remaining, lease });
+                self.holdings.lock().unpoisoned()[who] =
+                    Some(Holding { asked, began, token, remaining, lease });
                 self.believers();
                 Some(guard)
             }
@@ -199,10 +201,10 @@ impl Stage {
 
     /// Looks whether both believe that they hold.
     fn believers(&self) {
-        let holdings = lock(&self.holdings);
+        let holdings = self.holdings.lock().unpoisoned();
         if holdings.iter().flatten().filter(|holding| holding.lease.is_valid()).count() == 2 {
             drop(holdings);
-            lock(&self.believers).get_or_insert(self.now());
+            self.believers.lock().unpoisoned().get_or_insert(self.now());
             self.says(Speaker::World, "A and B both consider their leases valid");
         }
     }
@@ -211,7 +213,7 @@ impl Stage {
     pub(super) async fn read(&self, who: NodeId, guard: &Guard) -> Option<u64> {
         match self.storage.fence.enter(guard).await {
             Ok(_inside) => {
-                let balance = *lock(&self.storage.fenced);
+                let balance = *self.storage.fenced.lock().unpoisoned();
                 self.says(
                     Speaker::Storage,
                     format!("is raised to token {} by {}, which reads {balance}", guard.token(), name(who)),
@@ -228,10 +230,10 @@ impl Stage {
     /// Writes what follows from what was read. The storage that checks nothing takes it in any case.
     pub(super) async fn write(&self, who: NodeId, guard: &Guard, read: u64) {
         let balance = read + ADDS[who];
-        let bare = std::mem::replace(&mut *lock(&self.storage.plain), balance);
+        let bare = std::mem::replace(&mut *self.storage.plain.lock().unpoisoned(), balance);
         match self.storage.fence.enter(guard).await {
             Ok(_inside) => {
-                *lock(&self.storage.fenced) = balance;
+                *self.storage.fenced.lock().unpoisoned() = balance;
                 let token = guard.token();
                 self.says(Speaker::Storage, format!("takes {balance} from {} with token {token}", name(who)));
             }
@@ -246,25 +248,25 @@ impl Stage {
     }
 
     fn refuses(&self, who: NodeId, stale: &Stale) {
-        lock(&self.storage.refused).get_or_insert(self.now());
+        self.storage.refused.lock().unpoisoned().get_or_insert(self.now());
         self.says(Speaker::Storage, format!("{REFUSES} {}: {stale}", name(who)));
     }
 
     /// When it has refused somebody.
     pub(super) fn refused(&self) -> Option<True> {
-        *lock(&self.storage.refused)
+        *self.storage.refused.lock().unpoisoned()
     }
 
     /// What is in the storage, and in the one that checks nothing.
     pub(super) fn balances(&self) -> (u64, u64) {
-        (*lock(&self.storage.fenced), *lock(&self.storage.plain))
+        (*self.storage.fenced.lock().unpoisoned(), *self.storage.plain.lock().unpoisoned())
     }
 
     /// A client's process dies, without a chance to let go.
     pub(super) fn crash(&self, who: NodeId) {
         self.log.add(self.now(), &Event::Nemesis("crash", who));
         self.executor.kill(who);
-        lock(&self.clients)[who] = None;
+        self.clients.lock().unpoisoned()[who] = None;
     }
 
     /// The clock of a node jumps.

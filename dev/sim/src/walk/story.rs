@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use leasehold_core::ClaimId;
 use leasehold_core::observe::What;
+use leasehold_core::sync::Unpoisoned;
 use serde::{Serialize, Serializer};
 
 use super::Walk;
 use super::stage::{A, B, Holding, Stage, name};
-use crate::executor::{NodeId, True, lock, nanos};
+use crate::executor::{NodeId, True, nanos};
 use crate::trace::{Event, Seen, Speaker, Told};
 
 /// A walk-through as it was played.
@@ -263,11 +264,11 @@ pub(super) fn tell(stage: &Stage, walk: Walk, figures: Vec<Figure>) -> Story {
         spans: Vec::new(),
         messages: BTreeMap::new(),
         owners: BTreeMap::new(),
-        holdings: lock(&stage.holdings).clone(),
+        holdings: stage.holdings.lock().unpoisoned().clone(),
         states: Default::default(),
         leases: BTreeMap::new(),
     };
-    for (at, event) in std::mem::take(&mut *lock(&stage.heard)) {
+    for (at, event) in std::mem::take(&mut *stage.heard.lock().unpoisoned()) {
         listener.run_out(at);
         listener.hear(at, event);
     }

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leasehold_core::client::rules::Rules;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Client, Env};
 
 use crate::check::fence::Storage;
@@ -20,7 +21,7 @@ use crate::check::history::Grant;
 use crate::check::{Rule, Verdict, Violation, at_least, exclusion, fifo, leaks, tokens};
 use crate::clock::{Course, SimClock};
 use crate::dice::{Dice, SimRng};
-use crate::executor::{Executor, NodeId, Step, True, lock, nanos};
+use crate::executor::{Executor, NodeId, Step, True, nanos};
 use crate::mutation::Mutation;
 use crate::network::server::{Make, Server};
 use crate::record::Records;
@@ -112,7 +113,7 @@ pub(crate) fn run_world(world: &Arc<World>) -> Report {
     let report = world.report(outcome);
     // Tasks, timers and clients know the world and are known by it.
     world.executor.clear();
-    lock(&world.running).homes.clear();
+    world.running.lock().unpoisoned().homes.clear();
     report
 }
 
@@ -164,7 +165,7 @@ impl World {
     /// Starts a node's process.
     pub(crate) fn start(self: &Arc<Self>, node: NodeId) {
         drop(self.new_client(node));
-        let mut running = lock(&self.running);
+        let mut running = self.running.lock().unpoisoned();
         let home = &mut running.homes[node];
         home.down = false;
         home.tasks = self.plan.tasks[node];
@@ -189,7 +190,7 @@ impl World {
     }
 
     fn task_is_done(&self, node: NodeId) {
-        let mut running = lock(&self.running);
+        let mut running = self.running.lock().unpoisoned();
         let home = &mut running.homes[node];
         home.tasks -= 1;
         let client = if home.tasks == 0 && !self.keeps_clients() { home.client.take() } else { None };
@@ -199,7 +200,7 @@ impl World {
 
     /// Gives a node's process a new client; the one that it had.
     pub(crate) fn new_client(self: &Arc<Self>, node: NodeId) -> Option<Client> {
-        let mut running = lock(&self.running);
+        let mut running = self.running.lock().unpoisoned();
         let home = &mut running.homes[node];
         home.life += 1;
         let life = home.life;
@@ -221,21 +222,21 @@ impl World {
         let world = Arc::clone(self);
         self.executor.spawn(node, async move {
             futures_util::future::join(driver.run(), tail).await;
-            lock(&world.running).drivers.remove(&(node, life));
+            world.running.lock().unpoisoned().drivers.remove(&(node, life));
         });
         old
     }
 
     /// The client of a node's process.
     pub(crate) fn client(&self, node: NodeId) -> Client {
-        let running = lock(&self.running);
+        let running = self.running.lock().unpoisoned();
         let client = running.homes[node].client.as_ref();
         client.expect("a node whose tasks are not done has a client").clone()
     }
 
     /// A node's process dies; `false` if there is none.
     pub(crate) fn crash(&self, node: NodeId) -> bool {
-        let mut running = lock(&self.running);
+        let mut running = self.running.lock().unpoisoned();
         if running.homes[node].down {
             return false;
         }
@@ -254,7 +255,7 @@ impl World {
 
     /// Stops or starts an engine, with or without its data; `false` if it is so already.
     pub(crate) fn engine_is_up(&self, which: usize, up: bool, lost: bool) -> bool {
-        let mut running = lock(&self.running);
+        let mut running = self.running.lock().unpoisoned();
         let changed =
             if up { running.engines_down.remove(&which) } else { running.engines_down.insert(which) };
         drop(running);
@@ -300,7 +301,8 @@ impl World {
         let least = self.plan.patience()
             + self.records.as_ref().map_or(Duration::ZERO, |_| Records::delay(&self.plan));
         let all_done = |world: &Self| {
-            world.executor.now() > heal_at && lock(&world.running).homes.iter().all(|home| home.tasks == 0)
+            world.executor.now() > heal_at
+                && world.running.lock().unpoisoned().homes.iter().all(|home| home.tasks == 0)
         };
         for look in 1..=LOOKS {
             self.until(heal_at / LOOKS * look, |_| false)?;
@@ -319,13 +321,14 @@ impl World {
                 break;
             }
             if heal_at + nanos(least + kept(self)) <= self.executor.now() {
-                let waiting: usize = lock(&self.running).homes.iter().map(|home| home.tasks).sum();
+                let waiting: usize =
+                    self.running.lock().unpoisoned().homes.iter().map(|home| home.tasks).sum();
                 let what = format!("{patience:?} after the faults have ended, {waiting} tasks still wait");
                 return Err(Violation::new(Rule::Liveness, what));
             }
         }
         self.until(self.executor.now() + nanos(CLEAN_AFTER), |_| false)?;
-        let crashed = lock(&self.running).crashed.clone();
+        let crashed = self.running.lock().unpoisoned().crashed.clone();
         for (server, clock) in self.servers.iter().zip(&self.engine_clocks) {
             let page = server.page();
             server.book(|book| leaks::soon(&page, book, &crashed, clock))?;
@@ -333,7 +336,7 @@ impl World {
         if self.keeps_clients() {
             self.close_after_evictions()?;
         }
-        if let Some((node, life)) = lock(&self.running).drivers.first() {
+        if let Some((node, life)) = self.running.lock().unpoisoned().drivers.first() {
             let what = format!("driver {life} of n{node} runs on, {CLEAN_AFTER:?} after its last task");
             return Err(Violation::new(Rule::DriverEnds, what));
         }
@@ -349,7 +352,7 @@ impl World {
             now + now / 4 + nanos(self.plan.unit * 101 / 100 + EVICTIONS_RESUME + CLEAN_AFTER),
             |_| false,
         )?;
-        let (open, clients): (_, Vec<_>) = (lock(&self.running).homes.iter_mut().enumerate())
+        let (open, clients): (_, Vec<_>) = (self.running.lock().unpoisoned().homes.iter_mut().enumerate())
             .filter_map(|(node, home)| Some(((node, home.life), home.client.take()?)))
             .unzip();
         self.servers[0].book(|book| leaks::evicted(book, &open))?;

@@ -6,12 +6,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leasehold_core::client::rules::drift;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{ClaimId, Clock, Lease, Moment};
 
 use crate::check::history::Grant;
 use crate::check::{Rule, Verdict, Violation};
 use crate::clock::SimClock;
-use crate::executor::{Executor, NodeId, lock};
+use crate::executor::{Executor, NodeId};
 use crate::trace::CallId;
 use crate::world::plan::Plan;
 use crate::world::want::Want;
@@ -65,7 +66,7 @@ impl Watched {
         if after != before {
             self.watch.violated(Rule::AtMost, format!("an extension turns {before:?} into {after:?}"));
         }
-        let mut inner = lock(&self.watch.inner);
+        let mut inner = self.watch.inner.lock().unpoisoned();
         if let Some(live) = inner.live[self.node].iter_mut().find(|live| live.grant == self.grant && after.0)
         {
             live.ends = live.ends.max(self.watch.clocks[self.node].now() + span);
@@ -97,7 +98,7 @@ impl Watch {
 
     /// All guards that have been handed out.
     pub fn grants(&self) -> Vec<Grant> {
-        lock(&self.inner).grants.clone()
+        self.inner.lock().unpoisoned().grants.clone()
     }
 
     /// A guard has just been handed out.
@@ -120,7 +121,7 @@ impl Watch {
                 format!("call {call} is handed a guard with {left:?} left of {ttl:?}"),
             );
         }
-        let mut inner = lock(&self.inner);
+        let mut inner = self.inner.lock().unpoisoned();
         let grant = inner.grants.len();
         inner.grants.push(Grant {
             call,
@@ -143,7 +144,7 @@ impl Watch {
     /// Looks at all guards of a node.
     pub fn look(&self, node: NodeId) {
         let (now, clock) = (self.executor.now(), &self.clocks[node]);
-        let mut inner = lock(&self.inner);
+        let mut inner = self.inner.lock().unpoisoned();
         let Inner { grants, live, revoked } = &mut *inner;
         for live in &mut live[node] {
             let grant = &mut grants[live.grant];
@@ -180,7 +181,7 @@ impl Watch {
     /// Whether a guard is over, by its node's clock.
     fn ended(&self, node: NodeId, grant: usize) {
         let now = self.executor.now();
-        let mut inner = lock(&self.inner);
+        let mut inner = self.inner.lock().unpoisoned();
         let Inner { grants, live, revoked } = &mut *inner;
         let Some(at) = live[node].iter().position(|l| l.grant == grant) else { return };
         let live = live[node].swap_remove(at);
@@ -195,12 +196,12 @@ impl Watch {
 
     /// The client of these guards shuts down.
     pub fn shut(&self, node: NodeId) {
-        lock(&self.inner).live[node].iter_mut().for_each(|live| live.shut = true);
+        self.inner.lock().unpoisoned().live[node].iter_mut().for_each(|live| live.shut = true);
     }
 
     /// An operator revokes a claim.
     pub fn revoked(&self, claim: ClaimId) {
-        lock(&self.inner).revoked.insert(claim.0 >> 16);
+        self.inner.lock().unpoisoned().revoked.insert(claim.0 >> 16);
     }
 
     fn violated(&self, rule: Rule, what: String) {

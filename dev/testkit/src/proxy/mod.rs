@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use leasehold_core::sync::Unpoisoned;
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
 use tokio::net::{TcpListener, TcpStream};
@@ -292,7 +293,7 @@ impl Proxy {
     }
 
     fn await_listening(&self, expected: bool) -> io::Result<()> {
-        let words = self.listening.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let words = self.listening.lock().unpoisoned();
         while words.recv().map_err(io::Error::other)?? != expected {}
         Ok(())
     }

@@ -5,7 +5,9 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
+
+use leasehold_core::sync::Unpoisoned;
 
 use super::{Builder, Redis};
 use crate::proxy::{Fate, Proxy, Rule, Way};
@@ -86,11 +88,11 @@ impl Network {
 
     /// Whether a server is taken away from the others.
     pub(super) fn is_cut_off(&self, server: usize) -> bool {
-        *self.cut.lock().unwrap_or_else(PoisonError::into_inner) == Some(server)
+        *self.cut.lock().unpoisoned() == Some(server)
     }
 
     fn note(&self, cut: Option<usize>) {
-        *self.cut.lock().unwrap_or_else(PoisonError::into_inner) = cut;
+        *self.cut.lock().unpoisoned() = cut;
     }
 
     /// Takes a server away from the other servers and from Sentinels: what they say to each other has this fate.

@@ -8,9 +8,10 @@ mod io;
 mod signer;
 mod source;
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Clock, Moment};
 use reqsign_aws_v4::Credential;
 use reqsign_core::time::Timestamp;
@@ -36,11 +37,11 @@ pub(crate) struct RefreshFailure(Arc<std::sync::Mutex<Option<String>>>);
 
 impl RefreshFailure {
     pub(crate) fn get(&self) -> Option<String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().unpoisoned().clone()
     }
 
     fn set(&self, error: Option<&Error>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = error.map(Error::to_string);
+        *self.0.lock().unpoisoned() = error.map(Error::to_string);
     }
 }
 

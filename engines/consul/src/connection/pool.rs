@@ -8,12 +8,13 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use hyper::StatusCode;
 use leasehold_core::kit::dns;
 use leasehold_core::kit::failover::{first_ready, resolve};
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Clock, Env, Error, ErrorKind, Moment, Result};
 use tokio::sync::{oneshot, watch};
 
@@ -82,8 +83,7 @@ impl Pool {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Poisoning is harmless, because a panic cannot leave this state half updated.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unpoisoned()
     }
 
     /// The current endpoint; selects one if there is none.

@@ -3,10 +3,11 @@
 //! All waiters for one event share a query. A query is never cancelled, because the server would go on counting its connection:
 //! it runs until it returns, and the next waiter for the same event reuses it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use hashbrown::HashMap;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Clock, Result};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -75,8 +76,7 @@ impl Watches {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Until, watch::Sender<()>>> {
-        // Poisoning is harmless, because a panic cannot leave this map half updated.
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock().unpoisoned()
     }
 
     /// Waits for the event. If the limit on watches is reached, it never completes, and the waiter relies on polling.

@@ -1,9 +1,10 @@
 //! The registry of the claims that this client has, or may have, in Consul, by session.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use hashbrown::{HashMap, HashSet};
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Claim, ClaimId, Moment, Name};
 
 use super::plan::Successor;
@@ -113,8 +114,7 @@ pub(crate) struct SentClaim {
 
 impl LocalClaims {
     fn lock(&self) -> MutexGuard<'_, HashMap<Arc<str>, Session>> {
-        // Poisoning is harmless, because a panic cannot leave this map half updated.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unpoisoned()
     }
 
     /// Registers a new session.

@@ -1,12 +1,13 @@
 //! The state that all operations of one engine share.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use hashbrown::HashMap;
 use leasehold_core::Env;
 use leasehold_core::engine::EngineInfo;
 use leasehold_core::kit::contended::Contended;
+use leasehold_core::sync::Unpoisoned;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::AbortHandle;
@@ -84,8 +85,7 @@ impl Inner {
     }
 
     pub(crate) fn listeners(&self) -> MutexGuard<'_, HashMap<Arc<str>, ListenerTask>> {
-        // Poisoning is harmless, because a panic cannot leave this map half updated.
-        self.listeners.lock().unwrap_or_else(PoisonError::into_inner)
+        self.listeners.lock().unpoisoned()
     }
 
     /// Forgets a session that has ended.

@@ -2,11 +2,12 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use leasehold_core::credentials::logins::Verdict;
 use leasehold_core::kit::failover::{first_ready, first_resolved};
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Env, Error, ErrorKind, Outcome, Result};
 use tonic::Status;
 
@@ -229,6 +230,6 @@ impl SharedConnection {
     }
 
     fn current(&self) -> MutexGuard<'_, Option<Arc<Member>>> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock().unpoisoned()
     }
 }

@@ -2,10 +2,11 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
 use futures_util::{Stream, StreamExt, stream};
 use leasehold_core::credentials::Login;
+use leasehold_core::sync::Unpoisoned;
 use tokio::sync::{mpsc, oneshot};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -65,16 +66,12 @@ impl Member {
     }
 
     pub(crate) fn token(&self) -> Option<Token> {
-        self.token.read().unwrap_or_else(PoisonError::into_inner).as_ref().map(|(token, _)| token.clone())
+        self.token.read().unpoisoned().as_ref().map(|(token, _)| token.clone())
     }
 
     /// Whether the token was issued for another login.
     pub(crate) fn has_other_login(&self, login: &Login) -> bool {
-        self.token
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .as_ref()
-            .is_some_and(|(_, own)| own != login)
+        self.token.read().unpoisoned().as_ref().is_some_and(|(_, own)| own != login)
     }
 
     /// Gets a new token, unless another task has already replaced `stale`.
@@ -106,7 +103,7 @@ impl Member {
                 return Err(status);
             }
         };
-        *self.token.write().unwrap_or_else(PoisonError::into_inner) = Some((token, login.clone()));
+        *self.token.write().unpoisoned() = Some((token, login.clone()));
         Ok(())
     }
 
@@ -163,7 +160,7 @@ impl Member {
     }
 
     pub(crate) fn watches(&self) -> MutexGuard<'_, Option<Watches>> {
-        self.watches.lock().unwrap_or_else(PoisonError::into_inner)
+        self.watches.lock().unpoisoned()
     }
 }
 

@@ -1,8 +1,9 @@
 //! Multiplexes the watches of a connection over one gRPC stream.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use hashbrown::HashMap;
+use leasehold_core::sync::Unpoisoned;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tonic::{Status, Streaming};
@@ -106,8 +107,7 @@ impl Drop for CloseOnDrop {
 
 impl WatchStream {
     fn table(&self) -> MutexGuard<'_, Table> {
-        // No critical section can panic between two related updates, so poisoning is harmless.
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock().unpoisoned()
     }
 
     /// Starts a watch.

@@ -10,10 +10,11 @@
 //! A delayed request of the previous claim cannot affect the next one. Each deletion is conditional on the key's create
 //! revision, and a key is not reused while a join is in flight or after a join with an unknown outcome.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use hashbrown::HashMap;
 use leasehold_core::kit::ordered::Key;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{ClaimId, Moment};
 use tokio::sync::oneshot;
 
@@ -98,8 +99,7 @@ impl Table {
 
 impl LocalClaims {
     fn table(&self) -> MutexGuard<'_, Table> {
-        // No critical section can panic between two related updates, so poisoning is harmless.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unpoisoned()
     }
 
     /// Registers a claim before its join is sent, and returns its key, which begins with `prefix`. A retry in the same

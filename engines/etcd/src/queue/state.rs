@@ -1,11 +1,12 @@
 //! The state that all operations of one engine share.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use hashbrown::HashMap;
 use leasehold_core::engine::EngineInfo;
 use leasehold_core::kit::batcher::Batcher;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Claim, ClaimId, Result};
 
 use super::batch::{self, Done, Item};
@@ -49,8 +50,7 @@ impl Inner {
     }
 
     pub(crate) fn sessions(&self) -> MutexGuard<'_, HashMap<i64, SessionState>> {
-        // No critical section can panic between two related updates, so poisoning is harmless.
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sessions.lock().unpoisoned()
     }
 
     /// Drops the local state of a session that has ended.

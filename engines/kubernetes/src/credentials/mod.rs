@@ -14,7 +14,7 @@ mod file;
 mod kubeconfig;
 mod tls;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 pub(crate) use access::Access;
@@ -22,6 +22,7 @@ use access::Login;
 use hyper::header::HeaderValue;
 use leasehold_core::examine::Finding;
 use leasehold_core::kit::http::Pool;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::warnings::Reporter;
 use leasehold_core::{Env, Error, Moment, Result};
 use tls::Tls;
@@ -98,7 +99,7 @@ impl Sessions {
     }
 
     fn slot(&self) -> MutexGuard<'_, Arc<Session>> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock().unpoisoned()
     }
 
     /// The session for the next request. If a reload is due, this starts one without waiting for it. So the credentials may have

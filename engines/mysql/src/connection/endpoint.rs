@@ -4,7 +4,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leasehold_core::clock::BootClock;
@@ -12,6 +12,7 @@ use leasehold_core::credentials::Login;
 use leasehold_core::credentials::logins::{Logins, Verdict};
 use leasehold_core::examine::Finding;
 use leasehold_core::kit::failover::{first_ready, first_resolved};
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::tls::Fallback;
 use leasehold_core::{Clock, Env, Error, ErrorKind, Moment, Result};
 use mysql_async::{Conn, DriverError, Error as Cause, IoError, Opts, OptsBuilder};
@@ -175,13 +176,13 @@ impl Endpoint {
     }
 
     fn starts_with_fallback(&self) -> bool {
-        let fell_back = *self.fell_back.lock().unwrap_or_else(PoisonError::into_inner);
+        let fell_back = *self.fell_back.lock().unpoisoned();
         fell_back
             .is_some_and(|at| matches!(self.first, Transport::Plain) || BootClock.now().since(at) < TLS_RETRY)
     }
 
     fn set_fell_back(&self, at: Option<Moment>) {
-        *self.fell_back.lock().unwrap_or_else(PoisonError::into_inner) = at;
+        *self.fell_back.lock().unpoisoned() = at;
     }
 
     /// In the mode `prefer`, records whether a login was encrypted, for the warning about plain text. `tls_failure` is the

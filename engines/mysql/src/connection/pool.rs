@@ -3,9 +3,10 @@
 //! The second connection is opened on demand and closed when it is idle. If the URL or the server allows only one, that one serves
 //! all requests.
 
-use std::sync::{Arc, PoisonError, RwLock, Weak};
+use std::sync::{Arc, RwLock, Weak};
 use std::time::Duration;
 
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::warnings::Reporter;
 use leasehold_core::{Error, ErrorKind, Moment, Result};
 use tokio::sync::{Mutex, OwnedMutexGuard};
@@ -128,7 +129,7 @@ impl Pool {
         let slot = Slot { conn: Some((conn, None)), failed: None, idle_at: self.context.env.now() + IDLE };
         let shared = Arc::new(Mutex::new(slot));
         self.close_when_idle(Arc::downgrade(&shared));
-        *self.second.write().unwrap_or_else(PoisonError::into_inner) = shared;
+        *self.second.write().unpoisoned() = shared;
         Ok(())
     }
 
@@ -144,7 +145,7 @@ impl Pool {
     }
 
     fn second(&self) -> Arc<Mutex<Slot>> {
-        Arc::clone(&self.second.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.second.read().unpoisoned())
     }
 
     fn take_idle_second(&self) -> Option<(Connection, Option<Box<Prepared>>)> {

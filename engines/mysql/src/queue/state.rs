@@ -1,11 +1,12 @@
 //! The state that all requests of one engine share, and how a request takes and returns a connection.
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use leasehold_core::Error;
 use leasehold_core::kit::contended::Contended;
 use leasehold_core::kit::sql_table::fast_paths::FastPaths;
+use leasehold_core::sync::Unpoisoned;
 use mysql_async::Error as Cause;
 use tokio::sync::Notify;
 
@@ -56,7 +57,7 @@ pub(crate) struct Notifications {
 
 impl Notifications {
     pub(super) fn waiters(&self) -> MutexGuard<'_, Waiters> {
-        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiters.lock().unpoisoned()
     }
 }
 

@@ -1,8 +1,9 @@
 //! Counts a session's requests in flight, so that one timer covers all of them and no request needs its own.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use leasehold_core::Moment;
+use leasehold_core::sync::Unpoisoned;
 
 /// The number of requests in flight, and since when that number has been above zero.
 #[derive(Default)]
@@ -13,8 +14,7 @@ pub(super) struct InFlightGuard<'a>(&'a InFlight);
 
 impl InFlight {
     fn lock(&self) -> MutexGuard<'_, Option<(usize, Moment)>> {
-        // Poisoning is harmless: no code under this mutex can panic partway through an update.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unpoisoned()
     }
 
     pub(super) fn begin(&self, now: Moment) -> InFlightGuard<'_> {

@@ -1,12 +1,13 @@
 //! The `Server` implementation for advisory locks: opens sessions and runs lock operations on them.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures_util::future::join;
 use leasehold_core::claim::CAPACITY_MAX;
 use leasehold_core::kit::session_lock::lock_table::PendingWait;
 use leasehold_core::kit::session_lock::{Server, Session as _, Sessions, Waited};
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Claim, Env, Error, ErrorKind, Name, Result, Token};
 
 use crate::advisory::connection::{Failure, LockConnection};
@@ -142,7 +143,7 @@ impl Server for AdvisoryServer {
     }
 
     fn key(&self, name: &Name) -> Key {
-        let mut last = self.last_key.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_key.lock().unpoisoned();
         last.take_if(|(known, _)| known != name);
         let number = || Key::parse(name.as_str()).filter(|_| self.has_numeric_keys);
         last.get_or_insert_with(|| (name.clone(), number().unwrap_or_else(|| self.keys.key(name.as_str())))).1
@@ -162,7 +163,7 @@ impl Server for AdvisoryServer {
 
     async fn open(&self, sessions: &Weak<Sessions<Self>>) -> Result<Arc<LockConnection>> {
         let _opening = self.headroom.opening();
-        let first = self.first.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let first = self.first.lock().unpoisoned().take();
         let open = || sessions.upgrade().map(|sessions| sessions.all()).unwrap_or_default();
         let connection = match first {
             Some(connection) => connection,

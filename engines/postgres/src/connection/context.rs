@@ -1,11 +1,12 @@
 //! The state that all connections of an engine share, and the delivery of grants to waiting claims.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use leasehold_core::clock::InTime;
 use leasehold_core::kit::handoff::Handoff;
 use leasehold_core::kit::inbox::Inbox;
 use leasehold_core::kit::sql_table::Stalls;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::warnings::Reporter;
 use leasehold_core::{ClaimId, Env, Error, Hint, Moment, Result, Token};
 use tokio::runtime::Handle;
@@ -118,6 +119,6 @@ impl Context {
     }
 
     fn grants(&self) -> MutexGuard<'_, Grants> {
-        self.grants.lock().unwrap_or_else(PoisonError::into_inner)
+        self.grants.lock().unpoisoned()
     }
 }

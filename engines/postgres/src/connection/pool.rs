@@ -2,9 +2,10 @@
 
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Error, ErrorKind, Moment, Outcome, Result};
 use tokio::task::JoinHandle;
 
@@ -167,7 +168,7 @@ impl Pool {
     /// Counts one overlap of the two lanes. Returns whether a window with sustained load has just ended.
     fn count_overlap(&self) -> bool {
         let now = self.context.env.now();
-        let mut overlaps = self.overlaps.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut overlaps = self.overlaps.lock().unpoisoned();
         let (age, count) = (now.since(overlaps.0), overlaps.1);
         *overlaps = if age < LOAD_WINDOW { (overlaps.0, count + 1) } else { (now, 1) };
         count >= OVERLAPS && (LOAD_WINDOW..2 * LOAD_WINDOW).contains(&age)
@@ -264,8 +265,7 @@ impl ConnectionSlot {
     }
 
     fn current(&self) -> MutexGuard<'_, Option<Arc<Session>>> {
-        // Poisoning is harmless: no code under this mutex can panic partway through an update.
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock().unpoisoned()
     }
 
     /// The current session, unless there is none or its connection has closed.

@@ -13,9 +13,10 @@ pub(crate) mod waiters;
 pub(crate) mod watcher;
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use leasehold_core::kit::sql_table::fast_paths::FastPaths;
+use leasehold_core::sync::Unpoisoned;
 use tokio::sync::{mpsc, watch};
 
 use self::waiters::Waiters;
@@ -43,7 +44,7 @@ pub(crate) struct Inner {
 
 impl Inner {
     pub(crate) fn waiters(&self) -> MutexGuard<'_, Waiters> {
-        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiters.lock().unpoisoned()
     }
 
     /// Tells the task that listens and polls that it may have new work.

@@ -6,10 +6,11 @@
 //! other handoff, the engine notifies in a separate transaction that writes nothing. If a notification is lost, the
 //! successor learns of its grant at its next refresh.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use leasehold_core::kit::forward::is_forwarding;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{ClaimRef, Hint, Hints};
 use tokio::sync::watch;
 use tokio_postgres::types::Type;
@@ -85,8 +86,7 @@ impl Inner {
     /// The receiver for the most recently started `NOTIFY`. Its channel closes when that one and all earlier ones have
     /// ended.
     pub(crate) fn last_notify(&self) -> MutexGuard<'_, watch::Receiver<()>> {
-        // Poisoning is harmless: no code under this mutex can panic partway through an update.
-        self.last_notify.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last_notify.lock().unpoisoned()
     }
 
     /// Waits until every `NOTIFY` that was started after `before` has ended, for at most [`NOTIFY_WAIT_MAX`]. A release waits

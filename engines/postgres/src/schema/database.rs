@@ -4,8 +4,9 @@
 //! of their transactions applies the settings itself.
 
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 
+use leasehold_core::sync::Unpoisoned;
 use tokio_postgres::Client;
 
 use crate::config::Config;
@@ -103,7 +104,7 @@ impl Location {
     }
 
     pub(super) fn tables(&self) -> MutexGuard<'_, String> {
-        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tables.lock().unpoisoned()
     }
 
     /// A query whose column `moved` is true if the tables were moved to another schema, or if their schema was dropped and

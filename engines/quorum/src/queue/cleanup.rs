@@ -5,7 +5,7 @@
 //! cleanup task is therefore not woken for each one; it checks all leftover requests together, after a delay.
 
 use std::pin::{Pin, pin};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use futures_util::stream::FuturesUnordered;
 use leasehold_core::clock::Sleep;
 use leasehold_core::engine::{Left, Standing};
 use leasehold_core::kit::backoff::Backoff;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{
     Batch, Claim, ClaimId, ClaimRef, Engine, Leave, Manner, Moment, Refresh, Reply, Result,
 };
@@ -239,7 +240,7 @@ impl Shared {
             return;
         }
         let Node { engine, unconfirmed, .. } = &self.nodes[node];
-        let unconfirmed = || unconfirmed.lock().unwrap_or_else(PoisonError::into_inner);
+        let unconfirmed = || unconfirmed.lock().unpoisoned();
         {
             let mut all = unconfirmed();
             let has_retry_loop = !all.is_empty();

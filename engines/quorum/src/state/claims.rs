@@ -5,11 +5,12 @@
 //! would remove a vote that the holder relies on. So a claim has a *generation* for each node, which every withdrawal
 //! increments. Its id on that node is its own id XOR the generation, which wraps after 65,536 withdrawals.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::task::Waker;
 
 use hashbrown::HashMap;
 use leasehold_core::claim::WAITING_TTL_MAX;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Claim, ClaimId, ClaimRef, Moment, Token};
 use smallvec::smallvec;
 
@@ -150,8 +151,7 @@ struct Entries {
 
 impl LocalClaims {
     fn lock(&self) -> MutexGuard<'_, Entries> {
-        // Poisoning is harmless, because updates are plain assignments.
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock().unpoisoned()
     }
 
     /// Calls `access` on a claim's entry; `None` if the claim is unknown.

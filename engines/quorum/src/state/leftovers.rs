@@ -2,10 +2,11 @@
 //! decided.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use leasehold_core::engine::{Left, Refusal, Standing};
 use leasehold_core::kit::forward::LateJoin;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Batch, ClaimId, ClaimRef, Leave, Moment, Reply, Result};
 use tokio::sync::Notify;
 
@@ -82,11 +83,11 @@ impl Leftovers {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock().unpoisoned()
     }
 
     pub(crate) fn late_joins(&self) -> MutexGuard<'_, LateJoins> {
-        self.late_joins.lock().unwrap_or_else(PoisonError::into_inner)
+        self.late_joins.lock().unpoisoned()
     }
 
     /// Tells the cleanup task that the quorum has been dropped.

@@ -3,8 +3,9 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
+use leasehold_core::sync::Unpoisoned;
 use redis::{Cmd, RedisError, RedisResult, Value};
 use tokio::sync::oneshot;
 
@@ -105,8 +106,7 @@ pub(crate) struct ScriptBatcher {
 
 impl ScriptBatcher {
     pub(crate) fn queue(&self) -> MutexGuard<'_, Option<VecDeque<PendingBatch>>> {
-        // Poisoning is harmless, because no update can panic halfway.
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock().unpoisoned()
     }
 
     /// Adds the request to an unsent batch, if batching is already under way or the connection is `busy`. Otherwise

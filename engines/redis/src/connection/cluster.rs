@@ -6,9 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use leasehold_core::kit::failover;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Env, Error, ErrorKind, Result};
 use redis::cluster::ClusterClient;
 use redis::cluster_async::Connect;
@@ -40,7 +41,7 @@ struct Connector {
 
 fn connectors() -> MutexGuard<'static, BTreeMap<u64, Arc<Connector>>> {
     static CONNECTORS: Mutex<BTreeMap<u64, Arc<Connector>>> = Mutex::new(BTreeMap::new());
-    CONNECTORS.lock().unwrap_or_else(PoisonError::into_inner)
+    CONNECTORS.lock().unpoisoned()
 }
 
 /// A cluster client's entry in the global map of connectors. After this is dropped, the client can no longer connect to
@@ -79,7 +80,7 @@ impl Connect for Connection {
             let (Some(connector), ConnectionAddr::Tcp(host, port)) = (connector, info.addr()) else {
                 return Err((redis::ErrorKind::Io, "the connection to the cluster is closed").into());
             };
-            let seed = connector.seed.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let seed = connector.seed.lock().unpoisoned().take();
             let location =
                 seed.unwrap_or_else(|| Location::Tcp(Address { host: host.clone(), port: *port }, None));
             let endpoint = Endpoint { config: &connector.config, env: &connector.env, location };

@@ -4,9 +4,10 @@
 //! the engine subscribes to the events of the lock's key. Otherwise the first waiter polls.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use leasehold_core::claim::ClaimId;
+use leasehold_core::sync::Unpoisoned;
 
 /// The waiting claims, by key.
 #[derive(Debug, Default)]
@@ -14,8 +15,7 @@ pub(crate) struct ForeignWaiters(Mutex<BTreeMap<String, BTreeSet<ClaimId>>>);
 
 impl ForeignWaiters {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, BTreeSet<ClaimId>>> {
-        // Poisoning is harmless, because no update can panic halfway.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unpoisoned()
     }
 
     /// Records that a claim waits behind the lock at `key`. Returns `true` if no other claim was waiting there.

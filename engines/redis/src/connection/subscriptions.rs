@@ -4,11 +4,12 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use leasehold_core::engine::Hint;
+use leasehold_core::sync::Unpoisoned;
 use redis::{PushInfo, PushKind, Value};
 use tokio::sync::Notify;
 
@@ -62,7 +63,7 @@ impl Shared {
     }
 
     fn subscribed(&self) -> MutexGuard<'_, BTreeSet<usize>> {
-        self.subscribed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.subscribed.lock().unpoisoned()
     }
 
     /// Subscribes to the inbox in a lock's cluster slot. Returns `false` if that was already done. The subscription is

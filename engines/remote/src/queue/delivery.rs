@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leasehold_core::kit::retry::Resent;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Error, Moment, Outcome, Result};
 use tokio::sync::Notify;
 
@@ -11,7 +12,6 @@ use super::request::{ClaimResult, Request};
 use crate::connection::call::Call;
 use crate::connection::replica::Replica;
 use crate::error::{self, Fault};
-use crate::sync::lock;
 use crate::wire::{self, Code, State};
 
 /// Once one claim of a batch has been served, the batch waits at most this long for the others. A batch of renewals also waits no
@@ -72,7 +72,7 @@ pub(crate) async fn deliver(
         result = all_answered => result,
         result = linger_ended => result,
     };
-    let claims = std::mem::take(&mut *lock(&delivery.claims));
+    let claims = std::mem::take(&mut *delivery.claims.lock().unpoisoned());
     for (request, claim) in batch.iter().zip(&claims) {
         if let Request::Join(join) | Request::Try(join) = request
             && claim.is_in_doubt()
@@ -93,7 +93,7 @@ impl Delivery<'_> {
             call.attempts.start();
             return Err(Fault::Unserved(error::malformed(call.operation, "the wrong number of results")));
         }
-        let mut claims = lock(&self.claims);
+        let mut claims = self.claims.lock().unpoisoned();
         for (position, (index, state)) in indices.into_iter().zip(results).enumerate() {
             let claim = &mut claims[index];
             let problem = match state {
@@ -120,7 +120,7 @@ impl Delivery<'_> {
 
     /// Builds a call for the claims that have no final result yet. Also returns their positions in the batch.
     fn next_call(&self) -> Option<(Vec<usize>, Arc<Call>)> {
-        let mut claims = lock(&self.claims);
+        let mut claims = self.claims.lock().unpoisoned();
         let indices: Vec<usize> = (0..claims.len()).filter(|&index| claims[index].answer.is_none()).collect();
         if indices.is_empty() {
             return None;

@@ -4,10 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_core::sync::Unpoisoned;
+
 use crate::connection::call::Call;
 use crate::connection::replica::Replica;
 use crate::service::Service;
-use crate::sync::lock;
 use crate::wire;
 
 /// If a `join` is unanswered for this long, the engine looks for another home for new claims. A `join` that has failed waits at
@@ -18,7 +19,10 @@ impl Service {
     /// Starts a background search for another home for the new claims that would go to `failed`. Existing claims stay with
     /// `failed`.
     pub(crate) fn replace_home(self: &Arc<Self>, failed: &Arc<Replica>) {
-        let Some(lane) = self.lanes.iter().position(|lane| Arc::ptr_eq(&lock(lane), failed)) else { return };
+        let Some(lane) = self.lanes.iter().position(|lane| Arc::ptr_eq(&lane.lock().unpoisoned(), failed))
+        else {
+            return;
+        };
         let Ok(replacing) = Arc::clone(&failed.replacing).try_lock_owned() else { return };
         let (service, failed) = (Arc::clone(self), Arc::clone(failed));
         self.runtime.spawn(async move {
@@ -28,7 +32,7 @@ impl Service {
                 && info.home != failed.home
             {
                 next.home = info.home;
-                *lock(&service.lanes[lane]) = Arc::new(next);
+                *service.lanes[lane].lock().unpoisoned() = Arc::new(next);
             }
             drop(replacing);
         });

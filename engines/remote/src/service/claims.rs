@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use hashbrown::HashMap;
 use leasehold_core::kit::forward::LATE_MAX;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Claim, ClaimId, ClaimRef, Moment};
 
 use crate::connection::replica::Replica;
-use crate::sync::lock;
 
 /// Expired records are removed whenever the table has doubled in size, but not while it is smaller than this.
 const SWEEP_MIN: usize = 64;
@@ -73,7 +73,7 @@ impl Claims {
     /// Records a `join` that is about to be sent, and returns its destination. That is `current`, unless an earlier `join` has
     /// pinned the claim to another replica.
     pub(crate) fn joining(&self, claim: &Claim, current: Arc<Replica>, now: Moment) -> Arc<Replica> {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock().unpoisoned();
         if table.records.len() >= table.sweep_at {
             table.sweep(now);
         }
@@ -95,7 +95,7 @@ impl Claims {
 
     /// Records that one `join` of the claim is known to have had no effect, so that it no longer pins the claim to its replica.
     pub(crate) fn not_joined(&self, claim: &ClaimRef) {
-        if let Some(record) = lock(&self.table).records.get_mut(claim) {
+        if let Some(record) = self.table.lock().unpoisoned().records.get_mut(claim) {
             record.joins = record.joins.saturating_sub(1);
         }
     }
@@ -103,7 +103,7 @@ impl Claims {
     /// Moves a claim to another replica after its latest `join` had no effect. Returns `false` and changes nothing if another
     /// `join` still pins the claim.
     pub(crate) fn relocate(&self, claim: &ClaimRef, replica: &Arc<Replica>) -> bool {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock().unpoisoned();
         let record = table.records.get_mut(claim).filter(|record| record.joins == 1);
         record.map(|record| record.replica = Arc::clone(replica)).is_some()
     }
@@ -111,7 +111,7 @@ impl Claims {
     /// Records a `refresh` that is about to be sent. Returns the claim's replica, or `None` if this client has no record of the
     /// claim.
     pub(crate) fn refreshing(&self, claim: &ClaimRef, ttl: Duration, now: Moment) -> Option<Arc<Replica>> {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock().unpoisoned();
         let record = table.records.get_mut(claim)?;
         self.extend(record, ttl, now);
         Some(Arc::clone(&record.replica))
@@ -121,7 +121,7 @@ impl Claims {
     /// before, because the reply is then about a different claim. That happens if the service has been given another engine, or
     /// if the bearer token now belongs to another principal.
     pub(crate) fn confirm(&self, claim: &ClaimRef, public_id: ClaimId) -> bool {
-        let Table { records, by_public_id, .. } = &mut *lock(&self.table);
+        let Table { records, by_public_id, .. } = &mut *self.table.lock().unpoisoned();
         let Some(record) = records.get_mut(claim) else { return true };
         if record.public_id.is_none() {
             record.public_id = Some(public_id);
@@ -133,7 +133,7 @@ impl Claims {
     /// Records that the claim has been released or evicted. The record is kept until the minimum hold has ended and the requests
     /// in flight have timed out.
     pub(crate) fn left(&self, claim: &ClaimRef, now: Moment) {
-        if let Some(record) = lock(&self.table).records.get_mut(claim) {
+        if let Some(record) = self.table.lock().unpoisoned().records.get_mut(claim) {
             record.until = now + self.timeout + record.at_least;
         }
     }
@@ -141,19 +141,19 @@ impl Claims {
     /// Keeps the record of a claim whose `join` may still arrive, for as long as the client evicts that claim. Without the record,
     /// it would count as another client's claim, whose eviction needs the right `admin`. Returns whether it was kept already.
     pub(crate) fn keep(&self, claim: &ClaimRef, now: Moment) -> bool {
-        let (mut table, until) = (lock(&self.table), now + LATE_MAX + Duration::from_secs(60));
+        let (mut table, until) = (self.table.lock().unpoisoned(), now + LATE_MAX + Duration::from_secs(60));
         table.records.get_mut(claim).is_some_and(|record| replace(&mut record.kept_until, until) > now)
     }
 
     /// The claim's replica, or `None` if this client has no record of the claim.
     pub(crate) fn find(&self, claim: &ClaimRef) -> Option<Arc<Replica>> {
-        lock(&self.table).records.get(claim).map(|record| Arc::clone(&record.replica))
+        self.table.lock().unpoisoned().records.get(claim).map(|record| Arc::clone(&record.replica))
     }
 
     /// Translates a public id from a listing back to the `ClaimId` that this client uses. The id of another client's claim is
     /// returned unchanged.
     pub(crate) fn known_id(&self, public_id: ClaimId) -> ClaimId {
-        lock(&self.table).by_public_id.get(&public_id).copied().unwrap_or(public_id)
+        self.table.lock().unpoisoned().by_public_id.get(&public_id).copied().unwrap_or(public_id)
     }
 }
 
@@ -209,9 +209,9 @@ mod tests {
             [1, 2].map(|id| (claims.joining(&claim(id), replica(""), Moment::BOOT), claim(id).key()).1);
         assert_eq!([(); 2].map(|()| claims.keep(&late, Moment::BOOT)), [false, true]);
         claims.left(&late, Moment::BOOT);
-        lock(&claims.table).sweep(Moment::BOOT + LATE_MAX);
+        claims.table.lock().unpoisoned().sweep(Moment::BOOT + LATE_MAX);
         assert!(claims.find(&late).is_some() && claims.find(&other).is_none());
-        lock(&claims.table).sweep(Moment::BOOT + LATE_MAX * 2);
+        claims.table.lock().unpoisoned().sweep(Moment::BOOT + LATE_MAX * 2);
         assert!(claims.find(&late).is_none());
     }
 
@@ -222,8 +222,8 @@ mod tests {
             claims.joining(&claim, Arc::clone(&replica), Moment::BOOT);
             claims.keep(&claim.key(), Moment::BOOT);
         }
-        lock(&claims.table).sweep(Moment::BOOT + LATE_MAX);
-        assert_eq!(lock(&claims.table).records.len(), KEPT_MAX);
+        claims.table.lock().unpoisoned().sweep(Moment::BOOT + LATE_MAX);
+        assert_eq!(claims.table.lock().unpoisoned().records.len(), KEPT_MAX);
     }
 
     #[test]
@@ -236,7 +236,7 @@ mod tests {
             claims.confirm(&claim.key(), ClaimId(!claim.id.0));
             assert!(claims.refreshing(&renewed.key(), MINUTE, now).is_some());
         }
-        let table = lock(&claims.table);
+        let table = claims.table.lock().unpoisoned();
         assert!(table.records.len() <= SWEEP_MIN && table.by_public_id.len() <= SWEEP_MIN);
     }
 }

@@ -18,6 +18,7 @@ use futures_util::FutureExt;
 use futures_util::future::try_join;
 use leasehold_core::kit::releases::Releases;
 use leasehold_core::kit::retry::Resent;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{EngineInfo, Env, Name, Result};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -26,7 +27,6 @@ use crate::config::Config;
 use crate::connection::call::Call;
 use crate::connection::replica::Replica;
 use crate::connection::transport::Transport;
-use crate::sync::lock;
 use crate::wire;
 use claims::Claims;
 use info::info_of;
@@ -99,7 +99,7 @@ impl Service {
     /// The replica for a new claim on this name, and whether the name's route requires fencing.
     pub(crate) fn replica_for(&self, name: &Name) -> Result<(Arc<Replica>, bool)> {
         let route = if self.routes.is_empty() { None } else { Some(self.routes.find(name)?) };
-        let replica = Arc::clone(&lock(&self.lanes[route.map_or(0, |route| route.lane)]));
+        let replica = Arc::clone(&self.lanes[route.map_or(0, |route| route.lane)].lock().unpoisoned());
         Ok((replica, route.is_some_and(|route| route.fencing_required)))
     }
 }

@@ -2,11 +2,12 @@
 //! runs directly in the task that polls the request. Otherwise it moves to the engine's worker thread, which may block.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock, Weak};
 
 use leasehold_core::kit::Work;
 use leasehold_core::kit::inbox::Inbox;
 use leasehold_core::kit::thread::{self, Worker};
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Env, Error, Result};
 
 use crate::config::Config;
@@ -103,7 +104,7 @@ impl Inner {
     fn database(&self) -> MutexGuard<'_, Option<Database>> {
         // Ignore poisoning: at worst, a panic leaves a transaction open, which is rolled back before the next one
         // begins.
-        self.database.lock().unwrap_or_else(PoisonError::into_inner)
+        self.database.lock().unpoisoned()
     }
 
     pub(crate) fn run(self: Arc<Self>, ops: Vec<Op>) -> Work<Vec<Response>> {
@@ -215,7 +216,7 @@ impl Inner {
     /// Runs maintenance, and repeats it until the sweep has finished its pass or the engine is dropped.
     fn maintain(engine: &Weak<Self>, identity: Identity, mut tokens_low: bool) {
         while let Some(inner) = engine.upgrade() {
-            let mut sweep = inner.sweep.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut sweep = inner.sweep.lock().unpoisoned();
             let run = || maintenance::run(&inner.context, identity, tokens_low, Some(&mut sweep));
             // Ignore a failure, because a later commit starts maintenance again. If the reserved tokens run out before that,
             // the request that needs more reserves them.
@@ -268,7 +269,7 @@ impl Inner {
     }
 
     fn while_open<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
-        let is_open = self.is_open.read().unwrap_or_else(PoisonError::into_inner);
+        let is_open = self.is_open.read().unpoisoned();
         if *is_open { work() } else { Err(self.closed()) }
     }
 
@@ -281,7 +282,7 @@ impl Inner {
     pub(crate) fn close(self: &Arc<Self>) -> Work<()> {
         let inner = self.clone();
         Box::pin(self.worker.run(move || {
-            let mut is_open = inner.is_open.write().unwrap_or_else(PoisonError::into_inner);
+            let mut is_open = inner.is_open.write().unpoisoned();
             let database = inner.database().take_if(|database| inner.prepare_close(database));
             if database.is_some() {
                 *is_open = false;

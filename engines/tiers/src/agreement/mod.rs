@@ -34,8 +34,9 @@ use crate::config::Config;
 use crate::connection::tier::OWN_TTL;
 use crate::routing::home::Home;
 use crate::routing::table::Table;
-use crate::support::host::{Host, lock};
+use crate::support::host::Host;
 use comparison::Comparison;
+use leasehold_core::sync::Unpoisoned;
 use shared::{GRACE, Shared};
 use watch::Watch;
 
@@ -82,7 +83,7 @@ impl Agreement {
     /// remains for the lock's own engine.
     pub(crate) fn note_timeout(&self, timeout: Duration) {
         if timeout < 2 * GRACE {
-            let mut end = lock(&self.grace_end);
+            let mut end = self.grace_end.lock().unpoisoned();
             *end = (*end).min(self.host.env.now() + timeout / 2);
         }
     }
@@ -102,7 +103,7 @@ impl Agreement {
         let (own, others): (Vec<_>, Vec<_>) =
             self.watches.iter().partition(|watch| home.tiers.iter().any(|tier| tier.is(&watch.tier)));
         let now = clock.now();
-        let end = (now + max_wait).min(*lock(&self.grace_end));
+        let end = (now + max_wait).min(*self.grace_end.lock().unpoisoned());
         let others = others
             .into_iter()
             .map(|watch| clock.in_time(watch.grace_end(now).min(end), watch.first_survey()));

@@ -7,8 +7,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use leasehold_core::Moment;
-
-use crate::support::host::lock;
+use leasehold_core::sync::Unpoisoned;
 
 #[derive(Default)]
 pub(super) struct LockTtls {
@@ -30,7 +29,7 @@ impl LockTtls {
     /// The TTL that an announcement needs now: 1.5 times the longest TTL of a lock. The announcement is renewed after a third of
     /// its TTL, so the remaining two thirds always cover that lock.
     pub(super) fn ttl(&self, now: Moment) -> Duration {
-        let mut recent = lock(&self.recent);
+        let mut recent = self.recent.lock().unpoisoned();
         let latest = Duration::from_millis(self.latest.swap(0, SeqCst));
         recent.insert(latest, now + latest);
         recent.retain(|_, until| *until > now);

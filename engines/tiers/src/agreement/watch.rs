@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use leasehold_core::engine::ClockKind;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Client, Engine, Error, ErrorKind, Guard, IfFree, Moment, Name, Query, Result};
 
 use crate::agreement::announcement::{self, OwnRoutes, SeenRoutes};
@@ -16,7 +17,7 @@ use crate::agreement::rivals::{Rival, Rivals};
 use crate::agreement::shared::{GRACE, Shared};
 use crate::config::Config;
 use crate::connection::tier::{OWN_TTL, Tier};
-use crate::support::host::{SingleFlight, lock};
+use crate::support::host::SingleFlight;
 
 const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
 /// The shorter survey interval. It applies while another client's routes may be blocking this client, or while this client's
@@ -76,7 +77,7 @@ impl Watch {
     }
 
     fn is_urgent(&self) -> bool {
-        let (notice, state) = (self.notice(), lock(&self.state));
+        let (notice, state) = (self.notice(), self.state.lock().unpoisoned());
         let is_stale = state.notice.as_ref().is_some_and(|last| *last != notice)
             || state.guards.iter().any(|guard| !guard.is_valid());
         !state.rivals.seniors.is_empty()
@@ -87,7 +88,7 @@ impl Watch {
     /// Waits until the engine has been surveyed once. If this client has begun to lock, only a survey that also announces its
     /// routes counts.
     pub(super) async fn first_survey(self: &Arc<Self>) -> Result<()> {
-        while lock(&self.state).surveyed < Some(self.shared.announcing.load(SeqCst)) {
+        while self.state.lock().unpoisoned().surveyed < Some(self.shared.announcing.load(SeqCst)) {
             self.survey().await?;
         }
         Ok(())
@@ -95,13 +96,13 @@ impl Watch {
 
     /// The time until which a lock on another engine may wait for the survey of this engine.
     pub(super) fn grace_end(&self, now: Moment) -> Moment {
-        lock(&self.state).silent_since.unwrap_or(now) + GRACE
+        self.state.lock().unpoisoned().silent_since.unwrap_or(now) + GRACE
     }
 
     async fn survey(self: &Arc<Self>) -> Result<()> {
         let watch = Arc::clone(self);
         let step = async move {
-            lock(&watch.state).silent_since.get_or_insert(watch.tier.host().env.now());
+            watch.state.lock().unpoisoned().silent_since.get_or_insert(watch.tier.host().env.now());
             let announcing = watch.shared.announcing.load(SeqCst);
             let client = &watch.tier.connect().await?.client;
             watch.identify(announcing).await?;
@@ -109,7 +110,7 @@ impl Watch {
                 Err(error) if error.is_transient() => return Err(watch.tier.label(error)),
                 result => result.err(),
             };
-            let mut state = lock(&watch.state);
+            let mut state = watch.state.lock().unpoisoned();
             (state.surveyed, state.obstacle, state.silent_since) = (Some(announcing), obstacle, None);
             Ok(())
         };
@@ -164,7 +165,7 @@ impl Watch {
         let is_newcomer = is_first && !self.shared.has_locked.load(SeqCst);
         let (notice, seniors) = self.update(seen, is_newcomer);
         if !announcing || !self.is_needed(&notice) || self.shared.closed.is_set() {
-            lock(&self.state).guards.clear();
+            self.state.lock().unpoisoned().guards.clear();
             return Ok(());
         }
         self.announce(client, &name, &notice, &seniors).await?;
@@ -179,7 +180,7 @@ impl Watch {
     /// Updates the state from the announcements that were just read. Returns this client's notice, and the digests to which it
     /// yields.
     fn update(&self, seen: BTreeMap<u64, SeenRoutes>, is_newcomer: bool) -> (Notice, BTreeSet<u64>) {
-        let (notice, mut state) = (self.notice(), lock(&self.state));
+        let (notice, mut state) = (self.notice(), self.state.lock().unpoisoned());
         state.rivals.update(seen, &notice, is_newcomer, self.tier.host().env.now());
         self.shared.rivals_seen.fetch_or(!state.rivals.list.is_empty(), SeqCst);
         let own = state.rivals.seen.get(&self.own.digest);
@@ -200,7 +201,7 @@ impl Watch {
     /// Adopts the earliest `since` of the clients that have the same routes and engines, so that their precedence survives when
     /// they are restarted one by one.
     pub(super) fn adopt_rank(&self) {
-        let (engines, state) = (self.shared.identities(), lock(&self.state));
+        let (engines, state) = (self.shared.identities(), self.state.lock().unpoisoned());
         for (.., peer) in state.rivals.seen.get(&self.own.digest).into_iter().flat_map(|own| &own.notices) {
             if engines.len() == self.shared.tiers.len() && peer.engines == engines {
                 self.shared.since.fetch_min(peer.since, SeqCst);
@@ -211,7 +212,7 @@ impl Watch {
     /// Whether this client needs to announce. It need not announce if [`ANNOUNCERS`] claims ahead of its own already announce the
     /// same routes and engines, with a TTL that is at least as long.
     fn is_needed(&self, own: &Notice) -> bool {
-        let state = lock(&self.state);
+        let state = self.state.lock().unpoisoned();
         let notices = state.rivals.seen.get(&own.digest).into_iter().flat_map(|seen| &seen.notices);
         let earlier =
             notices.take_while(|(id, ..)| state.guards.first().is_none_or(|guard| guard.id() != *id));
@@ -233,7 +234,7 @@ impl Watch {
                 && !state.guards.is_empty()
                 && state.guards.iter().all(|guard| guard.is_valid())
         };
-        if is_current(&lock(&self.state)) {
+        if is_current(&self.state.lock().unpoisoned()) {
             return Ok(());
         }
         let reader = client.rwlock(name.as_str())?.ttl(Duration::from_millis(notice.ttl_ms));
@@ -245,7 +246,7 @@ impl Watch {
         // notice, it would assume that they come from an older release, and would yield to them.
         let mut guards = vec![claim(&payloads[0]).await?];
         guards.extend(try_join_all(payloads[1..].iter().map(claim)).await?);
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock().unpoisoned();
         (state.guards, state.announced) =
             (guards.into_iter().collect::<Option<_>>().unwrap_or_default(), payloads);
         Ok(())
@@ -259,7 +260,7 @@ impl Watch {
     /// The clients on this engine whose routes take precedence over this client's.
     pub(super) fn rivals(&self) -> Vec<Arc<Rival>> {
         let since = self.shared.since.load(SeqCst);
-        let state = lock(&self.state);
+        let state = self.state.lock().unpoisoned();
         state
             .rivals
             .list
@@ -271,12 +272,12 @@ impl Watch {
 
     /// Whether the latest survey found the announcement with this digest on this engine.
     pub(super) fn shows(&self, digest: u64) -> bool {
-        lock(&self.state).rivals.seen.contains_key(&digest)
+        self.state.lock().unpoisoned().rivals.seen.contains_key(&digest)
     }
 
     /// Whether a survey has been able to read the announcements.
     pub(super) fn shows_clients(&self) -> bool {
-        let state = lock(&self.state);
+        let state = self.state.lock().unpoisoned();
         state.surveyed.is_some() && state.obstacle.is_none()
     }
 
@@ -290,7 +291,7 @@ impl Watch {
     }
 
     pub(super) fn warning(&self) -> Option<String> {
-        let obstacle = lock(&self.state).obstacle.clone()?;
+        let obstacle = self.state.lock().unpoisoned().obstacle.clone()?;
         Some(format!(
             "{}: clients with different routes cannot be detected on this engine: {obstacle}",
             self.tier.name()
@@ -302,7 +303,7 @@ impl Watch {
         if self.tier.raw().is_some() {
             drop(self.surveying.run(self.tier.host(), async { Ok(()) }).await);
         }
-        let guards = std::mem::take(&mut lock(&self.state).guards);
+        let guards = std::mem::take(&mut self.state.lock().unpoisoned().guards);
         join_all(guards.into_iter().map(Guard::release)).await;
     }
 }

@@ -16,6 +16,7 @@ use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::listing::inspect;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{
     Batch, Claim, ClaimId, ClaimRef, Client, Engine, EngineInfo, Error, ErrorKind, Hint, Hints, Leave,
     ListingHandle, Moment, Name, Page, Query, Refresh, Reply, Result, Standing,
@@ -25,7 +26,7 @@ use crate::config::EngineUrl;
 use crate::schema::identity::Identity;
 use crate::schema::record::{Record, Shift};
 use crate::support::batch::{Method, fail_all};
-use crate::support::host::{Host, Signal, SingleFlight, lock};
+use crate::support::host::{Host, Signal, SingleFlight};
 
 /// The key under which an error's context names its tier.
 const CONTEXT: &str = "tier";
@@ -128,11 +129,11 @@ impl Tier {
 
     /// The cached result of [`is_same`](Self::is_same), if it has compared these two tiers.
     pub(crate) fn proof(&self, other: &Self) -> Option<bool> {
-        lock(&self.0.proofs).get(other.name()).copied()
+        self.0.proofs.lock().unpoisoned().get(other.name()).copied()
     }
 
     pub(crate) fn note_proof(&self, other: &Self, same: bool) {
-        lock(&self.0.proofs).insert(Arc::clone(other.name()), same);
+        self.0.proofs.lock().unpoisoned().insert(Arc::clone(other.name()), same);
     }
 
     pub(crate) fn is(&self, other: &Self) -> bool {
@@ -260,7 +261,7 @@ impl Tier {
 
     /// The cached move record; `None` if it has not been read yet.
     pub(crate) fn known_record(&self) -> Option<Arc<Record>> {
-        lock(&self.0.cache.record).clone()
+        self.0.cache.record.lock().unpoisoned().clone()
     }
 
     /// The cached move record. If there is none yet, this reads it from the engine.
@@ -305,7 +306,7 @@ impl Tier {
 
     /// Caches a record that was just read, unless the cached one is newer. Returns the newer of the two.
     fn remember(&self, read: Record) -> Arc<Record> {
-        let mut known = lock(&self.0.cache.record);
+        let mut known = self.0.cache.record.lock().unpoisoned();
         known.take_if(|known| !known.is_newer_than(&read));
         let newest = known.get_or_insert_with(|| Arc::new(read));
         self.0.cache.unmoved.store(newest.is_empty(), Release);

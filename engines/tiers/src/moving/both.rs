@@ -17,6 +17,7 @@ use futures_util::future::{join, join_all};
 use futures_util::{FutureExt, StreamExt, stream};
 use leasehold_core::engine::{Alarms, Left, Lifeline};
 use leasehold_core::kit::Work;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{
     Batch, Claim, ClaimId, ClaimRef, Engine, EngineInfo, Error, Hint, Hints, Leave, ListingHandle, Manner,
     Name, Outcome, Page, Query, Refresh, Reply, Result, Standing, Token,
@@ -28,7 +29,6 @@ use crate::moving::plan::Plan;
 use crate::schema::record::Record;
 use crate::schema::tag::Tag;
 use crate::support::batch::{Method, only};
-use crate::support::host::lock;
 
 /// The engine for the names that move from `old` to `new`. When shards change, these are the same engine for some names.
 #[derive(Clone)]
@@ -49,8 +49,10 @@ impl Both {
 
     fn enter(&self, claims: &[Claim], is_try: bool) -> Reply<Standing> {
         let now = self.0.old.host().env.now();
-        let tracked: Vec<_> =
-            claims.iter().map(|claim| (lock(&self.0.claims).join(claim, now), claim.ttl)).collect();
+        let tracked: Vec<_> = claims
+            .iter()
+            .map(|claim| (self.0.claims.lock().unpoisoned().join(claim, now), claim.ttl))
+            .collect();
         let for_old = |(claim, (tracked, _)): (&Claim, &(Option<Arc<Tracked>>, _))| {
             tracked.as_ref().map_or_else(|| claim.clone(), |tracked| self.0.for_old(tracked))
         };
@@ -79,7 +81,7 @@ impl Both {
                     .await
                     .map_err(|error| error.with_outcome(Outcome::Unknown))?;
                 if matches!(standing, Standing::Gone | Standing::Refused(_)) {
-                    lock(&inner.claims).remove(&tracked.claim.id);
+                    inner.claims.lock().unpoisoned().remove(&tracked.claim.id);
                 }
                 Ok(standing)
             });
@@ -94,7 +96,7 @@ impl Inner {
     fn old_failed(&self, tracked: &Tracked, error: Error) -> Error {
         if !error.is_transient() && error.outcome() == Outcome::NotApplied && tracked.granted.get().is_none()
         {
-            lock(&self.claims).remove(&tracked.claim.id);
+            self.claims.lock().unpoisoned().remove(&tracked.claim.id);
         }
         self.old.label(error)
     }
@@ -267,7 +269,8 @@ impl Engine for Both {
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
         let now = self.0.old.host().env.now();
-        let track = |req: &Refresh| (lock(&self.0.claims).refresh(req.claim.id, req.ttl, now), req.ttl);
+        let track =
+            |req: &Refresh| (self.0.claims.lock().unpoisoned().refresh(req.claim.id, req.ttl, now), req.ttl);
         let tracked = claims.iter().map(track).collect();
         self.continue_all(
             self.0.old.send_raw(claims, |engine, claims| engine.refresh(claims)),
@@ -284,8 +287,9 @@ impl Engine for Both {
         let Inner { old, new, claims: tracked, .. } = &*self.0;
         let mut were_held = Batch::new();
         for leave in claims {
-            let ended =
-                (leave.manner != Manner::Revoke).then(|| lock(tracked).remove(&leave.claim.id)).flatten();
+            let ended = (leave.manner != Manner::Revoke)
+                .then(|| tracked.lock().unpoisoned().remove(&leave.claim.id))
+                .flatten();
             were_held.push(
                 ended.is_some_and(|ended| {
                     !ended.left.swap(true, SeqCst) && ended.granted.get() == Some(&true)
@@ -310,7 +314,7 @@ impl Engine for Both {
 
     fn watch(&self, claim: &ClaimRef) -> Hints {
         let Inner { old, new, claims, .. } = &*self.0;
-        let joined = lock(claims).get(&claim.id).map(|tracked| tracked.joined_new.wait());
+        let joined = claims.lock().unpoisoned().get(&claim.id).map(|tracked| tracked.joined_new.wait());
         let (new, key) = (new.clone(), claim.clone());
         let later = stream::iter(joined).then(|joined| joined).flat_map(move |()| new.watch(&key));
         // A grant by one engine does not mean that the claim holds the lock, so each hint only makes the client poll.

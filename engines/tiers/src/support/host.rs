@@ -1,12 +1,13 @@
 //! What the routing engine needs from its caller: a way to open engines by URL, a clock, and a way to spawn background tasks.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::Shared;
 use leasehold_core::credentials::Credentials;
 use leasehold_core::kit::Work;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Engine, EngineInfo, Env, Error, ErrorKind, Result};
 use tokio::sync::oneshot;
 
@@ -42,11 +43,6 @@ pub(crate) struct Host {
     pub(crate) env: Env,
 }
 
-/// Locks a mutex whose data a panic cannot leave inconsistent.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Runs at most one operation at a time, and shares its result between concurrent callers. The operation runs in a background
 /// task, so that a slow connection attempt still completes after callers with short timeouts have given up.
 #[derive(Default)]
@@ -60,7 +56,7 @@ impl SingleFlight {
         step: impl Future<Output = Result<()>> + Send + 'static,
     ) -> Result<()> {
         let result = {
-            let mut current = lock(&self.0);
+            let mut current = self.0.lock().unpoisoned();
             current.take_if(|result| result.clone().now_or_never().is_some());
             current.get_or_insert_with(|| start(host, Box::pin(step))).clone()
         };
@@ -95,12 +91,12 @@ impl Default for Signal {
 
 impl Signal {
     pub(crate) fn set(&self) {
-        let sender = lock(&self.sender).take();
+        let sender = self.sender.lock().unpoisoned().take();
         drop(sender);
     }
 
     pub(crate) fn is_set(&self) -> bool {
-        lock(&self.sender).is_none()
+        self.sender.lock().unpoisoned().is_none()
     }
 
     /// Resolves when the signal is set or dropped.

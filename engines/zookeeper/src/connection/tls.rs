@@ -2,10 +2,11 @@
 //! both.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::tls::{self, Contents, Mode, Setup};
 use leasehold_core::{Env, Error, ErrorKind, Result};
 use rustls::client::WebPkiServerVerifier;
@@ -64,7 +65,7 @@ impl Encryption {
     /// Passes the certificates to the library again if their files have changed.
     fn reload(&self) {
         let current = self.setup.contents();
-        let mut last = self.contents.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.contents.lock().unpoisoned();
         if *last != current
             && let Ok(certs) = certs(&current)
         {

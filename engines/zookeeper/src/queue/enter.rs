@@ -7,6 +7,7 @@ use futures_util::future::{Either, join};
 use futures_util::{FutureExt, TryFutureExt};
 use leasehold_core::kit::ordered::store::{SessionId, is_permit};
 use leasehold_core::kit::ordered::{Key, Queue};
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Claim, ErrorKind, Outcome, Result, Token};
 use zookeeper_client::{Client, CreateMode, Error as Cause};
 
@@ -14,7 +15,7 @@ use crate::error::{self, Request};
 use crate::queue::batch::{Create, Created, create_with_parent};
 use crate::queue::path_budget::session_full;
 use crate::queue::session::{Contender, Session};
-use crate::queue::state::{Inner, lock};
+use crate::queue::state::Inner;
 use crate::schema::node::{self, Node};
 use crate::schema::record::Record;
 
@@ -43,7 +44,7 @@ impl Inner {
                 return Ok(queue);
             }
             Parent::Known
-        } else if lock(&self.locks).contains(&claim.name) {
+        } else if self.locks.lock().unpoisoned().contains(&claim.name) {
             Parent::Known
         } else {
             self.check_parent(&session.client, &parent, claim)
@@ -64,7 +65,7 @@ impl Inner {
                 // lock's node was just missing and the contender got number 0, because only a node's first child gets
                 // that number, and a new node's counter cannot have wrapped. The cache may also prove it.
                 let first = found == Parent::Missing && created.number == 0
-                    || lock(&self.locks).is_first(&claim.name, created.number, token);
+                    || self.locks.lock().unpoisoned().is_first(&claim.name, created.number, token);
                 // A semaphore permit needs the listing even at the head of the queue, because a later claim may have
                 // seen the permit waiting, and must be notified of its grant.
                 if first && !is_permit(claim.weight, claim.capacity) {
@@ -108,7 +109,7 @@ impl Inner {
 
     /// Refuses a path that is used for something other than a lock, before anything is written there.
     async fn check_parent(&self, client: &Client, parent: &str, claim: &Claim) -> Result<Parent> {
-        let reservation = lock(&self.locks).reserve(parent);
+        let reservation = self.locks.lock().unpoisoned().reserve(parent);
         let read = match reservation {
             Some(_) => Either::Left(
                 client.get_and_watch_data(parent).map_ok(|(_, stat, watcher)| (stat, Some(watcher))),
@@ -130,7 +131,11 @@ impl Inner {
                     return Err(error::not_a_lock("lock", parent, &what));
                 }
                 if let Some((watcher, reservation)) = watcher.zip(reservation) {
-                    lock(&self.locks).insert(&claim.name, Box::pin(watcher.changed().map(drop)), reservation);
+                    self.locks.lock().unpoisoned().insert(
+                        &claim.name,
+                        Box::pin(watcher.changed().map(drop)),
+                        reservation,
+                    );
                 }
                 Ok(Parent::Checked)
             }

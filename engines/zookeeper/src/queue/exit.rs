@@ -9,6 +9,7 @@ use futures_util::stream;
 use leasehold_core::engine::Left;
 use leasehold_core::kit::ordered::store::SessionId;
 use leasehold_core::kit::ordered::{Key, Owned, Queue};
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Claim, ClaimId, ClaimRef, Name, Result};
 use zookeeper_client::{Error as Cause, MultiWriteError};
 
@@ -16,7 +17,7 @@ use crate::error::{self, Request};
 use crate::queue::batch::{Delete, delete_behind};
 use crate::queue::path_budget::PathBudget;
 use crate::queue::session::Session;
-use crate::queue::state::{Inner, lock};
+use crate::queue::state::Inner;
 use crate::queue::watch_budget::Reservation;
 use crate::schema::node;
 use crate::schema::record::{self, Record};
@@ -103,7 +104,7 @@ impl Inner {
 
     /// Marks a contender as being deleted until the result is dropped. `None` if it does not belong to this client.
     fn begin_delete(&self, id: ClaimId) -> Option<Leaving> {
-        let sessions = lock(&self.sessions);
+        let sessions = self.sessions.lock().unpoisoned();
         let owner = |session: &Arc<Session>| Some((Arc::clone(session), session.begin_delete(id)?));
         let (session, next) = sessions.values().find_map(owner)?;
         Some(Leaving { session, id, next })
@@ -112,9 +113,9 @@ impl Inner {
     /// If the deleted contender `id` was this client's and at the head of its queue, records that no contender up to
     /// its sequence number remains.
     pub(crate) fn record_deletion(&self, name: &Name, id: ClaimId) {
-        let contender = lock(&self.sessions).values().find_map(|session| session.contender(id));
+        let contender = self.sessions.lock().unpoisoned().values().find_map(|session| session.contender(id));
         if let Some(contender) = contender.filter(|contender| contender.first) {
-            lock(&self.locks).record_release(name, contender.number, contender.token);
+            self.locks.lock().unpoisoned().record_release(name, contender.number, contender.token);
         }
     }
 

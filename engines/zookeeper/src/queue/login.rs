@@ -5,10 +5,11 @@
 
 use leasehold_core::credentials::Login;
 use leasehold_core::credentials::logins::Verdict;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{ErrorKind, Result};
 
 use crate::connection::connector::{SCHEME, digest};
-use crate::queue::state::{Inner, lock};
+use crate::queue::state::Inner;
 
 impl Inner {
     /// Runs a request. If an ACL denies it, adds the current login to the open sessions and repeats it.
@@ -33,8 +34,8 @@ impl Inner {
     fn add_login(&self, login: &Login) {
         let Some(digest) = digest(login) else { return };
         let inspection = self.inspection.try_lock().ok().and_then(|inspection| inspection.clone());
-        for session in lock(&self.sessions).values().chain(&inspection) {
-            let mut added = lock(&session.added_login);
+        for session in self.sessions.lock().unpoisoned().values().chain(&inspection) {
+            let mut added = session.added_login.lock().unpoisoned();
             if added.replace(login.clone()).as_ref() != Some(login) {
                 // The library queues the login at once, ahead of later requests, and repeats it when it reconnects.
                 drop(session.client.auth(SCHEME, digest.as_bytes()));

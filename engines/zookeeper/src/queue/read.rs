@@ -6,12 +6,13 @@
 use futures_util::TryFutureExt;
 use futures_util::future::join;
 use leasehold_core::kit::ordered::{Contender, Key, Queue};
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{ClaimId, ClaimRef, Meta, Name, Result, Token};
 use zookeeper_client::{Client, Error as Cause, MultiReadResult, Stat};
 
 use crate::error::{self, Request};
 use crate::queue::session::Session;
-use crate::queue::state::{Inner, lock};
+use crate::queue::state::Inner;
 use crate::schema::node::{self, Node, Share};
 
 /// The most nodes that are read in one request.
@@ -62,7 +63,7 @@ impl Inner {
         }
         let queue = self.to_queue(parent, nodes);
         if let Some(id) = queue.contenders.first().and_then(|first| first.id) {
-            lock(&self.sessions).values().for_each(|session| session.mark_first(id));
+            self.sessions.lock().unpoisoned().values().for_each(|session| session.mark_first(id));
         }
         Ok(queue)
     }
@@ -85,7 +86,7 @@ impl Inner {
 
     /// Converts sorted nodes into a queue. A listing has no zxids, so only this client's contenders get their tokens.
     fn to_queue(&self, parent: &str, nodes: Vec<Node>) -> Queue {
-        let sessions: Vec<_> = lock(&self.sessions).values().cloned().collect();
+        let sessions: Vec<_> = self.sessions.lock().unpoisoned().values().cloned().collect();
         let to_contender = |node: Node| {
             let token = node.id.and_then(|id| sessions.iter().find_map(|session| session.token(id)));
             contender(format!("{parent}/{}", node.child).into(), node.id, node.share, token)

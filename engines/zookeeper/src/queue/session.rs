@@ -2,12 +2,13 @@
 //! until the session ends.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use leasehold_core::credentials::Login;
 use leasehold_core::kit::ordered::Key;
 use leasehold_core::kit::ordered::store::SessionId;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Claim, ClaimId, Name, Token};
 use tokio::sync::{Notify, watch};
 use zookeeper_client::{Acls, Client, EventType, OneshotWatcher, SessionState};
@@ -112,8 +113,7 @@ impl Session {
     }
 
     fn own(&self) -> MutexGuard<'_, LocalClaims> {
-        // No critical section can panic between two related updates, so poisoning is harmless.
-        self.own.lock().unwrap_or_else(PoisonError::into_inner)
+        self.own.lock().unpoisoned()
     }
 
     /// Records the start of a create. Returns `false` if the claim may already have a node.

@@ -1,10 +1,11 @@
 //! The state that all operations share, and the opening, renewing and closing of sessions.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leasehold_core::kit::ordered::store::{self, SessionId};
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{EngineInfo, Result, Token};
 use zookeeper_client::{Acls, Client, Error as Cause};
 
@@ -40,11 +41,6 @@ pub(crate) fn safety_margin(timeout: Duration, tick: Duration) -> Duration {
     silence_limit(timeout, tick) / 2 + tick
 }
 
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // No critical section can panic between two related updates, so poisoning is harmless.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 pub(crate) fn acls(config: &Config) -> Acls<'static> {
     match config.acl {
         Acl::Open => Acls::anyone_all(),
@@ -54,7 +50,7 @@ pub(crate) fn acls(config: &Config) -> Acls<'static> {
 
 impl Inner {
     pub(crate) fn session(&self, id: &SessionId) -> Result<Arc<Session>> {
-        match lock(&self.sessions).get(id) {
+        match self.sessions.lock().unpoisoned().get(id) {
             Some(session) if !session.is_over() => Ok(Arc::clone(session)),
             over => Err(error::session_over(over.map(|session| session.client.state()))),
         }
@@ -62,7 +58,8 @@ impl Inner {
 
     /// A session for requests that belong to no claim. Opens one if necessary.
     pub(crate) async fn any_session(&self) -> Result<Arc<Session>> {
-        let connected = lock(&self.sessions).values().find(|session| session.is_connected()).cloned();
+        let connected =
+            self.sessions.lock().unpoisoned().values().find(|session| session.is_connected()).cloned();
         if let Some(session) = connected {
             return Ok(session);
         }
@@ -98,7 +95,7 @@ impl Inner {
             client.session_timeout().saturating_sub(safety_margin(client.session_timeout(), self.tick));
         let session = Arc::new(Session::new(client, granted, self.acls()));
         let opened = store::Session { id: session.id.clone(), ttl: granted };
-        let mut sessions = lock(&self.sessions);
+        let mut sessions = self.sessions.lock().unpoisoned();
         // Drop lost sessions here, because `close` is not called for them.
         sessions.retain(|_, session| !session.is_over());
         sessions.insert(session.id.clone(), session);
@@ -127,7 +124,7 @@ impl Inner {
     }
 
     pub(crate) async fn close(&self, id: &SessionId) {
-        let Some(session) = lock(&self.sessions).remove(id) else { return };
+        let Some(session) = self.sessions.lock().unpoisoned().remove(id) else { return };
         let mut state = session.client.state_watcher();
         if session.is_over() {
             return;

@@ -8,10 +8,11 @@ use futures_util::future::{maybe_done, select};
 use leasehold_core::Name;
 use leasehold_core::kit::backoff::Backoff;
 use leasehold_core::kit::ordered::Key;
+use leasehold_core::sync::Unpoisoned;
 use zookeeper_client::{Client, Error as Cause, EventType, OneshotWatcher};
 
 use crate::error;
-use crate::queue::state::{Inner, lock};
+use crate::queue::state::Inner;
 use crate::schema::node;
 use crate::schema::record::Record;
 
@@ -27,7 +28,9 @@ impl Inner {
     pub(crate) async fn gone(&self, name: &Name, key: &Key, own: &Key, or_granted: bool) {
         let Some(own) = node::id_of(own) else { return };
         // Look up the session for each request, because holding an `Arc` while waiting would keep the session open.
-        let session = || lock(&self.sessions).values().find(|session| session.token(own).is_some()).cloned();
+        let session = || {
+            self.sessions.lock().unpoisoned().values().find(|session| session.token(own).is_some()).cloned()
+        };
         let Some(budget) = session().map(|session| session.blocker_watches.clone()) else { return };
         let mut reservation = pin!(maybe_done(budget.reserve(key)));
         let mut backoff = POLL_BACKOFF;

@@ -1,9 +1,10 @@
 //! Test servers. Tests that do not disturb a server share one, and each uses its own chroot.
 
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use leasehold_core::sync::Unpoisoned;
 use leasehold_testkit::zookeeper::{Builder, TICK, ZooKeeper as Server};
 
 /// A TTL longer than any test. A claim that is wrongly left behind then hangs its test instead of expiring.
@@ -22,7 +23,7 @@ pub(crate) struct Fixture {
 impl Fixture {
     pub(crate) fn new() -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
-        let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = SHARED.lock().unpoisoned();
         let server = shared.upgrade().unwrap_or_else(|| Arc::new(builder().start().unwrap()));
         *shared = Arc::downgrade(&server);
         Self { server, chroot: format!("/place{}", COUNT.fetch_add(1, Ordering::Relaxed)) }

@@ -10,12 +10,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hashbrown::{HashMap, HashSet};
-use leasehold::claim::WAITING_TTL_MAX;
 use leasehold::remote::wire::{Code, Problem};
-use leasehold::{CAPACITY_MAX, Claim, ClaimId, Moment, Name, Token};
+use leasehold::{CAPACITY_MAX, ClaimId, Moment, Name, Token};
+use leasehold_core::Claim;
+use leasehold_core::claim::WAITING_TTL_MAX;
+use leasehold_core::sync::Unpoisoned;
 
 use super::snapshot::Snapshot;
-use crate::sync::lock;
 
 /// How long the tombstone of a released or [single-use](Claims::mark_single_use) claim is kept.
 const TOMBSTONE_TTL: Duration = Duration::from_secs(30);
@@ -186,7 +187,7 @@ impl Claims {
 
     /// The shape with which this replica has admitted the claim, if it has.
     pub(crate) fn shape(&self, id: ClaimId) -> Option<Shape> {
-        lock(&self.table).shape(id).cloned()
+        self.table.lock().unpoisoned().shape(id).cloned()
     }
 
     /// Counts a claim towards its principal's limit until `until` or later. A new claim is rejected if it exceeds the limit, and a
@@ -198,7 +199,7 @@ impl Claims {
         shape: Shape,
         until: Moment,
     ) -> Result<(), Problem> {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock().unpoisoned();
         table.shape(id).map_or(Ok(()), |first| first.check_repeat(&shape))?;
         let count = table.counts.get(principal).copied().unwrap_or_default();
         table.near_limit |= count >= self.principal_max / 2;
@@ -215,7 +216,7 @@ impl Claims {
 
     /// Records that a `join` for the claim is about to be sent.
     pub(crate) fn sending(&self, principal: &Arc<str>, id: ClaimId, at_least: Duration, until: Moment) {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock().unpoisoned();
         let record = table.record(principal, id);
         (record.sent, record.at_least, record.until) = (true, at_least, record.until.max(until));
     }
@@ -223,24 +224,24 @@ impl Claims {
     /// Marks a claim that may join only once. It leaves a tombstone no matter how it ends, so that [`was_sent`](Self::was_sent)
     /// stays true for a while afterwards.
     pub(crate) fn mark_single_use(&self, principal: &Arc<str>, id: ClaimId) {
-        lock(&self.table).record(principal, id).single_use = true;
+        self.table.lock().unpoisoned().record(principal, id).single_use = true;
     }
 
     /// Whether the engine may have this claim, as far as this replica knows.
     pub(crate) fn was_sent(&self, id: ClaimId) -> bool {
-        let table = lock(&self.table);
+        let table = self.table.lock().unpoisoned();
         table.records.get(&id).is_some_and(|record| record.sent) || table.tombstones.contains_key(&id)
     }
 
     /// Whether this replica has a record or a tombstone for the claim.
     pub(crate) fn knows(&self, id: ClaimId) -> bool {
-        let table = lock(&self.table);
+        let table = self.table.lock().unpoisoned();
         table.records.contains_key(&id) || table.tombstones.contains_key(&id)
     }
 
     /// The token that the engine last reported to this replica.
     pub(crate) fn token(&self, id: ClaimId) -> Option<Token> {
-        lock(&self.table).records.get(&id)?.token
+        self.table.lock().unpoisoned().records.get(&id)?.token
     }
 
     /// Records a reply in which the engine promises to keep the claim for `ttl`: as a holder if there is a token, and otherwise
@@ -253,7 +254,7 @@ impl Claims {
         now: Moment,
         ttl: Duration,
     ) {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock().unpoisoned();
         let record = table.record(principal, id);
         record.token = token;
         record.extend_wait(now);
@@ -267,7 +268,7 @@ impl Claims {
     /// Records that a claim has ended. The claim keeps counting towards its principal's limit for as long as the engine may still
     /// keep it. If the claim held its lock, the first call for it returns how long the hold lasted.
     pub(crate) fn end(&self, id: ClaimId, ending: Ending, now: Moment) -> Option<Duration> {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock().unpoisoned();
         let record = table.records.remove(&id)?;
         let held = record.held_since.map(|since| now.since(since));
         let until = match ending {
@@ -290,7 +291,7 @@ impl Claims {
 
     /// Adds a tombstone for a claim that its owner is releasing, so that a late copy of its acquire request is recognized.
     pub(crate) fn mark_released(&self, id: ClaimId, now: Moment) {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock().unpoisoned();
         if table.tombstones.len() < TOMBSTONES_MAX {
             table.tombstones.insert(id, (now, Ending::Released));
         }
@@ -298,18 +299,18 @@ impl Claims {
 
     /// Whether the claim has recently been released through this replica, or is single-use and has recently ended.
     pub(crate) fn has_ended(&self, id: ClaimId) -> bool {
-        lock(&self.table).tombstones.contains_key(&id)
+        self.table.lock().unpoisoned().tombstones.contains_key(&id)
     }
 
     /// Whether the claim has a tombstone because it was a try and the lock was busy.
     pub(crate) fn was_refused(&self, id: ClaimId) -> bool {
-        matches!(lock(&self.table).tombstones.get(&id), Some((_, Ending::Refused)))
+        matches!(self.table.lock().unpoisoned().tombstones.get(&id), Some((_, Ending::Refused)))
     }
 
     /// Removes the expired records. Returns whether a principal near its limit has asked for a claim since the last call.
     pub(crate) fn forget_expired(&self, now: Moment) -> bool {
-        lock(&self.table).retain(now, |_, record| record.until > now);
-        std::mem::take(&mut lock(&self.table).near_limit)
+        self.table.lock().unpoisoned().retain(now, |_, record| record.until > now);
+        std::mem::take(&mut self.table.lock().unpoisoned().near_limit)
     }
 
     /// Removes the records of claims that are missing from the snapshot, although the engine confirmed them before the scan began.
@@ -320,7 +321,10 @@ impl Claims {
         }
         let alive: HashSet<ClaimId> =
             snapshot.queues.iter().flat_map(|queue| &queue.claims).map(|claim| claim.id).collect();
-        lock(&self.table).retain(now, |id, record| record.confirmed >= snapshot.began || alive.contains(id));
+        self.table
+            .lock()
+            .unpoisoned()
+            .retain(now, |id, record| record.confirmed >= snapshot.began || alive.contains(id));
     }
 }
 

@@ -9,16 +9,17 @@
 
 use std::sync::Arc;
 
-use leasehold::{ClaimId, ClaimRef, Leave, Manner, Moment};
+use leasehold::{ClaimId, ClaimRef, Manner, Moment};
+use leasehold_core::Leave;
+use leasehold_core::sync::Unpoisoned;
 
 use super::{Claims, Ending, Lapse, Record};
-use crate::sync::lock;
 
 impl Claims {
     /// Makes a bound claim provisional until `until`. Call it before sending the claim's `join`, so that the claim is removed if
     /// the engine grants it but no client learns of the grant.
     pub(crate) fn mark_provisional(&self, principal: &Arc<str>, claim: ClaimRef, until: Moment) {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock().unpoisoned();
         let record = table.record(principal, claim.id);
         record.single_use = true;
         record.lapse = Some(Lapse { name: claim.name, at: until });
@@ -31,7 +32,7 @@ impl Claims {
     /// until that time, unless an earlier call has confirmed it. If `first_until` is `None`, this call confirms the claim, so
     /// that it is no longer provisional.
     pub(crate) fn promise(&self, claim: &ClaimRef, first_until: Option<Moment>) -> bool {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock().unpoisoned();
         let has_ended = table.tombstones.contains_key(&claim.id);
         let Some(record) = table.records.get_mut(&claim.id).filter(|_| !has_ended) else { return !has_ended };
         let earlier = record.lapse.take().map(|lapse| lapse.at);
@@ -47,7 +48,7 @@ impl Claims {
     /// Returns a `leave` for each provisional claim whose time is up. Each of them gets a tombstone, so that [`Self::promise`]
     /// fails for it from now on.
     pub(crate) fn take_lapsed(&self, now: Moment) -> Vec<Leave> {
-        let table = &mut *lock(&self.table);
+        let table = &mut *self.table.lock().unpoisoned();
         let lapsed = |(id, record): (&ClaimId, &mut Record)| {
             let Lapse { name, .. } = record.lapse.take_if(|lapse| lapse.at < now)?;
             // If a client was given a deadline, it may have begun its work, so the claim keeps its minimum hold.

@@ -16,7 +16,7 @@ use leasehold_core::kit::forward::Limiter;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusRecorder};
 
 use crate::config::Config;
-use crate::sync::lock;
+use leasehold_core::sync::Unpoisoned;
 use series::GroupSeries;
 
 const HTTP_REQUESTS: &str = "leasehold_service_requests_total";
@@ -131,7 +131,7 @@ impl Metrics {
             });
             of_principal.chain([counter!(HTTP_REQUESTS, labels.clone())]).collect()
         };
-        let mut known = lock(&self.http_requests);
+        let mut known = self.http_requests.lock().unpoisoned();
         let counters = known
             .entry((principal, route.into(), status))
             .or_insert_with_key(|labels| with_local_recorder(&self.recorder, || register(labels)));

@@ -5,7 +5,8 @@ mod faults;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
-use leasehold::{ClaimRef, ErrorKind, Manner, Outcome, Standing};
+use leasehold::{ClaimRef, ErrorKind, Manner, Outcome};
+use leasehold_core::Standing;
 use leasehold_testkit::etcd::Etcd;
 use leasehold_testkit::proxy::{Proxy, Way};
 use leasehold_testkit::redis::Redis;

@@ -1,6 +1,7 @@
 //! A release reports a missing claim as lost, unless a copy of the same request may have removed it.
 
-use leasehold::{ClaimRef, ErrorKind, Leave, Manner};
+use leasehold::{ClaimRef, ErrorKind, Manner};
+use leasehold_core::Leave;
 use leasehold_testkit::mock::{HttpMock, forward};
 
 use super::{assert_says, connect, lock};

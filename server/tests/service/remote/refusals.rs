@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::StreamExt;
-use leasehold::{ClaimRef, ErrorKind, Manner, Outcome, Query, Standing};
+use leasehold::{ClaimRef, ErrorKind, Manner, Outcome, Query};
+use leasehold_core::Standing;
 use leasehold_server::tokens::Grant;
 use leasehold_server::{Right, Tls};
 use leasehold_testkit::mock::{HttpMock, Response, response_with};

@@ -15,7 +15,6 @@ use super::budget::{BUDGET_INITIAL, BUDGET_MIN, Budget, DELAY_MAX, RECENT, STALL
 use super::contention::Contention;
 use super::slots::{OLDEST_EVERY, SIZE_MIN};
 use crate::claim::WAITING_TTL_MAX;
-use crate::client::rules::Flaw;
 use crate::clock::Moment;
 use crate::engine::EngineInfo;
 use crate::name::Name;
@@ -142,11 +141,10 @@ pub(crate) struct Scheduler<T> {
     too_many_waiters_until: Moment,
     /// How many of this client's claims are waiting in the engine's queues.
     waiters: usize,
-    flaw: Option<Flaw>,
 }
 
 impl<T> Scheduler<T> {
-    pub(crate) fn new(info: &EngineInfo, flaw: Option<Flaw>) -> Self {
+    pub(crate) fn new(info: &EngineInfo) -> Self {
         // An engine's batch size reflects what it handles well within a waiter's TTL.
         let scale = info.batch_max.clamp(128, 1024);
         Self {
@@ -167,7 +165,6 @@ impl<T> Scheduler<T> {
             age_max: Duration::ZERO,
             too_many_waiters_until: Moment::BOOT,
             waiters: 0,
-            flaw,
         }
     }
 
@@ -365,11 +362,9 @@ impl<T> Scheduler<T> {
         let (own, free, taken) =
             (self.in_flight[kind as usize], self.budget.free.size, self.budget.taken.size);
         match kind {
-            _ if self.flaw == Some(Flaw::NoBudget) => usize::MAX,
             Kind::Renewal => self.renewals_max.saturating_sub(own),
             Kind::Leave => free.max(taken).max(SIZE_MIN).saturating_sub(own),
             Kind::Refresh => (taken / 2).max(BUDGET_MIN).saturating_sub(own),
-            _ if self.flaw == Some(Flaw::WaitersBlockJoins) && self.waiters >= free => 0,
             Kind::Contended if self.paced_until(now).is_some() => 0,
             Kind::Contended => taken.saturating_sub(self.total()).max(usize::from(own == 0)),
             Kind::Join => {
@@ -394,9 +389,9 @@ impl<T> Scheduler<T> {
             self.budget.record_strain(now);
         }
         self.turns[kind as usize] = (self.turns[kind as usize] + 1) % OLDEST_EVERY;
-        let is_oldest_turn = self.turns[kind as usize] == 0 && self.flaw != Some(Flaw::OldestNeverServed);
+        let is_oldest_turn = self.turns[kind as usize] == 0;
         let newest = *self.ready.range(kind.since(oldest.at)).next_back()?;
-        if now < self.shedding_until || self.flaw == Some(Flaw::Unordered) {
+        if now < self.shedding_until {
             let recent = self.ready.range(kind.since(now - self.age_max)).next().map_or(newest, |key| *key);
             // Every few turns, send the oldest join and let it queue in the engine, so that it cannot starve.
             let (mut flight, joins) =

@@ -94,7 +94,7 @@ const TABLE: &[(&str, &[Step])] = &[
 fn transitions() {
     for (title, steps) in TABLE {
         let (mut scheduler, mut now, mut keys) = (
-            Scheduler::new(&EngineInfo { batch_max: 128, ..EngineInfo::least("test") }, None),
+            Scheduler::new(&EngineInfo { batch_max: 128, ..EngineInfo::least("test") }),
             Moment::BOOT + 2 * RECENT,
             HashMap::new(),
         );

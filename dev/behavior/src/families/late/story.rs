@@ -6,8 +6,8 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use leasehold::clock::BootClock;
-use leasehold::engine::{ClaimView, Query};
 use leasehold::{ClaimRef, Client, Clock, ErrorKind, Guard, IfFree, Manner, Mode, Moment, Mutex, Token};
+use leasehold_core::engine::{ClaimView, Query};
 use tokio::task::JoinSet;
 
 use crate::fault_injection::history::{Hold, check};

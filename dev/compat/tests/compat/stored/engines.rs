@@ -8,10 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold::clock::{BootClock, Sleep};
-use leasehold::engine::{ClaimView, QueueView};
-use leasehold::{
-    Claim, ClaimId, ClaimRef, Clock, Engine, Env, Leave, Manner, Meta, Moment, Name, Query, Refresh, Standing,
-};
+use leasehold::{ClaimId, ClaimRef, Clock, Engine, Env, Manner, Meta, Moment, Name, Query};
+use leasehold_core::engine::{ClaimView, QueueView};
+use leasehold_core::{Claim, Leave, Refresh, Standing};
 use leasehold_testkit::consul::Consul;
 use leasehold_testkit::dynamodb::DynamoDb;
 use leasehold_testkit::etcd::Etcd;

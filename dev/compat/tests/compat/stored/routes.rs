@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use leasehold::tiers::{Config, MoveStage, RouteMove};
-use leasehold::{Env, ErrorKind, Name, Result, Standing, UrlConnector};
+use leasehold::{Env, ErrorKind, Name, Result, UrlConnector};
+use leasehold_core::Standing;
 use leasehold_testkit::scratch;
 use serde_json::{Value, json};
 

@@ -4,12 +4,13 @@
 mod overflow;
 
 use std::iter::Peekable;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use hashbrown::HashMap;
 use leasehold_core::Name;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::{Batcher, Submitted};
+use leasehold_core::sync::Unpoisoned;
 use tokio::runtime::Handle;
 
 use self::overflow::{BATCHERS, Overflow};
@@ -177,7 +178,7 @@ impl Writes {
 }
 
 fn lock(overflow: &Mutex<Overflow>) -> MutexGuard<'_, Overflow> {
-    overflow.lock().unwrap_or_else(PoisonError::into_inner)
+    overflow.lock().unpoisoned()
 }
 
 fn batcher(operation: &'static str, api: &Arc<Api>, runtime: &Handle) -> Batcher<Item, TxnResult> {

@@ -2,12 +2,13 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
 
 use hashbrown::HashMap;
 use leasehold_core::Name;
 use leasehold_core::kit::ordered::Key;
+use leasehold_core::sync::Unpoisoned;
 use tokio::sync::oneshot;
 
 /// How many recent notifications are kept, so that a task that subscribes just after reading a queue does not miss any.
@@ -45,8 +46,7 @@ struct State {
 
 impl Subscriptions {
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Poisoning is harmless, because a panic cannot leave this state half updated.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unpoisoned()
     }
 
     /// The sequence number of the latest notification. A queue that is read after this call reflects all notifications up to it.

@@ -1,10 +1,11 @@
 //! The claims that the server has confirmed to this engine, and that have not left through it.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use leasehold_core::claim::{ClaimId, Leave, Refresh};
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Claim, Moment, Name, Standing, Token};
 
 /// The most claims that are remembered. A limit is needed because a claim may expire, or leave through another instance of
@@ -52,8 +53,7 @@ pub(crate) struct Claims(Mutex<BTreeMap<ClaimId, Known>>);
 
 impl Claims {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ClaimId, Known>> {
-        // Poisoning is harmless, because no update can panic halfway.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unpoisoned()
     }
 
     /// Changes a claim's entry, which is created if necessary.

@@ -7,11 +7,12 @@ pub(crate) mod pause;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use leasehold_core::kit::handoff::{Handoff, QueuePosition, WaitRequest};
 use leasehold_core::kit::hedge::Hedge;
 use leasehold_core::kit::inbox::Inbox;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{ClaimId, Env, Error, Moment, Token};
 use redis::Cmd;
 use tokio::runtime::Handle;
@@ -91,11 +92,11 @@ impl Shared {
     }
 
     pub(super) fn last_error(&self) -> Option<Error> {
-        self.last_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.last_error.lock().unpoisoned().clone()
     }
 
     pub(super) fn set_last_error(&self, last_error: Option<Error>) {
-        *self.last_error.lock().unwrap_or_else(PoisonError::into_inner) = last_error;
+        *self.last_error.lock().unpoisoned() = last_error;
     }
 
     /// The commands that kill the earlier connections.
@@ -114,7 +115,7 @@ impl Shared {
     }
 
     fn lock_kills(&self) -> MutexGuard<'_, Vec<Cmd>> {
-        self.pending_kills.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending_kills.lock().unpoisoned()
     }
 
     /// Records a master that a Sentinel has named, unless it belongs to an earlier generation than the known one.

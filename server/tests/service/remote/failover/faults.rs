@@ -2,7 +2,8 @@
 
 use std::net::SocketAddr;
 
-use leasehold::{Claim, ClaimRef, ErrorKind, Leave, Manner, Outcome, Refresh, Result, Standing};
+use leasehold::{ClaimRef, ErrorKind, Manner, Outcome, Result};
+use leasehold_core::{Claim, Leave, Refresh, Standing};
 use leasehold_server::Right;
 use leasehold_testkit::etcd::Etcd;
 use leasehold_testkit::mock::{HttpMock, forward, response};
