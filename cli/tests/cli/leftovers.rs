@@ -126,7 +126,8 @@ fn only_work_that_is_left_can_fail_the_run() {
 #[test]
 fn a_helper_of_the_command_is_awaited_but_cannot_fail_the_run() {
     for (script, code) in [
-        ("exec 3> >(read -u 4 go 4< gate; exit 255)", 0),
+        // The command waits for its helper to start, because a new process does not have the pipe as its input yet.
+        ("exec 3> >(echo > steps; read -u 4 go 4< gate; exit 255); read up < steps", 0),
         ("read line < <(echo a; read go < gate; exec yes)", 0),
         // The reader of a pipeline in the background is work, also if it does not ignore SIGINT.
         (
