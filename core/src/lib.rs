@@ -27,6 +27,8 @@ pub mod sync;
 pub mod system;
 #[doc(hidden)]
 pub mod testing;
+#[doc(hidden)]
+pub mod text;
 #[cfg(feature = "tls")]
 pub mod tls;
 mod token;

@@ -13,6 +13,8 @@ use crate::error::Result;
 /// Whether a host whose time zone cannot be found is in UTC, as a container without `/etc/localtime` is.
 pub(crate) const DEFAULTS_TO_UTC: bool = true;
 
+pub(super) const OUT_OF_DESCRIPTORS: [i32; 2] = [nix::libc::EMFILE, nix::libc::ENFILE];
+
 #[cfg(any(target_os = "linux", target_os = "android"))]
 const BOOT: ClockId = ClockId::CLOCK_BOOTTIME;
 /// Other systems have no boot-time clock. The monotonic clock is the closest substitute, but on some of them it stops during

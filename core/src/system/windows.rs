@@ -12,6 +12,9 @@ use crate::error::{Error, ErrorKind, Result};
 
 pub(crate) const DEFAULTS_TO_UTC: bool = false;
 
+/// `ERROR_TOO_MANY_OPEN_FILES` and `WSAEMFILE`.
+pub(super) const OUT_OF_DESCRIPTORS: [i32; 2] = [4, 10024];
+
 /// The performance counter starts at boot, is the same in all processes, and counts standby and hibernation.
 #[expect(unsafe_code, reason = "`Instant` hides the counter's value, which processes must compare")]
 pub(crate) fn boot_nanos() -> u64 {
