@@ -1,13 +1,16 @@
-// HTTP/1.1 on plain sockets. ADR 68 says why this is not `node:http`.
+// Sends requests to one address with `node:http`, and notices a limit on connections.
 
-import net from "node:net";
-import tls from "node:tls";
+import http from "node:http";
+import https from "node:https";
+import type { Socket } from "node:net";
+import type { SecureContextOptions } from "node:tls";
 
 import { onAbort, type Signal } from "./abort.js";
 import { now } from "./clock.js";
-import { ResponseReader } from "./response.js";
-import { type Connect, connectUnawaited } from "./unawaited.js";
+import { connectUnawaited } from "./unawaited.js";
 
+/** The largest response. It is enough for a lock with a full queue and the longest labels. */
+const BYTES_MAX = 32 << 20;
 /** Below the idle timeouts of the service (75 s) and of common load balancers (60 s). */
 const IDLE_MS = 30_000;
 /**
@@ -38,49 +41,48 @@ export interface HttpResponse {
   missing: number[];
 }
 
+type Options = http.RequestOptions & Pick<HttpRequest, "isUnawaited">;
+
 /** The connections to one URL. They never keep the process alive. */
 export class Connections {
-  readonly #idle: Connection[] = [];
   /** For each unanswered request on a new connection: when its response is due, not counting the network's latency. */
   readonly #unanswered = new Map<HttpRequest, number>();
   #refused = { count: 0, at: -Infinity };
-  readonly #connect: Connect;
-  readonly #host: string;
-  readonly #prefix: string;
+  readonly #transport: typeof http | typeof https;
+  readonly #agent: http.Agent;
 
   constructor(
     readonly url: string,
-    pem: tls.SecureContextOptions,
+    pem: SecureContextOptions,
   ) {
-    const { host, hostname, origin, port, protocol } = new URL(url);
-    const isSecure = protocol === "https:";
-    const target = { host: hostname.replace(/[[\]]/g, ""), port: Number(port || (isSecure ? 443 : 80)) };
-    const servername = net.isIP(target.host) ? undefined : target.host;
-    this.#connect = (options) =>
-      isSecure
-        ? tls.connect({ ...target, ...pem, servername, ...options })
-        : net.connect({ ...target, ...options });
-    this.#host = host;
-    this.#prefix = url.slice(origin.length);
+    this.#transport = url.startsWith("https:") ? https : http;
+    const options = { ...pem, keepAlive: true, timeout: IDLE_MS, maxFreeSockets: Infinity };
+    const agent = (this.#agent = new this.#transport.Agent(options));
+    const connect = agent.createConnection.bind(agent) as (options: Options) => Socket;
+    agent.createConnection = (options: Options) =>
+      options.isUnawaited ? connectUnawaited((lookup) => connect({ ...options, lookup })) : connect(options);
   }
 
   async send(request: HttpRequest): Promise<HttpResponse> {
+    const { path, body, bearerToken, signal, isUnawaited } = request;
+    const headers = {
+      ...(body && { "Content-Type": "application/json" }),
+      ...(bearerToken && { Authorization: `Bearer ${bearerToken}` }),
+    };
+    const options: Options = { agent: this.#agent, method: body ? "POST" : "GET", headers, isUnawaited };
     for (;;) {
-      request.signal.throwIfAborted();
-      const reused = this.#idle.pop();
-      const connect = () => (request.isUnawaited ? connectUnawaited(this.#connect) : this.#connect({}));
-      const probesLimit = !reused && !request.isUnawaited;
+      signal.throwIfAborted();
+      const outgoing = this.#transport.request(this.url + path, options);
+      const probesLimit = !outgoing.reusedSocket && !isUnawaited;
       if (probesLimit) this.#unanswered.set(request, now() + (request.waitMs ?? 0));
       try {
-        return await (reused ?? new Connection(connect(), this.#idle)).exchange(
-          this.#format(request),
-          request,
-        );
+        return await exchange(outgoing, request);
       } catch (error) {
+        outgoing.destroy();
         // The peer may close an idle connection at any moment. All requests of this client are safe to repeat.
         const { code } = error as NodeJS.ErrnoException;
-        if (probesLimit && !request.signal.aborted) this.noteRefusal();
-        if (!reused || (code !== "ECONNRESET" && code !== "EPIPE")) throw error;
+        if (probesLimit && !signal.aborted) this.noteRefusal();
+        if (!outgoing.reusedSocket || (code !== "ECONNRESET" && code !== "EPIPE")) throw error;
       } finally {
         this.#unanswered.delete(request);
       }
@@ -105,100 +107,51 @@ export class Connections {
     return count;
   }
 
+  /** Closes the oldest first, because the agent skips closed connections only at that end of its list. */
   closeIdle(keep = 0): void {
-    for (const connection of this.#idle.slice(keep)) connection.close();
-  }
-
-  /** The path is percent-encoded and the bearer token is one word, so neither can end its line. */
-  #format({ path, body, bearerToken }: HttpRequest): string {
-    let head = `${body ? "POST" : "GET"} ${this.#prefix}${path} HTTP/1.1\r\nHost: ${this.#host}\r\n`;
-    if (bearerToken !== undefined) head += `Authorization: Bearer ${bearerToken}\r\n`;
-    if (!body) return `${head}\r\n`;
-    const text = JSON.stringify(body);
-    return `${head}Content-Type: application/json\r\nContent-Length: ${Buffer.byteLength(text)}\r\n\r\n${text}`;
+    const newestFirst = Object.values(this.#agent.freeSockets).flat().reverse();
+    for (const socket of newestFirst.slice(keep)) socket?.destroy();
   }
 }
 
-/**
- * A connection carries one request at a time, and is in `idle` between requests. Anything unexpected closes it, so that no
- * request gets another's response.
- */
-class Connection {
-  #open:
-    | {
-        reader: ResponseReader;
-        resolve: (response: HttpResponse) => void;
-        reject: (error: unknown) => void;
-        unsubscribe: () => void;
-      }
-    | undefined;
-  #isNew = true;
-
-  constructor(
-    private readonly socket: net.Socket,
-    private readonly idle: Connection[],
-  ) {
-    socket.unref().setNoDelay().setKeepAlive(true, 1000);
-    // Node forgets the `unref` if it tries a further address of the host.
-    socket.once("connect", () => socket.unref());
-    socket.setTimeout(IDLE_MS).on("timeout", () => {
-      if (!this.#open) this.close();
+function exchange(
+  outgoing: http.ClientRequest,
+  { body, signal, onSent }: HttpRequest,
+): Promise<HttpResponse> {
+  let unsubscribe: () => void;
+  return new Promise<HttpResponse>((resolve, reject) => {
+    unsubscribe = onAbort(signal, () => {
+      outgoing.destroy();
+      reject(signal.reason as Error);
     });
-    socket.on("error", (error) => this.close(error)).on("close", () => this.close());
-    socket.on("end", () => (this.#open?.reader.endsWithConnection ? this.#finish() : this.close()));
-    socket.on("data", (data: Buffer) => {
-      try {
-        if (!this.#open) this.close();
-        else if (this.#open.reader.push(data)) this.#finish();
-      } catch (error) {
-        this.close(error);
-      }
+    outgoing.on("error", reject).on("socket", (socket) => {
+      socket.unref();
+      if (!socket.connecting) return onSent();
+      // Node forgets the `unref` if it tries a further address of the host.
+      socket.once("connect", () => socket.unref());
+      socket.once(outgoing.protocol === "https:" ? "secureConnect" : "connect", onSent);
     });
-  }
-
-  exchange(text: string, { signal, onSent }: HttpRequest): Promise<HttpResponse> {
-    return new Promise((resolve, reject) => {
-      const unsubscribe = onAbort(signal, () => this.close(signal.reason));
-      this.#open = { reader: new ResponseReader(), resolve, reject, unsubscribe };
-      const write = () => {
-        this.#isNew = false;
-        onSent();
-        this.socket.write(text);
-      };
-      if (this.#isNew)
-        this.socket.once(this.socket instanceof tls.TLSSocket ? "secureConnect" : "connect", write);
-      else write();
+    outgoing.on("response", (incoming) => {
+      const missing = missingClaims(incoming.headers["leasehold-missing"]?.toString(), incoming.socket);
+      const chunks: Buffer[] = [];
+      let bytes = 0;
+      incoming.on("error", reject).on("data", (chunk: Buffer) => {
+        if ((bytes += chunk.length) > BYTES_MAX) reject(new Error("the response is larger than 32 MiB"));
+        else chunks.push(chunk);
+      });
+      incoming.on("end", () => {
+        resolve({ status: incoming.statusCode ?? 0, body: parse(Buffer.concat(chunks).toString()), missing });
+      });
     });
-  }
-
-  close(error?: unknown): void {
-    if (this.idle.includes(this)) this.idle.splice(this.idle.indexOf(this), 1);
-    this.socket.destroy();
-    this.#open?.unsubscribe();
-    this.#open?.reject(error ?? Object.assign(new Error("socket hang up"), { code: "ECONNRESET" }));
-    this.#open = undefined;
-  }
-
-  #finish(): void {
-    if (!this.#open) return;
-    const { reader, resolve, unsubscribe } = this.#open;
-    this.#open = undefined;
-    unsubscribe();
-    resolve({
-      status: reader.status,
-      body: parse(reader.text),
-      missing: missingClaims(reader.header("leasehold-missing"), this.socket),
-    });
-    if (reader.allowsReuse) this.idle.push(this);
-    else this.close();
-  }
+    outgoing.end(body && JSON.stringify(body));
+  }).finally(() => unsubscribe());
 }
 
 /**
  * Parses the header `leasehold-missing`: the client's address as the service saw it, and then the indexes of the missing claims.
  * If that address is not this socket's, a proxy may have sent the request twice, so the indexes are ignored.
  */
-function missingClaims(header: string | undefined, socket: net.Socket): number[] {
+function missingClaims(header: string | undefined, socket: Socket): number[] {
   if (header === undefined) return [];
   const [peer = "", ...positions] = header.split(" ");
   const plain = (address: string) => address.replace(/[[\]]/g, "").replace(/^::ffff:/, "");

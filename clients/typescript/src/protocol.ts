@@ -2,7 +2,6 @@
 
 import { LeaseholdError, messageOf } from "./errors.js";
 import type { HttpResponse } from "./http.js";
-import { MALFORMED } from "./response.js";
 import type { components } from "./schema.js";
 
 export type Schemas = components["schemas"];
@@ -28,7 +27,7 @@ function has(body: unknown, type: "number" | "string", ...fields: string[]): boo
   return fields.every((field) => typeof (Object(body) as Record<string, unknown>)[field] === type);
 }
 
-/** With `givesUp`, a claim that is not held in time ends with the error `busy`. An older service answers `queued` instead. */
+/** With `givesUp`, a claim that is not held in time ends with the error `busy`. */
 export function acquire(body: Schemas["Acquire"], givesUp: boolean): Request<Schemas["Acquired"]> {
   const parse = ({ status, body }: HttpResponse) => {
     const answer = body as Schemas["Acquired"];
@@ -124,7 +123,7 @@ export function connectionError(url: string, cause: unknown): LeaseholdError {
     const remedy = "pass the service's CA as `tls.ca`, and check the certificate's names and dates";
     return new LeaseholdError("certificate", `TLS with ${url} failed: ${reason}; ${remedy}`, { cause });
   }
-  if (code === MALFORMED || /^(EPROTO|ERR_SSL_)/.test(code)) {
+  if (/^(HPE_|EPROTO|ERR_SSL_)/.test(code)) {
     const [protocol, other] = url.startsWith("https:") ? ["TLS", "http://"] : ["HTTP", "https://"];
     const message = `${url} does not speak ${protocol} (${code}); check the port, or try ${other}`;
     return new LeaseholdError("not-leasehold", message, { cause });

@@ -4,16 +4,12 @@ import { abortable, type Signal } from "./abort.js";
 import type { Batch } from "./batch.js";
 import { now } from "./clock.js";
 import { LeaseholdError, messageOf } from "./errors.js";
-import { Connections, type HttpRequest, type HttpResponse } from "./http.js";
+import { Connections, type HttpRequest } from "./http.js";
 import { connectionError, isOutcomeUnknown, problemOf, type Request, responseError } from "./protocol.js";
 import { parseBearerToken, type Settings } from "./settings.js";
 import { LIMITS, type Purpose, REQUESTS_MAX, Slots } from "./slots.js";
 import type { Warn } from "./warnings.js";
 
-/** How long `first_ttl_ms` is omitted from the requests to an address whose replica has rejected that field as unknown. */
-const OLD_REPLICA_MS = 60_000;
-/** The words of that rejection. Only earlier releases of the service send them, so they cannot change. */
-const UNKNOWN_FIRST_TTL = "unknown field `first_ttl_ms`";
 /** The HTTP statuses with which the service or a proxy answers when it has reached its connection limit. */
 const REFUSALS = [429, 502, 503];
 
@@ -40,7 +36,7 @@ export class Service {
   /** The latest error that was retried, unless a request has succeeded since. */
   failure: LeaseholdError | undefined;
   readonly unsentBatches = new Map<string, Batch>();
-  readonly #addresses: { connections: Connections; isOldUntil: number }[];
+  readonly #addresses: Connections[];
   readonly #slots = new Map<string, Slots>();
 
   constructor(
@@ -48,47 +44,32 @@ export class Service {
     readonly warn: Warn,
     private readonly bearerTokenCallback?: () => string | undefined | Promise<string>,
   ) {
-    this.#addresses = settings.urls.map((url) => ({
-      connections: new Connections(url, settings.tls),
-      isOldUntil: -Infinity,
-    }));
+    this.#addresses = settings.urls.map((url) => new Connections(url, settings.tls));
     this.#slots.set("request", new Slots(Math.max(LIMITS.request, settings.minInFlight), REQUESTS_MAX));
   }
 
   /** Sends one request to one address. It rejects only with a `LeaseholdError`. */
   async send<T>(index: number, request: Request<T>, control: Control): Promise<Reply<T>> {
-    const address = this.#addresses[index];
-    if (!address) throw new RangeError(`no address ${index}`);
-    const { connections } = address;
+    const connections = this.#addresses[index];
+    if (!connections) throw new RangeError(`no address ${index}`);
     // The application's function may start timers or sockets, which would keep a finished program alive.
     const bearerToken =
       control.isUnawaited && this.bearerTokenCallback
         ? this.settings.bearerToken
         : await this.bearerToken(control.signal, control.warn);
-    const { path, waitMs, tally = { unanswered: 0 } } = request;
+    const { path, body, waitMs, tally = { unanswered: 0 } } = request;
     const { signal, isUnawaited } = control;
     const onSent = () => {
       tally.unanswered += 1;
       control.onSent?.();
     };
-    const send = (body: object | undefined) =>
-      connections.send({ signal, isUnawaited, onSent, path, waitMs, body, bearerToken }).then(
-        (response) => {
-          if (!isOutcomeUnknown(response)) tally.unanswered -= 1;
-          return response;
-        },
-        (error: unknown) => {
-          throw connectionError(connections.url, error);
-        },
-      );
-    // A replica that is too old to know `first_ttl_ms` rejects a request with that field, without any effect.
-    const withoutFirstTtl = request.body && { ...request.body, first_ttl_ms: undefined };
     const sent = now();
-    let response = await send(sent < address.isOldUntil ? withoutFirstTtl : request.body);
-    if (refusesFirstTtl(response)) {
-      address.isOldUntil = now() + OLD_REPLICA_MS;
-      response = await send(withoutFirstTtl);
-    }
+    const response = await connections
+      .send({ signal, isUnawaited, onSent, path, waitMs, body, bearerToken })
+      .catch((error: unknown) => {
+        throw connectionError(connections.url, error);
+      });
+    if (!isOutcomeUnknown(response)) tally.unanswered -= 1;
     this.answeredAt = now();
     if (!request.waitMs) this.latencyMs = this.answeredAt - sent;
     const answer = request.parse(response);
@@ -136,10 +117,6 @@ export class Service {
   }
 
   closeIdleConnections(): void {
-    for (const { connections } of this.#addresses) connections.closeIdle();
+    for (const connections of this.#addresses) connections.closeIdle();
   }
-}
-
-function refusesFirstTtl(response: HttpResponse): boolean {
-  return response.status === 400 && !!problemOf(response)?.detail.includes(UNKNOWN_FIRST_TTL);
 }

@@ -9,16 +9,14 @@ import { now } from "./clock.js";
 /** How long further attempts may start beside the first of a group. */
 const GROUP_MS = 250;
 
-export type Connect = (options: { lookup?: LookupFunction }) => Socket;
-
 let group = { since: -Infinity, sockets: [] as Socket[] };
 let running: { host: string; waiting: Parameters<LookupFunction>[2][] } | undefined;
 
 /** Throws if the previous group of attempts is neither new nor over. */
-export function connectUnawaited(connect: Connect): Socket {
+export function connectUnawaited(connect: (lookup: LookupFunction) => Socket): Socket {
   if (!group.sockets.some(({ connecting }) => connecting)) group = { since: now(), sockets: [] };
   else if (now() - group.since > GROUP_MS) throw new Error("an earlier attempt to connect has not ended");
-  const socket = connect({ lookup: lookUpAlone });
+  const socket = connect(lookUpAlone);
   group.sockets.push(socket);
   return socket;
 }

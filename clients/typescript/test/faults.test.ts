@@ -127,23 +127,6 @@ describe("failed requests", { concurrency: 3 }, () => {
     await assert.rejects(locks.acquire("job", options), reason);
   });
 
-  test("an address that refuses first_ttl_ms is not sent it again", async (t) => {
-    const service = await Service.start(t);
-    let refusals = 0;
-    const url = await listen(t, ({ body, forward }) => {
-      if (!("first_ttl_ms" in body)) return forward(service);
-      refusals += 1;
-      return problem(
-        400,
-        "invalid",
-        "the body is invalid: first_ttl_ms: unknown field `first_ttl_ms`, expected",
-      );
-    });
-    const locks = client(t, { url });
-    for (const name of ["a", "b"]) await locks.withLock(name, LONG, () => undefined);
-    assert.equal(refusals, 1);
-  });
-
   test("each request passes an address that is silent or shows an error page", async (t) => {
     const service = await Service.start(t);
     let [healthy, renewals] = [2, 0];

@@ -1,65 +1,76 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { type AddressInfo, createServer, type Socket } from "node:net";
-import { describe, test, type TestContext } from "node:test";
-import { setImmediate as nextTurn } from "node:timers/promises";
+import { test, type TestContext } from "node:test";
 
-import { defer } from "./support/process.js";
+import { Connections } from "../dist/http.js";
+import { defer, freePort } from "./support/process.js";
 import { client } from "./support/service.js";
 
-const BODY = JSON.stringify({ name: "a", holders: [{ token: 7, owner: "ü" }] });
-const LENGTH = Buffer.byteLength(BODY);
-const SIZED = `HTTP/1.1 200 OK\r\nCONTENT-LENGTH:${LENGTH} \r\n\r\n${BODY}`;
-const CHUNKED = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
+const response = (body: string) => `HTTP/1.1 200 OK\r\nContent-Length: ${body.length}\r\n\r\n${body}`;
+const LOCK = JSON.stringify({ name: "a", holders: [] });
 
-/** Answers each request with these bytes: at once, one by one, or followed by the end of the connection. */
-async function serve(t: TestContext, response: string, how: "whole" | "split" | "end") {
+/** Calls `answer` for each request, with the number of earlier requests on its connection. */
+async function serve(t: TestContext, answer: (socket: Socket, earlier: number) => unknown) {
   const sockets: Socket[] = [];
-  const answer = async (socket: Socket) => {
-    if (how !== "split") socket[how === "end" ? "end" : "write"](response);
-    else for (const byte of Buffer.from(response)) await nextTurn(socket.write(Buffer.of(byte)));
-  };
-  const server = createServer({ noDelay: true }, (socket) => {
-    sockets.push(socket.on("error", () => undefined).on("data", () => void answer(socket)));
+  const server = createServer((socket) => {
+    let requests = 0;
+    sockets.push(socket.on("error", () => undefined).on("data", () => answer(socket, requests++)));
   });
   await once(server.listen(0, "127.0.0.1"), "listening");
   defer(t, () => [server.close(), sockets.map((socket) => socket.destroy())]);
-  return { sockets, locks: client(t, { url: `http://127.0.0.1:${(server.address() as AddressInfo).port}` }) };
+  return { sockets, url: `http://127.0.0.1:${(server.address() as AddressInfo).port}` };
 }
 
-describe("the framing of responses", () => {
-  const valid = [
-    ["a length", SIZED, "whole", 1],
-    ["an informational head", `HTTP/1.1 103 Early Hints\r\nLink: x\r\n\r\n${SIZED}`, "split"],
-    [
-      "chunks and a trailer",
-      `${CHUNKED}1;x=y\r\n{\r\n${(LENGTH - 1).toString(16)}\r\n${BODY.slice(1)}\r\n0\r\nA: b\r\n\r\n`,
-      "split",
-    ],
-    ["no length", `HTTP/1.0 200 OK\r\n\r\n${BODY}`, "end", 2],
-    ["an announced close", SIZED.replace("OK", "OK\r\nConnection: Close"), "whole", 2],
-    ["an unannounced close", SIZED, "end", 2],
-    ["a surplus response", SIZED + SIZED.replace(":7", ":8"), "whole", 2],
-  ] as const;
-  for (const [name, response, how, connections] of valid) {
-    test(`a response with ${name} is read`, async (t) => {
-      const { sockets, locks } = await serve(t, response, how);
-      for (const _ of [1, 2])
-        assert.deepEqual(await locks.leader("a"), { token: 7, owner: "ü", address: "" });
-      if (connections) assert.equal(sockets.length, connections);
-    });
-  }
+/** Sends a request without the retries of a client. */
+function send(connections: Connections, onSent: () => void = () => undefined) {
+  const { signal } = new AbortController();
+  return connections.send({ path: "/", body: undefined, bearerToken: undefined, signal, onSent });
+}
 
-  const broken = [
-    ["another protocol", "-ERR unknown command\r\n", "whole", /does not speak HTTP/],
-    ["a bad length", SIZED.replace("LENGTH:", "LENGTH:-"), "whole", /does not speak HTTP/],
-    ["a chunk beyond its size", `${CHUNKED}1\r\n${BODY}\r\n`, "whole", /does not speak HTTP/],
-    ["an endless head", `HTTP/1.1 200 ${"x".repeat(70_000)}`, "whole", /does not speak HTTP/],
-    ["a truncated body", SIZED.slice(0, -1), "end", /socket hang up/],
-  ] as const;
-  for (const [name, response, how, message] of broken) {
-    test(`${name} is an error`, async (t) => {
-      await assert.rejects((await serve(t, response, how)).locks.leader("a"), message);
-    });
-  }
+test("a connection is reused, and a request is repeated if the peer has closed it", async (t) => {
+  const { url, sockets } = await serve(t, (socket, earlier) =>
+    earlier < 2 ? socket.write(response("7")) : socket.end(),
+  );
+  const connections = new Connections(url, {});
+  let sends = 0;
+  for (const _ of [1, 2, 3]) assert.equal((await send(connections, () => (sends += 1))).body, 7);
+  assert.deepEqual([sockets.length, sends], [2, 4]);
 });
+
+test("closing spare connections leaves the others usable", async (t) => {
+  const { url, sockets } = await serve(t, (socket) => socket.write(response("7")));
+  const connections = new Connections(url, {});
+  await Promise.all([1, 2, 3].map(() => send(connections)));
+  connections.closeIdle(1);
+  let sends = 0;
+  await Promise.all([1, 2].map(() => send(connections, () => (sends += 1))));
+  assert.deepEqual([sockets.length, sends], [4, 2]);
+});
+
+test("a request is not sent if its connection or its TLS handshake fails", async (t) => {
+  const { url } = await serve(t, (socket) => socket.end(response("7")));
+  let sends = 0;
+  for (const wrong of [`http://127.0.0.1:${await freePort()}`, url.replace("http", "https")])
+    await assert.rejects(send(new Connections(wrong, {}), () => (sends += 1)));
+  assert.equal(sends, 0);
+});
+
+test("a response may have 32 MiB, and no more", async (t) => {
+  const { url } = await serve(t, (socket, earlier) =>
+    socket.write(response("7".padEnd((32 << 20) + earlier))),
+  );
+  const connections = new Connections(url, {});
+  assert.equal((await send(connections)).body, 7);
+  await assert.rejects(send(connections), /larger than 32 MiB/);
+});
+
+for (const [name, text, code, message] of [
+  ["another protocol", "-ERR unknown command\r\n", "not-leasehold", /does not speak HTTP/],
+  ["a truncated body", response(LOCK).slice(0, -1), "unreachable", /cannot reach/],
+] as const) {
+  test(`${name} is an error`, async (t) => {
+    const { url } = await serve(t, (socket) => socket.end(text));
+    await assert.rejects(client(t, { url }).leader("a"), { code, message });
+  });
+}

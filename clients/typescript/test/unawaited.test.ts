@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import dns from "node:dns";
+import http from "node:http";
 import net from "node:net";
 import { test, type TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -59,17 +60,19 @@ test("only the failed lookup of an awaited request counts as a refused connectio
   });
   for (const isUnawaited of [true, false]) {
     const connections = new Connections("http://a.test", {});
-    const request = { signal: new AbortController().signal, path: "/", isUnawaited };
+    const request = { signal: new AbortController().signal, path: "/", isUnawaited, onSent: () => undefined };
     await assert.rejects(connections.send(request as never), /no such host/);
     assert.equal(connections.takeRefusals(-Infinity), isUnawaited ? 0 : 1);
   }
 });
 
 test("while an attempt to connect hangs, only awaited requests start another", async (t) => {
-  const connect = t.mock.method(net, "connect", () => Object.assign(new net.Socket(), { connecting: true }));
+  const connect = t.mock.method(http.Agent.prototype, "createConnection", () =>
+    Object.assign(new net.Socket(), { connecting: true }),
+  );
   const start = (isUnawaited: boolean, signal: AbortSignal) => {
     const before = connect.mock.callCount();
-    const request = { signal, path: "/", isUnawaited };
+    const request = { signal, path: "/", isUnawaited, onSent: () => undefined };
     void assert.rejects(new Connections("http://127.0.0.1", {}).send(request as never));
     return connect.mock.callCount() > before;
   };
