@@ -145,3 +145,11 @@ async fn a_try_needs_a_majority_of_the_nodes_and_no_more() {
         assert_eq!(nodes.attempt(&claim(3)).await.unwrap_err().kind(), ErrorKind::Unavailable);
     }
 }
+
+#[tokio::test]
+async fn a_minority_does_not_call_a_lock_busy() {
+    let nodes = Nodes::new(3);
+    nodes.occupy([0], &claim(1)).await;
+    nodes.fault([1, 2], Fault::Down);
+    assert_eq!(nodes.attempt(&claim(2)).await.unwrap_err().kind(), ErrorKind::Unavailable);
+}

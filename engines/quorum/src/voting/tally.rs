@@ -124,7 +124,12 @@ pub(crate) fn decision(
                     look_again: *look_again,
                 });
             }
-            Vote::Replied(BUSY) => return settled.then_some(Decision::Refused(Refusal::Busy)),
+            // Without a majority, the claim on this node may be what an earlier attempt of the same try has left.
+            Vote::Replied(BUSY)
+                if votes.iter().filter(|vote| matches!(vote, Vote::Replied(_))).count() >= majority =>
+            {
+                return settled.then_some(Decision::Refused(Refusal::Busy));
+            }
             _ if accepted >= majority => return Some(Decision::Held(count.ttl)),
             _ => {}
         }
