@@ -7,6 +7,7 @@ pub use leasehold_fence::sql::steps::Step;
 use leasehold_fence::sql::steps::steps;
 use leasehold_fence::sql::{Dialect, Table, schema};
 
+pub use crate::statements::ending;
 use crate::{Failure, Result};
 
 /// One statement that creates the table of marks.

@@ -27,6 +27,7 @@ mod session;
 mod settings;
 mod skip;
 mod spec;
+mod statements;
 mod testing;
 
 pub use call::Call;

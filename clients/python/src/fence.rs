@@ -4,11 +4,13 @@ use std::collections::HashMap;
 
 use leasehold_binding::fence::{self, Script, Step};
 use pyo3::prelude::*;
+use pyo3::types::PyString;
 
 use crate::errors::raise;
 
 pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(fence_schema, module)?)?;
+    module.add_function(wrap_pyfunction!(ending, module)?)?;
     module.add_class::<SqlFence>()?;
     module.add_class::<FenceStep>()?;
     module.add_class::<RedisFence>()
@@ -18,6 +20,12 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
 #[pyfunction]
 fn fence_schema(dialect: &str, table: &str) -> PyResult<String> {
     fence::schema(dialect, table).map_err(raise)
+}
+
+/// See [`fence::ending`].
+#[pyfunction]
+fn ending(sql: &Bound<'_, PyString>, dialect: &str, has_escapes: bool) -> Option<String> {
+    fence::ending(&sql.to_string_lossy(), dialect, has_escapes)
 }
 
 /// See [`fence::SqlFence`].

@@ -11,7 +11,7 @@ use jni::errors::ThrowRuntimeExAndDefault;
 use jni::objects::{JByteArray, JClass};
 use jni::sys::{jboolean, jint, jlong};
 use jni::{Env, EnvUnowned};
-use leasehold_binding::Session;
+use leasehold_binding::{Session, fence};
 
 /// A caller with less free stack gets a temporary one, because an overflow in native code would crash the JVM.
 const STACK_MIN: usize = if cfg!(debug_assertions) { STACK_SIZE } else { 512 << 10 };
@@ -92,4 +92,19 @@ extern "system" fn Java_leasehold_Native_isCurrent(
     hold: jlong,
 ) -> jboolean {
     guarded(env, |_| Ok(session().is_current(hold.cast_unsigned())))
+}
+
+#[unsafe(no_mangle)]
+extern "system" fn Java_leasehold_Native_endsTransaction<'a>(
+    env: EnvUnowned<'a>,
+    _: JClass<'a>,
+    sql: JByteArray<'a>,
+    dialect: JByteArray<'a>,
+    has_escapes: jboolean,
+) -> jboolean {
+    guarded(env, |env| {
+        let (sql, dialect) = (env.convert_byte_array(&sql)?, env.convert_byte_array(&dialect)?);
+        let text = String::from_utf8_lossy;
+        Ok(with_stack(|| fence::ending(&text(&sql), &text(&dialect), has_escapes).is_some()))
+    })
 }

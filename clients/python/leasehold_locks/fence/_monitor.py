@@ -5,14 +5,21 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
 
-from .. import _service
+from .. import _native, _service
 from .._errors import Lost
-from .._hosts import in_transaction, is_aborted
-from . import _statements, _triggers
+from .._hosts import in_transaction, is_aborted, sql_text
+from . import _triggers
 from ._sql import Marks, dialect_of
 
 _POLL_SECONDS = 0.05
+_NO_BACKSLASH_ESCAPES = 512
 _DRIVER_ERRORS = {"DatabaseError", "InterfaceError", "DBAPIError"}
+
+
+def ending(statement: object, dialect: str, driver: object = None) -> str | None:
+    """Returns the first words of the first statement that would end the transaction."""
+    has_escapes = dialect == "mysql" and not getattr(driver, "server_status", 0) & _NO_BACKSLASH_ESCAPES
+    return _native.ending(sql_text(statement, driver), dialect, has_escapes)
 
 
 def _left(cause: str) -> RuntimeError:
@@ -40,7 +47,7 @@ class Monitor:
     def before(self, statement: object) -> None:
         if self._is_stopped:
             return
-        if words := _statements.ending(statement, self._dialect, self._driver):
+        if words := ending(statement, self._dialect, self._driver):
             raise _left(f"`{words}` would end the fence's transaction")
         # Set `_is_running` before checking the lock. After a loss, either the check refuses the statement, or
         # the background thread sees it running and does not roll back beneath it.

@@ -8,7 +8,7 @@ from databases import engine, kind, sql
 from programs import ROOT
 from pymysql.constants import CLIENT
 
-from leasehold_locks.fence._statements import ending
+from leasehold_locks.fence._monitor import ending
 
 CASES = json.loads((ROOT / "clients/binding/statements.json").read_text("utf-8"))
 

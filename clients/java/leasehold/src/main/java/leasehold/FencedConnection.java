@@ -1,5 +1,7 @@
 package leasehold;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
+
 import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
@@ -157,10 +159,11 @@ final class FencedConnection implements AutoCloseable {
         && (method.startsWith("execute")
             || method.startsWith("prepare")
             || method.equals("addBatch"))) {
-      boolean isMysql = dialect.equals("mysql");
+      byte[] text = sql.getBytes(UTF_8);
+      byte[] name = dialect.getBytes(UTF_8);
       // Only MySQL has backslash escapes by default, but a session can change that.
-      return new SqlScanner(sql, dialect, isMysql).endsTransaction()
-          && (!sql.contains("\\") || new SqlScanner(sql, dialect, hasEscapes()).endsTransaction());
+      return Native.endsTransaction(text, name, dialect.equals("mysql"))
+          && (!sql.contains("\\") || Native.endsTransaction(text, name, hasEscapes()));
     }
     return method.equals("commit")
         || method.equals("rollback") && argument == null

@@ -150,8 +150,7 @@ public final class Leasehold {
     }
 
     private Json joinedUrl() {
-      // `leasehold.library` may name an earlier release's library, which lacks this operation.
-      if (options.fields().isEmpty() || settings.has("testEngine")) {
+      if (settings.has("testEngine")) {
         return settings.get("url");
       }
       return Calls.run(Json.of("op", "joinUrl", "url", settings.get("url"), "options", options));

@@ -20,4 +20,7 @@ final class Native {
   static native long remainingNanos(long hold);
 
   static native boolean isCurrent(long hold);
+
+  /** With {@code hasEscapes}, a backslash escapes the next character in a plain string. */
+  static native boolean endsTransaction(byte[] sql, byte[] dialect, boolean hasEscapes);
 }
