@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use leasehold_core::credentials::Credentials;
+use leasehold_core::kit::Work;
 use leasehold_core::kit::record::TakeoverMargin;
-use leasehold_core::kit::{Work, forward};
 use leasehold_core::url::EngineUrl;
 use leasehold_core::{Engine, EngineInfo, Env, Result};
 use leasehold_tiers::{ConfigFile, Connector, Problem};
@@ -32,14 +32,6 @@ impl UrlConnector {
     #[must_use]
     pub fn for_service(self) -> Self {
         Self { for_service: true, ..self }
-    }
-
-    /// Turns off local handoff in this process, so that only the server grants a lock: see [`forward::disable_local_handoff`]. A
-    /// program needs this if it forwards the requests of other processes, unless it does so through the lock service's `Server`.
-    #[must_use]
-    pub fn without_local_handoff(self) -> Self {
-        forward::disable_local_handoff();
-        self
     }
 
     fn resolve(&self, url: EngineUrl) -> Result<(EngineUrl, &'static Factory)> {

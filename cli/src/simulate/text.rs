@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use anstyle::{AnsiColor, Style};
-use leasehold_sim::walk::story::{Line, REFUSES, Story, Who, span};
+use leasehold_sim::walk::story::{Line, Story, Who, span};
 
 const BOLD: Style = Style::new().bold();
 const DIM: Style = Style::new().dimmed();
@@ -11,7 +11,7 @@ const DIM: Style = Style::new().dimmed();
 /// The colour of a line. Refusals and losses are highlighted.
 fn style(line: &Line) -> Style {
     match line.who {
-        Who::Storage if line.what.starts_with(REFUSES) => AnsiColor::Green.on_default().bold(),
+        Who::Storage if line.is_refusal => AnsiColor::Green.on_default().bold(),
         Who::Storage => AnsiColor::Green.on_default(),
         Who::Client(0) => AnsiColor::Blue.on_default(),
         Who::Client(_) => AnsiColor::Magenta.on_default(),

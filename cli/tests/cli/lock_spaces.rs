@@ -54,7 +54,6 @@ fn quiet_hides_no_warning_of_other_locks() {
     std::fs::create_dir(world.path("~")).unwrap();
     for (arguments, warning) in [
         (["--engine", "sqlite:~/locks.db", "job"], "`~` is not expanded"),
-        (["--engine", "sqlite:locks.db ", "job"], "white space was removed"),
         (["--engine", "sqlite:locks.db", "redis://cache"], "looks like an engine URL"),
     ] {
         let ended = world.ran(&[&["run", "-q"][..], &arguments, &["true"]].concat());

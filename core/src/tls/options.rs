@@ -185,19 +185,6 @@ impl Tls {
         }
         Ok(Self { ca, identity: cert.zip(key) })
     }
-
-    /// Takes the TLS options out of a URL for an engine that has only two modes: `None` for plain text, or the files for
-    /// [`Mode::VerifyFull`]. [`Options::take`] has all modes.
-    ///
-    /// # Errors
-    /// As [`Options::take`], and for the modes that may leave the server unverified.
-    pub fn take_by_sslmode(url: &mut EngineUrl) -> Result<Option<Self>> {
-        let options = Options::take(url)?;
-        match options.without_negotiation(false)? {
-            Some(Mode::NoVerify) => Err(refuse("this engine always verifies; write `sslmode=verify-full`")),
-            mode => Ok(mode.map(|_| options.files)),
-        }
-    }
 }
 
 fn refuse(message: impl Into<String>) -> Error {

@@ -37,8 +37,6 @@ pub struct EngineUrl {
     asked: Vec<&'static str>,
     /// Whether the options contain a secret, or may contain one.
     secret: bool,
-    /// Whether white space was removed from the end of the path.
-    path_trimmed: bool,
     warnings: Vec<String>,
     /// Replaces the environment of the process.
     variables: Option<BTreeMap<String, String>>,
@@ -61,13 +59,6 @@ fn refuse(message: impl Into<String>) -> Error {
 fn is_secret(option: &str) -> bool {
     let option = option.to_ascii_lowercase();
     ["pass", "pwd", "token", "secret", "auth"].iter().any(|word| option.contains(word))
-}
-
-fn trimmed_warning(part: &str) -> String {
-    exclusion_at_risk(format_args!(
-        "white space was removed from the end of the engine URL's {part}; older leasehold clients keep it and use other \
-         locks, so remove it everywhere"
-    ))
 }
 
 fn hash_warning(part: &str) -> String {
@@ -181,7 +172,6 @@ impl EngineUrl {
     pub fn parse(url: &str) -> Result<Self> {
         // An editor may begin a file with a byte order mark.
         let (scheme, rest) = scheme::split(url.trim_start_matches('\u{feff}').trim())?;
-        let trimmed = url.ends_with(char::is_whitespace);
         if !is_login_whole(rest) {
             return Err(not_encoded());
         }
@@ -206,20 +196,15 @@ impl EngineUrl {
             .collect::<Result<_>>()?;
         // If the options contain an `@`, they may really be the end of a password that was not encoded.
         let secret = query.contains('@') || options.iter().any(|(key, _)| is_secret(key));
-        let last = options.last().map(|(key, _)| key.as_str());
-        let warning = last.filter(|key| trimmed && LOCK_SPACE_OPTIONS.contains(key));
         let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
         let hashed = pairs.filter(|(key, value)| LOCK_SPACE_OPTIONS.contains(key) && value.contains('#'));
-        let warnings = warning.map(|key| trimmed_warning(&format!("`{key}`"))).into_iter();
-        let warnings = warnings.chain(hashed.map(|(key, _)| hash_warning(&format!("`{key}`"))));
-        let has_path = rest.strip_prefix("//").is_none_or(|rest| rest.contains('/'));
+        let warnings = hashed.map(|(key, _)| hash_warning(&format!("`{key}`")));
         let mut url = Self {
             scheme,
             rest: decode(rest)?,
             raw: rest.to_owned(),
             asked: Vec::new(),
             secret,
-            path_trimmed: trimmed && has_path && last.is_none(),
             warnings: warnings.collect(),
             variables: None,
             rotation: None,
@@ -365,11 +350,8 @@ impl EngineUrl {
         self.warnings.push(message.into());
     }
 
-    /// Warns if white space was removed from the end of the path, or it has a `#`. For engines whose path decides which locks are used.
-    pub fn warn_if_path_was_trimmed(&mut self) {
-        if std::mem::take(&mut self.path_trimmed) {
-            self.warn(trimmed_warning("path"));
-        }
+    /// Warns if the path has a `#`. For engines whose path decides which locks are used.
+    pub fn warn_of_hash_in_path(&mut self) {
         if split_login(&self.raw).2.contains('#') {
             self.warn(hash_warning("path"));
         }

@@ -8,7 +8,7 @@ fn parse(url: &str) -> EngineUrl {
 fn a_comment_or_fragment_never_selects_other_locks_in_silence() {
     let warnings = |text| {
         let mut url = EngineUrl::parse(text)?;
-        url.warn_if_path_was_trimmed();
+        url.warn_of_hash_in_path();
         url.ignore(&["prefix", "password"]);
         url.finish().map(|warnings| warnings.len())
     };
@@ -84,25 +84,9 @@ fn only_addresses_have_a_percent_sign() {
 }
 
 #[test]
-fn trimming_warns_only_where_it_changes_which_locks_are_used() {
-    for (text, warned) in [
-        (" x://h/app", None),
-        ("x://h/app\r\n", Some("path")),
-        ("x:a.db ", Some("path")),
-        ("x://h\n", None),
-        ("x://h/app?prefix=a/\n", Some("`prefix`")),
-        ("x://h/app?prefix=a/&timeout=1\n", None),
-        ("x://h/app?prefix=a%20", None),
-    ] {
-        let mut url = parse(text);
-        assert_eq!(url.rest(), parse(text.trim()).rest());
-        url.warn_if_path_was_trimmed();
-        url.ignore(&["prefix", "timeout"]);
-        match (&url.finish().unwrap()[..], warned) {
-            ([], None) => {}
-            ([warning], Some(part)) => assert!(warning.contains(part), "{warning}"),
-            other => panic!("{text:?}: {other:?}"),
-        }
+fn white_space_around_a_url_is_removed() {
+    for text in ["x:a.db ", "x://h\n", "x://h/app\r\n", " x://h/app?prefix=a/\n"] {
+        assert_eq!(parse(text), parse(text.trim()));
     }
     assert_eq!(parse("\u{feff}x://h"), parse("x://h"));
 }

@@ -44,7 +44,6 @@ struct Args {
 #[derive(Subcommand)]
 enum Role {
     /// Injects faults into a cluster, or into replicas of the lock service, while clients lock; then checks the history of holds.
-    #[command(alias = "siege")]
     FaultInjection(FaultInjection),
     /// What the tests start as other processes.
     #[command(hide = true)]

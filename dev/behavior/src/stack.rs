@@ -24,7 +24,7 @@ impl FromStr for Layer {
     fn from_str(text: &str) -> Result<Self, String> {
         match text.split_once('=').map(|(layer, seed)| (layer, seed.parse())) {
             Some(("chaos", Ok(seed))) => Ok(Self::Chaos(seed)),
-            None if matches!(text, "fault-injection" | "siege") => Ok(Self::FaultInjection),
+            None if text == "fault-injection" => Ok(Self::FaultInjection),
             _ => Err(format!(
                 "`{text}` is not a layer; there is `chaos=SEED`, where SEED is a number, and `fault-injection`"
             )),

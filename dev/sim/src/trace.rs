@@ -53,6 +53,8 @@ pub enum Speaker {
     Client(NodeId),
     /// The storage.
     Storage,
+    /// The storage, as it refuses a token.
+    Fence,
     /// Nobody on the stage: the network, the clocks.
     World,
 }

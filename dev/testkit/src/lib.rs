@@ -145,7 +145,3 @@ pub use worker::{Ended, Worker, die_with_parent};
 pub fn scratch() -> io::Result<TempDir> {
     tempfile::Builder::new().prefix("leasehold-").tempdir()
 }
-
-/// The name in releases before 0.5.
-#[doc(hidden)]
-pub use wakeups as herd;

@@ -117,13 +117,6 @@ impl Builder {
         self
     }
 
-    /// Flushes every commit, as by default. Kept for users of the released testkit.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn durable(self) -> Self {
-        self.option("innodb-flush-log-at-trx-commit", "1")
-    }
-
     /// With odd but legal settings, which `LEASEHOLD_SERVER_SETTINGS=odd` gives every server.
     #[must_use]
     pub fn odd(mut self) -> Self {

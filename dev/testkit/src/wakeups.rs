@@ -198,10 +198,6 @@ pub fn frozen_clock() -> Env {
     Timers::Never.on(ManualClock::default())
 }
 
-/// The name in releases before 0.5.
-#[doc(hidden)]
-pub use self::frozen_clock as standstill;
-
 /// The store of an engine, and how many waiters have looked at their line.
 #[derive(Debug)]
 struct Counted<S: Store> {

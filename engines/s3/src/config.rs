@@ -132,7 +132,7 @@ impl Config {
         // Do not warn of a different region in the environment. A bucket exists in only one region, so that cannot lead a
         // client to other locks.
         Endpoint::warn_of_differences(&mut url, &Settings { region: None, ..config.aws() });
-        url.warn_if_path_was_trimmed();
+        url.warn_of_hash_in_path();
         config.warnings = url.finish()?;
         Ok(config)
     }

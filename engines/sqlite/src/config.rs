@@ -129,7 +129,7 @@ impl Config {
                 "`~` is not expanded, so the locks are in a directory named `~`; write the full path",
             ));
         }
-        url.warn_if_path_was_trimmed();
+        url.warn_of_hash_in_path();
         config.warnings = url.finish()?;
         Ok(config)
     }

@@ -127,7 +127,7 @@ impl Config {
         }
         config.tick = url.take("tick").map(|tick| positive("tick", &tick)).transpose()?;
         config.tls = tls(&mut url)?;
-        url.warn_if_path_was_trimmed();
+        url.warn_of_hash_in_path();
         if config.chroot.split_once(',').is_some_and(|(_, rest)| rest.contains([':', '/'])) {
             url.warn(exclusion_at_risk(format!(
                 "the chroot `{}` seems to contain more servers; write the chroot once, after the last server, in all \

@@ -9,7 +9,6 @@ use leasehold_core::{Client, Engine, EngineInfo, Env, Guard, Lease, Token};
 use leasehold_fence::{Memory, Stale};
 use leasehold_quorum::{Config, Order, Quorum};
 
-use super::story::REFUSES;
 use super::{Terms, Walk, part};
 use crate::check::Verdict;
 use crate::clock::{Course, SimClock};
@@ -249,7 +248,7 @@ impl Stage {
 
     fn refuses(&self, who: NodeId, stale: &Stale) {
         self.storage.refused.lock().unpoisoned().get_or_insert(self.now());
-        self.says(Speaker::Storage, format!("{REFUSES} {}: {stale}", name(who)));
+        self.says(Speaker::Fence, format!("refuses {}: {stale}", name(who)));
     }
 
     /// When it has refused somebody.

@@ -68,10 +68,6 @@ pub enum Value {
     Number(u64),
 }
 
-/// The first word of a [`Line`] in which the storage refuses a token. `Line` is released, so it cannot get a field for that.
-#[doc(hidden)]
-pub const REFUSES: &str = "refuses";
-
 /// Something that happened.
 #[derive(Clone, Debug, Serialize)]
 pub struct Line {
@@ -82,6 +78,9 @@ pub struct Line {
     pub who: Who,
     /// What, in words.
     pub what: String,
+    /// Whether the storage refuses a token here.
+    #[serde(skip)]
+    pub is_refusal: bool,
 }
 
 /// Who is on the stage.
@@ -320,7 +319,7 @@ impl Listener {
             last.who = Who::Nodes(from, nth);
             return;
         }
-        self.lines.push(Line { at, who, what });
+        self.lines.push(Line { at, who, what, is_refusal: false });
     }
 
     fn span(&mut self, who: Who, from: Option<True>, to: True, what: Lasts) {
@@ -335,6 +334,9 @@ impl Listener {
                 let who = match who {
                     Speaker::Client(who) => Who::Client(who),
                     Speaker::Storage => Who::Storage,
+                    Speaker::Fence => {
+                        return self.lines.push(Line { at, who: Who::Storage, what, is_refusal: true });
+                    }
                     Speaker::World => Who::World,
                 };
                 self.line(at, who, what);

@@ -170,30 +170,3 @@ pub fn clock_of(server: &Server) -> impl Fn(Duration) {
     let epoch = Duration::from_micros(BootClock.wall_micros()) + Duration::from_secs(3600);
     move |elapsed| server.stop_clock_at((epoch + elapsed).as_micros() as u64).unwrap()
 }
-
-/// Calls [`Comparison::run_coarse`] with `rounds` seeds on a server with a fake clock, and panics if it fails.
-#[doc(hidden)] // Kept for callers of the released testkit.
-pub async fn compare_on<E: Engine>(server: &Server, rounds: u64, open: impl AsyncFn() -> E) {
-    assert_rounds(rounds, Precision::Drifting, &clock_of(server), open).await;
-}
-
-/// Like [`compare_on`], for a server whose clock can only be shifted: `shift_clock` puts it that many seconds ahead of the
-/// machine's. Such a clock keeps running, so a stall of several seconds can fail the comparison.
-#[doc(hidden)] // Kept for callers of the released testkit.
-pub async fn compare<E: Engine>(rounds: u64, shift_clock: impl Fn(f64), open: impl AsyncFn() -> E) {
-    let started = BootClock.now();
-    let ahead = |elapsed: Duration| elapsed.as_secs_f64() - BootClock.now().since(started).as_secs_f64();
-    assert_rounds(rounds, Precision::Drifting, &|elapsed| shift_clock(ahead(elapsed)), open).await;
-}
-
-async fn assert_rounds<E: Engine>(
-    rounds: u64,
-    precision: Precision,
-    set_clock: &dyn Fn(Duration),
-    open: impl AsyncFn() -> E,
-) {
-    let mut comparison = Comparison::new(Conditions { precision, ..Conditions::default() }, set_clock);
-    let outcome =
-        comparison.run_coarse(1..1 + rounds, async || Arc::new(open().await) as Arc<dyn Engine>).await;
-    outcome.unwrap_or_else(|difference| panic!("{difference}"));
-}

@@ -33,13 +33,6 @@ impl Builder {
         self
     }
 
-    /// Flushes every commit, as by default. Kept for users of the released testkit.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn durable(self) -> Self {
-        self.option("fsync", "on")
-    }
-
     /// With unusual but legal settings, as `LEASEHOLD_SERVER_SETTINGS=odd` gives to every server.
     #[must_use]
     pub fn odd(mut self) -> Self {

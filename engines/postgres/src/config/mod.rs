@@ -122,7 +122,7 @@ impl Config {
         }
         config.schema = url.take("schema");
         config.search_path = url.take_any(&["search_path", "currentSchema", "schema_search_path"]);
-        url.warn_if_path_was_trimmed();
+        url.warn_of_hash_in_path();
         config.warnings = url.finish()?;
         config.check()?;
         config.logins = Logins::of_url(whole, config.login(), |url| {

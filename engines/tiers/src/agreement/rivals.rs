@@ -73,8 +73,7 @@ impl Rivals {
                 return yields;
             }
             // Both clients yield or neither does, because they announced at the same time or did not see each other during an
-            // outage. The earlier `since` wins. A client that announces no `Notice`, and so no `since`, always wins, because it
-            // is of an older release and will not start to yield now.
+            // outage. The earlier `since` wins. So does a client that announces no `Notice`, because it cannot yield.
             let since = other.notices.iter().map(|(_, _, notice)| notice.since).min();
             since.is_none_or(|since| (since, digest) < (own.since, own.digest))
         };

@@ -154,8 +154,7 @@ impl Planner<'_> {
             plan = self.ending_pause(plan);
         }
         if let (None, Some(first)) = (self.view.owner(), self.view.first_waiter()) {
-            // Also name the claim that left, because waiters in older versions of leasehold listen only for the claim
-            // ahead of them.
+            // A waiter that is first already listens only for the claim ahead of it.
             plan.notify(first.session, key(left.session, left.claim));
             plan.notify(first.session, first.key());
         }
