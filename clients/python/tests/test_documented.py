@@ -1,6 +1,6 @@
-"""A program written against the package of version 0.2.0 to 0.7.0 keeps working.
+"""The names, parameters and defaults that the references show.
 
-The lists are frozen, and they allow additions. If a test fails, change the package: see dev/compat/README.md.
+The lists allow additions. Remove an entry only together with an upgrade step in the changelog.
 """
 
 import inspect

@@ -1,4 +1,4 @@
-//! The names, types and labels of the released metrics, which dashboards and alert rules select by.
+//! The names, types and labels of the documented metrics, which dashboards and alert rules select by.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -1,5 +1,5 @@
-// A program written against the package of version 0.2.0 to 0.7.0 keeps compiling and running. The declarations are frozen,
-// and they allow additions. If this file does not compile, change the package: see dev/compat/README.md.
+// The types and signatures that the references show. The declarations allow additions. Remove one only together with an
+// upgrade step in the changelog.
 
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";
