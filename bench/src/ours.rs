@@ -1,11 +1,11 @@
 //! Our client on an engine, with the engine's requests counted.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use leasehold_core::engine::Left;
+use leasehold_core::kit::Work;
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{
     Claim, Client, Engine, Env, Error, ErrorKind, Guard, Leave, ListingHandle, Mutex, Page, Query, Refresh,
@@ -195,19 +195,11 @@ impl Wrapper for Counted {
         self.count().refresh(claims)
     }
 
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
-        self.count().leave_checked(claims)
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
+        self.count().leave(claims)
     }
 
-    fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
-        self.count().inspect(query)
-    }
-
-    fn inspect_with(
-        &self,
-        query: Query,
-        handle: &ListingHandle,
-    ) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
-        self.count().inspect_with(query, handle)
+    fn inspect(&self, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>> {
+        self.count().inspect(query, handle)
     }
 }

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use leasehold_core::claim::CAPACITY_MAX;
 use leasehold_core::engine::{ClaimView, ClockKind, QueueView};
 use leasehold_core::kit::dns::despite_slow_dns;
-use leasehold_core::kit::listing::{await_listing, explain_listing};
+use leasehold_core::kit::listing::{await_listing, explain_listing, warn_if_incomplete};
 use leasehold_core::mark::Mark;
 
 use leasehold::route::{Router, Tier};
@@ -290,8 +290,11 @@ async fn page(
             Err(error) => Err(explain_listing(&**client.engine(), &**client.clock(), error).await.into()),
         };
     };
-    let page = despite_slow_dns(|| engine.inspect_with(query.clone(), handle));
-    Ok(await_listing(&**engine, &**client.clock(), TIER_TIMEOUT, page).await.ok_or_else(no_answer)??)
+    let page = despite_slow_dns(|| engine.inspect(query.clone(), Some(handle)));
+    let page =
+        await_listing(&**engine, &**client.clock(), TIER_TIMEOUT, page).await.ok_or_else(no_answer)??;
+    warn_if_incomplete(page.incomplete, Some(handle));
+    Ok(page)
 }
 
 /// Says why a listing of `subject` has failed.

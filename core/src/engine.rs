@@ -21,7 +21,7 @@
 //!    is repeated, it is accepted again.
 //! 10. After `try_claim`, the claim is held or does not exist. A try never passes a waiter, and never blocks another caller
 //!     unless it is granted. Of overlapping tries of a free lock, at least one is granted.
-//! 11. `leave_checked` answers [`Left::Missing`] only for a claim that had ended before the call, and never because the engine
+//! 11. `leave` answers [`Left::Missing`] only for a claim that had ended before the call, and never because the engine
 //!     has sent the request twice.
 
 use std::fmt;
@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::Stream;
+use futures_util::{FutureExt, Stream};
 use smallvec::SmallVec;
 
 use crate::claim::{Claim, ClaimRef, Leave, Refresh};
@@ -59,23 +59,76 @@ pub type Batch<T> = SmallVec<[T; 1]>;
 pub struct Reply<T> {
     answer: Answer<T>,
     pub(crate) is_passive: bool,
+    resent: bool,
 }
 
 /// The results of a [`Reply`]. `Ready` saves an allocation for an engine that has its results at once.
 enum Answer<T> {
     Ready(Option<Batch<Result<T>>>),
-    Later(Pin<Box<dyn Future<Output = Batch<Result<T>>> + Send>>),
+    Later(Work<Answers<T>>),
+}
+
+/// All that a [`Reply`] says.
+#[derive(Debug)]
+pub struct Answers<T> {
+    /// One result for each item.
+    pub results: Batch<Result<T>>,
+    /// Whether the engine has itself sent a `join` or try of this batch more than once, so that a copy may still arrive although
+    /// the request was answered. It means nothing for other requests.
+    pub resent: bool,
+}
+
+impl<T> From<Batch<Result<T>>> for Answers<T> {
+    fn from(results: Batch<Result<T>>) -> Self {
+        Self { results, resent: false }
+    }
+}
+
+impl<T: 'static> Reply<T> {
+    /// A reply whose results come from a future, for a request that is sent only once.
+    pub fn later(results: impl Future<Output = Batch<Result<T>>> + Send + 'static) -> Self {
+        Self::new(results.map(Answers::from))
+    }
+
+    /// Converts each successful result. A ready reply stays ready.
+    pub fn map_each<U>(self, mut convert: impl FnMut(T) -> U + Send + 'static) -> Reply<U> {
+        let mut convert_all =
+            move |all: Batch<Result<T>>| all.into_iter().map(|one| one.map(&mut convert)).collect();
+        let answer = match self.answer {
+            Answer::Ready(results) => Answer::Ready(results.map(convert_all)),
+            Answer::Later(answers) => {
+                Answer::Later(Box::pin(answers.map(move |Answers { results, resent }| Answers {
+                    results: convert_all(results),
+                    resent,
+                })))
+            }
+        };
+        Reply { answer, is_passive: false, resent: self.resent }
+    }
 }
 
 impl<T> Reply<T> {
     /// A reply whose results are already available.
-    pub const fn ready(answers: Batch<Result<T>>) -> Self {
-        Self { answer: Answer::Ready(Some(answers)), is_passive: false }
+    pub const fn ready(results: Batch<Result<T>>) -> Self {
+        Self { answer: Answer::Ready(Some(results)), is_passive: false, resent: false }
     }
 
-    /// A reply whose results come from a future.
-    pub fn later(answers: impl Future<Output = Batch<Result<T>>> + Send + 'static) -> Self {
-        Self { answer: Answer::Later(Box::pin(answers)), is_passive: false }
+    /// The reply of an engine that may resend a request, or that passes on the [`answers`](Self::answers) of another engine.
+    pub fn new(answers: impl Future<Output = Answers<T>> + Send + 'static) -> Self {
+        Self { answer: Answer::Later(Box::pin(answers)), is_passive: false, resent: false }
+    }
+
+    /// Awaits all that the reply says. Awaiting the reply itself yields only the results.
+    ///
+    /// # Cancel safety
+    /// The reply can be awaited again, unless this has finished.
+    pub async fn answers(&mut self) -> Answers<T> {
+        Answers { results: (&mut *self).await, resent: self.resent }
+    }
+
+    /// [`Answers::resent`], once the reply has been awaited.
+    pub const fn was_resent(&self) -> bool {
+        self.resent
     }
 
     /// Declares whether the reply is passive, which means that the poll in which it succeeds wakes no task that other
@@ -84,21 +137,6 @@ impl<T> Reply<T> {
     pub const fn passive(mut self, is_passive: bool) -> Self {
         self.is_passive = is_passive;
         self
-    }
-
-    /// Converts each successful result. A ready reply stays ready.
-    pub fn map_each<U>(self, mut convert: impl FnMut(T) -> U + Send + 'static) -> Reply<U>
-    where
-        T: 'static,
-    {
-        let mut convert_all =
-            move |all: Batch<Result<T>>| all.into_iter().map(|one| one.map(&mut convert)).collect();
-        match self.answer {
-            Answer::Ready(answers) => {
-                Reply { answer: Answer::Ready(answers.map(convert_all)), is_passive: false }
-            }
-            Answer::Later(answers) => Reply::later(async move { convert_all(answers.await) }),
-        }
     }
 
     /// Whether it was created by [`ready`](Self::ready).
@@ -116,7 +154,10 @@ impl<T> Future for Reply<T> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         match &mut self.answer {
             Answer::Ready(answers) => Poll::Ready(answers.take().expect("polled after its answer")),
-            Answer::Later(answers) => answers.as_mut().poll(cx),
+            Answer::Later(answers) => answers.as_mut().poll(cx).map(|answers| {
+                self.resent = answers.resent;
+                answers.results
+            }),
         }
     }
 }
@@ -130,7 +171,7 @@ impl<T> fmt::Debug for Reply<T> {
     }
 }
 
-#[doc(hidden)]
+/// The result of [`Engine::times_left`].
 pub type TimesLeft = Vec<(crate::ClaimId, Duration)>;
 
 /// A stream of hints about one claim.
@@ -151,7 +192,9 @@ pub fn no_alarms() -> Alarms {
 /// failure of one claim never fails another. A transport failure is an [`Unknown`](crate::Outcome::Unknown) outcome for each
 /// claim.
 ///
-/// An engine around another engine implements [`Wrapper`](crate::kit::wrapper::Wrapper) instead, which forwards by default.
+/// No method has a default, so an engine that passes requests on to others cannot forget one. An engine names the abilities that
+/// it lacks in [`without!`](crate::without). One around a single other engine implements
+/// [`Wrapper`](crate::kit::wrapper::Wrapper) instead, which forwards by default.
 pub trait Engine: fmt::Debug + Send + Sync + 'static {
     /// This engine's features and guarantees.
     fn info(&self) -> &EngineInfo;
@@ -166,47 +209,30 @@ pub trait Engine: fmt::Debug + Send + Sync + 'static {
     /// already waiting is removed, atomically with the check that it still waits, and is answered `Busy` too. The client
     /// sends no `leave` after `Busy`.
     ///
-    /// The default calls `join`, and the client withdraws a claim that is queued. That is safe, but each refused try then
-    /// blocks the next one for a round trip, and frequent tries can keep a free lock idle.
-    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
-        self.join(claims)
-    }
+    /// If a server queues the claim all the same, as MySQL's first stored procedures do, the client withdraws it.
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing>;
 
     /// Renews claims, whether they are held or waiting. Waiters also use it to poll.
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing>;
 
-    /// Ends claims. It is idempotent: ending a claim that does not exist succeeds.
-    fn leave(&self, claims: &[Leave]) -> Reply<()>;
-
-    /// Like [`leave`](Self::leave), but also tells whether each claim was already missing, if that takes no further request.
-    /// The client then reports the hold as lost.
-    ///
-    /// The default calls `leave`, and never finds a claim missing. An engine that overrides it implements `leave` as
-    /// `self.leave_checked(claims).map_each(drop)`.
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
-        self.leave(claims).map_each(|()| Left::Done)
-    }
+    /// Ends claims. It is idempotent: ending a claim that does not exist succeeds. The reply tells whether each claim was already
+    /// missing, if that takes no further request. The client then reports the hold as lost.
+    fn leave(&self, claims: &[Leave]) -> Reply<Left>;
 
     /// Notifications for a waiting claim: that it should poll, or that it is now held. Hints may be late, duplicated or lost.
     /// If the lock is granted between the reply to `join` and the opening of the stream, the stream reports that, as far as the
     /// engine can.
     fn watch(&self, claim: &ClaimRef) -> Hints;
 
-    /// Lists holders and waiters, by lock name.
-    fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>>;
-
-    /// Like [`inspect`](Self::inspect), for one page of the listing that `handle` stands for. The engine may keep the result of
-    /// a scan in the handle, and use it for the later pages of that listing. The default calls `inspect`.
-    fn inspect_with(&self, query: Query, _handle: &ListingHandle) -> Work<Result<Page>> {
-        self.inspect(query)
-    }
+    /// Lists one page of holders and waiters, by lock name.
+    ///
+    /// `handle` stands for a listing of several pages. The engine may keep the result of a scan in it for the later pages. A
+    /// caller that reads only one page passes `None`, because a handle can make the engine scan ahead.
+    fn inspect(&self, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>>;
 
     /// Asks the server how much time each of a lock's claims has left, rounded up. This is for engines whose
-    /// [`ClaimView::ttl_left`] shows only the whole TTL. It is for display, and not part of the stable API.
-    #[doc(hidden)]
-    fn times_left(&self, _name: &Name) -> Work<Result<TimesLeft>> {
-        Box::pin(std::future::ready(Ok(Vec::new())))
-    }
+    /// [`ClaimView::ttl_left`] shows only the whole TTL, and only for display.
+    fn times_left(&self, name: &Name) -> Work<Result<TimesLeft>>;
 
     /// Notifications of events that may affect any held or waiting claim, such as a lost session or a claim that an operator
     /// has ended. The client then refreshes all of its claims at once, without waiting until their renewals are due. Alarms may
@@ -218,61 +244,74 @@ pub trait Engine: fmt::Debug + Send + Sync + 'static {
     fn lifeline(&self) -> Option<Lifeline<'_>>;
 
     /// Why a claim is [gone](Standing::Gone), if the server gave a reason when it ended the claim's session. It does no I/O.
-    fn gone_reason(&self, _claim: &ClaimRef) -> Option<Error> {
-        None
-    }
-
-    /// Whether the engine has itself sent this claim's latest `join` or try more than once, so that a copy may still arrive although
-    /// the request was answered. The client asks once after each answer. It does no I/O, and is not part of the stable API.
-    #[doc(hidden)]
-    fn was_resent(&self, _name: &Name, _id: crate::ClaimId) -> bool {
-        false
-    }
+    fn gone_reason(&self, claim: &ClaimRef) -> Option<Error>;
 
     /// Advice to show after this lock was found busy, if repeated tries might never acquire it.
-    fn explain_busy(&self, _name: &Name) -> Pin<Box<dyn Future<Output = Option<String>> + Send>> {
-        Box::pin(std::future::ready(None))
-    }
+    fn explain_busy(&self, name: &Name) -> Work<Option<String>>;
 
     /// A warning if the server's other lock clients would use a different key for this name, so that their locks and
     /// leasehold's would not exclude each other. It does no I/O.
-    fn name_warning(&self, _name: &Name) -> Option<String> {
-        None
-    }
+    fn name_warning(&self, name: &Name) -> Option<String>;
 
     /// The engine's [`Router`], if it routes each name to one of several other engines.
-    fn router(&self) -> Option<&dyn Router> {
-        None
-    }
+    fn router(&self) -> Option<&dyn Router>;
 
     /// Applies `change`, if there is one, and returns the current value of the lock space's *setting*: one text of at most
     /// [`SETTING_BYTES_MAX`] bytes that never expires. The routing engine keeps the token offsets of moved routes there.
     ///
     /// Reads and changes are linearizable, and as durable as the engine's tokens. A read creates nothing, and needs no more
     /// permissions than locking does. An engine that cannot store a setting reads `None` and refuses changes.
-    fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
-        Box::pin(std::future::ready(no_setting(self.info(), change.as_ref())))
-    }
+    fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>>;
 
     /// The store of the engine's [job](crate::job) records; `None` if it has no storage for them. It does no I/O.
-    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
-        None
-    }
+    fn jobs(&self) -> Option<Arc<dyn JobStore>>;
 
     /// Checks the server's configuration, and changes nothing. The findings include the reasons for
     /// [`warnings`](EngineInfo::warnings) that still apply.
-    fn examine(&self) -> Work<Result<Vec<Finding>>> {
-        Box::pin(std::future::ready(Ok(Vec::new())))
-    }
+    fn examine(&self) -> Work<Result<Vec<Finding>>>;
 
     /// Waits for the engine's work on local files and closes them, so that their directory can be deleted. Requests that need
     /// them then fail with [`ErrorKind::Closed`].
     ///
     /// [Shut down](crate::Client::shutdown) the engine's clients first: the files stay open if this process still has claims
     /// through this engine.
-    fn close_files(&self) -> Work<()> {
-        Box::pin(std::future::ready(()))
-    }
+    fn close_files(&self) -> Work<()>;
+}
+
+/// Implements the named methods of [`Engine`], or `warning` of [`JobStore`], for an engine that lacks those abilities. Each then
+/// finds or does nothing. For example, write `without!(alarms, lifeline, router);` inside the `impl` block.
+#[macro_export]
+macro_rules! without {
+    (alarms) => { fn alarms(&self) -> $crate::engine::Alarms { $crate::engine::no_alarms() } };
+    (lifeline) => { fn lifeline(&self) -> Option<$crate::engine::Lifeline<'_>> { None } };
+    (gone_reason) => { fn gone_reason(&self, _: &$crate::ClaimRef) -> Option<$crate::Error> { None } };
+    (name_warning) => { fn name_warning(&self, _: &$crate::Name) -> Option<String> { None } };
+    (router) => { fn router(&self) -> Option<&dyn $crate::route::Router> { None } };
+    (jobs) => { fn jobs(&self) -> Option<::std::sync::Arc<dyn $crate::job::JobStore>> { None } };
+    (close_files) => { fn close_files(&self) -> $crate::kit::Work<()> { Box::pin(async {}) } };
+    (explain_busy) => {
+        fn explain_busy(&self, _: &$crate::Name) -> $crate::kit::Work<Option<String>> { Box::pin(async { None }) }
+    };
+    (times_left) => {
+        fn times_left(&self, _: &$crate::Name) -> $crate::kit::Work<$crate::Result<$crate::engine::TimesLeft>> {
+            Box::pin(async { Ok(Vec::new()) })
+        }
+    };
+    (examine) => {
+        fn examine(&self) -> $crate::kit::Work<$crate::Result<Vec<$crate::examine::Finding>>> {
+            Box::pin(async { Ok(Vec::new()) })
+        }
+    };
+    (setting) => {
+        fn setting(&self, change: Option<$crate::engine::Swap>) -> $crate::kit::Work<$crate::Result<Option<String>>> {
+            Box::pin(::std::future::ready($crate::engine::no_setting($crate::Engine::info(self), change.as_ref())))
+        }
+    };
+    (warning) => {
+        fn warning<'a>(&'a self, _: &'a $crate::Name) -> $crate::job::Call<'a, Option<String>> { Box::pin(async { Ok(None) }) }
+    };
+    ($($method:ident),+ ,) => { $crate::without!($($method),+); };
+    ($first:ident, $($method:ident),+) => { $crate::without!($first); $($crate::without!($method);)+ };
 }
 
 /// The longest [setting](Engine::setting), in bytes of UTF-8.
@@ -288,7 +327,10 @@ pub struct Swap {
 }
 
 /// [`Engine::setting`] for an engine that cannot store one.
-pub(crate) fn no_setting(info: &EngineInfo, change: Option<&Swap>) -> Result<Option<String>> {
+///
+/// # Errors
+/// [`ErrorKind::Unsupported`] for any change.
+pub fn no_setting(info: &EngineInfo, change: Option<&Swap>) -> Result<Option<String>> {
     if change.is_none() {
         return Ok(None);
     }
@@ -324,7 +366,7 @@ pub enum Standing {
     Gone,
 }
 
-/// What [`Engine::leave_checked`] found. The request has succeeded in either case.
+/// What [`Engine::leave`] found. The request has succeeded in either case.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Left {
     /// The claim existed, or the engine cannot tell. A revoked claim exists, because it still excludes others.

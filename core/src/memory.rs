@@ -2,7 +2,6 @@
 //!
 //! It serves one process. Each call completes synchronously and returns a ready future.
 
-use std::pin::Pin;
 use std::sync::{Arc, LazyLock, Mutex};
 use std::task::Waker;
 use std::time::Duration;
@@ -12,8 +11,8 @@ use smallvec::SmallVec;
 use crate::claim::{Claim, ClaimRef, Leave, Refresh};
 use crate::clock::Env;
 use crate::engine::{
-    Alarms, Batch, ClockKind, Durability, Engine, EngineInfo, Hint, Hints, Left, Lifeline, ListingHandle,
-    Page, Query, Reach, Reply, Standing, Swap, TokensRise, Validity, Wakeups, no_alarms,
+    Batch, ClockKind, Durability, Engine, EngineInfo, Hint, Hints, Left, ListingHandle, Page, Query, Reach,
+    Reply, Standing, Swap, TokensRise, Validity, Wakeups,
 };
 use crate::error::Result;
 use crate::job::{JobStore, MemoryJobs};
@@ -108,37 +107,24 @@ impl Engine for Memory {
         self.apply(claims, |ledger, ask| ledger.refresh(now, ask))
     }
 
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.leave_checked(claims).map_each(drop)
-    }
-
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
         let now = self.shared.env.now();
-        self.apply(claims, |ledger, ask| ledger.leave_checked(now, ask))
+        self.apply(claims, |ledger, ask| ledger.leave(now, ask))
     }
 
     fn watch(&self, claim: &ClaimRef) -> Hints {
         self.shared.inbox.watch(claim.id)
     }
 
-    fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
-        let page = self.shared.inbox.lock().extra.inspect(self.shared.env.now(), &query);
-        Box::pin(std::future::ready(Ok(page)))
-    }
-
-    fn inspect_with(&self, query: Query, handle: &ListingHandle) -> Work<Result<Page>> {
-        let (memory, handle) = (self.clone(), handle.clone());
-        Box::pin(
-            async move { kept_page(&handle, &memory.shared, query, |query| memory.inspect(query)).await },
-        )
-    }
-
-    fn alarms(&self) -> Alarms {
-        no_alarms()
-    }
-
-    fn lifeline(&self) -> Option<Lifeline<'_>> {
-        None
+    fn inspect(&self, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>> {
+        let read = |shared: &Shared, query| Ok(shared.inbox.lock().extra.inspect(shared.env.now(), &query));
+        let Some(handle) = handle.cloned() else {
+            return Box::pin(std::future::ready(read(&self.shared, query)));
+        };
+        let shared = Arc::clone(&self.shared);
+        Box::pin(async move {
+            kept_page(Some(&handle), &shared, query, |query| std::future::ready(read(&shared, query))).await
+        })
     }
 
     fn jobs(&self) -> Option<Arc<dyn JobStore>> {
@@ -152,4 +138,16 @@ impl Engine for Memory {
         }
         Box::pin(std::future::ready(Ok(setting.clone())))
     }
+
+    crate::without!(
+        times_left,
+        alarms,
+        lifeline,
+        gone_reason,
+        explain_busy,
+        name_warning,
+        router,
+        examine,
+        close_files
+    );
 }

@@ -101,8 +101,7 @@ pub struct Wait<'a> {
     pub queued: bool,
     /// Whether it failed while the client held it back from an engine that was overloaded, slow or down.
     pub overloaded: bool,
-    /// For `leasehold-metrics`: the number that was passed to `wait_queued_as` for this call, or 0.
-    #[doc(hidden)]
+    /// The number that was passed to [`Observer::wait_queued`] for this call, or 0.
     pub number: u64,
 }
 
@@ -197,14 +196,9 @@ pub trait Observer: fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    /// Called at most once per call, when it first has to queue, in the client or in the engine.
-    fn wait_queued(&self, _name: &Name) {}
-
-    /// For `leasehold-metrics`: like `wait_queued`, with a number that identifies the wait within this process.
-    #[doc(hidden)]
-    fn wait_queued_as(&self, name: &Name, _number: u64) {
-        self.wait_queued(name);
-    }
+    /// Called at most once per call, when it first has to queue, in the client or in the engine. `number` identifies the wait
+    /// within this process.
+    fn wait_queued(&self, _name: &Name, _number: u64) {}
 
     /// Called exactly once for each call that began.
     fn wait_ended(&self, _wait: &Wait<'_>) {}

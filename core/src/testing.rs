@@ -121,8 +121,11 @@ impl Faults {
     }
 
     fn evict(&self, name: &Name, is_chosen: impl Fn(&ClaimView) -> bool) {
-        let queue =
-            self.memory.inspect(Query::exactly(name)).now_or_never().and_then(|page| page.ok()?.queue(name));
+        let queue = self
+            .memory
+            .inspect(Query::exactly(name), None)
+            .now_or_never()
+            .and_then(|page| page.ok()?.queue(name));
         // Evict from the end of the queue, so that no waiter is granted the lock in between.
         for claim in queue.into_iter().flat_map(|queue| queue.claims).rev().filter(is_chosen) {
             let claim = ClaimRef { name: name.clone(), id: claim.id };
@@ -228,8 +231,8 @@ impl wrapper::Wrapper for Faults {
         self.forward(claims, |refresh| &refresh.claim.name, Engine::refresh)
     }
 
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
-        self.forward(claims, |leave| &leave.claim.name, Engine::leave_checked)
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
+        self.forward(claims, |leave| &leave.claim.name, Engine::leave)
     }
 
     fn alarms(&self) -> Alarms {

@@ -101,7 +101,7 @@ pub(crate) fn history(source: &Source, args: &HistoryArgs) -> Result<End, Failur
 
 /// Whether `name` is a job. This uses a listing, because `name` may be only a prefix, which may have no route.
 async fn is_job(source: &Source, name: &Name) -> Result<bool, Failure> {
-    let page = connect(source).await?.jobs(Query::exactly(name)).await.map_err(failure)?;
+    let page = connect(source).await?.jobs(Query::exactly(name), None).await.map_err(failure)?;
     Ok(page.jobs.iter().any(|(listed, _)| listed == name))
 }
 
@@ -137,7 +137,7 @@ async fn all_jobs(source: &Source, prefix: &str, args: &HistoryArgs) -> Result<u
     let mut query = Query { prefix: prefix.to_owned(), after: None, limit: PAGE_SIZE };
     let handle = ListingHandle::new();
     loop {
-        let page = client.jobs_with(&query, &handle).await.map_err(failure)?;
+        let page = client.jobs(query.clone(), Some(&handle)).await.map_err(failure)?;
         for (name, history) in page.jobs {
             match async { report(&client, name, history.map_err(failure)?, args).await }.await {
                 Ok(mut job) => {

@@ -164,11 +164,10 @@ impl Driver {
             Task::Leave(leaving) => {
                 _ = shared.gate.lock().submit(Kind::Leave, 1, None, Unsent::Leave(leaving), now)
             }
-            Task::AfterJoin { call, permit, mut leaving } => self.calls.push(Box::pin(async move {
-                let answers = shared.env.clock.in_time(leaving.until, call).await;
-                let (claim, answer) =
-                    (&leaving.leave.claim, answers.as_ref().and_then(|answers| answers.first()));
-                leaving.may_join_late |= may_join_late(&*shared.engine, (&claim.name, claim.id), answer);
+            Task::AfterJoin { mut call, permit, mut leaving } => self.calls.push(Box::pin(async move {
+                let answers = shared.env.clock.in_time(leaving.until, &mut call).await;
+                leaving.may_join_late |=
+                    may_join_late(call.was_resent(), answers.as_ref().and_then(|answers| answers.first()));
                 if let Some(permit) = permit {
                     permit.joined(answers.as_deref());
                 }

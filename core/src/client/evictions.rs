@@ -12,7 +12,6 @@ use crate::claim::{ClaimId, ClaimRef, Leave, Manner};
 use crate::clock::{Clock, Moment};
 use crate::engine::{Engine, Standing};
 use crate::error::{Outcome, Result};
-use crate::name::Name;
 
 /// How long a request may be on its way. By default, Linux retransmits for a little over 15 minutes.
 pub const LATE_MAX: Duration = Duration::from_secs(16 * 60);
@@ -27,12 +26,8 @@ const BATCH_MAX: usize = 64;
 const CLAIMS_MAX: usize = 1024;
 
 /// Whether a copy of a claim's `join` or try may still arrive, after this answer or without one. Not part of the stable API.
-pub fn may_join_late(
-    engine: &dyn Engine,
-    (name, id): (&Name, ClaimId),
-    answer: Option<&Result<Standing>>,
-) -> bool {
-    engine.was_resent(name, id)
+pub fn may_join_late(resent: bool, answer: Option<&Result<Standing>>) -> bool {
+    resent
         || answer.is_none_or(|answer| answer.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown))
 }
 
@@ -150,7 +145,7 @@ mod tests {
     use super::*;
 
     fn late(id: u128, seconds: u64) -> LateJoin {
-        let claim = ClaimRef { name: Name::new("m").unwrap(), id: ClaimId(id) };
+        let claim = ClaimRef { name: crate::Name::new("m").unwrap(), id: ClaimId(id) };
         LateJoin { claim, since: Moment::BOOT, blocks_for: Duration::from_secs(seconds) }
     }
 

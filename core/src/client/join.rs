@@ -16,7 +16,7 @@ use crate::client::acquire::Started;
 use crate::client::admission::backlog::QueuedEvent;
 use crate::client::admission::scheduler::{Key, Kind, Order};
 use crate::client::admission::window::Ticket;
-use crate::client::evictions::may_join_late;
+
 use crate::client::hold::{Hold, Reported, State, Timing};
 use crate::client::leave::Leaving;
 use crate::client::retry::{Arrival, Limits, RetryState};
@@ -115,12 +115,19 @@ pub(super) struct Joining<'a, 't> {
     last_error: Option<Error>,
     /// Whether the latest request repeats an earlier one.
     repeated: bool,
-    /// Whether a request has failed with an unknown outcome.
-    outcome_unknown: bool,
-    /// Whether an answer has shown that the engine may have the claim.
-    may_exist: bool,
-    /// Whether a copy of an earlier request may still arrive.
-    may_join_late: bool,
+    reached: Reached,
+}
+
+/// What the answers so far say may have reached the engine. Each variant implies those before it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Reached {
+    Nothing,
+    /// The engine may have the claim.
+    Claim,
+    /// A copy of a request may still arrive.
+    LateCopy,
+    /// A request has failed with an unknown outcome.
+    Unknown,
 }
 
 impl Shared {
@@ -167,9 +174,7 @@ impl<'a, 't> Joining<'a, 't> {
             backoff: retry.limits.backoff(),
             last_error: retry.last_error.take(),
             repeated: false,
-            outcome_unknown: false,
-            may_exist: false,
-            may_join_late: false,
+            reached: Reached::Nothing,
         })
     }
 
@@ -178,7 +183,7 @@ impl<'a, 't> Joining<'a, 't> {
         let shared = self.client.shared();
         loop {
             if !self.send_directly() && !Box::pin(self.submit()).await? {
-                return self.give_up(if self.outcome_unknown {
+                return self.give_up(if self.reached == Reached::Unknown {
                     Outcome::Unknown
                 } else {
                     Outcome::NotApplied
@@ -263,8 +268,8 @@ impl<'a, 't> Joining<'a, 't> {
         // The driver has just been woken into this worker's LIFO slot, where it would be stuck if the caller's task blocked the
         // thread. Dropping a `FreeWorker` lets another worker run it.
         drop(FreeWorker);
-        self.call = Some(Reply::later(async {
-            Batch::from_buf([on_answer.await.unwrap_or_else(|_| Err(unanswered("lock")))])
+        self.call = Some(Reply::new(async {
+            on_answer.await.unwrap_or_else(|_| Batch::from_buf([Err(unanswered("lock"))]).into())
         }));
         self.ticket.posted();
         let (_, unsent) = self.unsent.insert((key, on_sent));
@@ -304,19 +309,19 @@ impl<'a, 't> Joining<'a, 't> {
             shared.report_request("join", self.sent, answers.as_ref());
         }
         let mut answers = answers?;
-        self.call = None;
+        let resent = self.call.take().is_some_and(|call| call.was_resent());
         if let Some(permit) = self.permit.take() {
             permit.joined(Some(&answers));
         }
         let answer = answers.pop().unwrap_or_else(|| Err(no_answer("lock")));
-        let Claim { name, id, .. } = self.claim();
-        self.may_join_late |= may_join_late(&*shared.engine, (name, *id), Some(&answer));
-        self.may_exist |= match &answer {
-            Ok(Standing::Refused(Refusal::Busy)) => self.may_join_late,
-            Ok(_) => true,
+        self.reached = self.reached.max(match &answer {
+            Err(error) if error.outcome() == Outcome::Unknown => Reached::Unknown,
+            _ if resent => Reached::LateCopy,
+            Ok(Standing::Refused(Refusal::Busy)) => Reached::Nothing,
             // After a transient error, the request may still reach the engine late.
-            Err(error) => error.is_transient() || error.outcome() != Outcome::NotApplied,
-        };
+            Err(error) if !error.is_transient() && error.outcome() == Outcome::NotApplied => Reached::Nothing,
+            _ => Reached::Claim,
+        });
         Some(answer)
     }
 
@@ -332,10 +337,14 @@ impl<'a, 't> Joining<'a, 't> {
     /// When to repeat a request that has failed. Returns the error if it is final or no time is left.
     fn retry_at(&mut self, error: Error) -> Result<Moment> {
         let at = self.client.shared().env.now() + self.backoff.next_delay();
-        self.outcome_unknown |= error.outcome() == Outcome::Unknown;
+
         if !error.is_transient() || at >= self.deadline() {
             // An earlier request may have been applied even if this one was not.
-            return Err(if self.outcome_unknown { error.with_outcome(Outcome::Unknown) } else { error });
+            return Err(if self.reached == Reached::Unknown {
+                error.with_outcome(Outcome::Unknown)
+            } else {
+                error
+            });
         }
         self.last_error = Some(error);
         Ok(at)
@@ -388,7 +397,7 @@ impl<'a, 't> Joining<'a, 't> {
         now: Moment,
     ) -> Result<Joined<'a>> {
         let shared = self.client.shared();
-        state.late_join = self.may_join_late.then_some(now);
+        state.late_join = (self.reached >= Reached::LateCopy).then_some(now);
         let (next, token) = (state.next_due(), state.token);
         let claim = self.claim.take().expect("a claim is registered only once");
         let hold = Hold::new(claim, timing, state);
@@ -427,9 +436,11 @@ impl Drop for Joining<'_, '_> {
             }
         }
         // A claim that certainly never reached the engine needs no withdrawal.
-        if let Some(claim) = self.claim.take().filter(|_| self.may_exist || self.call.is_some()) {
+        if let Some(claim) =
+            self.claim.take().filter(|_| self.reached >= Reached::Claim || self.call.is_some())
+        {
             let mut leaving = Leaving::withdrawal(claim.key(), (claim.ttl, claim.at_least), shared.env.now());
-            leaving.may_join_late = self.may_join_late;
+            leaving.may_join_late = self.reached >= Reached::LateCopy;
             shared.leave_after(self.call.take(), self.permit.take(), leaving);
         }
         // This comes last, so that by the time `shutdown` sees no joining claims, the driver has the withdrawal.

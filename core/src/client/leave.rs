@@ -146,7 +146,7 @@ impl Shared {
             return self.leave(counted(leaving));
         };
         let _runtime = self.enter_runtime();
-        let mut call = self.engine.leave_checked(slice::from_ref(&leaving.leave));
+        let mut call = self.engine.leave(slice::from_ref(&leaving.leave));
         let waker = Waker::from(Arc::clone(&registry.wakeup));
         let mut poll = || {
             let wake_count = registry.wakeup.wake_count();

@@ -53,6 +53,7 @@ use crate::claim::{ClaimRef, Leave, Manner};
 use crate::clock::{Clock, Env, Moment};
 use crate::engine::{Batch, Engine, EngineInfo, Guarantee, ListingHandle, Page, Query, Reach, Reply};
 use crate::error::{Error, ErrorKind, Outcome, Result};
+use crate::listing::warn_if_incomplete;
 use crate::observe::Observer;
 use crate::testing::Faults;
 use crate::util::releases::Releases;
@@ -225,7 +226,7 @@ impl Client {
     /// # Cancel safety
     /// This method only reads, so it is safe to cancel.
     pub async fn inspect(&self, query: Query) -> Result<Page> {
-        self.call("inspect", async { self.engine().inspect(query).await }).await
+        self.page(query, None).await
     }
 
     /// Like [`inspect`](Self::inspect), for a listing of several pages. Pass the same [`ListingHandle`] for all its pages.
@@ -237,7 +238,13 @@ impl Client {
     /// # Cancel safety
     /// This method only reads, so it is safe to cancel.
     pub async fn inspect_with(&self, query: Query, handle: &ListingHandle) -> Result<Page> {
-        self.call("inspect", async { self.engine().inspect_with(query, handle).await }).await
+        self.page(query, Some(handle)).await
+    }
+
+    async fn page(&self, query: Query, handle: Option<&ListingHandle>) -> Result<Page> {
+        let page = self.call("inspect", async { self.engine().inspect(query, handle).await }).await?;
+        warn_if_incomplete(page.incomplete, handle);
+        Ok(page)
     }
 
     /// Runs a request that concerns no claim. The caller's task polls it, inside the context of the driver's runtime.
@@ -272,7 +279,7 @@ impl Client {
         let _request = self.shared().request("unlock")?;
         let mut call = self.shared().engine.leave(&[Leave { claim, manner }]);
         let mut answers = self.shared().await_reply(&mut call).await;
-        answers.pop().unwrap_or_else(|| Err(no_answer("unlock")))
+        answers.pop().unwrap_or_else(|| Err(no_answer("unlock"))).map(drop)
     }
 
     /// Closes the client. It refuses new requests, withdraws every pending claim, releases the locks of all guards, and waits up to

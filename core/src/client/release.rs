@@ -34,7 +34,7 @@ impl Client {
         if !pending.settled {
             let permit = shared.gate.admit(Kind::Leave, 1, None, now);
             let mut call = match permit {
-                Some(_) => shared.engine.leave_checked(slice::from_ref(&hold.leave)),
+                Some(_) => shared.engine.leave(slice::from_ref(&hold.leave)),
                 None => pending.leave_to_driver(),
             };
             let answers = shared.env.clock.in_time(hold.expired_by(now), shared.await_reply(&mut call)).await;

@@ -145,7 +145,7 @@ impl<'a> WaitReport<'a> {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         if self.number == 0 && !self.observers.is_empty() {
             self.number = NEXT.fetch_add(1, Relaxed);
-            self.observers.iter().for_each(|observer| observer.wait_queued_as(self.name, self.number));
+            self.observers.iter().for_each(|observer| observer.wait_queued(self.name, self.number));
         }
     }
 

@@ -15,6 +15,7 @@ use crate::client::hold::Hold;
 use crate::client::leave::Leaving;
 use crate::client::registry::LEAVE_REPEAT;
 use crate::clock::Moment;
+use crate::engine::Answers;
 use crate::engine::{Batch, Left, Standing};
 use crate::error::Result;
 use crate::util::backoff::Backoff;
@@ -43,7 +44,7 @@ pub(crate) struct UnsentJoin {
     /// Receives the time at which the join is sent, and whether it is sent as a try. If the receiver has closed, the join is
     /// not sent.
     pub(super) sent: oneshot::Sender<(Moment, bool)>,
-    pub(super) answer: oneshot::Sender<Result<Standing>>,
+    pub(super) answer: oneshot::Sender<Answers<Standing>>,
 }
 
 /// Leaves with their answers, if those came in time.
@@ -104,11 +105,15 @@ impl Shared {
             .filter_map(|join| join.sent.send((now, is_try)).is_ok().then_some((join.claim, join.answer)));
         let (claims, callers): (Vec<_>, Vec<_>) = wanted.unzip();
         let timeout = claims.iter().map(|claim| claim.ttl).max()?;
-        let answers = self.env.clock.in_time(now + timeout, self.join(&claims, is_try)).await;
+        let mut reply = self.join(&claims, is_try);
+        let answers = self.env.clock.in_time(now + timeout, &mut reply).await;
         self.report_request("join", now, answers.as_ref());
         for (caller, answer) in callers.into_iter().zip(answers.as_ref()?) {
             // If the caller has been dropped, the driver awaits this answer instead, unless the driver has ended.
-            drop(caller.send(answer.clone()));
+            drop(
+                caller
+                    .send(Answers { results: Batch::from_buf([answer.clone()]), resent: reply.was_resent() }),
+            );
         }
         answers
     }
@@ -137,7 +142,7 @@ impl Shared {
         let batch: Vec<_> = asked.iter().map(|leaving| leaving.leave.clone()).collect();
         let failures = asked.iter().map(|leaving| leaving.failures).max().unwrap_or(0);
         let until = sent + LEAVE_TIMEOUT.delay_after(failures.saturating_mul(2));
-        let answers = self.env.clock.in_time(until, self.engine.leave_checked(&batch)).await;
+        let answers = self.env.clock.in_time(until, self.engine.leave(&batch)).await;
         permit.answered(answers.as_deref());
         self.report_request("leave", sent, answers.as_ref());
         (asked, answers)

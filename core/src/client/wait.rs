@@ -92,10 +92,11 @@ impl<'a> Waiting<'a> {
         let Some(answers) = clock.in_time(until, shared.await_reply(call)).await else {
             return Attempt::TimedOut;
         };
+        let resent = call.was_resent();
         if let Some((_, permit)) = self.call.take().map(|call| *call) {
             permit.answered(Some(&answers));
         }
-        if may_join_late(&*shared.engine, (&hold.key().name, hold.key().id), answers.first()) {
+        if may_join_late(resent, answers.first()) {
             hold.state().late_join = Some(shared.env.now());
         }
         match answers.first().cloned() {

@@ -1,12 +1,9 @@
 //! Bookkeeping for an operation that is sent several times.
 
-use std::collections::VecDeque;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
-use crate::sync::Unpoisoned;
-use crate::{ClaimId, Env, Error, Outcome};
+use crate::{Env, Error, Outcome};
 
 /// Tracks the outcomes of the attempts of one operation. An attempt may be dropped in flight, so it is counted when it
 /// starts.
@@ -61,26 +58,6 @@ impl Attempts {
     /// though another one was rejected.
     pub fn with_outcome(&self, error: Error) -> Error {
         if self.are_settled() { error } else { error.with_outcome(Outcome::Unknown) }
-    }
-}
-
-/// The claims for which an engine answers [`was_resent`](crate::Engine::was_resent) with true. Not part of the stable API.
-#[doc(hidden)]
-#[derive(Debug, Default)]
-pub struct Resent(Mutex<VecDeque<ClaimId>>);
-
-impl Resent {
-    /// Adds a claim. Only the latest are kept, because a caller that uses the engine directly never asks for them.
-    pub fn add(&self, id: ClaimId) {
-        let mut ids = self.0.lock().unpoisoned();
-        ids.push_front(id);
-        ids.truncate(1024);
-    }
-
-    /// Removes a claim, and returns whether it was there.
-    pub fn take(&self, id: ClaimId) -> bool {
-        let mut ids = self.0.lock().unpoisoned();
-        ids.iter().position(|other| *other == id).and_then(|at| ids.remove(at)).is_some()
     }
 }
 

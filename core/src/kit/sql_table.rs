@@ -4,9 +4,6 @@
 //! transaction has locked; [`Waiting`] retries those on a second batcher, where blocking on a row lock does not
 //! delay the first. [`Renewals`] repeats overdue renewals on a new connection. [`Pager`] builds the pages of `inspect` from rows.
 //! [`Stalls`] explains timeouts, and [`Sweeper`] deletes expired rows.
-//!
-//! The parameter `R` of these types is the batcher's item: `Request`, or [`Op`] for an engine that keeps the default
-//! [`try_claim`](crate::Engine::try_claim).
 
 #[doc(hidden)]
 pub mod fast_paths;
@@ -50,22 +47,14 @@ pub fn left(results: Batch<Result<Standing>>) -> Batch<Result<Left>> {
 pub struct Pager {
     page: Page,
     limit: usize,
-    after: Option<Vec<u8>>,
-    /// How many names were added since the last call of [`page`](Self::page).
-    names: usize,
+
     full: bool,
 }
 
 impl Pager {
-    /// Starts a page of at most `limit` queues whose names follow `after`.
-    pub fn new(after: Option<&Name>, limit: usize) -> Self {
-        let after = after.map(|name| name.as_str().as_bytes().to_vec());
-        Self { page: Page::default(), limit, after, names: 0, full: false }
-    }
-
-    /// The name after which the next query starts. That query should select one name more than the limit.
-    pub fn after(&self) -> Option<&[u8]> {
-        self.after.as_deref()
+    /// Starts a page of at most `limit` queues.
+    pub fn new(limit: usize) -> Self {
+        Self { page: Page::default(), limit, full: false }
     }
 
     /// Adds a row. It is skipped if its name is not a valid [`Name`], which another program's lock may have.
@@ -73,10 +62,7 @@ impl Pager {
         if self.full {
             return;
         }
-        if self.after.as_deref() != Some(name) {
-            self.names += 1;
-            self.after = Some(name.to_vec());
-        }
+
         let Some(name) = std::str::from_utf8(name).ok().and_then(|name| Name::new(name).ok()) else { return };
         let queues = &mut self.page.queues;
         if let Some(queue) = queues.last_mut().filter(|queue| queue.name == name) {
@@ -89,56 +75,41 @@ impl Pager {
         }
     }
 
-    /// Returns the page if it is full or the table has no more rows. Returns `None` if invalid names were skipped and the
-    /// page still has room, so that another query is needed.
-    pub fn page(&mut self) -> Option<Page> {
-        let last = std::mem::take(&mut self.names) <= self.limit;
-        (self.full || last).then(|| std::mem::take(&mut self.page))
-    }
-
-    /// Returns the page as it is. Its `next` is set only if a queue did not fit.
-    #[doc(hidden)]
+    /// Returns the page. Its `next` is set only if a queue did not fit.
     pub fn finish(self) -> Page {
         self.page
     }
 }
 
-/// A call of [`join`](crate::Engine::join), [`refresh`](crate::Engine::refresh) or [`leave`](crate::Engine::leave).
+/// A call of one of the [`Engine`](crate::Engine)'s methods for claims.
 #[derive(Debug)]
-pub enum Op {
+pub enum Request {
     /// Adds claims to their queues.
     Join(Batch<Claim>),
+    /// Grants claims at once, or refuses them.
+    Try(Batch<Claim>),
     /// Renews claims.
     Refresh(Batch<Refresh>),
     /// Ends claims.
     Leave(Batch<Leave>),
 }
 
-/// An [`Op`], or a call of [`try_claim`](crate::Engine::try_claim).
-#[derive(Debug)]
-pub enum Request {
-    /// Any call but a try.
-    Op(Op),
-    /// Grants claims at once, or refuses them.
-    Try(Batch<Claim>),
-}
-
 /// A batch's results for one request.
 #[derive(Debug)]
-pub struct Answer<R = Op> {
+pub struct Answer {
     /// `None` for each claim that was skipped, because another transaction has locked its row.
     standings: Batch<Option<Result<Standing>>>,
     /// The request for the skipped claims. It is boxed because it is rare.
-    skipped: Option<Box<R>>,
+    skipped: Option<Box<Request>>,
     /// How long the other results may wait for those of the skipped claims.
     timeout: Duration,
 }
 
-impl Op {
+impl Request {
     /// The number of its claims.
     pub fn size(&self) -> usize {
         match self {
-            Self::Join(claims) => claims.len(),
+            Self::Join(claims) | Self::Try(claims) => claims.len(),
             Self::Refresh(asks) => asks.len(),
             Self::Leave(asks) => asks.len(),
         }
@@ -147,7 +118,7 @@ impl Op {
     /// The lock of its first claim.
     pub fn name(&self) -> Option<&Name> {
         match self {
-            Self::Join(claims) => claims.first().map(|claim| &claim.name),
+            Self::Join(claims) | Self::Try(claims) => claims.first().map(|claim| &claim.name),
             Self::Refresh(asks) => asks.first().map(|ask| &ask.claim.name),
             Self::Leave(asks) => asks.first().map(|ask| &ask.claim.name),
         }
@@ -156,10 +127,6 @@ impl Op {
     /// Builds the answer to this call from its results, one for each claim. `None` marks a skipped claim. The result of a
     /// leave is [`MISSING`] if the claim did not exist, and any other standing if it did.
     pub fn answered(self, standings: Batch<Option<Result<Standing>>>) -> Answer {
-        self.answered_as(standings, |op| op)
-    }
-
-    fn answered_as<R>(self, standings: Batch<Option<Result<Standing>>>, request: fn(Self) -> R) -> Answer<R> {
         // A client must learn of a successful renewal before its lease ends.
         let timeout = match &self {
             Self::Refresh(asks) if standings.iter().any(Option::is_some) => {
@@ -167,58 +134,15 @@ impl Op {
             }
             _ => Duration::MAX,
         };
-        Answer::new(standings, timeout, |standings| {
-            request(match self {
-                Self::Join(claims) => Self::Join(skipped(claims, standings)),
-                Self::Refresh(asks) => Self::Refresh(skipped(asks, standings)),
-                Self::Leave(asks) => Self::Leave(skipped(asks, standings)),
+        let skipped = standings.iter().any(Option::is_none).then(|| {
+            Box::new(match self {
+                Self::Join(claims) => Self::Join(skipped(claims, &standings)),
+                Self::Try(claims) => Self::Try(skipped(claims, &standings)),
+                Self::Refresh(asks) => Self::Refresh(skipped(asks, &standings)),
+                Self::Leave(asks) => Self::Leave(skipped(asks, &standings)),
             })
-        })
-    }
-}
-
-impl From<Op> for Request {
-    fn from(op: Op) -> Self {
-        Self::Op(op)
-    }
-}
-
-impl Request {
-    /// The number of its claims.
-    pub fn size(&self) -> usize {
-        match self {
-            Self::Op(op) => op.size(),
-            Self::Try(claims) => claims.len(),
-        }
-    }
-
-    /// The lock of its first claim.
-    pub fn name(&self) -> Option<&Name> {
-        match self {
-            Self::Op(op) => op.name(),
-            Self::Try(claims) => claims.first().map(|claim| &claim.name),
-        }
-    }
-
-    /// The answer with these results, as for [`Op::answered`]. A skipped try is repeated as a try.
-    pub fn answered(self, standings: Batch<Option<Result<Standing>>>) -> Answer<Self> {
-        match self {
-            Self::Op(op) => op.answered_as(standings, Self::Op),
-            Self::Try(claims) => {
-                Answer::new(standings, Duration::MAX, |standings| Self::Try(skipped(claims, standings)))
-            }
-        }
-    }
-}
-
-impl<R> Answer<R> {
-    fn new(
-        standings: Batch<Option<Result<Standing>>>,
-        timeout: Duration,
-        skipped: impl FnOnce(&[Option<Result<Standing>>]) -> R,
-    ) -> Self {
-        let skipped = standings.iter().any(Option::is_none).then(|| Box::new(skipped(&standings)));
-        Self { standings, skipped, timeout }
+        });
+        Answer { standings, skipped, timeout }
     }
 }
 
@@ -229,15 +153,15 @@ fn skipped<T>(items: Batch<T>, standings: &[Option<Result<Standing>>]) -> Batch<
 
 /// Retries the claims that a batch has skipped.
 #[derive(Debug)]
-pub struct Waiting<R = Op> {
-    batcher: Batcher<R, Answer<R>>,
+pub struct Waiting {
+    batcher: Batcher<Request, Answer>,
     env: Env,
     runtime: Handle,
 }
 
-impl<R: Send + 'static> Waiting<R> {
+impl Waiting {
     /// `batcher` sends the retries. A claim that it skips again fails as unavailable.
-    pub fn new(batcher: Batcher<R, Answer<R>>, env: Env, runtime: Handle) -> Self {
+    pub fn new(batcher: Batcher<Request, Answer>, env: Env, runtime: Handle) -> Self {
         Self { batcher, env, runtime }
     }
 
@@ -245,7 +169,7 @@ impl<R: Send + 'static> Waiting<R> {
     ///
     /// # Cancel safety
     /// If the future is dropped, it finishes in the background.
-    pub fn for_all_of(&self, first: Submitted<R, Answer<R>>) -> DetachOnDrop<Batch<Result<Standing>>> {
+    pub fn for_all_of(&self, first: Submitted<Request, Answer>) -> DetachOnDrop<Batch<Result<Standing>>> {
         let (batcher, env) = (self.batcher.clone(), self.env.clone());
         detach_on_drop(&self.runtime, async move {
             let Answer { standings, skipped, timeout } = first.await;
@@ -266,25 +190,25 @@ impl<R: Send + 'static> Waiting<R> {
 
 /// [Hedges](super::hedge) renewals. Each new connection gets its own batcher for the second attempts, because any earlier batcher
 /// may be waiting for a dead connection.
-pub struct Renewals<R = Op> {
+pub struct Renewals {
     hedge: Hedge,
-    batcher: Mutex<Batcher<R, Answer<R>>>,
-    new_batcher: Box<dyn Fn() -> Batcher<R, Answer<R>> + Send + Sync>,
+    batcher: Mutex<Batcher<Request, Answer>>,
+    new_batcher: Box<dyn Fn() -> Batcher<Request, Answer> + Send + Sync>,
     reconnect: Box<dyn Fn() -> Work<bool> + Send + Sync>,
     env: Env,
 }
 
-impl<R> std::fmt::Debug for Renewals<R> {
+impl std::fmt::Debug for Renewals {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Renewals").finish_non_exhaustive()
     }
 }
 
-impl<R: From<Op> + Send + 'static> Renewals<R> {
+impl Renewals {
     /// `new_batcher` must create batchers that wait for row locks instead of skipping them. `reconnect` must replace the
     /// connection that they use, and return whether it succeeded.
     pub fn new(
-        new_batcher: impl Fn() -> Batcher<R, Answer<R>> + Send + Sync + 'static,
+        new_batcher: impl Fn() -> Batcher<Request, Answer> + Send + Sync + 'static,
         reconnect: impl Fn() -> Work<bool> + Send + Sync + 'static,
         env: Env,
     ) -> Arc<Self> {
@@ -292,7 +216,7 @@ impl<R: From<Op> + Send + 'static> Renewals<R> {
         Arc::new(Self { hedge: Hedge::default(), batcher, new_batcher, reconnect: Box::new(reconnect), env })
     }
 
-    fn batcher(&self) -> MutexGuard<'_, Batcher<R, Answer<R>>> {
+    fn batcher(&self) -> MutexGuard<'_, Batcher<Request, Answer>> {
         self.batcher.lock().unpoisoned()
     }
 
@@ -310,11 +234,11 @@ impl<R: From<Op> + Send + 'static> Renewals<R> {
         asks: &[Refresh],
         first: DetachOnDrop<Batch<Result<Standing>>>,
     ) -> Reply<Standing> {
-        let (this, ttl, size, op) =
-            (Arc::clone(self), shortest_ttl(asks), asks.len(), Op::Refresh(asks.into()));
+        let (this, ttl, size, request) =
+            (Arc::clone(self), shortest_ttl(asks), asks.len(), Request::Refresh(asks.into()));
         Reply::later(async move {
             let second = async {
-                let submitted = this.batcher().submit(op.into(), size);
+                let submitted = this.batcher().submit(request, size);
                 let standings = submitted.await.standings.into_iter();
                 standings.map(|known| known.unwrap_or_else(|| Err(row_locked()))).collect()
             };
@@ -338,7 +262,7 @@ mod tests {
         Standing::Held { token: Token::new(nth).unwrap(), ttl: Duration::from_secs(1) }
     }
 
-    fn renewals(ids: std::ops::Range<u64>) -> Op {
+    fn renewals(ids: std::ops::Range<u64>) -> Request {
         let ask = |id| {
             let claim = ClaimRef { name: Name::new("m").unwrap(), id: ClaimId(u128::from(id)) };
             // The long TTL of a skipped claim must not delay the others.
@@ -348,20 +272,20 @@ mod tests {
                 raise: None,
             }
         };
-        Op::Refresh(ids.map(ask).collect())
+        Request::Refresh(ids.map(ask).collect())
     }
 
     /// Grants each even id with that token, and leaves the odd ones to `odd`.
-    fn batcher(odd: fn(u64) -> Option<Result<Standing>>) -> Batcher<Op, Answer> {
-        let answer = move |op: Op| {
-            let Op::Refresh(asks) = &op else { panic!("only renewals are asked for") };
+    fn batcher(odd: fn(u64) -> Option<Result<Standing>>) -> Batcher<Request, Answer> {
+        let answer = move |request: Request| {
+            let Request::Refresh(asks) = &request else { panic!("only renewals are asked for") };
             let ids: Vec<u64> = asks.iter().map(|ask| ask.claim.id.0 as u64).collect();
-            op.answered(
+            request.answered(
                 ids.into_iter().map(|id| if id % 2 == 1 { odd(id) } else { Some(Ok(held(id))) }).collect(),
             )
         };
-        let run = move |ops: Vec<Op>| -> Work<Vec<Answer>> {
-            Box::pin(async move { ops.into_iter().map(answer).collect() })
+        let run = move |requests: Vec<Request>| -> Work<Vec<Answer>> {
+            Box::pin(async move { requests.into_iter().map(answer).collect() })
         };
         Batcher::new(10, run, |rest| drop(tokio::spawn(rest)))
     }
@@ -403,8 +327,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_skipped_renewal_delays_the_others_only_briefly() {
-        let never =
-            Batcher::new(10, |_: Vec<Op>| Box::pin(std::future::pending()), |rest| drop(tokio::spawn(rest)));
+        let never = Batcher::new(
+            10,
+            |_: Vec<Request>| Box::pin(std::future::pending()),
+            |rest| drop(tokio::spawn(rest)),
+        );
         let waiting = Waiting::new(never, Env::system(), Handle::current());
         let answers = waiting.for_all_of(batcher(|_| None).submit(renewals(2..4), 2)).await;
         assert_eq!(answers[0].as_ref().unwrap(), &held(2));

@@ -85,13 +85,8 @@ impl Ledger {
         standing
     }
 
-    /// Ends a claim; see [`Queue::leave`].
-    pub fn leave(&mut self, now: Moment, request: &Leave) {
-        self.leave_checked(now, request);
-    }
-
-    /// Ends a claim, and returns whether it was already missing.
-    pub fn leave_checked(&mut self, now: Moment, request: &Leave) -> Left {
+    /// Ends a claim, and returns whether it was already missing; see [`Queue::leave`].
+    pub fn leave(&mut self, now: Moment, request: &Leave) -> Left {
         let Some(queue) = self.queues.get_mut(request.claim.name.as_str()) else { return Left::Missing };
         let found = queue.leave(now, request.claim.id, request.manner, &mut self.mint, &mut self.hand_overs);
         if queue.is_empty() {
@@ -119,7 +114,7 @@ impl Ledger {
     pub fn inspect(&self, now: Moment, query: &Query) -> Page {
         if let Some(name) = query.first() {
             let queue = self.queue(&name).and_then(|queue| queue.view(now, &name));
-            return Page { queues: queue.into_iter().collect(), next: Some(name) };
+            return Page { queues: queue.into_iter().collect(), next: Some(name), incomplete: None };
         }
         let mut names: Vec<&Name> = self
             .queues
@@ -128,7 +123,8 @@ impl Ledger {
             .collect();
         names.sort_unstable();
         let mut queues = names.into_iter().filter_map(|n| self.queues[n].view(now, n));
-        let mut page = Page { queues: queues.by_ref().take(query.limit).collect(), next: None };
+        let mut page =
+            Page { queues: queues.by_ref().take(query.limit).collect(), next: None, incomplete: None };
         if queues.next().is_some() {
             page.next = page.queues.last().map(|q| q.name.clone());
         }

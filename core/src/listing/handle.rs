@@ -1,29 +1,18 @@
 //! What an engine remembers between the pages of one listing.
 
 use std::any::Any;
-use std::cell::Cell;
 use std::fmt;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, Weak};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use crate::sync::Unpoisoned;
-
-const INCOMPLETE: &str = "this listing may be incomplete, because the Redis Cluster is moving keys between its nodes; list again \
-                          when `redis-cli --cluster check` shows no open slots";
-
-/// The key under which a handle records that its listing was reported as incomplete.
-static REPORTED: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
-
-tokio::task_local! {
-    /// This is not a field of the handle, because wrappers and the service may read a page without the caller's handle.
-    static IS_INCOMPLETE: Cell<bool>;
-}
 
 /// Connects the pages of one listing, so that an engine that must scan its server to find any lock does so only once.
 ///
 /// Create a new handle for each listing, and pass it with every page to [`inspect_with`](crate::Client::inspect_with). The
 /// listing contains every lock that is held from before its first page until after its last. It may lack a lock that was taken
-/// after the first page, and a later page may show a lock as it was when the listing began. If a Redis Cluster keeps moving slots,
-/// the listing may lack any lock, and causes a [warning](crate::warnings).
+/// after the first page, and a later page may show a lock as it was when the listing began. If the engine cannot promise
+/// that much, the page says that it is [incomplete](crate::Page::incomplete), and the client gives a [warning](crate::warnings).
 ///
 /// The handle keeps at most 32 MiB for each server, and frees that memory when its last clone is dropped.
 ///
@@ -43,7 +32,22 @@ tokio::task_local! {
 /// }
 /// ```
 #[derive(Clone, Default)]
-pub struct ListingHandle(Arc<Mutex<Vec<Entry>>>);
+pub struct ListingHandle(Arc<Listing>);
+
+#[derive(Default)]
+struct Listing {
+    entries: Mutex<Vec<Entry>>,
+    has_warned: AtomicBool,
+}
+
+/// Warns if a page is [incomplete](crate::Page::incomplete), at most once for each listing.
+pub fn warn_if_incomplete(why: Option<&str>, handle: Option<&ListingHandle>) {
+    if let Some(why) = why
+        && !handle.is_some_and(|handle| handle.0.has_warned.swap(true, Relaxed))
+    {
+        crate::warnings::emit(&format!("this listing may be incomplete, because {why}"));
+    }
+}
 
 /// What one engine has kept. Routes and Redlock pass one handle to several engines.
 struct Entry {
@@ -86,33 +90,8 @@ impl ListingHandle {
         self.entries().iter().map(|entry| entry.bytes).sum()
     }
 
-    /// Reports that this listing may lack a lock or record that has existed throughout: to [`watch`](Self::watch), or else by one
-    /// warning for each listing. The engine must call it in the task that awaits the page.
-    #[doc(hidden)]
-    pub fn report_incomplete(&self) {
-        if IS_INCOMPLETE.try_with(|flag| flag.set(true)).is_err() && !self.is_incomplete() {
-            crate::warnings::emit(&INCOMPLETE);
-        }
-        self.keep(&REPORTED, (), 0);
-    }
-
-    /// Whether any page so far was reported as incomplete through this handle.
-    #[doc(hidden)]
-    pub fn is_incomplete(&self) -> bool {
-        self.recall::<_, ()>(&REPORTED).is_some()
-    }
-
-    /// Awaits pages, and also returns whether an engine has reported one of them as [incomplete](Self::report_incomplete).
-    ///
-    /// # Cancel safety
-    /// As `pages`.
-    #[doc(hidden)]
-    pub async fn watch<T>(pages: impl Future<Output = T>) -> (T, bool) {
-        IS_INCOMPLETE.scope(Cell::new(false), async { (pages.await, IS_INCOMPLETE.with(Cell::get)) }).await
-    }
-
     fn entries(&self) -> MutexGuard<'_, Vec<Entry>> {
-        self.0.lock().unpoisoned()
+        self.0.entries.lock().unpoisoned()
     }
 }
 

@@ -5,7 +5,7 @@ pub(crate) mod kept;
 
 use std::time::Duration;
 
-pub use handle::ListingHandle;
+pub use handle::{ListingHandle, warn_if_incomplete};
 
 use crate::claim::{ClaimId, Meta};
 use crate::name::Name;
@@ -23,6 +23,9 @@ pub struct Page {
     pub queues: Vec<QueueView>,
     /// Where the next page starts; `None` if this was the last. A page can be short or empty without being the last.
     pub next: Option<Name>,
+    /// Why the listing may lack a lock that has existed throughout, with the remedy. `None` if it lacks none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub incomplete: Option<&'static str>,
 }
 
 impl Page {

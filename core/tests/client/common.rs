@@ -1,9 +1,10 @@
 //! A memory engine that does some things only when it is told to.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
+use leasehold_core::ListingHandle;
 use leasehold_core::engine::{Alarms, Left};
+use leasehold_core::kit::Work;
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{Claim, Engine, Env, Leave, Memory, Page, Query, Reply, Result, Standing};
 use tokio::sync::{Notify, Semaphore};
@@ -56,12 +57,12 @@ impl Wrapper for Told {
         self.tell(self.memory.join(claims))
     }
 
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
-        self.tell(self.memory.leave_checked(claims))
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
+        self.tell(self.memory.leave(claims))
     }
 
-    fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
-        Box::pin(connected(async {}, self.memory.inspect(query)))
+    fn inspect(&self, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>> {
+        Box::pin(connected(async {}, self.memory.inspect(query, handle)))
     }
 
     fn alarms(&self) -> Alarms {
@@ -75,6 +76,6 @@ impl Wrapper for Told {
 
 /// How many claims stand in each queue.
 pub(crate) async fn queue_lengths(engine: &dyn Engine) -> Vec<usize> {
-    let page = engine.inspect(Query { limit: 100, ..Query::default() }).await.unwrap();
+    let page = engine.inspect(Query { limit: 100, ..Query::default() }, None).await.unwrap();
     page.queues.iter().map(|q| q.claims.len()).collect()
 }

@@ -12,6 +12,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use leasehold_core::ListingHandle;
 use leasehold_core::clock::{BootClock, Sleep};
 use leasehold_core::job::{Begin, Call, End, JobStore, KEYS_KEPT, RUNS_KEPT, Ran, Records, Run, Started};
 use leasehold_core::kit::wrapper::Wrapper;
@@ -253,7 +254,7 @@ async fn older_keys_keep_their_results_until_any_release_forgets_the_job() {
     store.swap(&name, store.read(&name).await.unwrap().as_deref(), None).await.unwrap_err();
     assert!(ran(&keyed(2), Ok(())).await && ran(&keyed(3).attempts(1), Ok(())).await);
     assert!(keyed(0).forget().await.unwrap());
-    assert_eq!(store.list(&Query { limit: 9, ..Query::default() }).await.unwrap().records, []);
+    assert_eq!(store.list(&Query { limit: 9, ..Query::default() }, None).await.unwrap().records, []);
 }
 
 #[tokio::test]
@@ -354,9 +355,11 @@ impl JobStore for LostReplies {
         })
     }
 
-    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
-        Box::pin(async { self.0.jobs().unwrap().list(query).await })
+    fn list<'a>(&'a self, query: &'a Query, handle: Option<&'a ListingHandle>) -> Call<'a, Records> {
+        Box::pin(async move { self.0.jobs().unwrap().list(query, handle).await })
     }
+
+    leasehold_core::without!(warning);
 }
 
 impl Wrapper for LostReplies {
@@ -375,7 +378,7 @@ async fn a_lost_reply_is_resolved_by_reading() {
     let job = client.job("job").unwrap().once_for("v1").at_most_once();
     assert!(ran(&job, Ok(())).await);
     assert_eq!(ends(&job).await, [Some(End::Succeeded)]);
-    assert_eq!(client.jobs(Query { limit: 9, ..Query::default() }).await.unwrap().jobs.len(), 1);
+    assert_eq!(client.jobs(Query { limit: 9, ..Query::default() }, None).await.unwrap().jobs.len(), 1);
     assert!(job.forget().await.unwrap());
 }
 

@@ -3,11 +3,12 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use leasehold_core::engine::Answers;
 use leasehold_core::engine::Left;
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{
-    Claim, ClaimId, ClaimRef, Client, Clock, Engine, Env, Error, ErrorKind, IfFree, Leave, Manner, Memory,
-    Moment, Name, Outcome, Reply, Standing,
+    Claim, ClaimRef, Client, Clock, Engine, Env, Error, ErrorKind, IfFree, Leave, Manner, Memory, Moment,
+    Outcome, Reply, Standing,
 };
 
 use crate::common::queue_lengths;
@@ -34,7 +35,7 @@ enum Fault {
 struct Wire {
     fault: Fault,
     held_back: Vec<Claim>,
-    resent: Option<ClaimId>,
+
     leaves: Vec<Manner>,
     /// How long the engine needs for each leave. It serves them one after another, and is busy until `busy_until`.
     leave_time: Duration,
@@ -74,8 +75,8 @@ impl Link {
             Fault::Outage => Outcome::Unknown,
             Fault::Hangs => return Reply::later(std::future::pending()),
             Fault::Resends => {
-                wire.resent = Some(claims[0].id);
-                return request();
+                let reply = request();
+                return Reply::new(async { Answers { results: reply.await, resent: true } });
             }
             Fault::None => return request(),
         };
@@ -151,10 +152,10 @@ impl Wrapper for Link {
         self.send(claims, || self.memory.try_claim(claims))
     }
 
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
         let (mut wire, now) = (self.wire.lock().unwrap(), self.clock.now());
         wire.leaves.extend(claims.iter().map(|leave| leave.manner));
-        let reply = self.memory.leave_checked(claims);
+        let reply = self.memory.leave(claims);
         if wire.leave_time.is_zero() {
             return reply;
         }
@@ -165,10 +166,6 @@ impl Wrapper for Link {
             clock.sleep_until(done).await;
             reply.await
         })
-    }
-
-    fn was_resent(&self, _name: &Name, id: ClaimId) -> bool {
-        self.wire.lock().unwrap().resent.take_if(|resent| *resent == id).is_some()
     }
 }
 

@@ -103,7 +103,7 @@ impl Observer for Log {
         Some(Arc::new(Self { engine: engine.into(), ..self.clone() }))
     }
 
-    fn wait_queued(&self, name: &Name) {
+    fn wait_queued(&self, name: &Name, _: u64) {
         self.push(&format!("{name} queued"));
     }
 

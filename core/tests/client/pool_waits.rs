@@ -1,11 +1,12 @@
 //! Pools on a distant engine, in simulated time.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
+use leasehold_core::ListingHandle;
 use leasehold_core::clock::Sleep;
+use leasehold_core::kit::Work;
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{
     Claim, Client, Engine, EngineInfo, Env, ErrorKind, Guard, IfFree, Memory, Page, Query, Reply, Result,
@@ -83,7 +84,7 @@ impl Wrapper for Distant {
         self.late(self.memory.try_claim(claims))
     }
 
-    fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
+    fn inspect(&self, query: Query, _: Option<&ListingHandle>) -> Work<Result<Page>> {
         panic!("an acquisition has listed {query:?}")
     }
 }

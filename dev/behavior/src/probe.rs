@@ -160,7 +160,7 @@ impl Probe {
 
     pub(crate) async fn end(&self, claim: &Claim, manner: Manner) -> Verdict {
         let leave = Leave { claim: claim.key(), manner };
-        self.waits.ask(async || only(self.engine.leave(slice::from_ref(&leave)).await)).await
+        self.waits.ask(async || only(self.engine.leave(slice::from_ref(&leave)).await).map(drop)).await
     }
 
     pub(crate) async fn leave(&self, claim: &Claim) -> Verdict {
@@ -198,7 +198,7 @@ impl Probe {
         let mut after = None;
         loop {
             let query = Query { prefix: prefix.to_owned(), after, limit };
-            let page = self.waits.ask(async || self.engine.inspect(query.clone()).await).await?;
+            let page = self.waits.ask(async || self.engine.inspect(query.clone(), None).await).await?;
             queues.extend(page.queues);
             match page.next {
                 Some(next) => after = Some(next),

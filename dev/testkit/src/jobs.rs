@@ -18,7 +18,7 @@ pub async fn create(engine: &dyn Engine, name: &str, record: &str) {
 pub async fn records(engine: &dyn Engine) -> Vec<(String, String)> {
     let (mut query, mut all) = (Query { limit: 2000, ..Query::default() }, Vec::new());
     loop {
-        let page = engine.jobs().unwrap().list(&query).await.unwrap();
+        let page = engine.jobs().unwrap().list(&query, None).await.unwrap();
         all.extend(page.records.into_iter().map(|(name, record)| (name.to_string(), record)));
         let Some(next) = page.next else { return all };
         query.after = Some(next);

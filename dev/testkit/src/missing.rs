@@ -14,7 +14,7 @@ use crate::requests::{One, claim, share};
 pub async fn is_reported(engine: &impl Engine, sql: impl Fn(&str) -> String) {
     let release = async |claims: &[Claim]| -> Vec<_> {
         let leaves: Vec<_> = claims.iter().cloned().map(Claim::into_leave).collect();
-        engine.leave_checked(&leaves).await.into_iter().map(Result::unwrap).collect()
+        engine.leave(&leaves).await.into_iter().map(Result::unwrap).collect()
     };
     let permit = |id| share("permits", id, (1, 2));
     for (claims, released) in [

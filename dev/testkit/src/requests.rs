@@ -100,7 +100,7 @@ pub trait One: Engine {
     /// Ends it, or tells why that is not known.
     fn try_leave(&self, claim: &impl Which, manner: Manner) -> impl Future<Output = Result<()>> {
         let reply = self.leave(&[Leave { claim: claim.key(), manner }]);
-        async { reply.await.remove(0) }
+        async { reply.await.remove(0).map(drop) }
     }
 
     /// Ends it as its owner does.
@@ -111,7 +111,7 @@ pub trait One: Engine {
 
     /// The names of so many locks at which somebody stands.
     fn names(&self, prefix: &str, limit: usize) -> impl Future<Output = Vec<String>> {
-        let page = self.inspect(Query { prefix: prefix.to_owned(), limit, after: None });
+        let page = self.inspect(Query { prefix: prefix.to_owned(), limit, after: None }, None);
         async { page.await.unwrap().queues.iter().map(|q| q.name.to_string()).collect() }
     }
 }
@@ -158,7 +158,7 @@ pub async fn hand_overs(engine: &(impl Engine + ?Sized), between: impl FnOnce())
 pub async fn listed(engine: &impl Engine, limit: usize) -> Vec<String> {
     let (mut query, mut names) = (Query { limit, ..Query::default() }, Vec::new());
     loop {
-        let page = engine.inspect(query.clone()).await.expect("the engine answers");
+        let page = engine.inspect(query.clone(), None).await.expect("the engine answers");
         names.extend(page.queues.iter().map(|queue| queue.name.to_string()));
         match page.next {
             Some(next) => query.after = Some(next),

@@ -11,7 +11,7 @@ const WAITERS: usize = 4;
 /// Waits until `count` claims hold the lock or wait for it.
 pub async fn until_queue_has(engine: &dyn Engine, name: &Name, count: usize) {
     until("all claims are in the queue", async || {
-        let page = engine.inspect(Query::exactly(name)).await.unwrap();
+        let page = engine.inspect(Query::exactly(name), None).await.unwrap();
         page.queues.first().is_some_and(|queue| queue.name == *name && queue.claims.len() == count)
     })
     .await;

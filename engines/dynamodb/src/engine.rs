@@ -8,11 +8,10 @@ use leasehold_core::claim::Refresh;
 use leasehold_core::engine::{Durability, Engine, EngineInfo, Reach, Reply, Standing, TokensRise};
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
-use leasehold_core::kit::Work;
 use leasehold_core::kit::hedge::shortest_ttl;
 use leasehold_core::kit::record::{self, Options, RecordEngine, TakeoverMargin};
 use leasehold_core::kit::wrapper::Wrapper;
-use leasehold_core::{Env, ListingHandle, Page, Query, Result};
+use leasehold_core::{Env, Result};
 
 use crate::config::{Config, Layout};
 use crate::connection::Http;
@@ -109,10 +108,6 @@ impl DynamoDb {
 impl Wrapper for DynamoDb {
     fn inner(&self) -> &dyn Engine {
         &*self.0
-    }
-
-    fn inspect_with(&self, query: Query, handle: &ListingHandle) -> Work<Result<Page>> {
-        self.0.inspect_with(query, handle)
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {

@@ -68,14 +68,9 @@ impl JobStore for Jobs {
         })
     }
 
-    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
-        Box::pin(
-            async move { Ok(Records::page(query, self.scan(query, query.limit.saturating_add(1)).await?)) },
-        )
-    }
-
-    fn list_with<'a>(&'a self, query: &'a Query, handle: &'a ListingHandle) -> Call<'a, Records> {
-        Box::pin(Records::kept_page(handle, query, self.scan(query, usize::MAX)))
+    fn list<'a>(&'a self, query: &'a Query, handle: Option<&'a ListingHandle>) -> Call<'a, Records> {
+        let count = if handle.is_some() { usize::MAX } else { query.limit.saturating_add(1) };
+        Box::pin(Records::kept_page(handle, query, self.scan(query, count)))
     }
 
     fn warning<'a>(&'a self, _name: &'a Name) -> Call<'a, Option<String>> {

@@ -1,15 +1,15 @@
 //! The public table engine, [`MySql`]. It batches concurrent requests, and runs each batch as one transaction if it can.
 
 use std::fmt;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
+use leasehold_core::ListingHandle;
 use leasehold_core::claim::{Leave, Refresh};
 use leasehold_core::engine::{
-    Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Left, Lifeline, Page, Query, Reach, Reply,
-    Standing, Swap, TokensRise, Validity, Wakeups, no_alarms,
+    ClockKind, Durability, Engine, EngineInfo, Hints, Left, Page, Query, Reach, Reply, Standing, Swap,
+    TokensRise, Validity, Wakeups,
 };
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
@@ -19,7 +19,7 @@ use leasehold_core::kit::contended::Contended;
 use leasehold_core::kit::detach::DetachOnDrop;
 use leasehold_core::kit::inbox::Inbox;
 use leasehold_core::kit::sql_table::fast_paths::FastPaths;
-use leasehold_core::kit::sql_table::{Answer, Op, Renewals, Request, Stalls, Sweeper, Waiting, left};
+use leasehold_core::kit::sql_table::{Answer, Renewals, Request, Stalls, Sweeper, Waiting, left};
 use leasehold_core::warnings::Reporter;
 use leasehold_core::{Batch, Claim, ClaimRef, Env, Result};
 use tokio::runtime::Handle;
@@ -65,11 +65,11 @@ pub fn info() -> &'static EngineInfo {
 /// Locks in a MySQL or MariaDB database.
 pub struct MySql {
     inner: Arc<Inner>,
-    batcher: Batcher<Request, Answer<Request>>,
+    batcher: Batcher<Request, Answer>,
     /// Retries requests whose rows are locked by another transaction, without delaying the others.
-    waiting: Waiting<Request>,
+    waiting: Waiting,
     /// Repeats an overdue renewal on a new connection, in case the main connection is dead.
-    renewals: Arc<Renewals<Request>>,
+    renewals: Arc<Renewals>,
     sweeper: Sweeper,
     jobs: Arc<Jobs>,
     info: EngineInfo,
@@ -156,8 +156,7 @@ impl MySql {
         Ok(Self { batcher: main, waiting, renewals, sweeper, jobs, inner, info })
     }
 
-    fn submit(&self, request: impl Into<Request>) -> DetachOnDrop<Batch<Result<Standing>>> {
-        let request = request.into();
+    fn submit(&self, request: Request) -> DetachOnDrop<Batch<Result<Standing>>> {
         let size = request.size();
         self.sweeper.record_use();
         self.waiting.for_all_of(self.batcher.submit(request, size))
@@ -170,7 +169,7 @@ impl Engine for MySql {
     }
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
-        Reply::later(self.submit(Op::Join(claims.into())))
+        Reply::later(self.submit(Request::Join(claims.into())))
     }
 
     fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
@@ -178,15 +177,11 @@ impl Engine for MySql {
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        self.renewals.reply(claims, self.submit(Op::Refresh(claims.into())))
+        self.renewals.reply(claims, self.submit(Request::Refresh(claims.into())))
     }
 
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.leave_checked(claims).map_each(drop)
-    }
-
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
-        let answer = self.submit(Op::Leave(claims.into()));
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
+        let answer = self.submit(Request::Leave(claims.into()));
         Reply::later(async move { left(answer.await) })
     }
 
@@ -194,7 +189,7 @@ impl Engine for MySql {
         self.inner.watch(claim)
     }
 
-    fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
+    fn inspect(&self, query: Query, _: Option<&ListingHandle>) -> Work<Result<Page>> {
         let inner = self.inner.clone();
         Box::pin(async move { listing::page(&inner, &query).await })
     }
@@ -213,11 +208,14 @@ impl Engine for MySql {
         Box::pin(async move { doctor::examine(&inner).await })
     }
 
-    fn alarms(&self) -> Alarms {
-        no_alarms()
-    }
-
-    fn lifeline(&self) -> Option<Lifeline<'_>> {
-        None
-    }
+    leasehold_core::without!(
+        times_left,
+        alarms,
+        lifeline,
+        gone_reason,
+        explain_busy,
+        name_warning,
+        router,
+        close_files
+    );
 }

@@ -114,14 +114,14 @@ pub(crate) async fn page(inner: &Arc<Inner>, query: &Query) -> Result<Page> {
     let Some((first, last)) = names.first().zip(names.last()) else { return Ok(Page::default()) };
     let range = Range { first: hex(first.as_str()), last: hex(last.as_str()), after: String::new() };
     let fail = |e| error::request("inspect", &inner.context.address, e);
-    let mut pager = Pager::new(None, limit);
+    let mut pager = Pager::new(limit);
     for row in rows(inner, &range, &select_queues(&range)).await? {
         let name: Vec<u8> = get(&row, 0).map_err(fail)?;
         pager.add(&name, get(&row, 2).map_err(fail)?, claim_view(&row).map_err(fail)?);
     }
     // The pager ends the page early if more locks have been taken in the range since its names were read.
     let page = pager.finish();
-    Ok(Page { next: page.next.or(next), queues: page.queues })
+    Ok(Page { next: page.next.or(next), ..page })
 }
 
 /// Finds, in order, the first `count` names in use that match `query`, or all if there are fewer.

@@ -1,7 +1,6 @@
 //! The table engine. It batches concurrent requests into one statement.
 
 use std::fmt;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
@@ -9,8 +8,8 @@ use std::time::Duration;
 use futures_util::future::try_join3;
 use leasehold_core::claim::{Leave, Manner, Refresh, WAITING_TTL_MAX};
 use leasehold_core::engine::{
-    Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Left, Lifeline, ListingHandle, Page, Query,
-    Reach, Reply, Standing, Swap, TokensRise, Validity, Wakeups, no_alarms,
+    ClockKind, Durability, Engine, EngineInfo, Hints, Left, ListingHandle, Page, Query, Reach, Reply,
+    Standing, Swap, TokensRise, Validity, Wakeups,
 };
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
@@ -20,7 +19,7 @@ use leasehold_core::kit::detach::DetachOnDrop;
 use leasehold_core::kit::hedge::shortest_ttl;
 use leasehold_core::kit::releases::Releases;
 use leasehold_core::kit::sql_table::fast_paths::FastPaths;
-use leasehold_core::kit::sql_table::{Answer, Op, Renewals, Request, Sweeper, Waiting, left};
+use leasehold_core::kit::sql_table::{Answer, Renewals, Request, Sweeper, Waiting, left};
 use leasehold_core::{Batch, Claim, ClaimRef, Env, Moment, Name, Result};
 use tokio::sync::{mpsc, watch};
 
@@ -70,13 +69,13 @@ pub struct Postgres {
     inner: Arc<Inner>,
     /// Two batchers for each lane: the second for leaves, and the first for all other requests. Both use the lane's
     /// connection, so a release is sent without waiting for the reply to an earlier join.
-    batchers: [[Batcher<Request, Answer<Request>>; 2]; LANES],
+    batchers: [[Batcher<Request, Answer>; 2]; LANES],
     /// Retries the requests that found their rows locked, so that the lanes can meanwhile serve other requests.
-    waiting: Arc<Waiting<Request>>,
+    waiting: Arc<Waiting>,
     /// The releases in flight. A join of the same lock waits for them, because it uses another batcher and could overtake
     /// them.
     releases: Releases,
-    renewals: Arc<Renewals<Request>>,
+    renewals: Arc<Renewals>,
     sweeper: Sweeper,
     info: EngineInfo,
 }
@@ -178,16 +177,15 @@ impl Postgres {
     /// Chooses the batcher for a request. All requests for one lock use the same lane, because in different lanes they would
     /// wait for each other's row lock. The exception is renewals in a long queue, which use the other lane: they do not keep
     /// the row locked, and they would delay that lock's handoffs.
-    fn batcher(&self, request: &Request) -> &Batcher<Request, Answer<Request>> {
-        let is_refresh = matches!(request, Request::Op(Op::Refresh(_)));
+    fn batcher(&self, request: &Request) -> &Batcher<Request, Answer> {
+        let is_refresh = matches!(request, Request::Refresh(_));
         let lane = request
             .name()
             .map_or(0, |name| lane_of(name) ^ usize::from(is_refresh && self.inner.waiters().is_long(name)));
-        &self.batchers[lane][usize::from(matches!(request, Request::Op(Op::Leave(_))))]
+        &self.batchers[lane][usize::from(matches!(request, Request::Leave(_)))]
     }
 
-    fn submit(&self, request: impl Into<Request>) -> DetachOnDrop<Batch<Result<Standing>>> {
-        let request = request.into();
+    fn submit(&self, request: Request) -> DetachOnDrop<Batch<Result<Standing>>> {
         let size = request.size();
         self.sweeper.record_use();
         self.waiting.for_all_of(self.batcher(&request).submit(request, size))
@@ -220,7 +218,7 @@ impl Engine for Postgres {
     }
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
-        self.submit_join(claims, Op::Join(claims.into()).into())
+        self.submit_join(claims, Request::Join(claims.into()))
     }
 
     fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
@@ -228,7 +226,7 @@ impl Engine for Postgres {
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        let mut first = self.submit(Op::Refresh(claims.into()));
+        let mut first = self.submit(Request::Refresh(claims.into()));
         if claims.iter().any(|one| self.inner.waiters().joined_at(&one.claim.name, one.claim.id).is_none()) {
             return self.renewals.reply(claims, first);
         }
@@ -250,12 +248,8 @@ impl Engine for Postgres {
         })
     }
 
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.leave_checked(claims).map_each(drop)
-    }
-
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
-        let (before, answer) = (self.inner.last_notify().clone(), self.submit(Op::Leave(claims.into())));
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
+        let (before, answer) = (self.inner.last_notify().clone(), self.submit(Request::Leave(claims.into())));
         let mut releases = Batch::new();
         for Leave { claim, manner } in claims {
             match manner {
@@ -279,14 +273,9 @@ impl Engine for Postgres {
         self.inner.watch(claim)
     }
 
-    fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
-        let inner = self.inner.clone();
-        Box::pin(async move { listing::page(&inner, &query, None).await })
-    }
-
-    fn inspect_with(&self, query: Query, handle: &ListingHandle) -> Work<Result<Page>> {
-        let (inner, handle) = (self.inner.clone(), handle.clone());
-        Box::pin(async move { listing::page(&inner, &query, Some(&handle)).await })
+    fn inspect(&self, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>> {
+        let (inner, handle) = (self.inner.clone(), handle.cloned());
+        Box::pin(async move { listing::page(&inner, &query, handle.as_ref()).await })
     }
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
@@ -303,11 +292,14 @@ impl Engine for Postgres {
         Box::pin(async move { doctor::tables(&inner).await })
     }
 
-    fn alarms(&self) -> Alarms {
-        no_alarms()
-    }
-
-    fn lifeline(&self) -> Option<Lifeline<'_>> {
-        None
-    }
+    leasehold_core::without!(
+        times_left,
+        alarms,
+        lifeline,
+        gone_reason,
+        explain_busy,
+        name_warning,
+        router,
+        close_files
+    );
 }

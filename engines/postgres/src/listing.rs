@@ -41,7 +41,7 @@ pub(crate) async fn page(inner: &Arc<Inner>, query: &Query, handle: Option<&List
     };
     let names: Vec<&str> = names.iter().map(Name::as_str).collect();
     let fail = |e| error::request("inspect", &inner.context.address, e);
-    let mut pager = Pager::new(None, names.len());
+    let mut pager = Pager::new(names.len());
     if !names.is_empty() {
         for row in reader.rows(|sql| &sql.queues, &[(&names, Type::TEXT_ARRAY)]).await? {
             let Some(name) = row.try_get::<_, Option<&str>>(0).map_err(fail)? else { continue };

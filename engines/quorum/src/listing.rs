@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use leasehold_core::engine::{ClaimView, Query, QueueView};
-use leasehold_core::kit::listing::inspect;
+
 use leasehold_core::{Error, ErrorKind, ListingHandle, Name, Page, Result, Token};
 
 use crate::state::claims::is_same;
@@ -38,7 +38,7 @@ impl Shared {
             .nodes
             .iter()
             .enumerate()
-            .map(|(nth, node)| inspect(&*node.engine, query.clone(), handle).map(move |page| (nth, page)))
+            .map(|(nth, node)| node.engine.inspect(query.clone(), handle).map(move |page| (nth, page)))
             .collect();
         let (mut pages, mut errors, mut merged) = (BTreeMap::new(), BTreeMap::new(), None);
         // After a majority has answered, wait for the full timeout only if the result depends on the other nodes.
@@ -82,6 +82,7 @@ fn merge(pages: Vec<Page>, limit: usize, majority: usize, unread: usize) -> std:
     // The nodes' pages may end at different lock names. Stop at the lowest of those, because later locks may be missing
     // from some pages.
     let complete_until = pages.iter().filter_map(|page| page.next.clone()).min();
+    let incomplete = pages.iter().find_map(|page| page.incomplete);
     let mut by_name: BTreeMap<Name, Vec<QueueView>> = BTreeMap::new();
     for queue in pages.into_iter().flat_map(|page| page.queues) {
         if complete_until.as_ref().is_none_or(|end| queue.name <= *end) {
@@ -93,7 +94,7 @@ fn merge(pages: Vec<Page>, limit: usize, majority: usize, unread: usize) -> std:
         by_name.into_iter().take(limit).map(|(name, views)| merge_queue(views, majority, unread).ok_or(name));
     let queues = queues.collect::<std::result::Result<Vec<_>, _>>()?;
     let next = queues.last().filter(|_| more).map(|queue| queue.name.clone()).or(complete_until);
-    Ok(Page { queues, next })
+    Ok(Page { queues, next, incomplete })
 }
 
 /// Merges the nodes' views of one lock's queue. `unread` is the number of nodes that did not answer. Returns `None` if

@@ -1,6 +1,5 @@
 //! The public engine. It forwards each request to the module that implements it, which runs one or more Lua scripts.
 
-use std::pin::Pin;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -9,15 +8,14 @@ use futures_util::future::join_all;
 use futures_util::stream;
 use leasehold_core::claim::{ClaimRef, Leave, Refresh};
 use leasehold_core::engine::{
-    Alarms, Batch, ClockKind, Durability, Engine, EngineInfo, Hints, Left, Lifeline, ListingHandle, Page,
-    Query, Reach, Reply, Standing, Swap, TokensRise, Validity, Wakeups,
+    Alarms, Batch, ClockKind, Durability, Engine, EngineInfo, Hints, Left, ListingHandle, Page, Query, Reach,
+    Reply, Standing, Swap, TokensRise, Validity, Wakeups,
 };
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::detach::detach_on_drop;
-use leasehold_core::kit::retry::Resent;
-use leasehold_core::{Claim, ClaimId, Env, Error, Name, Result};
+use leasehold_core::{Claim, Env, Error, Result};
 use tokio::sync::Semaphore;
 
 use crate::config::{Config, Target};
@@ -121,7 +119,7 @@ impl Redis {
             keyspace_events: report.keyspace_events,
             contended_slots: SlotSet::default(),
             inspections: Semaphore::new(INSPECT_PERMITS.into()),
-            resent: Resent::default(),
+
             next_sweep: AtomicU64::new(0),
             fast_path: cluster.then(FastPathClaims::default),
         };
@@ -153,11 +151,7 @@ impl Engine for Redis {
         Reply::later(detach_on_drop(&self.inner.connection.shared.runtime, renewal))
     }
 
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.leave_checked(claims).map_each(drop)
-    }
-
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
         self.inner.connection.shared.claims.leaving(claims);
         let (inner, claims) = (Arc::clone(&self.inner), Batch::from(claims));
         Reply::later(async move {
@@ -178,17 +172,9 @@ impl Engine for Redis {
         self.inner.watch(claim)
     }
 
-    fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
-        self.inspect_with(query, &ListingHandle::new())
-    }
-
-    fn inspect_with(&self, query: Query, handle: &ListingHandle) -> Work<Result<Page>> {
-        let (inner, handle) = (Arc::clone(&self.inner), handle.clone());
+    fn inspect(&self, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>> {
+        let (inner, handle) = (Arc::clone(&self.inner), handle.cloned().unwrap_or_default());
         Box::pin(async move { listing::inspect(&inner, &query, &handle).await })
-    }
-
-    fn was_resent(&self, _name: &Name, id: ClaimId) -> bool {
-        self.inner.resent.take(id)
     }
 
     fn alarms(&self) -> Alarms {
@@ -196,10 +182,6 @@ impl Engine for Redis {
         Box::pin(stream::unfold(alarm, |mut alarm| async {
             alarm.changed().await.ok().map(|()| ((), alarm))
         }))
-    }
-
-    fn lifeline(&self) -> Option<Lifeline<'_>> {
-        None
     }
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
@@ -215,4 +197,14 @@ impl Engine for Redis {
         let inner = Arc::clone(&self.inner);
         Box::pin(async move { inner.examine().await })
     }
+
+    leasehold_core::without!(
+        times_left,
+        lifeline,
+        gone_reason,
+        explain_busy,
+        name_warning,
+        router,
+        close_files
+    );
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Mutex, MutexGuard};
 
+use leasehold_core::ListingHandle;
 use leasehold_core::claim::{self, ClaimId};
 use leasehold_core::engine::EngineInfo;
-use leasehold_core::kit::retry::Resent;
 use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Error, ErrorKind};
 use redis::{Cmd, RedisError, RedisResult, Value};
@@ -42,8 +42,7 @@ pub(crate) struct Inner {
     /// Limits the total size of the replies in flight for listings of locks and job records. A small read takes one
     /// permit, and a large read takes all of them.
     pub(crate) inspections: Semaphore,
-    /// The joins that redis-rs may have sent twice.
-    pub(crate) resent: Resent,
+
     /// When the next sweep is due, in nanoseconds on the engine's clock.
     pub(crate) next_sweep: AtomicU64,
     /// The claims on the cluster's fast path; `None` outside a cluster.
@@ -133,5 +132,22 @@ impl FastPathClaims {
         for leave in batch.iter().rev().filter(|leave| !later.insert(&leave.claim.name)) {
             claims.remove(&leave.claim.id);
         }
+    }
+}
+
+/// The reason for an incomplete listing.
+struct Incomplete(&'static str);
+
+impl Inner {
+    /// Records that a scan may have missed keys. It is kept with the listing, whose later pages use the same scan.
+    pub(crate) fn note_moving_keys(&self, handle: &ListingHandle) {
+        let why = "the Redis Cluster is moving keys between its nodes; try again when `redis-cli --cluster check` shows no open \
+                   slots, or end an interrupted move with `redis-cli --cluster fix`";
+        handle.keep(&self.connection.shared, Incomplete(why), 0);
+    }
+
+    /// Why the listing may be incomplete.
+    pub(crate) fn incomplete(&self, handle: &ListingHandle) -> Option<&'static str> {
+        handle.recall(&self.connection.shared).map(|kept: std::sync::Arc<Incomplete>| kept.0)
     }
 }

@@ -4,14 +4,14 @@ use std::fmt;
 use std::future::ready;
 use std::sync::Arc;
 
-use leasehold_core::engine::{Alarms, Left, Lifeline, no_alarms};
+use leasehold_core::engine::{Left, Lifeline};
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
 use leasehold_core::route::{Lane, Route, Router, Tier};
 use leasehold_core::{
-    Claim, ClaimId, ClaimRef, Engine, EngineInfo, Env, Error, ErrorKind, Guarantee, Hints, Leave,
-    ListingHandle, Name, Page, Query, Refresh, Reply, Result, Standing,
+    Claim, ClaimRef, Engine, EngineInfo, Env, Error, ErrorKind, Guarantee, Hints, Leave, ListingHandle, Name,
+    Page, Query, Refresh, Reply, Result, Standing,
 };
 use tokio::runtime::Handle;
 
@@ -67,11 +67,7 @@ impl Engine for Remote {
         self.0.refresh(claims)
     }
 
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.leave_checked(claims).map_each(drop)
-    }
-
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
         self.0.leave(claims)
     }
 
@@ -79,25 +75,9 @@ impl Engine for Remote {
         self.0.watch(claim)
     }
 
-    fn inspect(&self, query: Query) -> Work<Result<Page>> {
-        self.inspect_with(query, &ListingHandle::new())
-    }
-
-    fn inspect_with(&self, query: Query, handle: &ListingHandle) -> Work<Result<Page>> {
-        let (service, handle) = (Arc::clone(&self.0), handle.clone());
+    fn inspect(&self, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>> {
+        let (service, handle) = (Arc::clone(&self.0), handle.cloned().unwrap_or_default());
         Box::pin(async move { service.inspect(&query, &handle).await })
-    }
-
-    fn was_resent(&self, name: &Name, id: ClaimId) -> bool {
-        self.0.was_resent(name, id)
-    }
-
-    fn alarms(&self) -> Alarms {
-        no_alarms()
-    }
-
-    fn lifeline(&self) -> Option<Lifeline<'_>> {
-        None
     }
 
     fn router(&self) -> Option<&dyn Router> {
@@ -112,6 +92,17 @@ impl Engine for Remote {
         let service = Arc::clone(&self.0);
         Box::pin(async move { service.examine().await })
     }
+
+    leasehold_core::without!(
+        times_left,
+        alarms,
+        lifeline,
+        gone_reason,
+        explain_busy,
+        name_warning,
+        setting,
+        close_files
+    );
 }
 
 impl Router for Remote {

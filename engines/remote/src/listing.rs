@@ -34,15 +34,17 @@ struct Claim {
 
 impl Service {
     pub(crate) async fn inspect(self: &Arc<Self>, query: &Query, handle: &ListingHandle) -> Result<Page> {
-        let page = self.read_page("inspect", "/v1/locks?companions=true&", query, (handle, self)).await?;
-        self.page(page).ok_or_else(|| error::malformed("inspect", "an invalid listing"))
+        let (page, incomplete) =
+            self.read_page("inspect", "/v1/locks?companions=true&", query, (handle, self)).await?;
+        self.page(page, incomplete).ok_or_else(|| error::malformed("inspect", "an invalid listing"))
     }
 
-    fn page(&self, page: Locks) -> Option<Page> {
+    fn page(&self, page: Locks, incomplete: Option<&'static str>) -> Option<Page> {
         let next = page.next.as_deref().map(Name::new).transpose().ok()?;
         Some(Page {
             queues: page.locks.into_iter().map(|lock| self.queue(lock)).collect::<Option<_>>()?,
             next,
+            incomplete,
         })
     }
 

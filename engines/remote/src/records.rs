@@ -49,15 +49,12 @@ impl JobStore for Service {
         Box::pin(async { Ok(self.job_request::<wire::JobSwapped>(call).await?.swapped) })
     }
 
-    fn list<'a>(&'a self, query: &'a Query) -> job::Call<'a, Records> {
-        Box::pin(async move { self.list_with(query, &ListingHandle::new()).await })
-    }
-
-    fn list_with<'a>(&'a self, query: &'a Query, handle: &'a ListingHandle) -> job::Call<'a, Records> {
+    fn list<'a>(&'a self, query: &'a Query, handle: Option<&'a ListingHandle>) -> job::Call<'a, Records> {
         Box::pin(async move {
+            let handle = &handle.cloned().unwrap_or_default();
             let page = self.read_page(JOB, "/v1/jobs?", query, (handle, &*LISTING_KEY));
-            let page = page.await.map_err(limit_as_unavailable)?;
-            records(page).ok_or_else(|| error::malformed(JOB, "an invalid listing"))
+            let (page, incomplete) = page.await.map_err(limit_as_unavailable)?;
+            records(page, incomplete).ok_or_else(|| error::malformed(JOB, "an invalid listing"))
         })
     }
 
@@ -66,8 +63,8 @@ impl JobStore for Service {
     }
 }
 
-fn records(page: wire::JobRecords) -> Option<Records> {
+fn records(page: wire::JobRecords, incomplete: Option<&'static str>) -> Option<Records> {
     let records = page.jobs.into_iter().map(|job| Some((Name::new(&job.name).ok()?, job.record?)));
     let next = page.next.as_deref().map(Name::new).transpose().ok()?;
-    Some(Records { records: records.collect::<Option<_>>()?, next })
+    Some(Records { records: records.collect::<Option<_>>()?, next, incomplete })
 }

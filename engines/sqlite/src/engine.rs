@@ -1,14 +1,14 @@
 //! The public engine and its `EngineInfo`.
 
 use std::fmt;
-use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use leasehold_core::ListingHandle;
 use leasehold_core::claim::{Leave, Refresh};
 use leasehold_core::engine::{
-    Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Left, Lifeline, Page, Query, Reach, Reply,
-    Standing, Swap, TokensRise, Validity, Wakeups, no_alarms,
+    ClockKind, Durability, Engine, EngineInfo, Hints, Left, Lifeline, Page, Query, Reach, Reply, Standing,
+    Swap, TokensRise, Validity, Wakeups,
 };
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
@@ -147,11 +147,7 @@ impl Engine for Sqlite {
         self.standings(Op::Refresh(claims.into()), claims.len())
     }
 
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.leave_checked(claims).map_each(drop)
-    }
-
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
         let response = self.batcher.submit((self.inner.clone(), Op::Leave(claims.into())), claims.len());
         Reply::later(async move {
             match response.await {
@@ -165,7 +161,7 @@ impl Engine for Sqlite {
         self.inner.inbox.watch(claim.id)
     }
 
-    fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
+    fn inspect(&self, query: Query, _: Option<&ListingHandle>) -> Work<Result<Page>> {
         self.side_requests.read(move |store, context| listing::page(store, context, &query))
     }
 
@@ -186,14 +182,12 @@ impl Engine for Sqlite {
         self.inner.close()
     }
 
-    fn alarms(&self) -> Alarms {
-        no_alarms()
-    }
-
     fn lifeline(&self) -> Option<Lifeline<'_>> {
         match &self.inner.mode {
             Mode::Direct(own) => Some(own.lifeline()),
             Mode::Service(_) => None,
         }
     }
+
+    leasehold_core::without!(times_left, alarms, gone_reason, explain_busy, name_warning, router);
 }

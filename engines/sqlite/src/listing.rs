@@ -29,7 +29,11 @@ pub(crate) fn page(store: &Store, context: &Context, query: &Query) -> Result<Pa
 
 fn read(sql: &Sql, context: &Context, query: &Query) -> Result<Page> {
     if let Some(name) = query.first() {
-        return Ok(Page { queues: view(sql, context, &name)?.into_iter().collect(), next: Some(name) });
+        return Ok(Page {
+            queues: view(sql, context, &name)?.into_iter().collect(),
+            next: Some(name),
+            incomplete: None,
+        });
     }
     let limit = query.limit.min(PAGE_QUEUES_MAX);
     let mut page = Page::default();

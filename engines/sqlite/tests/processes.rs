@@ -226,7 +226,7 @@ async fn an_at_least_hold_survives_the_death_of_its_process() {
     // The unlocked liveness file proves that the holder is dead, but its minimum hold continues.
     let engine = open(&rig).await;
     assert!(is_queued(&engine.join_one(claim("r", 2)).await));
-    let page = engine.inspect(Query { limit: 1, ..Query::default() }).await.unwrap();
+    let page = engine.inspect(Query { limit: 1, ..Query::default() }, None).await.unwrap();
     let held = &page.queues[0].claims[0];
     assert!(held.revoked && held.ttl_left <= 20 * SECOND, "{held:?}");
 }
@@ -337,10 +337,10 @@ async fn one_request_may_name_many_resources() {
     assert_eq!((standings.len(), held), (1000, 500));
     assert!(standings[..500].iter().all(|s| matches!(s, Ok(Standing::Held { .. }))), "in order within each");
     assert_eq!(engine.names("", 2000).await.len(), 500);
-    let page = engine.inspect(Query { prefix: "r1".into(), limit: 30, after: None }).await.unwrap();
+    let page = engine.inspect(Query { prefix: "r1".into(), limit: 30, after: None }, None).await.unwrap();
     assert_eq!(page.next.as_ref().map(|n| n.as_str()), Some("r129"));
     let query = Query { prefix: "r1".into(), limit: 100, after: page.next };
-    let rest = engine.inspect(query).await.unwrap();
+    let rest = engine.inspect(query, None).await.unwrap();
     assert_eq!((rest.queues.len(), rest.queues[0].name.as_str(), rest.next), (70, "r130", None));
 }
 

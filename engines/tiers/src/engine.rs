@@ -12,8 +12,8 @@ use leasehold_core::kit::Work;
 use leasehold_core::route::{Lane, Route, Router, Tier};
 use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{
-    Claim, ClaimId, ClaimRef, Engine, EngineInfo, Env, Error, Guarantee, Hint, Hints, Leave, ListingHandle,
-    Name, Page, Query, Refresh, Reply, Result, Standing,
+    Claim, ClaimRef, Engine, EngineInfo, Env, Error, Guarantee, Hint, Hints, Leave, ListingHandle, Name,
+    Page, Query, Refresh, Reply, Result, Standing,
 };
 
 use crate::agreement::Agreement;
@@ -40,13 +40,6 @@ pub fn open(config: Config, connector: Arc<dyn Connector>, env: Env) -> Result<A
 
 struct Tiers(Arc<Dispatcher>);
 
-impl Tiers {
-    fn page(&self, query: Query, handle: Option<ListingHandle>) -> Work<Result<Page>> {
-        let inner = Arc::clone(&self.0);
-        Box::pin(async move { listing::page(&inner.table, query, handle.as_ref()).await })
-    }
-}
-
 impl Engine for Tiers {
     fn info(&self) -> &EngineInfo {
         &self.0.info
@@ -64,13 +57,9 @@ impl Engine for Tiers {
         self.0.refresh(claims)
     }
 
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.leave_checked(claims).map_each(drop)
-    }
-
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
         let destination = |request: &Leave| Ok(ByAddress(&*self.0.table.home(&request.claim.name)?.engine));
-        split(claims, destination, |ByAddress(engine), claims| engine.leave_checked(claims))
+        split(claims, destination, |ByAddress(engine), claims| engine.leave(claims))
     }
 
     fn watch(&self, claim: &ClaimRef) -> Hints {
@@ -83,34 +72,22 @@ impl Engine for Tiers {
         }
     }
 
-    fn inspect(&self, query: Query) -> Work<Result<Page>> {
-        self.page(query, None)
-    }
-
-    fn inspect_with(&self, query: Query, handle: &ListingHandle) -> Work<Result<Page>> {
-        self.page(query, Some(handle.clone()))
+    fn inspect(&self, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>> {
+        let (inner, handle) = (Arc::clone(&self.0), handle.cloned());
+        Box::pin(async move { listing::page(&inner.table, query, handle.as_ref()).await })
     }
 
     fn alarms(&self) -> Alarms {
         Box::pin(stream::select_all(self.0.table.tiers.values().map(|(tier, _)| tier.alarms())))
     }
 
-    fn lifeline(&self) -> Option<Lifeline<'_>> {
-        None
-    }
-
     fn close_files(&self) -> Work<()> {
-        let engines = self.0.table.tiers.values().filter_map(|(tier, _)| tier.raw());
-        let closed = join_all(engines.map(|engine| engine.close_files()));
+        let closed = join_all(self.0.table.tiers.values().map(|(tier, _)| tier.close_files()));
         Box::pin(async { drop(closed.await) })
     }
 
     fn gone_reason(&self, claim: &ClaimRef) -> Option<Error> {
         self.0.table.home(&claim.name).ok()?.engine.gone_reason(claim)
-    }
-
-    fn was_resent(&self, name: &Name, id: ClaimId) -> bool {
-        self.0.table.home(name).is_ok_and(|home| home.engine.was_resent(name, id))
     }
 
     fn name_warning(&self, name: &Name) -> Option<String> {
@@ -138,6 +115,8 @@ impl Engine for Tiers {
     fn router(&self) -> Option<&dyn Router> {
         Some(self)
     }
+
+    leasehold_core::without!(lifeline, setting, examine);
 }
 
 impl Router for Tiers {

@@ -3,21 +3,20 @@
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
-use leasehold_core::kit::listing::inspect;
+
 use leasehold_core::{Engine, ListingHandle, Page, Query, Result};
 
 use crate::routing::table::Table;
 use crate::schema::scope::may_start_with;
 
-/// Returns one page of locks, merged from all engines that may have matching names. Fails if any of those engines fails, because
-/// a page cannot say that it is incomplete.
+/// Returns one page of locks, merged from all engines that may have matching names. Fails if any of those engines fails.
 pub(crate) async fn page(table: &Table, query: Query, handle: Option<&ListingHandle>) -> Result<Page> {
     if let Some(name) = query.first()
         && let Ok(home) = table.home(&name)
     {
         home.follow_cut_over().await?;
-        let queue = home.engine.inspect(query).await?.queue(&name);
-        return Ok(Page { queues: queue.into_iter().collect(), next: Some(name) });
+        let queue = home.engine.inspect(query, None).await?.queue(&name);
+        return Ok(Page { queues: queue.into_iter().collect(), next: Some(name), incomplete: None });
     }
     let mut engines: Vec<&Arc<dyn Engine>> = Vec::new();
     for home in table.homes().filter(|home| may_start_with(home.scope(), &query.prefix)) {
@@ -26,10 +25,11 @@ pub(crate) async fn page(table: &Table, query: Query, handle: Option<&ListingHan
             engines.push(&home.engine);
         }
     }
-    let pages = try_join_all(engines.iter().map(|engine| inspect(&***engine, query.clone(), handle))).await?;
+    let pages = try_join_all(engines.iter().map(|engine| engine.inspect(query.clone(), handle))).await?;
     // The merged page ends at the lowest name at which an engine's page ends, because that engine's later names have not been
     // read.
     let mut next = pages.iter().filter_map(|page| page.next.clone()).min();
+    let incomplete = pages.iter().find_map(|page| page.incomplete);
     let mut queues = Vec::new();
     for (page, engine) in pages.into_iter().zip(engines) {
         queues.extend(page.queues.into_iter().filter(|queue| {
@@ -43,5 +43,5 @@ pub(crate) async fn page(table: &Table, query: Query, handle: Option<&ListingHan
         queues.truncate(query.limit);
         next = queues.last().map(|queue| queue.name.clone());
     }
-    Ok(Page { queues, next })
+    Ok(Page { queues, next, incomplete })
 }

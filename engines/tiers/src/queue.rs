@@ -93,9 +93,9 @@ impl Dispatcher {
             Destination::Engine(ByAddress(engine)) => send(engine, claims),
             Destination::Unopened(ByAddress(home)) => {
                 let (inner, home, claims) = (Arc::clone(self), Arc::clone(home), claims.to_vec());
-                Reply::later(async move {
+                Reply::new(async move {
                     match inner.open(&home, &claims).await {
-                        Ok(()) => inner.join(&claims, send).await,
+                        Ok(()) => inner.join(&claims, send).answers().await,
                         Err(error) => fail_all(claims.len(), &error),
                     }
                 })
@@ -120,9 +120,9 @@ impl Dispatcher {
             Destination::Engine(ByAddress(engine)) => engine.refresh(requests),
             Destination::Unopened(ByAddress(home)) => {
                 let (home, requests) = (Arc::clone(home), requests.to_vec());
-                Reply::later(async move {
+                Reply::new(async move {
                     match home.follow_cut_over().await {
-                        Ok(()) => home.engine.refresh(&requests).await,
+                        Ok(()) => home.engine.refresh(&requests).answers().await,
                         Err(error) => fail_all(requests.len(), &error),
                     }
                 })

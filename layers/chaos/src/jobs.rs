@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leasehold_core::ListingHandle;
 use leasehold_core::job::{Call, JobStore, Records};
 use leasehold_core::{Env, Name, Query, Result};
 
@@ -40,8 +41,10 @@ impl JobStore for Jobs {
         })
     }
 
-    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
-        self.send(query.clone(), |store, query| async move { store.list(&query).await })
+    fn list<'a>(&'a self, query: &'a Query, handle: Option<&'a ListingHandle>) -> Call<'a, Records> {
+        self.send((query.clone(), handle.cloned()), |store, (query, handle)| async move {
+            store.list(&query, handle.as_ref()).await
+        })
     }
 
     fn warning<'a>(&'a self, name: &'a Name) -> Call<'a, Option<String>> {

@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use leasehold_core::Batch;
 use leasehold_core::claim::{Claim, ClaimRef, Leave, Refresh};
 use leasehold_core::engine::{
     Engine, EngineInfo, Hints, Left, ListingHandle, Page, Query, Reply, Standing, Wakeups,
@@ -67,9 +68,14 @@ impl Chaos {
         T: Send + 'static,
     {
         let (inner, items, batch) = (Arc::clone(&self.inner), batch.len(), batch.to_vec());
-        let answers = deliver(&self.env, fate, move || call(&*inner, &batch));
-        Reply::later(async move {
-            answers.await.unwrap_or_else(|| (0..items).map(|_| Err(unknown(operation))).collect())
+        let answers = deliver(&self.env, fate, move || {
+            let mut reply = call(&*inner, &batch);
+            async move { reply.answers().await }
+        });
+        Reply::new(async move {
+            answers
+                .await
+                .unwrap_or_else(|| (0..items).map(|_| Err(unknown(operation))).collect::<Batch<_>>().into())
         })
     }
 }
@@ -154,9 +160,9 @@ impl Wrapper for Chaos {
         self.send("refresh", self.dice.fate(), claims, |engine, claims| engine.refresh(claims))
     }
 
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
         let fate = self.dice.fate();
-        let reply = self.send("leave", fate, claims, |engine, claims| engine.leave_checked(claims));
+        let reply = self.send("leave", fate, claims, |engine, claims| engine.leave(claims));
         // Either copy may find that the other has removed the claim.
         if fate.doubled || fate.again.is_some() { reply.map_each(|_| Left::Done) } else { reply }
     }
@@ -173,13 +179,9 @@ impl Wrapper for Chaos {
         Box::pin(told.flatten())
     }
 
-    fn inspect(&self, query: Query) -> Work<Result<Page>> {
-        self.read(move |inner| inner.inspect(query))
-    }
-
-    fn inspect_with(&self, query: Query, handle: &ListingHandle) -> Work<Result<Page>> {
-        let handle = handle.clone();
-        self.read(move |inner| inner.inspect_with(query, &handle))
+    fn inspect(&self, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>> {
+        let handle = handle.cloned();
+        self.read(move |inner| inner.inspect(query, handle.as_ref()))
     }
 
     fn jobs(&self) -> Option<Arc<dyn JobStore>> {

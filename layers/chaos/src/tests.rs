@@ -55,7 +55,7 @@ async fn a_lost_request_has_no_effect_and_a_lost_reply_has_one() {
         let error = chaos.join(&[claim(1)]).await.pop().unwrap().unwrap_err();
         assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::Unknown));
         assert_eq!(*inner.joins.lock().unwrap(), reached);
-        let page = inner.inspect(Query { limit: 9, ..Query::default() }).await.unwrap();
+        let page = inner.inspect(Query { limit: 9, ..Query::default() }, None).await.unwrap();
         assert_eq!(page.queues.len(), reached as usize);
     }
 }
@@ -67,10 +67,7 @@ async fn only_a_leave_that_is_sent_once_finds_a_claim_missing() {
         (Plan { doubled: 1000, ..Plan::calm(1) }, Left::Done),
         (Plan { doubled_late: 1000, ..Plan::calm(1) }, Left::Done),
     ] {
-        assert_eq!(
-            layered(plan).0.leave_checked(&[claim(1).into_leave()]).await.remove(0).unwrap(),
-            expected
-        );
+        assert_eq!(layered(plan).0.leave(&[claim(1).into_leave()]).await.remove(0).unwrap(), expected);
     }
 }
 
@@ -87,7 +84,7 @@ async fn a_doubled_request_arrives_twice() {
         while *inner.joins.lock().unwrap() < copies {
             tokio::task::yield_now().await;
         }
-        let page = inner.inspect(Query { limit: 9, ..Query::default() }).await.unwrap();
+        let page = inner.inspect(Query { limit: 9, ..Query::default() }, None).await.unwrap();
         assert_eq!(page.queues[0].claims.len(), 1);
     }
 }

@@ -98,11 +98,7 @@ impl Observer for EngineMetrics {
         }
     }
 
-    fn wait_queued(&self, name: &Name) {
-        self.series(name).waiters.increment(1.0);
-    }
-
-    fn wait_queued_as(&self, name: &Name, number: u64) {
+    fn wait_queued(&self, name: &Name, number: u64) {
         let series = self.series(name);
         series.waiters.increment(1.0);
         series.durations().wait_ages.begin(number);

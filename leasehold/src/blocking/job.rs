@@ -32,8 +32,8 @@ impl Client {
     ///
     /// # Errors
     /// The same as for the async API.
-    pub fn jobs(&self, query: core::Query) -> Result<Jobs> {
-        self.runtime.block_on(self.client.jobs(query))
+    pub fn jobs(&self, query: core::Query, handle: Option<&core::ListingHandle>) -> Result<Jobs> {
+        self.runtime.block_on(self.client.jobs(query, handle))
     }
 }
 

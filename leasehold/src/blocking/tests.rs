@@ -38,7 +38,7 @@ fn a_job_is_retried_until_it_succeeds_and_its_work_may_block() {
     assert!(matches!(job.run(|_| Ok::<_, ()>(())).unwrap(), Ran::Elsewhere(run) if run.token() == token));
     let ends: Vec<_> = job.history().unwrap().runs().iter().map(Run::end).collect();
     assert_eq!(ends, [Some(End::Failed), Some(End::Succeeded)]);
-    assert_eq!(locks.jobs(Query { limit: 9, ..Query::default() }).unwrap().jobs.len(), 1);
+    assert_eq!(locks.jobs(Query { limit: 9, ..Query::default() }, None).unwrap().jobs.len(), 1);
     assert!(job.forget().unwrap() && job.history().unwrap().runs().is_empty());
 }
 

@@ -78,7 +78,7 @@ async fn probe(service: &Service) -> leasehold::Result<()> {
         return service.inspect(query()).await.map(drop);
     }
     let sent = service.env.now();
-    let reads = select_ok(tiers.iter().map(|tier| tier.engine.inspect(query())));
+    let reads = select_ok(tiers.iter().map(|tier| tier.engine.inspect(query(), None)));
     let first = service.in_time("inspect", reads).await.and_then(|first| first.map(drop));
     first.map_err(|error| service.record_failure(None, Verb::Read, sent, error))
 }

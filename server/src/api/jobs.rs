@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::service::listing::Items;
 use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -135,11 +136,8 @@ pub(super) async fn list(
         let read = |handle: Option<ListingHandle>| async move {
             let handle = handle.as_ref();
             let page = paging.read(|query| async move {
-                let page = match handle {
-                    Some(handle) => store.list_with(&query, handle),
-                    None => store.list(&query),
-                };
-                page.await.map(|page| (page.records, page.next))
+                let page = store.list(&query, handle).await?;
+                Ok(Items { items: page.records, next: page.next, incomplete: page.incomplete.is_some() })
             });
             service.job_listing(page).await
         };

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use crate::service::listing::Items;
 use axum::extract::State;
 use axum::response::Response;
 use futures_util::TryFutureExt;
-use leasehold::{ListingHandle, Name, Page, QueueView, Result};
+use leasehold::{ListingHandle, Name, QueueView, Result};
 use serde::Deserialize;
 
 use crate::http::extract::{Caller, Params};
@@ -53,7 +54,11 @@ pub(super) async fn list(
         let read = |handle: Option<ListingHandle>| async move {
             paging
                 .read(|query| {
-                    service.inspect_with(query, handle.as_ref()).map_ok(|page| (page.queues, page.next))
+                    service.inspect_with(query, handle.as_ref()).map_ok(|page| Items {
+                        items: page.queues,
+                        next: page.next,
+                        incomplete: page.incomplete.is_some(),
+                    })
                 })
                 .await
         };
@@ -62,7 +67,7 @@ pub(super) async fn list(
     let (page, turn) = turn.run(read).await?;
     let (mut queues, next, progress) = page?;
     queues.retain(|queue| request.companions.unwrap_or_default() || !queue.name.is_companion());
-    Ok(render::locks(Page { queues, next }, progress, turn))
+    Ok(render::locks(queues, next, progress, turn))
 }
 
 impl Listed for QueueView {

@@ -1,5 +1,6 @@
 //! Pages of a listing, within the prefixes that the caller may read.
 
+use crate::service::listing::Items;
 use leasehold::remote::wire::{PAGE_MAX, Problem};
 use leasehold::{Name, Query, Result};
 
@@ -56,29 +57,32 @@ impl Paging {
         Ok(Self { query: Query { prefix: prefix.into(), after, limit }, listing, ranges })
     }
 
-    /// Returns the page's items, and the cursor for the next page. It calls `read` separately for each allowed prefix, so that
+    /// Returns the page. It calls `read` separately for each allowed prefix, so that
     /// neither the amount of work nor the cursor depends on names that the caller may not read.
-    pub(crate) async fn read<T: Listed, F>(self, read: impl Fn(Query) -> F) -> Result<(Vec<T>, Option<Name>)>
+    pub(crate) async fn read<T: Listed, F>(self, read: impl Fn(Query) -> F) -> Result<Items<T>>
     where
-        F: Future<Output = Result<(Vec<T>, Option<Name>)>>,
+        F: Future<Output = Result<Items<T>>>,
     {
-        let (mut items, limit) = (Vec::<T>::new(), self.query.limit);
+        let (mut page, limit) =
+            (Items::<T> { items: Vec::new(), next: None, incomplete: false }, self.query.limit);
         for prefix in self.ranges {
             let after = self.query.after.clone().filter(|after| after.as_str() >= prefix.as_str());
             if after.as_ref().is_some_and(|after| !after.as_str().starts_with(&prefix)) {
                 continue;
             }
-            if items.len() >= limit || T::size(&items) >= PAGE_BYTES {
-                let next = items.last().map(|item| item.name().clone());
-                return Ok((items, next));
+            if page.items.len() >= limit || T::size(&page.items) >= PAGE_BYTES {
+                page.next = page.items.last().map(|item| item.name().clone());
+                break;
             }
-            let (more, next) = read(Query { prefix, after, limit: limit - items.len() }).await?;
-            items.extend(more);
-            if next.is_some() {
-                return Ok((items, next));
+            let more = read(Query { prefix, after, limit: limit - page.items.len() }).await?;
+            page.items.extend(more.items);
+            page.incomplete |= more.incomplete;
+            page.next = more.next;
+            if page.next.is_some() {
+                break;
             }
         }
-        Ok((items, None))
+        Ok(page)
     }
 }
 

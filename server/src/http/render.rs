@@ -7,7 +7,7 @@ use axum::body::Body;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
-use leasehold::{ClaimId, ClaimView, Name, Page, QueueView};
+use leasehold::{ClaimId, ClaimView, Name, QueueView};
 use serde::Serialize;
 
 use super::view::{ListedClaim, wire_claim};
@@ -32,7 +32,7 @@ pub(crate) fn lock(
 }
 
 /// Answers with [`Locks`](leasehold::remote::wire::Locks), and with the fields of `progress`.
-pub(crate) fn locks(Page { queues, next }: Page, progress: Progress, turn: Turn) -> Response {
+pub(crate) fn locks(queues: Vec<QueueView>, next: Option<Name>, progress: Progress, turn: Turn) -> Response {
     let locks =
         queues.into_iter().map(|queue| lock_pieces(queue.name, Some(queue.capacity), queue.claims, None));
     let listing = progress.listing.map(|id| format!(r#","listing":{}"#, json(&id))).unwrap_or_default();

@@ -18,6 +18,8 @@ pub(crate) struct Replies<T> {
     /// A time just before the request was sent. The TTLs in the replies can safely be counted from this time.
     pub(crate) sent: Moment,
     pub(crate) results: Batch<Result<T>>,
+    /// See [`Reply::was_resent`].
+    pub(crate) resent: bool,
 }
 
 impl<T> Replies<T> {
@@ -106,7 +108,7 @@ impl Service {
 
     async fn end(&self, items: &[Leave], by_owner: bool) -> Replies<Left> {
         let names = items.iter().map(|item| &item.claim.name);
-        let replies = self.call(Verb::Leave, names, || self.engine.leave_checked(items)).await;
+        let replies = self.call(Verb::Leave, names, || self.engine.leave(items)).await;
         let now = self.env.now();
         for (Leave { claim, manner }, result) in items.iter().zip(&replies.results) {
             let ending = match manner {
@@ -133,9 +135,12 @@ impl Service {
         send: impl FnOnce() -> Reply<T>,
     ) -> Replies<T> {
         let (sent, count) = (self.env.now(), names.len());
-        let Some(first) = names.clone().next() else { return Replies { sent, results: Batch::new() } };
+        let Some(first) = names.clone().next() else {
+            return Replies { sent, results: Batch::new(), resent: false };
+        };
         let _counted = (verb != Verb::Join).then(|| self.limiter(first).count(count));
-        let mut results = self.in_time(verb.as_str(), send()).await.unwrap_or_default();
+        let mut reply = send();
+        let mut results = self.in_time(verb.as_str(), &mut reply).await.unwrap_or_default();
         results.resize_with(count, || Err(unanswered(verb.as_str())));
         for (name, result) in names.zip(&mut results) {
             if let Err(error) = result {
@@ -150,7 +155,7 @@ impl Service {
             error,
             self.limiter(first),
         );
-        Replies { sent, results }
+        Replies { sent, results, resent: reply.was_resent() }
     }
 
     /// Updates the table of claims and the outage state from the engine's reply for one claim.

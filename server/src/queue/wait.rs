@@ -256,7 +256,7 @@ impl Task<'_> {
     async fn request(&self, pass: Pass, was_try: bool) -> leasehold::Result<QueueReply> {
         let (service, claim) = (self.service, &self.wanted.terms.claim);
         let replies = service.join(pass, &self.wanted.principal, slice::from_ref(claim), was_try).await;
-        if may_join_late(&*service.engine, (&claim.name, claim.id), replies.results.first()) {
+        if may_join_late(replies.resent, replies.results.first()) {
             let (since, blocks_for) = (service.env.now(), claim.ttl.max(claim.at_least));
             *self.late_join.lock().unpoisoned() = Some(LateJoin { claim: claim.key(), since, blocks_for });
         }

@@ -60,8 +60,8 @@ impl Service {
     }
 
     async fn scan_jobs(&self, prefixes: Vec<String>) -> Result<Jobs> {
-        let mut jobs = Vec::new();
-        let Some(store) = self.engine.jobs() else { return Ok(Jobs { jobs, truncated: false }) };
+        let (mut jobs, mut truncated) = (Vec::new(), false);
+        let Some(store) = self.engine.jobs() else { return Ok(Jobs { jobs, truncated }) };
         for prefix in prefixes {
             let mut query = Query { prefix, after: None, limit: SCAN_PAGE };
             let handle = ListingHandle::new();
@@ -69,10 +69,11 @@ impl Service {
                 if jobs.len() >= JOBS_MAX {
                     return Ok(Jobs { jobs, truncated: true });
                 }
-                let page = match self.job_listing(job::Jobs::list_with(&*store, &query, &handle)).await {
+                let page = match self.job_listing(job::Jobs::list(&*store, &query, Some(&handle))).await {
                     Err(error) if error.kind() == ErrorKind::Unsupported => break,
                     page => page?,
                 };
+                truncated |= page.incomplete.is_some();
                 for (name, history) in page.jobs {
                     jobs.push(Job::new(name, &history.unwrap_or_default(), self.wall_time()));
                     // Yields now and then, because evaluating many job calendars in a row would delay renewals.
@@ -82,6 +83,6 @@ impl Service {
                 query.after = Some(next);
             }
         }
-        Ok(Jobs { jobs, truncated: false })
+        Ok(Jobs { jobs, truncated })
     }
 }

@@ -22,6 +22,13 @@ const SNAPSHOT_AGE: Duration = Duration::from_millis(800);
 /// After a background scan, `sample_contention` pauses for this many times as long as the scan took.
 const PAUSE_FACTOR: u32 = 100;
 
+/// A page of locks or of job records.
+pub(crate) struct Items<T> {
+    pub(crate) items: Vec<T>,
+    pub(crate) next: Option<Name>,
+    pub(crate) incomplete: bool,
+}
+
 /// The fields that a page has besides its items and its `next`.
 #[derive(serde::Serialize)]
 pub(crate) struct Progress {
@@ -37,30 +44,24 @@ impl Service {
     /// Returns a snapshot of all locks. It is younger than `max_age`, unless scans are slow and the
     /// [cache](crate::state::snapshot::Cache::get) is spacing them out.
     pub(crate) async fn snapshot(&self, max_age: Duration) -> Result<Arc<Snapshot>> {
-        let scan = async {
-            let (snapshot, is_incomplete) = ListingHandle::watch(self.scan()).await;
-            snapshot.map(|snapshot| Snapshot { truncated: snapshot.truncated || is_incomplete, ..snapshot })
-        };
-        self.listing.get(&self.env, max_age, scan).await
+        self.listing.get(&self.env, max_age, self.scan()).await
     }
 
     /// Reads a page of the client's listing `id`. Without an id, the page starts a new listing, but keeps nothing, because most
     /// callers read no further.
-    pub(crate) async fn read_page<T, F: Future<Output = Result<(T, Option<Name>)>>>(
+    pub(crate) async fn read_page<T, F: Future<Output = Result<Items<T>>>>(
         &self,
         principal: Arc<str>,
         id: Option<u128>,
         read: impl FnOnce(Option<ListingHandle>) -> F,
-    ) -> Result<(T, Option<Name>, Progress)> {
+    ) -> Result<(Vec<T>, Option<Name>, Progress)> {
         let key = (principal, id.unwrap_or_else(|| self.env.rng.next()));
         let (text, handle) = (format!("{:032x}", key.1), id.map(|_| self.listings.take(&key)));
-        let (page, incomplete) = ListingHandle::watch(read(handle.clone())).await;
-        // A page that is repeated, or a later one, uses the names of an earlier scan.
-        let incomplete = incomplete || handle.as_ref().is_some_and(ListingHandle::is_incomplete);
-        if let Some(handle) = handle.filter(|_| !matches!(page, Ok((_, None)))) {
+        let page = read(handle.clone()).await;
+        if let Some(handle) = handle.filter(|_| !matches!(page, Ok(Items { next: None, .. }))) {
             self.listings.put(key, handle, self.env.now());
         }
-        let (items, next) = page?;
+        let Items { items, next, incomplete } = page?;
         let listing = next.is_some().then_some(text);
         Ok((items, next, Progress { listing, incomplete }))
     }
@@ -76,7 +77,7 @@ impl Service {
 
     async fn scan(&self) -> Result<Snapshot> {
         let (began, mut queues, mut after) = (self.env.now(), Vec::new(), None);
-        let (handle, mut budget) = (ListingHandle::new(), TEXT_BYTES_MAX);
+        let (handle, mut budget, mut incomplete) = (ListingHandle::new(), TEXT_BYTES_MAX, false);
         loop {
             let query = Query { prefix: String::new(), after, limit: PAGE };
             let mut page = self.inspect_with(query, Some(&handle)).await?;
@@ -86,9 +87,10 @@ impl Service {
                 payload.iter_mut().chain([owner]).for_each(|text| fit_text(text, &mut budget));
             }
             queues.extend(page.queues);
+            incomplete |= page.incomplete.is_some();
             after = page.next;
             if after.is_none() || queues.len() >= LOCKS_MAX {
-                return Ok(Snapshot { began, queues, truncated: after.is_some() });
+                return Ok(Snapshot { began, queues, truncated: incomplete || after.is_some() });
             }
         }
     }

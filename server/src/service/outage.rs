@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use leasehold::{ClockKind, Error, ErrorKind, ListingHandle, Moment, Name, Page, Query, Result};
-use leasehold_core::kit::listing::{self, await_listing};
+use leasehold_core::kit::listing::await_listing;
 use leasehold_core::kit::outage::may_pass;
 use leasehold_core::mark::Mark;
 use leasehold_core::sync::Unpoisoned;
@@ -25,7 +25,7 @@ impl Service {
     /// Reads locks from the engine, as a page of the listing that `handle` stands for.
     pub(crate) async fn inspect_with(&self, query: Query, handle: Option<&ListingHandle>) -> Result<Page> {
         let (sent, name) = (self.env.now(), query.first());
-        let page = listing::inspect(&*self.engine, query, handle);
+        let page = self.engine.inspect(query, handle);
         let (verb, page) = match name {
             Some(_) => (Verb::Read, self.in_time("inspect", page).await.ok()),
             None => (Verb::Scan, await_listing(&*self.engine, &*self.env.clock, ENGINE_TIMEOUT, page).await),

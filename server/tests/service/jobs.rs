@@ -8,6 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use leasehold::job::{Begin, Calendar, End, JobStore, RECORD_BYTES_MAX, Ran};
 use leasehold::{Client, Engine, ErrorKind, Name, Query};
+use leasehold_core::ListingHandle;
 use leasehold_core::job::{Call, Records};
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_server::Right;
@@ -66,7 +67,7 @@ async fn running_needs_lock_right_and_history_lock_or_read() {
     assert!(reader.job(name).unwrap().history().await.unwrap().last_success().is_some());
 
     let all = || Query { limit: 100, ..Query::default() };
-    let listed = reader.jobs(all()).await.unwrap().jobs;
+    let listed = reader.jobs(all(), None).await.unwrap().jobs;
     assert_eq!(listed.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), [name]);
     for path in ["/metrics", "/dashboard/overview"] {
         let text = service.client_with(&secrets[1]).get(path).await.text;
@@ -74,7 +75,7 @@ async fn running_needs_lock_right_and_history_lock_or_read() {
     }
     for refusal in [
         runs(&worker, "other").await.unwrap_err(),
-        worker.jobs(all()).await.unwrap_err(),
+        worker.jobs(all(), None).await.unwrap_err(),
         reader.job(name).unwrap().forget().await.unwrap_err(),
         reader.job("mail/private").unwrap().history().await.unwrap_err(),
     ] {
@@ -242,10 +243,12 @@ impl JobStore for Stalled {
         Box::pin(ready(Ok(true)))
     }
 
-    fn list<'a>(&'a self, _: &'a Query) -> Call<'a, Records> {
+    fn list<'a>(&'a self, _: &'a Query, _: Option<&'a ListingHandle>) -> Call<'a, Records> {
         self.1.fetch_add(1, SeqCst);
         Box::pin(pending())
     }
+
+    leasehold_core::without!(warning);
 }
 
 #[tokio::test]

@@ -72,12 +72,12 @@ impl Wrapper for Link {
         self.hold_back(claims).unwrap_or_else(|| self.engine.try_claim(claims))
     }
 
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
         if claims.iter().any(|leave| leave.claim.name.as_str().starts_with("late/dead")) {
             let error = Error::new(ErrorKind::Unavailable, "leave", "the engine is down");
             return Reply::ready(claims.iter().map(|_| Err(error.clone())).collect());
         }
-        let reply = self.engine.leave_checked(claims);
+        let reply = self.engine.leave(claims);
         let evictions = claims.iter().filter(|leave| leave.manner == Manner::Evict);
         self.evicted.lock().unwrap().extend(evictions.map(|leave| leave.claim.name.to_string()));
         reply

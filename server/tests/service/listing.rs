@@ -305,9 +305,8 @@ async fn an_incomplete_listing_is_reported_to_the_caller() {
         let page = service.http.get("/v1/locks").await.expect(200);
         assert_eq!(page.get("incomplete"), is_incomplete.then_some(&Value::Bool(true)));
         let client = leasehold::connect(&format!("leasehold://{}", service.address)).await.unwrap();
-        let (page, reported) =
-            ListingHandle::watch(client.inspect(Query { limit: 10, ..Query::default() })).await;
-        assert_eq!((page.unwrap().queues.len(), reported), (1, is_incomplete));
+        let page = client.inspect(Query { limit: 10, ..Query::default() }).await.unwrap();
+        assert_eq!((page.queues.len(), page.incomplete.is_some()), (1, is_incomplete));
         // The same flag keeps the service from forgetting the claims that its own scan has missed.
         assert_eq!(service.http.get("/dashboard/overview").await.expect(200)["truncated"], is_incomplete);
     }

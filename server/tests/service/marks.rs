@@ -4,6 +4,7 @@ use std::future::ready;
 use std::sync::Arc;
 
 use leasehold::{Engine, Error, ErrorKind, Page, Query, Result};
+use leasehold_core::ListingHandle;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::mark::Mark;
@@ -26,9 +27,9 @@ impl Wrapper for Failing {
         &*self.engine
     }
 
-    fn inspect(&self, query: Query) -> Work<Result<Page>> {
+    fn inspect(&self, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>> {
         if self.answers_reads && query.first().is_some() {
-            return Engine::inspect(&*self.engine, query);
+            return Engine::inspect(&*self.engine, query, handle);
         }
         Box::pin(ready(Err(self.error.clone())))
     }
@@ -43,7 +44,7 @@ async fn failing(error: Error, answers_reads: bool) -> (Service, TempDir) {
 async fn list(service: &Service) -> (String, Error) {
     let problem = service.http.get("/v1/locks").await.expect(503);
     let engine = within(leasehold::open(&format!("leasehold://{}", service.address))).await.unwrap();
-    let error = within(engine.inspect(Query { limit: 9, ..Query::default() })).await.unwrap_err();
+    let error = within(engine.inspect(Query { limit: 9, ..Query::default() }, None)).await.unwrap_err();
     (problem["detail"].as_str().unwrap().to_owned(), error)
 }
 

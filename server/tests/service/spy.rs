@@ -60,21 +60,23 @@ impl Wrapper for Spy {
         &*self.engine
     }
 
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
         self.leaves.fetch_add(1, Ordering::SeqCst);
         if self.hang_leaves.load(Ordering::SeqCst) {
             Reply::later(pending())
         } else {
-            self.engine.leave_checked(claims)
+            self.engine.leave(claims)
         }
     }
 
-    fn inspect(&self, query: Query) -> Work<Result<Page>> {
+    fn inspect(&self, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>> {
         self.queries.lock().unwrap().push(query.clone());
-        if self.is_resharding.load(Ordering::SeqCst) {
-            ListingHandle::new().report_incomplete();
+        if self.hang_reads.load(Ordering::SeqCst) {
+            return Box::pin(pending());
         }
-        if self.hang_reads.load(Ordering::SeqCst) { Box::pin(pending()) } else { self.engine.inspect(query) }
+        let incomplete = self.is_resharding.load(Ordering::SeqCst).then_some("keys are moving");
+        let page = self.engine.inspect(query, handle);
+        Box::pin(async move { Ok(Page { incomplete, ..page.await? }) })
     }
 
     fn router(&self) -> Option<&dyn Router> {

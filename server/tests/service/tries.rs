@@ -65,9 +65,9 @@ impl Wrapper for Recorder {
         if self.has_tries { self.engine.try_claim(claims) } else { self.engine.join(claims) }
     }
 
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
         self.requests.lock().unwrap().push("leave");
-        self.engine.leave_checked(claims)
+        self.engine.leave(claims)
     }
 }
 

@@ -17,20 +17,12 @@ use std::sync::Arc;
 
 pub use patience::{await_listing, explain_listing};
 
-use crate::engine::{Engine, ListingHandle, Page, Query};
+pub use crate::listing::warn_if_incomplete;
+
+use crate::engine::{ListingHandle, Page, Query};
 use crate::error::Result;
 use crate::listing::kept::{cut, kept};
 use crate::name::Name;
-use crate::util::Work;
-
-/// Calls [`Engine::inspect_with`] if there is a handle, and otherwise [`Engine::inspect`]. A new handle is no substitute for none,
-/// because it makes an engine scan ahead for the later pages.
-pub fn inspect(engine: &dyn Engine, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>> {
-    match handle {
-        Some(handle) => engine.inspect_with(query, handle),
-        None => engine.inspect(query),
-    }
-}
 
 /// Returns the names of a page of at most `limit` locks, and the page's `next`.
 ///
@@ -91,15 +83,13 @@ pub async fn kept_names<E: Any + Send + Sync>(
 /// # Errors
 /// The error of `read`.
 pub async fn kept_page<E: Any + Send + Sync, F: Future<Output = Result<Page>>>(
-    handle: &ListingHandle,
+    handle: Option<&ListingHandle>,
     engine: &Arc<E>,
     query: Query,
     read: impl FnOnce(Query) -> F,
 ) -> Result<Page> {
-    if query.first().is_some() {
-        return read(query).await;
-    }
+    let Some(handle) = handle.filter(|_| query.first().is_none()) else { return read(query).await };
     let scan = async { Ok(read(Query { limit: usize::MAX, ..query.clone() }).await?.queues) };
     let (queues, next) = cut(kept(handle, engine, &query, query.limit, scan).await?, query.limit);
-    Ok(Page { queues, next })
+    Ok(Page { queues, next, incomplete: None })
 }

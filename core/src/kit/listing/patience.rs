@@ -70,8 +70,9 @@ pub async fn explain_listing(engine: &dyn Engine, clock: &dyn Clock, error: Erro
 
 /// Reads one lock from every server behind `engine`.
 async fn probe(engine: &dyn Engine) -> Result<()> {
-    let read =
-        |engine: &dyn Engine| engine.inspect(Query { prefix: PROBE_NAME.into(), after: None, limit: 1 });
+    let read = |engine: &dyn Engine| {
+        engine.inspect(Query { prefix: PROBE_NAME.into(), after: None, limit: 1 }, None)
+    };
     let reads = match engine.router() {
         Some(router) => router.tiers().iter().map(|tier| read(&*tier.engine)).collect(),
         None => vec![read(engine)],

@@ -6,10 +6,12 @@ use std::time::Duration;
 use futures_util::FutureExt;
 
 use super::*;
+use crate::Engine;
 use crate::clock::manual::ManualClock;
 use crate::kit::wrapper;
 use crate::listing::kept::KEPT_BYTES_MAX;
 use crate::mark::Mark;
+use crate::util::Work;
 use crate::{Env, Error, ErrorKind, Memory};
 
 /// A server whose scans are counted.
@@ -102,15 +104,15 @@ impl wrapper::Wrapper for Hanging {
         &self.0
     }
 
-    fn inspect(&self, query: Query) -> Work<Result<Page>> {
-        if self.1.load(Ordering::Relaxed) { Box::pin(pending()) } else { self.0.inspect(query) }
+    fn inspect(&self, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>> {
+        if self.1.load(Ordering::Relaxed) { Box::pin(pending()) } else { self.0.inspect(query, handle) }
     }
 }
 
 #[test]
 fn a_listing_does_not_bypass_a_wrappers_inspect() {
     for hangs in [true, false] {
-        let page = Hanging::new(hangs).inspect_with(pages_of(10), &ListingHandle::new());
+        let page = Hanging::new(hangs).inspect(pages_of(10), Some(&ListingHandle::new()));
         assert_eq!(page.now_or_never().is_none(), hangs);
     }
 }

@@ -44,7 +44,7 @@ pub(super) async fn page<S: Store>(
             Err(error) => return Err(error),
         }
     }
-    Ok(Page { queues, next })
+    Ok(Page { queues, next, incomplete: None })
 }
 
 impl<S: Store> Inner<S> {

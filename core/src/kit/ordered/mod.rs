@@ -34,7 +34,6 @@ mod waiting;
 mod tests;
 
 use std::fmt;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -47,7 +46,7 @@ use crate::claim::{Claim, ClaimRef, Leave, Refresh};
 use crate::clock::{Env, Moment};
 use crate::engine::Swap;
 use crate::engine::{
-    Alarms, Engine, EngineInfo, Hints, Left, Lifeline, ListingHandle, Page, Query, Reply, Standing, TimesLeft,
+    Alarms, Engine, EngineInfo, Hints, Left, ListingHandle, Page, Query, Reply, Standing, TimesLeft,
 };
 use crate::error::{Error, Result};
 use crate::examine::Finding;
@@ -188,11 +187,7 @@ impl<S: Store> Engine for Ordered<S> {
         Reply::later(Arc::clone(&self.handle.inner).refresh(claims.to_vec()))
     }
 
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.leave_checked(claims).map_each(drop)
-    }
-
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
         Reply::later(Arc::clone(&self.handle.inner).leave(claims.to_vec()))
     }
 
@@ -200,12 +195,8 @@ impl<S: Store> Engine for Ordered<S> {
         waiting::hints(Arc::clone(&self.handle.inner), claim.clone())
     }
 
-    fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
-        Box::pin(inspect::page(Arc::clone(&self.handle.inner), query, None))
-    }
-
-    fn inspect_with(&self, query: Query, handle: &ListingHandle) -> Work<Result<Page>> {
-        Box::pin(inspect::page(Arc::clone(&self.handle.inner), query, Some(handle.clone())))
+    fn inspect(&self, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>> {
+        Box::pin(inspect::page(Arc::clone(&self.handle.inner), query, handle.cloned()))
     }
 
     fn times_left(&self, name: &Name) -> Work<Result<TimesLeft>> {
@@ -217,10 +208,6 @@ impl<S: Store> Engine for Ordered<S> {
         let alarms =
             stream::unfold(alarm, |mut alarm| async { alarm.changed().await.ok().map(|()| ((), alarm)) });
         Box::pin(alarms)
-    }
-
-    fn lifeline(&self) -> Option<Lifeline<'_>> {
-        None
     }
 
     fn gone_reason(&self, claim: &ClaimRef) -> Option<Error> {
@@ -242,4 +229,6 @@ impl<S: Store> Engine for Ordered<S> {
     fn examine(&self) -> Work<Result<Vec<Finding>>> {
         self.store().examine()
     }
+
+    crate::without!(lifeline, explain_busy, router, close_files);
 }

@@ -194,7 +194,7 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     fn exit(&self, name: &Name, key: &Key) -> Work<Result<()>>;
 
     /// Like [`exit`](Self::exit), but also tells whether the contender was already missing. See
-    /// [`Engine::leave_checked`](crate::Engine::leave_checked).
+    /// [`Engine::leave`](crate::Engine::leave).
     fn exit_checked(&self, name: &Name, key: &Key) -> Work<Result<Left>> {
         Box::pin(self.exit(name, key).map_ok(|()| Left::Done))
     }

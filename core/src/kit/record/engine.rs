@@ -13,13 +13,12 @@ use super::command::{Command, by_lock};
 use super::queue::{Answers, LockQueue};
 use super::queues::LockQueues;
 use super::{Store, TakeoverMargin, inspect, watch};
-use crate::engine::{Alarms, ClockKind, Left, Lifeline, Swap, Wakeups, no_alarms};
+use crate::engine::{ClockKind, Left, Swap, Wakeups};
 use crate::examine::Finding;
 use crate::job::JobStore;
 use crate::kit::Work;
 use crate::kit::inbox::Inbox;
 use crate::kit::listing::kept_page;
-use crate::kit::retry::Resent;
 use crate::{
     Claim, ClaimRef, Engine, EngineInfo, Env, Error, ErrorKind, Hints, Leave, ListingHandle, Moment, Name,
     Outcome, Page, Query, Refresh, Reply, Result, Standing,
@@ -80,7 +79,7 @@ pub(super) struct Context<S> {
     pub(super) store: S,
     pub(super) options: Options,
     pub(super) inbox: Inbox,
-    pub(super) resent: Resent,
+
     pub(super) env: Env,
 }
 
@@ -152,7 +151,7 @@ impl<S: Store> RecordEngine<S> {
     ) -> Self {
         info.validity = options.takeover_margin.validity(&info);
         info.strict_timeout = options.strict_timeout;
-        let context = Context { store, options, inbox: Inbox::default(), resent: Resent::default(), env };
+        let context = Context { store, options, inbox: Inbox::default(), env };
         Self { shared: Arc::new(Shared { context, queues: LockQueues::new() }), info, spawn: Box::new(spawn) }
     }
 
@@ -178,8 +177,11 @@ impl<S: Store> RecordEngine<S> {
         }
         let (indexes, parts): (Vec<_>, Vec<_>) =
             by_lock(accepted).into_iter().map(|(indexes, commands)| (indexes, self.start(commands))).unzip();
-        Reply::later(async move {
+        Reply::new(async move {
+            let mut resent = false;
             for (indexes, part) in indexes.into_iter().zip(future::join_all(parts).await) {
+                let (part, may_arrive) = part.unwrap_or_else(|error| (Err(shut_down(error)), false));
+                resent |= may_arrive;
                 match part {
                     Ok(part) => {
                         answers.extend(indexes.into_iter().zip(part.into_iter().map(convert).map(Ok)))
@@ -190,13 +192,19 @@ impl<S: Store> RecordEngine<S> {
                 }
             }
             answers.sort_unstable_by_key(|(index, _)| *index);
-            answers.into_iter().map(|(_, answer)| answer).collect()
+            crate::engine::Answers {
+                results: answers.into_iter().map(|(_, answer)| answer).collect(),
+                resent,
+            }
         })
     }
 
     /// Starts the commands of one lock, which run after all commands submitted earlier. They are applied even if the
     /// returned future is dropped.
-    fn start(&self, commands: Vec<Command>) -> impl Future<Output = Answers> + use<S> {
+    fn start(
+        &self,
+        commands: Vec<Command>,
+    ) -> impl Future<Output = Result<Answers, oneshot::error::RecvError>> + use<S> {
         let (shared, queue) = (self.shared.clone(), self.shared.queue(commands[0].name()));
         let answers = queue.submit(commands);
         let (sender, flushed) = oneshot::channel();
@@ -205,8 +213,8 @@ impl<S: Store> RecordEngine<S> {
             let _ = sender.send(AssertUnwindSafe(queue.flush(&shared.context)).catch_unwind().await);
         }));
         async move {
-            flushed.await.map_err(shut_down)?.unwrap_or_else(|panic| resume_unwind(panic));
-            answers.await.map_err(shut_down)?
+            flushed.await?.unwrap_or_else(|panic| resume_unwind(panic));
+            answers.await
         }
     }
 }
@@ -233,11 +241,7 @@ impl<S: Store> Engine for RecordEngine<S> {
         self.request(claims.iter().cloned().map(Command::Refresh), |(standing, _)| standing)
     }
 
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.leave_checked(claims).map_each(drop)
-    }
-
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
         self.request(claims.iter().cloned().map(Command::Leave), |(_, left)| left)
     }
 
@@ -256,28 +260,11 @@ impl<S: Store> Engine for RecordEngine<S> {
         Box::pin(stream::select(hints.map(Some), polls).filter_map(future::ready))
     }
 
-    fn inspect(&self, query: Query) -> Work<Result<Page>> {
-        let shared = self.shared.clone();
-        Box::pin(async move { inspect::page(&shared, query).await })
-    }
-
-    fn inspect_with(&self, query: Query, handle: &ListingHandle) -> Work<Result<Page>> {
-        let (shared, handle) = (self.shared.clone(), handle.clone());
-        Box::pin(
-            async move { kept_page(&handle, &shared, query, |query| inspect::page(&shared, query)).await },
-        )
-    }
-
-    fn alarms(&self) -> Alarms {
-        no_alarms()
-    }
-
-    fn lifeline(&self) -> Option<Lifeline<'_>> {
-        None
-    }
-
-    fn was_resent(&self, _name: &Name, id: crate::ClaimId) -> bool {
-        self.shared.context.resent.take(id)
+    fn inspect(&self, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>> {
+        let (shared, handle) = (self.shared.clone(), handle.cloned());
+        Box::pin(async move {
+            kept_page(handle.as_ref(), &shared, query, |query| inspect::page(&shared, query)).await
+        })
     }
 
     fn explain_busy(&self, name: &Name) -> Work<Option<String>> {
@@ -298,4 +285,6 @@ impl<S: Store> Engine for RecordEngine<S> {
         let shared = self.shared.clone();
         Box::pin(async move { shared.context.store.examine().await })
     }
+
+    crate::without!(times_left, alarms, lifeline, gone_reason, name_warning, router, close_files);
 }

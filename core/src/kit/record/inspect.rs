@@ -12,7 +12,7 @@ pub(super) async fn page<S: Store>(shared: &Shared<S>, query: Query) -> Result<P
     if let Some(name) = query.first() {
         let current = context.store.read(Read::look(&name)).await?;
         let view = shared.queue(&name).view(context, &current.record);
-        return Ok(Page { queues: view.into_iter().collect(), next: Some(name) });
+        return Ok(Page { queues: view.into_iter().collect(), next: Some(name), incomplete: None });
     }
     let records = context.store.list(&query).await?;
     let mut queues: Vec<_> =
@@ -21,7 +21,7 @@ pub(super) async fn page<S: Store>(shared: &Shared<S>, query: Query) -> Result<P
     let has_more = queues.len() > query.limit;
     queues.truncate(query.limit);
     let next = queues.last().filter(|_| has_more).map(|queue| queue.name.clone());
-    Ok(Page { queues, next })
+    Ok(Page { queues, next, incomplete: None })
 }
 
 /// If a claim looks dead, returns a message that names its owner and says how to take the lock over.

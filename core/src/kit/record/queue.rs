@@ -24,7 +24,8 @@ use crate::{Claim, Error, ErrorKind, Hint, Moment, Name, Outcome, Result, Standi
 const REFUSALS_MAX: u32 = 6;
 
 /// One answer for each command, or one error for all of them.
-pub(super) type Answers = Result<Vec<(Standing, Left)>>;
+/// The flag tells whether a copy of the write may still arrive.
+pub(super) type Answers = (Result<Vec<(Standing, Left)>>, bool);
 
 #[derive(Debug)]
 pub(super) struct LockQueue<S: Store> {
@@ -124,13 +125,11 @@ impl<S: Store> LockQueue<S> {
             }
             Err(error) => Err(attempts.with_outcome(error)),
         };
-        if !attempts.are_settled() {
-            commands.iter().filter_map(Command::claim).for_each(|claim| context.resent.add(claim.id));
-        }
+
         for (commands, sender) in pending {
             let part = answers.as_mut().map(|answers| answers.take(commands.len()).collect());
             // The caller may have dropped its future.
-            let _ = sender.send(part.map_err(|error| error.clone()));
+            let _ = sender.send((part.map_err(|error| error.clone()), !attempts.are_settled()));
         }
     }
 

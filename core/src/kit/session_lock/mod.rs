@@ -47,6 +47,7 @@ use tokio::task::AbortHandle;
 
 use crate::claim::{ClaimRef, Leave, Refresh};
 use crate::clock::InTime;
+use crate::engine::Left;
 use crate::engine::{Alarms, Batch, Hints, QueueView, Reply, Standing};
 use crate::kit::detach::detach_on_drop;
 use crate::kit::inbox::Inbox;
@@ -322,7 +323,7 @@ impl<S: Server> SessionDriver<S> {
     }
 
     /// [`Engine::leave`](crate::Engine::leave)
-    pub fn leave(&self, requests: &[Leave]) -> Reply<()> {
+    pub fn leave(&self, requests: &[Leave]) -> Reply<Left> {
         self.request("leave", requests.len(), Arc::clone(&self.sessions).leave(requests.into()))
     }
 

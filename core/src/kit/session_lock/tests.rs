@@ -7,6 +7,7 @@ use futures_util::FutureExt;
 use super::*;
 use crate::ErrorKind;
 use crate::claim::{ClaimId, Manner, Meta};
+use crate::engine::Left;
 use crate::engine::Refusal;
 
 #[derive(Default)]
@@ -232,7 +233,7 @@ async fn start_with_two() -> (SessionDriver<FakeServer>, Claim) {
     (driver, first)
 }
 
-fn release(driver: &SessionDriver<FakeServer>, claim: &Claim) -> Reply<()> {
+fn release(driver: &SessionDriver<FakeServer>, claim: &Claim) -> Reply<Left> {
     driver.leave(&[Leave { claim: claim.key(), manner: Manner::Release }])
 }
 

@@ -16,6 +16,7 @@ use hashbrown::HashMap;
 use super::lock_table::{Command, HeldLock, Joined, Requester, Status, Taken};
 use super::{HEARTBEATS_PER_TIMEOUT, Server, Session, Sessions};
 use crate::claim::{Leave, Manner, Refresh, WAITING_TTL_MAX};
+use crate::engine::Left;
 use crate::engine::{Batch, Refusal, Standing};
 use crate::kit::detach::detach_on_drop;
 use crate::{Claim, ClaimId, Error, ErrorKind, Moment, Outcome, Result};
@@ -228,10 +229,15 @@ impl<S: Server> Sessions<S> {
         Ok(())
     }
 
-    pub(super) async fn leave(self: Arc<Self>, requests: Batch<Leave>) -> Batch<Result<()>> {
+    pub(super) async fn leave(self: Arc<Self>, requests: Batch<Leave>) -> Batch<Result<Left>> {
+        let done = |left: Result<()>| left.map(|()| Left::Done);
         match &requests[..] {
-            [request] => Batch::from_buf([self.leave_one(request).await]),
-            requests => join_all(requests.iter().map(|request| self.leave_one(request))).await.into(),
+            [request] => Batch::from_buf([done(self.leave_one(request).await)]),
+            requests => join_all(requests.iter().map(|request| self.leave_one(request)))
+                .await
+                .into_iter()
+                .map(done)
+                .collect(),
         }
     }
 

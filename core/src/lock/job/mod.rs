@@ -45,6 +45,7 @@ use super::{Guard, Lease, Mode, acquire, terms, timeout};
 use crate::client::{Client, Request, Terms, Timeout};
 use crate::engine::{ListingHandle, Query};
 use crate::error::{Error, ErrorKind, Outcome, Result};
+use crate::listing::warn_if_incomplete;
 use crate::name::Name;
 use crate::testing::Target;
 use crate::warnings;
@@ -108,6 +109,8 @@ pub struct Jobs {
     pub jobs: Vec<(Name, Result<History>)>,
     /// Where the next page starts; `None` if this was the last.
     pub next: Option<Name>,
+    /// Why the listing may lack a job that has existed throughout, with the remedy. `None` if it lacks none.
+    pub incomplete: Option<&'static str>,
 }
 
 impl Client {
@@ -128,28 +131,18 @@ impl Client {
         })
     }
 
-    /// Lists the jobs that match `query`. Even an empty page can have a next one. To read many pages, use
-    /// [`jobs_with`](Self::jobs_with).
+    /// Lists the jobs that match `query`. Even an empty page can have a next one. To read several pages, pass the same
+    /// [`ListingHandle`] for each, so that the cost of the listing is linear in the number of jobs.
     ///
     /// # Errors
     /// [`Unsupported`](ErrorKind::Unsupported) if the engine has no job records, or the engine's error.
     ///
     /// # Cancel safety
     /// This method only reads, so it is safe to cancel.
-    pub async fn jobs(&self, query: Query) -> Result<Jobs> {
-        self.call("job", async { Jobs::list(&*self.job_store()?, &query).await }).await
-    }
-
-    /// Like [`jobs`](Self::jobs), for one page of a longer listing. Pass the same [`ListingHandle`] for each page, so that the cost of
-    /// the listing is linear in the number of jobs.
-    ///
-    /// # Errors
-    /// As [`jobs`](Self::jobs).
-    ///
-    /// # Cancel safety
-    /// This method only reads, so it is safe to cancel.
-    pub async fn jobs_with(&self, query: &Query, handle: &ListingHandle) -> Result<Jobs> {
-        self.call("job", async { Jobs::list_with(&*self.job_store()?, query, handle).await }).await
+    pub async fn jobs(&self, query: Query, handle: Option<&ListingHandle>) -> Result<Jobs> {
+        let page = self.call("job", async { Jobs::list(&*self.job_store()?, &query, handle).await }).await?;
+        warn_if_incomplete(page.incomplete, handle);
+        Ok(page)
     }
 
     fn job_store(&self) -> Result<Arc<dyn JobStore>> {

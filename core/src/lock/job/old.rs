@@ -12,6 +12,7 @@ use crate::IfFree;
 use crate::client::Client;
 use crate::engine::{ListingHandle, Query};
 use crate::error::{ErrorKind, Result};
+use crate::listing::warn_if_incomplete;
 use crate::lock::Lease;
 use crate::name::Name;
 
@@ -50,7 +51,9 @@ impl Client {
         let mut query = Query { prefix: prefix.to_string(), after: None, limit: PAGE_SIZE };
         let (store, handle, mut found) = (self.job_store()?, ListingHandle::new(), Vec::new());
         loop {
-            let (jobs, next) = self.call("job", records::page(&*store, &query, &handle)).await?;
+            let records::Page { jobs, next, incomplete } =
+                self.call("job", records::page(&*store, &query, Some(&handle))).await?;
+            warn_if_incomplete(incomplete, Some(&handle));
             for (name, listed) in jobs {
                 match listed.parse(&name) {
                     Ok(history) => {

@@ -63,40 +63,31 @@ impl Jobs {
     ///
     /// # Cancel safety
     /// This method only reads, so it is safe to cancel.
-    pub async fn list(store: &dyn JobStore, query: &Query) -> Result<Self> {
-        Ok(Self::parse(with_companions(store, store.list(query).await?).await?))
-    }
-
-    /// Like [`list`](Self::list), for one page of a longer listing; see [`Client::jobs_with`](crate::Client::jobs_with).
-    ///
-    /// # Errors
-    /// The engine's error.
-    ///
-    /// # Cancel safety
-    /// This method only reads, so it is safe to cancel.
-    pub async fn list_with(store: &dyn JobStore, query: &Query, handle: &ListingHandle) -> Result<Self> {
-        Ok(Self::parse(page(store, query, handle).await?))
-    }
-
-    fn parse((jobs, next): Page) -> Self {
+    pub async fn list(store: &dyn JobStore, query: &Query, handle: Option<&ListingHandle>) -> Result<Self> {
+        let Page { jobs, next, incomplete } = page(store, query, handle).await?;
         let parse = |(name, texts): (Name, Texts)| {
             let history = texts.parse(&name);
             (name, history)
         };
-        Self { jobs: jobs.into_iter().map(parse).collect(), next }
+        Ok(Self { jobs: jobs.into_iter().map(parse).collect(), next, incomplete })
     }
 }
 
-/// The records of each job on a page, and where the next page starts.
-type Page = (Vec<(Name, Texts)>, Option<Name>);
-
-pub(super) async fn page(store: &dyn JobStore, query: &Query, handle: &ListingHandle) -> Result<Page> {
-    with_companions(store, store.list_with(query, handle).await?).await
+/// [`Jobs`] with records that are not yet parsed.
+pub(super) struct Page {
+    pub(super) jobs: Vec<(Name, Texts)>,
+    pub(super) next: Option<Name>,
+    pub(super) incomplete: Option<&'static str>,
 }
 
 /// Pairs each main record with its companion, and reads the companions that lie outside the page. The next page starts
 /// after the archive in which this one ends, if any.
-async fn with_companions(store: &dyn JobStore, Records { records, next }: Records) -> Result<Page> {
+pub(super) async fn page(
+    store: &dyn JobStore,
+    query: &Query,
+    handle: Option<&ListingHandle>,
+) -> Result<Page> {
+    let Records { records, next, incomplete } = store.list(query, handle).await?;
     let (mut companions, mains): (BTreeMap<_, _>, BTreeMap<_, _>) =
         records.into_iter().partition(|(name, _)| companion::is_companion(name));
     let mut jobs = Vec::new();
@@ -107,7 +98,8 @@ async fn with_companions(store: &dyn JobStore, Records { records, next }: Record
         let companion = if is_outside { store.read(&other).await? } else { companions.remove(&other) };
         jobs.push((name, Texts::new(Some(main), companion)));
     }
-    Ok((jobs, next.map(|next| archive::end_of(&next).filter(|end| *end > next).unwrap_or(next))))
+    let next = next.map(|next| archive::end_of(&next).filter(|end| *end > next).unwrap_or(next));
+    Ok(Page { jobs, next, incomplete })
 }
 
 impl Job {

@@ -38,20 +38,15 @@ pub trait JobStore: Send + Sync {
     /// record to find out.
     fn swap<'a>(&'a self, name: &'a Name, expected: Option<&'a str>, new: Option<&'a str>) -> Call<'a, bool>;
 
-    /// The records that match `query`.
-    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records>;
-
-    /// Like [`list`](Self::list), for one page of the listing that `handle` stands for. A store that must read all names to
-    /// find a page overrides this, and keeps them in the handle. The listing must have every record that exists from before its
-    /// first page until after its last. It may show a record as it was when the listing began.
-    fn list_with<'a>(&'a self, query: &'a Query, _handle: &'a ListingHandle) -> Call<'a, Records> {
-        self.list(query)
-    }
+    /// One page of the records that match `query`.
+    ///
+    /// `handle` stands for a listing of several pages. A store that must read all names to find a page keeps them there. The
+    /// listing must have every record that exists from before its first page until after its last. It may show a record as it
+    /// was when the listing began.
+    fn list<'a>(&'a self, query: &'a Query, handle: Option<&'a ListingHandle>) -> Call<'a, Records>;
 
     /// A warning with its remedy, if the server is set up so that it can lose this name's record.
-    fn warning<'a>(&'a self, _name: &'a Name) -> Call<'a, Option<String>> {
-        Box::pin(ready(Ok(None)))
-    }
+    fn warning<'a>(&'a self, name: &'a Name) -> Call<'a, Option<String>>;
 }
 
 /// A page of job records.
@@ -61,6 +56,8 @@ pub struct Records {
     pub records: Vec<(Name, String)>,
     /// Where the next page starts; `None` if this was the last.
     pub next: Option<Name>,
+    /// Why the listing may lack a record that has existed throughout, with the remedy. `None` if it lacks none.
+    pub incomplete: Option<&'static str>,
 }
 
 impl Records {
@@ -73,7 +70,7 @@ impl Records {
         let has_more = records.len() > query.limit;
         records.truncate(query.limit);
         let next = records.last().filter(|_| has_more).map(|(name, _)| name.clone());
-        Self { records, next }
+        Self { records, next, incomplete: None }
     }
 
     /// The page for `query`, from the records that `handle` has kept, or else from `read_all`. That must return all matching
@@ -86,10 +83,11 @@ impl Records {
     /// As `read_all`.
     #[doc(hidden)]
     pub async fn kept_page(
-        handle: &ListingHandle,
+        handle: Option<&ListingHandle>,
         query: &Query,
         read_all: impl Future<Output = Result<Vec<(Name, String)>>>,
     ) -> Result<Self> {
+        let Some(handle) = handle else { return Ok(Self::page(query, read_all.await?)) };
         let scan =
             async { Ok(Self::page(&Query { limit: usize::MAX, ..query.clone() }, read_all.await?).records) };
         Ok(Self::page(query, kept(handle, &LISTING_KEY, query, query.limit, scan).await?))
@@ -138,7 +136,7 @@ impl JobStore for MemoryJobs {
         Box::pin(ready(Ok(is_expected)))
     }
 
-    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
+    fn list<'a>(&'a self, query: &'a Query, _: Option<&'a ListingHandle>) -> Call<'a, Records> {
         // The name at which the page starts. A prefix that is not a valid name is empty, or matches nothing.
         let start = query.after.clone().max(Name::new(&query.prefix).ok());
         let records = self.records();

@@ -127,8 +127,15 @@ async fn a_weekday_job_is_overdue_only_after_a_time_that_it_missed() {
     let job = hosts.job().schedule(berlin("0 20 * * 1-5"));
     assert_eq!(hosts.count(&job, ["01-04 19:00", "01-06 19:00", "01-08 18:59:50"].map(at)).await, 3);
     // The companion is beyond the end of this page.
-    let history =
-        hosts.client.jobs(Query { limit: 1, ..Query::default() }).await.unwrap().jobs.remove(0).1.unwrap();
+    let history = hosts
+        .client
+        .jobs(Query { limit: 1, ..Query::default() }, None)
+        .await
+        .unwrap()
+        .jobs
+        .remove(0)
+        .1
+        .unwrap();
     let outlook = |now| history.outlook(time(at(now))).unwrap();
     assert_eq!(outlook("01-10 12:00").next_due, time(at("01-11 19:00")));
     assert_eq!(outlook("01-11 19:30").missed, ["01-07 19:00", "01-05 19:00"].map(at).map(time));

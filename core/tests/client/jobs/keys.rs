@@ -45,10 +45,12 @@ impl JobStore for Metered {
         })
     }
 
-    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
+    fn list<'a>(&'a self, query: &'a Query, handle: Option<&'a ListingHandle>) -> Call<'a, Records> {
         self.count([None, None]);
-        Box::pin(async { self.memory.jobs().unwrap().list(query).await })
+        Box::pin(async move { self.memory.jobs().unwrap().list(query, handle).await })
     }
+
+    leasehold_core::without!(warning);
 }
 
 impl Wrapper for Metered {
@@ -131,7 +133,7 @@ impl Stream {
     }
 
     async fn records(&self) -> Vec<(Name, String)> {
-        self.store.list(&Query { limit: 9999, ..Query::default() }).await.unwrap().records
+        self.store.list(&Query { limit: 9999, ..Query::default() }, None).await.unwrap().records
     }
 
     /// Release 0.8 knows only the main record and the companion.
@@ -242,7 +244,7 @@ async fn a_listing_passes_over_the_archive_and_forgetting_removes_it_even_if_dam
         let (mut query, mut names) = (Query { limit: 3, ..Query::default() }, Vec::new());
         stream.cost();
         loop {
-            let page = stream.hosts.client.jobs_with(&query, &ListingHandle::new()).await.unwrap();
+            let page = stream.hosts.client.jobs(query.clone(), Some(&ListingHandle::new())).await.unwrap();
             names.extend(page.jobs.into_iter().map(|(name, _)| name.to_string()));
             let Some(next) = page.next else { break };
             query.after = Some(next);

@@ -1,8 +1,8 @@
 //! What a caller concludes about a run without an end, when the busy lock cannot be listed.
 
-use std::pin::Pin;
-
+use leasehold_core::ListingHandle;
 use leasehold_core::Page;
+use leasehold_core::kit::Work;
 
 use super::*;
 
@@ -19,9 +19,9 @@ impl Wrapper for FewListings {
         &self.memory
     }
 
-    fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
+    fn inspect(&self, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>> {
         if self.left.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok() {
-            self.inner().inspect(query)
+            self.inner().inspect(query, handle)
         } else if self.hangs {
             Box::pin(std::future::pending())
         } else {

@@ -20,7 +20,8 @@ async fn old(client: &Client, age: u64) -> Vec<OldJob> {
 
 /// The names of all stored records.
 async fn stored(client: &Client) -> Vec<String> {
-    let page = client.engine().jobs().unwrap().list(&Query { limit: 9, ..Query::default() }).await.unwrap();
+    let page =
+        client.engine().jobs().unwrap().list(&Query { limit: 9, ..Query::default() }, None).await.unwrap();
     page.records.iter().map(|(name, _)| name.to_string()).collect()
 }
 
@@ -95,7 +96,7 @@ async fn a_listing_reads_all_records_again_only_if_they_are_too_large_to_keep() 
                 reads += 1;
                 Ok(all.iter().rev().cloned().collect())
             };
-            let page = Records::kept_page(&handle, &query, read_all).await.unwrap();
+            let page = Records::kept_page(Some(&handle), &query, read_all).await.unwrap();
             listed.extend(page.records);
             let Some(next) = page.next else { break };
             query.after = Some(next);

@@ -3,6 +3,7 @@
 use std::sync::Mutex;
 
 use super::*;
+use leasehold_core::ListingHandle;
 
 /// Logs `c` for a read of the companion, `m` for one of the main record, `s` for a swap, and `.` for each answer.
 #[derive(Clone, Debug)]
@@ -45,9 +46,11 @@ impl JobStore for Logged {
         Box::pin(async move { self.round_trip('s').await.swap(name, expected, new).await })
     }
 
-    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
-        Box::pin(async { self.round_trip('l').await.list(query).await })
+    fn list<'a>(&'a self, query: &'a Query, handle: Option<&'a ListingHandle>) -> Call<'a, Records> {
+        Box::pin(async move { self.round_trip('l').await.list(query, handle).await })
     }
+
+    leasehold_core::without!(warning);
 }
 
 impl Wrapper for Logged {

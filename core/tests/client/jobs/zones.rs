@@ -25,7 +25,7 @@ impl Hosts {
     /// Replaces a text in the job's records.
     async fn rewrite(&self, from: &str, to: &str) {
         let store = self.client.engine().jobs().unwrap();
-        for (name, old) in store.list(&Query { limit: 9, ..Query::default() }).await.unwrap().records {
+        for (name, old) in store.list(&Query { limit: 9, ..Query::default() }, None).await.unwrap().records {
             assert!(store.swap(&name, Some(&old), Some(&old.replace(from, to))).await.unwrap());
         }
     }

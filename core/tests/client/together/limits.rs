@@ -227,9 +227,9 @@ impl Wrapper for CutLink {
         &self.memory
     }
 
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
         if !self.is_cut.load(Relaxed) {
-            return self.memory.leave_checked(claims);
+            return self.memory.leave(claims);
         }
         let refused = Error::new(ErrorKind::Unavailable, "leave", "connection refused");
         Reply::ready(claims.iter().map(|_| Err(refused.clone())).collect())

@@ -115,7 +115,7 @@ pub(crate) struct OnePage;
 
 impl Fault for OnePage {
     async fn list_jobs(&self, to: &Inner, query: &Query) -> Result<Records> {
-        Ok(Records { next: None, ..to.jobs().list(query).await? })
+        Ok(Records { next: None, ..to.jobs().list(query, None).await? })
     }
 }
 
@@ -126,7 +126,7 @@ pub(crate) struct PrefixIsPattern;
 impl Fault for PrefixIsPattern {
     async fn list_jobs(&self, to: &Inner, query: &Query) -> Result<Records> {
         to.jobs()
-            .list(&Query { prefix: query.prefix.trim_end_matches('%').to_owned(), ..query.clone() })
+            .list(&Query { prefix: query.prefix.trim_end_matches('%').to_owned(), ..query.clone() }, None)
             .await
     }
 }

@@ -17,9 +17,11 @@ use std::time::Duration;
 
 use leasehold::job::{Call, JobStore, Records};
 use leasehold::{Env, Name, Result};
+use leasehold_core::ListingHandle;
 use leasehold_core::claim::{Claim, ClaimId, ClaimRef, Leave, Manner, Refresh};
 use leasehold_core::engine::Swap;
 use leasehold_core::engine::{Batch, Engine, Hints, Left, Page, Query, Refusal, Reply, Standing};
+use leasehold_core::kit::Work;
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::sync::Unpoisoned;
 
@@ -54,7 +56,7 @@ pub(crate) trait Fault: fmt::Debug + Send + Sync + 'static {
     }
 
     /// By default, this has the same faults as `leave`, and never reports a claim as missing.
-    fn leave_checked(&self, to: &Inner, ask: Leave) -> impl Future<Output = Result<Left>> + Send {
+    fn leave_and_report(&self, to: &Inner, ask: Leave) -> impl Future<Output = Result<Left>> + Send {
         async move { self.leave(to, ask).await.map(|()| Left::Done) }
     }
 
@@ -89,7 +91,7 @@ pub(crate) trait Fault: fmt::Debug + Send + Sync + 'static {
     }
 
     fn list_jobs(&self, to: &Inner, query: &Query) -> impl Future<Output = Result<Records>> + Send {
-        async move { to.jobs().list(query).await }
+        async move { to.jobs().list(query, None).await }
     }
 
     /// Alters the replies to a batch.
@@ -119,11 +121,11 @@ impl Inner {
     }
 
     pub(crate) async fn leave(&self, ask: Leave) -> Result<()> {
-        only(self.0.leave(&[ask]).await)
+        only(self.0.leave(&[ask]).await).map(drop)
     }
 
     pub(crate) async fn inspect(&self, query: Query) -> Result<Page> {
-        self.0.inspect(query).await
+        self.0.inspect(query, None).await
     }
 
     fn jobs(&self) -> Arc<dyn JobStore> {
@@ -192,12 +194,12 @@ impl<F: Fault> Wrapper for Broken<F> {
         self.standings(claims, |fault, inner, ask| async move { fault.refresh(&inner, ask).await })
     }
 
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
         let (fault, inner, claims) = (Arc::clone(&self.fault), self.inner.clone(), claims.to_vec());
         Reply::later(async move {
             let mut answers = Batch::new();
             for ask in claims {
-                answers.push(fault.leave_checked(&inner, ask).await);
+                answers.push(fault.leave_and_report(&inner, ask).await);
             }
             answers
         })
@@ -207,7 +209,7 @@ impl<F: Fault> Wrapper for Broken<F> {
         self.fault.watch(&self.inner, claim)
     }
 
-    fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
+    fn inspect(&self, query: Query, _: Option<&ListingHandle>) -> Work<Result<Page>> {
         let (fault, inner) = (Arc::clone(&self.fault), self.inner.clone());
         Box::pin(async move { fault.inspect(&inner, query).await })
     }
@@ -232,9 +234,11 @@ impl<F: Fault> JobStore for Broken<F> {
         Box::pin(self.fault.swap_job(&self.inner, name, expected, new))
     }
 
-    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
+    fn list<'a>(&'a self, query: &'a Query, _: Option<&'a ListingHandle>) -> Call<'a, Records> {
         Box::pin(self.fault.list_jobs(&self.inner, query))
     }
+
+    leasehold_core::without!(warning);
 }
 
 /// What a fault remembers of claims.

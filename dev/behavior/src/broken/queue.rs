@@ -157,9 +157,9 @@ impl Fault for LeaveMustBeThere {
 pub(crate) struct TrustsResentLeave;
 
 impl Fault for TrustsResentLeave {
-    async fn leave_checked(&self, to: &Inner, ask: Leave) -> Result<Left> {
+    async fn leave_and_report(&self, to: &Inner, ask: Leave) -> Result<Left> {
         to.leave(ask.clone()).await?;
-        only(to.0.leave_checked(&[ask]).await)
+        only(to.0.leave(&[ask]).await)
     }
 }
 

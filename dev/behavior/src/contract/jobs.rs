@@ -78,10 +78,7 @@ impl<'a> Store<'a> {
         for (all, has_handle) in [(&mut listed, false), (&mut listed_with_handle, true)] {
             let mut query = query.clone();
             loop {
-                let read = async || match has_handle {
-                    true => self.jobs.list_with(&query, &handle).await,
-                    false => self.jobs.list(&query).await,
-                };
+                let read = async || self.jobs.list(&query, has_handle.then_some(&handle)).await;
                 let page = self.setup.ask(read).await?;
                 ensure!(
                     page.records.len() <= query.limit,
@@ -279,7 +276,7 @@ async fn a_job_remembers_more_keys_than_its_companion_holds(setup: Setup) -> Ver
         let ran = job.clone().once_for(key).run(|_| ready(Ok::<_, ()>(()))).await?;
         ensure!(matches!(ran, Ran::Here { .. }) == is_new, "the call for the key `{key}` ends as {ran:?}");
     }
-    let listed = setup.ask(async || client.jobs(query(&setup, "", 100)).await).await?.jobs;
+    let listed = setup.ask(async || client.jobs(query(&setup, "", 100), None).await).await?.jobs;
     ensure!(matches!(&listed[..], [(job, _)] if *job == name), "{} jobs are listed", listed.len());
     job.forget().await?;
     let left = store.list(query(&setup, "", 100)).await?;
@@ -306,7 +303,7 @@ async fn thousands_of_records_are_listed(setup: Setup) -> Verdict {
     creations.buffer_unordered(4).try_collect::<()>().await?;
     let listed = store.list(query(&setup, "", 2000)).await?;
     ensure!(listed == records, "{} records are listed", listed.len());
-    let locks = probe.engine.inspect(Query { limit: 10, ..Query::default() }).await?.queues;
+    let locks = probe.engine.inspect(Query { limit: 10, ..Query::default() }, None).await?.queues;
     ensure!(locks.is_empty(), "records are listed as locks: {locks:?}");
     Ok(())
 }

@@ -35,7 +35,7 @@ async fn pages_follow_the_order_of_names(setup: Setup) -> Verdict {
         let mut after = None;
         for _ in 0..=NAMES.len() {
             let query = Query { prefix: setup.name("page/"), after, limit };
-            let page = setup.ask(async || probe.engine.inspect(query.clone()).await).await?;
+            let page = setup.ask(async || probe.engine.inspect(query.clone(), None).await).await?;
             ensure!(page.queues.len() <= limit, "a page of {limit} has {} queues", page.queues.len());
             shown.extend(page.queues.iter().map(|q| q.name.to_string()));
             after = page.next;
@@ -79,7 +79,7 @@ async fn interleaved_listings_contain_every_lock_that_stays(setup: Setup) -> Ver
         for listing in &mut listings {
             let Some(query) = listing.query.take() else { continue };
             let page =
-                setup.ask(async || probe.engine.inspect_with(query.clone(), &listing.handle).await).await?;
+                setup.ask(async || probe.engine.inspect(query.clone(), Some(&listing.handle)).await).await?;
             ensure!(page.queues.len() <= query.limit, "a page of 2 has {} queues", page.queues.len());
             listing.shown.extend(page.queues.into_iter().map(|queue| queue.name));
             listing.query = page.next.map(|next| Query { after: Some(next), ..query });

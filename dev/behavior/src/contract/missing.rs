@@ -1,4 +1,4 @@
-//! Rule 11 of the engine contract: `leave_checked` reports a removed claim as missing, and no other claim.
+//! Rule 11 of the engine contract: `leave` reports a removed claim as missing, and no other claim.
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ async fn release_once(probe: &Probe, claims: &[Claim]) -> Verdict<Option<Vec<Lef
     let mut attempts = 0;
     let release = async || {
         attempts += 1;
-        probe.engine.leave_checked(&leaves).await.into_iter().collect()
+        probe.engine.leave(&leaves).await.into_iter().collect()
     };
     let found = probe.waits.ask(release).await?;
     Ok((attempts == 1).then_some(found))

@@ -48,7 +48,7 @@ async fn an_unusual_name_has_its_own_lock_and_is_listed_as_given(setup: Setup) -
         ensure!(one.join(&local).await?.ahead()? == 1, "{name:?} has other claims");
         one.leave(&local).await?;
         ensure!(two.join(&remote).await?.ahead()? == 1, "{name:?} has other claims");
-        let queues = two.engine.inspect(Query::exactly(name)).await?.queues;
+        let queues = two.engine.inspect(Query::exactly(name), None).await?.queues;
         ensure!(
             queues.first().is_some_and(|queue| queue.name == *name && queue.claims.len() == 2),
             "{name:?} is shown as {queues:?}"

@@ -2,11 +2,12 @@
 //! no longer wait for, and each claim in a request costs more the longer its queue is.
 
 use std::any::TypeId;
-use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use leasehold_core::engine::{Alarms, Lifeline, no_alarms};
+use leasehold_core::ListingHandle;
+use leasehold_core::engine::Left;
+use leasehold_core::kit::Work;
 use leasehold_core::kit::inbox::Inbox;
 use leasehold_core::ledger::Ledger;
 use leasehold_core::sync::Unpoisoned;
@@ -197,7 +198,7 @@ impl Engine for SlowServer {
         self.request(claims, |ask| &ask.claim.name, Ledger::refresh)
     }
 
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
         self.request(claims, |ask| &ask.claim.name, Ledger::leave)
     }
 
@@ -205,15 +206,21 @@ impl Engine for SlowServer {
         self.inbox.watch(claim.id)
     }
 
-    fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
+    fn inspect(&self, query: Query, _: Option<&ListingHandle>) -> Work<Result<Page>> {
         Box::pin(std::future::ready(Ok(self.page(&query))))
     }
 
-    fn alarms(&self) -> Alarms {
-        no_alarms()
-    }
-
-    fn lifeline(&self) -> Option<Lifeline<'_>> {
-        None
-    }
+    leasehold_core::without!(
+        times_left,
+        alarms,
+        lifeline,
+        gone_reason,
+        explain_busy,
+        name_warning,
+        router,
+        setting,
+        jobs,
+        examine,
+        close_files
+    );
 }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::future::pending;
 use std::sync::{Arc, Mutex};
 
+use leasehold_core::ListingHandle;
 use leasehold_core::engine::{Left, Swap};
 use leasehold_core::kit::Work;
 use leasehold_core::kit::wrapper::Wrapper;
@@ -113,15 +114,15 @@ impl Wrapper for Connection {
         &self.inner
     }
 
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
-        if self.process.is_dead() { Reply::later(pending()) } else { self.inner.leave_checked(claims) }
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
+        if self.process.is_dead() { Reply::later(pending()) } else { self.inner.leave(claims) }
     }
 
-    fn inspect(&self, query: Query) -> Work<Result<Page>> {
+    fn inspect(&self, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>> {
         if self.process.fleet.mistake == Some(Mistake::SkipBothUndetected) {
             return self.process.request(Page::default);
         }
-        self.inner.inspect(query)
+        self.inner.inspect(query, handle)
     }
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {

@@ -113,11 +113,7 @@ impl Store {
     }
 
     /// Ends a claim.
-    pub fn leave(&mut self, now: Moment, ask: &Leave) {
-        self.leave_checked(now, ask);
-    }
-
-    pub(crate) fn leave_checked(&mut self, now: Moment, ask: &Leave) -> Left {
+    pub fn leave(&mut self, now: Moment, ask: &Leave) -> Left {
         if self.alias.remove(&ask.claim.id).is_some() {
             return Left::Done;
         }
@@ -132,7 +128,7 @@ impl Store {
             }
         }
         self.told.remove(&ask.claim.id);
-        self.ledger.leave_checked(now, ask)
+        self.ledger.leave(now, ask)
     }
 
     /// The hand-overs since the last call.

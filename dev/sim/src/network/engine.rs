@@ -1,8 +1,8 @@
 //! The engine as one process of a node sees it.
 
-use std::pin::Pin;
-
-use leasehold_core::engine::{Alarms, Left, Lifeline, no_alarms};
+use leasehold_core::ListingHandle;
+use leasehold_core::engine::Left;
+use leasehold_core::kit::Work;
 use leasehold_core::kit::inbox::Inbox;
 use leasehold_core::{
     Claim, ClaimRef, Engine, EngineInfo, Error, ErrorKind, Hints, Leave, Outcome, Page, Query, Refresh,
@@ -65,11 +65,7 @@ impl Engine for SimEngine {
         standings(claims.len(), self.server.send(&self.peer, Request::Refresh(claims.into())))
     }
 
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.leave_checked(claims).map_each(drop)
-    }
-
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
         let count = claims.len();
         let receiver = self.server.send(&self.peer, Request::Leave(claims.into()));
         Reply::later(async move {
@@ -85,7 +81,7 @@ impl Engine for SimEngine {
         self.peer.inbox.watch(claim.id)
     }
 
-    fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
+    fn inspect(&self, query: Query, _: Option<&ListingHandle>) -> Work<Result<Page>> {
         let receiver = self.server.send(&self.peer, Request::Inspect(query));
         Box::pin(async move {
             match answer(receiver).await? {
@@ -95,11 +91,17 @@ impl Engine for SimEngine {
         })
     }
 
-    fn alarms(&self) -> Alarms {
-        no_alarms()
-    }
-
-    fn lifeline(&self) -> Option<Lifeline<'_>> {
-        None
-    }
+    leasehold_core::without!(
+        times_left,
+        alarms,
+        lifeline,
+        gone_reason,
+        explain_busy,
+        name_warning,
+        router,
+        setting,
+        jobs,
+        examine,
+        close_files
+    );
 }

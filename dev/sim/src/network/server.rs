@@ -355,7 +355,7 @@ impl Server {
             Request::Leave(leaves) => {
                 let mut found = Vec::new();
                 for leave in leaves {
-                    found.push(store.leave_checked(now, leave));
+                    found.push(store.leave(now, leave));
                     self.log(&Event::Applies(number, leave.claim.id, Seen::Left));
                     book.left(shows, leave);
                 }

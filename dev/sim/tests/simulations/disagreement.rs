@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use leasehold_core::ListingHandle;
 use leasehold_core::engine::{Left, Reach, Swap};
 use leasehold_core::kit::Work;
 use leasehold_core::kit::wrapper::Wrapper;
@@ -63,13 +64,13 @@ impl Wrapper for Server {
         Reply::later(self.ask(move |memory| memory.refresh(&claims)))
     }
 
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
         let claims = claims.to_vec();
-        Reply::later(self.ask(move |memory| memory.leave_checked(&claims)))
+        Reply::later(self.ask(move |memory| memory.leave(&claims)))
     }
 
-    fn inspect(&self, query: Query) -> Work<Result<Page>> {
-        self.ask(|memory| memory.inspect(query))
+    fn inspect(&self, query: Query, _: Option<&ListingHandle>) -> Work<Result<Page>> {
+        self.ask(|memory| memory.inspect(query, None))
     }
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {

@@ -80,7 +80,7 @@ impl Operation {
             Self::Leave => {
                 let asks = batch.map(|(item, claim)| Leave { claim: claim.key(), manner: item.manner });
                 let answers = engine.leave(&asks.collect::<Vec<_>>()).await;
-                answers.into_iter().map(|left| left.map(|()| Standing::Gone)).collect()
+                answers.into_iter().map(|left| left.map(|_| Standing::Gone)).collect()
             }
         }
     }

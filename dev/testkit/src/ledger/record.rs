@@ -44,7 +44,7 @@ mod tests {
     use rand::{RngExt, SeedableRng};
 
     use super::*;
-    use crate::ledger::{Precision, assert_rounds};
+    use crate::ledger::{Comparison, Conditions, Precision};
     use crate::time::ManualClock;
 
     #[derive(Debug)]
@@ -66,7 +66,10 @@ mod tests {
             let env =
                 Env { clock: clock.clone(), rng: Arc::new(Seeded(Mutex::new(StdRng::seed_from_u64(1)))) };
             let set_clock = |elapsed| clock.advance((Moment::BOOT + elapsed).since(clock.now()));
-            assert_rounds(3, Precision::Exact, &set_clock, async || table.open(&env)).await;
+            let conditions = Conditions { precision: Precision::Exact, ..Conditions::default() };
+            let open = async || Arc::new(table.open(&env)) as Arc<dyn leasehold_core::Engine>;
+            let outcome = Comparison::new(conditions, &set_clock).run_coarse(1..4, open).await;
+            outcome.unwrap_or_else(|difference| panic!("{difference}"));
         }
     }
 }

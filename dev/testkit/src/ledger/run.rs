@@ -226,7 +226,7 @@ impl<'a, 'c> Run<'a, 'c> {
         let mut query = Query { prefix: self.prefix.clone(), after: None, limit: self.oracles.len() };
         let mut queues = Vec::new();
         loop {
-            let page = self.ask(async || engine.inspect(query.clone()).await).await;
+            let page = self.ask(async || engine.inspect(query.clone(), None).await).await;
             queues.extend(page.queues);
             query.after = page.next;
             if query.after.is_none() {

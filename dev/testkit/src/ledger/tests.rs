@@ -16,10 +16,10 @@ impl Wrapper for EvictsTheRevoked {
         &self.0
     }
 
-    fn leave_checked(&self, asks: &[Leave]) -> Reply<Left> {
+    fn leave(&self, asks: &[Leave]) -> Reply<Left> {
         let manner = |ask: &Leave| if ask.manner == Manner::Revoke { Manner::Evict } else { ask.manner };
         let asks: Vec<_> = asks.iter().map(|ask| Leave { manner: manner(ask), ..ask.clone() }).collect();
-        Engine::leave_checked(&self.0, &asks)
+        Engine::leave(&self.0, &asks)
     }
 }
 

@@ -24,11 +24,7 @@ impl JobStore for Inner {
         })
     }
 
-    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
-        Box::pin(async move { self.list_with(query, &ListingHandle::new()).await })
-    }
-
-    fn list_with<'a>(&'a self, query: &'a Query, handle: &'a ListingHandle) -> Call<'a, Records> {
+    fn list<'a>(&'a self, query: &'a Query, handle: Option<&'a ListingHandle>) -> Call<'a, Records> {
         Box::pin(async move {
             let (keys, query) =
                 (self.keys.jobs(), Query { limit: query.limit.min(PAGE_MAX), ..query.clone() });
@@ -36,10 +32,10 @@ impl JobStore for Inner {
                 let all = self.all_keys(&keys, &query.prefix).await?;
                 Ok(all.into_iter().filter_map(|key| Some((keys.name(&key)?, key))).collect())
             };
-            let Records { records: named, next } = Records::kept_page(handle, &query, all_keys).await?;
+            let Records { records: named, next, .. } = Records::kept_page(handle, &query, all_keys).await?;
             let entries = self.entries(OPERATION, named.iter().map(|(_, key)| key.clone()).collect()).await?;
             let records = named.into_iter().filter_map(|(name, key)| Some((name, entries.get(&key)?.text())));
-            Ok(Records { records: records.collect(), next })
+            Ok(Records { records: records.collect(), next, incomplete: None })
         })
     }
 

@@ -78,8 +78,8 @@ async fn a_reply_from_a_proxy_has_an_unknown_outcome() {
         let engine = open(&format!("consul://{}?timeout=2m", agent(LEADER, reply))).await;
         for error in [
             engine.store().beat(&"session".into()).await.map(drop).unwrap_err(),
-            engine.inspect(Query::exactly(&claim("m", 1).name)).await.unwrap_err(),
-            engine.inspect(Query { limit: 9, ..Query::default() }).await.unwrap_err(),
+            engine.inspect(Query::exactly(&claim("m", 1).name), None).await.unwrap_err(),
+            engine.inspect(Query { limit: 9, ..Query::default() }, None).await.unwrap_err(),
         ] {
             assert_eq!(
                 (error.kind(), error.outcome()),

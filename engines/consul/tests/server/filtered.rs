@@ -13,7 +13,7 @@ fn url(server: &Server, rules: &str) -> String {
 }
 
 async fn names(engine: &impl Engine, query: Query) -> Result<Vec<String>> {
-    Ok(engine.inspect(query).await?.queues.iter().map(|queue| queue.name.to_string()).collect())
+    Ok(engine.inspect(query, None).await?.queues.iter().map(|queue| queue.name.to_string()).collect())
 }
 
 async fn show(engine: &impl Engine, name: &str) -> Result<Vec<String>> {

@@ -19,7 +19,7 @@ async fn each_prefix_has_its_records_under_the_documented_policy() {
 
     let blind = open(&url(r#"key_prefix "other/" { policy = "write" }"#)).await.jobs().unwrap();
     assert_eq!(
-        blind.list(&Query { limit: 1, ..Query::default() }).await.unwrap_err().kind(),
+        blind.list(&Query { limit: 1, ..Query::default() }, None).await.unwrap_err().kind(),
         ErrorKind::Denied
     );
 }

@@ -99,7 +99,7 @@ pub(crate) trait One: Engine {
 
     fn end(&self, claim: ClaimRef, manner: Manner) -> impl Future<Output = Result<()>> {
         let reply = self.leave(&[Leave { claim, manner }]);
-        async { reply.await.remove(0) }
+        async { reply.await.remove(0).map(drop) }
     }
 
     fn release(&self, claim: &Claim) -> impl Future<Output = ()> {
@@ -121,7 +121,7 @@ pub(crate) trait One: Engine {
     }
 
     fn page(&self, prefix: &str) -> impl Future<Output = Page> {
-        let page = self.inspect(Query { prefix: prefix.to_owned(), limit: 100, after: None });
+        let page = self.inspect(Query { prefix: prefix.to_owned(), limit: 100, after: None }, None);
         async { page.await.unwrap() }
     }
 
@@ -163,7 +163,7 @@ pub(crate) async fn claim_count(engine: &impl One, name: &str) -> usize {
 }
 
 pub(crate) async fn try_claim_count(engine: &impl One, name: &str) -> Result<usize> {
-    let page = engine.inspect(Query { prefix: name.to_owned(), limit: 100, after: None }).await?;
+    let page = engine.inspect(Query { prefix: name.to_owned(), limit: 100, after: None }, None).await?;
     let queues = page.queues.iter().filter(|queue| queue.name.as_str() == name);
     Ok(queues.map(|queue| queue.claims.len()).sum())
 }

@@ -280,7 +280,7 @@ async fn aws_lock_client_and_leasehold_exclude_each_other() {
     assert!(java.renew("a", "b"));
     assert_eq!(ahead(&engine.join_one(&third).await), 2);
     assert!(java.renew("b", "c"));
-    let shown = engine.inspect(Query::exactly(&second.name)).await.unwrap().queues.remove(0);
+    let shown = engine.inspect(Query::exactly(&second.name), None).await.unwrap().queues.remove(0);
     assert!(shown.claims[0].is_foreign() && &*shown.claims[0].meta.owner == "java", "{shown:?}");
     assert_eq!(shown.claims.len(), 3);
 

@@ -169,14 +169,14 @@ async fn an_incomplete_response_never_shows_a_lock_as_free() {
     let engine = open_without_time_outs(&server.url_of(server.table(), relay.addr())).await;
     let holder = claim("m", 1);
     token(&engine.join_one(&holder).await);
-    let all = || engine.inspect(Query { limit: 10, ..Query::default() });
+    let all = || engine.inspect(Query { limit: 10, ..Query::default() }, None);
     for page in ["{}", r#"{"Items":[],"Count":1}"#, r#"{"Items":[],"LastEvaluatedKey":"a"}"#, r#"{"Items":["#]
     {
         relay.reply_with(200, &page);
         all().await.expect_err(page);
     }
     relay.reply_with(200, &"null");
-    engine.inspect(Query::exactly(&holder.name)).await.unwrap_err();
+    engine.inspect(Query::exactly(&holder.name), None).await.unwrap_err();
 
     // DynamoDB filters a page after reading it, so an empty page may have a successor.
     let empty = json!({ "Items": [], "Count": 0, "LastEvaluatedKey": { "lock_name": { "S": "a" } } });

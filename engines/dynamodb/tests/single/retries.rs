@@ -96,7 +96,7 @@ async fn a_proxys_response_leaves_the_outcome_unknown() {
         relay.reply_with(status, &body);
         let renewal = engine.try_refresh(&holder, LONG).await.unwrap_err();
         relay.reply_with(status, &body);
-        let read = engine.inspect(Query::exactly(&holder.name)).await.unwrap_err();
+        let read = engine.inspect(Query::exactly(&holder.name), None).await.unwrap_err();
         for error in [renewal, read] {
             assert_eq!(
                 (error.kind(), error.outcome()),

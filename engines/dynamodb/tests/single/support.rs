@@ -48,6 +48,6 @@ pub(crate) fn claim(resource: &str, id: u128) -> Claim {
 
 /// The number of claims in a lock's queue, as `inspect` reports it.
 pub(crate) async fn queue_len(engine: &DynamoDb, claim: &Claim) -> usize {
-    let page = engine.inspect(Query::exactly(&claim.name)).await.unwrap();
+    let page = engine.inspect(Query::exactly(&claim.name), None).await.unwrap();
     page.queues.first().map_or(0, |queue| queue.claims.len())
 }

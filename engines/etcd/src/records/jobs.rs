@@ -27,28 +27,28 @@ impl JobStore for SharedConnection {
         })
     }
 
-    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
-        let query = Query { limit: query.limit.min(PAGE_MAX), ..query.clone() };
-        Box::pin(async move { range(self, &query, None, false).await })
-    }
-
     /// etcd counts all keys of a range, whatever the request's limit. So a listing reads the names first, and then ends the range
     /// of each page at the page's last name.
-    fn list_with<'a>(&'a self, query: &'a Query, handle: &'a ListingHandle) -> Call<'a, Records> {
+    fn list<'a>(&'a self, query: &'a Query, handle: Option<&'a ListingHandle>) -> Call<'a, Records> {
         Box::pin(async move {
             let query = Query { limit: query.limit.min(PAGE_MAX), ..query.clone() };
-            let last = Records::kept_page(handle, &query, all_names(self, &query.prefix)).await?.next;
+            let last = match handle {
+                Some(_) => Records::kept_page(handle, &query, all_names(self, &query.prefix)).await?.next,
+                None => None,
+            };
             let page = range(self, &query, last.as_ref(), false).await?;
             Ok(Records { next: page.next.or(last), ..page })
         })
     }
+
+    leasehold_core::without!(warning);
 }
 
 async fn all_names(connection: &SharedConnection, prefix: &str) -> Result<Vec<(Name, String)>> {
     let (mut query, mut all) =
         (Query { prefix: prefix.to_owned(), after: None, limit: KEYS_MAX }, Vec::new());
     loop {
-        let Records { records, next } = range(connection, &query, None, true).await?;
+        let Records { records, next, .. } = range(connection, &query, None, true).await?;
         all.extend(records);
         let Some(next) = next else { return Ok(all) };
         query.after = Some(next);
@@ -79,5 +79,5 @@ async fn range(
     });
     let records: Vec<_> = records.collect();
     let next = records.last().filter(|_| answer.more).map(|(name, _)| name.clone());
-    Ok(Records { records, next })
+    Ok(Records { records, next, incomplete: None })
 }

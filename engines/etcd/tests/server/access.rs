@@ -137,7 +137,7 @@ async fn an_unanswered_login_times_out() {
     let asked = || node.metric("grpc_server_handled_total", "grpc_method=\"Range\"").unwrap();
     let before = asked();
     proxy.hold_way(Way::ToClient);
-    let looking = engine.inspect(Query::default());
+    let looking = engine.inspect(Query::default(), None);
     let looking = tokio::spawn(looking);
     until("it has asked", async || asked() > before).await;
     proxy.drop_way(Way::ToServer);

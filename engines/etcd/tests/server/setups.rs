@@ -68,7 +68,7 @@ async fn listing_beyond_a_roles_key_range_is_denied() {
     let engine = open(&format!("etcd://alice:open@{}?timeout=60s", node.addr())).await;
     assert_eq!(names(&engine, "a", 10).await, [""; 0]);
     for query in [Query { limit: 10, ..Query::default() }, Query::exactly(&Name::new("b").unwrap())] {
-        let error = engine.inspect(query).await.unwrap_err();
+        let error = engine.inspect(query, None).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Denied, "{error}");
         assert!(error.to_string().contains("permission denied"), "{error}");
     }

@@ -37,13 +37,13 @@ pub(crate) async fn client(url: &str, ttl: Duration) -> Client {
 
 /// The number of a lock's holders and waiters.
 pub(crate) async fn claim_count(engine: &dyn Engine, name: &str) -> usize {
-    let page = engine.inspect(Query::exactly(&Name::new(name).unwrap())).await.unwrap();
+    let page = engine.inspect(Query::exactly(&Name::new(name).unwrap()), None).await.unwrap();
     page.queues.iter().find(|queue| queue.name.as_str() == name).map_or(0, |queue| queue.claims.len())
 }
 
 /// The names of the locks that have holders or waiters.
 pub(crate) async fn names(engine: &dyn Engine, prefix: &str, limit: usize) -> Vec<String> {
-    let page = engine.inspect(Query { prefix: prefix.to_owned(), limit, after: None }).await.unwrap();
+    let page = engine.inspect(Query { prefix: prefix.to_owned(), limit, after: None }, None).await.unwrap();
     page.queues.iter().map(|queue| queue.name.to_string()).collect()
 }
 

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use hashbrown::HashMap;
 use leasehold_core::claim::Refresh;
 use leasehold_core::kit::Work;
-use leasehold_core::kit::sql_table::{Answer, Op, Request};
+use leasehold_core::kit::sql_table::{Answer, Request};
 use leasehold_core::{Batch, Claim, Error, ErrorKind, Result, Standing};
 
 use crate::connection::pool::{Role, Session};
@@ -27,16 +27,16 @@ const BULK_MIN: usize = 8;
 
 fn item(request: &Request, nth: usize) -> Item<'_> {
     match request {
-        Request::Op(Op::Join(claims)) => Item::Join(&claims[nth]),
+        Request::Join(claims) => Item::Join(&claims[nth]),
         Request::Try(claims) => Item::Try(&claims[nth]),
-        Request::Op(Op::Refresh(renewals)) => Item::Refresh(&renewals[nth]),
-        Request::Op(Op::Leave(leaves)) => Item::Leave(&leaves[nth]),
+        Request::Refresh(renewals) => Item::Refresh(&renewals[nth]),
+        Request::Leave(leaves) => Item::Leave(&leaves[nth]),
     }
 }
 
 /// Runs the requests, in one transaction if possible. On the main connection, an item whose row stays locked is skipped and
 /// gets no answer. The engine then submits it again for the second connection, which retries it.
-pub(crate) fn run(inner: Arc<Inner>, role: Role, mut requests: Vec<Request>) -> Work<Vec<Answer<Request>>> {
+pub(crate) fn run(inner: Arc<Inner>, role: Role, mut requests: Vec<Request>) -> Work<Vec<Answer>> {
     // A single item gets a separate future, which is much smaller than the one for a batch and so cheaper to move.
     let is_single = role == Role::Main && requests.len() == 1;
     match requests.pop_if(|request| is_single && request.size() == 1) {

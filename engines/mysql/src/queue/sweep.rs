@@ -3,7 +3,8 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use leasehold_core::kit::sql_table::{Op, Tables};
+use leasehold_core::kit::sql_table::Request;
+use leasehold_core::kit::sql_table::Tables;
 use leasehold_core::{Batch, Leave};
 
 use crate::connection::pool::Role;
@@ -33,6 +34,6 @@ impl Tables for Inner {
     }
 
     async fn leave(self: Arc<Self>, leaves: Batch<Leave>) {
-        batch::run(self, Role::Main, vec![Op::Leave(leaves).into()]).await;
+        batch::run(self, Role::Main, vec![Request::Leave(leaves)]).await;
     }
 }

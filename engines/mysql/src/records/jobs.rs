@@ -53,11 +53,9 @@ impl Jobs {
     /// The keys are hashes, so any page must scan all of them. A handle keeps all names for the later pages.
     async fn page(&self, query: &Query, handle: Option<&ListingHandle>) -> Result<Records> {
         let query = Query { limit: query.limit.min(KEYS_MAX), ..query.clone() };
-        let names = match handle {
-            // A part can have more than `NAMES_MAX` keys, if a job is added after its last key was chosen.
-            Some(handle) => Records::kept_page(handle, &query, self.names(&query, usize::MAX)).await?,
-            None => Records::page(&query, self.names(&query, query.limit + 1).await?),
-        };
+        // A part can have more than `NAMES_MAX` keys, if a job is added after its last key was chosen.
+        let count = if handle.is_some() { usize::MAX } else { query.limit + 1 };
+        let names = Records::kept_page(handle, &query, self.names(&query, count)).await?;
         if names.records.is_empty() {
             return Ok(names);
         }
@@ -131,11 +129,9 @@ impl JobStore for Jobs {
         })
     }
 
-    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
-        Box::pin(self.page(query, None))
+    fn list<'a>(&'a self, query: &'a Query, handle: Option<&'a ListingHandle>) -> Call<'a, Records> {
+        Box::pin(self.page(query, handle))
     }
 
-    fn list_with<'a>(&'a self, query: &'a Query, handle: &'a ListingHandle) -> Call<'a, Records> {
-        Box::pin(self.page(query, Some(handle)))
-    }
+    leasehold_core::without!(warning);
 }

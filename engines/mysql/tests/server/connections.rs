@@ -42,7 +42,7 @@ async fn renew_beside_a_locked_row(server: &Server, engine: &MySql) {
     token(free[0].as_ref().unwrap());
     assert!(kept.unwrap_err().to_string().contains("another transaction has locked a row"));
     blocker.query_drop("ROLLBACK").await.unwrap();
-    assert_eq!(engine.inspect(Query { limit: 9, ..Query::default() }).await.unwrap().queues.len(), 2);
+    assert_eq!(engine.inspect(Query { limit: 9, ..Query::default() }, None).await.unwrap().queues.len(), 2);
 }
 
 #[tokio::test]
@@ -56,7 +56,7 @@ async fn a_waiter_needs_one_connection_and_an_idle_second_closes() {
     let held = other.mutex("m").unwrap().lock().await.unwrap();
     let mutex = locks.mutex("m").unwrap();
     let waiter = tokio::spawn(async move { mutex.lock().await.map(drop) });
-    locks.engine().inspect(Query::default()).await.unwrap();
+    locks.engine().inspect(Query::default(), None).await.unwrap();
     until("only the main connection is left", async || guest_sessions(&mut conn).await == main).await;
     held.release().await.unwrap();
     within("the waiter holds", waiter).await.unwrap().unwrap();

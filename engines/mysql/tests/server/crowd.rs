@@ -48,7 +48,7 @@ async fn requests_without_an_effect_call_no_procedure(flavour: Flavour) {
     let tries = claims(&names, 10);
     assert!(engine.try_claim(&tries).await.into_iter().all(|standing| standing.unwrap() == BUSY));
     let leaves: Vec<_> = tries.into_iter().map(Claim::into_leave).collect();
-    assert!(engine.leave_checked(&leaves).await.into_iter().all(|left| left.unwrap() == Left::Missing));
+    assert!(engine.leave(&leaves).await.into_iter().all(|left| left.unwrap() == Left::Missing));
     assert_eq!(status_counter(&mut conn, "Com_call_procedure").await, before);
 
     // One batch of free locks ends the reads.
@@ -76,8 +76,7 @@ async fn requests_with_an_effect_are_applied(flavour: Flavour) {
     let mut tries = claims(&["expired", "expired queue", "released", "free"], 20);
     tries.extend([held[2].clone(), permit("permit", 30)]);
     tries.extend([claim("set back", 31), claim("waiting", 11), permit("wider", 32)]);
-    let (left, tried) =
-        tokio::join!(engine.leave_checked(&[held[3].clone().into_leave()]), engine.try_claim(&tries));
+    let (left, tried) = tokio::join!(engine.leave(&[held[3].clone().into_leave()]), engine.try_claim(&tries));
     assert_eq!(left[0].as_ref().unwrap(), &Left::Done);
     let tried: Vec<_> = tried.into_iter().map(Result::unwrap).collect();
     assert!(tried[..6].iter().all(|standing| matches!(standing, Standing::Held { .. })), "{tried:?}");

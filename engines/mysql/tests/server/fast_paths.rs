@@ -90,7 +90,7 @@ async fn names_and_owners_stay_data(flavour: Flavour) {
         hostile.meta.owner = "o'\\?\"); --".into();
         token(&try_one(&engine, hostile.clone()).await);
         assert_eq!(try_one(&engine, Claim { id: claim(name, id + 1).id, ..hostile.clone() }).await, BUSY);
-        let page = engine.inspect(Query::exactly(&hostile.name)).await.unwrap();
+        let page = engine.inspect(Query::exactly(&hostile.name), None).await.unwrap();
         assert_eq!((&page.queues[0].name, &page.queues[0].claims[0].meta), (&hostile.name, &hostile.meta));
     }
 }

@@ -31,9 +31,9 @@ async fn largest_records_need_no_extra_grant_and_are_not_locks() {
     let engine = open(&url).await;
     assert_eq!(engine.names("", 10).await, [""; 0]);
     token(&engine.join_one(claim(names[0].as_str(), 1)).await);
-    let first = jobs.list(&Query { prefix: "é".into(), after: None, limit: 2 }).await.unwrap();
+    let first = jobs.list(&Query { prefix: "é".into(), after: None, limit: 2 }, None).await.unwrap();
     assert!(first.records.iter().map(|(name, _)| name).eq(&names[..2]));
-    let rest = jobs.list(&Query { prefix: String::new(), after: first.next, limit: 2 }).await.unwrap();
+    let rest = jobs.list(&Query { prefix: String::new(), after: first.next, limit: 2 }, None).await.unwrap();
     assert!(rest.records == [(names[2].clone(), record.clone())] && rest.next.is_none());
 
     assert!(jobs.swap(&names[0], Some(&record), None).await.unwrap());
@@ -61,7 +61,7 @@ async fn each_statement_of_a_listing_examines_a_part_of_the_records() {
     let engine = open(&format!("{}?timeout=60s", server.url())).await;
     let (jobs, query) =
         (engine.jobs().unwrap(), Query { prefix: "order/1999".into(), after: None, limit: 20 });
-    for page in [jobs.list(&query).await, jobs.list_with(&query, &ListingHandle::new()).await] {
+    for page in [jobs.list(&query, None).await, jobs.list(&query, Some(&ListingHandle::new())).await] {
         assert_eq!(page.unwrap().records.len(), 11);
     }
     let most = "SELECT MAX(rows_examined) FROM mysql.slow_log WHERE sql_text LIKE '%LEFT(owner, 255)%'";
@@ -81,7 +81,7 @@ async fn each_statement_of_a_listing_examines_a_part_of_the_records() {
         let (mut query, handle, mut count) =
             (Query { limit: 1000, ..Query::default() }, ListingHandle::new(), 0);
         loop {
-            let page = jobs.list_with(&query, &handle).await.unwrap();
+            let page = jobs.list(&query, Some(&handle)).await.unwrap();
             count += page.records.iter().filter(|(name, _)| name.as_str().starts_with("order/")).count();
             let Some(next) = page.next else { break };
             query.after = Some(next);

@@ -22,7 +22,7 @@ async fn a_listing_reads_each_row_a_few_times() {
     let before = rows_read().await;
     let mut after = None;
     for claims in claims.chunks(20) {
-        let page = engine.inspect(Query { prefix: "order/".into(), after, limit: 20 }).await.unwrap();
+        let page = engine.inspect(Query { prefix: "order/".into(), after, limit: 20 }, None).await.unwrap();
         assert!(page.queues.iter().map(|queue| &queue.name).eq(claims.iter().map(|claim| &claim.name)));
         after = page.next;
     }
@@ -30,7 +30,7 @@ async fn a_listing_reads_each_row_a_few_times() {
     let listed = rows_read().await;
     assert!(listed - before < 30 * LOCKS as u64, "{} rows", listed - before);
     let free = Name::new("order/").unwrap();
-    let page = engine.inspect(Query::exactly(&free)).await.unwrap();
+    let page = engine.inspect(Query::exactly(&free), None).await.unwrap();
     assert_eq!((page.queues, page.next), (Vec::new(), Some(free)));
     assert!(rows_read().await - listed < 100);
 }

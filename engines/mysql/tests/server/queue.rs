@@ -171,7 +171,7 @@ async fn an_uncontended_lock_is_stored_in_one_row() {
     let first = token(&one.join_one(claim("m", 1)).await);
     assert_eq!(token(&one.join_one(claim("m", 1)).await), first, "the same claim once more is the same hold");
     assert_eq!(token(&one.look(&key("m", 1)).await), first);
-    let seen = one.inspect(Query { limit: 9, ..Query::default() }).await.unwrap();
+    let seen = one.inspect(Query { limit: 9, ..Query::default() }, None).await.unwrap();
     let [holder] = &seen.queues[0].claims[..] else { panic!("{seen:?}") };
     assert_eq!((holder.id, holder.token, &holder.meta), (key("m", 1).id, Some(first), &claim("m", 1).meta));
     assert_eq!(claim_rows(), "0");

@@ -322,7 +322,7 @@ async fn a_release_batched_with_a_failed_join_is_not_repeated() {
     // The last join fails on the fast path, and then in the general procedure, which needs a rollback.
     for (id, requests, is_granted) in [(2, 1, true), (3, 2, true), (4, 3, false)] {
         let (before, leave, join) = (proxy.requests(), [nth(id - 1).into_leave()], [nth(id)]);
-        let (mut left, mut joined) = tokio::join!(engine.leave_checked(&leave), engine.join(&join));
+        let (mut left, mut joined) = tokio::join!(engine.leave(&leave), engine.join(&join));
         assert_ne!(left.remove(0).unwrap(), Left::Missing);
         assert_eq!(joined.remove(0).map(|held| token(&held)).is_ok(), is_granted);
         assert_eq!(proxy.requests() - before, requests, "{id}");

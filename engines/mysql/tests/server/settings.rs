@@ -17,7 +17,7 @@ async fn use_every_statement(engine: &MySql) {
     };
     let leave = async |claims: &[Claim]| {
         let left = engine.leave(&claims.iter().cloned().map(Claim::into_leave).collect::<Vec<_>>()).await;
-        left.into_iter().for_each(Result::unwrap);
+        left.into_iter().for_each(|left| _ = left.unwrap());
     };
     let (first, holders, waiters) = (claims(100), claims(200), claims(300));
     for held in engine.join(&first).await.into_iter().chain(renew(&first).await) {

@@ -124,7 +124,7 @@ async fn every_other_case_goes_to_the_general_procedure() {
     token(&engine.join_one(&expiring[0]).await);
     let dead = token(&engine.join_one(&expiring[1]).await);
     sql("UPDATE distributed_locks SET expires_at = NOW(6); UPDATE leasehold_claim SET deadline = joined");
-    let left = engine.leave_checked(&[expiring[0].clone().into_leave()]).await.remove(0);
+    let left = engine.leave(&[expiring[0].clone().into_leave()]).await.remove(0);
     assert_eq!(left.unwrap(), Left::Missing);
     assert!(token(&other.join_one(claim("expired", 13)).await) > dead);
 

@@ -81,7 +81,7 @@ async fn a_renewed_certificate_is_used_and_all_certificates_are_examined() {
     }
     require("client");
     // `inspect` opens a second connection.
-    assert!(engine.inspect(Query::exactly(&claim("m", 1).name)).await.unwrap().queues.is_empty());
+    assert!(engine.inspect(Query::exactly(&claim("m", 1).name), None).await.unwrap().queues.is_empty());
 }
 
 #[tokio::test]
@@ -105,7 +105,7 @@ async fn a_self_signed_ca_certificate_is_verified() {
     for held in engine.join(&claims).await {
         token(&held.unwrap());
     }
-    assert_eq!(engine.inspect(Query::exactly(&claims[0].name)).await.unwrap().queues.len(), 1);
+    assert_eq!(engine.inspect(Query::exactly(&claims[0].name), None).await.unwrap().queues.len(), 1);
     let sessions = open_getlock(&by_address("verify-ca", &own)).await.unwrap();
     token(&sessions.join_one(claim("m", 1)).await);
     assert!(refused(&by_address("verify-full", &own)).await.contains("not valid for name"));
@@ -168,7 +168,7 @@ async fn a_failed_handshake_falls_back_to_plain_text_only_by_default() {
     let held = claim("m", 1);
     token(&engine.join_one(&held).await);
     // `inspect` opens a second connection, which does not try TLS again.
-    assert_eq!(engine.inspect(Query::exactly(&held.name)).await.unwrap().queues.len(), 1);
+    assert_eq!(engine.inspect(Query::exactly(&held.name), None).await.unwrap().queues.len(), 1);
     assert_eq!(handshakes.load(Ordering::SeqCst), 1);
     assert!(refused(&format!("{url}?sslmode=no-verify")).await.contains("HandshakeFailure"));
     assert!(refused(&url.replace("root@", "root:wrong@")).await.contains("TLS was tried first"));
@@ -270,7 +270,7 @@ async fn a_rotated_password_is_not_sent_without_the_tls_that_came_with_it() {
     let url = format!("mysql://app@{}/leasehold", server.addr());
     let config = Config::from_url(with_option_file(&url, home.path(), "[client]\npassword=first")).unwrap();
     let engine = MySql::open(config, Env::system()).await.unwrap();
-    let inspect = async || engine.inspect(Query::exactly(&claim("m", 1).name)).await;
+    let inspect = async || engine.inspect(Query::exactly(&claim("m", 1).name), None).await;
 
     // `inspect` opens a second connection, with the password that worked last.
     with_option_file(&url, home.path(), "[client]\npassword=second\nssl");

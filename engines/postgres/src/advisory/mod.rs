@@ -18,14 +18,14 @@ mod listing;
 mod server;
 
 use std::fmt;
-use std::pin::Pin;
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
 use leasehold_core::claim::{Leave, Refresh};
+use leasehold_core::engine::Left;
 use leasehold_core::engine::{
-    Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Lifeline, ListingHandle, Page, Query, Reach,
-    Reply, Standing, TokensRise, Validity, Wakeups,
+    Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, ListingHandle, Page, Query, Reach, Reply,
+    Standing, TokensRise, Validity, Wakeups,
 };
 use leasehold_core::examine::Finding;
 use leasehold_core::kit::Work;
@@ -150,7 +150,7 @@ impl Engine for Advisory {
         self.driver.refresh(claims)
     }
 
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
         self.driver.leave(claims)
     }
 
@@ -158,15 +158,10 @@ impl Engine for Advisory {
         self.driver.watch(claim)
     }
 
-    fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
-        let sessions = Arc::clone(self.driver.sessions());
-        Box::pin(async move { listing::page(&sessions, query).await })
-    }
-
-    fn inspect_with(&self, query: Query, handle: &ListingHandle) -> Work<Result<Page>> {
-        let (sessions, handle) = (Arc::clone(self.driver.sessions()), handle.clone());
+    fn inspect(&self, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>> {
+        let (sessions, handle) = (Arc::clone(self.driver.sessions()), handle.cloned());
         Box::pin(async move {
-            kept_page(&handle, &sessions, query, |query| listing::page(&sessions, query)).await
+            kept_page(handle.as_ref(), &sessions, query, |query| listing::page(&sessions, query)).await
         })
     }
 
@@ -179,11 +174,18 @@ impl Engine for Advisory {
         self.driver.alarms()
     }
 
-    fn lifeline(&self) -> Option<Lifeline<'_>> {
-        None
-    }
-
     fn gone_reason(&self, claim: &ClaimRef) -> Option<Error> {
         self.driver.gone_reason(claim)
     }
+
+    leasehold_core::without!(
+        times_left,
+        lifeline,
+        explain_busy,
+        name_warning,
+        router,
+        setting,
+        jobs,
+        close_files
+    );
 }

@@ -10,7 +10,7 @@ use hashbrown::{HashMap, HashSet};
 use leasehold_core::claim::WAITING_TTL_MAX;
 use leasehold_core::kit::backoff::Backoff;
 use leasehold_core::kit::handoff::WaitRequest;
-use leasehold_core::kit::sql_table::{Answer, MISSING, Op, Request};
+use leasehold_core::kit::sql_table::{Answer, MISSING, Request};
 use leasehold_core::{Batch, Claim, ClaimId, Error, ErrorKind, Moment, Name, Outcome, Result, Standing};
 
 use crate::connection::Session;
@@ -40,17 +40,13 @@ pub(crate) enum RowWait {
 }
 
 /// Runs a batch in as few statements as possible, which are pipelined.
-pub(crate) async fn run(
-    inner: &Arc<Inner>,
-    row_wait: RowWait,
-    requests: Vec<Request>,
-) -> Vec<Answer<Request>> {
+pub(crate) async fn run(inner: &Arc<Inner>, row_wait: RowWait, requests: Vec<Request>) -> Vec<Answer> {
     let mut items = Vec::with_capacity(requests.len());
     for request in &requests {
         match request {
-            Request::Op(Op::Join(claims)) => items.extend(claims.iter().map(Item::Join)),
-            Request::Op(Op::Refresh(batch)) => items.extend(batch.iter().map(Item::Refresh)),
-            Request::Op(Op::Leave(batch)) => items.extend(batch.iter().map(Item::Leave)),
+            Request::Join(claims) => items.extend(claims.iter().map(Item::Join)),
+            Request::Refresh(batch) => items.extend(batch.iter().map(Item::Refresh)),
+            Request::Leave(batch) => items.extend(batch.iter().map(Item::Leave)),
             Request::Try(claims) => items.extend(claims.iter().map(|claim| inner.begin_try(claim))),
         }
     }

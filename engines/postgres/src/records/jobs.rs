@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leasehold_core::ListingHandle;
 use leasehold_core::Name;
 use leasehold_core::engine::{Durability, Query};
 use leasehold_core::job::{Call, JobStore, Records};
@@ -44,7 +45,7 @@ impl JobStore for Jobs {
         })
     }
 
-    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
+    fn list<'a>(&'a self, query: &'a Query, _: Option<&'a ListingHandle>) -> Call<'a, Records> {
         Box::pin(async move {
             // No name contains NUL, so nothing matches. The prefix must not be sent, because a statement cannot contain NUL
             // either.

@@ -73,7 +73,7 @@ async fn a_standby_behind_a_pooler_is_not_inspected() {
     let standby = Server::builder().start_standby_of(&primary).unwrap();
     assert!(engine.names("", 10).await.is_empty());
     pooler.redirect(&primary, &standby).unwrap();
-    let error = engine.inspect(Query { limit: 10, ..Query::default() }).await.unwrap_err();
+    let error = engine.inspect(Query { limit: 10, ..Query::default() }, None).await.unwrap_err();
     assert_says(&error.to_string(), "standby");
 }
 

@@ -25,7 +25,7 @@ async fn job_records_need_no_further_grant_and_survive_cleanup_and_a_crash() {
     assert!(listed(&engine, 10).await.is_empty());
     assert_eq!(engine.setting(None).await.unwrap(), None);
     let (jobs, all) = (engine.jobs().unwrap(), Query { limit: 10, ..Query::default() });
-    assert_eq!(jobs.list(&all).await.unwrap().records, [(name.clone(), record.to_owned())]);
+    assert_eq!(jobs.list(&all, None).await.unwrap().records, [(name.clone(), record.to_owned())]);
     assert!(!jobs.swap(&name, None, None).await.unwrap());
     assert!(jobs.swap(&name, Some(record), Some("next")).await.unwrap());
     assert!(!jobs.swap(&name, Some(record), None).await.unwrap());

@@ -44,7 +44,7 @@ fn in_shop(url: &str) -> String {
 async fn list(engine: &Postgres, prefix: &str, handle: Option<&ListingHandle>) -> Vec<String> {
     let (mut query, mut names) = (Query { prefix: prefix.into(), after: None, limit: 50 }, Vec::new());
     loop {
-        let page = leasehold_core::kit::listing::inspect(engine, query.clone(), handle).await.unwrap();
+        let page = engine.inspect(query.clone(), handle).await.unwrap();
         names.extend(page.queues.iter().map(|queue| queue.name.to_string()));
         let Some(next) = page.next else { return names };
         query.after = Some(next);
@@ -69,7 +69,7 @@ async fn a_listing_reads_each_row_a_few_times() {
         // Each engine also sweeps the tables when it opens, so only many reads of one lock can show what they cost.
         let engine = open(&url).await;
         for _ in 0..50 {
-            let page = engine.inspect(Query::exactly(&Name::new("B").unwrap())).await.unwrap();
+            let page = engine.inspect(Query::exactly(&Name::new("B").unwrap()), None).await.unwrap();
             assert_eq!((page.queues, page.next), (Vec::new(), Name::new("B").ok()));
         }
         drop(engine);
@@ -96,7 +96,7 @@ async fn only_a_listing_that_reads_many_rows_gets_its_own_connection() {
     for (options, prefix, connections) in [("", "B", "1"), ("", "", "2"), (ENGLISH, "B", "2")] {
         let (server, _) = large_shop(options).await;
         let engine = open_with_stopped_clock(&server).await;
-        engine.inspect(Query::exactly(&Name::new("B1").unwrap())).await.unwrap();
+        engine.inspect(Query::exactly(&Name::new("B1").unwrap()), None).await.unwrap();
         assert_eq!(server.sql(CONNECTIONS).unwrap(), "1");
         list(&engine, prefix, Some(&ListingHandle::new())).await;
         assert_eq!(server.sql(CONNECTIONS).unwrap(), connections, "{options} {prefix}");
@@ -148,7 +148,8 @@ async fn try_after_reconnecting(engine: &Postgres, name: &str) -> Standing {
 }
 
 async fn first_name(engine: &Postgres) -> String {
-    let page = within("the page", engine.inspect(Query { limit: 1, ..Query::default() })).await.unwrap();
+    let page =
+        within("the page", engine.inspect(Query { limit: 1, ..Query::default() }, None)).await.unwrap();
     page.queues[0].name.to_string()
 }
 

@@ -18,7 +18,7 @@ async fn errors_name_a_table_lock() {
     let lock = open_transaction(&server, "LOCK TABLE distributed_locks").await;
     let (at_connect, ()) = tokio::join!(refused(&url), async {
         assert_says(&engine.try_refresh(&held, held.ttl).await.unwrap_err().to_string(), CAUSE);
-        assert_says(&engine.inspect(Query::exactly(&held.name)).await.unwrap_err().to_string(), CAUSE);
+        assert_says(&engine.inspect(Query::exactly(&held.name), None).await.unwrap_err().to_string(), CAUSE);
         Findings::of(&engine).await.has("table-lock", Warning, CAUSE);
     });
     assert_says(&at_connect, CAUSE);

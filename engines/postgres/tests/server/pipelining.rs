@@ -91,7 +91,7 @@ async fn requests_are_pipelined_only_without_a_pooler() {
         let (relay, url) = Relay::before(port, &url).await;
         let engine = open(&url).await;
         let task = async |id: u128| {
-            drop(engine.inspect(listing("")).now_or_never());
+            drop(engine.inspect(listing(""), None).now_or_never());
             engine.try_join(claim(&format!("bad{id}"), 100 + id)).await.unwrap_err();
             let claim = claim(&format!("good{id}"), id);
             token(&engine.join_one(&claim).await);
@@ -111,7 +111,7 @@ async fn a_renewal_overtakes_requests_that_block_the_connection() {
     let (relay, url) = Relay::before(pooler.port(), &pooler.url()).await;
     let engine = open(&format!("{url}&max_connections=1")).await;
     let held = token(&engine.join_one(claim("m", 1)).await);
-    let listings = [STUCK, "", ""].map(|prefix| tokio::spawn(engine.inspect(listing(prefix))));
+    let listings = [STUCK, "", ""].map(|prefix| tokio::spawn(engine.inspect(listing(prefix), None)));
     until("the listing is sent", async || relay.is_stuck.load(SeqCst)).await;
     assert_eq!(token(&within("the renewal is answered", engine.look(&key("m", 1))).await), held);
     assert!(listings.iter().all(|listing| !listing.is_finished()));

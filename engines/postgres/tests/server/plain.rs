@@ -35,7 +35,7 @@ async fn a_plain_lock_without_expiry_is_held_until_deleted() {
         let mutex = locks.mutex("m").unwrap();
         assert!(mutex.try_lock().await.if_free().unwrap().is_none(), "{row}");
         let shown =
-            locks.engine().inspect(leasehold_core::Query::exactly(&claim("m", 0).name)).await.unwrap();
+            locks.engine().inspect(leasehold_core::Query::exactly(&claim("m", 0).name), None).await.unwrap();
         assert!(shown.queues[0].claims[0].is_foreign());
         assert!(shown.queues[0].claims[0].ttl_left.is_zero(), "its end is not known");
         let waits = tokio::spawn(async move { mutex.lock().await });

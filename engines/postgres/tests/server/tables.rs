@@ -53,7 +53,7 @@ async fn locks_hidden_by_a_policy_do_not_look_free() {
         let clerk = open(&url).await;
         assert_eq!(clerk.names(table, 10).await, [table]);
         server.sql(&format!("ALTER TABLE {table} ENABLE ROW LEVEL SECURITY")).unwrap();
-        let listed = clerk.inspect(Query { limit: 10, ..Query::default() }).await;
+        let listed = clerk.inspect(Query { limit: 10, ..Query::default() }, None).await;
         assert_eq!(listed.unwrap_err().kind(), ErrorKind::Denied);
         assert_says(
             &clerk.try_join(claim(table, id + 1)).await.unwrap_err().to_string(),

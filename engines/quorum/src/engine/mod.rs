@@ -93,13 +93,6 @@ impl Quorum {
     }
 }
 
-impl Quorum {
-    fn page(&self, query: Query, handle: Option<ListingHandle>) -> Work<Result<Page>> {
-        let shared = Arc::clone(self.shared());
-        Box::pin(async move { shared.view(query, handle.as_ref()).await })
-    }
-}
-
 impl Engine for Quorum {
     fn info(&self) -> &EngineInfo {
         &self.shared().info
@@ -126,11 +119,7 @@ impl Engine for Quorum {
         Reply::later(async move { shared.refresh(&claims).await })
     }
 
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.leave_checked(claims).map_each(drop)
-    }
-
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
         let (shared, claims) = (Arc::clone(self.shared()), Batch::from(claims));
         Reply::later(async move { shared.leave(&claims).await })
     }
@@ -139,12 +128,9 @@ impl Engine for Quorum {
         self.shared().watch(claim)
     }
 
-    fn inspect(&self, query: Query) -> Work<Result<Page>> {
-        self.page(query, None)
-    }
-
-    fn inspect_with(&self, query: Query, handle: &ListingHandle) -> Work<Result<Page>> {
-        self.page(query, Some(handle.clone()))
+    fn inspect(&self, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>> {
+        let (shared, handle) = (Arc::clone(self.shared()), handle.cloned());
+        Box::pin(async move { shared.view(query, handle.as_ref()).await })
     }
 
     fn alarms(&self) -> Alarms {
@@ -161,4 +147,15 @@ impl Engine for Quorum {
         let shared = Arc::clone(self.shared());
         Box::pin(async move { Ok(shared.examine().await) })
     }
+
+    leasehold_core::without!(
+        times_left,
+        gone_reason,
+        explain_busy,
+        name_warning,
+        router,
+        setting,
+        jobs,
+        close_files
+    );
 }

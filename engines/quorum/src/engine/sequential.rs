@@ -4,9 +4,8 @@
 use std::sync::Arc;
 
 use leasehold_core::engine::{Left, Standing};
-use leasehold_core::kit::Work;
 use leasehold_core::kit::wrapper::Wrapper;
-use leasehold_core::{Batch, Claim, Engine, Leave, ListingHandle, Page, Query, Refresh, Reply, Result};
+use leasehold_core::{Batch, Claim, Engine, Leave, Refresh, Reply};
 
 use crate::queue::cleanup::poll_once;
 
@@ -25,9 +24,9 @@ impl Sequential {
         T: Send + 'static,
     {
         let (engine, items) = (Arc::clone(&self.0), Batch::from(items));
-        Reply::later(async move {
-            let reply = call(&*engine, &items);
-            reply.await
+        Reply::new(async move {
+            let mut reply = call(&*engine, &items);
+            reply.answers().await
         })
     }
 }
@@ -35,10 +34,6 @@ impl Sequential {
 impl Wrapper for Sequential {
     fn inner(&self) -> &dyn Engine {
         &*self.0
-    }
-
-    fn inspect_with(&self, query: Query, handle: &ListingHandle) -> Work<Result<Page>> {
-        self.0.inspect_with(query, handle)
     }
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
@@ -55,8 +50,8 @@ impl Wrapper for Sequential {
 
     /// Sends the release at once, even if its future is dropped. The reply is polled once here, because some engines
     /// send a request only when its reply is polled.
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
-        let mut reply = self.0.leave_checked(claims);
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
+        let mut reply = self.0.leave(claims);
         poll_once(&mut reply).map_or(reply, Reply::ready)
     }
 }

@@ -99,7 +99,7 @@ impl Shared {
         until: Moment,
     ) {
         for call in round.calls.iter().filter(|call| call.reply.is_none()) {
-            self.note_join(call.node, key, generations[call.node], &call.answers);
+            self.note_join(call.node, key, generations[call.node], (&call.answers, call.resent));
         }
         let rest = round.calls.into_iter().filter_map(|call| {
             let work =
@@ -115,7 +115,7 @@ impl Shared {
         }
         self.claims.with(claim, |entry| entry.left_again |= u64::from(entry.leaving) << node);
         let leaves = Batch::from_iter([leave]);
-        let reply = Some(self.nodes[node].engine.leave_checked(&leaves));
+        let reply = Some(self.nodes[node].engine.leave(&leaves));
         Some(Work::Leave { leaves, reply })
     }
 
@@ -125,7 +125,7 @@ impl Shared {
         match work {
             Work::Join { key, generation, mut reply } => {
                 let answers = self.env.clock.in_time(until, &mut reply).await.unwrap_or_default();
-                let work = self.after_join(node, &key, generation, &answers)?;
+                let work = self.after_join(node, &key, generation, (&answers, reply.was_resent()))?;
                 Some(Leftover { node, until, work })
             }
             // The quorum has been dropped, so stop trying to add this node's vote to a held claim.
@@ -184,7 +184,7 @@ impl Shared {
         let Leftover { node, until, work } = left;
         let work = match work {
             Work::Join { key, generation, mut reply } => match poll_once(&mut reply) {
-                Some(answers) => self.after_join(node, &key, generation, &answers),
+                Some(answers) => self.after_join(node, &key, generation, (&answers, reply.was_resent())),
                 None => Some(Work::Join { key, generation, reply }),
             },
             work @ (Work::Queued { .. } | Work::Refused { .. }) => Some(work),
@@ -210,9 +210,9 @@ impl Shared {
         node: usize,
         key: &ClaimRef,
         generation: u16,
-        answers: &[Result<Standing>],
+        (answers, resent): (&[Result<Standing>], bool),
     ) -> Option<Work> {
-        self.note_join(node, key, generation, answers);
+        self.note_join(node, key, generation, (answers, resent));
         if !answers.is_empty() {
             self.nodes[node].set_responsive(answers.iter().all(Result::is_ok));
         }
@@ -256,7 +256,7 @@ impl Shared {
             let leaves: Batch<Leave> =
                 unconfirmed().iter().take(batch).map(|(leave, _)| leave.clone()).collect();
             let deadline = self.env.now() + TIMEOUT;
-            let answers = self.env.clock.in_time(deadline, engine.leave_checked(&leaves)).await;
+            let answers = self.env.clock.in_time(deadline, engine.leave(&leaves)).await;
             let confirmed = answers.as_ref().is_some_and(|answers| self.confirm_leaves(node, answers));
             if confirmed {
                 backoff.reset();

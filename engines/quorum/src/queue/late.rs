@@ -21,11 +21,11 @@ impl Shared {
         node: usize,
         key: &ClaimRef,
         generation: u16,
-        answers: &[Result<Standing>],
+        (answers, resent): (&[Result<Standing>], bool),
     ) {
         let id = id_of(key.id, generation);
         // A process that forwards claims may use an id again, and an eviction would then remove a holder's vote.
-        if may_join_late(&*self.nodes[node].engine, (&key.name, id), answers.first()) && !is_forwarding() {
+        if may_join_late(resent, answers.first()) && !is_forwarding() {
             // A quorum has no minimum holds, so no claim is more important than another. Its TTL may be long.
             let claim = ClaimRef { name: key.name.clone(), id };
             let late = LateJoin { claim, since: self.env.now(), blocks_for: Duration::MAX };

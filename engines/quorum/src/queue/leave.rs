@@ -45,7 +45,7 @@ impl Shared {
         for node in (0..self.nodes.len()).rev() {
             let leaves = leaves_at(node, asked, &departures);
             if !leaves.is_empty() {
-                round.ask(node, self.nodes[node].engine.leave_checked(&leaves));
+                round.ask(node, self.nodes[node].engine.leave(&leaves));
             }
         }
         let left = self.await_leaves(asked, &departures, round);
@@ -161,7 +161,7 @@ impl Shared {
     async fn unlock(self: &Arc<Self>, leave: &Leave) -> Result<()> {
         let at_node = |node: usize| async move {
             let engine = &self.nodes[node].engine;
-            let page = engine.inspect(Query::exactly(&leave.claim.name)).await?;
+            let page = engine.inspect(Query::exactly(&leave.claim.name), None).await?;
             let queues = page.queues.iter().filter(|queue| queue.name == leave.claim.name);
             let same = queues.flat_map(|q| &q.claims).filter(|claim| is_same(claim.id, leave.claim.id));
             let mut leaves: Batch<Leave> = same
@@ -172,7 +172,7 @@ impl Shared {
                 // Send the `leave` anyway, because the claim's `join` may have reached the node since the inspection.
                 leaves.push(leave.clone());
             }
-            engine.leave(&leaves).await.into_iter().collect::<Result<Batch<()>>>().map(drop)
+            engine.leave(&leaves).await.into_iter().collect::<Result<Batch<_>>>().map(drop)
         };
         let deadline = self.env.now() + self.config.node_timeout(self.info.ttl_max);
         let all = (0..self.nodes.len())

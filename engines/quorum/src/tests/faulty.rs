@@ -5,7 +5,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::FutureExt;
+use leasehold_core::ListingHandle;
 use leasehold_core::engine::{Alarms, Left};
+use leasehold_core::kit::Work;
 use leasehold_core::mark::Mark;
 use leasehold_core::*;
 use tokio::task::coop;
@@ -113,34 +115,30 @@ impl Engine for FaultyNode {
         }
         self.reply(claims.len(), |memory| memory.refresh(claims))
     }
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.leave_checked(claims).map_each(drop)
-    }
-
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
         self.leaves.fetch_add(1, Ordering::Relaxed);
         if *self.fault.lock().unwrap() == Fault::SlowToLeave {
             let (memory, claims) = (self.memory(), Batch::from(claims));
-            return Reply::later(tokio::task::yield_now().then(move |()| memory.leave_checked(&claims)));
+            return Reply::later(tokio::task::yield_now().then(move |()| memory.leave(&claims)));
         }
         if *self.fault.lock().unwrap() == Fault::Healthy {
             // Like the Redis engine, send the request only when its reply is polled.
             let (memory, claims) = (self.memory(), Batch::from(claims));
-            return Reply::later(async move { memory.leave_checked(&claims).await });
+            return Reply::later(async move { memory.leave(&claims).await });
         }
-        self.reply(claims.len(), |memory| memory.leave_checked(claims))
+        self.reply(claims.len(), |memory| memory.leave(claims))
     }
     fn watch(&self, claim: &ClaimRef) -> Hints {
         self.memory().watch(claim)
     }
-    fn inspect(&self, query: Query) -> std::pin::Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
+    fn inspect(&self, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>> {
         if *self.fault.lock().unwrap() == Fault::CutOff {
             return Box::pin(std::future::pending());
         }
         if *self.fault.lock().unwrap() == Fault::SlowDns {
             return Box::pin(std::future::ready(Err(slow_dns())));
         }
-        self.memory().inspect(query)
+        self.memory().inspect(query, handle)
     }
     fn alarms(&self) -> Alarms {
         self.memory().alarms()
@@ -148,4 +146,16 @@ impl Engine for FaultyNode {
     fn lifeline(&self) -> Option<std::os::fd::BorrowedFd<'_>> {
         None
     }
+
+    leasehold_core::without!(
+        times_left,
+        gone_reason,
+        explain_busy,
+        name_warning,
+        router,
+        setting,
+        jobs,
+        examine,
+        close_files
+    );
 }

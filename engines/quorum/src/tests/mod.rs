@@ -90,12 +90,15 @@ impl Nodes {
 
     async fn leave(&self, claim: &Claim) -> Result<()> {
         let leave = Leave { claim: claim.key(), manner: Manner::Release };
-        self.quorum.leave(&[leave]).await.pop().unwrap()
+        self.quorum.leave(&[leave]).await.pop().unwrap().map(drop)
     }
 
     async fn claims_at(&self, node: usize) -> usize {
-        let page =
-            self.faulty_nodes[node].memory().inspect(Query { limit: 9, ..Query::default() }).await.unwrap();
+        let page = self.faulty_nodes[node]
+            .memory()
+            .inspect(Query { limit: 9, ..Query::default() }, None)
+            .await
+            .unwrap();
         page.queues.iter().map(|queue| queue.claims.len()).sum()
     }
 
@@ -145,7 +148,7 @@ async fn an_uncontended_claim_gets_one_token_from_all_nodes() {
     let joined = nodes.quorum.join(&[claim(1)]).now_or_never().expect("memory answers at once");
     let first = token(&joined[0]);
     for faulty in &nodes.faulty_nodes {
-        let page = faulty.memory().inspect(Query { limit: 1, ..Query::default() }).await.unwrap();
+        let page = faulty.memory().inspect(Query { limit: 1, ..Query::default() }, None).await.unwrap();
         assert_eq!(page.queues[0].claims[0].token, Some(first), "all nodes have accepted it");
     }
     assert_eq!(token(&nodes.refresh(&claim(1)).await), first);
@@ -343,7 +346,7 @@ async fn an_error_has_the_causes_of_the_nodes_errors() {
     let nodes = Nodes::new(3);
     nodes.fault(0..2, Fault::SlowDns);
     assert!(nodes.join(&claim(1)).await.unwrap_err().has_mark(Mark::SlowDns));
-    assert!(nodes.quorum.inspect(Query::default()).await.unwrap_err().has_mark(Mark::SlowDns));
+    assert!(nodes.quorum.inspect(Query::default(), None).await.unwrap_err().has_mark(Mark::SlowDns));
     nodes.fault(0..2, Fault::Down);
     assert!(!nodes.join(&claim(2)).await.unwrap_err().has_mark(Mark::SlowDns));
 }
@@ -355,7 +358,7 @@ async fn inspect_shows_a_claim_as_held_only_with_a_majority() {
     nodes.join(&claim(2)).await.unwrap();
     // A claim with one vote of three is not a holder.
     nodes.faulty_nodes[2].memory().join(&[Claim { name: Name::new("a").unwrap(), ..claim(3) }]).await;
-    let page = nodes.quorum.inspect(Query { limit: 9, ..Query::default() }).await.unwrap();
+    let page = nodes.quorum.inspect(Query { limit: 9, ..Query::default() }, None).await.unwrap();
     let shown: Vec<_> =
         page.queues.iter().flat_map(|q| &q.claims).map(|claim| (claim.id.0 >> 64, claim.token)).collect();
     assert_eq!(shown, [(3, None), (1, Some(held)), (2, None)]);
@@ -373,7 +376,7 @@ async fn inspect_waits_long_for_a_majority_and_briefly_for_the_rest() {
         let (clock, env) = manual_env();
         let nodes = Nodes::with_env(3, Order::Together, env);
         nodes.fault(0..cut_off, Fault::CutOff);
-        let mut page = nodes.quorum.inspect(Query::default());
+        let mut page = nodes.quorum.inspect(Query::default(), None);
         for _ in 0..seconds {
             assert!((&mut page).now_or_never().is_none());
             clock.tick().await;
@@ -406,7 +409,7 @@ async fn a_release_reports_missing_only_if_a_majority_does() {
         token(&nodes.join(&claim(1)).await);
         wiped.clone().for_each(|node| nodes.wipe(node));
         nodes.fault([4], last);
-        let left = nodes.quorum.leave_checked(&[claim(1).into_leave()]).await.remove(0).unwrap();
+        let left = nodes.quorum.leave(&[claim(1).into_leave()]).await.remove(0).unwrap();
         assert_eq!(left, expected, "{wiped:?} {last:?}");
     }
 }

@@ -109,7 +109,8 @@ async fn a_head_delayed_by_a_slow_node_keeps_its_position() {
         "the pause begins when it has withdrawn, not when it asked"
     );
     assert_eq!(waits(&nodes.another().join(&claim(2)).await), 1);
-    let page = nodes.faulty_nodes[0].memory().inspect(Query { limit: 1, ..Query::default() }).await.unwrap();
+    let page =
+        nodes.faulty_nodes[0].memory().inspect(Query { limit: 1, ..Query::default() }, None).await.unwrap();
     let queue: Vec<_> = page.queues[0].claims.iter().map(|claim| claim.id.0 >> 64).collect();
     assert_eq!(queue, [1, 2]);
 }

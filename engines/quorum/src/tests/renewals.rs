@@ -149,7 +149,8 @@ async fn the_cleanup_task_completes_a_slow_nodes_renewal() {
     quorum.refresh(&[longer]).await;
     drop(quorum);
     tail.run().await;
-    let page = nodes.faulty_nodes[2].memory().inspect(Query { limit: 1, ..Query::default() }).await.unwrap();
+    let page =
+        nodes.faulty_nodes[2].memory().inspect(Query { limit: 1, ..Query::default() }, None).await.unwrap();
     assert!(page.queues[0].claims[0].ttl_left > TTL);
 }
 

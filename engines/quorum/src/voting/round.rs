@@ -22,6 +22,8 @@ pub(crate) struct Call<T> {
     /// The pending reply; `None` once the node has answered.
     pub(crate) reply: Option<Reply<T>>,
     pub(crate) answers: Batch<Result<T>>,
+    /// See [`Reply::was_resent`].
+    pub(crate) resent: bool,
 }
 
 impl<T> Call<T> {
@@ -34,7 +36,7 @@ impl<T> Call<T> {
     fn record_reply(&mut self, node: &Node, answers: Batch<Result<T>>) {
         node.set_responsive(!answers.iter().any(|a| a.as_ref().is_err_and(Error::is_transient)));
         self.answers = answers;
-        self.reply = None;
+        self.resent = self.reply.take().is_some_and(|reply| reply.was_resent());
     }
 }
 
@@ -52,7 +54,7 @@ impl<T> Round<T> {
     }
 
     pub(crate) fn ask(&mut self, node: usize, reply: Reply<T>) {
-        self.calls.push(Call { node, reply: Some(reply), answers: Batch::new() });
+        self.calls.push(Call { node, reply: Some(reply), answers: Batch::new(), resent: false });
     }
 
     /// The number of nodes that have answered, including with an error.

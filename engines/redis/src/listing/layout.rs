@@ -54,7 +54,7 @@ pub(super) async fn between_moves<T, F: Future<Output = Result<T>>>(
         }
         before = after;
     }
-    handle.report_incomplete();
+    inner.note_moving_keys(handle);
     Ok(results)
 }
 

@@ -46,7 +46,7 @@ pub(crate) async fn inspect(inner: &Arc<Inner>, query: &Query, handle: &ListingH
     } else {
         between_moves(inner, session, handle, read).await?.pop().unwrap_or_default()
     };
-    Ok(Page { next: page.next.or(next), ..page })
+    Ok(Page { next: page.next.or(next), incomplete: inner.incomplete(handle), ..page })
 }
 
 /// Reads the queues of these locks. The page has a `next` only if it ends early.

@@ -1,8 +1,10 @@
 //! `join` and `try_claim`: adds claims to their locks' queues.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use futures_util::future::join_all;
+use leasehold_core::engine::Answers;
 use leasehold_core::engine::{Batch, Reply, Standing};
 use leasehold_core::{Claim, Name, Result};
 use redis::Value;
@@ -15,21 +17,23 @@ impl Inner {
     /// queued.
     pub(crate) fn join(self: &Arc<Self>, claims: &[Claim], is_try: bool) -> Reply<Standing> {
         let (inner, claims) = (Arc::clone(self), Batch::from(claims));
-        Reply::later(async move {
+        Reply::new(async move {
             // A pause can begin while the joins wait for a connection.
             if (inner.connection.shared.may_be_paused() || !inner.connection.is_connected())
                 && let Err(error) =
                     Box::pin(inner.enforce_pause(claims.iter().map(|claim| claim.name.clone()).collect()))
                         .await
             {
-                return Batch::from_elem(Err(error), claims.len());
+                return Batch::from_elem(Err(error), claims.len()).into();
             }
-            match &claims[..] {
-                [claim] => Batch::from_buf([inner.join_one(claim, is_try, true).await]),
-                claims => {
-                    join_all(claims.iter().map(|claim| inner.join_one(claim, is_try, false))).await.into()
-                }
-            }
+            let resent = AtomicBool::new(false);
+            let results = match &claims[..] {
+                [claim] => Batch::from_buf([inner.join_one(claim, is_try, true, &resent).await]),
+                claims => join_all(claims.iter().map(|claim| inner.join_one(claim, is_try, false, &resent)))
+                    .await
+                    .into(),
+            };
+            Answers { results, resent: resent.into_inner() }
         })
         .passive(self.is_passive())
     }
@@ -41,8 +45,14 @@ impl Inner {
 
     /// Joins one claim. `single` is whether the caller passed only this claim. If it passed several, they all use the
     /// general script. With different scripts, a claim could overtake an earlier one that has to be resent because the
-    /// server lacks its script.
-    async fn join_one(self: &Arc<Self>, claim: &Claim, is_try: bool, single: bool) -> Result<Standing> {
+    /// server lacks its script. This sets `resent` if redis-rs may have sent the request twice.
+    async fn join_one(
+        self: &Arc<Self>,
+        claim: &Claim,
+        is_try: bool,
+        single: bool,
+        resent: &AtomicBool,
+    ) -> Result<Standing> {
         let lock_key = self.lock_key(claim.name.as_str());
         if lock_key.is_reserved() {
             return Err(error::reserved_key(&lock_key.key));
@@ -71,7 +81,7 @@ impl Inner {
             Box::pin(self.run_with_replicas(&session, script, &cmd)).await
         };
         if session.possible_resends() != resends {
-            self.resent.add(claim.id);
+            resent.store(true, Relaxed);
         }
         let (value, unacked) = match answer {
             Ok(answer) => answer,

@@ -37,11 +37,7 @@ impl JobStore for Inner {
         })
     }
 
-    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
-        Box::pin(async move { self.list_with(query, &ListingHandle::new()).await })
-    }
-
-    fn list_with<'a>(&'a self, query: &'a Query, handle: &'a ListingHandle) -> Call<'a, Records> {
+    fn list<'a>(&'a self, query: &'a Query, handle: Option<&'a ListingHandle>) -> Call<'a, Records> {
         Box::pin(self.list_jobs(Query { limit: query.limit.min(PAGE_MAX), ..query.clone() }, handle))
     }
 
@@ -113,7 +109,7 @@ impl Inner {
                     (cursor, reads) = (b"0".to_vec(), reads + 1);
                     continue;
                 }
-                handle.report_incomplete();
+                self.note_moving_keys(handle);
             }
             if next == b"0" {
                 return Ok(names.into_iter().map(|name| (name, String::new())).collect());
@@ -122,12 +118,13 @@ impl Inner {
         }
     }
 
-    async fn list_jobs(&self, query: Query, handle: &ListingHandle) -> Result<Records> {
+    async fn list_jobs(&self, query: Query, handle: Option<&ListingHandle>) -> Result<Records> {
+        let handle = &handle.cloned().unwrap_or_default();
         let session = &self.connection.confirmed_session().await?;
         let names =
-            Records::kept_page(handle, &query, self.all_names(session, &query.prefix, handle)).await?;
+            Records::kept_page(Some(handle), &query, self.all_names(session, &query.prefix, handle)).await?;
         let _permits = self.inspections.acquire_many(INSPECT_PERMITS.into()).await;
-        let mut page = Records { records: Vec::new(), next: names.next };
+        let mut page = Records { records: Vec::new(), next: names.next, incomplete: self.incomplete(handle) };
         for names in names.records.chunks(READ_TOGETHER) {
             let fields: Vec<_> = names.iter().map(|(name, _)| self.job_field(name.as_str())).collect();
             let values: Vec<Option<Vec<u8>>> =

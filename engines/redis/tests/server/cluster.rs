@@ -441,7 +441,7 @@ async fn a_listing_fails_if_a_slot_or_node_is_missing() {
     let engine = open(&cluster.url()).await;
     token(&engine.join_one(claim("r", 1)).await);
     let slot = slot_of(&cluster, "r");
-    let list = async || engine.inspect(Query { limit: 10, ..Query::default() }).await;
+    let list = async || engine.inspect(Query { limit: 10, ..Query::default() }, None).await;
     let dead = cluster.kill_master(slot).unwrap();
     assert!(list().await.unwrap_err().is_transient());
     // An operator removes the dead master, and its slots have no owner.
@@ -505,14 +505,14 @@ async fn a_release_resent_by_redis_rs_reports_no_loss() {
     token(&engine.join_one(claim("r", 1)).await);
     let master = cluster.master_of(slot_of(&cluster, "r")).unwrap();
     master.ask("DEL lock:r");
-    assert_eq!(engine.leave_checked(&[claim("r", 1).into_leave()]).await.remove(0).unwrap(), Left::Missing);
+    assert_eq!(engine.leave(&[claim("r", 1).into_leave()]).await.remove(0).unwrap(), Left::Missing);
 
     token(&engine.join_one(claim("r", 2)).await);
     let nth = cluster.nodes().iter().position(|node| node.addr() == master.addr()).unwrap();
     let proxy = &cluster.network().proxies()[nth];
     proxy.spare_new();
     proxy.drop_way(Way::ToClient);
-    let release = tokio::spawn(engine.leave_checked(&[claim("r", 2).into_leave()]));
+    let release = tokio::spawn(engine.leave(&[claim("r", 2).into_leave()]));
     until("the release is applied", async || master.ask("EXISTS lock:r").int() == 0).await;
     proxy.reset();
     assert_eq!(within("it is repeated", release).await.unwrap().remove(0).unwrap(), Left::Done);

@@ -27,7 +27,7 @@ async fn until_queued(engine: &leasehold_redis::Redis, count: usize) {
 
 trait InspectAll: leasehold_core::Engine {
     fn inspect_all(&self) -> impl Future<Output = leasehold_core::Page> {
-        let page = self.inspect(Query { limit: 10, ..Query::default() });
+        let page = self.inspect(Query { limit: 10, ..Query::default() }, None);
         async { page.await.unwrap() }
     }
 }

@@ -39,17 +39,21 @@ async fn a_listing_needs_only_one_of_hscan_and_hkeys() {
     let (store, query) = (engine.jobs().unwrap(), Query { prefix: "a".into(), limit: 9, ..Query::default() });
     for rights in ["-hkeys", "+hkeys -hscan"] {
         server.ask(&format!("ACL SETUSER default {rights}"));
-        assert_eq!(store.list(&query).await.unwrap().records, [(Name::new("a2").unwrap(), "record".into())]);
+        assert_eq!(
+            store.list(&query, None).await.unwrap().records,
+            [(Name::new("a2").unwrap(), "record".into())]
+        );
     }
     server.ask("ACL SETUSER default -hkeys");
-    assert_eq!(store.list(&query).await.unwrap_err().kind(), ErrorKind::Denied);
+    assert_eq!(store.list(&query, None).await.unwrap_err().kind(), ErrorKind::Denied);
 }
 
 #[tokio::test]
 async fn a_listing_fails_on_a_wrong_type_or_a_replica() {
     let server = Server::start().unwrap();
     let store = open(&format!("{}?timeout=60s", server.url())).await.jobs().unwrap();
-    let failure = async || store.list(&Query { limit: 1, ..Query::default() }).await.unwrap_err().kind();
+    let failure =
+        async || store.list(&Query { limit: 1, ..Query::default() }, None).await.unwrap_err().kind();
     server.ask("SET leasehold:{job} x");
     assert_eq!(failure().await, ErrorKind::Corrupt);
     server.ask("FLUSHALL");
@@ -78,7 +82,8 @@ async fn a_listing_reads_many_records_in_small_steps() {
     // The server now closes a connection that gets all names in one reply.
     server.command(["CONFIG", "SET", "client-output-buffer-limit", "pubsub 1mb 0 0"]).unwrap();
     for (prefix, count) in [("[order]/9999", 11), ("[order]/", 1000), ("o", 0)] {
-        let page = store.list(&Query { prefix: prefix.into(), after: None, limit: 1000 }).await.unwrap();
+        let page =
+            store.list(&Query { prefix: prefix.into(), after: None, limit: 1000 }, None).await.unwrap();
         assert_eq!((page.records.len(), page.next.is_some()), (count, count == 1000), "{prefix}");
     }
 }

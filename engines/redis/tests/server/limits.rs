@@ -18,7 +18,7 @@ async fn a_listing_larger_than_the_output_buffer_keeps_the_connection() {
     }
     // The first listing loads the script.
     engine.names("r99", 1).await;
-    let page = engine.inspect(Query { limit: 100, ..Query::default() }).await.unwrap();
+    let page = engine.inspect(Query { limit: 100, ..Query::default() }, None).await.unwrap();
     assert_eq!(page.queues.iter().map(|queue| queue.claims.len()).sum::<usize>(), 700);
 }
 

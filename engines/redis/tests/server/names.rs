@@ -29,12 +29,12 @@ async fn an_exact_query_skips_longer_names() {
         engine.join_one(claim(name, id)).await;
     }
     let exactly = Query::exactly(&Name::new("a").unwrap());
-    let free = engine.inspect(exactly.clone()).await.unwrap();
+    let free = engine.inspect(exactly.clone(), None).await.unwrap();
     assert!(free.queues.is_empty(), "nobody has looked through the database: {free:?}");
-    let next = engine.inspect(Query { after: free.next, ..exactly.clone() }).await.unwrap();
+    let next = engine.inspect(Query { after: free.next, ..exactly.clone() }, None).await.unwrap();
     assert_eq!(next.queues[0].name.as_str(), "a/b");
     engine.join_one(claim("a", 9)).await;
-    let found = engine.inspect(exactly).await.unwrap();
+    let found = engine.inspect(exactly, None).await.unwrap();
     assert_eq!((found.queues.len(), found.queues[0].name.as_str()), (1, "a"));
     assert_eq!(engine.names("a", 10).await, ["a", "a/b", "ab"]);
 }
@@ -49,7 +49,7 @@ async fn pages_follow_each_other_without_gaps() {
     engine.join_one(claim("q", 1)).await;
     let (mut seen, mut after) = (Vec::new(), None);
     loop {
-        let page = engine.inspect(Query { prefix: "p/".into(), after, limit: 60 }).await.unwrap();
+        let page = engine.inspect(Query { prefix: "p/".into(), after, limit: 60 }, None).await.unwrap();
         assert!(page.queues.len() <= 60);
         seen.extend(page.queues.iter().map(|queue| queue.name.to_string()));
         after = page.next;
@@ -87,7 +87,7 @@ async fn inspect_shows_holders_and_waiters() {
     for id in [2, 3] {
         engine.join_one(share("r", id, (1, 3))).await;
     }
-    let page = engine.inspect(Query { limit: 10, ..Query::default() }).await.unwrap();
+    let page = engine.inspect(Query { limit: 10, ..Query::default() }, None).await.unwrap();
     let queue = &page.queues[0];
     assert_eq!((queue.capacity, queue.claims.len(), page.queues.len()), (3, 3, 1));
     assert_eq!((queue.claims[0].token, &queue.claims[0].meta), (Some(held), &writer.meta));
@@ -96,7 +96,7 @@ async fn inspect_shows_holders_and_waiters() {
         queue.claims[0].ttl_left <= 30 * SECOND + SECOND / 500 && queue.claims[1].ttl_left <= 5 * SECOND * 2
     );
     engine.try_leave(&key("r", 1), leasehold_core::Manner::Revoke).await.unwrap();
-    let page = engine.inspect(Query { limit: 10, ..Query::default() }).await.unwrap();
+    let page = engine.inspect(Query { limit: 10, ..Query::default() }, None).await.unwrap();
     assert!(page.queues[0].claims[0].revoked);
 }
 
@@ -105,13 +105,13 @@ async fn a_lock_of_another_client_is_shown() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     server.ask("SET lock:r some-\\xff PX 100000");
-    let page = engine.inspect(Query::exactly(&Name::new("r").unwrap())).await.unwrap();
+    let page = engine.inspect(Query::exactly(&Name::new("r").unwrap()), None).await.unwrap();
     let other = &page.queues[0].claims[0];
     insta::assert_snapshot!(other.meta.owner, @r"another client (`lock:r` is `some-\\xff`)");
     assert!(other.ttl_left <= 100 * SECOND && other.token.is_none());
     // The other client's lock is also shown when a leasehold claim waits behind it.
     assert_eq!(ahead(&engine.join_one(claim("r", 1)).await), 1);
-    let page = engine.inspect(Query::exactly(&Name::new("r").unwrap())).await.unwrap();
+    let page = engine.inspect(Query::exactly(&Name::new("r").unwrap()), None).await.unwrap();
     let owners: Vec<&str> = page.queues[0].claims.iter().map(|claim| &*claim.meta.owner).collect();
     assert_eq!(owners.len(), 2, "{owners:?}");
     assert!(owners[0].starts_with("another client"));

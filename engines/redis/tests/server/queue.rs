@@ -23,7 +23,7 @@ async fn a_new_claim_does_not_overtake_waiters_after_an_expiry() {
     assert_eq!(ahead(&ours.join_one(claim("r", 2)).await), 1);
     // The holder is never renewed, and no script changes the queue until the holder has expired.
     until("only the second is alive", async || {
-        let page = theirs.inspect(Query::exactly(&Name::new("r").unwrap())).await.unwrap();
+        let page = theirs.inspect(Query::exactly(&Name::new("r").unwrap()), None).await.unwrap();
         page.queues[0].claims.len() == 1
     })
     .await;

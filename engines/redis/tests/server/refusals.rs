@@ -56,7 +56,7 @@ async fn a_key_of_another_type_is_reported_and_unchanged() {
             );
         }
         // No leasehold claim has been stored.
-        let page = engine.inspect(Query::exactly(&Name::new("r").unwrap())).await.unwrap();
+        let page = engine.inspect(Query::exactly(&Name::new("r").unwrap()), None).await.unwrap();
         assert!(page.queues.is_empty());
         assert_eq!((server.ask("DUMP lock:r"), server.pttl("lock:r")), (before, -1));
         assert_eq!(server.keys(), ["lock:r"]);

@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::task::Poll;
 
-use leasehold_core::{Claim, Engine, ListingHandle, Query};
+use leasehold_core::{Claim, Engine, Query};
 use leasehold_redis::Redis;
 use leasehold_testkit::redis::{Cluster, Redis as Server};
 
@@ -51,7 +51,8 @@ async fn run_until(mut listing: Pin<&mut impl Future>, node: &Server, command: &
 
 /// The names of all locks, and whether the listing was reported as incomplete.
 async fn list(engine: &Redis) -> (Vec<String>, bool) {
-    ListingHandle::watch(engine.names("", 100)).await
+    let page = engine.inspect(Query { limit: 100, ..Query::default() }, None).await.unwrap();
+    (page.queues.iter().map(|queue| queue.name.to_string()).collect(), page.incomplete.is_some())
 }
 
 #[tokio::test]
@@ -110,16 +111,16 @@ async fn a_listing_of_job_records_is_complete_unless_their_slot_keeps_moving() {
     let query = Query { prefix: "order/499".into(), after: None, limit: 1000 };
     // Every second move comes just after the scan has restarted, where it costs no further read.
     for (moves, expects_all) in [(1, true), (5, false)] {
-        let mut listing = pin!(ListingHandle::watch(store.list(&query)));
+        let mut listing = pin!(store.list(&query, None));
         for _ in 0..moves {
             let master = cluster.master_of(slot).unwrap();
             master.ask("CONFIG RESETSTAT");
             run_until(listing.as_mut(), master, "hscan").await;
             cluster.move_slot(slot, cluster.other_master(slot).unwrap()).unwrap();
         }
-        let (page, is_incomplete) = listing.await;
-        let found = page.unwrap().records.len();
-        assert_eq!(is_incomplete, !expects_all);
+        let page = listing.await.unwrap();
+        let found = page.records.len();
+        assert_eq!(page.incomplete.is_none(), expects_all);
         assert!(if expects_all { found == 111 } else { found > 0 }, "{found} records");
     }
 }

@@ -39,7 +39,7 @@ async fn a_loss_is_reported_and_starts_a_pause(url: &str, restart: impl FnOnce()
         .await;
     let new = open(url).await;
     assert!(is_busy(&new, "r").await && is_busy(&new, "other").await);
-    let page = new.inspect(Query::exactly(&key("other", 0).name)).await.unwrap();
+    let page = new.inspect(Query::exactly(&key("other", 0).name), None).await.unwrap();
     assert!(page.queues[0].claims[0].meta.owner.starts_with("leasehold pause"), "{page:?}");
 }
 

@@ -38,8 +38,8 @@ async fn demoted(kind: &Builder, read_only: &str) {
         engines[1].try_join(claim("s", 2)).await.unwrap_err(),
         engines[2].try_join(share("s", 3, (1, 2))).await.unwrap_err(),
         engines[3].try_leave(&key("r", 1), Manner::Release).await.unwrap_err(),
-        engines[4].inspect(Query::exactly(&Name::new("s").unwrap())).await.unwrap_err(),
-        engines[5].inspect(nothing).await.unwrap_err(),
+        engines[4].inspect(Query::exactly(&Name::new("s").unwrap()), None).await.unwrap_err(),
+        engines[5].inspect(nothing, None).await.unwrap_err(),
     ];
     for error in &errors {
         assert_error(error, ErrorKind::Unavailable, "replica");
@@ -122,14 +122,14 @@ async fn denied(kind: &Builder) {
         for error in [
             engine.try_join(claim("s", 3)).await.unwrap_err(),
             engine.try_refresh(&key("r", 1), LONG).await.unwrap_err(),
-            engine.inspect(Query::exactly(&Name::new("r").unwrap())).await.unwrap_err(),
-            engine.inspect(Query { limit: 10, ..Query::default() }).await.unwrap_err(),
+            engine.inspect(Query::exactly(&Name::new("r").unwrap()), None).await.unwrap_err(),
+            engine.inspect(Query { limit: 10, ..Query::default() }, None).await.unwrap_err(),
         ] {
             assert_error(&error, ErrorKind::Denied, missing);
         }
     }
     grant("~* &* +@all -scan");
-    let listed = open(&url).await.inspect(Query { limit: 10, ..Query::default() }).await;
+    let listed = open(&url).await.inspect(Query { limit: 10, ..Query::default() }, None).await;
     assert_error(&listed.unwrap_err(), ErrorKind::Denied, "scan");
     grant("~* &* +@all -wait");
     let error = open(&format!("{url}&wait_replicas=1")).await.try_join(claim("s", 3)).await.unwrap_err();

@@ -558,7 +558,7 @@ async fn a_holder_partitioned_with_its_master_loses_the_lock() {
     proxies.iter().for_each(Proxy::black_hole);
     set.network().cut_off(0, Fate::Vanish);
     within("the holder loses the lock", guard.lost()).await;
-    let listed = engine.inspect(Query::default()).await;
+    let listed = engine.inspect(Query::default(), None).await;
     for error in [listed.unwrap_err(), engine.try_join(claim("s", 1)).await.unwrap_err()] {
         assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::NotApplied), "{error}");
         assert!(error.to_string().contains("still the master"), "{error}");

@@ -181,7 +181,7 @@ async fn large_tokens_are_never_rounded() {
             let hint = within("the hint comes", hints.next()).await;
             assert_eq!(hint, Some(Hint::Held(Token::new(expected).unwrap())));
             assert_eq!(token(&engine.look(&key("r", 3)).await).get(), expected);
-            let page = engine.inspect(Query::exactly(&Name::new("r").unwrap())).await.unwrap();
+            let page = engine.inspect(Query::exactly(&Name::new("r").unwrap()), None).await.unwrap();
             assert_eq!(page.queues[0].claims[0].token, Token::new(expected));
             engine.release(&key("r", 3)).await;
             assert_eq!(server.get(&counter), Some(expected.to_string()));

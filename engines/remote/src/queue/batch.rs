@@ -2,9 +2,11 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use futures_util::future::join_all;
-use leasehold_core::{Batch, Reply, Result};
+use leasehold_core::engine::Answers;
+use leasehold_core::{Batch, Reply};
 
 use super::delivery::deliver;
 use super::homes::SLOW_JOIN;
@@ -21,16 +23,17 @@ impl Service {
         &self,
         operation: &'static str,
         count: usize,
-        request: impl Future<Output = Batch<Result<T>>> + Send + 'static,
+        request: impl Future<Output = Answers<T>> + Send + 'static,
     ) -> Reply<T> {
         let task = self.runtime.spawn(request);
-        Reply::later(async move {
-            task.await.unwrap_or_else(|_| Batch::from_elem(Err(error::runtime_ended(operation)), count))
+        Reply::new(async move {
+            task.await
+                .unwrap_or_else(|_| Batch::from_elem(Err(error::runtime_ended(operation)), count).into())
         })
     }
 
-    /// Returns one answer for each item, in order.
-    pub(crate) async fn send(self: &Arc<Self>, items: &[Item]) -> Vec<ClaimResult> {
+    /// Returns one answer for each item, in order. Sets `resent` if a copy of one of them may still arrive.
+    pub(crate) async fn send(self: &Arc<Self>, items: &[Item], resent: &AtomicBool) -> Vec<ClaimResult> {
         let mut groups: Vec<(&Arc<Replica>, Vec<usize>, Vec<&Request>)> = Vec::new();
         let mut answers = Vec::with_capacity(items.len());
         for (index, item) in items.iter().enumerate() {
@@ -47,7 +50,8 @@ impl Service {
             }
         }
         let sent =
-            join_all(groups.iter().map(|(replica, _, requests)| self.send_group(replica, requests))).await;
+            join_all(groups.iter().map(|(replica, _, requests)| self.send_group(replica, requests, resent)))
+                .await;
         answers
             .extend(groups.into_iter().flat_map(|(_, indices, _)| indices).zip(sent.into_iter().flatten()));
         answers.sort_unstable_by_key(|(index, _)| *index);
@@ -55,10 +59,15 @@ impl Service {
     }
 
     /// Sends one replica's batches, one after another.
-    async fn send_group(self: &Arc<Self>, replica: &Arc<Replica>, requests: &[&Request]) -> Vec<ClaimResult> {
+    async fn send_group(
+        self: &Arc<Self>,
+        replica: &Arc<Replica>,
+        requests: &[&Request],
+        resent: &AtomicBool,
+    ) -> Vec<ClaimResult> {
         let mut answers = Vec::with_capacity(requests.len());
         for batch in requests.chunks(BATCH_MAX) {
-            let mut sending = pin!(self.send_batch(replica, batch));
+            let mut sending = pin!(self.send_batch(replica, batch, resent));
             let mut sent = None;
             if matches!(batch[0], Request::Join(_) | Request::Try(_)) && !replica.home.is_empty() {
                 sent = self.env().clock.in_time(self.env().now() + SLOW_JOIN, &mut sending).await;
@@ -77,7 +86,12 @@ impl Service {
         answers
     }
 
-    async fn send_batch(&self, replica: &Replica, batch: &[&Request]) -> Vec<ClaimResult> {
+    async fn send_batch(
+        &self,
+        replica: &Replica,
+        batch: &[&Request],
+        resent: &AtomicBool,
+    ) -> Vec<ClaimResult> {
         let until = replica.deadline();
         let permit = async {
             match batch[0] {
@@ -87,7 +101,7 @@ impl Service {
             }
         };
         match self.env().clock.in_time(until, permit).await {
-            Some(_permit) => deliver(replica, batch, until, &self.resent).await,
+            Some(_permit) => deliver(replica, batch, until, resent).await,
             None => vec![Err(error::timed_out(batch[0].operation(), self.transport.timeout)); batch.len()],
         }
     }

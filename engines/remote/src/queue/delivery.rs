@@ -1,9 +1,9 @@
 //! Sends one batch. The claims that a replica fails to serve are retried at the next address.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use leasehold_core::kit::retry::Resent;
 use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Error, Moment, Outcome, Result};
 use tokio::sync::Notify;
@@ -42,12 +42,12 @@ struct Progress {
     calls: Vec<Arc<Call>>,
 }
 
-/// Returns an answer for each request of the batch. A `join` of which a copy may still arrive is added to `resent`.
+/// Returns an answer for each request of the batch. Sets `resent` if a copy of one of them may still arrive.
 pub(crate) async fn deliver(
     replica: &Replica,
     batch: &[&Request],
     until: Moment,
-    resent: &Resent,
+    resent: &AtomicBool,
 ) -> Vec<ClaimResult> {
     let claims = Mutex::new(batch.iter().map(|_| Progress::default()).collect());
     let delivery = Delivery { replica, batch, claims, served: Notify::new() };
@@ -73,14 +73,7 @@ pub(crate) async fn deliver(
         result = linger_ended => result,
     };
     let claims = std::mem::take(&mut *delivery.claims.lock().unpoisoned());
-    for (request, claim) in batch.iter().zip(&claims) {
-        if let Request::Join(join) | Request::Try(join) = request
-            && claim.is_in_doubt()
-            && let Ok(id) = join.key.parse()
-        {
-            resent.add(id);
-        }
-    }
+    resent.fetch_or(claims.iter().any(Progress::is_in_doubt), Relaxed);
     claims.into_iter().map(|claim| claim.into_result(operation, &overall)).collect()
 }
 

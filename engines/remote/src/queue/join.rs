@@ -1,12 +1,12 @@
 //! `join`, `try_claim` and `refresh`.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use leasehold_core::engine::Answers;
 use leasehold_core::engine::Refusal;
-use leasehold_core::{
-    Batch, Claim, ClaimId, ClaimRef, Name, Outcome, Refresh, Reply, Result, Standing, Token,
-};
+use leasehold_core::{Batch, Claim, ClaimRef, Outcome, Refresh, Reply, Result, Standing, Token};
 
 use super::homes::SLOW_JOIN;
 use super::request::{ClaimResult, FIRST_TTL, Item, Request, is_long};
@@ -26,34 +26,35 @@ impl Service {
                 release.await;
             }
             let keys: Vec<&ClaimRef> = leases.iter().map(|lease| &lease.claim).collect();
-            let answers = service.send_joins(items, &keys).await.into_iter().zip(&leases).map(
-                |(answer, Refresh { claim, .. })| {
-                    if answer.as_ref().is_err_and(|error| error.outcome() == Outcome::NotApplied) {
-                        service.claims.not_joined(claim);
-                    }
-                    service.standing("join", claim, answer)
-                },
-            );
+            let resent = AtomicBool::new(false);
+            let answers = service.send_joins(items, &keys, &resent).await;
+            let resent = resent.into_inner();
+            let answers = answers.into_iter().zip(&leases).map(|(answer, Refresh { claim, .. })| {
+                if answer.as_ref().is_err_and(|error| error.outcome() == Outcome::NotApplied) {
+                    service.claims.not_joined(claim);
+                }
+                if resent {
+                    service.claims.keep(claim, service.env().now());
+                }
+                service.standing("join", claim, answer)
+            });
             let mut answers: Batch<_> = answers.collect();
             if leases.iter().any(|lease| is_long(lease.ttl)) {
                 Box::pin(service.extend_first(&leases, &mut answers)).await;
             }
-            answers
+            Answers { results: answers, resent }
         })
-    }
-
-    pub(crate) fn was_resent(&self, name: &Name, id: ClaimId) -> bool {
-        let was_resent = self.resent.take(id);
-        if was_resent {
-            self.claims.keep(&ClaimRef { name: name.clone(), id }, self.env().now());
-        }
-        was_resent
     }
 
     /// Sends joins. On some engines, a claim is bound to the replica that it joins through. If such a `join` fails and is known
     /// to have had no effect, the claim is retried at the replica that `replace_home` has found instead.
-    async fn send_joins(self: &Arc<Self>, mut items: Vec<Item>, claims: &[&ClaimRef]) -> Vec<ClaimResult> {
-        let mut answers = self.send(&items).await;
+    async fn send_joins(
+        self: &Arc<Self>,
+        mut items: Vec<Item>,
+        claims: &[&ClaimRef],
+        resent: &AtomicBool,
+    ) -> Vec<ClaimResult> {
+        let mut answers = self.send(&items, resent).await;
         for _ in 1..self.transport.addresses.len() {
             let (until, mut moved) = (self.env().now() + SLOW_JOIN, Vec::new());
             for (index, item) in items.iter_mut().enumerate() {
@@ -80,7 +81,7 @@ impl Service {
                 break;
             }
             let (indices, again): (Vec<usize>, Vec<Item>) = moved.into_iter().unzip();
-            for (index, answer) in indices.into_iter().zip(Box::pin(self.send(&again)).await) {
+            for (index, answer) in indices.into_iter().zip(Box::pin(self.send(&again, resent)).await) {
                 answers[index] = answer;
             }
         }
@@ -131,8 +132,11 @@ impl Service {
         let items: Vec<Item> = leases.iter().map(item).collect();
         let (service, leases) = (Arc::clone(self), leases.to_vec());
         self.spawn("refresh", leases.len(), async move {
-            let answers = service.send(&items).await.into_iter().zip(&leases);
-            answers.map(|(answer, lease)| service.standing("refresh", &lease.claim, answer)).collect()
+            let answers = service.send(&items, &AtomicBool::default()).await.into_iter().zip(&leases);
+            answers
+                .map(|(answer, lease)| service.standing("refresh", &lease.claim, answer))
+                .collect::<Batch<_>>()
+                .into()
         })
     }
 

@@ -2,6 +2,7 @@
 //! client. It names other clients' claims by their *public ids*, under which the service lists them.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -36,8 +37,10 @@ impl Service {
         let (service, leaves) = (Arc::clone(self), leaves.to_vec());
         self.spawn("leave", leaves.len(), async move {
             let is_by_key: Vec<bool> = items.iter().map(Option::is_some).collect();
-            let mut answers =
-                service.send(&items.into_iter().flatten().collect::<Vec<_>>()).await.into_iter();
+            let mut answers = service
+                .send(&items.into_iter().flatten().collect::<Vec<_>>(), &AtomicBool::default())
+                .await
+                .into_iter();
             let mut results = Batch::new();
             for (leave, is_by_key) in leaves.iter().zip(is_by_key) {
                 results.push(match is_by_key.then(|| answers.next()).flatten() {
@@ -46,7 +49,7 @@ impl Service {
                 });
             }
             drop(releases);
-            results
+            results.into()
         })
     }
 
@@ -109,7 +112,7 @@ impl Service {
             }
             return answers.into_iter().try_for_each(|answer| answer.map_err(Fault::into_error));
         }
-        let answers = self.send(&[by_key(leave, Arc::clone(&self.any))]).await;
+        let answers = self.send(&[by_key(leave, Arc::clone(&self.any))], &AtomicBool::default()).await;
         answers.into_iter().try_for_each(|answer| answer.map(drop))
     }
 

@@ -17,7 +17,6 @@ use std::sync::{Arc, Mutex};
 use futures_util::FutureExt;
 use futures_util::future::try_join;
 use leasehold_core::kit::releases::Releases;
-use leasehold_core::kit::retry::Resent;
 use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{EngineInfo, Env, Name, Result};
 use tokio::runtime::Handle;
@@ -50,7 +49,7 @@ pub(crate) struct Service {
     pub(crate) lanes: Vec<Mutex<Arc<Replica>>>,
     pub(crate) claims: Claims,
     pub(crate) releases: Releases,
-    pub(crate) resent: Resent,
+
     pub(crate) polls: Semaphore,
     pub(crate) runtime: Handle,
 }
@@ -86,7 +85,7 @@ impl Service {
             any,
             lanes,
             releases: Releases::default(),
-            resent: Resent::default(),
+
             polls: Semaphore::new(POLLS_MAX),
             runtime,
         })

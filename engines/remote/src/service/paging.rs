@@ -10,6 +10,9 @@ use crate::connection::call::{Call, encode, page_parameters};
 use crate::connection::replica::ResponseBody;
 use crate::service::Service;
 
+const INCOMPLETE: &str =
+    "the lock service's engine is moving keys between its servers; try again when that has ended";
+
 #[derive(serde::Deserialize)]
 struct Listed<T> {
     #[serde(flatten)]
@@ -23,14 +26,15 @@ struct Listed<T> {
 impl<T: DeserializeOwned> ResponseBody for Listed<T> {}
 
 impl Service {
-    /// Reads a page from `route`, which must end in `?` or `&`. `handle` keeps the listing's id under `key`.
+    /// Reads a page from `route`, which must end in `?` or `&`. `handle` keeps the listing's id under `key`. Also returns why
+    /// the listing is incomplete, if it is.
     pub(crate) async fn read_page<T: DeserializeOwned>(
         &self,
         operation: &'static str,
         route: &str,
         query: &Query,
         (handle, key): (&ListingHandle, &Arc<impl Any + Send + Sync>),
-    ) -> Result<T> {
+    ) -> Result<(T, Option<&'static str>)> {
         let read = async |extra: String| {
             self.any.request(&Call::get(operation, format!("{route}{}{extra}", page_parameters(query)))).await
         };
@@ -47,9 +51,6 @@ impl Service {
             let bytes = id.len();
             handle.keep(key, id, bytes);
         }
-        if listed.incomplete {
-            handle.report_incomplete();
-        }
-        Ok(listed.page)
+        Ok((listed.page, listed.incomplete.then_some(INCOMPLETE)))
     }
 }

@@ -99,7 +99,7 @@ async fn foreign_responses_never_count_as_free_locks_or_empty_listings() {
     {
         mock.server.reply(response(status, body));
         mock.server.reply(response(status, body));
-        let listed = engine.inspect(Query { prefix: String::new(), after: None, limit: 10 }).await;
+        let listed = engine.inspect(Query { prefix: String::new(), after: None, limit: 10 }, None).await;
         for error in [listed.unwrap_err(), engine.try_join(claim("a", 1)).await.unwrap_err()] {
             assert!(error.is_transient() && error.to_string().contains("not from S3"), "{body}: {error:?}");
         }

@@ -1,5 +1,6 @@
 //! Stores the records of scheduled jobs in the table `job`, which is created when the first record is written.
 
+use leasehold_core::ListingHandle;
 use leasehold_core::job::{Call, JobStore, Records};
 use leasehold_core::{Name, Query};
 
@@ -25,7 +26,7 @@ impl JobStore for SideRequests {
         })
     }
 
-    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
+    fn list<'a>(&'a self, query: &'a Query, _: Option<&'a ListingHandle>) -> Call<'a, Records> {
         let query = Query { limit: query.limit.min(PAGE_MAX), ..query.clone() };
         self.read(move |store, context| {
             let fail = |e| error::sqlite("job", &context.paths.path, e);

@@ -122,7 +122,7 @@ async fn a_boot_id_that_alternates_is_refused() {
     assert_eq!(refused.kind(), ErrorKind::Unsupported);
     rig.reboot("boot-1", 1000 * SECOND);
     assert_eq!(rig.try_open().await.unwrap_err().kind(), ErrorKind::Unsupported);
-    let listed = ours.inspect(Query { limit: 1, ..Query::default() }).await.unwrap_err();
+    let listed = ours.inspect(Query { limit: 1, ..Query::default() }, None).await.unwrap_err();
     assert_eq!(listed.kind(), ErrorKind::Unsupported);
     token(&theirs.join_one(claim("r", 2)).await);
     let message =

@@ -145,7 +145,7 @@ async fn losing_a_file_disables_the_service_until_it_is_reset() {
         let errors = [
             engine.try_join(claim("r", 2)).await.unwrap_err(),
             engine.try_refresh(&key("r", 1), SECOND).await.unwrap_err(),
-            engine.inspect(Query::default()).await.unwrap_err(),
+            engine.inspect(Query::default(), None).await.unwrap_err(),
             rig.try_open().await.unwrap_err(),
         ];
         for error in &errors {

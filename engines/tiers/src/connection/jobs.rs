@@ -35,11 +35,7 @@ impl Tier {
     /// only by answering the request with `Unsupported`. `handle` is `None` for a page that belongs to no longer listing.
     pub(crate) async fn list_jobs(&self, query: &Query, handle: Option<&ListingHandle>) -> Result<Records> {
         let Some(store) = self.connect().await?.engine.jobs() else { return Ok(Records::default()) };
-        let page = match handle {
-            Some(handle) => store.list_with(query, handle),
-            None => store.list(query),
-        };
-        match page.await {
+        match store.list(query, handle).await {
             Err(error) if error.kind() == ErrorKind::Unsupported => Ok(Records::default()),
             page => page.map_err(|error| self.label(error)),
         }

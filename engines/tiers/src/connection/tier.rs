@@ -11,15 +11,16 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt, stream};
 use leasehold_core::credentials::Credentials;
+use leasehold_core::engine::Answers;
 use leasehold_core::engine::{Alarms, Left, Lifeline, Swap, TimesLeft, TokensRise};
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
-use leasehold_core::kit::listing::inspect;
+
 use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{
-    Batch, Claim, ClaimId, ClaimRef, Client, Engine, EngineInfo, Error, ErrorKind, Hint, Hints, Leave,
-    ListingHandle, Moment, Name, Page, Query, Refresh, Reply, Result, Standing,
+    Batch, Claim, ClaimRef, Client, Engine, EngineInfo, Error, ErrorKind, Hint, Hints, Leave, ListingHandle,
+    Moment, Name, Page, Query, Refresh, Reply, Result, Standing,
 };
 
 use crate::config::EngineUrl;
@@ -192,9 +193,9 @@ impl Tier {
             return send(&**engine, items);
         }
         let (tier, items) = (self.clone(), items.to_vec());
-        Reply::later(async move {
+        Reply::new(async move {
             match tier.connect().await {
-                Ok(connection) => send(&*connection.engine, &items).await,
+                Ok(connection) => send(&*connection.engine, &items).answers().await,
                 Err(error) => fail_all(items.len(), &error),
             }
         })
@@ -212,18 +213,20 @@ impl Tier {
         }
         let (Some(engine), Some(record)) = (self.raw(), self.known_record()) else {
             let (tier, items) = (self.clone(), items.to_vec());
-            return Reply::later(async move {
+            return Reply::new(async move {
                 match tier.record().await {
-                    Ok(_) => tier.standings(&items, name, send).await,
+                    Ok(_) => tier.standings(&items, name, send).answers().await,
                     Err(error) => fail_all(items.len(), &error),
                 }
             });
         };
-        let reply = send(&**engine, items);
+        let mut reply = send(&**engine, items);
         let shifts: Batch<Shift> = items.iter().map(|item| record.shift(name(item))).collect();
-        Reply::later(reply.map(|answers| {
-            answers.into_iter().zip(shifts).map(|(answer, shift)| shift.standing(answer?)).collect()
-        }))
+        Reply::new(async move {
+            let Answers { results, resent } = reply.answers().await;
+            let results = results.into_iter().zip(shifts).map(|(answer, shift)| shift.standing(answer?));
+            Answers { results: results.collect(), resent }
+        })
     }
 }
 
@@ -314,20 +317,6 @@ impl Tier {
     }
 }
 
-impl Tier {
-    pub(crate) fn page(&self, query: Query, handle: Option<ListingHandle>) -> Work<Result<Page>> {
-        let tier = self.clone();
-        Box::pin(async move {
-            tier.make_current().await?;
-            let record = tier.record().await?;
-            let page = inspect(&*tier.connect().await?.engine, query, handle.as_ref());
-            let mut page = page.await.map_err(|error| tier.label(error))?;
-            page.queues.iter_mut().for_each(|queue| record.shift(&queue.name).queue(queue));
-            Ok(page)
-        })
-    }
-}
-
 impl Engine for Tier {
     fn info(&self) -> &EngineInfo {
         self.raw().map_or(&self.0.defaults, |engine| engine.info())
@@ -345,12 +334,8 @@ impl Engine for Tier {
         self.standings(claims, |request| &request.claim.name, |engine, claims| engine.refresh(claims))
     }
 
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.leave_checked(claims).map_each(drop)
-    }
-
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
-        self.send_raw(claims, |engine, claims| engine.leave_checked(claims))
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
+        self.send_raw(claims, |engine, claims| engine.leave(claims))
     }
 
     fn watch(&self, claim: &ClaimRef) -> Hints {
@@ -368,12 +353,16 @@ impl Engine for Tier {
         }))
     }
 
-    fn inspect(&self, query: Query) -> Work<Result<Page>> {
-        self.page(query, None)
-    }
-
-    fn inspect_with(&self, query: Query, handle: &ListingHandle) -> Work<Result<Page>> {
-        self.page(query, Some(handle.clone()))
+    fn inspect(&self, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>> {
+        let (tier, handle) = (self.clone(), handle.cloned());
+        Box::pin(async move {
+            tier.make_current().await?;
+            let record = tier.record().await?;
+            let page = tier.connect().await?.engine.inspect(query, handle.as_ref());
+            let mut page = page.await.map_err(|error| tier.label(error))?;
+            page.queues.iter_mut().for_each(|queue| record.shift(&queue.name).queue(queue));
+            Ok(page)
+        })
     }
 
     fn alarms(&self) -> Alarms {
@@ -389,10 +378,6 @@ impl Engine for Tier {
 
     fn gone_reason(&self, claim: &ClaimRef) -> Option<Error> {
         self.raw()?.gone_reason(claim).map(|error| self.label(error))
-    }
-
-    fn was_resent(&self, name: &Name, id: ClaimId) -> bool {
-        self.raw().is_some_and(|engine| engine.was_resent(name, id))
     }
 
     fn name_warning(&self, name: &Name) -> Option<String> {
@@ -419,10 +404,16 @@ impl Engine for Tier {
         self.raw()?.jobs()
     }
 
+    fn close_files(&self) -> Work<()> {
+        self.raw().map_or_else(|| Box::pin(async {}) as _, |engine| engine.close_files())
+    }
+
     fn examine(&self) -> Work<Result<Vec<Finding>>> {
         let tier = self.clone();
         Box::pin(async move { tier.connect().await?.engine.examine().await })
     }
+
+    leasehold_core::without!(router);
 }
 
 impl fmt::Debug for Tier {

@@ -9,18 +9,21 @@
 //! the old one.
 
 use std::fmt;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use futures_util::{FutureExt, StreamExt, stream};
-use leasehold_core::engine::{Alarms, Left, Lifeline};
+use leasehold_core::engine::Answers;
+use leasehold_core::engine::TimesLeft;
+use leasehold_core::engine::{Alarms, Left};
 use leasehold_core::kit::Work;
 use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{
-    Batch, Claim, ClaimId, ClaimRef, Engine, EngineInfo, Error, Hint, Hints, Leave, ListingHandle, Manner,
-    Name, Outcome, Page, Query, Refresh, Reply, Result, Standing, Token,
+    Batch, Claim, ClaimRef, Engine, EngineInfo, Error, Hint, Hints, Leave, ListingHandle, Manner, Name,
+    Outcome, Page, Query, Refresh, Reply, Result, Standing, Token,
 };
 
 use crate::connection::tier::Tier;
@@ -64,20 +67,21 @@ impl Both {
     /// with the TTL of its request.
     fn continue_all(
         &self,
-        old: Reply<Standing>,
+        mut old: Reply<Standing>,
         claims: Vec<(Option<Arc<Tracked>>, Duration)>,
         is_try: bool,
     ) -> Reply<Standing> {
         let inner = Arc::clone(&self.0);
-        Reply::later(async move {
-            let inner = &*inner;
-            let answers = old.await.into_iter().zip(claims).map(|(old, (tracked, ttl))| async move {
+        Reply::new(async move {
+            let Answers { results, resent } = old.answers().await;
+            let (inner, resent) = (&*inner, &AtomicBool::new(resent));
+            let answers = results.into_iter().zip(claims).map(|(old, (tracked, ttl))| async move {
                 let Some(tracked) = tracked else { return Ok(Standing::Gone) };
                 let old = old.map_err(|error| inner.old_failed(&tracked, error))?;
                 // The old engine has stored the claim. So any error gets an unknown outcome, which makes the client withdraw the
                 // claim.
                 let standing = inner
-                    .advance(&tracked, old, ttl, is_try)
+                    .advance(&tracked, old, ttl, is_try, resent)
                     .await
                     .map_err(|error| error.with_outcome(Outcome::Unknown))?;
                 if matches!(standing, Standing::Gone | Standing::Refused(_)) {
@@ -85,7 +89,7 @@ impl Both {
                 }
                 Ok(standing)
             });
-            join_all(answers).await.into_iter().collect()
+            Answers { results: join_all(answers).await.into(), resent: resent.load(SeqCst) }
         })
     }
 }
@@ -137,12 +141,14 @@ impl Inner {
         old: Standing,
         ttl: Duration,
         is_try: bool,
+        resent: &AtomicBool,
     ) -> Result<Standing> {
         let Standing::Held { token: old_token, ttl: old_ttl } = old else { return Ok(old) };
         let name = &tracked.claim.name;
         let old_token =
             self.old.record().await?.shift_before(name, &self.plan, &self.old).token(old_token)?;
-        let new = if self.stays() { old } else { self.send_new(tracked, old_token, ttl, is_try).await? };
+        let new =
+            if self.stays() { old } else { self.send_new(tracked, old_token, ttl, is_try, resent).await? };
         Ok(match new {
             Standing::Held { token, ttl } => match self.token(tracked, old_token, token).await? {
                 Some(token) => Standing::Held { token, ttl: ttl.min(old_ttl) },
@@ -166,7 +172,14 @@ impl Inner {
     }
 
     /// Joins, tries or renews the claim on the new engine. `old` is the token that the old engine has granted.
-    async fn send_new(&self, tracked: &Tracked, old: Token, ttl: Duration, is_try: bool) -> Result<Standing> {
+    async fn send_new(
+        &self,
+        tracked: &Tracked,
+        old: Token,
+        ttl: Duration,
+        is_try: bool,
+        resent: &AtomicBool,
+    ) -> Result<Standing> {
         let (engine, claim) = (&self.new.connect().await?.engine, &tracked.claim);
         if tracked.left.load(SeqCst) {
             return Ok(Standing::Gone);
@@ -181,7 +194,9 @@ impl Inner {
         if had_joined && (!is_try || tracked.granted.get().is_some()) {
             return refresh().await;
         }
-        let answer = only(join_method(is_try)(&**engine, &[self.tagged(tracked, Tag::Token(old))])).await;
+        let mut reply = join_method(is_try)(&**engine, &[self.tagged(tracked, Tag::Token(old))]);
+        let answer = only(&mut reply).await;
+        resent.fetch_or(reply.was_resent(), SeqCst);
         if let Ok(Standing::Refused(_)) = answer {
             // If a concurrent request for the same claim has already been granted, the grant stands. Otherwise this sets
             // `granted` to false, so that no request for the claim is granted later.
@@ -220,8 +235,11 @@ impl Inner {
         Ok((tracked.granted.get() == Some(&true)).then_some(old))
     }
 
-    async fn is_cut_over(&self) -> Result<bool> {
-        Ok(self.new.record().await?.is_done(&self.plan) || self.new.read_record().await?.is_done(&self.plan))
+    /// The engine that issues the tokens: the old one before the cut-over, and the new one after it.
+    async fn issuer(&self) -> Result<&Tier> {
+        let is_cut_over =
+            self.new.record().await?.is_done(&self.plan) || self.new.read_record().await?.is_done(&self.plan);
+        Ok(if is_cut_over { &self.new } else { &self.old })
     }
 }
 
@@ -229,29 +247,12 @@ impl Inner {
 async fn evict(tier: &Tier, claim: &Claim) -> Result<()> {
     only(tier.leave(&[Leave { claim: claim.key(), manner: Manner::Evict }]))
         .await
+        .map(drop)
         .map_err(|error| tier.label(error))
 }
 
 fn join_method(is_try: bool) -> Method<Claim> {
     if is_try { |engine, claims| engine.try_claim(claims) } else { |engine, claims| engine.join(claims) }
-}
-
-impl Both {
-    /// Lists the locks on the engine that issues the tokens: the old one before the cut-over, and the new one after it.
-    fn page(&self, query: Query, handle: Option<ListingHandle>) -> Work<Result<Page>> {
-        let inner = Arc::clone(&self.0);
-        Box::pin(async move {
-            let tier = if inner.is_cut_over().await? { &inner.new } else { &inner.old };
-            let Some(handle) = handle else { return tier.page(query, None).await };
-            // The move has a handle of its own. Another route may have kept a scan of the new engine from before the cut-over, which
-            // lacks the holds that the cut-over has copied.
-            let own: ListingHandle = handle.recall(&inner).map(Arc::unwrap_or_clone).unwrap_or_default();
-            let page = tier.page(query, Some(own.clone())).await;
-            let bytes = own.bytes();
-            handle.keep(&inner, own, bytes);
-            page
-        })
-    }
 }
 
 impl Engine for Both {
@@ -279,11 +280,7 @@ impl Engine for Both {
         )
     }
 
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.leave_checked(claims).map_each(drop)
-    }
-
-    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
         let Inner { old, new, claims: tracked, .. } = &*self.0;
         let mut were_held = Batch::new();
         for leave in claims {
@@ -297,11 +294,11 @@ impl Engine for Both {
             );
         }
         if self.0.stays() {
-            return old.leave_checked(claims);
+            return old.leave(claims);
         }
         // The request to the new engine is sent first, so that the next claim that the old engine grants usually finds the new
         // one free.
-        let replies = join(new.leave_checked(claims), old.leave_checked(claims));
+        let replies = join(new.leave(claims), old.leave(claims));
         // A `leave` reports a holder as missing if either engine has lost its claim, because clients in other phases use only one
         // of the engines. That does not apply to a waiter, which may never have reached the new engine.
         let merge = |((new, old), was_held): ((Result<Left>, Result<Left>), bool)| {
@@ -321,28 +318,32 @@ impl Engine for Both {
         Box::pin(stream::select(old.watch(claim), later).map(|_| Hint::Look))
     }
 
-    fn inspect(&self, query: Query) -> Work<Result<Page>> {
-        self.page(query, None)
+    fn inspect(&self, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>> {
+        let (inner, handle) = (Arc::clone(&self.0), handle.cloned());
+        Box::pin(async move {
+            let tier = inner.issuer().await?;
+            let Some(handle) = handle else { return tier.inspect(query, None).await };
+            // The move has a handle of its own. Another route may have kept a scan of the new engine from before the cut-over, which
+            // lacks the holds that the cut-over has copied.
+            let own: ListingHandle = handle.recall(&inner).map(Arc::unwrap_or_clone).unwrap_or_default();
+            let page = tier.inspect(query, Some(&own)).await;
+            let bytes = own.bytes();
+            handle.keep(&inner, own, bytes);
+            page
+        })
     }
 
-    fn inspect_with(&self, query: Query, handle: &ListingHandle) -> Work<Result<Page>> {
-        self.page(query, Some(handle.clone()))
+    fn times_left(&self, name: &Name) -> Work<Result<TimesLeft>> {
+        let (inner, name) = (Arc::clone(&self.0), name.clone());
+        Box::pin(async move { inner.issuer().await?.times_left(&name).await })
     }
 
     fn alarms(&self) -> Alarms {
         Box::pin(stream::select(self.0.old.alarms(), self.0.new.alarms()))
     }
 
-    fn lifeline(&self) -> Option<Lifeline<'_>> {
-        None
-    }
-
     fn gone_reason(&self, claim: &ClaimRef) -> Option<Error> {
         self.0.old.gone_reason(claim).or_else(|| self.0.new.gone_reason(claim))
-    }
-
-    fn was_resent(&self, name: &Name, id: ClaimId) -> bool {
-        self.0.old.was_resent(name, id) | self.0.new.was_resent(name, id)
     }
 
     fn name_warning(&self, name: &Name) -> Option<String> {
@@ -355,6 +356,8 @@ impl Engine for Both {
         let [old, new] = [&self.0.old, &self.0.new].map(|tier| stream::once(tier.explain_busy(name)));
         Box::pin(async move { stream::select(old, new).filter_map(std::future::ready).next().await })
     }
+
+    leasehold_core::without!(lifeline, router, setting, jobs, examine, close_files);
 }
 
 impl fmt::Debug for Both {

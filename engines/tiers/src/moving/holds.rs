@@ -47,12 +47,10 @@ impl Plan {
     async fn missing<'a>(&self, targets: &[&'a Tier]) -> Result<Vec<Hold<'a>>> {
         let (mut present, mut holds, to) = (BTreeSet::new(), Vec::new(), names(&self.to));
         for new in targets {
-            present.extend(self.list(new).await?.into_iter().map(|(claim, _)| (new.name(), claim.id)));
+            present.extend(self.list(new, false).await?.into_iter().map(|(claim, _)| (new.name(), claim.id)));
         }
         for old in &self.from {
-            for (claim, _) in
-                self.complete(old, self.list(old)).await?.into_iter().filter(|(_, is_held)| *is_held)
-            {
+            for (claim, _) in self.list(old, true).await?.into_iter().filter(|(_, is_held)| *is_held) {
                 let home = shard(&to, claim.name.primary());
                 let Some(&new) = targets.iter().find(|new| Some(&**new.name()) == home) else { continue };
                 // The copy's id is derived from the original's, so that a repeated cut-over recognizes the copy.
@@ -69,12 +67,13 @@ impl Plan {
     }
 
     /// The route's claims on one engine, and whether each is held.
-    async fn list(&self, tier: &Tier) -> Result<Vec<(Claim, bool)>> {
+    async fn list(&self, tier: &Tier, is_old: bool) -> Result<Vec<(Claim, bool)>> {
         let mut query =
             Query { prefix: self.scope.pattern.prefix().to_owned(), after: None, limit: PAGE_SIZE };
         let (handle, mut claims) = (ListingHandle::new(), Vec::new());
         loop {
-            let page = tier.inspect_with(query.clone(), &handle).await?;
+            let page = tier.inspect(query.clone(), Some(&handle)).await?;
+            self.require_complete(tier, page.incomplete.filter(|_| is_old))?;
             let queues = page.queues.into_iter();
             for queue in queues
                 .filter(|queue| queue.name.primary() != crate::OWN_NAME && self.scope.matches(&queue.name))

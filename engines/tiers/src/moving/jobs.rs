@@ -161,7 +161,8 @@ impl Plan {
                 Query { prefix: self.scope.pattern.prefix().to_owned(), after: None, limit: PAGE_SIZE };
             let handle = ListingHandle::new();
             loop {
-                let page = self.complete(old, old.list_jobs(&query, Some(&handle))).await?;
+                let page = old.list_jobs(&query, Some(&handle)).await?;
+                self.require_complete(old, page.incomplete)?;
                 for (name, record) in page.records {
                     let is_shard =
                         |all: &[String], tier: &Tier| shard(all, name.primary()) == Some(&**tier.name());

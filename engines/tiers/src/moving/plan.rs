@@ -1,6 +1,6 @@
 //! A configured move: which lock names go from which engines to which.
 
-use leasehold_core::{Error, ErrorKind, Guarantee, ListingHandle, Result};
+use leasehold_core::{Error, ErrorKind, Guarantee, Result};
 
 use crate::connection::tier::Tier;
 use crate::schema::scope::Scope;
@@ -25,14 +25,11 @@ impl Plan {
         matches!((&self.from[..], &self.to[..]), ([old], [new]) if old.is_known_same(new))
     }
 
-    /// Awaits a listing of the old engine `tier`, and fails if it may be incomplete, because the cut-over copies only what is listed.
-    pub(super) async fn complete<T>(&self, tier: &Tier, page: impl Future<Output = Result<T>>) -> Result<T> {
-        let why = "cannot be cut over yet, because this engine's listing may be incomplete; retry when the cluster's slots have \
-                   stopped moving, or end an interrupted move with `redis-cli --cluster fix`";
-        match ListingHandle::watch(page).await {
-            (Ok(_), true) => Err(self.refusal(ErrorKind::Unavailable, tier, why)),
-            (page, _) => page,
-        }
+    /// Fails if a page of the old engine `tier` is `incomplete`, because the cut-over copies only what is listed.
+    pub(super) fn require_complete(&self, tier: &Tier, incomplete: Option<&str>) -> Result<()> {
+        let Some(why) = incomplete else { return Ok(()) };
+        let why = format!("cannot be cut over yet, because this engine's listing may be incomplete: {why}");
+        Err(self.refusal(ErrorKind::Unavailable, tier, &why))
     }
 
     pub(super) fn refusal(&self, kind: ErrorKind, tier: &Tier, why: &str) -> Error {

@@ -53,7 +53,8 @@ async fn try_in_phase_both_holds_both_engines_or_neither() {
         let engines_with_claim = async || {
             let mut count = 0;
             for server in ["a", "b"] {
-                let queue = servers.get(server).inspect(Query::exactly(&name)).await.unwrap().queue(&name);
+                let queue =
+                    servers.get(server).inspect(Query::exactly(&name), None).await.unwrap().queue(&name);
                 count += queue
                     .iter()
                     .flat_map(|queue| &queue.claims)
@@ -353,16 +354,16 @@ impl Connector for Resharding<Arc<Servers>> {
     }
 }
 
+const MOVING: &str = "keys are moving; try again later";
+
 impl wrapper::Wrapper for Resharding<Memory> {
     fn inner(&self) -> &dyn Engine {
         &self.0
     }
 
-    fn inspect_with(&self, query: Query, handle: &ListingHandle) -> Work<Result<Page>> {
-        if !self.1 {
-            handle.report_incomplete();
-        }
-        self.0.inspect(query)
+    fn inspect(&self, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>> {
+        let (page, incomplete) = (self.0.inspect(query, handle), (!self.1).then_some(MOVING));
+        Box::pin(async move { Ok(Page { incomplete, ..page.await? }) })
     }
 
     fn jobs(&self) -> Option<Arc<dyn JobStore>> {
@@ -379,12 +380,13 @@ impl JobStore for Resharding<Arc<dyn JobStore>> {
         self.0.swap(name, expected, new)
     }
 
-    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
-        if self.1 {
-            ListingHandle::new().report_incomplete();
-        }
-        self.0.list(query)
+    fn list<'a>(&'a self, query: &'a Query, handle: Option<&'a ListingHandle>) -> Call<'a, Records> {
+        Box::pin(async move {
+            Ok(Records { incomplete: self.1.then_some(MOVING), ..self.0.list(query, handle).await? })
+        })
     }
+
+    leasehold_core::without!(warning);
 }
 
 #[tokio::test]
@@ -396,13 +398,13 @@ async fn a_cut_over_relies_on_no_incomplete_listing() {
             RouteMove::all(&config([both()]), connector, Env::system())?[0].cut_over().await
         };
         let error = cut_over(Arc::clone(&resharding) as _).await.unwrap_err();
-        assert!(error.is_transient() && error.to_string().contains("slots have stopped moving"), "{error}");
+        assert!(error.is_transient() && error.to_string().contains(MOVING), "{error}");
         // Meanwhile, locks work, and other callers get their listings.
         let client = client(resharding, [both()]);
         let _guard = client.mutex("x/1").unwrap().lock().await.unwrap();
         let (query, handle) = (Query { prefix: "x/".into(), after: None, limit: 10 }, ListingHandle::new());
-        let (page, is_incomplete) = ListingHandle::watch(client.inspect_with(query, &handle)).await;
-        assert_eq!((page.unwrap().queues.len(), is_incomplete), (1, !of_jobs));
+        let page = client.inspect_with(query, &handle).await.unwrap();
+        assert_eq!((page.queues.len(), page.incomplete.is_some()), (1, !of_jobs));
         cut_over(servers).await.unwrap();
     }
 }

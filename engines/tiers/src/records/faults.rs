@@ -121,19 +121,15 @@ impl JobStore for Gated<Arc<dyn JobStore>> {
         })
     }
 
-    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
-        Box::pin(async move {
-            self.gate.pass().await?;
-            self.inner.list(query).await
-        })
-    }
-
     /// Keeps all records for the later pages, as an engine without an order does.
-    fn list_with<'a>(&'a self, query: &'a Query, handle: &'a ListingHandle) -> Call<'a, Records> {
+    fn list<'a>(&'a self, query: &'a Query, handle: Option<&'a ListingHandle>) -> Call<'a, Records> {
         Box::pin(Records::kept_page(handle, query, async move {
-            Ok(self.list(&Query { limit: usize::MAX, ..query.clone() }).await?.records)
+            self.gate.pass().await?;
+            Ok(self.inner.list(&Query { limit: usize::MAX, ..query.clone() }, None).await?.records)
         }))
     }
+
+    leasehold_core::without!(warning);
 }
 
 impl Wrapper for Gated<(Memory, Option<Arc<dyn JobStore>>)> {

@@ -48,12 +48,8 @@ impl JobStore for Dispatcher {
         })
     }
 
-    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
-        Box::pin(self.list_jobs(query, None))
-    }
-
-    fn list_with<'a>(&'a self, query: &'a Query, handle: &'a ListingHandle) -> Call<'a, Records> {
-        Box::pin(self.list_jobs(query, Some(handle)))
+    fn list<'a>(&'a self, query: &'a Query, handle: Option<&'a ListingHandle>) -> Call<'a, Records> {
+        Box::pin(self.list_jobs(query, handle))
     }
 
     fn warning<'a>(&'a self, name: &'a Name) -> Call<'a, Option<String>> {
@@ -119,7 +115,7 @@ impl Listing {
 
 impl Dispatcher {
     /// Returns one page of job records, merged from all engines that may have matching names. Fails if any of those engines
-    /// fails, because a page cannot say that it is incomplete.
+    /// fails.
     async fn list_jobs(&self, query: &Query, handle: Option<&ListingHandle>) -> Result<Records> {
         let mut sources = Vec::new();
         for home in self.table.homes().filter(|home| may_start_with(home.scope(), &query.prefix)) {
@@ -143,6 +139,7 @@ impl Dispatcher {
         // The merged page ends at the lowest name at which an engine's page ends, because that engine's later names have not
         // been read.
         let end = pages.iter().filter_map(|page| page.next.clone()).min();
+        let incomplete = pages.iter().find_map(|page| page.incomplete);
         let is_source = |name: &Name, tier: &Tier| {
             self.table.home(name).is_ok_and(|home| {
                 sources.iter().any(|(other, source)| std::ptr::eq(&**home, *other) && source.is(tier))
@@ -155,8 +152,8 @@ impl Dispatcher {
                 end.as_ref().is_none_or(|end| name <= end) && !is_tombstone(record) && is_source(name, tier)
             }));
         }
-        let Records { records, next } = Records::page(query, records);
-        Ok(Records { records, next: next.or(end) })
+        let Records { records, next, .. } = Records::page(query, records);
+        Ok(Records { records, next: next.or(end), incomplete })
     }
 }
 

@@ -35,7 +35,7 @@ async fn forget(client: &Client, name: &str) {
 async fn listed(client: &Client) -> Result<Vec<String>> {
     let (mut query, mut names) = (Query { limit: 2, ..Query::default() }, Vec::new());
     loop {
-        let page = client.jobs(query.clone()).await?;
+        let page = client.jobs(query.clone(), None).await?;
         names.extend(page.jobs.iter().map(|(name, _)| name.to_string()));
         let Some(next) = page.next else { return Ok(names) };
         query.after = Some(next);
@@ -81,9 +81,9 @@ async fn a_listing_has_the_records_that_a_cut_over_copies_between_its_pages() {
         assert!(runs(&routed, name, "1").await);
     }
     let (handle, query) = (ListingHandle::new(), Query { limit: 1, ..Query::default() });
-    let after = routed.jobs_with(&query, &handle).await.unwrap().next;
+    let after = routed.jobs(query.clone(), Some(&handle)).await.unwrap().next;
     cut_over(servers.clone(), moving("x/**", "a", Phase::Both, "b")).await.unwrap();
-    let rest = routed.jobs_with(&Query { after, limit: 9, ..query }, &handle).await.unwrap().jobs;
+    let rest = routed.jobs(Query { after, limit: 9, ..query }, Some(&handle)).await.unwrap().jobs;
     assert_eq!(rest.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), names[1..]);
 }
 

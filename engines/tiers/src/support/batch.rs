@@ -3,18 +3,19 @@
 use std::ptr;
 
 use futures_util::future::join_all;
+use leasehold_core::engine::Answers;
 use leasehold_core::{Batch, Engine, Error, ErrorKind, Outcome, Reply, Result, Standing};
 
 /// A function that calls `join`, `try_claim` or `refresh` on an engine.
 pub(crate) type Method<I> = fn(&dyn Engine, &[I]) -> Reply<Standing>;
 
 /// The same error for each of `count` items.
-pub(crate) fn fail_all<T>(count: usize, error: &Error) -> Batch<Result<T>> {
-    (0..count).map(|_| Err(error.clone())).collect()
+pub(crate) fn fail_all<T>(count: usize, error: &Error) -> Answers<T> {
+    (0..count).map(|_| Err(error.clone())).collect::<Batch<_>>().into()
 }
 
 /// Awaits the reply to a batch of one item, and returns that item's result.
-pub(crate) async fn only<T>(reply: Reply<T>) -> Result<T> {
+pub(crate) async fn only<T>(reply: impl Future<Output = Batch<Result<T>>>) -> Result<T> {
     reply.await.pop().unwrap_or_else(|| Err(no_answer()))
 }
 
@@ -45,17 +46,18 @@ pub(crate) fn split<I: Clone, D: PartialEq, T: Send + 'static>(
         });
         answers.push(placed.err().map(Err));
     }
-    let (replies, positions): (Vec<_>, Vec<_>) = groups
+    let (mut replies, positions): (Vec<_>, Vec<_>) = groups
         .into_iter()
         .map(|(to, positions)| {
             (send(to, &positions.iter().map(|&at| items[at].clone()).collect::<Vec<_>>()), positions)
         })
         .unzip();
-    Reply::later(async move {
-        for (batch, positions) in join_all(replies).await.into_iter().zip(positions) {
+    Reply::new(async move {
+        for (batch, positions) in join_all(&mut replies).await.into_iter().zip(positions) {
             batch.into_iter().zip(positions).for_each(|(answer, at)| answers[at] = Some(answer));
         }
-        answers.into_iter().map(|answer| answer.unwrap_or_else(|| Err(no_answer()))).collect()
+        let results = answers.into_iter().map(|answer| answer.unwrap_or_else(|| Err(no_answer()))).collect();
+        Answers { results, resent: replies.iter().any(Reply::was_resent) }
     })
 }
 

@@ -31,11 +31,7 @@ impl JobStore for Inner {
         })
     }
 
-    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
-        Box::pin(async move { self.list_with(query, &ListingHandle::new()).await })
-    }
-
-    fn list_with<'a>(&'a self, query: &'a Query, handle: &'a ListingHandle) -> Call<'a, Records> {
+    fn list<'a>(&'a self, query: &'a Query, handle: Option<&'a ListingHandle>) -> Call<'a, Records> {
         let list = move || async move {
             let (session, query) =
                 (self.any_session().await?, Query { limit: query.limit.min(PAGE_MAX), ..query.clone() });
@@ -43,10 +39,17 @@ impl JobStore for Inner {
         };
         Box::pin(async move { self.with_current_login(list).await.map_err(error::lost_as_transient) })
     }
+
+    leasehold_core::without!(warning);
 }
 
 impl Inner {
-    async fn list_jobs(&self, client: &Client, query: &Query, handle: &ListingHandle) -> Result<Records> {
+    async fn list_jobs(
+        &self,
+        client: &Client,
+        query: &Query,
+        handle: Option<&ListingHandle>,
+    ) -> Result<Records> {
         let failed = |path: &str, cause| error::request(Request { operation: OPERATION, path }, cause);
         self.confirm_quorum(client, OPERATION).await?;
         let all_names = async {
@@ -57,7 +60,7 @@ impl Inner {
             let names = children.iter().filter_map(|child| self.keys.name(child.strip_prefix(JOB)?));
             Ok(names.map(|name| (name, String::new())).collect())
         };
-        let Records { records: names, next } = Records::kept_page(handle, query, all_names).await?;
+        let Records { records: names, next, .. } = Records::kept_page(handle, query, all_names).await?;
         let paths: Vec<_> = names.iter().map(|(name, _)| self.keys.job(name)).collect();
         let mut records = Vec::new();
         for (((name, _), path), node) in names.into_iter().zip(&paths).zip(self.read(client, &paths).await?) {
@@ -69,6 +72,6 @@ impl Inner {
                 Err(cause) => return Err(failed(path, cause)),
             }
         }
-        Ok(Records { records, next })
+        Ok(Records { records, next, incomplete: None })
     }
 }

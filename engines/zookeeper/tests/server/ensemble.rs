@@ -176,9 +176,11 @@ async fn a_partitioned_leader_does_not_report_a_lock_as_free() {
     let engine = open(&format!("{}?tick=500ms", leader.url())).await;
     partition.cut_off(old).unwrap();
     let (list, show) = (Query { limit: 10, ..Query::default() }, Query::exactly(&Name::new("m").unwrap()));
-    let ((list, show), setting) =
-        within("all fail", join(join(engine.inspect(list), engine.inspect(show)), engine.setting(None)))
-            .await;
+    let ((list, show), setting) = within(
+        "all fail",
+        join(join(engine.inspect(list, None), engine.inspect(show, None)), engine.setting(None)),
+    )
+    .await;
     assert_eq!(setting.unwrap_err().kind(), ErrorKind::Unavailable);
     assert_eq!([list.unwrap_err().kind(), show.unwrap_err().kind()], [ErrorKind::Unavailable; 2]);
 }

@@ -132,7 +132,7 @@ async fn inspect_recovers_after_its_session_expires() {
     .await;
     proxy.heal().unwrap();
     within("it looks again", async {
-        while let Err(error) = engine.inspect(leasehold_core::Query::default()).await {
+        while let Err(error) = engine.inspect(leasehold_core::Query::default(), None).await {
             assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
         }
     })
@@ -252,7 +252,7 @@ async fn a_persistent_node_in_a_queue_is_shown_with_its_remedy() {
     let (engine, bare) = (open(&fixture.url()).await, bare(&fixture.url()).await);
     let node = format!("{}/m/lock-0000000000", fixture.chroot);
     bare.mkdir(&node, &CreateMode::Persistent.with_acls(Acls::anyone_all())).await.unwrap();
-    let page = engine.inspect(leasehold_core::Query { limit: 1, ..Default::default() }).await.unwrap();
+    let page = engine.inspect(leasehold_core::Query { limit: 1, ..Default::default() }, None).await.unwrap();
     assert_eq!(
         *page.queues[0].claims[0].meta.owner,
         format!("another client (persistent node `{node}`: it stays until it is deleted)")

@@ -25,7 +25,7 @@ async fn users_that_share_a_chroot_have_their_own_jobs() {
     let store = other.jobs().unwrap();
     assert_eq!(store.read(&Name::new("private").unwrap()).await.unwrap_err().kind(), ErrorKind::Denied);
     assert_eq!(
-        store.list(&Query { limit: 10, ..Query::default() }).await.unwrap_err().kind(),
+        store.list(&Query { limit: 10, ..Query::default() }, None).await.unwrap_err().kind(),
         ErrorKind::Denied
     );
 }

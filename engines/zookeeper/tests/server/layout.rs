@@ -81,10 +81,10 @@ async fn any_name_can_be_locked_and_is_shown_as_given() {
     names.sort_unstable();
     assert_eq!(engine.names("", 100).await, names);
     assert_eq!(engine.names("a/", 100).await, ["a/b/c"]);
-    let page = engine.inspect(Query { limit: 5, ..Query::default() }).await.unwrap();
+    let page = engine.inspect(Query { limit: 5, ..Query::default() }, None).await.unwrap();
     assert_eq!(page.queues.len(), 5);
     let rest = Query { after: page.next, limit: 100, ..Query::default() };
-    assert_eq!(engine.inspect(rest).await.unwrap().queues.len(), names.len() - 5);
+    assert_eq!(engine.inspect(rest, None).await.unwrap().queues.len(), names.len() - 5);
     // Each name is one path component, and is escaped only where necessary.
     let nodes = children(&bare, &fixture.chroot).await;
     assert_eq!(nodes.len(), names.len());
@@ -121,7 +121,7 @@ async fn inspect_shows_holders_waiters_and_foreign_contenders() {
     let kazoo = format!("{}/m/92f1b4b6e4a84e0d8d2a1c2d3e4f5a6b__lock__", fixture.chroot);
     let ephemeral = CreateMode::EphemeralSequential.with_acls(Acls::anyone_all());
     bare.create(&kazoo, b"10.0.0.1", &ephemeral).await.unwrap();
-    let page = two.inspect(Query { limit: 1, ..Query::default() }).await.unwrap();
+    let page = two.inspect(Query { limit: 1, ..Query::default() }, None).await.unwrap();
     let [a, b, c] = &page.queues[0].claims[..] else { panic!("{page:?}") };
     assert_eq!((a.id, a.token, &*a.meta.owner), (first.id, Some(held), "test"));
     assert_eq!((b.id, b.token, b.ttl_left), (second.id, None, 10 * SECOND));

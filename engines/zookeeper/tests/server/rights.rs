@@ -59,7 +59,7 @@ async fn a_waiter_behind_an_unreadable_node_waits_without_polling() {
     let held = token(&alice.look(&hers).await);
     assert_eq!(ahead(&all.join_one(&next).await), 1);
 
-    let page = all.inspect(Query { limit: 1, ..Query::default() }).await.unwrap();
+    let page = all.inspect(Query { limit: 1, ..Query::default() }, None).await.unwrap();
     let [holder, waiter] = &page.queues[0].claims[..] else { panic!("{page:?}") };
     assert!(holder.is_foreign() && waiter.id == next.id);
     assert_eq!(&*holder.meta.owner, "another client: no permission to read its node");
@@ -106,7 +106,7 @@ async fn inspecting_an_unreadable_lock_fails() {
         client(&as_alice(&fixture.url()), 60 * SECOND).await.mutex("m").unwrap().lock().await.unwrap();
     let engine = open(&fixture.url()).await;
     for query in [Query { limit: 10, ..Query::default() }, Query::exactly(&Name::new("m").unwrap())] {
-        let error = engine.inspect(query).await.unwrap_err();
+        let error = engine.inspect(query, None).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Denied, "{error}");
         assert!(error.to_string().contains(&format!("`{}/m`", fixture.chroot)), "{error}");
     }

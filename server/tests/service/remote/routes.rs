@@ -79,7 +79,8 @@ async fn the_client_applies_the_routes_of_the_service() {
     let _payment = client.mutex("pay/1").unwrap().fenced().lock().await.unwrap();
     assert!(lock(&client, "jobs/1").await.remaining() < Duration::from_secs(300));
     let tiers = client.engine().router().unwrap().tiers();
-    let page = tiers[0].engine.inspect(Query { prefix: "pay/".into(), after: None, limit: usize::MAX }).await;
+    let page =
+        tiers[0].engine.inspect(Query { prefix: "pay/".into(), after: None, limit: usize::MAX }, None).await;
     assert_eq!(page.unwrap().queues[0].name.as_str(), "pay/1");
 }
 

@@ -416,7 +416,7 @@ async fn another_client_can_evict_or_revoke_a_holder() {
     for manner in [Manner::Evict, Manner::Revoke] {
         let guard = client.mutex("m").unwrap().lock().await.unwrap();
         let page =
-            operator.inspect(Query { prefix: "m".into(), limit: 1, ..Query::default() }).await.unwrap();
+            operator.inspect(Query { prefix: "m".into(), limit: 1, ..Query::default() }, None).await.unwrap();
         let name = page.queues[0].name.clone();
         let id = page.queues[0].claims[0].id;
         operator.leave(&[Leave { claim: ClaimRef { name, id }, manner }]).await.pop().unwrap().unwrap();
@@ -433,7 +433,7 @@ async fn a_contender_that_cannot_be_read_is_not_reported_as_revoked() {
     let (engine, operator, holder) = (engine(&fake), engine(&fake), claim("m", 1, LONG));
     join(&engine, &holder).await;
     fake.backend.opaque.store(true, Ordering::Relaxed);
-    let shown = operator.inspect(Query::exactly(&holder.name)).await.unwrap().queues[0].claims[0].id;
+    let shown = operator.inspect(Query::exactly(&holder.name), None).await.unwrap().queues[0].claims[0].id;
     for id in [holder.id, shown] {
         let leave = Leave { claim: ClaimRef { name: holder.name.clone(), id }, manner: Manner::Revoke };
         let error = operator.leave(&[leave]).await.pop().unwrap().unwrap_err();
@@ -474,9 +474,9 @@ async fn a_listing_skips_an_unreadable_lock() {
     }
     let broken = Name::new("broken").unwrap();
     *fake.backend.unreadable.lock().unwrap() = Some(broken.clone());
-    let page = engine.inspect(Query { limit: 9, ..Query::default() }).await.unwrap();
+    let page = engine.inspect(Query { limit: 9, ..Query::default() }, None).await.unwrap();
     assert_eq!(page.queues.iter().map(|queue| queue.name.as_str()).collect::<Vec<_>>(), ["a", "c"]);
-    assert_eq!(engine.inspect(Query::exactly(&broken)).await.unwrap_err().kind(), ErrorKind::Refused);
+    assert_eq!(engine.inspect(Query::exactly(&broken), None).await.unwrap_err().kind(), ErrorKind::Refused);
 }
 
 #[tokio::test]

@@ -150,12 +150,8 @@ impl<T: Texts> JobStore for Cells<T> {
         Box::pin(self.swap_value(Kind::Job, name, expected, new))
     }
 
-    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
-        Box::pin(async move { self.list_with(query, &ListingHandle::new()).await })
-    }
-
     /// Keys are not in the order of names, so the first page reads all jobs.
-    fn list_with<'a>(&'a self, query: &'a Query, handle: &'a ListingHandle) -> Call<'a, Records> {
+    fn list<'a>(&'a self, query: &'a Query, handle: Option<&'a ListingHandle>) -> Call<'a, Records> {
         Box::pin(Records::kept_page(handle, query, async move {
             let mut records = Vec::new();
             for (key, text) in self.texts.jobs().await? {

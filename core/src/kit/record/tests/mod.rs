@@ -95,7 +95,7 @@ impl Client {
     }
 
     fn observe(&self) {
-        self.0.inspect(Query::exactly(&claim(0).name)).now_or_never().unwrap().unwrap();
+        self.0.inspect(Query::exactly(&claim(0).name), None).now_or_never().unwrap().unwrap();
     }
 }
 

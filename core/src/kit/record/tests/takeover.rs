@@ -54,7 +54,8 @@ impl Fixture {
     }
 
     fn dead_claims(&self) -> usize {
-        let page = self.client().0.inspect(Query::exactly(&claim(0).name)).now_or_never().unwrap().unwrap();
+        let page =
+            self.client().0.inspect(Query::exactly(&claim(0).name), None).now_or_never().unwrap().unwrap();
         page.queues.iter().flat_map(|queue| &queue.claims).filter(|claim| claim.looks_dead()).count()
     }
 }

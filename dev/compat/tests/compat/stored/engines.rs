@@ -71,7 +71,7 @@ async fn leave(engine: &dyn Engine, claim: ClaimRef, manner: Manner) {
 pub(super) async fn queues(engine: &dyn Engine) -> Vec<QueueView> {
     let (mut queues, mut after) = (Vec::new(), None);
     loop {
-        let page = engine.inspect(Query { prefix: String::new(), after, limit: 100 }).await.unwrap();
+        let page = engine.inspect(Query { prefix: String::new(), after, limit: 100 }, None).await.unwrap();
         queues.extend(page.queues);
         after = page.next;
         if after.is_none() {

@@ -46,7 +46,7 @@ async fn runs(job: Job) -> bool {
 pub(super) async fn assert_jobs_continue(engine: Arc<dyn Engine>, recorded: &Value) {
     let client = Client::builder_dyn(engine).env(stopped(UPTIME)).spawn().unwrap();
     let mut listed = Map::new();
-    for (name, history) in client.jobs(Query { limit: 100, ..Query::default() }).await.unwrap().jobs {
+    for (name, history) in client.jobs(Query { limit: 100, ..Query::default() }, None).await.unwrap().jobs {
         listed.insert(name.to_string(), history.unwrap().runs().iter().map(describe).collect());
     }
     assert_eq!(Value::Object(listed), recorded["jobs"]);

@@ -101,7 +101,8 @@ async fn locks_of_other_sessions_are_listed_and_can_be_evicted() {
     assert_eq!(query_int(&mut theirs, "SELECT GET_LOCK('jobs/theirs', 0)").await, Some(1));
     let guard = other.mutex("jobs/ours").unwrap().lock().await.unwrap();
     let listed = async || {
-        let page = engine.inspect(Query { prefix: "jobs/".into(), after: None, limit: 9 }).await.unwrap();
+        let page =
+            engine.inspect(Query { prefix: "jobs/".into(), after: None, limit: 9 }, None).await.unwrap();
         page.queues.into_iter().map(|queue| (queue.name.to_string(), queue.claims[0].id)).collect::<Vec<_>>()
     };
     let listed = listed().await;
@@ -127,7 +128,7 @@ async fn a_lock_with_the_longest_name_can_be_evicted() {
     let other = Client::builder(open(&url(&server)).await).ttl(10 * SECOND).spawn().unwrap();
     let name = Name::new(&"n".repeat(255)).unwrap();
     let guard = other.mutex(name.as_str()).unwrap().lock().await.unwrap();
-    let shown = engine.inspect(Query::exactly(&name)).await.unwrap();
+    let shown = engine.inspect(Query::exactly(&name), None).await.unwrap();
     let holder = shown.queues[0].claims[0].id;
     engine.try_leave(&key(name.as_str(), holder.0), Manner::Evict).await.unwrap();
     within("it is lost", guard.lost()).await;
@@ -151,11 +152,12 @@ async fn inspecting_a_name_shows_its_holder_in_another_session() {
     let server = Server::start().unwrap();
     let (one, two) = (open(&url(&server)).await, open(&url(&server)).await);
     token(&one.join_one(claim("m", 1)).await);
-    let shown = two.inspect(Query::exactly(&Name::new("m").unwrap())).await.unwrap();
+    let shown = two.inspect(Query::exactly(&Name::new("m").unwrap()), None).await.unwrap();
     assert!(shown.queues[0].claims[0].is_foreign());
     assert!(shown.queues[0].claims[0].meta.owner.starts_with("connection "), "{shown:?}");
     let all = |engine: GetLock| async move {
-        let page = engine.inspect(Query { prefix: String::new(), after: None, limit: 10 }).await.unwrap();
+        let page =
+            engine.inspect(Query { prefix: String::new(), after: None, limit: 10 }, None).await.unwrap();
         page.queues.into_iter().map(|queue| (queue.name.to_string(), queue.claims.len())).collect::<Vec<_>>()
     };
     assert_eq!(all(two).await, [("m".to_owned(), 1)]);

@@ -32,10 +32,10 @@ async fn listing_fails_where_the_server_does_not_list_locks() {
     let (one, two) = (open(&url(&server)).await, open(&url(&server)).await);
     let held = claim("m", 1);
     token(&one.join_one(&held).await);
-    let error = two.inspect(Query { limit: 9, ..Query::default() }).await.unwrap_err();
+    let error = two.inspect(Query { limit: 9, ..Query::default() }, None).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unsupported);
     assert!(error.to_string().contains("metadata_lock_info"), "{error}");
-    let shown = two.inspect(Query::exactly(&held.name)).await.unwrap();
+    let shown = two.inspect(Query::exactly(&held.name), None).await.unwrap();
     assert!(shown.queues[0].claims[0].is_foreign());
 }
 

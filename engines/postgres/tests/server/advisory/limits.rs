@@ -86,6 +86,6 @@ async fn a_lock_of_a_prepared_transaction_is_listed() {
     let server = Server::builder().option("max_prepared_transactions", "1").start().unwrap();
     let engine = open(&url(&server)).await;
     server.sql("BEGIN; SELECT pg_advisory_xact_lock(7); PREPARE TRANSACTION 'undecided'").unwrap();
-    let page = engine.inspect(Query { limit: 10, ..Query::default() }).await.unwrap();
+    let page = engine.inspect(Query { limit: 10, ..Query::default() }, None).await.unwrap();
     assert_eq!(page.queues.iter().map(|queue| queue.name.as_str()).collect::<Vec<_>>(), ["#7"]);
 }

@@ -150,7 +150,7 @@ async fn a_lost_spare_connection_is_not_reused() {
     let mut alarms = engine.alarms();
     server.restart().unwrap();
     within("the loss is heard of", alarms.next()).await;
-    engine.inspect(Query { prefix: String::new(), after: None, limit: 10 }).await.unwrap();
+    engine.inspect(Query { prefix: String::new(), after: None, limit: 10 }, None).await.unwrap();
 }
 
 #[tokio::test]

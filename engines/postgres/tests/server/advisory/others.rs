@@ -122,12 +122,12 @@ async fn foreign_locks_are_listed_by_key_or_requested_name() {
     let server = Server::start().unwrap();
     let (one, two) = (open(&url(&server)).await, open(&url(&server)).await);
     token(&one.join_one(claim("m", 1)).await);
-    let shown = two.inspect(Query::exactly(&Name::new("m").unwrap())).await.unwrap();
+    let shown = two.inspect(Query::exactly(&Name::new("m").unwrap()), None).await.unwrap();
     assert!(shown.queues[0].claims[0].is_foreign());
     assert!(shown.queues[0].claims[0].meta.owner.starts_with("leasehold pid "), "{shown:?}");
-    let all = two.inspect(Query { prefix: String::new(), after: None, limit: 10 }).await.unwrap();
+    let all = two.inspect(Query { prefix: String::new(), after: None, limit: 10 }, None).await.unwrap();
     assert!(all.queues.len() == 1 && all.queues[0].name.as_str().starts_with('#'), "{all:?}");
-    let own = one.inspect(Query { prefix: String::new(), after: None, limit: 10 }).await.unwrap();
+    let own = one.inspect(Query { prefix: String::new(), after: None, limit: 10 }, None).await.unwrap();
     assert_eq!((own.queues.len(), own.queues[0].name.as_str()), (1, "m"));
 }
 
