@@ -12,6 +12,8 @@ use crate::system::{MORE_DESCRIPTORS, is_out_of_descriptors};
 
 /// The limit for a file with settings or secrets, unless its reader states another.
 pub const FILE_BYTES_MAX: u64 = 1 << 20;
+/// The limit for a file of certificates or a key. A system's whole CA bundle has less than a tenth of it.
+pub const CERTIFICATE_BYTES_MAX: u64 = 4 << 20;
 
 /// Reads a file or a pipe of at most `max` bytes, and [decodes](decode) it.
 ///
