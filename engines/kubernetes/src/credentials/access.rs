@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use hyper::Uri;
 use leasehold_core::Result;
+use leasehold_core::text::FILE_BYTES_MAX;
 
 use super::exec::Plugin;
 use super::file::read_text;
@@ -58,7 +59,9 @@ impl Access {
     pub(crate) fn namespace(&self) -> Result<String> {
         let namespace = match &self.source {
             Source::Account(directory) => {
-                read_text("the pod's namespace", &directory.join("namespace"))?.trim().to_owned()
+                read_text("the pod's namespace", &directory.join("namespace"), FILE_BYTES_MAX)?
+                    .trim()
+                    .to_owned()
             }
             Source::Kubeconfig { .. } => self.namespace.clone().unwrap_or_else(|| "default".to_owned()),
         };

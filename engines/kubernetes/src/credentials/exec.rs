@@ -3,10 +3,12 @@
 use std::io;
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
+use jiff::Timestamp;
+use leasehold_core::system::{MORE_DESCRIPTORS, is_out_of_descriptors};
 use leasehold_core::url::format_duration;
-use leasehold_core::{Env, Error, ErrorKind, Result};
+use leasehold_core::{Env, Error, ErrorKind, Result, text};
 use serde_json::Value;
 use tokio::io::AsyncReadExt;
 use tokio::process::{ChildStderr, Command};
@@ -53,9 +55,16 @@ impl Plugin {
             let hint = excerpt(
                 self.install_hint.as_deref().unwrap_or("install it, or correct its `command`").as_bytes(),
             );
+            let hint = if is_out_of_descriptors(&why) { MORE_DESCRIPTORS } else { &hint };
             invalid(format!("cannot run {name}: {why}; {hint}"))
         })?;
         let denied = |message: String| Error::new(ErrorKind::Denied, "connect", message);
+        if stdout.len() as u64 > OUTPUT_BYTES_MAX {
+            return Err(denied(format!(
+                "{name} printed more than {} MiB; check its `args`",
+                OUTPUT_BYTES_MAX >> 20
+            )));
+        }
         if !status.success() {
             let ended = async { while stderr.changed().await.is_ok() {} };
             env.clock.in_time(env.now() + STDERR_GRACE, ended).await;
@@ -80,7 +89,7 @@ impl Plugin {
         }
         let mut stdout = Vec::new();
         if let Some(pipe) = child.stdout.take() {
-            pipe.take(OUTPUT_BYTES_MAX).read_to_end(&mut stdout).await?;
+            pipe.take(OUTPUT_BYTES_MAX + 1).read_to_end(&mut stdout).await?;
         }
         Ok((child.wait().await?, stdout))
     }
@@ -97,25 +106,18 @@ async fn drain(mut pipe: ChildStderr, start: watch::Sender<Vec<u8>>) {
 
 /// Parses an `ExecCredential`. `now` is the time since 1970.
 fn parse(output: &[u8], now: Duration) -> Option<Issued> {
-    let json: Value = serde_json::from_slice(output).ok()?;
+    let json: Value = serde_json::from_str(&text::decode(output).ok()?).ok()?;
     let text = |key| json["status"][key].as_str().filter(|text| !text.is_empty());
     let pem = |key| text(key).map(|text| Pem::Data(text.into()));
     let (token, identity) =
         (text("token").map(str::to_owned), pem("clientCertificateData").zip(pem("clientKeyData")));
     let lifetime = match text("expirationTimestamp") {
-        Some(time) => Some(since_1970(time)?.saturating_sub(now)),
+        Some(time) => Some(
+            Duration::try_from(time.parse::<Timestamp>().ok()?.as_duration())
+                .unwrap_or_default()
+                .saturating_sub(now),
+        ),
         None => None,
     };
     (token.is_some() || identity.is_some()).then_some(Issued { token, identity, lifetime })
-}
-
-/// Parses an RFC 3339 time with any UTC offset. `humantime` itself accepts only UTC.
-fn since_1970(time: &str) -> Option<Duration> {
-    let parse = |utc: &str| humantime::parse_rfc3339(utc).ok()?.duration_since(UNIX_EPOCH).ok();
-    if time.ends_with('Z') {
-        return parse(time);
-    }
-    let (local, offset) = time.split_at(time.rfind(['+', '-'])?);
-    let (local, span) = (parse(&format!("{local}Z"))?, parse(&format!("1970-01-01T{}:00Z", &offset[1..]))?);
-    if offset.starts_with('+') { local.checked_sub(span) } else { Some(local + span) }
 }

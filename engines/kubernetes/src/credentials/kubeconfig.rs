@@ -7,12 +7,12 @@ use base64::engine::general_purpose::STANDARD;
 use leasehold_core::url::suggestion;
 use leasehold_core::{Error, ErrorKind, Result};
 use serde_json::{Value, json};
-use yaml_rust2::{Yaml, YamlLoader};
 
 use super::access::{self, Access, Login, Source};
 use super::exec::Plugin;
 use super::file::read_text;
 use super::tls::{Pem, Tls};
+use super::yaml;
 use crate::error::invalid;
 
 /// The unsupported keys of a cluster or a user, with the remedy for each. They are refused instead of ignored, because they
@@ -89,29 +89,8 @@ pub(super) fn load(files: Vec<PathBuf>, context: Option<&str>) -> Result<Access>
 }
 
 fn parse(file: &Path) -> Result<Value> {
-    let text = read_text("the kubeconfig", file)?;
-    let documents = YamlLoader::load_from_str(text.trim_start_matches('\u{feff}')).map_err(|why| {
-        invalid(format!(
-            "the kubeconfig `{}` is not valid YAML at line {}; correct it",
-            file.display(),
-            why.marker().line()
-        ))
-    })?;
-    Ok(documents.first().map(to_json).unwrap_or_default())
-}
-
-/// Converts YAML to JSON. Numbers become strings, because a name may look like a number, as in a context named `1`.
-fn to_json(yaml: &Yaml) -> Value {
-    match yaml {
-        Yaml::String(text) | Yaml::Real(text) => text.as_str().into(),
-        Yaml::Integer(number) => number.to_string().into(),
-        Yaml::Boolean(value) => (*value).into(),
-        Yaml::Array(items) => items.iter().map(to_json).collect(),
-        Yaml::Hash(map) => {
-            map.iter().filter_map(|(key, value)| Some((key.as_str()?, to_json(value)))).collect()
-        }
-        _ => Value::Null,
-    }
+    let text = read_text("the kubeconfig", file, yaml::BYTES_MAX as u64)?;
+    yaml::parse(&text).map_err(|why| invalid(format!("the kubeconfig `{}` {why}", file.display())))
 }
 
 /// The `context`, `cluster` or `user` of this name.

@@ -5,7 +5,8 @@
 //! - `access`: the result of either: the cluster's address, and how to log in.
 //! - `exec`: runs a credential plug-in.
 //! - `tls`: the certificates of the cluster and of the user.
-//! - `file`: reads a file, up to a size limit.
+//! - `yaml`: parses a kubeconfig's text, within limits.
+//! - `file`: reads a file.
 
 mod access;
 mod discovery;
@@ -13,6 +14,7 @@ mod exec;
 mod file;
 mod kubeconfig;
 mod tls;
+mod yaml;
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -23,6 +25,7 @@ use hyper::header::HeaderValue;
 use leasehold_core::examine::Finding;
 use leasehold_core::kit::http::Pool;
 use leasehold_core::sync::Unpoisoned;
+use leasehold_core::text::FILE_BYTES_MAX;
 use leasehold_core::warnings::Reporter;
 use leasehold_core::{Env, Error, Moment, Result};
 use tls::Tls;
@@ -65,7 +68,7 @@ impl Session {
         let token = match &access.login {
             Login::None => None,
             Login::Token(token) => Some(token.clone()),
-            Login::TokenFile(path) => Some(file::read_text("the token file", path)?),
+            Login::TokenFile(path) => Some(file::read_text("the token file", path, FILE_BYTES_MAX)?),
             Login::Exec(plugin) => {
                 let issued = plugin.run(env, exec::TIMEOUT).await?;
                 tls.identity = issued.identity;

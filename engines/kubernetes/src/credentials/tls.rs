@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use leasehold_core::Result;
 use leasehold_core::kit::http::{Connector, Pool};
+use leasehold_core::text::CERTIFICATE_BYTES_MAX;
 use leasehold_core::tls::{self, Mode, Setup};
 use rustls::pki_types::ServerName;
 
@@ -23,7 +24,9 @@ pub(super) enum Pem {
 impl Pem {
     pub(super) fn read(&self) -> Result<Vec<u8>> {
         match self {
-            Self::File(path) => read_text("the certificate or key", path).map(String::into_bytes),
+            Self::File(path) => {
+                read_text("the certificate or key", path, CERTIFICATE_BYTES_MAX).map(String::into_bytes)
+            }
             Self::Data(data) => Ok(data.clone()),
         }
     }

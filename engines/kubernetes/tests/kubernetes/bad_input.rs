@@ -53,9 +53,49 @@ async fn a_wrong_kubeconfig_is_refused_without_quoting_its_secrets() {
         (plugin("command: ./missing, installHint: get it here"), "get it here"),
         (plugin("command: sh, args: [-c, 'echo hunter2; echo log in first >&2; exit 3']"), "log in first"),
         (plugin("command: echo, args: [hunter2]"), "did not print a valid `ExecCredential`"),
+        (plugin("command: yes, args: [hunter2]"), "printed more than 1 MiB"),
         (plugin("command: echo, interactiveMode: Always"), "needs a terminal"),
     ] {
         let error = refused(&url_of(directory.path(), &text)).await;
         assert!(error.contains(words) && !error.contains("hunter2"), "{text}\n{error}");
     }
+}
+
+/// The error of a kubeconfig that has been read whole. Its user's token file is missing, so that nothing is sent.
+const WAS_READ: &str = "cannot read the token file";
+
+#[tokio::test]
+async fn a_kubeconfig_is_read_up_to_its_limits() {
+    let directory = tempfile::tempdir().unwrap();
+    let aliases = |levels: usize, copies: usize, first: &str| -> String {
+        let level = |n: usize| format!("a{n}: &a{n} [{}]\n", format!("*a{},", n - 1).repeat(copies));
+        format!("a0: &a0 {first}\n") + &(1..=levels).map(level).collect::<String>()
+    };
+    let nested = |depth: usize| format!("unused:\n{}x\n", "- ".repeat(depth));
+    for (more, words) in [
+        (aliases(4, 10, "x"), WAS_READ),
+        (aliases(9, 10, "x"), "more than 500000 values"),
+        (aliases(3, 10, &"x".repeat(20_000)), "or 16 MiB"),
+        (aliases(63, 1, "x"), WAS_READ),
+        (aliases(64, 1, "x"), "more than 64 levels deep"),
+        (nested(63), WAS_READ),
+        (nested(100_000), "more than 64 levels deep at line 6"),
+        ("#".repeat(16 << 20), "limit of 16 MiB"),
+        ("# \0".to_owned(), "line 5, column 3 has a NUL byte"),
+    ] {
+        let text = kubeconfig(SERVER, "tokenFile: missing") + &more;
+        let error = refused(&url_of(directory.path(), &text)).await;
+        assert!(error.contains(words), "{words}: {error}");
+    }
+}
+
+#[tokio::test]
+async fn a_kubeconfig_that_powershell_saved_is_read() {
+    let directory = tempfile::tempdir().unwrap();
+    let url = url_of(directory.path(), "");
+    let text = format!("\u{feff}{}", kubeconfig(SERVER, "tokenFile: missing").replace('\n', "\r\n"));
+    let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    std::fs::write(directory.path().join("kubeconfig"), bytes).unwrap();
+    let error = refused(&url).await;
+    assert!(error.contains(WAS_READ), "{error}");
 }
