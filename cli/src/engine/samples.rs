@@ -1,6 +1,6 @@
 //! Finds sample lock names that a route sends to each of its engines.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use leasehold::Name;
 use leasehold::tiers::{Config, Location};
@@ -9,6 +9,8 @@ use leasehold::tiers::{Config, Location};
 const NAMES_PER_SHARD: usize = 96;
 /// Bounds the search on a route with very many shards.
 const NAMES_MAX: usize = 50_000;
+/// If a move has more pairs of an old and a new shard than this, it gets a name for each shard, and not for each pair.
+const PAIRS_MAX: usize = 256;
 
 /// Returns one lock name for each region and shard of the route at `index`. Callers need these because a router connects to an
 /// engine only when it is given a name that is routed there.
@@ -19,14 +21,18 @@ pub(crate) fn samples(config: &Config, index: usize) -> Vec<(Name, Location<'_>)
         let targets =
             route.moving.as_ref().and_then(|moving| moving.to.engines(region)).map_or(1, <[_]>::len);
         let complete = found.len() + shards.len() * targets;
+        let is_large = shards.len() * targets > PAIRS_MAX;
+        let (mut old, mut new) = (BTreeSet::new(), BTreeSet::new());
         for nth in 0..NAMES_MAX.min(NAMES_PER_SHARD * shards.len() * targets) {
-            if found.len() == complete {
+            if found.len() == complete || is_large && (old.len(), new.len()) == (shards.len(), targets) {
                 break;
             }
             let Ok(name) = Name::new(&sample(route.pattern.as_str(), region.unwrap_or_default(), nth)) else {
                 continue;
             };
-            if let Some(at) = config.locate(&name).ok().filter(|at| at.route == index) {
+            if let Some(at) = config.locate(&name).ok().filter(|at| at.route == index)
+                && (old.insert(at.engine) | new.insert(at.target) || !is_large)
+            {
                 found.entry((at.region, at.engine, at.target)).or_insert((name, at));
             }
         }

@@ -160,7 +160,7 @@ impl Router for Tiers {
     }
 
     fn lanes(&self) -> Vec<Lane> {
-        self.0.table.lanes.clone()
+        self.0.table.lanes().to_vec()
     }
 
     fn routes(&self) -> Vec<Route> {

@@ -26,7 +26,7 @@ pub struct RouteMove {
     resolved: ResolvedRoute,
     /// The engines whose move records may mention this route's names. For a per-region route, this leaves out the engines of
     /// other regions, because they use the same names for different locks.
-    tiers: Vec<Tier>,
+    tiers: Arc<[Tier]>,
 }
 
 /// What one engine has stored about a route.
@@ -48,15 +48,13 @@ impl RouteMove {
     /// As for [`open`](crate::open).
     pub fn all(config: &Config, connector: Arc<dyn Connector>, env: Env) -> Result<Vec<Self>> {
         let table = Table::new(config.clone(), &Host { connector, env })?;
+        let every: Arc<[Tier]> = table.all_tiers().cloned().collect();
         let mut all = Vec::new();
         for (index, route) in config.routes.iter().enumerate() {
-            for (region, _) in route.placement.regions() {
-                let resolved = table.resolve_route(route, &config.routes[..index], region)?;
-                let mut tiers = resolved.engines.clone();
-                tiers.extend(resolved.moving.iter().flat_map(|(_, plan)| plan.to.clone()));
-                if !route.is_per_region() {
-                    tiers = table.all_tiers().cloned().collect();
-                }
+            for (region, resolved) in table.resolve_regions(route, &config.routes[..index], |_| true)? {
+                let own =
+                    resolved.engines.iter().chain(resolved.moving.iter().flat_map(|(_, plan)| &plan.to));
+                let tiers = if route.is_per_region() { own.cloned().collect() } else { Arc::clone(&every) };
                 all.push(Self { route: index, region: region.map(str::to_owned), resolved, tiers });
             }
         }

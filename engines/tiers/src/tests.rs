@@ -1,6 +1,7 @@
 //! The routing engine over memory engines. The simulator and the facade's tests cover load, faults and real servers.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -156,5 +157,50 @@ async fn an_error_keeps_the_marks_of_its_engine() {
         let listing = client.inspect(Query::default()).await.unwrap_err();
         assert!(connecting.has_mark(Mark::SlowDns), "{connecting}");
         assert!(listing.has_mark(Mark::SlowDns), "{listing}");
+    }
+}
+
+/// A client whose one route moves from the shards `from` to the shards `to`.
+fn resharding(servers: &Arc<Servers>, from: Range<usize>, phase: Phase, to: Range<usize>) -> Client {
+    let names = |shards: Range<usize>| shards.map(|n| format!("s{n:03}")).collect::<Vec<_>>();
+    let engines = names(0..to.end).into_iter().map(|name| (name.clone(), EngineUrl(name))).collect();
+    let routes = vec![moving("**", &names(from).join(","), phase, &names(to).join(","))];
+    let config = Config { engines, routes, ..Config::default() };
+    Client::builder_dyn(crate::open(config, Arc::clone(servers) as _, Env::system()).unwrap())
+        .spawn()
+        .unwrap()
+}
+
+#[tokio::test]
+async fn pairs_of_shards_share_lanes_only_in_a_large_move() {
+    for (from, to, count, first) in [
+        (0..16, 16..32, 256, "s000+s016"),
+        (0..100, 0..101, 200, "s000"),
+        (0..128, 128..256, 256, "s000..s007+s128..s135"),
+    ] {
+        let client = resharding(&Arc::default(), from, Phase::Both, to);
+        let lanes = client.engine().router().unwrap().lanes();
+        assert_eq!((lanes.len(), &*lanes[0].name), (count, first));
+    }
+}
+
+#[tokio::test]
+async fn a_move_with_shared_lanes_excludes_and_lists_across_its_cut_over() {
+    let servers = Arc::<Servers>::default();
+    let client = |phase| resharding(&servers, 0..20, phase, 15..35);
+    let names: Vec<_> = (100..160).map(|n| n.to_string()).collect();
+    let both = client(Phase::Both);
+    assert!(both.engine().router().unwrap().lanes().iter().any(|lane| lane.name.contains("..")));
+    let mut guards = Vec::new();
+    for name in &names {
+        guards.push(both.mutex(name).unwrap().lock().await.unwrap());
+    }
+    for phase in [Phase::Both, Phase::New] {
+        let other = client(phase);
+        for name in &names {
+            assert!(other.mutex(name).unwrap().try_lock().await.if_free().unwrap().is_none(), "{name}");
+        }
+        let page = both.inspect(Query { limit: 100, ..Query::default() }).await.unwrap();
+        assert_eq!(page.queues.iter().map(|queue| queue.name.as_str()).collect::<Vec<_>>(), names);
     }
 }

@@ -4,7 +4,7 @@
 //! - `context`: the inputs that those parts share.
 //! - `field`: typed access to the file's values.
 //! - `problem`: collects the errors and warnings, with their positions.
-//! - `text`: decodes the file, and parses it as TOML.
+//! - `text`: reads the file, and parses it as TOML.
 
 mod context;
 mod engines;
@@ -21,6 +21,7 @@ mod text;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use leasehold_core::text::FILE_BYTES_MAX;
 use leasehold_core::{Error, ErrorKind, Pattern, Result, url};
 
 use crate::config::Config;
@@ -32,7 +33,6 @@ use problem::Report;
 pub use problem::Problem;
 pub use rules::guarantee_word;
 
-const FILE_BYTES_MAX: u64 = 1024 * 1024;
 const GROUPS_MAX: usize = 100;
 const REGION: &str = "LEASEHOLD_REGION";
 
@@ -98,11 +98,9 @@ impl ConfigFile {
     ) -> Result<Self, Vec<Problem>> {
         let unreadable =
             |why| vec![Problem::new(path, None, format!("cannot read the configuration: {why}"))];
-        let bytes = text::read(path, FILE_BYTES_MAX).map_err(unreadable)?;
+        let text = text::read(path, FILE_BYTES_MAX).map_err(unreadable)?;
         // Links are resolved, so that every path to one file leads to the same locks.
         let real = path.canonicalize().map_err(|error| unreadable(error.to_string()))?;
-        let text = text::decode(&bytes)
-            .map_err(|(valid, why)| vec![Report::new(path, &valid).problem(valid.len(), why)])?;
         let report = Report::new(path, &text);
         let document = text::parse(&text).map_err(|(at, why)| vec![report.problem(at, &why)])?;
         let context = Context { directory: real.parent().unwrap_or(&real), variable, connector };

@@ -39,10 +39,10 @@ fn shards(field: Field<'_>, engines: &Engines) -> Option<Vec<String>> {
     if items.is_empty() {
         return field.refuse("the list of engines is empty; name at least one");
     }
-    let mut shards = Vec::new();
+    let (mut shards, mut seen) = (Vec::new(), BTreeSet::new());
     for item in &items {
         match engine(*item, engines) {
-            Some(name) if shards.contains(&name) => {
+            Some(name) if !seen.insert(name.clone()) => {
                 item.error(format!("the engine `{name}` is listed twice; list each shard once"));
             }
             name => shards.extend(name),

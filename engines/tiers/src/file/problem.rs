@@ -64,8 +64,6 @@ pub(super) fn quoted(text: &str) -> String {
 
 /// Suggests the known word nearest to `word`, or lists them all.
 pub(super) fn suggest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>, none: &str) -> String {
-    // The word is truncated, because the cost of the comparison grows with its length.
-    let word: String = word.chars().take(64).collect();
     suggestion(&word.to_lowercase(), known, none)
 }
 

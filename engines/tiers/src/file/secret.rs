@@ -1,6 +1,6 @@
 //! Secrets from environment variables and files.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::context::Context;
 use super::field::Field;
@@ -45,15 +45,10 @@ impl Secret {
     /// The current value, or `None` while its file is unusable.
     pub(super) fn current(&self) -> Option<String> {
         match &self.file {
-            Some(file) => one_line(&read_file(file).ok()?).ok(),
+            Some(file) => one_line(&text::read(file, SECRET_BYTES_MAX).ok()?).ok(),
             None => Some(self.first.clone()),
         }
     }
-}
-
-fn read_file(path: &Path) -> Result<String, String> {
-    text::read(path, SECRET_BYTES_MAX)
-        .and_then(|bytes| text::decode(&bytes).map_err(|(_, why)| why.to_owned()))
 }
 
 /// Reads a secret from a variable. Returns a description of the variable for messages, and its value.
@@ -87,7 +82,7 @@ fn from_file(field: Field<'_>, name: &str, context: &Context<'_>) -> Option<(Str
         // Messages do not show this name, because the user may have written the secret itself in place of the file's name.
         format!("the file that `{}` names", field.key)
     };
-    match read_file(&path) {
+    match text::read(&path, SECRET_BYTES_MAX) {
         Ok(text) => Some((subject, text)),
         Err(why) => field.refuse(format!("cannot read {subject}: {why}")),
     }

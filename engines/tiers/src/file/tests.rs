@@ -176,7 +176,7 @@ const MISTAKES: &[(&str, &str, &str, &str)] = &[
     ("\"PASSWORD\"", "'UNSET'", "6:16", "`UNSET` is not set"),
     ("\"PASSWORD\"", "'sesame'", "6:16", "that `password_env` names is not set"),
     ("\"PASSWORD\"", "'EMPTY'", "6:16", "`EMPTY` is empty"),
-    ("\"password\"", "'missing'", "9:17", "does not exist"),
+    ("\"password\"", "'missing'", "9:17", "create the file"),
     ("\"password\"", "'empty'", "9:17", "is empty"),
     ("\"password\"", "'lines'", "9:17", "several lines"),
     ("\"password\"", "'.'", "9:17", "regular file"),
@@ -262,9 +262,9 @@ fn unusable_files_and_limits_name_the_cause() {
     assert_eq!(read(routes(1000)).unwrap().config.metric_groups.len(), GROUPS_MAX);
     for (bytes, cause) in [
         (Vec::new(), "1:1: the file has no engines"),
-        (b"# ok\n# caf\xe9".to_vec(), "2:6: the file has a byte that is not valid UTF-8"),
+        (b"# ok\n# caf\xe9".to_vec(), "line 2, column 6 has a byte that is not valid UTF-8"),
         (SHOP.encode_utf16().flat_map(u16::to_le_bytes).collect(), "UTF-16 without a byte order mark"),
-        (vec![b'#'; 1024 * 1024 + 1], "limit of 1024 KiB"),
+        (vec![b'#'; 1024 * 1024 + 1], "limit of 1 MiB"),
         (format!("a = {}", "[".repeat(10_000)).into(), "invalid TOML"),
         ("engines.a.url = 'x:'\n[routes]".into(), "`[[routes]]`"),
         (routes(1001).into(), "at most 1000"),

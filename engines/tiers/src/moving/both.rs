@@ -237,9 +237,7 @@ impl Inner {
 
     /// The engine that issues the tokens: the old one before the cut-over, and the new one after it.
     async fn issuer(&self) -> Result<&Tier> {
-        let is_cut_over =
-            self.new.record().await?.is_done(&self.plan) || self.new.read_record().await?.is_done(&self.plan);
-        Ok(if is_cut_over { &self.new } else { &self.old })
+        Ok(if self.plan.is_cut_over(&self.new).await? { &self.new } else { &self.old })
     }
 }
 
@@ -320,17 +318,7 @@ impl Engine for Both {
 
     fn inspect(&self, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>> {
         let (inner, handle) = (Arc::clone(&self.0), handle.cloned());
-        Box::pin(async move {
-            let tier = inner.issuer().await?;
-            let Some(handle) = handle else { return tier.inspect(query, None).await };
-            // The move has a handle of its own. Another route may have kept a scan of the new engine from before the cut-over, which
-            // lacks the holds that the cut-over has copied.
-            let own: ListingHandle = handle.recall(&inner).map(Arc::unwrap_or_clone).unwrap_or_default();
-            let page = tier.inspect(query, Some(&own)).await;
-            let bytes = own.bytes();
-            handle.keep(&inner, own, bytes);
-            page
-        })
+        Box::pin(async move { inner.issuer().await?.inspect(query, handle.as_ref()).await })
     }
 
     fn times_left(&self, name: &Name) -> Work<Result<TimesLeft>> {

@@ -32,8 +32,7 @@ impl<'a> Transfer<'a> {
     /// The engine that currently has the valid job records.
     pub(crate) async fn engine(self) -> Result<&'a Tier> {
         let Self { plan, old, new } = self;
-        let is_done = new.record().await?.is_done(plan) || new.read_record().await?.is_done(plan);
-        Ok(if is_done || !old.has_jobs().await? { new } else { old })
+        Ok(if plan.is_cut_over(new).await? || !old.has_jobs().await? { new } else { old })
     }
 
     pub(crate) async fn read(self, name: &Name) -> Result<Option<String>> {

@@ -25,6 +25,11 @@ impl Plan {
         matches!((&self.from[..], &self.to[..]), ([old], [new]) if old.is_known_same(new))
     }
 
+    /// Whether the engine `new` has been cut over. Unless that is already known, this reads its record.
+    pub(crate) async fn is_cut_over(&self, new: &Tier) -> Result<bool> {
+        Ok(new.record().await?.is_done(self) || new.read_record().await?.is_done(self))
+    }
+
     /// Fails if a page of the old engine `tier` is `incomplete`, because the cut-over copies only what is listed.
     pub(super) fn require_complete(&self, tier: &Tier, incomplete: Option<&str>) -> Result<()> {
         let Some(why) = incomplete else { return Ok(()) };

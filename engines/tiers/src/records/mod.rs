@@ -5,16 +5,14 @@
 //! instead. Later moves copy the tombstone like any record, so an old copy cannot come back. This module hides tombstones from
 //! its callers.
 
-use std::sync::Arc;
-
 use futures_util::future::try_join_all;
-use leasehold_core::job::{Call, JobStore, LISTING_KEY, Records};
+use leasehold_core::job::{Call, JobStore, Records};
 use leasehold_core::{ListingHandle, Name, Query, Result};
 
 use crate::connection::tier::Tier;
 use crate::queue::Dispatcher;
 use crate::routing::home::Home;
-use crate::schema::scope::may_start_with;
+use crate::routing::sources::{Listed, Sources};
 use crate::schema::tombstone::{is_tombstone, tombstone};
 
 impl JobStore for Dispatcher {
@@ -76,78 +74,36 @@ async fn engine_of(home: &Home) -> Result<&Tier> {
     }
 }
 
-/// Returns the engine from which to list this home's job records. The result is `None` if that engine does not support job
-/// records, and an error if the route fails its checks.
-async fn source_of(home: &Home) -> Result<Option<(&Home, &Tier)>> {
+/// Runs the checks of the home's route, unless its engine does not support job records.
+async fn check(home: &Home) -> Result<()> {
     if home.transfer().is_none() && !home.tiers[0].has_jobs().await? {
-        return Ok(None);
+        return Ok(());
     }
     home.check().await?;
-    home.make_current().await?;
-    Ok(Some((home, engine_of(home).await?)))
-}
-
-/// What one listing keeps between its pages.
-#[derive(Clone)]
-struct Listing {
-    /// The name of the engine from which each home is listed.
-    sources: Vec<Arc<str>>,
-    /// A handle for each engine that is among the sources.
-    handles: Vec<ListingHandle>,
-}
-
-impl Listing {
-    /// The listing that `handle` has kept. After a cut-over it is a new one, because what the new engine has kept lacks the
-    /// records that were copied to it.
-    fn of(handle: &ListingHandle, sources: &[(&Home, &Tier)], tiers: usize) -> Self {
-        let sources: Vec<_> = sources.iter().map(|(_, tier)| Arc::clone(tier.name())).collect();
-        match handle.recall::<_, Self>(&LISTING_KEY) {
-            Some(kept) if kept.sources == sources => Arc::unwrap_or_clone(kept),
-            _ => Self { sources, handles: (0..tiers).map(|_| ListingHandle::new()).collect() },
-        }
-    }
-
-    fn keep_in(self, handle: &ListingHandle) {
-        let bytes = self.handles.iter().map(ListingHandle::bytes).sum();
-        handle.keep(&LISTING_KEY, self, bytes);
-    }
+    home.make_current().await
 }
 
 impl Dispatcher {
     /// Returns one page of job records, merged from all engines that may have matching names. Fails if any of those engines
     /// fails.
     async fn list_jobs(&self, query: &Query, handle: Option<&ListingHandle>) -> Result<Records> {
-        let mut sources = Vec::new();
-        for home in self.table.homes().filter(|home| may_start_with(home.scope(), &query.prefix)) {
-            sources.push(source_of(home));
-        }
-        let sources: Vec<_> = try_join_all(sources).await?.into_iter().flatten().collect();
-        let mut tiers = Vec::new();
-        for tier in self.table.all_tiers() {
-            if sources.iter().any(|(_, source)| source.is(tier)) {
-                tiers.push(tier);
-            }
-        }
-        let listing = handle.map(|handle| Listing::of(handle, &sources, tiers.len()));
-        let handle_of = |nth: usize| listing.as_ref().and_then(|listing| listing.handles.get(nth));
-        let pages: Vec<_> =
-            tiers.iter().enumerate().map(|(nth, tier)| tier.list_jobs(query, handle_of(nth))).collect();
+        let homes = self.table.homes_below(&query.prefix);
+        let checks: Vec<_> = homes.iter().copied().map(check).collect();
+        try_join_all(checks).await?;
+        let sources = Sources::find(Listed::Jobs, &homes, handle).await?;
+        let pages: Vec<_> = sources.iter().map(|(tier, handle)| tier.list_jobs(query, handle)).collect();
         let pages = try_join_all(pages).await?;
-        if let Some((listing, handle)) = listing.zip(handle) {
-            listing.keep_in(handle);
-        }
         // The merged page ends at the lowest name at which an engine's page ends, because that engine's later names have not
         // been read.
         let end = pages.iter().filter_map(|page| page.next.clone()).min();
         let incomplete = pages.iter().find_map(|page| page.incomplete);
         let is_source = |name: &Name, tier: &Tier| {
             self.table.home(name).is_ok_and(|home| {
-                sources.iter().any(|(other, source)| std::ptr::eq(&**home, *other) && source.is(tier))
-                    && home.admit(name, self.table.all_tiers()).is_ok()
+                sources.is_source(home, tier) && home.admit(name, self.table.all_tiers()).is_ok()
             })
         };
         let mut records = Vec::new();
-        for (page, tier) in pages.into_iter().zip(tiers) {
+        for (page, (tier, _)) in pages.into_iter().zip(sources.iter()) {
             records.extend(page.records.into_iter().filter(|(name, record)| {
                 end.as_ref().is_none_or(|end| name <= end) && !is_tombstone(record) && is_source(name, tier)
             }));

@@ -19,6 +19,11 @@ use crate::schema::scope::Scope;
 use crate::support::host::SingleFlight;
 use crate::support::info::weakest;
 
+/// The index of an engine in a list that is sorted by name.
+pub(super) fn position(tiers: &[Tier], name: &str) -> Option<usize> {
+    tiers.binary_search_by(|tier| (**tier.name()).cmp(name)).ok()
+}
+
 /// A route in one region, with its engine names resolved to tiers.
 pub(crate) struct ResolvedRoute {
     pub(crate) scope: Scope,
@@ -31,11 +36,11 @@ pub(crate) struct ResolvedRoute {
 }
 
 pub(crate) struct Home {
-    resolved: Arc<ResolvedRoute>,
+    pub(super) resolved: Arc<ResolvedRoute>,
     /// The engine that holds this home's locks before the move. `new` is the engine that holds them afterwards. The two are the
     /// same if the route is not moving.
-    old: Tier,
-    new: Tier,
+    pub(super) old: Tier,
+    pub(super) new: Tier,
     /// The engines that hold the locks: one, or the old and the new one.
     pub(crate) tiers: Vec<Tier>,
     /// The engine to which this home's requests are sent: a tier, or a [`Both`] in the phase `both`.
@@ -49,6 +54,11 @@ pub(crate) struct Home {
 }
 
 impl ResolvedRoute {
+    /// The engines after the move, sorted by name.
+    pub(crate) fn targets(&self) -> &[Tier] {
+        self.moving.as_ref().map_or(&self.engines, |(_, plan)| &plan.to)
+    }
+
     /// The engines on which this client, in its phase, holds a name that moves from `old` to `new`.
     pub(crate) fn holding_tiers(&self, old: &Tier, new: &Tier) -> Vec<Tier> {
         match self.moving {

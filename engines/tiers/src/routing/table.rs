@@ -1,7 +1,7 @@
 //! The routing table: the tiers (configured engines), homes (sets of one route's names that are held on the same engines) and
 //! [`Lane`]s of a configuration. It is built once, when the router is opened.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leasehold_core::route::{Lane, Route};
@@ -11,9 +11,11 @@ use crate::config::{Config, Placement, RouteConfig};
 use crate::connection::tier::Tier;
 use crate::moving::plan::Plan;
 use crate::routing::home::{Home, ResolvedRoute};
+use crate::routing::homes::{Homes, Pair};
 use crate::routing::index::Index;
+use crate::routing::lanes::Lanes;
 use crate::schema::pattern::StoredPattern;
-use crate::schema::scope::Scope;
+use crate::schema::scope::{Scope, may_start_with};
 use crate::support::host::Host;
 use crate::support::info::weakest;
 
@@ -21,17 +23,10 @@ pub(crate) struct Table {
     pub(crate) config: Config,
     /// Each tier by name, together with the same tier as an `Arc<dyn Engine>`. All homes on the tier share that `Arc`.
     pub(crate) tiers: BTreeMap<String, (Tier, Arc<dyn Engine>)>,
-    pub(crate) lanes: Vec<Lane>,
+    lanes: Lanes,
     index: Index,
-    /// For each route, a home for every result of [`Config::locate`].
-    routes: Vec<Vec<Slot>>,
-}
-
-struct Slot {
-    region: Option<String>,
-    engine: Arc<str>,
-    target: Arc<str>,
-    home: Arc<Home>,
+    /// For each route, its homes in each region that this client uses.
+    routes: Vec<Vec<Homes>>,
 }
 
 impl Table {
@@ -40,7 +35,7 @@ impl Table {
             config: config.clone(),
             index: Index::new(config.routes.iter().map(|route| &route.pattern)),
             tiers: BTreeMap::new(),
-            lanes: Vec::new(),
+            lanes: Lanes::default(),
             routes: Vec::new(),
         };
         for (name, url) in &config.engines {
@@ -51,6 +46,7 @@ impl Table {
             let message = "the configuration has no routes; add one, such as the pattern `**` for all names";
             return Err(Error::new(ErrorKind::InvalidInput, "configuration", message));
         }
+        let mut routes = Vec::new();
         for (index, route) in config.routes.iter().enumerate() {
             if let Some((one, other)) = route.conflicting_regions() {
                 return Err(invalid(
@@ -60,17 +56,25 @@ impl Table {
                     ),
                 ));
             }
-            let mut slots = Vec::new();
-            for (region, _) in route.placement.regions() {
-                // A client never uses the other regions of a per-region route.
-                if region.is_none() || route.pattern.has_region() || region == config.region.as_deref() {
-                    let resolved = table.resolve_route(route, &config.routes[..index], region)?;
-                    slots.extend(table.slots(route, &Arc::new(resolved), region));
-                }
-            }
-            table.routes.push(slots);
+            // A client never uses the other regions of a per-region route.
+            let is_used = |region: Option<&str>| !route.is_per_region() || region == config.region.as_deref();
+            routes.push(table.resolve_regions(route, &config.routes[..index], is_used)?);
+        }
+        let resolved = routes.iter().flatten().map(|(_, resolved)| resolved);
+        table.lanes = Lanes::new(table.all_tiers().cloned().collect(), resolved);
+        for (route, regions) in config.routes.iter().zip(routes) {
+            let homes = regions.into_iter().map(|(region, resolved)| {
+                let resolved = Arc::new(resolved);
+                Homes::new(region, Arc::clone(&resolved), |pair| table.new_home(route, &resolved, pair))
+            });
+            let homes = homes.collect();
+            table.routes.push(homes);
         }
         Ok(table)
+    }
+
+    pub(crate) fn lanes(&self) -> &[Lane] {
+        &self.lanes.all
     }
 
     pub(crate) fn home(&self, name: &Name) -> Result<&Arc<Home>> {
@@ -79,11 +83,12 @@ impl Table {
             name,
             self.config.region.as_deref(),
         )?;
-        let target = at.target.unwrap_or(at.engine);
-        let slot = self.routes[at.route].iter().find(|slot| {
-            *slot.engine == *at.engine && *slot.target == *target && slot.region.as_deref() == at.region
+        let homes = self.routes[at.route].iter().find(|homes| homes.region.as_deref() == at.region);
+        let home = homes.and_then(|homes| {
+            let create = |pair| self.new_home(&self.config.routes[at.route], &homes.resolved, pair);
+            homes.get(at.engine, at.target.unwrap_or(at.engine), create)
         });
-        slot.map(|slot| &slot.home).ok_or_else(|| {
+        home.ok_or_else(|| {
             Error::new(ErrorKind::Unexpected, "route", "the name's route has no home for it")
                 .with("lock", name)
         })
@@ -93,15 +98,23 @@ impl Table {
         self.tiers.values().map(|(tier, _)| tier)
     }
 
+    /// Homes that together have each engine of each route. They are all homes, except in a move of shards.
     pub(crate) fn homes(&self) -> impl Iterator<Item = &Arc<Home>> {
-        self.routes.iter().flatten().map(|slot| &slot.home)
+        self.routes.iter().flatten().flat_map(Homes::samples)
+    }
+
+    /// Those of [`homes`](Self::homes) whose names may start with `prefix`.
+    pub(crate) fn homes_below(&self, prefix: &str) -> Vec<&Home> {
+        let routes =
+            self.routes.iter().flatten().filter(|homes| may_start_with(&homes.resolved.scope, prefix));
+        routes.flat_map(Homes::samples).map(|home| &**home).collect()
     }
 
     /// One route for each pattern that this client can use, with the features and guarantees that all of the pattern's homes
     /// have.
     pub(crate) fn merged_routes(&self) -> impl Iterator<Item = Route> {
-        self.routes.iter().filter_map(|slots| {
-            let routes = || slots.iter().map(|slot| slot.home.route());
+        self.routes.iter().filter_map(|regions| {
+            let routes = || regions.iter().flat_map(Homes::samples).map(|home| home.route());
             let first = routes().next()?;
             let mut merged = Route::clone(first);
             merged.info = weakest(routes().map(|route| &route.info));
@@ -116,29 +129,36 @@ impl Table {
 
     /// The tiers that this client may connect to: all but those that serve only other regions' clients.
     pub(crate) fn reachable(&self) -> impl Iterator<Item = &Tier> {
-        self.all_tiers().filter(|tier| {
-            let routed = |route: &RouteConfig| route.engine_names().any(|name| **name == **tier.name());
-            self.routes
-                .iter()
-                .flatten()
-                .any(|slot| slot.engine == *tier.name() || slot.target == *tier.name())
-                || !self.config.routes.iter().any(routed)
-        })
+        let used: BTreeSet<&str> =
+            self.homes().flat_map(|home| [&**home.old.name(), &**home.new.name()]).collect();
+        let routed: BTreeSet<&str> =
+            self.config.routes.iter().flat_map(RouteConfig::engine_names).map(String::as_str).collect();
+        self.all_tiers().filter(move |tier| used.contains(&**tier.name()) || !routed.contains(&**tier.name()))
     }
 
-    pub(crate) fn resolve_route(
+    /// Resolves a route in each region that `is_wanted`. `earlier` are the routes before it.
+    pub(crate) fn resolve_regions<'a>(
+        &self,
+        route: &'a RouteConfig,
+        earlier: &[RouteConfig],
+        is_wanted: impl Fn(Option<&str>) -> bool,
+    ) -> Result<Vec<(Option<&'a str>, ResolvedRoute)>> {
+        let overlapping =
+            earlier.iter().map(|route| &route.pattern).filter(|other| other.overlaps(&route.pattern));
+        let except: Arc<[_]> = overlapping.cloned().map(StoredPattern).collect();
+        let regions = route.placement.regions().into_iter().filter(|(region, _)| is_wanted(*region));
+        regions
+            .map(|(region, _)| Ok((region, self.resolve_route(route, Arc::clone(&except), region)?)))
+            .collect()
+    }
+
+    fn resolve_route(
         &self,
         route: &RouteConfig,
-        earlier: &[RouteConfig],
+        except: Arc<[StoredPattern]>,
         region: Option<&str>,
     ) -> Result<ResolvedRoute> {
         let pattern = StoredPattern(route.pattern.clone());
-        let except = earlier
-            .iter()
-            .map(|route| &route.pattern)
-            .filter(|other| other.overlaps(&pattern))
-            .map(|other| StoredPattern(other.clone()))
-            .collect();
         let scope =
             Scope { region: region.filter(|_| pattern.has_region()).map(str::to_owned), pattern, except };
         let engines = self.resolve(route, &route.placement, region)?;
@@ -182,42 +202,16 @@ impl Table {
             .collect()
     }
 
-    fn slots(
-        &mut self,
-        route: &RouteConfig,
-        resolved: &Arc<ResolvedRoute>,
-        region: Option<&str>,
-    ) -> Vec<Slot> {
-        let from = &resolved.engines;
-        let to = resolved.moving.as_ref().map_or(from, |(_, plan)| &plan.to);
-        let is_in = |tiers: &[Tier], tier: &Tier| tiers.iter().any(|other| other.is(tier));
-        // Each pair of an old and a new engine gets a home. A pair of two different engines is left out if each of them is a
-        // shard both before and after the move, because rendezvous hashing never moves a name between two such shards.
-        let pairs = from.iter().flat_map(|old| to.iter().map(move |new| (old, new)));
-        let pairs = pairs.filter(|(old, new)| old.is(new) || !is_in(to, old) || !is_in(from, new));
-        pairs
-            .map(|(old, new)| {
-                let tiers = resolved.holding_tiers(old, new);
-                let info = resolved.info(&tiers);
-                let name: Arc<str> =
-                    tiers.iter().map(|tier| &**tier.name()).collect::<Vec<_>>().join("+").into();
-                let lane = self.lanes.iter().position(|lane| lane.name == name).unwrap_or_else(|| {
-                    self.lanes.push(Lane { name, info: info.clone() });
-                    self.lanes.len() - 1
-                });
-                let mut rules = Route::new(route.pattern.as_str().into(), lane, info);
-                rules.sharded = from.len() > 1 || to.len() > 1;
-                (rules.ttl, rules.max_ttl, rules.fencing_required) =
-                    (route.ttl, route.max_ttl, route.fencing_required);
-                let shared = &self.tiers[&**tiers[0].name()].1;
-                Slot {
-                    region: region.map(str::to_owned),
-                    engine: Arc::clone(old.name()),
-                    target: Arc::clone(new.name()),
-                    home: Arc::new(Home::new(resolved, old, new, shared, rules)),
-                }
-            })
-            .collect()
+    fn new_home(&self, route: &RouteConfig, resolved: &Arc<ResolvedRoute>, (old, new): Pair) -> Arc<Home> {
+        let (from, to) = (&resolved.engines, resolved.targets());
+        let tiers = resolved.holding_tiers(&from[old], &to[new]);
+        let mut rules =
+            Route::new(route.pattern.as_str().into(), self.lanes.of(&tiers), resolved.info(&tiers));
+        rules.sharded = from.len() > 1 || to.len() > 1;
+        (rules.ttl, rules.max_ttl, rules.fencing_required) =
+            (route.ttl, route.max_ttl, route.fencing_required);
+        let shared = &self.tiers[&**tiers[0].name()].1;
+        Arc::new(Home::new(resolved, &from[old], &to[new], shared, rules))
     }
 }
 

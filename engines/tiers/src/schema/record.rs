@@ -55,8 +55,11 @@ impl Record {
     pub(crate) fn into_next_text(mut self, wall_micros: u64) -> Result<String> {
         self.version = self.version.saturating_add(1).max(wall_micros);
         if let Some(Identity(identity)) = self.identity.take() {
-            let scope =
-                Scope { pattern: StoredPattern(Pattern::new(IDENTITY)?), except: Vec::new(), region: None };
+            let scope = Scope {
+                pattern: StoredPattern(Pattern::new(IDENTITY)?),
+                except: Default::default(),
+                region: None,
+            };
             self.moves.insert(0, Entry { to: vec![identity], ..Entry::blank(scope) });
         }
         serde_json::to_string(&self).ok().filter(|text| text.len() <= SETTING_BYTES_MAX).ok_or_else(|| {

@@ -1,5 +1,7 @@
 //! The set of names that a move applies to.
 
+use std::sync::Arc;
+
 use leasehold_core::{Name, Pattern};
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +12,7 @@ use crate::schema::pattern::StoredPattern;
 pub(crate) struct Scope {
     pub(crate) pattern: StoredPattern,
     /// The patterns of earlier routes that match some of the same names. Those names are not in the scope.
-    pub(crate) except: Vec<StoredPattern>,
+    pub(crate) except: Arc<[StoredPattern]>,
     pub(crate) region: Option<String>,
 }
 
