@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use leasehold::{Error, ErrorKind};
 use leasehold_core::mark::{Marked, Marks};
+use leasehold_core::system::{MORE_DESCRIPTORS, check_descriptors};
 use nix::sys::signal::{SigSet, Signal, raise};
 
 use crate::guardian::Ending;
@@ -92,7 +93,14 @@ impl Failure {
 
     /// Returns a function that converts the error of a system call that should always succeed into a failure.
     pub(crate) fn internal<E: std::fmt::Display>(what: &'static str) -> impl FnOnce(E) -> Self {
-        move |error| Self::new(INTERNAL, format!("{what}: {error}"))
+        move |error| match check_descriptors() {
+            Ok(()) => Self::new(INTERNAL, format!("{what}: {error}")),
+            Err(_) => Self::new(INTERNAL, format!("{what}: {error}; {MORE_DESCRIPTORS}")),
+        }
+    }
+
+    pub(crate) fn without_runtime(error: std::io::Error) -> Self {
+        Self::new(INTERNAL, format!("cannot start: {error}"))
     }
 }
 

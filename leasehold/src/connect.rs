@@ -6,6 +6,7 @@ use std::sync::Arc;
 use leasehold_core::client::{Builder, Open};
 use leasehold_core::credentials::Credentials;
 use leasehold_core::kit::dns::despite_slow_dns;
+use leasehold_core::system::check_descriptors;
 use leasehold_core::url::EngineUrl;
 use leasehold_core::{Engine, EngineInfo, Env, Error, ErrorKind, Result};
 
@@ -153,7 +154,12 @@ pub async fn open_with(url: &str, credentials: Credentials, env: Env) -> Result<
 /// Opens an engine, and copies the URL's `min_in_flight` option, which is meant for the client, into the engine's info.
 pub(crate) async fn open_engine(factory: &Factory, url: EngineUrl, env: Env) -> Result<Arc<dyn Engine>> {
     let min_in_flight = url.min_in_flight();
-    let engine = (factory.open)(url, env).await?;
+    let engine = (factory.open)(url, env).await.map_err(|error| match check_descriptors() {
+        Ok(()) => error,
+        // Resolvers, TLS and drivers would blame a host name, a CA or a file.
+        Err(lack) => Error::new(ErrorKind::Unavailable, "connect", format!("cannot connect: {lack}"))
+            .with_source(error),
+    })?;
     let Some(min_in_flight) = min_in_flight else { return Ok(engine) };
     let mut info = engine.info().clone();
     info.min_in_flight = min_in_flight;

@@ -29,7 +29,8 @@ pub(crate) const LEAVE_PATIENCE: Duration = Duration::from_secs(5);
 
 /// A single-threaded runtime, because starting more threads would take longer than most commands do.
 pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Failure::internal("runtime"))
+    leasehold_core::system::runtime(&mut tokio::runtime::Builder::new_current_thread())
+        .map_err(Failure::without_runtime)
 }
 
 /// Connects to an engine that other processes can share. The engines of a configuration connect at their first request.

@@ -22,7 +22,7 @@ pub(super) fn start() -> Result<Runtime, Failure> {
         output::stderr::flush();
         std::process::exit(UNAVAILABLE.into());
     }));
-    let runtime = Builder::new_multi_thread().enable_all().build();
+    let runtime = leasehold_core::system::runtime(&mut Builder::new_multi_thread());
     panic::set_hook(usual);
-    runtime.map_err(Failure::internal("runtime"))
+    runtime.map_err(Failure::without_runtime)
 }

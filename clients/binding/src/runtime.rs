@@ -159,11 +159,11 @@ impl Shared {
     fn new() -> std::io::Result<Self> {
         let driver = Arc::<Mutex<Driver>>::default();
         let (sleeping, waking) = (Arc::clone(&driver), Arc::clone(&driver));
-        let tokio = Builder::new_current_thread()
-            .enable_all()
-            .on_thread_park(move || *sleeping.lock().unpoisoned() = Driver::Asleep(None))
-            .on_thread_unpark(move || waking.lock().unpoisoned().note_waking())
-            .build()?;
+        let tokio = leasehold_core::system::runtime(
+            Builder::new_current_thread()
+                .on_thread_park(move || *sleeping.lock().unpoisoned() = Driver::Asleep(None))
+                .on_thread_unpark(move || waking.lock().unpoisoned().note_waking()),
+        )?;
         let (callers, is_driving, step_aside, is_needed) = Default::default();
         Ok(Self { tokio, callers, driver, is_driving, step_aside, is_needed })
     }

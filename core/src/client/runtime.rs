@@ -83,7 +83,7 @@ pub(super) async fn on_own_thread(
 ) -> Result<Client> {
     let (sender, connected) = oneshot::channel();
     start_thread("leasehold", move || {
-        match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        match crate::system::runtime(&mut tokio::runtime::Builder::new_current_thread()) {
             Err(cause) => drop(sender.send(Err(not_started(cause)))),
             Ok(runtime) => runtime.block_on(async {
                 match connect.await {

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use leasehold_core::system::{MORE_DESCRIPTORS, check_descriptors, is_out_of_descriptors};
 use leasehold_core::{Error, ErrorKind};
 use rusqlite::ErrorCode;
 
@@ -53,6 +54,11 @@ pub(crate) fn closed(path: &Path) -> Error {
 /// Converts a SQLite error, with the outcome "not applied". After a failed commit, the caller must change that to
 /// unknown.
 pub(crate) fn sqlite(operation: &'static str, path: &Path, cause: rusqlite::Error) -> Error {
+    if matches!(cause.sqlite_error_code(), Some(ErrorCode::SystemIoFailure | ErrorCode::CannotOpen))
+        && let Err(lack) = check_descriptors()
+    {
+        return file(operation, path, lack);
+    }
     let full = match cause.sqlite_error_code() {
         Some(ErrorCode::DiskFull) => Some(DISK_FULL),
         Some(ErrorCode::SystemIoFailure | ErrorCode::CannotOpen) => {
@@ -89,7 +95,9 @@ pub(crate) fn file(operation: &'static str, path: &Path, cause: io::Error) -> Er
             denied(operation, path)
         }
         _ => {
-            let other = || format!("cannot use the database's files: {cause}");
+            let remedy =
+                if is_out_of_descriptors(&cause) { format!("; {MORE_DESCRIPTORS}") } else { String::new() };
+            let other = || format!("cannot use the database's files: {cause}{remedy}");
             let message = no_space(&cause).map_or_else(other, String::from);
             Error::new(ErrorKind::Unavailable, operation, message).with("file", path.display())
         }

@@ -51,9 +51,11 @@ pub fn connect(url: &str) -> Result<Client> {
 /// As [`leasehold::connect`](crate::connect()).
 pub fn connect_with(connect: crate::Connect) -> Result<Client> {
     // A multi-threaded runtime would panic if its worker cannot start.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|e| {
-        Error::new(ErrorKind::Unexpected, "connect", "the runtime did not start").with_source(e)
-    })?;
+    let runtime = leasehold_core::system::runtime(&mut tokio::runtime::Builder::new_current_thread())
+        .map_err(|e| {
+            Error::new(ErrorKind::Unexpected, "connect", format!("the runtime did not start: {e}"))
+                .with_source(e)
+        })?;
     let client = runtime.block_on(connect.into_future())?;
     let (handle, background_client, (stop, stopped)) =
         (runtime.handle().clone(), client.clone(), oneshot::channel());

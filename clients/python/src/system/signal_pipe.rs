@@ -45,7 +45,7 @@ fn open() -> Result<Pair> {
         .filter(|number| inode(*number).is_none())
         .take(RUNTIME_DESCRIPTORS as usize)
         .collect();
-    drop(tokio::runtime::Builder::new_current_thread().enable_all().build()?);
+    drop(leasehold_core::system::runtime(&mut tokio::runtime::Builder::new_current_thread())?);
     Ok(free.into_iter().map(|number| (number, inode(number))).filter(|(_, inode)| inode.is_some()).collect())
 }
 

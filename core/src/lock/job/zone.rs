@@ -37,7 +37,10 @@ pub(super) fn host() -> Result<TimeZone> {
         (Ok(zone), _) if zone.iana_name().is_some() => Ok(zone),
         (Ok(zone), _) if is_utc(&zone) => Ok(TimeZone::UTC),
         (Err(_), Ok(name)) => named(&name).map_err(|error| error.with("variable", "TZ")),
-        (Err(_), Err(_)) if crate::system::DEFAULTS_TO_UTC => Ok(TimeZone::UTC),
+        (Err(_), Err(_)) if crate::system::DEFAULTS_TO_UTC => match crate::system::check_descriptors() {
+            Ok(()) => Ok(TimeZone::UTC),
+            Err(why) => Err(invalid(format!("cannot read this host's time zone: {why}"))),
+        },
         _ => Err(invalid("this host's time zone has no IANA name; give the schedule one, as with `--timezone Europe/Berlin`".into())),
     }
 }

@@ -36,6 +36,9 @@ pub(crate) fn kernel_id() -> Result<String> {
     #[cfg(target_os = "macos")]
     let id = <sysctl::Ctl as sysctl::Sysctl>::new(BOOT_ID).and_then(|id| sysctl::Sysctl::value_string(&id));
     id.map(|id| id.trim().to_owned()).map_err(|e| {
+        if let Err(lack) = leasehold_core::system::check_descriptors() {
+            return Error::new(ErrorKind::Unavailable, "open", format!("cannot read the machine's boot id: {lack}"));
+        }
         Error::new(
             ErrorKind::Unsupported,
             "open",
