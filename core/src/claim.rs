@@ -19,6 +19,9 @@ pub const WAITING_TTL_MAX: Duration = Duration::from_secs(5);
 /// The longest payload of a claim, in bytes of UTF-8.
 pub const PAYLOAD_BYTES_MAX: usize = 1024;
 
+/// The longest owner of a new claim, in bytes of UTF-8. A stored claim may have a longer one.
+pub const OWNER_BYTES_MAX: usize = 1024;
+
 /// The id of a claim: 128 random bits, chosen by the client before anything is sent and never reused.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ClaimId(pub u128);

@@ -68,7 +68,8 @@ async fn run(command: OsString) -> Result<Vec<u8>, String> {
 /// `username`, as Vault and AWS Secrets Manager print.
 fn parse(output: &[u8]) -> Result<Login, String> {
     let text =
-        str::from_utf8(output).map_err(|_| "printed bytes that are not UTF-8")?.trim_matches(['\r', '\n']);
+        leasehold_core::text::decode(output).map_err(|_| "printed bytes that are not UTF-8, or NUL")?;
+    let text = text.trim_matches('\n');
     if let Ok(object) = serde_json::from_str::<serde_json::Map<_, _>>(text) {
         let string = |key| object.get(key).and_then(serde_json::Value::as_str);
         let password = string("password").ok_or("printed a JSON object without the string `password`")?;

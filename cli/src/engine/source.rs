@@ -2,8 +2,6 @@
 
 use std::env;
 use std::ffi::OsString;
-use std::fs::File;
-use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -11,6 +9,7 @@ use leasehold::Credentials;
 use leasehold::sqlite::Config;
 use leasehold::tiers::ConfigFile;
 use leasehold::url::{EngineUrl, has_comment};
+use leasehold_core::text;
 
 use super::args::EngineArgs;
 use super::config::{self, Configured};
@@ -23,7 +22,6 @@ const ENGINE_FILE: &str = "LEASEHOLD_ENGINE_FILE";
 const CONFIG: &str = "LEASEHOLD_CONFIG";
 /// The origin of an engine that no option or variable names.
 const DEFAULT: &str = "the default: per user, on this machine";
-/// Bounds the read of a file that was named by mistake.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// An engine URL and its origin. It does not implement `Debug`, because the URL can hold a password.
@@ -71,9 +69,8 @@ impl Source {
         if let Some(file) = source.file.clone() {
             // The file is read again only if it is a regular file, because opening a pipe a second time could block.
             let name = format!("`{}`", file.display());
-            let read = move || {
-                file.is_file().then(|| read_text(&file).ok()).flatten().filter(|text| problem(text).is_none())
-            };
+            let read =
+                move || text::read_regular(&file, FILE_BYTES_MAX).ok().filter(|text| problem(text).is_none());
             source.credentials = source.credentials.rereading_url(&name, read);
         }
         Ok(source)
@@ -165,14 +162,15 @@ impl Source {
     fn of_file(path: &Path, origin: &'static str) -> Result<Self, Failure> {
         let shown = path.to_string_lossy();
         check_path(path, origin, "a file that contains the engine URL")?;
-        let (text, file) = match read_text(path).and_then(|text| Ok((text, std::path::absolute(path)?))) {
+        let read = text::read(path, FILE_BYTES_MAX);
+        let (text, file) = match read.and_then(|text| Ok((text, std::path::absolute(path)?))) {
             Ok(read) => read,
             Err(e) => return refuse(format!("cannot read the engine URL from `{shown}` ({origin}): {e}")),
         };
         if let Some(problem) = problem(&text) {
             return refuse(format!("`{shown}` ({origin}) {problem}"));
         }
-        let url = text.trim_matches(['\u{feff}', '\r', '\n']);
+        let url = text.trim_matches('\n');
         // CMD inherits the path of this file. With a relative SQLite path in it, a `leasehold` inside CMD would open another
         // database after a change of directory.
         if sqlite_path(url).is_some_and(|path| path.is_relative()) {
@@ -269,16 +267,10 @@ impl Source {
     }
 }
 
-fn read_text(path: &Path) -> io::Result<String> {
-    let mut text = String::new();
-    File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_string(&mut text)?;
-    Ok(text)
-}
-
 /// If `text` is not valid content for `--engine-file`, returns the reason and the remedy.
 fn problem(text: &str) -> Option<&'static str> {
-    let url = text.trim_start_matches('\u{feff}').trim();
-    if url.lines().count() != 1 || text.len() as u64 > FILE_BYTES_MAX {
+    let url = text.trim();
+    if url.lines().count() != 1 {
         Some("must contain exactly one line, the engine URL; for a configuration file, use `--config`")
     } else {
         has_comment(url).then_some("has a comment after the engine URL; remove it, or write the `#` as `%23`")

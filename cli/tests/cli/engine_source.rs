@@ -42,7 +42,7 @@ fn an_empty_or_ambiguous_source_is_refused() {
         (&[], "--engine-file missing", "cannot read the engine URL from `missing`"),
         (&[], "--engine-file empty", "exactly one line"),
         (&[], "--engine-file two", "exactly one line"),
-        (&[], "--engine-file /dev/zero", "exactly one line"),
+        (&[], "--engine-file /dev/zero", "limit of 64 KiB"),
         (&[], "--engine-file noted", "has a comment"),
         (&[(ENGINE, "sqlite:a.db # jobs")], "", "followed by a comment"),
         (&[], "--engine-file relative", "use an absolute path"),

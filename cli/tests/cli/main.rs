@@ -27,6 +27,7 @@ mod incidents;
 mod jobs;
 mod kubernetes;
 mod leftovers;
+mod limits;
 mod lock_spaces;
 mod looking;
 mod metrics;

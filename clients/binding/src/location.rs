@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use leasehold::url::{EngineUrl, decode, format_address, host_and_port};
 use leasehold_core::examine::exclusion_at_risk;
+use leasehold_core::text::{self, FILE_BYTES_MAX};
 
 use crate::check_url;
 
@@ -73,9 +74,9 @@ pub fn other_engine_warning(url: &str, variables: Option<&BTreeMap<String, Strin
         "LEASEHOLD_ENGINE" => location(&value),
         "LEASEHOLD_CONFIG" => "a configuration file".into(),
         // Read only a regular file. Reading a pipe could block, or consume the URL that another reader needs.
-        _ => match std::path::Path::new(&value).is_file().then(|| std::fs::read_to_string(&value)) {
-            Some(Ok(url)) => location(&url),
-            _ => "a file that cannot be read".into(),
+        _ => match text::read_regular(&value, FILE_BYTES_MAX) {
+            Ok(url) => location(&url),
+            Err(_) => "a file that cannot be read".into(),
         },
     };
     let own = location(url);

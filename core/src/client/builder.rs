@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use crate::claim::OWNER_BYTES_MAX;
 use crate::client::admission::gate::Gate;
 use crate::client::admission::window::Window;
 use crate::client::registry::Registry;
@@ -63,7 +64,7 @@ impl<E> Builder<E> {
         }
     }
 
-    /// Sets the label that `inspect` shows for this client's claims. The default is `host:pid`.
+    /// Sets the label that `inspect` shows for this client's claims, of at most 1,024 bytes. The default is `host:pid`.
     pub fn owner(mut self, owner: &str) -> Self {
         self.owner = Some(owner.into());
         self
@@ -113,6 +114,15 @@ impl<E> Builder<E> {
         self.rules = rules;
         self
     }
+
+    fn check_owner(&self) -> Result<()> {
+        let Some(owner) = self.owner.as_ref().filter(|owner| owner.len() > OWNER_BYTES_MAX) else {
+            return Ok(());
+        };
+        let message =
+            format!("an owner of {} bytes is over the limit of {OWNER_BYTES_MAX}; shorten it", owner.len());
+        Err(Error::new(ErrorKind::InvalidInput, "connect", message))
+    }
 }
 
 impl<E: AsMut<Credentials>> Builder<E> {
@@ -135,6 +145,7 @@ impl<E: Open> Builder<E> {
     }
 
     async fn open(self) -> Result<Builder> {
+        self.check_owner()?;
         let Self { engine, env, rules, owner, ttl, required, observer, added, own_thread, faults } = self;
         let name = engine.engine_name();
         let observers = || observer.iter().chain(&added).filter_map(|observer| Some((observer, name?)));
@@ -166,7 +177,9 @@ impl Builder {
     ///
     /// # Errors
     /// [`ErrorKind::Unsupported`] if the engine lacks a required guarantee. The message names it.
+    /// [`ErrorKind::InvalidInput`] if the owner is too long.
     pub fn build(self) -> Result<(Client, Driver)> {
+        self.check_owner()?;
         let info = self.engine.info().clone();
         if let Some(why) = self.required.iter().find_map(|&g| info.lacks(g)) {
             return Err(Error::new(ErrorKind::Unsupported, "connect", why));

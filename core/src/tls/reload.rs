@@ -1,12 +1,12 @@
 //! Reads certificate files again for each connection, and keeps their last usable contents.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use crate::error::{Error, ErrorKind, Result};
 use crate::examine::{Finding, Severity};
 use crate::sync::Unpoisoned;
+use crate::text::{self, CERTIFICATE_BYTES_MAX};
 use crate::warnings::Reporter;
 
 /// A value that is parsed from `N` files together.
@@ -83,8 +83,10 @@ impl<T: Parse<N>, const N: usize> Reloaded<T, N> {
     }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>> {
-    fs::read(path).map_err(|why| unusable(path, why))
+/// Reads PEM as text. Any other file stays as it is, because it may be DER.
+pub(super) fn read(path: &Path) -> Result<Vec<u8>> {
+    let bytes = text::read_bytes(path, CERTIFICATE_BYTES_MAX).map_err(|why| unusable(path, why))?;
+    Ok(text::decode(&bytes).map_or(bytes, String::into_bytes))
 }
 
 pub(super) fn unusable(file: &Path, why: impl std::fmt::Display) -> Error {

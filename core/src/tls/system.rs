@@ -1,19 +1,46 @@
 //! Reads the system's CAs.
 
-use rustls::pki_types::CertificateDer;
+use std::env;
+use std::path::Path;
+use std::sync::LazyLock;
 
-use super::host_cas;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use rustls_native_certs::load_certs_from_paths;
+
+use super::{host_cas, reload};
+use crate::examine::{Finding, Severity};
+use crate::warnings::Reporter;
 
 /// The system's CAs, or those of `SSL_CERT_FILE` and `SSL_CERT_DIR`, and those of the host language.
 pub fn system_cas() -> Vec<CertificateDer<'static>> {
-    [read().certs, host_cas()].concat()
+    let Some(file) = env::var_os("SSL_CERT_FILE") else { return [read().certs, host_cas()].concat() };
+    let mut cas = named_cas(file.as_ref());
+    for directory in env::split_paths(&env::var_os("SSL_CERT_DIR").unwrap_or_default()) {
+        cas.extend(load_certs_from_paths(None, Some(&directory)).certs);
+    }
+    cas.sort_unstable_by(|a, b| a.cmp(b));
+    cas.dedup();
+    [cas, host_cas()].concat()
+}
+
+/// The CAs in `SSL_CERT_FILE`. The library would read that file without a limit.
+fn named_cas(file: &Path) -> Vec<CertificateDer<'static>> {
+    static UNUSABLE: LazyLock<Reporter> = LazyLock::new(Reporter::default);
+    let pem = reload::read(file).inspect_err(|error| {
+        if !file.as_os_str().is_empty() {
+            let message = format!("SSL_CERT_FILE is ignored: {error}");
+            UNUSABLE.warn(Finding::new("tls", Severity::Warning, message, "or unset the variable"));
+        }
+    });
+    CertificateDer::pem_slice_iter(&pem.unwrap_or_default()).flatten().collect()
 }
 
 fn read() -> rustls_native_certs::CertificateResult {
     // In a forked child, read the CA bundle instead of the keychain, because Apple's Security framework can crash there.
     #[cfg(target_os = "macos")]
-    if ["SSL_CERT_FILE", "SSL_CERT_DIR"].iter().all(|name| std::env::var_os(name).is_none()) && is_forked() {
-        return rustls_native_certs::load_certs_from_paths(Some("/etc/ssl/cert.pem".as_ref()), None);
+    if env::var_os("SSL_CERT_DIR").is_none() && is_forked() {
+        return load_certs_from_paths(Some("/etc/ssl/cert.pem".as_ref()), None);
     }
     rustls_native_certs::load_native_certs()
 }

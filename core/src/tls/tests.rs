@@ -439,3 +439,21 @@ async fn plain_text_is_a_warning_unless_the_server_never_offered_tls() {
     });
     assert_say(&warnings.await, &["no longer offers TLS", "TLS failed (later)"]);
 }
+
+#[test]
+fn certificate_files_are_read_like_other_text_up_to_their_limit() {
+    let (ca, files) = (Ca::new("ca"), Files::new());
+    let (server, pem) = (server(&ca.issue(&for_db()), None), ca.0.0.pem());
+    let tls = Tls { ca: Some(files.write("ca", "")), identity: None };
+    let load = |bytes: &[u8]| {
+        fs::write(tls.ca.as_ref().unwrap(), bytes).unwrap();
+        client_config(Mode::VerifyFull, &tls)
+    };
+    let marked = format!("\u{feff}{}", pem.replace('\n', "\r\n"));
+    let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let longest = pem.clone() + &"\n".repeat((4 << 20) - pem.len());
+    for bytes in [marked.as_bytes(), &utf16[..], longest.as_bytes(), &ca.0.0.der()[..]] {
+        handshake(&load(bytes).unwrap(), &server, "db").unwrap();
+    }
+    assert_say(&[load((longest + "\n").as_bytes()).unwrap_err().to_string()], &["limit of 4 MiB"]);
+}

@@ -163,6 +163,8 @@ pub fn host_and_port(text: &str, port: u16, example: &str) -> Result<(String, u1
     Ok((host.to_owned(), port))
 }
 
+const URL_BYTES_MAX: usize = 64 << 10;
+
 impl EngineUrl {
     /// Parses a URL. Surrounding white space and a leading `jdbc:` are removed.
     ///
@@ -170,7 +172,14 @@ impl EngineUrl {
     /// [`ErrorKind::InvalidInput`] if there is no scheme, an option has no value, a password was not percent-encoded, a
     /// second `?` swallows an option, or a comment follows.
     pub fn parse(url: &str) -> Result<Self> {
-        // An editor may begin a file with a byte order mark.
+        if url.len() > URL_BYTES_MAX {
+            return Err(refuse(format!(
+                "the engine URL has {} bytes, and the limit is {} KiB; check its value",
+                url.len(),
+                URL_BYTES_MAX >> 10
+            )));
+        }
+        // A program or a shell that has read the URL from a file may have kept the file's byte order mark.
         let (scheme, rest) = scheme::split(url.trim_start_matches('\u{feff}').trim())?;
         if !is_login_whole(rest) {
             return Err(not_encoded());
@@ -388,7 +397,11 @@ impl EngineUrl {
 /// Suggests the known word nearest to `word`, or lists them all if none is near. Returns `none` if no word is known.
 pub fn suggestion<'a>(word: &str, known: impl IntoIterator<Item = &'a str>, none: &str) -> String {
     let known: Vec<&str> = known.into_iter().collect();
-    let near = known.iter().map(|k| (strsim::damerau_levenshtein(word, k), *k)).min();
+    // Only the start of a word counts, because a comparison costs the product of both lengths in time and memory.
+    let distance = |a: &str, b: &str| {
+        strsim::damerau_levenshtein(&a[..a.floor_char_boundary(128)], &b[..b.floor_char_boundary(128)])
+    };
+    let near = known.iter().map(|k| (distance(word, k), *k)).min();
     match near {
         Some((distance, k)) if distance <= 2.max(k.len() / 3) => format!("did you mean `{k}`?"),
         Some(_) => format!("expected one of `{}`", known.join("`, `")),

@@ -1,13 +1,13 @@
 //! Rereads a running engine's URL from its file, to pick up a changed login.
 
-use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use super::{EngineUrl, decode, is_secret};
 use crate::credentials::Credentials;
 use crate::examine::{Finding, Severity};
+use crate::text::{self, FILE_BYTES_MAX};
 use crate::warnings::Reporter;
 
 /// The options of all engines that hold a login, or name its file.
@@ -25,9 +25,6 @@ const LOGIN_OPTIONS: [&str; 12] = [
     "sentinel_username",
     "sentinel_password",
 ];
-
-/// Bounds the read of a file that was named by mistake.
-const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// A URL's scheme, hosts, path and sorted options, without its login.
 type Settings = (String, String, Vec<(String, String)>);
@@ -75,14 +72,13 @@ impl EngineUrl {
     /// Reads a file with a secret that this URL names.
     ///
     /// # Errors
-    /// If the file cannot be read, or is not UTF-8. A pipe is read only at the start, because opening it again could block.
+    /// Those of [`text::read`]. A pipe is read only at the start, because opening it again could block.
     pub fn read_secret_file(&self, path: impl AsRef<Path>) -> io::Result<String> {
-        if self.is_reread && !fs::metadata(&path)?.is_file() {
-            return Err(io::Error::other("it is not a regular file"));
+        if self.is_reread {
+            text::read_regular(path, FILE_BYTES_MAX)
+        } else {
+            text::read(path, FILE_BYTES_MAX)
         }
-        let mut text = String::new();
-        File::open(path)?.take(FILE_BYTES_MAX).read_to_string(&mut text)?;
-        Ok(text)
     }
 
     /// Prepares this URL to be parsed again later, with the environment variables that the process has now.

@@ -107,6 +107,20 @@ fn injected_variables_replace_the_environment() {
 }
 
 #[test]
+fn a_url_has_at_most_64_kib() {
+    let longest = format!("x://h?{}=1", "k".repeat((64 << 10) - 8));
+    assert_eq!(parse(&longest).scheme(), "x");
+    let error = EngineUrl::parse(&(longest + "1")).unwrap_err();
+    assert_eq!(error.to_string(), "the engine URL has 65537 bytes, and the limit is 64 KiB; check its value");
+}
+
+#[test]
+fn huge_words_get_a_suggestion() {
+    let word = "é".repeat(1 << 20);
+    assert!(suggestion(&format!("{word}a"), ["b", &word], "").starts_with("did you mean `é"));
+}
+
+#[test]
 fn debug_shows_no_secret() {
     let url = parse("x://me:hunter2@h/db?token=hunter2").with_variables([("PASSWORD", "hunter2")]);
     assert!(!format!("{url:?}").contains("hunter2"));

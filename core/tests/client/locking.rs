@@ -372,6 +372,33 @@ async fn bad_terms_are_refused_before_anything_is_sent() {
     insta::assert_debug_snapshot!(said);
 }
 
+#[tokio::test]
+async fn a_long_owner_is_refused_but_a_stored_one_is_listed() {
+    use leasehold_core::{Claim, Engine, Meta, Name};
+
+    let engine = Memory::new(Env::system());
+    let owned = |bytes| Client::builder(engine.clone()).owner(&"o".repeat(bytes)).spawn();
+    let error = owned(1025).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::InvalidInput);
+    assert_eq!(error.to_string(), "an owner of 1025 bytes is over the limit of 1024; shorten it");
+    let client = owned(1024).unwrap();
+    let _guard = client.mutex("new").unwrap().lock().await.unwrap();
+    let stored = Claim {
+        name: Name::new("old").unwrap(),
+        id: ClaimId(1),
+        capacity: 1,
+        weight: 1,
+        ttl: Duration::from_secs(3600),
+        at_least: Duration::ZERO,
+        raise: None,
+        meta: Meta { owner: "o".repeat(60_000).into(), payload: None },
+    };
+    assert!(engine.join(&[stored]).await[0].is_ok());
+    let page = client.inspect(Query { limit: 10, ..Query::default() }).await.unwrap();
+    let lengths: Vec<_> = page.queues.iter().map(|queue| queue.claims[0].meta.owner.len()).collect();
+    assert_eq!(lengths, [1024, 60_000]);
+}
+
 /// An engine that answers as often as it is allowed to, and a client of it.
 fn slow() -> (Arc<Semaphore>, Client) {
     let answers = Arc::new(Semaphore::new(0));

@@ -47,7 +47,7 @@ impl Access {
     }
 }
 
-fn principals(sources: &[Source], contents: &[Vec<u8>]) -> Result<Principals> {
+fn principals(sources: &[Source], contents: &[String]) -> Result<Principals> {
     let records = format::parse(&contents[0]).map_err(|why| sources[0].unusable(&why))?;
     Ok(records.into_iter().map(|record| (record.sha256, Arc::new(record.grant.into()))).collect())
 }

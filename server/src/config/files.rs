@@ -1,13 +1,13 @@
 //! Reads the tokens file and the certificate, and reloads them when they change.
 
-use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leasehold::{Env, Error, ErrorKind, Result};
 use leasehold_core::sync::Unpoisoned;
+use leasehold_core::text;
 use log::Level;
 
 /// The maximum size of a file, in bytes.
@@ -40,27 +40,12 @@ impl Source {
         Self { flag, path: path.to_owned(), if_missing }
     }
 
-    /// Reads the file, and strips a UTF-8 byte order mark.
-    pub(crate) fn read(&self) -> Result<Vec<u8>> {
-        let unreadable = |error: io::Error| match error.kind() {
+    /// Reads the file. It cannot be a pipe, because it is read again and again.
+    pub(crate) fn read(&self) -> Result<String> {
+        text::read_regular(&self.path, FILE_BYTES_MAX as u64).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => self.unusable(&format!("it does not exist; {}", self.if_missing)),
-            _ => self.unusable(&format!("{error}; check the path, and that this user may read the file")),
-        };
-        // Checks the type first, because opening a named pipe would block.
-        if !fs::metadata(&self.path).map_err(unreadable)?.is_file() {
-            return Err(self.unusable("it is not a regular file; give the path of a file"));
-        }
-        let mut bytes = Vec::new();
-        let file = File::open(&self.path).map_err(unreadable)?;
-        file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes).map_err(unreadable)?;
-        match bytes[..] {
-            _ if bytes.len() > FILE_BYTES_MAX => {
-                Err(self.unusable(&format!("it is larger than {} MiB; check the path", FILE_BYTES_MAX >> 20)))
-            }
-            [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] => Err(self.unusable("it is in UTF-16; save it as UTF-8")),
-            [0xEF, 0xBB, 0xBF, ..] => Ok(bytes.split_off(3)),
-            _ => Ok(bytes),
-        }
+            _ => self.unusable(&error.to_string()),
+        })
     }
 
     pub(crate) fn unusable(&self, why: &str) -> Error {
@@ -69,7 +54,7 @@ impl Source {
 }
 
 /// A function that parses the files into a value. It gets the files, and their contents in the same order.
-type Parse<T> = fn(&[Source], &[Vec<u8>]) -> Result<T>;
+type Parse<T> = fn(&[Source], &[String]) -> Result<T>;
 
 /// A value that is parsed from files, and replaced when they change. While the files are invalid, the last valid value stays in
 /// use.
@@ -78,7 +63,7 @@ pub(crate) struct Reloaded<T> {
     parse: Parse<T>,
     value: Mutex<Arc<T>>,
     /// The files' contents at startup. [`Self::watch`] takes them as the baseline for detecting changes.
-    initial: Mutex<Vec<Vec<u8>>>,
+    initial: Mutex<Vec<String>>,
 }
 
 impl<T> Reloaded<T> {
@@ -134,17 +119,17 @@ impl<T> Reloaded<T> {
 
     /// Reads the files. If the result differs from `seen`, this stores it in `seen` and returns the parsed value or the error.
     /// Otherwise it returns `None`.
-    async fn parse_if_changed(&self, seen: &mut Result<Vec<Vec<u8>>, String>) -> Option<Result<T, String>> {
+    async fn parse_if_changed(&self, seen: &mut Result<Vec<String>, String>) -> Option<Result<T, String>> {
         let sources = Arc::clone(&self.sources);
         let read =
             leasehold_core::kit::thread::run(move || read_all(&sources).map_err(|why| why.to_string()));
         *seen = read.await.ok().filter(|contents| *contents != *seen)?;
         let parse =
-            |contents: &Vec<Vec<u8>>| (self.parse)(&self.sources, contents).map_err(|why| why.to_string());
+            |contents: &Vec<String>| (self.parse)(&self.sources, contents).map_err(|why| why.to_string());
         Some(seen.as_ref().map_err(String::clone).and_then(parse))
     }
 }
 
-fn read_all(sources: &[Source]) -> Result<Vec<Vec<u8>>> {
+fn read_all(sources: &[Source]) -> Result<Vec<String>> {
     sources.iter().map(Source::read).collect()
 }

@@ -44,16 +44,16 @@ pub(crate) fn load(files: &Tls) -> Result<Reloaded<Certificate>> {
 
 /// Parses the certificate chain and the key. The PEM parser's own messages are not passed on, because they can quote the private
 /// key.
-fn parse(sources: &[Source], contents: &[Vec<u8>]) -> Result<Certificate> {
+fn parse(sources: &[Source], contents: &[String]) -> Result<Certificate> {
     let (certificate, key) = (&sources[0], &sources[1]);
     let chain: Vec<_> =
-        CertificateDer::pem_slice_iter(&contents[0]).collect::<Result<_, _>>().unwrap_or_default();
+        CertificateDer::pem_slice_iter(contents[0].as_bytes()).collect::<Result<_, _>>().unwrap_or_default();
     if chain.is_empty() {
         return Err(certificate.unusable(
             "it is not a complete certificate chain in PEM; give a file with `-----BEGIN CERTIFICATE-----`",
         ));
     }
-    let private = PrivateKeyDer::from_pem_slice(&contents[1]).map_err(|_| {
+    let private = PrivateKeyDer::from_pem_slice(contents[1].as_bytes()).map_err(|_| {
         key.unusable(
             "it has no unencrypted private key in PEM; check the path, or convert it with `openssl pkey`",
         )

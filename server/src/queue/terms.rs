@@ -5,14 +5,12 @@ use std::time::Duration;
 use leasehold::remote::wire::{Code, Problem, WAIT_MAX, millis};
 use leasehold::{EngineInfo, Meta, TTL_DEFAULT};
 use leasehold_core::Claim;
+use leasehold_core::claim::OWNER_BYTES_MAX;
 use leasehold_core::kit::forward;
 
 use super::key::OwnClaim;
 use crate::access::Principal;
 use crate::service::{Service, Target};
-
-/// The longest owner label, in bytes of UTF-8.
-pub(crate) const OWNER_BYTES_MAX: usize = 1024;
 
 /// On an engine with sessions, a requested TTL is rounded up to one of these values, in seconds, or to the engine's minimum or
 /// maximum TTL. Callers must not choose session TTLs freely, because each distinct TTL costs a session, and on ZooKeeper a

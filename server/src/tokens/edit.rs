@@ -6,6 +6,7 @@ use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 use leasehold::{Error, Result};
+use leasehold_core::system::{MORE_DESCRIPTORS, is_out_of_descriptors};
 use tempfile::NamedTempFile;
 
 use crate::config::files::{FILE_BYTES_MAX, refusal};
@@ -76,6 +77,7 @@ fn directory_of(path: &Path) -> &Path {
 
 fn unwritable(path: &Path, error: &io::Error) -> Error {
     let remedy = match error.kind() {
+        _ if is_out_of_descriptors(error) => MORE_DESCRIPTORS,
         io::ErrorKind::NotFound => "create its directory first",
         io::ErrorKind::PermissionDenied => "run this as root, or as the owner of the file and its directory",
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {

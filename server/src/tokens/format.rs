@@ -81,15 +81,14 @@ pub(super) fn read(path: &Path) -> Result<Vec<Record>> {
 }
 
 /// Parses and validates the file's contents. An error message gives the cause and the remedy.
-pub(crate) fn parse(bytes: &[u8]) -> Result<Vec<Record>, String> {
-    let text = str::from_utf8(bytes).map_err(|_| "it is not UTF-8; check the path, or save it as UTF-8")?;
+pub(crate) fn parse(text: &str) -> Result<Vec<Record>, String> {
     if text.trim().is_empty() {
         return Err(format!("it is empty; {CREATE}"));
     }
     if secret::occurs_in(text) {
         return Err(format!("it contains a client's secret, but a tokens file has only hashes; {CREATE}"));
     }
-    let malformed = |error| format!("it is not a valid tokens file: {error}; correct it, or restore a copy");
+    let malformed = |error| explain(text, &error);
     let Header { version } = serde_json::from_str(text).map_err(malformed)?;
     if version != VERSION {
         return Err(format!(
@@ -104,6 +103,23 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Vec<Record>, String> {
         Err(why) => Err(format!("token {number}: {why}")),
     };
     document.tokens.into_iter().zip(1..).map(check).collect()
+}
+
+/// Names the cause of a JSON error. If that is text which JSON does not allow, the parser says only what it expected.
+fn explain(text: &str, error: &serde_json::Error) -> String {
+    let (number, column) = (error.line(), error.column());
+    let line = text.lines().nth(number.saturating_sub(1)).filter(|_| error.is_syntax()).unwrap_or_default();
+    let rest = &line[line.floor_char_boundary(column.saturating_sub(1))..];
+    let cause = match rest.chars().next() {
+        _ if ["#", "//", "/*"].iter().any(|start| rest.starts_with(start)) => "a comment".to_owned(),
+        Some('`') => "a Markdown fence".to_owned(),
+        Some('“' | '”' | '‘' | '’' | '\'') => {
+            return format!("line {number} has a single or typographic quote; replace it with `\"`");
+        }
+        Some(c) if !c.is_ascii() => format!("the character U+{:04X} outside a string", u32::from(c)),
+        _ => return format!("it is not a valid tokens file: {error}; correct it, or restore a copy"),
+    };
+    format!("line {number} has {cause}, which JSON does not allow; remove it")
 }
 
 pub(super) fn write(tokens: &[Record]) -> String {

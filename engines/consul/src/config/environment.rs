@@ -183,7 +183,7 @@ impl Credentials {
 /// Reads a token from a file. The error does not show the path, which may be a token that was put in the wrong setting.
 pub(crate) fn read_token(url: &EngineUrl, path: &str) -> std::io::Result<String> {
     match url.read_secret_file(path)?.trim() {
-        "" => Err(std::io::Error::other("the file is empty")),
+        "" => Err(std::io::Error::other("the file is empty; put the token into it")),
         token => Ok(token.to_owned()),
     }
 }

@@ -111,9 +111,9 @@ fn take_token(url: &mut EngineUrl, login: Option<String>) -> Result<Option<Strin
         (Some(_), Some(_)) => {
             Err(bad_url("the engine URL has both a token and `token_file`; remove one of them"))
         }
-        (None, Some(path)) => environment::read_token(url, &path).map(Some).map_err(|why| {
-            bad_url(format!("cannot use `token_file`: {why}; name a readable file that holds the token"))
-        }),
+        (None, Some(path)) => environment::read_token(url, &path)
+            .map(Some)
+            .map_err(|why| bad_url(format!("cannot use `token_file`: {why}"))),
         (token, None) => Ok(token.map(|token| token.trim().to_owned())),
     }
 }

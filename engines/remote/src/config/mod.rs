@@ -126,8 +126,7 @@ fn read_login(mut url: EngineUrl) -> Result<Login> {
         Some(Bearer::Token(token)) => Ok(token.into()),
         Some(Bearer::File(path)) => {
             // The path is not shown, because it may be a token that was given to the wrong option.
-            let unreadable =
-                |why| refuse(format!("cannot read `token_file`: {why}; check its path and permissions"));
+            let unreadable = |why| refuse(format!("cannot read `token_file`: {why}"));
             checked(&url.read_secret_file(path).map_err(unreadable)?, "`token_file`").map(Login::from)
         }
     }

@@ -5,12 +5,12 @@
 use leasehold::job::RECORD_BYTES_MAX;
 use leasehold::remote::wire::{BATCH_MAX, Costs, PAGE_MAX, Problem, WAIT_MAX, millis};
 use leasehold::{CAPACITY_MAX, NAME_BYTES_MAX, PAYLOAD_BYTES_MAX, TOKEN_END};
+use leasehold_core::claim::OWNER_BYTES_MAX;
 use serde_json::{Value, json};
 use utoipa::OpenApi;
 
 use crate::api::{acquire, admin, batch, check, follow, health, hold, info, jobs, locks, scrape};
 use crate::queue::key::KEY_LENGTHS;
-use crate::queue::terms::OWNER_BYTES_MAX;
 
 #[derive(OpenApi)]
 #[openapi(

@@ -79,10 +79,12 @@ fn tokens_are_revoked_by_name_id_or_secret() {
 }
 
 #[test]
-fn version_1_parses_with_or_without_bom_and_crlf() {
+fn version_1_parses_however_it_was_saved() {
     let file = TokensFile::new();
-    for text in [VERSION_1.into(), format!("\u{feff}{}", VERSION_1.replace('\n', "\r\n"))] {
-        fs::write(&file.path, text).unwrap();
+    let marked = format!("\u{feff}{}", VERSION_1.replace('\n', "\r\n"));
+    let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [VERSION_1.into(), marked.into(), utf16] {
+        fs::write(&file.path, bytes).unwrap();
         assert_eq!(
             json!(tokens::list(&file.path).unwrap()),
             json!([{"id": "ba7816bf8f01", "name": "shop", "prefixes": ["shop/"], "rights": ["read", "lock"], "max_ttl_ms": 60_000}])
@@ -99,11 +101,16 @@ fn a_bad_file_is_refused_and_left_unchanged() {
     let record = &VERSION_1[VERSION_1.rfind('{').unwrap()..=VERSION_1.find('}').unwrap()];
     for bytes in [
         Vec::from("\n"),
-        b"\xff\xfe{\0".into(),
+        b"{\0".into(),
         b"\x80".into(),
         vec![b' '; (4 << 20) + 1],
         format!("\"lht_{}\"", "a".repeat(64)).into(),
         VERSION_1[..60].into(),
+        format!("# Managed by Ansible\n{VERSION_1}").into(),
+        format!("{VERSION_1}\n/* end */").into(),
+        VERSION_1.replace("60000,", "60000, // a minute").into(),
+        VERSION_1.replace("\"shop\"", "“shop”").into(),
+        VERSION_1.replace(": 1,", ":\u{a0}1,").into(),
         r#"{"version": 2, "principals": {}}"#.into(),
         VERSION_1.replace("max_ttl_ms", "max_ttl").into(),
         VERSION_1.replace("\"lock\"", "\"write\"").into(),
