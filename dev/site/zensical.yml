@@ -102,6 +102,7 @@ nav:
       - docs/reference/json.md
       - docs/reference/environment.md
       - docs/reference/configuration.md
+      - docs/reference/limits.md
       - docs/reference/metrics.md
       - docs/languages.md
       - docs/reference/rust.md
