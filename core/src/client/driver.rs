@@ -4,8 +4,10 @@
 //! It never blocks on one request, so a request that hangs delays no other claim.
 
 use std::collections::BTreeMap;
-use std::pin::Pin;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::join;
@@ -13,12 +15,12 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::runtime::Handle;
 
-use crate::claim::{ClaimId, WAITING_TTL_MAX};
+use crate::claim::ClaimId;
 use crate::client::admission::scheduler::Kind;
-use crate::client::evictions::may_join_late;
 use crate::client::hold::{Hold, RefreshResult};
 use crate::client::leave::Leaving;
 use crate::client::registry::{LEAVE_REPEAT, Task};
+use crate::client::removals::may_join_late;
 use crate::client::send::{LeaveAnswers, Unsent};
 use crate::client::{Client, Shared, closed};
 use crate::clock::Moment;
@@ -29,7 +31,7 @@ use crate::util::backoff::Backoff;
 
 /// When one renewal is due, the driver looks this far ahead for others that can be sent in the same batch.
 const BATCH_HORIZON: Duration = Duration::from_millis(2500);
-/// The delay before a failed `leave` is retried.
+/// The delay before a failed release is retried.
 const LEAVE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 /// The client's background task. The caller of [`Builder::build`](super::Builder::build) must run it;
@@ -38,7 +40,7 @@ pub struct Driver {
     pub(super) shared: Arc<Shared>,
     calls: FuturesUnordered<Pin<Box<dyn Future<Output = Done> + Send>>>,
     alarms: Alarms,
-    /// Failed leaves, by when to retry them.
+    /// Failed releases, by when to retry them. An outage adds at most one for each lock that was held.
     retries: BTreeMap<(Moment, ClaimId), Leaving>,
     /// The drivers of the client's lanes, which are its inner clients for the engines behind a router. They run in the same
     /// task as this driver.
@@ -61,7 +63,7 @@ enum Done {
     Left(LeaveAnswers),
     /// The `join` of an abandoned claim has ended, so the claim can now be withdrawn.
     Joined(Leaving),
-    /// The future of a [`Task::Run`] has finished.
+    /// The future of a [`Task::Run`] has finished, or the retries of a withdrawal have.
     Ran,
 }
 
@@ -85,6 +87,7 @@ impl Driver {
             // runtime.
             let _ = self.shared.runtime.set(runtime);
         }
+        self.calls.push(Box::pin(Arc::clone(&self.shared).run_removals()));
         let mut finished = 0;
         while !self.shared.is_forked() {
             let now = self.shared.env.now();
@@ -97,7 +100,6 @@ impl Driver {
             }
             let next_retry = self.retries.first_key_value().map_or(Moment::NEVER, |((at, _), _)| *at);
             let next = self.send_allowed(now).min(next_retry);
-            self.evict(now);
             let Some(until) = self.shared.registry.plan_sleep(now, next) else { return };
             finished = self.sleep(until).await;
         }
@@ -197,21 +199,6 @@ impl Driver {
         }
     }
 
-    /// Sends the [evictions](super::evictions) that are due, unless other requests are waiting to be sent.
-    fn evict(&self, now: Moment) {
-        let most =
-            if self.shared.gate.lock().is_holding_back() { 0 } else { self.shared.info.batch_max.max(1) };
-        if let Some(batch) = self.shared.registry.take_evictions(now, most)
-            && (self.shared.rules.leaves)()
-        {
-            let shared = Arc::clone(&self.shared);
-            self.calls.push(Box::pin(async move {
-                batch.send(&*shared.engine, &*shared.env.clock, WAITING_TTL_MAX).await;
-                Done::Applied
-            }));
-        }
-    }
-
     /// Handles the result of an operation in `calls`. Returns how many of the driver's tasks are finished as a result.
     fn finish(&mut self, done: Done) -> usize {
         let now = self.shared.env.now();
@@ -245,6 +232,16 @@ impl Driver {
         if is_confirmed || now >= leaving.until {
             return true;
         }
+        if let Some(orphan) = leaving.orphan {
+            let ended = self.shared.registry.removals.retry(orphan, leaving.leave.manner);
+            // Tries of the lock, and a shutdown, keep waiting for the withdrawal.
+            let release = leaving.release;
+            self.calls.push(Box::pin(ended.map(move |_| {
+                drop(release);
+                Done::Ran
+            })));
+            return false;
+        }
         let at = (now + LEAVE_BACKOFF.delay_after(leaving.failures)).min(leaving.until);
         leaving.failures += 1;
         // Two retries for one claim that are due at the same time are merged.
@@ -253,6 +250,17 @@ impl Driver {
 }
 
 impl Shared {
+    /// Sends the [removals](super::removals). It ends only in a forked child, which must not use its parent's connections.
+    async fn run_removals(self: Arc<Self>) -> Done {
+        let is_busy = || self.registry.is_closed() || self.gate.lock().is_holding_back();
+        let mut run = pin!(self.registry.removals.run(&*self.engine, &*self.env.clock, is_busy));
+        poll_fn(|cx| match self.is_forked() {
+            true => Poll::Ready(Done::Applied),
+            false => run.as_mut().poll(cx).map(|never| never),
+        })
+        .await
+    }
+
     /// Applies the answer to a refresh, or to the try with which a waiter ends its wait just before its timeout.
     pub(crate) fn apply_answer(&self, hold: &Arc<Hold>, answer: Result<Standing>, sent: Moment, now: Moment) {
         if matches!(answer, Ok(Standing::Gone))
@@ -304,8 +312,10 @@ impl Drop for Driver {
             Unsent::Leave(leaving) => Some(leaving),
             Unsent::Join(_) | Unsent::Refresh { .. } => None,
         });
-        for leaving in tasks.chain(unsent).chain(std::mem::take(&mut self.retries).into_values()) {
-            self.shared.leave_detached(leaving.leave);
+        let leavings = tasks.chain(unsent).chain(std::mem::take(&mut self.retries).into_values());
+        for leave in leavings.map(|leaving| leaving.leave).chain(self.shared.registry.removals.unconfirmed())
+        {
+            self.shared.leave_detached(leave);
         }
     }
 }

@@ -16,13 +16,15 @@
 //!                               | no                                        |
 //! leave, leave_after ---> Task::Leave -> scheduler -> the driver sends -----+
 //!                               ^                                           |
-//!                               +----- after a pause, until the TTL ends ---+--- failed or unanswered
+//!                               +----- a release, until its TTL ends -------+--- failed or unanswered
+//!                                                                           |
+//!                        Removals <--- a withdrawal ------------------------+
 //! ```
 //!
 //! An owner gives the driver its task *before* it removes the claim from the registry, so `shutdown` always sees either the
 //! claim or the task, and waits for it.
 //!
-//! If a copy of the claim's `join` may still arrive, [`evictions`](super::evictions) follow the claim's end.
+//! If a copy of the claim's `join` may still arrive, repeated [`removals`](super::removals) follow the claim's end.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -38,9 +40,9 @@ use crate::claim::{ClaimRef, Leave, Manner};
 use crate::client::Shared;
 use crate::client::admission::scheduler::Kind;
 use crate::client::admission::window::{Window, Withdrawal};
-use crate::client::evictions::LateJoin;
 use crate::client::hold::Hold;
 use crate::client::registry::Task;
+use crate::client::removals::Orphan;
 use crate::client::runtime::FreeWorker;
 use crate::client::send::Permit;
 use crate::clock::Moment;
@@ -48,7 +50,7 @@ use crate::engine::{Left, Reply, Standing};
 use crate::error::Result;
 use crate::util::releases::{Release, Releases};
 
-/// A `leave` that the driver retries until the engine confirms it, or until the claim has expired anyway.
+/// A `leave` that is retried until the engine confirms it, or until the claim has expired anyway.
 #[derive(Debug)]
 pub(crate) struct Leaving {
     pub(crate) leave: Leave,
@@ -56,15 +58,15 @@ pub(crate) struct Leaving {
     pub(crate) failures: u32,
     /// Whether this withdraws a claim whose `join` or try may still arrive.
     pub(super) may_join_late: bool,
-    /// How long that late request would block the lock.
-    blocks_for: Duration,
+    /// Set for a withdrawal, and not for the release of a lock that a caller has held.
+    pub(super) orphan: Option<Orphan>,
     /// Keeps a withdrawn claim counted in the window, the limit on this client's pending claims for the lock, until the engine
     /// answers or fails.
     slot: Option<Withdrawal>,
     /// The caller that awaits this release.
     pub(super) caller: Option<oneshot::Sender<Result<Left>>>,
     /// Makes a try of the same lock wait for this request. It is dropped after `slot`, so that the try finds the slot free.
-    _release: Option<Release>,
+    pub(super) release: Option<Release>,
 }
 
 impl Leaving {
@@ -74,8 +76,8 @@ impl Leaving {
             until,
             failures: 0,
             may_join_late: false,
-            blocks_for: Duration::MAX,
-            _release: None,
+            orphan: None,
+            release: None,
             slot: None,
             caller: None,
         }
@@ -93,8 +95,9 @@ impl Leaving {
     /// Ends a claim whose caller never got the lock. No work was done under it, so its minimum hold does not apply.
     pub(super) fn withdrawal(claim: ClaimRef, (ttl, at_least): (Duration, Duration), now: Moment) -> Self {
         let manner = if at_least.is_zero() { Manner::Release } else { Manner::Evict };
-        let blocks_for = ttl.max(at_least);
-        Self { blocks_for, ..Self::new(Leave { claim, manner }, now + blocks_for) }
+        let orphan = Orphan { claim: claim.clone(), ttl, at_least, since: now };
+        let until = now + orphan.blocks_for();
+        Self { orphan: Some(orphan), ..Self::new(Leave { claim, manner }, until) }
     }
 
     pub(super) fn in_window(self, window: &Arc<Window>) -> Self {
@@ -102,7 +105,7 @@ impl Leaving {
     }
 
     pub(super) fn before_tries(self, releases: &Releases) -> Self {
-        Self { _release: Some(releases.begin(&self.leave.claim)), ..self }
+        Self { release: Some(releases.begin(&self.leave.claim)), ..self }
     }
 }
 
@@ -201,10 +204,17 @@ impl Shared {
     /// Schedules the evictions that a withdrawal needs. Call it only once no reply to the claim's `join` is awaited any more,
     /// because an engine that received one after an eviction would trust the claim's position for a local handoff.
     pub(super) fn follow_up(&self, leaving: &Leaving) {
-        if leaving.may_join_late {
-            let (claim, now) = (leaving.leave.claim.clone(), self.env.now());
-            let late = LateJoin { claim, since: now, blocks_for: leaving.blocks_for };
-            self.registry.evict_repeatedly(late, now);
+        if let Some(orphan) = leaving.orphan.as_ref().filter(|_| leaving.may_join_late) {
+            let now = self.env.now();
+            self.evict_repeatedly(Orphan { since: now, ..orphan.clone() }, now);
+        }
+    }
+
+    fn evict_repeatedly(&self, orphan: Orphan, ended: Moment) {
+        if (self.rules.leaves)() {
+            // This wakes the driver, which must not wait behind the caller's task.
+            let _worker = FreeWorker;
+            self.registry.removals.repeat(orphan, ended);
         }
     }
 
@@ -212,8 +222,8 @@ impl Shared {
     /// needs one.
     pub(super) fn unregister(&self, hold: &Arc<Hold>) {
         self.registry.remove(hold);
-        if let Some((late, ended)) = hold.take_late_join() {
-            self.registry.evict_repeatedly(late, ended.max(self.env.now()));
+        if let Some((orphan, ended)) = hold.take_late_join() {
+            self.evict_repeatedly(orphan, ended.max(self.env.now()));
         }
     }
 

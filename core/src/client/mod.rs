@@ -9,7 +9,7 @@
 // - `drain` waits for the held locks before a shutdown.
 // These run in the background:
 // - `driver` renews claims and completes their removal; `send` has its requests; `runtime` keeps it running when tasks block.
-// - `evictions` schedules further removals of the claims whose `join` may still arrive.
+// - `removals` retries failed withdrawals, and evicts the claims whose `join` may still arrive.
 // These are shared by both:
 // - `hold` is one claim and its deadline; `registry` orders all of them by due time.
 // - `rules` contains the decisions that safety depends on.
@@ -21,13 +21,13 @@ pub(crate) mod ancestors;
 mod builder;
 mod drain;
 mod driver;
-pub(crate) mod evictions;
 pub(crate) mod hold;
 mod join;
 mod lanes;
 mod leave;
 mod registry;
 mod release;
+pub(crate) mod removals;
 mod report;
 mod request;
 mod retry;

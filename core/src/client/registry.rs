@@ -11,9 +11,9 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use crate::claim::ClaimId;
-use crate::client::evictions::{EvictionBatch, Evictions, LateJoin};
 use crate::client::hold::Hold;
 use crate::client::leave::Leaving;
+use crate::client::removals::Removals;
 use crate::client::runtime::FreeWorker;
 use crate::client::send::Permit;
 use crate::clock::Moment;
@@ -91,6 +91,8 @@ pub(crate) struct Registry {
     pub(crate) wakeup: Arc<Wakeup>,
     /// Tells `shutdown` to check whether any claim is still outstanding.
     pub(crate) idle: Notify,
+    /// A retry counts as an unfinished task. Neither `shutdown` nor the end of the driver waits for the repeats.
+    pub(super) removals: Removals,
 }
 
 #[derive(Debug, Default)]
@@ -101,8 +103,6 @@ struct Inner {
     /// The other claims, by due time.
     due: BTreeMap<(Moment, ClaimId), Arc<Hold>>,
     tasks: Vec<Task>,
-    /// Neither `shutdown` nor the end of the driver waits for these.
-    evictions: Evictions,
     /// The number of tasks that the driver has taken and not finished, plus the leaves that were pushed after the driver
     /// ended.
     in_flight: usize,
@@ -246,23 +246,6 @@ impl Registry {
         }
     }
 
-    /// See [`Evictions::add`].
-    pub(super) fn evict_repeatedly(&self, late: LateJoin, ended: Moment) {
-        let mut inner = self.lock();
-        inner.evictions.add(late, ended);
-        let next = inner.evictions.next_due();
-        self.wake_before(inner, next);
-    }
-
-    /// See [`Evictions::take`]. A closed client has none.
-    pub(super) fn take_evictions(&self, now: Moment, most: usize) -> Option<EvictionBatch> {
-        let mut inner = self.lock();
-        if self.is_closed() {
-            inner.evictions = Evictions::default();
-        }
-        inner.evictions.take(now, most)
-    }
-
     /// Gives the driver a task, or drops the task if the driver has ended.
     pub(crate) fn push(&self, task: Task) {
         let mut inner = self.lock();
@@ -338,7 +321,6 @@ impl Registry {
         }
         inner.sort_fresh();
         let next = inner.due.first_key_value().map_or(Moment::NEVER, |((at, _), _)| *at).min(next_retry);
-        let next = next.min(inner.evictions.next_due());
         // Keep a planned wake-up time even if its claim has been removed. Otherwise each new claim would wake the driver just
         // so that it can plan a new time, which costs more than one needless wake-up.
         let set = Some(self.wakeup.due()).filter(|at| *at > now);

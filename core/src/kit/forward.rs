@@ -9,7 +9,7 @@ use crate::claim::Claim;
 pub use crate::client::admission::forwarded::{Limiter, Pass};
 pub use crate::client::admission::window::{Admission, Entry, Ticket, Window};
 #[doc(hidden)]
-pub use crate::client::evictions::{EvictionBatch, Evictions, LATE_MAX, LateJoin, may_join_late};
+pub use crate::client::removals::{LATE_MAX, Orphan, Removals, may_join_late};
 use crate::client::{RESERVATION_MARK, Request, Terms};
 use crate::engine::EngineInfo;
 use crate::error::Result;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use crate::claim::{Claim, ClaimId, ClaimRef};
+use crate::claim::{Claim, ClaimRef};
 use crate::clock::Env;
 use crate::name::Name;
 use crate::sync::Unpoisoned;
@@ -18,8 +18,27 @@ use crate::util::Work;
 /// A `join` waits for pending releases for at most the TTL that its claim has as a waiter, divided by this.
 const WAIT_DIVISOR: u32 = 6;
 
-/// The callers that wait for each pending release. A caller resumes when all of its releases have ended.
-type Pending = BTreeMap<(Name, ClaimId), Vec<Arc<oneshot::Sender<()>>>>;
+#[derive(Debug, Default)]
+struct Pending {
+    /// The callers that wait for each release, by its lock and its number. A caller waits for one release at a time, because an
+    /// outage leaves thousands for one lock.
+    waiting: BTreeMap<(Name, u64), Vec<oneshot::Sender<()>>>,
+    /// The number of the latest release.
+    begun: u64,
+}
+
+impl Pending {
+    /// Waits for the latest of the lock's releases up to the number `last`; `None` if all of those have ended.
+    fn wait(&mut self, name: &Name, last: u64) -> Option<oneshot::Receiver<()>> {
+        let (_, callers) = self.waiting.range_mut((name.clone(), 0)..=(name.clone(), last)).next_back()?;
+        if callers.len() == callers.capacity() {
+            callers.retain(|caller| !caller.is_closed());
+        }
+        let (caller, ended) = oneshot::channel();
+        callers.push(caller);
+        Some(ended)
+    }
+}
 
 /// The pending releases. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -27,7 +46,7 @@ pub struct Releases(Arc<Mutex<Pending>>);
 
 /// A release that is pending until this is dropped.
 #[derive(Debug)]
-pub struct Release(Releases, (Name, ClaimId));
+pub struct Release(Releases, (Name, u64));
 
 impl Releases {
     fn lock(&self) -> MutexGuard<'_, Pending> {
@@ -36,8 +55,10 @@ impl Releases {
 
     /// Records that the release of this claim has begun.
     pub fn begin(&self, claim: &ClaimRef) -> Release {
-        let key = (claim.name.clone(), claim.id);
-        self.lock().entry(key.clone()).or_default();
+        let mut pending = self.lock();
+        pending.begun += 1;
+        let key = (claim.name.clone(), pending.begun);
+        pending.waiting.insert(key.clone(), Vec::new());
         Release(self.clone(), key)
     }
 
@@ -50,16 +71,19 @@ impl Releases {
 
     /// Returns a future that waits at most `timeout` for the lock's releases that are pending now; `None` if there are none.
     pub(crate) fn end(&self, name: &Name, env: &Env, timeout: Duration) -> Option<Work<()>> {
-        let mut all = self.lock();
-        if all.is_empty() {
+        let mut pending = self.lock();
+        if pending.waiting.is_empty() {
             return None;
         }
-        let mut found =
-            all.range_mut((name.clone(), ClaimId(0))..=(name.clone(), ClaimId(u128::MAX))).peekable();
-        found.peek()?;
-        let (sender, all_ended) = oneshot::channel();
-        let sender = Arc::new(sender);
-        found.for_each(|(_, waiting)| waiting.push(Arc::clone(&sender)));
+        let last = pending.begun;
+        let mut next = Some(pending.wait(name, last)?);
+        let (releases, name) = (self.clone(), name.clone());
+        let all_ended = async move {
+            while let Some(ended) = next {
+                _ = ended.await;
+                next = releases.lock().wait(&name, last);
+            }
+        };
         let (clock, until) = (Arc::clone(&env.clock), env.now() + timeout);
         Some(Box::pin(async move {
             clock.in_time(until, all_ended).await;
@@ -69,7 +93,7 @@ impl Releases {
 
 impl Drop for Release {
     fn drop(&mut self) {
-        let waiting = self.0.lock().remove(&self.1);
+        let waiting = self.0.lock().waiting.remove(&self.1);
         // The callers are woken after the mutex is unlocked.
         drop(waiting);
     }
@@ -80,6 +104,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
+    use crate::claim::ClaimId;
 
     #[tokio::test]
     async fn the_earlier_ones_of_a_lock_are_waited_for_and_no_others() {
@@ -96,5 +121,7 @@ mod tests {
         drop(one);
         assert!(both.now_or_never().is_some());
         assert!(end(Duration::ZERO).unwrap().now_or_never().is_some(), "nor for ever");
+        (0..100).for_each(|_| drop(end(Duration::ZERO)));
+        assert!(releases.lock().waiting.values().all(|callers| callers.len() < 10), "callers that gave up");
     }
 }

@@ -1,4 +1,4 @@
-//! A `join` or try that reaches the engine after the client has given it up.
+//! What failed calls leave: a withdrawal, and a `join` or try that reaches the engine after the client has given it up.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -37,6 +37,7 @@ struct Wire {
     held_back: Vec<Claim>,
 
     leaves: Vec<Manner>,
+    fails_leaves: bool,
     /// How long the engine needs for each leave. It serves them one after another, and is busy until `busy_until`.
     leave_time: Duration,
     busy_until: Moment,
@@ -155,6 +156,10 @@ impl Wrapper for Link {
     fn leave(&self, claims: &[Leave]) -> Reply<Left> {
         let (mut wire, now) = (self.wire.lock().unwrap(), self.clock.now());
         wire.leaves.extend(claims.iter().map(|leave| leave.manner));
+        if wire.fails_leaves {
+            let error = Error::new(ErrorKind::Unavailable, "leave", "the link is down");
+            return Reply::ready(claims.iter().map(|_| Err(error.clone())).collect());
+        }
         let reply = self.memory.leave(claims);
         if wire.leave_time.is_zero() {
             return reply;
@@ -320,4 +325,46 @@ async fn the_repetitions_end_with_the_client() {
     drop(client);
     link.pass(Duration::from_secs(5)).await;
     assert_eq!(Arc::strong_count(&link.wire), 1, "the driver has ended");
+}
+
+#[tokio::test]
+async fn failed_withdrawals_are_paced_in_an_outage_and_catch_up_after_it() {
+    let (link, _) = Link::connect(Fault::Outage);
+    link.wire.lock().unwrap().fails_leaves = true;
+    let _clients = link.fail_many(1).await;
+    link.pass(MINUTE * 20).await;
+    link.take_leaves();
+    link.pass(MINUTE).await;
+    assert_eq!(link.take_leaves().len(), 60);
+    // The engine has had the joins all along. They are too old for repeated evictions.
+    let joins = std::mem::take(&mut link.wire.lock().unwrap().held_back);
+    drop(link.memory.join(&joins).await);
+    link.wire.lock().unwrap().fails_leaves = false;
+    link.pass(Duration::from_secs(3)).await;
+    assert!(link.is_free().await);
+}
+
+#[tokio::test]
+async fn a_shutdown_waits_for_a_failed_withdrawal() {
+    let (link, client) = Link::connect(Fault::Outage);
+    link.wire.lock().unwrap().fails_leaves = true;
+    link.run(client.mutex("m").unwrap().reserve(HOUR)).await.unwrap_err();
+    link.deliver().await;
+    link.run(client.shutdown(MINUTE)).await.unwrap_err();
+    link.wire.lock().unwrap().fails_leaves = false;
+    link.run(client.shutdown(MINUTE)).await.unwrap();
+    assert!(link.is_free().await);
+}
+
+#[tokio::test]
+async fn a_release_does_not_wait_behind_failed_withdrawals() {
+    let (link, _) = Link::connect(Fault::Outage);
+    link.wire.lock().unwrap().fails_leaves = true;
+    let client = link.fail_many(1).await.remove(0);
+    link.wire.lock().unwrap().fault = Fault::None;
+    drop(link.run(client.mutex("held").unwrap().lock()).await.unwrap());
+    link.pass(Duration::from_secs(10)).await;
+    *link.wire.lock().unwrap() = Wire { leave_time: Duration::from_secs(1), ..Wire::default() };
+    link.pass(Duration::from_secs(2)).await;
+    assert!(link.is_free().await);
 }

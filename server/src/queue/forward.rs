@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use leasehold::remote::wire::Problem;
 use leasehold::{ClaimRef, Error, ErrorKind, Manner, Moment, Name, Outcome, Result};
+use leasehold_core::claim::WAITING_TTL_MAX;
 use leasehold_core::engine::{Left, Refusal};
 use leasehold_core::kit::forward::Pass;
 use leasehold_core::{Batch, Claim, Leave, Refresh, Reply, Standing};
@@ -54,7 +55,7 @@ impl Service {
     ) -> Replies<Standing> {
         let now = self.env.now();
         for claim in claims {
-            self.claims.sending(principal, claim.id, claim.at_least, now + ENGINE_TIMEOUT + claim.ttl);
+            self.claims.sending(principal, claim.id, claim.at_least, now + ENGINE_TIMEOUT + WAITING_TTL_MAX);
         }
         let send = || if is_try { self.engine.try_claim(claims) } else { self.engine.join(claims) };
         let replies = self.call(Verb::Join, claims.iter().map(|claim| &claim.name), send).await;

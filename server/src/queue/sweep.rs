@@ -1,9 +1,11 @@
 //! The background task that cleans up the table of claims.
 
-use std::sync::Arc;
+use hashbrown::HashSet;
+use std::sync::Mutex;
 use std::time::Duration;
 
-use futures_util::{FutureExt, StreamExt, stream};
+use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use leasehold_core::Leave;
 use leasehold_core::sync::Unpoisoned;
 use tokio::sync::Notify;
@@ -18,7 +20,7 @@ const REMOVALS_IN_FLIGHT: usize = 64;
 const PAUSE_FACTOR: u32 = 20;
 
 impl Service {
-    /// Removes expired claims and abandoned listings, and sends the [evictions](Self::evictions), for as long as the service runs.
+    /// Removes expired claims and abandoned listings, and sends the removals, for as long as the service runs.
     ///
     /// A claim that was ended through another replica or by an administrator would keep counting towards its principal's limit at
     /// this replica until its TTL ends. So when a principal near its limit asks for another claim, the sweep also compares the
@@ -47,28 +49,24 @@ impl Service {
                 self.env.clock.sleep_until(now + now.since(began) * PAUSE_FACTOR).await;
             }
         };
-        let evict = async {
-            loop {
-                self.env.clock.sleep_until(self.env.now() + SWEEP_INTERVAL).await;
-                for (evictions, limiter) in self.evictions.iter().zip(&self.limiters) {
-                    let most =
-                        if limiter.is_holding_back() { 0 } else { self.engine.info().batch_max.max(1) };
-                    let Some(batch) = evictions.lock().unpoisoned().take(self.env.now(), most) else {
-                        continue;
-                    };
-                    // This has a task of its own, so that an engine that hangs delays no other engine's evictions.
-                    let (engine, clock) = (Arc::clone(&self.engine), Arc::clone(&self.env.clock));
-                    tokio::spawn(async move { batch.send(&*engine, &*clock, ENGINE_TIMEOUT).await });
-                }
-            }
-        };
-        tokio::join!(expire, compare, evict);
+        let remove = self.removals.iter().zip(&self.limiters).map(|(removals, limiter)| {
+            removals.run(&*self.engine, &*self.env.clock, || limiter.is_holding_back())
+        });
+        tokio::join!(expire, compare, join_all(remove));
     }
 
     /// Removes from the engine the provisional claims whose time is up: claims that are bound to this replica, and that no client
     /// has confirmed in time. If a removal fails, the claim expires with its TTL instead.
     async fn end_lapsed(&self) {
-        let remove = |Leave { claim, manner }| self.remove(claim, manner).map(drop);
+        let (late, failed) = (self.env.now() + ENGINE_TIMEOUT, &Mutex::new(HashSet::new()));
+        let remove = |Leave { claim, manner }| async move {
+            // Give up on an engine that hangs, because its claims would lapse faster than their removals time out.
+            let lane = self.lane_of(Some(&claim.name));
+            let is_hopeless = self.env.now() >= late && failed.lock().unpoisoned().contains(&lane);
+            if !is_hopeless && self.remove(claim, manner).await.is_err() {
+                failed.lock().unpoisoned().insert(lane);
+            }
+        };
         let lapsed = stream::iter(self.claims.take_lapsed(self.env.now()));
         lapsed.for_each_concurrent(REMOVALS_IN_FLIGHT, remove).await;
     }

@@ -21,7 +21,7 @@ use std::time::Duration;
 use hashbrown::HashMap;
 use leasehold::remote::wire::Problem;
 use leasehold::{Engine, EngineInfo, Env, Error, ErrorKind, Moment, Name, Outcome, Result, Route};
-use leasehold_core::kit::forward::{Evictions, Limiter};
+use leasehold_core::kit::forward::{Limiter, Removals};
 use tokio::sync::watch;
 
 use crate::access::{Access, Principal};
@@ -77,9 +77,9 @@ pub(crate) struct Service {
     pub(crate) engine_digest: String,
     pub(crate) access: Access,
     pub(crate) claims: Claims,
-    /// The removals of claims whose key this replica has generated and given to no caller, and whose `join` may still arrive.
+    /// The removals of claims whose key this replica has generated and given to no caller.
     /// Each lane has its own, because they back off from an engine that fails.
-    pub(crate) evictions: Vec<Mutex<Evictions>>,
+    pub(crate) removals: Vec<Removals>,
     pub(crate) load: Load,
     /// Limits the joins in flight. There is one limiter for each *lane*, a set of lock names that depend on the same servers, so
     /// that an engine that hangs delays no other engine.
@@ -125,7 +125,7 @@ impl Service {
             home: if portable { String::new() } else { random() },
             engine_digest: config.engine_digest.clone().unwrap_or_else(random),
             claims: Claims::new(config.limits.claims),
-            evictions: (0..lanes).map(|_| Mutex::default()).collect(),
+            removals: (0..lanes).map(|_| Removals::default()).collect(),
             load: Load::new(&config.limits, &access, lanes),
             limiters: (0..lanes).map(|nth| Limiter::new(info(nth), Arc::clone(&env.clock))).collect(),
             health: (0..lanes).map(|_| Health::default()).collect(),
@@ -178,6 +178,11 @@ impl Service {
     /// engine rejects its request anyway.
     pub(crate) fn limiter(&self, name: &Name) -> &Limiter {
         self.lane_of(Some(name)).and_then(|lane| self.limiters.get(lane)).unwrap_or(&self.limiters[0])
+    }
+
+    /// The removals for the engine that serves this name.
+    pub(crate) fn removals(&self, name: &Name) -> &Removals {
+        self.lane_of(Some(name)).and_then(|lane| self.removals.get(lane)).unwrap_or(&self.removals[0])
     }
 
     /// Awaits an engine request for at most [`ENGINE_TIMEOUT`].

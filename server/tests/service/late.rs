@@ -1,4 +1,4 @@
-//! Joins that reach the engine after the service has given them up.
+//! Joins that fail, and may reach the engine after the service has given them up.
 
 use std::sync::{Arc, Mutex};
 
@@ -119,4 +119,27 @@ async fn a_client_removes_its_late_claim_without_the_right_admin() {
     let mutex = client.mutex("late/m").unwrap().at_least(std::time::Duration::from_secs(600));
     mutex.try_lock().await.if_free().unwrap_err();
     link.recovers("late/m").await;
+}
+
+#[tokio::test]
+async fn failed_requests_without_a_key_do_not_use_up_the_limit() {
+    let service = Service::over(Link::new(), |config| config.limits.claims = 2).await;
+    for _ in 0..5 {
+        service.http.post("/v1/acquire", json!({"name": "late/dead", "ttl_ms": 600_000})).await.expect(503);
+    }
+    service.http.post("/v1/acquire", json!({"name": "free"})).await.expect(200);
+}
+
+#[tokio::test]
+#[ignore = "long: waits until two claims have stopped counting"]
+async fn failed_requests_with_a_key_do_not_count_for_their_ttl() {
+    let service = Service::over(Link::new(), |config| config.limits.claims = 2).await;
+    let acquire = async |name| {
+        service.http.post("/v1/acquire", json!({"name": name, "key": new_key(), "ttl_ms": 600_000})).await
+    };
+    acquire("late/dead").await.expect(503);
+    acquire("late/dead").await.expect(503);
+    eventually(async || (acquire("a").await.status == 200).then_some(())).await;
+    eventually(async || (acquire("b").await.status == 200).then_some(())).await;
+    acquire("c").await.expect(429);
 }

@@ -16,9 +16,9 @@ use tokio::sync::Notify;
 
 use crate::claim::{Claim, ClaimId, ClaimRef, Leave, Refresh};
 use crate::client::RESERVATION_MARK;
-use crate::client::evictions::LateJoin;
 use crate::client::leave::Leaving;
 use crate::client::registry::Position;
+use crate::client::removals::Orphan;
 use crate::client::rules::{Rules, drift};
 use crate::clock::Moment;
 use crate::engine::Standing;
@@ -134,9 +134,9 @@ impl Hold {
         }
     }
 
-    /// For a claim that has ended and whose `join` may still arrive, returns that `join` once, with the time from which no caller
+    /// For a claim that has ended and whose `join` may still arrive, returns the claim once, with the time from which no caller
     /// relies on the claim. A reservation is excluded, unless its caller has not received it.
-    pub(super) fn take_late_join(&self) -> Option<(LateJoin, Moment)> {
+    pub(super) fn take_late_join(&self) -> Option<(Orphan, Moment)> {
         let (mut state, Timing { ttl, at_least, .. }) = (self.state(), self.timing);
         let is_excluded = state.delivered && self.is_reservation;
         let since = state.late_join.take_if(|_| !is_excluded)?;
@@ -147,7 +147,7 @@ impl Hold {
             // A holder whose claim was revoked may be working until its deadline.
             _ => kept_until.max(state.deadline),
         };
-        Some((LateJoin { claim: self.key().clone(), since, blocks_for: ttl.max(at_least) }, ended))
+        Some((Orphan { claim: self.key().clone(), ttl, at_least, since }, ended))
     }
 
     /// Unlocks the state, and wakes the tasks that wait for a change.

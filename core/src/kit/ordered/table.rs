@@ -19,6 +19,10 @@ use crate::token::Token;
 /// The delay before an unconfirmed removal is retried.
 pub(super) const RETRY: Duration = Duration::from_secs(1);
 
+/// The most claims whose removal is retried although their contender is unknown. Every join that fails in an outage can leave
+/// one. The others are forgotten, so that the session's sweep removes their contenders, if they have any.
+pub(super) const UNKNOWN_MAX: usize = 64;
+
 /// Between two reads of its queue, a waiter may skip the read in `ahead / AHEAD_PER_SKIP` refreshes, where `ahead` is the
 /// number of claims ahead of it. Longer queues are thus read less often, which bounds the average cost of a refresh.
 const AHEAD_PER_SKIP: u32 = 32;
@@ -236,6 +240,13 @@ impl Table {
     /// Ends the expired claims, and returns their removals and those that are due for a retry.
     pub(super) fn overdue(&mut self, now: Moment) -> Vec<Removal> {
         self.end_reasons.retain(|_, (_, due)| *due > now);
+        let mut unknown = 0;
+        self.entries.retain(|_, entry| {
+            let is_unknown =
+                entry.state == State::Left && entry.key.is_none() && entry.enter_lock.try_lock().is_ok();
+            unknown += usize::from(is_unknown);
+            !is_unknown || unknown <= UNKNOWN_MAX
+        });
         let mut removals = Vec::new();
         for (id, entry) in &mut self.entries {
             if entry.due <= now {

@@ -10,26 +10,23 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::clock::Sleep;
 use leasehold_core::engine::{Left, Standing};
-use leasehold_core::kit::backoff::Backoff;
-use leasehold_core::sync::Unpoisoned;
+use leasehold_core::kit::forward::Orphan;
 use leasehold_core::{
     Batch, Claim, ClaimId, ClaimRef, Engine, Leave, Manner, Moment, Refresh, Reply, Result,
 };
 
 use crate::state::claims::id_of;
 use crate::state::leftovers::{Leftover, Work};
-use crate::state::node::Node;
 use crate::state::shared::Shared;
 use crate::voting::round::Round;
 
 /// How long leftover requests wait before the cleanup task checks them.
 const CHECK_DELAY: Duration = Duration::from_millis(5);
-/// The backoff between retries of a `leave`.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), TIMEOUT);
-/// How long the cleanup task waits for a node to answer. Also the longest delay between two retries.
+/// How long the cleanup task waits for a node to answer a `leave`, before it is retried.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// How often to poll a node that still queues a claim that a majority has granted. The interval is well below the
 /// maximum TTL of a waiter, so that the claim does not expire on that node.
@@ -52,6 +49,9 @@ impl Tail {
         let mut running = FuturesUnordered::new();
         let mut delay: Option<Sleep> = None;
         let mut evicting = pin!(shared.evict_late_joins());
+        let mut removing: FuturesUnordered<_> = (shared.nodes.iter())
+            .map(|node| node.removals.run(&*node.engine, &*shared.env.clock, || false))
+            .collect();
         loop {
             let closed = shared.leftovers.is_closed();
             if closed || delay.is_none() {
@@ -69,6 +69,7 @@ impl Tail {
                 () = async { if let Some(delay) = &mut delay { delay.await } }, if delay.is_some() => delay = None,
                 Some(()) = running.next(), if !running.is_empty() => {}
                 never = &mut evicting => never,
+                Some(never) = removing.next() => never,
             }
         }
     }
@@ -233,42 +234,18 @@ impl Shared {
         confirmed
     }
 
-    /// Retries leaves until the node confirms them or their claims expire. While a node is down, every release adds a
-    /// leave to retry, so a single loop for each node sends them in batches.
+    /// Retries leaves until the node confirms them or their claims expire.
     async fn retry_leaves(&self, node: usize, leaves: Batch<Leave>, until: Moment) {
         if !(self.config.rules.leaves)() {
             return;
         }
-        let Node { engine, unconfirmed, .. } = &self.nodes[node];
-        let unconfirmed = || unconfirmed.lock().unpoisoned();
-        {
-            let mut all = unconfirmed();
-            let has_retry_loop = !all.is_empty();
-            all.extend(leaves.into_iter().map(|leave| (leave, until)));
-            if has_retry_loop {
-                return;
-            }
-        }
-        let mut backoff = BACKOFF;
-        loop {
-            self.env.clock.sleep_until(self.env.now() + backoff.delay()).await;
-            let batch = engine.info().batch_max;
-            let leaves: Batch<Leave> =
-                unconfirmed().iter().take(batch).map(|(leave, _)| leave.clone()).collect();
-            let deadline = self.env.now() + TIMEOUT;
-            let answers = self.env.clock.in_time(deadline, engine.leave(&leaves)).await;
-            let confirmed = answers.as_ref().is_some_and(|answers| self.confirm_leaves(node, answers));
-            if confirmed {
-                backoff.reset();
-            } else {
-                backoff.advance();
-            }
-            let (mut answers, now) = (answers.unwrap_or_default().into_iter(), self.env.now());
-            let mut all = unconfirmed();
-            all.retain(|(_, until)| answers.next().is_none_or(|answer| answer.is_err()) && *until > now);
-            if all.is_empty() {
-                return;
-            }
+        let (node, since) = (&self.nodes[node], self.env.now());
+        let retry = |Leave { claim, manner }| {
+            node.removals
+                .retry(Orphan { claim, ttl: until.since(since), at_least: Duration::ZERO, since }, manner)
+        };
+        if join_all(leaves.into_iter().map(retry)).await.iter().any(Result::is_ok) {
+            node.set_responsive(true);
         }
     }
 }

@@ -3,15 +3,14 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use leasehold_core::engine::Standing;
-use leasehold_core::kit::forward::{Evictions, LateJoin, is_forwarding, may_join_late};
-use leasehold_core::{ClaimRef, Moment, Result};
+use leasehold_core::kit::forward::{Orphan, is_forwarding, may_join_late};
+use leasehold_core::{ClaimRef, Result};
 
 use crate::state::claims::id_of;
 use crate::state::shared::Shared;
 
-/// How often the evictions are checked while there are any, and how long each may take.
+/// How often the recorded claims are checked while there are any.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 impl Shared {
@@ -25,10 +24,10 @@ impl Shared {
     ) {
         let id = id_of(key.id, generation);
         // A process that forwards claims may use an id again, and an eviction would then remove a holder's vote.
-        if may_join_late(resent, answers.first()) && !is_forwarding() {
+        if may_join_late(resent, answers.first()) && !is_forwarding() && (self.config.rules.leaves)() {
             // A quorum has no minimum holds, so no claim is more important than another. Its TTL may be long.
             let claim = ClaimRef { name: key.name.clone(), id };
-            let late = LateJoin { claim, since: self.env.now(), blocks_for: Duration::MAX };
+            let late = Orphan { claim, ttl: Duration::MAX, at_least: Duration::ZERO, since: self.env.now() };
             self.leftovers.late_joins().insert((key.id, node, generation), late);
             self.leftovers.has_late_joins.notify_one();
         }
@@ -36,23 +35,15 @@ impl Shared {
 
     /// Evicts each recorded claim repeatedly, once it has ended or has been withdrawn from its node.
     pub(crate) async fn evict_late_joins(&self) -> ! {
-        let (clock, mut evictions) = (&self.env.clock, Vec::new());
-        evictions.resize_with(self.nodes.len(), Evictions::default);
+        let clock = &self.env.clock;
         loop {
-            let is_idle = evictions.iter().all(|node| node.next_due() == Moment::NEVER);
-            if is_idle && self.leftovers.late_joins().is_empty() {
+            if self.leftovers.late_joins().is_empty() {
                 self.leftovers.has_late_joins.notified().await;
             }
             clock.sleep_until(clock.now() + INTERVAL).await;
-            let now = clock.now();
             (self.leftovers.late_joins())
                 .extract_if(.., |&(id, node, generation), _| !self.claims.wants(id, node, generation))
-                .for_each(|((_, node, _), late)| evictions[node].add(late, now));
-            let calls = self.nodes.iter().zip(&mut evictions).filter_map(|(node, evictions)| {
-                let batch = evictions.take(now, node.engine.info().batch_max)?;
-                (self.config.rules.leaves)().then(|| batch.send(&*node.engine, &**clock, INTERVAL))
-            });
-            join_all(calls).await;
+                .for_each(|((_, node, _), late)| self.nodes[node].removals.repeat(late, clock.now()));
         }
     }
 }

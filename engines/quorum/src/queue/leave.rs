@@ -1,6 +1,7 @@
 //! Removes claims from the nodes: releases, an operator's unlocks, and withdrawals of failed attempts.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use leasehold_core::claim::Manner;
@@ -14,6 +15,9 @@ use crate::state::leftovers::{Leftover, Work};
 use crate::state::node::PerNode;
 use crate::state::shared::Shared;
 use crate::voting::round::{Call, Round};
+
+/// How long the entry of a withdrawn claim is kept at most. A later `leave` must inspect the nodes to find the claim's ids.
+const WITHDRAWN_TTL: Duration = Duration::from_secs(30);
 
 /// A snapshot of a local claim that is being ended.
 struct Departure {
@@ -77,7 +81,12 @@ impl Shared {
                 if is_present { Some(*generation) } else { generation.checked_sub(1) }
             };
             let generations = entry.generations.iter().enumerate().map(at).collect();
-            Departure { generations, held: entry.accepted.is_some(), until: entry.until }
+            let (held, until) = (entry.accepted.is_some(), entry.until);
+            // The cleanup task retries a failed withdrawal without the entry, so an outage need not keep one for each failed call.
+            if entry.leaving && !held {
+                entry.until = until.min(self.env.now() + WITHDRAWN_TTL);
+            }
+            Departure { generations, held, until }
         })
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
 use leasehold_core::engine::{Left, Refusal, Standing};
-use leasehold_core::kit::forward::LateJoin;
+use leasehold_core::kit::forward::Orphan;
 use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Batch, ClaimId, ClaimRef, Leave, Moment, Reply, Result};
 use tokio::sync::Notify;
@@ -59,7 +59,7 @@ pub(crate) struct Leftovers {
 }
 
 /// The joins that may still arrive, by claim, node and generation, for as long as the claim is wanted there.
-type LateJoins = BTreeMap<(ClaimId, usize, u16), LateJoin>;
+type LateJoins = BTreeMap<(ClaimId, usize, u16), Orphan>;
 
 #[derive(Debug, Default)]
 struct Inner {

@@ -1,9 +1,10 @@
 //! A member of the quorum.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
-use leasehold_core::{Engine, Leave, Moment};
+use leasehold_core::Engine;
+use leasehold_core::kit::forward::Removals;
 use smallvec::SmallVec;
 
 /// One value for each node.
@@ -17,14 +18,13 @@ pub(crate) struct Node {
     /// Whether the last request to this node failed or timed out. An acquisition or release with enough other replies
     /// does not wait for such a node, but still needs a majority of all nodes.
     suspect: AtomicBool,
-    /// The leaves that this node has not confirmed, each with the time at which its claim expires. One retry loop runs
-    /// while this is not empty.
-    pub(crate) unconfirmed: Mutex<Vec<(Leave, Moment)>>,
+    /// The leaves that this node has not confirmed, and the evictions of its late joins.
+    pub(crate) removals: Removals,
 }
 
 impl Node {
     pub(crate) fn new(label: String, engine: Arc<dyn Engine>) -> Self {
-        Self { label, engine, suspect: AtomicBool::new(false), unconfirmed: Mutex::default() }
+        Self { label, engine, suspect: AtomicBool::new(false), removals: Removals::default() }
     }
 
     pub(crate) fn is_suspect(&self) -> bool {

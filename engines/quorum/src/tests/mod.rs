@@ -283,7 +283,7 @@ async fn a_join_without_a_majority_fails_and_is_cleaned_up() {
 }
 
 #[tokio::test]
-async fn failed_releases_are_retried_in_one_batch() {
+async fn failed_releases_are_retried_in_growing_batches() {
     let (clock, env) = manual_env();
     let nodes = Nodes::with_env(3, Order::Together, env);
     let claims = [1, 2, 3, 4, 5].map(|id| Claim { name: Name::new(&format!("m{id}")).unwrap(), ..claim(id) });
@@ -302,7 +302,7 @@ async fn failed_releases_are_retried_in_one_batch() {
     let before = nodes.faulty_nodes[2].leaves.load(Ordering::Relaxed);
     clock.tick().await;
     assert_eq!(nodes.claims_at(2).await, 0);
-    assert_eq!(nodes.faulty_nodes[2].leaves.load(Ordering::Relaxed) - before, 1);
+    assert_eq!(nodes.faulty_nodes[2].leaves.load(Ordering::Relaxed) - before, 3);
 }
 
 #[tokio::test]
@@ -412,4 +412,19 @@ async fn a_release_reports_missing_only_if_a_majority_does() {
         let left = nodes.quorum.leave(&[claim(1).into_leave()]).await.remove(0).unwrap();
         assert_eq!(left, expected, "{wiped:?} {last:?}");
     }
+}
+
+#[tokio::test]
+async fn withdrawals_that_fail_are_not_remembered_for_their_ttl() {
+    let (clock, env) = manual_env();
+    let nodes = Nodes::with_env(3, Order::Together, env);
+    nodes.fault(0..3, Fault::Down);
+    let failed = Claim { ttl: TTL * 100, ..claim(1) };
+    nodes.join(&failed).await.unwrap_err();
+    nodes.leave(&failed).await.unwrap_err();
+    clock.advance(TTL * 2);
+    for id in 0..=crate::state::claims::SWEEP_MIN {
+        nodes.join(&claim(2 + id as u128)).await.unwrap_err();
+    }
+    assert!(nodes.quorum.shared().claims.with(failed.id, |_| ()).is_none());
 }

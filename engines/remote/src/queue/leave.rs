@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use leasehold_core::engine::Left;
-use leasehold_core::{Batch, Leave, Manner, Outcome, Reply, Result};
+use leasehold_core::{Batch, ErrorKind, Leave, Manner, Outcome, Reply, Result};
 
 use super::request::{Item, Request};
 use crate::connection::call::{Call, encode};
@@ -93,7 +93,13 @@ impl Service {
             }
         };
         let removed = any.fail_over("unlock", any.preferred(), any.deadline(), attempt).await;
-        removed.map_err(|error| call.attempts.with_outcome(error))?;
+        // If the id may be the key of a claim whose record was displaced, its removal needs no right `admin`.
+        let may_be_own = force && !was_listed && self.may_lock && self.claims.is_incomplete(self.env().now());
+        if let Err(error) = removed
+            && !(may_be_own && error.kind() == ErrorKind::Denied)
+        {
+            return Err(call.attempts.with_outcome(error));
+        }
         // The id cannot be a key if it was listed, or if the principal lacks the right `lock` and so has no claims.
         if was_listed || !self.may_lock {
             return Ok(());

@@ -1,6 +1,7 @@
 //! The registry of this client's claims. For each claim, it stores the replica that serves it, and its public id: the id under
 //! which the service lists the claim.
 
+use std::cmp::Reverse;
 use std::mem::replace;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -14,8 +15,9 @@ use crate::connection::replica::Replica;
 
 /// Expired records are removed whenever the table has doubled in size, but not while it is smaller than this.
 const SWEEP_MIN: usize = 64;
-/// The most expired records that are [kept](Claims::keep). A client evicts far fewer claims.
-const KEPT_MAX: usize = 16_384;
+/// The most records of claims that have expired but are [kept](Claims::keep), or whose joins have all failed. A client removes
+/// fewer claims than this.
+const KEPT_MAX: usize = 32_768;
 
 pub(crate) struct Claims {
     /// How long a request may be in flight.
@@ -29,6 +31,8 @@ struct Table {
     records: HashMap<ClaimRef, Record>,
     by_public_id: HashMap<ClaimId, ClaimId>,
     sweep_at: usize,
+    /// See [`Claims::is_incomplete`].
+    incomplete_until: Moment,
 }
 
 struct Record {
@@ -37,6 +41,8 @@ struct Record {
     /// How many joins are in flight or may have been applied. While this is not zero, the claim is pinned to its replica, because
     /// it would be two separate contenders if it joined through two replicas.
     joins: u32,
+    /// When the latest `join` has timed out.
+    joining_until: Moment,
     at_least: Duration,
     /// The time after which the claim has certainly expired, so that its record can be removed.
     until: Moment,
@@ -46,12 +52,21 @@ struct Record {
 
 impl Table {
     fn sweep(&mut self, now: Moment) {
-        let mut kept = 0;
-        let mut is_kept = |record: &Record| {
-            kept += usize::from(record.kept_until >= now);
-            record.kept_until >= now && kept <= KEPT_MAX
+        let is_spare =
+            |record: &Record| record.until < now || record.public_id.is_none() && record.joining_until < now;
+        let needed_until = |record: &Record| record.until.max(record.kept_until);
+        // The client keeps the removals of minimum holds longest, and among them the oldest.
+        let rank =
+            |claim: &ClaimRef, record: &Record| (Reverse(record.at_least), record.joining_until, claim.id);
+        let spare = self.records.iter().filter(|(_, record)| is_spare(record) && needed_until(record) >= now);
+        let mut ranks: Vec<_> = spare.map(|(claim, record)| rank(claim, record)).collect();
+        let cut = (ranks.len() > KEPT_MAX).then(|| *ranks.select_nth_unstable(KEPT_MAX).1);
+        let is_dropped = |claim: &ClaimRef, record: &mut Record| {
+            needed_until(record) < now
+                || is_spare(record) && cut.is_some_and(|cut| rank(claim, record) >= cut)
         };
-        for (_, record) in self.records.extract_if(|_, record| record.until < now && !is_kept(record)) {
+        for (_, record) in self.records.extract_if(is_dropped) {
+            self.incomplete_until = self.incomplete_until.max(needed_until(&record));
             if let Some(id) = record.public_id {
                 self.by_public_id.remove(&id);
             }
@@ -81,6 +96,7 @@ impl Claims {
             replica: Arc::clone(&current),
             public_id: None,
             joins: 0,
+            joining_until: now,
             at_least: claim.at_least,
             until: now,
             kept_until: now,
@@ -88,7 +104,7 @@ impl Claims {
         if record.joins == 0 {
             record.replica = current;
         }
-        record.joins = record.joins.saturating_add(1);
+        (record.joins, record.joining_until) = (record.joins.saturating_add(1), now + self.timeout);
         self.extend(record, claim.ttl, now);
         Arc::clone(&record.replica)
     }
@@ -143,6 +159,11 @@ impl Claims {
     pub(crate) fn keep(&self, claim: &ClaimRef, now: Moment) -> bool {
         let (mut table, until) = (self.table.lock().unpoisoned(), now + LATE_MAX + Duration::from_secs(60));
         table.records.get_mut(claim).is_some_and(|record| replace(&mut record.kept_until, until) > now)
+    }
+
+    /// Whether an outage has displaced the records of claims that the client may still remove.
+    pub(crate) fn is_incomplete(&self, now: Moment) -> bool {
+        now < self.table.lock().unpoisoned().incomplete_until
     }
 
     /// The claim's replica, or `None` if this client has no record of the claim.
@@ -224,6 +245,24 @@ mod tests {
         }
         claims.table.lock().unpoisoned().sweep(Moment::BOOT + LATE_MAX);
         assert_eq!(claims.table.lock().unpoisoned().records.len(), KEPT_MAX);
+    }
+
+    #[test]
+    fn failed_joins_are_limited_and_displace_no_held_claim_or_minimum_hold() {
+        let (claims, replica) = (Claims::new(MINUTE, 1), replica(""));
+        let long = |id| Claim { ttl: MINUTE * 60, ..claim(id) };
+        let (held, reserved) = (long(u128::MAX), Claim { at_least: MINUTE, ..long(u128::MAX - 1) });
+        let count_after = |more: &mut dyn Iterator<Item = Claim>| {
+            more.for_each(|claim| drop(claims.joining(&claim, Arc::clone(&replica), Moment::BOOT)));
+            claims.confirm(&held.key(), ClaimId(7));
+            let now = Moment::BOOT + MINUTE * 2;
+            claims.table.lock().unpoisoned().sweep(now);
+            let count = claims.table.lock().unpoisoned().records.len();
+            (count, claims.is_incomplete(now))
+        };
+        assert_eq!(count_after(&mut [held.clone(), reserved.clone()].into_iter()), (2, false));
+        assert_eq!(count_after(&mut (0..KEPT_MAX as u128 + 10).map(long)), (KEPT_MAX + 1, true));
+        assert!(claims.find(&held.key()).is_some() && claims.find(&reserved.key()).is_some());
     }
 
     #[test]

@@ -214,11 +214,12 @@ impl Claims {
         Ok(())
     }
 
-    /// Records that a `join` for the claim is about to be sent.
+    /// Records that a `join` for the claim is about to be sent. Unless the engine confirms the claim, it counts only until `until`,
+    /// so that the calls that fail in an outage do not use up the limit.
     pub(crate) fn sending(&self, principal: &Arc<str>, id: ClaimId, at_least: Duration, until: Moment) {
         let mut table = self.table.lock().unpoisoned();
         let record = table.record(principal, id);
-        (record.sent, record.at_least, record.until) = (true, at_least, record.until.max(until));
+        (record.sent, record.at_least, record.until) = (true, at_least, record.promised.max(until));
     }
 
     /// Marks a claim that may join only once. It leaves a tombstone no matter how it ends, so that [`was_sent`](Self::was_sent)

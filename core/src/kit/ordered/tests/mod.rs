@@ -548,3 +548,27 @@ async fn a_waiter_far_back_reads_its_queue_rarely_and_stays_alive() {
     end(&readers, &share(99, 1), Manner::Release).await;
     assert_eq!(poll().await, (98, 2), "its blocker has left");
 }
+
+#[tokio::test]
+async fn few_failed_joins_are_remembered_and_a_sweep_removes_the_others() {
+    let (clock, env) = manual_env();
+    let fake = Fake::new(&env);
+    let engine = Ordered::new(fake.connect(), env);
+    assert!(is_held(&join(&engine, &claim("held", 1000, LONG)).await));
+    fake.backend.replies_to_drop.store(200, Ordering::Relaxed);
+    *fake.backend.unreadable.lock().unwrap() = Some(Name::new("m").unwrap());
+    for claim in (0..200).map(|nth| claim("m", nth, LONG)) {
+        assert!(engine.join(std::slice::from_ref(&claim)).await[0].is_err());
+        assert!(engine.leave(&[Leave { claim: claim.key(), manner: Manner::Release }]).await[0].is_err());
+    }
+    while (0..200).filter(|nth| engine.handle.inner.table().knows(ClaimId(*nth))).count() > table::UNKNOWN_MAX
+    {
+        tick(&clock).await;
+        assert!(crate::Clock::now(&*clock).since(crate::Moment::BOOT) < LONG / 60, "the claims are kept");
+    }
+    *fake.backend.unreadable.lock().unwrap() = None;
+    while fake.contenders() > 1 {
+        tick(&clock).await;
+        assert!(crate::Clock::now(&*clock).since(crate::Moment::BOOT) < LONG / 6, "the contenders stay");
+    }
+}
