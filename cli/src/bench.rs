@@ -13,7 +13,7 @@ use leasehold_core::sync::Unpoisoned;
 
 use crate::engine::{LEAVE_PATIENCE, Source, leave};
 use crate::exit::{End, Failure};
-use crate::output::{data, json, note, warning};
+use crate::output::{data, json, note};
 use crate::signals::{Blocked, Either};
 
 /// Measure the engine's throughput and latency
@@ -127,7 +127,7 @@ async fn routed_info(router: &dyn Router) -> leasehold::Result<EngineInfo> {
         return Err(Error::new(ErrorKind::InvalidInput, "bench", message));
     }
     let route = router.connect(&name).await?;
-    route.info.warnings.iter().for_each(warning);
+    route.info.findings.iter().for_each(crate::output::finding);
     note(format_args!("measuring the route `{}`", route.pattern));
     Ok(route.info.clone())
 }

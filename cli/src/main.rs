@@ -71,8 +71,8 @@ fn main() -> ExitCode {
         verbose::init(cli.verbose);
     }
     leasehold::warnings::set_handler(|warning| output::warning(output::printable(warning)));
-    // `--quiet` must not hide that a lock stays busy after a crash.
-    leasehold_core::warnings::set_dead_claim_handler(|warning| {
+    // `--quiet` must not hide that a lock stays busy after a crash, or that exclusion is at risk.
+    leasehold_core::warnings::set_urgent_handler(|warning| {
         output::warning_even_if_quiet(output::printable(warning))
     });
     // These subcommands must not block on stderr, because they renew locks, serve requests or read signals from a

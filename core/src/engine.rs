@@ -251,7 +251,7 @@ pub trait Engine: fmt::Debug + Send + Sync + 'static {
 
     /// A warning if the server's other lock clients would use a different key for this name, so that their locks and
     /// leasehold's would not exclude each other. It does no I/O.
-    fn name_warning(&self, name: &Name) -> Option<String>;
+    fn name_warning(&self, name: &Name) -> Option<Finding>;
 
     /// The engine's [`Router`], if it routes each name to one of several other engines.
     fn router(&self) -> Option<&dyn Router>;
@@ -285,7 +285,7 @@ macro_rules! without {
     (alarms) => { fn alarms(&self) -> $crate::engine::Alarms { $crate::engine::no_alarms() } };
     (lifeline) => { fn lifeline(&self) -> Option<$crate::engine::Lifeline<'_>> { None } };
     (gone_reason) => { fn gone_reason(&self, _: &$crate::ClaimRef) -> Option<$crate::Error> { None } };
-    (name_warning) => { fn name_warning(&self, _: &$crate::Name) -> Option<String> { None } };
+    (name_warning) => { fn name_warning(&self, _: &$crate::Name) -> Option<$crate::examine::Finding> { None } };
     (router) => { fn router(&self) -> Option<&dyn $crate::route::Router> { None } };
     (jobs) => { fn jobs(&self) -> Option<::std::sync::Arc<dyn $crate::job::JobStore>> { None } };
     (close_files) => { fn close_files(&self) -> $crate::kit::Work<()> { Box::pin(async {}) } };

@@ -101,7 +101,10 @@ impl Error {
         }))
     }
 
-    pub(crate) fn with_kind(mut self, kind: ErrorKind) -> Self {
+    /// Sets the kind.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_kind(mut self, kind: ErrorKind) -> Self {
         self.0.kind = kind;
         self
     }
@@ -200,14 +203,6 @@ impl Error {
     pub fn with_causes_of(mut self, quoted: &Self) -> Self {
         self.0.marks = self.0.marks.with_causes_of(quoted.0.marks);
         self
-    }
-
-    /// An error of another kind and operation, with this one's text, outcome and marks.
-    #[must_use]
-    pub fn recast(&self, kind: ErrorKind, operation: &'static str) -> Self {
-        let mut recast = Self::new(kind, operation, self.to_string()).with_outcome(self.0.outcome);
-        recast.0.marks = self.0.marks;
-        recast
     }
 
     /// Records that the server has answered, but that the client refuses to use it in its `role`, such as a replica.

@@ -2,28 +2,22 @@
 
 use std::fmt;
 
-/// The prefix of a warning about something that can allow two holders in normal operation. It is part of the warning's text,
-/// so that it is preserved when one engine passes on another's warnings. It must not change, because clients and lock services
-/// of different releases exchange it.
-const EXCLUSION_AT_RISK: &str = "exclusion at risk: ";
+/// The label of a message about something that can allow two holders in normal operation. The manual names it.
+pub const EXCLUSION_AT_RISK: &str = "exclusion at risk: ";
 
-/// Labels a warning about something that can allow two holders in normal operation, such as clients that use different lock
-/// spaces.
-pub fn exclusion_at_risk(warning: impl fmt::Display) -> String {
-    format!("{EXCLUSION_AT_RISK}{warning}")
-}
-
-/// Whether one of an engine's [warnings](crate::EngineInfo::warnings) has the label [`exclusion_at_risk`]. Show such a warning even
-/// where others are suppressed.
-pub fn is_exclusion_at_risk(warning: &str) -> bool {
-    warning.contains(EXCLUSION_AT_RISK)
+/// Puts that label before a message that is no [`Finding`], such as an error's.
+pub fn exclusion_at_risk(message: impl fmt::Display) -> String {
+    format!("{EXCLUSION_AT_RISK}{message}")
 }
 
 /// Builds the warning for [`Engine::name_warning`](crate::Engine::name_warning) if `stored` differs from `name`.
 /// `clients` names the other lock clients, which would use the name unchanged.
-pub fn respelled(name: &str, stored: &str, clients: &str, remedy: &str) -> Option<String> {
+pub fn respelled(name: &str, stored: &str, clients: &str, remedy: &str) -> Option<Finding> {
     (name != stored).then(|| {
-        format!("the name `{name}` is stored as `{stored}`, so it does not exclude {clients} with the same name; {remedy}")
+        let message = format!(
+            "the name `{name}` is stored as `{stored}`, so it does not exclude {clients} with the same name"
+        );
+        Finding::new("name", Severity::Warning, message, remedy)
     })
 }
 
@@ -42,7 +36,7 @@ pub enum Severity {
     Unsafe,
 }
 
-/// The result of one check.
+/// The result of one check, or a warning.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
 #[non_exhaustive]
 pub struct Finding {
@@ -55,12 +49,18 @@ pub struct Finding {
     pub message: String,
     /// What to change; `None` if it is fine.
     pub remedy: Option<String>,
+    /// The engines through which it was passed on, each followed by a colon.
+    #[serde(skip)]
+    origin: String,
+    /// Whether `message` has the label [`EXCLUSION_AT_RISK`].
+    #[serde(skip)]
+    is_labelled: bool,
 }
 
 impl Finding {
     /// A check that passed.
     pub fn fine(check: &'static str, message: impl Into<String>) -> Self {
-        Self { check, severity: Severity::Fine, message: message.into(), remedy: None }
+        Self { remedy: None, ..Self::new(check, Severity::Fine, message, "") }
     }
 
     /// A check that did not pass.
@@ -70,29 +70,56 @@ impl Finding {
         message: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Self {
-        Self { check, severity, message: message.into(), remedy: Some(remedy.into()) }
+        Self {
+            check,
+            severity,
+            message: message.into(),
+            remedy: Some(remedy.into()),
+            origin: String::new(),
+            is_labelled: false,
+        }
     }
 
-    /// The text for [`EngineInfo::warnings`](crate::EngineInfo::warnings), if this is a warning or worse.
+    /// Its text, if this is a warning or worse.
     pub fn warning(&self) -> Option<String> {
         (self.severity >= Severity::Warning).then(|| self.to_string())
     }
 
-    /// A warning from a text of the form `PROBLEM; REMEDY`, as [`EngineUrl`](crate::url::EngineUrl) collects them.
-    pub fn from_warning(check: &'static str, warning: &str) -> Self {
-        let (problem, remedy) =
-            warning.rsplit_once("; ").unwrap_or((warning, "correct the URL or the environment"));
-        Self::new(check, Severity::Warning, problem, remedy)
+    /// Labels a warning about something that can allow two holders in normal operation, such as clients that use different lock
+    /// spaces. An unsafe finding, and a warning of the check `lock-space`, need no such call.
+    #[must_use]
+    pub fn at_risk(self) -> Self {
+        Self { message: exclusion_at_risk(self.message), is_labelled: true, ..self }
     }
 
-    /// The texts for [`EngineInfo::warnings`](crate::EngineInfo::warnings). A check that could not run leaves a guarantee in doubt, so
-    /// it counts too.
-    pub fn warnings<'a>(findings: impl IntoIterator<Item = &'a Self>) -> Vec<String> {
-        findings
-            .into_iter()
-            .filter(|finding| finding.severity > Severity::Fine)
-            .map(Self::to_string)
-            .collect()
+    /// Whether it can mean two holders. Show such a warning even where others are suppressed.
+    pub fn is_exclusion_at_risk(&self) -> bool {
+        self.is_labelled || self.needs_label()
+    }
+
+    fn needs_label(&self) -> bool {
+        self.severity == Severity::Unsafe || self.severity == Severity::Warning && self.check == "lock-space"
+    }
+
+    /// The same finding, printed after the name of the engine that has made it.
+    #[must_use]
+    pub fn of(&self, engine: &str) -> Self {
+        Self { origin: format!("{engine}: {}", self.origin), ..self.clone() }
+    }
+
+    /// Its text without the remedy.
+    pub fn problem(&self) -> String {
+        format!("{}{}{}", self.origin, if self.needs_label() { EXCLUSION_AT_RISK } else { "" }, self.message)
+    }
+
+    /// A warning of the check `check`, from the [`problem`](Self::problem) and the other parts of another finding.
+    pub fn relayed(
+        check: &'static str,
+        problem: String,
+        remedy: Option<String>,
+        is_exclusion_at_risk: bool,
+    ) -> Self {
+        Self { remedy, is_labelled: is_exclusion_at_risk, ..Self::new(check, Severity::Warning, problem, "") }
     }
 
     /// Compares a server's wall clock with the local one, read before the request and after its reply. All three are in
@@ -123,12 +150,7 @@ impl Finding {
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.severity == Severity::Unsafe
-            || self.severity == Severity::Warning && self.check == "lock-space"
-        {
-            f.write_str(EXCLUSION_AT_RISK)?;
-        }
-        f.write_str(&self.message)?;
+        f.write_str(&self.problem())?;
         self.remedy.iter().try_for_each(|remedy| write!(f, "; {remedy}"))
     }
 }
@@ -140,11 +162,23 @@ mod tests {
     #[test]
     fn only_unsafe_settings_and_other_lock_spaces_put_exclusion_at_risk() {
         let at_risk =
-            |check, severity| is_exclusion_at_risk(&Finding::new(check, severity, "a", "b").to_string());
+            |check, severity| Finding::new(check, severity, "a", "b").of("tier").is_exclusion_at_risk();
         assert!(at_risk("eviction", Severity::Unsafe) && at_risk("lock-space", Severity::Warning));
         assert!(!at_risk("replication", Severity::Warning) && !at_risk("lock-space", Severity::Unknown));
-        let from_url = exclusion_at_risk("a; b");
-        assert_eq!(Finding::from_warning("url", &from_url).to_string(), from_url);
+    }
+
+    #[test]
+    fn the_risk_is_a_fact_and_not_a_part_of_the_text() {
+        let warning = |message| Finding::new("url", Severity::Warning, message, "b; c");
+        assert!(!warning("the lock `exclusion at risk: a` is odd").is_exclusion_at_risk());
+        for finding in [warning("a").at_risk(), Finding::new("eviction", Severity::Unsafe, "a", "b; c")] {
+            let finding = finding.of("tier");
+            let relayed = Finding::relayed("service", finding.problem(), finding.remedy.clone(), true);
+            for finding in [finding, relayed] {
+                assert!(finding.is_exclusion_at_risk());
+                assert_eq!(finding.to_string(), "tier: exclusion at risk: a; b; c");
+            }
+        }
     }
 
     #[test]
@@ -154,10 +188,5 @@ mod tests {
         assert!(ahead.contains("2000 ms ahead of"), "{ahead}");
         let behind = Finding::clock(10_000_000, 7_000_000, 15_000_000).warning().unwrap();
         assert!(behind.contains("3000 ms behind"), "{behind}");
-    }
-
-    #[test]
-    fn the_label_is_that_of_earlier_releases() {
-        assert_eq!(exclusion_at_risk("a"), "exclusion at risk: a");
     }
 }

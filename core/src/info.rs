@@ -1,6 +1,7 @@
 //! An engine's features and guarantees as data. The conformance suite, the manual, `leasehold engines` and `require`
 //! all read it.
 
+use crate::examine::{Finding, Severity};
 use std::fmt;
 use std::time::Duration;
 
@@ -172,9 +173,13 @@ pub struct EngineInfo {
     /// fields describe the engine behind it.
     #[serde(skip)]
     pub is_service: bool,
-    /// Risks in the URL or the server's configuration, found when the engine was opened.
+    /// Risks in the URL or the server's configuration, found when the engine was opened. An engine adds them with
+    /// [`warn`](Self::warn).
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// The same warnings as values.
+    #[serde(skip)]
+    pub findings: Vec<Finding>,
 }
 
 /// The condition under which an engine's tokens stay monotonic after data loss or rollback.
@@ -197,6 +202,14 @@ fn millis<S: serde::Serializer>(span: &Duration, s: S) -> Result<S::Ok, S::Error
 }
 
 impl EngineInfo {
+    /// Adds the findings that are not fine to the warnings. A check that could not run leaves a guarantee in doubt, so it counts too.
+    pub fn warn(&mut self, findings: impl IntoIterator<Item = Finding>) {
+        for finding in findings.into_iter().filter(|finding| finding.severity > Severity::Fine) {
+            self.warnings.push(finding.to_string());
+            self.findings.push(finding);
+        }
+    }
+
     /// The weakest guarantees. An engine starts from these and overrides what it does better.
     pub const fn least(engine: &'static str) -> Self {
         Self {
@@ -233,6 +246,7 @@ impl EngineInfo {
             strict_timeout: false,
             is_service: false,
             warnings: Vec::new(),
+            findings: Vec::new(),
         }
     }
 

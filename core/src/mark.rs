@@ -21,18 +21,15 @@ pub enum Mark {
     UrlLogin,
     /// The credential callback has failed.
     CallbackFailed,
-    /// The reply did not come from the engine's server.
-    ForeignReply,
+
     /// The credentials are valid, but lack a permission.
     Forbidden,
-    /// The server has treated the request as anonymous.
-    Anonymous,
-    /// The table does not exist.
-    NoTable,
-    /// The table already exists, or is being changed.
-    TableInUse,
-    /// The table's expiry of items is already enabled.
-    TtlEnabled,
+    /// A fact about one engine's errors, which that engine names with a constant.
+    OfEngine1,
+    /// A second such fact.
+    OfEngine2,
+    /// A third one.
+    OfEngine3,
 }
 
 /// A set of [`Mark`]s.
@@ -91,12 +88,5 @@ mod tests {
         for outer in [plain().with_causes_of(&marked()), plain().with_source(marked())] {
             assert_eq!(outer.marks(), Marks::default().with(Mark::SlowDns));
         }
-    }
-
-    #[test]
-    fn a_recast_error_keeps_its_text_its_outcome_and_all_marks() {
-        let recast = marked().recast(ErrorKind::Unavailable, "job");
-        assert_eq!(format!("{recast:?}"), "engine unavailable during job (outcome Unknown): no (server: a)");
-        assert_eq!(recast.marks(), marked().marks());
     }
 }

@@ -11,7 +11,7 @@ use crate::examine::Finding;
 use crate::sync::Unpoisoned;
 
 static HANDLER: RwLock<Option<fn(&str)>> = RwLock::new(None);
-static DEAD_CLAIM_HANDLER: OnceLock<fn(&str)> = OnceLock::new();
+static URGENT_HANDLER: OnceLock<fn(&str)> = OnceLock::new();
 
 tokio::task_local! {
     static COLLECTOR: Arc<Collector>;
@@ -29,15 +29,19 @@ pub fn set_default_handler(handler: fn(&str)) {
     HANDLER.write().unpoisoned().get_or_insert(handler);
 }
 
-/// Sets a function that receives the warnings about claims that look dead, in place of the general handler. Only the first call
-/// has an effect. Not part of the stable API.
+/// Sets a function that receives the warnings about claims that look dead, or that exclusion is at risk, in place of the general
+/// handler. Only the first call has an effect. Not part of the stable API.
 #[doc(hidden)]
-pub fn set_dead_claim_handler(handler: fn(&str)) {
-    DEAD_CLAIM_HANDLER.get_or_init(|| handler);
+pub fn set_urgent_handler(handler: fn(&str)) {
+    URGENT_HANDLER.get_or_init(|| handler);
 }
 
-pub(crate) fn emit_dead_claim(warning: &str) {
-    DEAD_CLAIM_HANDLER.get().map_or_else(|| emit(&warning), |handler| handler(warning));
+pub(crate) fn emit_urgent(warning: &str) {
+    URGENT_HANDLER.get().map_or_else(|| emit(&warning), |handler| handler(warning));
+}
+
+fn emit_finding(finding: &Finding) {
+    if finding.is_exclusion_at_risk() { emit_urgent(&finding.to_string()) } else { emit(finding) }
 }
 
 pub(crate) fn emit(warning: &impl ToString) {
@@ -72,7 +76,7 @@ pub async fn explain<T>(opening: impl Future<Output = Result<T>>) -> Result<T> {
             Err(others.fold(error, |error, found| error.with("warning", found)))
         }
         (opened, findings) => {
-            findings.iter().for_each(emit);
+            findings.iter().for_each(emit_finding);
             opened
         }
     }
@@ -125,7 +129,7 @@ impl Reporter {
         if previous.as_ref() != Some(&finding)
             && !self.collector.upgrade().is_some_and(|collector| collector.add(&finding))
         {
-            emit(&finding);
+            emit_finding(&finding);
         }
     }
 

@@ -237,7 +237,7 @@ fn memory_quorum(url: EngineUrl, env: Env) -> Result<Arc<dyn Engine>> {
         );
         Error::new(ErrorKind::InvalidInput, "engine URL", message)
     })?;
-    url.done()?;
+    url.finish()?;
     let memory = |nth: usize| -> (String, Arc<dyn Engine>) {
         (format!("memory {nth}"), Arc::new(Memory::new(env.clone())))
     };

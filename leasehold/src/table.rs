@@ -253,7 +253,7 @@ fn check_memory(url: EngineUrl) -> Result<()> {
         let message = "`memory:` takes no path; remove the text after the colon";
         return Err(Error::new(ErrorKind::InvalidInput, "engine URL", message));
     }
-    url.done()
+    url.finish().map(drop)
 }
 
 /// The row of a scheme that is not an alias.

@@ -115,7 +115,7 @@ fn print(checked: &Checked, path: &Path, summary: &str) -> Result<(), Failure> {
         // Routes that share an engine have the same warnings.
         for text in &probe.warnings {
             if !warned.contains(&text) {
-                warning(format_args!("{place}: {text}"));
+                crate::output::finding(&text.of(&place));
                 warned.push(text);
             }
         }

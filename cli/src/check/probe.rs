@@ -4,6 +4,7 @@ use futures_util::future::join_all;
 use leasehold::tiers::{ConfigFile, Location};
 use leasehold::url::format_duration;
 use leasehold::{Client, Name, Route};
+use leasehold_core::examine::Finding;
 
 use crate::engine::samples::samples;
 use crate::exit::{Failure, UNAVAILABLE, USAGE};
@@ -31,7 +32,8 @@ pub(super) struct Probe {
     target: Option<String>,
     status: Status,
     pub(super) error: Option<String>,
-    pub(super) warnings: Vec<String>,
+    #[serde(serialize_with = "as_texts")]
+    pub(super) warnings: Vec<Finding>,
 }
 
 impl Probe {
@@ -59,7 +61,12 @@ impl Probe {
             target: None,
             status: Status::Skipped,
             error: None,
-            warnings: vec!["not checked, because earlier routes match every name that was tried".to_owned()],
+            warnings: vec![Finding::relayed(
+                "route",
+                "not checked, because earlier routes match every name that was tried".into(),
+                None,
+                false,
+            )],
         }
     }
 }
@@ -74,10 +81,14 @@ pub(super) async fn all(client: &Client, file: &ConfigFile) -> Vec<Probe> {
     join_all(routes).await.into_iter().flatten().collect()
 }
 
+fn as_texts<S: serde::Serializer>(warnings: &[Finding], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(warnings.iter().map(Finding::to_string))
+}
+
 async fn one(client: &Client, file: &ConfigFile, name: &Name, location: &Location<'_>) -> Probe {
     let connected = in_tier_time(client, client.connect_route(name)).await;
     let route = connected.as_ref().ok().and_then(Option::as_deref);
-    let (warnings, refusal) = route.map(|route| (route.info.warnings.clone(), check_ttls(route))).unzip();
+    let (warnings, refusal) = route.map(|route| (route.info.findings.clone(), check_ttls(route))).unzip();
     let failure = connected.err().or(refusal.flatten());
     Probe {
         region: location.region.map(str::to_owned),

@@ -48,7 +48,7 @@ pub(super) async fn examine(
     };
     let info = engine.info();
     let mut section =
-        Section { engine: Some(info.engine), warnings: info.warnings.clone(), ..Section::default() };
+        Section { engine: Some(info.engine), warnings: info.findings.clone(), ..Section::default() };
     section.findings.extend([Finding::fine("connection", "connected"), purpose(info)]);
     section.findings.extend(ttls.iter().find_map(|&ttl| ttl_out_of_range(info, ttl)));
     match checkup.step(engine.examine()).await {

@@ -109,7 +109,7 @@ async fn examine(
     // A route repeats the warnings of its engines, so drop those that an engine's section already has.
     let known: Vec<_> = sections.iter().flat_map(|section| section.warnings.clone()).collect();
     sections.extend(routes.into_iter().map(|mut route| {
-        route.warnings.retain(|warning| !known.iter().any(|known| warning.contains(known)));
+        route.warnings.retain(|warning| !known.iter().any(|known| warning.message == known.message));
         route.add_warnings("route");
         route
     }));

@@ -25,7 +25,7 @@ pub(super) struct Section {
     pub(super) findings: Vec<Finding>,
     /// The warnings from connecting, which are printed only through [`add_warnings`](Self::add_warnings).
     #[serde(skip)]
-    pub(super) warnings: Vec<String>,
+    pub(super) warnings: Vec<Finding>,
     /// Whether a whole step failed, and not only one check of the settings.
     #[serde(skip)]
     pub(super) is_incomplete: bool,
@@ -56,10 +56,15 @@ impl Section {
         self.is_incomplete = true;
     }
 
-    /// Turns the warnings from connecting into findings. Their texts include the remedy.
+    /// Turns the warnings from connecting into findings.
     pub(super) fn add_warnings(&mut self, check: &'static str) {
         for warning in &self.warnings {
-            let finding = Finding::new(check, Severity::Warning, warning, "follow the message's advice");
+            let finding = Finding::new(
+                check,
+                Severity::Warning,
+                warning.problem(),
+                warning.remedy.as_deref().unwrap_or("follow the message's advice"),
+            );
             if !self.findings.contains(&finding) {
                 self.findings.push(finding);
             }

@@ -36,7 +36,7 @@ pub(super) async fn examine(checkup: &Checkup, router: &Client, config: &Config)
             match result {
                 Ok(route) => {
                     section.findings.push(Finding::fine("route", format!("connected on {engines}")));
-                    section.warnings.extend(route.into_iter().flat_map(|route| route.info.warnings.clone()));
+                    section.warnings.extend(route.into_iter().flat_map(|route| route.info.findings.clone()));
                 }
                 Err(error) => {
                     section.add_failure("route", &format!("no lock can be taken on {engines}"), &error)

@@ -48,7 +48,7 @@ pub(crate) async fn connect_once(source: &Source) -> Result<Client, Failure> {
         require_shareable(client.info())?;
     }
     verbose::info(format_args!("engine {}, owner {}", describe(source, client.info()), client.owner()));
-    client.info().warnings.iter().for_each(output::warning);
+    client.info().findings.iter().for_each(output::finding);
     Ok(client)
 }
 
@@ -73,15 +73,15 @@ pub(crate) async fn connect_route(client: &Client, name: &Name) -> Result<Engine
 pub(crate) async fn connect_route_once(client: &Client, name: &Name) -> Result<EngineInfo, Failure> {
     let route = client.connect_route(name).await?;
     if let Some(warning) = client.engine().name_warning(name) {
-        output::warning(output::printable(&warning));
+        output::finding(&warning);
     }
     let Some(route) = route else {
         return Ok(client.info().clone());
     };
     require_shareable(&route.info)?;
     verbose::info(format_args!("route `{}`, engine {}", route.pattern, route.info.engine));
-    let printed = &client.info().warnings;
-    route.info.warnings.iter().filter(|warning| !printed.contains(warning)).for_each(output::warning);
+    let printed = &client.info().findings;
+    route.info.findings.iter().filter(|warning| !printed.contains(warning)).for_each(output::finding);
     Ok(route.info.clone())
 }
 
@@ -107,7 +107,7 @@ pub(crate) async fn leave(client: &Client, signals: &Signals, patience: Duration
 pub(crate) fn warn_if_url(name: &str) {
     if url::is_engine_url(name) {
         let short = url::abbreviated(name);
-        output::warning(exclusion_at_risk(format_args!(
+        output::warning_even_if_quiet(exclusion_at_risk(format_args!(
             "`{short}` looks like an engine URL, but is used as a lock name here; to choose the engine, use \
              `--engine URL` or set LEASEHOLD_ENGINE"
         )));

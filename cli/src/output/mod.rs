@@ -19,7 +19,7 @@ use anstyle::{AnsiColor, Style};
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 use leasehold::Clock;
 use leasehold::clock::BootClock;
-use leasehold::examine::is_exclusion_at_risk;
+use leasehold::examine::Finding;
 use nix::poll::PollTimeout;
 
 use crate::exit::Failure;
@@ -73,13 +73,20 @@ pub(crate) fn error(text: impl Display) {
 }
 
 /// Whether a warning is printed. `--quiet` never hides a warning that can mean two holders.
-pub(crate) fn is_shown(warning: &str) -> bool {
-    !is_quiet() || is_exclusion_at_risk(warning)
+pub(crate) fn is_shown(warning: &Finding) -> bool {
+    !is_quiet() || warning.is_exclusion_at_risk()
+}
+
+/// Prints a warning of an engine.
+pub(crate) fn finding(warning: &Finding) {
+    if is_shown(warning) {
+        warning_even_if_quiet(printable(&warning.to_string()));
+    }
 }
 
 /// Prints a problem that does not stop the command.
 pub(crate) fn warning(text: impl Display) {
-    if is_shown(&text.to_string()) {
+    if !is_quiet() {
         warning_even_if_quiet(text);
     }
 }

@@ -79,9 +79,9 @@ async fn start(source: &Source, config: Config) -> Result<Server, Failure> {
     let location = location(source).map(|location| format!(" at {location}")).unwrap_or_default();
     let reach = if is_sqlite(source.url()) { "only this machine shares the locks of the " } else { "" };
     logging::write(Level::Info, &format!("{reach}engine {}{location}", info.engine));
-    let other_default = sqlite_config(source).and_then(|config| config.other_default_in_use()?.warning());
-    for warning in info.warnings.iter().chain(&other_default).filter(|warning| output::is_shown(warning)) {
-        logging::write(Level::Warn, warning);
+    let other_default = sqlite_config(source).and_then(|config| config.other_default_in_use());
+    for warning in info.findings.iter().chain(&other_default).filter(|warning| output::is_shown(warning)) {
+        logging::write(Level::Warn, &warning.to_string());
     }
     logging::write(Level::Info, &binding(&*engine));
     logging::write(Level::Info, &format!("listening on {scheme}://{}", server.address()));

@@ -105,7 +105,7 @@ impl Client {
         let last = &self.shared().last_warning;
         let previous = std::mem::replace(&mut *last.lock().unpoisoned(), text.clone());
         if previous != text {
-            warnings::emit_dead_claim(&text);
+            warnings::emit_urgent(&text);
         }
     }
 }

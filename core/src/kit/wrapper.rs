@@ -85,7 +85,7 @@ wrapper! {
     fn lifeline(&self) -> Option<Lifeline<'_>>;
     fn gone_reason(&self, claim: &ClaimRef) -> Option<Error>;
     fn explain_busy(&self, name: &Name) -> Work<Option<String>>;
-    fn name_warning(&self, name: &Name) -> Option<String>;
+    fn name_warning(&self, name: &Name) -> Option<Finding>;
     fn router(&self) -> Option<&dyn Router>;
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>>;
     fn jobs(&self) -> Option<Arc<dyn JobStore>>;

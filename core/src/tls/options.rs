@@ -84,8 +84,10 @@ pub struct Options {
 
 impl Options {
     /// The warning for [`Mode::NoVerify`], which [`take`](Self::take) adds to the URL.
-    pub const NO_VERIFY_WARNING: &'static str = "the server's certificate is not verified, so another host can pose as the server; \
-         use `sslmode=verify-full`, with `ca=FILE` for a private CA";
+    pub const NO_VERIFY_WARNING: &'static str =
+        "the server's certificate is not verified, so another host can pose as the server";
+    /// Its remedy.
+    pub const NO_VERIFY_REMEDY: &'static str = "use `sslmode=verify-full`, with `ca=FILE` for a private CA";
 
     /// Takes the TLS options out of a URL.
     ///
@@ -98,7 +100,7 @@ impl Options {
         let mode = take_mode(url)?.or((system || files.ca.is_some()).then_some(Mode::VerifyFull));
         match mode {
             Some(Mode::Disable) => files = Tls::default(),
-            Some(Mode::NoVerify) => url.warn(Self::NO_VERIFY_WARNING),
+            Some(Mode::NoVerify) => url.warn(Self::NO_VERIFY_WARNING, Self::NO_VERIFY_REMEDY),
             Some(Mode::Allow | Mode::Prefer) if system => {
                 return Err(refuse("`sslrootcert=system` needs `sslmode=verify-full`"));
             }

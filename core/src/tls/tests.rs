@@ -18,7 +18,7 @@ use crate::examine::Severity;
 use crate::url::EngineUrl;
 use crate::{Error, ErrorKind, warnings};
 
-fn options(query: &str) -> Result<(Options, Vec<String>)> {
+fn options(query: &str) -> Result<(Options, Vec<crate::examine::Finding>)> {
     let mut url = EngineUrl::parse(&format!("x://h?{query}"))?;
     Ok((Options::take(&mut url)?, url.finish()?))
 }

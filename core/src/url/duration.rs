@@ -9,14 +9,8 @@ use crate::error::{Error, ErrorKind, Result};
 /// # Errors
 /// [`ErrorKind::InvalidInput`] if the text is not a duration, or is negative.
 pub fn parse_duration(text: &str) -> Result<Duration> {
-    parse_duration_quoting(text, format_args!("`{text}`"))
-}
-
-/// Like [`parse_duration`], but an error shows `quoted` in place of the text, which may be a secret. Not part of the stable API.
-#[doc(hidden)]
-pub fn parse_duration_quoting(text: &str, quoted: impl std::fmt::Display) -> Result<Duration> {
     let bad = |why: &str| {
-        Error::new(ErrorKind::InvalidInput, "duration", format!("{quoted} is not a duration: {why}"))
+        Error::new(ErrorKind::InvalidInput, "duration", format!("`{text}` is not a duration: {why}"))
     };
     let (mut rest, mut total) = (text.trim(), None::<Duration>);
     loop {

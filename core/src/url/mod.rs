@@ -15,13 +15,11 @@ use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
 
-#[doc(hidden)]
-pub use self::duration::parse_duration_quoting;
 pub use self::duration::{format_duration, parse_duration};
 use self::rotation::{Rotation, split_login};
 pub use self::scheme::{missing as missing_scheme, split as split_scheme};
 use crate::error::{Error, ErrorKind, Result};
-use crate::examine::exclusion_at_risk;
+use crate::examine::{Finding, Severity};
 
 /// Options whose value decides which locks a client uses.
 const LOCK_SPACE_OPTIONS: [&str; 3] = ["prefix", "suffix", "schema"];
@@ -37,7 +35,7 @@ pub struct EngineUrl {
     asked: Vec<&'static str>,
     /// Whether the options contain a secret, or may contain one.
     secret: bool,
-    warnings: Vec<String>,
+    warnings: Vec<Finding>,
     /// Replaces the environment of the process.
     variables: Option<BTreeMap<String, String>>,
     rotation: Option<Arc<Rotation>>,
@@ -61,10 +59,16 @@ fn is_secret(option: &str) -> bool {
     ["pass", "pwd", "token", "secret", "auth"].iter().any(|word| option.contains(word))
 }
 
-fn hash_warning(part: &str) -> String {
-    exclusion_at_risk(format_args!(
-        "a `#` begins no comment or fragment in an engine URL, so what follows it is part of the {part}; remove it, or write `%23`"
-    ))
+fn hash_warning(part: &str) -> Finding {
+    let problem = format!(
+        "a `#` begins no comment or fragment in an engine URL, so what follows it is part of the {part}"
+    );
+    warning(problem, "remove it, or write `%23`").at_risk()
+}
+
+/// A warning about an engine URL or the environment that completes it. It must not contain a secret.
+pub fn warning(problem: impl Into<String>, remedy: impl Into<String>) -> Finding {
+    Finding::new("url", Severity::Warning, problem, remedy)
 }
 
 /// The text after each `#` that follows white space. The login is skipped, because a password may contain anything.
@@ -354,15 +358,20 @@ impl EngineUrl {
         }
     }
 
-    /// Adds a warning for [`finish`](Self::finish) to return. It must not contain a secret.
-    pub fn warn(&mut self, message: impl Into<String>) {
-        self.warnings.push(message.into());
+    /// Adds a [`warning`] for [`finish`](Self::finish) to return.
+    pub fn warn(&mut self, problem: impl Into<String>, remedy: impl Into<String>) {
+        self.warnings.push(warning(problem, remedy));
+    }
+
+    /// Like [`warn`](Self::warn), for a problem that can make clients use different lock spaces.
+    pub fn warn_of_exclusion(&mut self, problem: impl Into<String>, remedy: impl Into<String>) {
+        self.warnings.push(warning(problem, remedy).at_risk());
     }
 
     /// Warns if the path has a `#`. For engines whose path decides which locks are used.
     pub fn warn_of_hash_in_path(&mut self) {
         if split_login(&self.raw).2.contains('#') {
-            self.warn(hash_warning("path"));
+            self.warnings.push(hash_warning("path"));
         }
     }
 
@@ -370,7 +379,7 @@ impl EngineUrl {
     ///
     /// # Errors
     /// [`ErrorKind::InvalidInput`] naming the first option left and the nearest known one.
-    pub fn finish(self) -> Result<Vec<String>> {
+    pub fn finish(self) -> Result<Vec<Finding>> {
         let Some((unknown, _)) = self.options.first() else { return Ok(self.warnings) };
         let hint = suggestion(unknown, self.asked.iter().copied(), "it has no options");
         let scheme = &self.scheme;
@@ -383,14 +392,6 @@ impl EngineUrl {
         } else {
             format!("`{scheme}:` has no option `{unknown}`; {hint}")
         }))
-    }
-
-    /// Like [`finish`](Self::finish), but drops the warnings.
-    ///
-    /// # Errors
-    /// As [`finish`](Self::finish).
-    pub fn done(self) -> Result<()> {
-        self.finish().map(drop)
     }
 }
 

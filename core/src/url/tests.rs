@@ -37,7 +37,7 @@ fn rereading_replaces_only_the_login() {
             crate::credentials::Credentials::default().rereading_url("", || Some(changed.into()));
         let mut url = EngineUrl::parse(first).unwrap().with_credentials(credentials).reread().unwrap();
         assert_eq!((url.take("user").as_deref(), url.scheme(), url.raw()), (Some("u"), "x", raw));
-        url.done().unwrap();
+        url.finish().unwrap();
     }
 }
 
@@ -47,7 +47,7 @@ fn a_url_is_split_and_decoded() {
     assert_eq!((url.scheme(), url.rest()), ("sqlite", "/var/my locks.db"));
     assert_eq!(url.take("b").as_deref(), Some("x&y"));
     assert_eq!(url.take("a").as_deref(), Some("1"));
-    url.done().unwrap();
+    url.finish().unwrap();
     EngineUrl::parse("sqlite:///home/me@work/locks.db").expect("there is no login in it");
     assert_eq!(parse("JDBC:PostgreSQL://h/db"), parse("postgresql://h/db"));
 }
@@ -96,7 +96,7 @@ fn the_last_alias_wins_and_only_the_first_name_is_suggested() {
     let mut url = parse("x://h?password=a&pass=b&poolSize=3&zzzzzz=1");
     assert_eq!(url.take_any(&["password", "pass"]).as_deref(), Some("b"));
     url.ignore(&["poolsize"]);
-    assert!(url.done().unwrap_err().to_string().ends_with("expected one of `password`"));
+    assert!(url.finish().unwrap_err().to_string().ends_with("expected one of `password`"));
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn errors_name_the_remedy_and_quote_no_secret() {
     let unknown = |text, known| {
         let mut url = parse(text);
         url.take(known);
-        url.done().unwrap_err().to_string()
+        url.finish().unwrap_err().to_string()
     };
     for (error, remedy) in [
         (refused(" \n"), "is empty"),
@@ -176,7 +176,7 @@ fn a_second_question_mark_is_refused_if_it_swallows_an_option() {
     ] {
         let mut url = parse(&format!("x://me:p%3Fschema=w@h/db?{query}"));
         assert_eq!(url.take_all(&["a", "password"])[0].1, value);
-        assert_eq!(url.finish().unwrap(), [""; 0]);
+        assert_eq!(url.finish().unwrap(), []);
     }
 }
 

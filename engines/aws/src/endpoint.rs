@@ -1,7 +1,6 @@
 //! The endpoint and the region, from the settings, the environment or the profile.
 
 use hyper::Uri;
-use leasehold_core::examine::exclusion_at_risk;
 use leasehold_core::tls::{Mode, Tls};
 use leasehold_core::url::EngineUrl;
 use leasehold_core::{Error, Result};
@@ -107,17 +106,23 @@ impl Endpoint {
             settings.endpoint.zip(first(url, endpoint_variables(settings.service.id)))
             && !Self::parse(&value).is_ok_and(|endpoint| endpoint == used)
         {
-            url.warn(exclusion_at_risk(format!(
-                "{name} names another endpoint and is ignored; the locks are at {used}, as the engine URL says"
-            )));
+            url.warn_of_exclusion(
+                format!(
+                    "{name} names another endpoint and is ignored; the locks are at {used}, as the engine URL says"
+                ),
+                "unset it, or correct the URL",
+            );
         }
         if let Some((used, (name, value))) =
             settings.region.zip(first(url, REGION_VARIABLES.map(str::to_owned)))
             && value != used
         {
-            url.warn(exclusion_at_risk(format!(
-                "{name} names another region and is ignored; the locks are in {used}, as the engine URL says"
-            )));
+            url.warn_of_exclusion(
+                format!(
+                    "{name} names another region and is ignored; the locks are in {used}, as the engine URL says"
+                ),
+                "unset it, or correct the URL",
+            );
         }
     }
 

@@ -1,6 +1,8 @@
 //! The TLS configurations for the endpoint and for the providers of credentials.
 
 use leasehold_core::Result;
+use leasehold_core::examine::Finding;
+use leasehold_core::examine::Severity;
 use leasehold_core::tls::{Mode, Setup, Tls};
 use rustls::ClientConfig;
 
@@ -13,7 +15,7 @@ pub(crate) struct TlsConfigs {
     /// For connections to credential providers. The URL's TLS options do not apply to these, so that `no-verify` for the
     /// endpoint does not expose the credentials.
     pub(crate) providers: ClientConfig,
-    pub(crate) warning: Option<String>,
+    pub(crate) warning: Option<Finding>,
 }
 
 impl TlsConfigs {
@@ -33,7 +35,14 @@ impl TlsConfigs {
         let added = bundle.map(|bundle| {
             providers.add_native_ca(&bundle, source).and_then(|()| endpoint.add_native_ca(&bundle, source))
         });
-        let warning = added.and_then(Result::err).map(|why| format!("{source} is ignored: {why}"));
+        let warning = added.and_then(Result::err).map(|why| {
+            Finding::new(
+                "tls",
+                Severity::Warning,
+                format!("{source} is ignored: {why}"),
+                "correct the URL or the environment",
+            )
+        });
         Ok(Self { endpoint: endpoint.config(), providers: providers.config(), warning })
     }
 }

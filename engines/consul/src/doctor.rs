@@ -31,8 +31,7 @@ impl Inner {
         let config = &self.config;
         let voters = api::peers(OPERATION, &self.api.http, config).await?.len();
         let agent = self.get("agent/self").await?;
-        let mut findings: Vec<Finding> =
-            config.warnings.iter().map(|warning| Finding::from_warning("url", warning)).collect();
+        let mut findings = config.warnings.clone();
         let dev_mode = checks::dev_mode(&agent, config.dc.as_deref());
         findings.push(match voters {
             1 => checks::single_server(dev_mode).1,

@@ -4,7 +4,10 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use leasehold_core::engine::{ClockKind, Durability, EngineInfo, Reach, TokensRise, Wakeups};
+use leasehold_core::examine::Finding;
+use leasehold_core::examine::Severity;
 use leasehold_core::kit::ordered::Ordered;
+use leasehold_core::url::warning;
 use leasehold_core::{Env, ErrorKind, Result};
 use serde_json::Value;
 
@@ -64,7 +67,10 @@ pub async fn open(mut config: Config, env: Env) -> Result<Consul> {
         // The variables may be meant for another cluster, and must not break a URL that works without them.
         Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Denied) => {
             let names = credentials.names();
-            config.warnings.push(format!("connected without {names}, because of this error: {error}"));
+            config.warnings.push(warning(
+                format!("connected without {names}, because of this error: {error}"),
+                "correct or unset them",
+            ));
             connect(config, env, false).await.map_err(|_| error.with("environment", names))
         }
         opened => opened,
@@ -82,7 +88,7 @@ async fn connect(mut config: Config, env: Env, check_token: bool) -> Result<Cons
         config.warnings.extend(namespace_warning(&answer.body).filter(|_| config.ns.is_none()));
     }
     let mut info = INFO.clone();
-    info.warnings.clone_from(&config.warnings);
+    info.warn(config.warnings.clone());
     if peers.len() == 1 {
         single_server(&mut info, &http, config.dc.as_deref()).await;
     }
@@ -91,12 +97,14 @@ async fn connect(mut config: Config, env: Env, check_token: bool) -> Result<Cons
 
 /// Warns if the token belongs to a namespace. Consul Enterprise takes the namespace from the token, so a token from the
 /// environment can make the same URL refer to different locks.
-fn namespace_warning(token: &[u8]) -> Option<String> {
+fn namespace_warning(token: &[u8]) -> Option<Finding> {
     let token: Value = serde_json::from_slice(token).ok()?;
     let namespace = token["Namespace"].as_str().filter(|namespace| !matches!(*namespace, "" | "default"))?;
-    Some(format!(
-        "the token from the environment puts the locks into the namespace `{namespace}`, where clients without it do not see \
-         them; write `ns=` in the engine URL"
+    Some(warning(
+        format!(
+            "the token from the environment puts the locks into the namespace `{namespace}`, where clients without it do not see them"
+        ),
+        "write `ns=` in the engine URL",
     ))
 }
 
@@ -107,7 +115,7 @@ async fn single_server(info: &mut EngineInfo, http: &Http, dc: Option<&str>) {
     let agent = agent.ok().and_then(|answer| serde_json::from_slice::<Value>(&answer.body).ok());
     let (durability, finding) = checks::single_server(agent.and_then(|agent| checks::dev_mode(&agent, dc)));
     info.durability = durability;
-    info.warnings.extend(finding.warning());
+    info.warn(Some(finding).filter(|finding| finding.severity >= Severity::Warning));
 }
 
 #[cfg(test)]
@@ -117,7 +125,7 @@ mod tests {
     /// Only Consul Enterprise has namespaces, so this cannot be tested against a test server.
     #[test]
     fn a_token_of_another_namespace_causes_a_warning() {
-        assert!(namespace_warning(br#"{"Namespace":"team"}"#).unwrap().contains("`team`"));
+        assert!(namespace_warning(br#"{"Namespace":"team"}"#).unwrap().message.contains("`team`"));
         for same in [r#"{"Namespace":"default"}"#, "{}", "ACL support disabled"] {
             assert_eq!(namespace_warning(same.as_bytes()), None, "{same}");
         }

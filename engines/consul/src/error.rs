@@ -11,6 +11,9 @@ use leasehold_core::mark::Mark;
 use leasehold_core::{Error, ErrorKind, Outcome, tls};
 use tokio_rustls::rustls::{self, CertificateError};
 
+/// The reply did not come from Consul.
+pub(crate) const FOREIGN_REPLY: Mark = Mark::OfEngine1;
+
 /// The start of the error message for a reply that came from a proxy, or from a server that is not Consul.
 const NOT_CONSUL: &str = "the answer is not from Consul's API";
 
@@ -117,9 +120,9 @@ pub(crate) fn no_reply(operation: &'static str, failure: &NoReply, timeout: Dura
     match failure {
         NoReply::NotReached(why) => not_reached(operation, &**why),
         NoReply::NotSent(error) => {
-            let is_outage = operation != "connect" && error.has_mark(Mark::ForeignReply);
+            let is_outage = operation != "connect" && error.has_mark(FOREIGN_REPLY);
             let kind = if is_outage { ErrorKind::Unavailable } else { error.kind() };
-            error.recast(kind, operation).with_outcome(Outcome::NotApplied)
+            Error::new(kind, operation, error.to_string()).with_causes_of(error)
         }
         NoReply::TimedOut => {
             let message = format!("the server did not answer within {timeout:?}");
@@ -244,7 +247,7 @@ pub(crate) fn not_consul(operation: &'static str, answer: &Reply) -> Error {
         "{NOT_CONSUL}: `{}` with another body; check the proxy, and the host and the port in the engine URL",
         answer.status
     );
-    foreign_reply(kind, operation, message).with_mark(Mark::ForeignReply)
+    foreign_reply(kind, operation, message).with_mark(FOREIGN_REPLY)
 }
 
 /// Extracts the allowed TTL range from a message such as `must be between [20s=24h0m0s]`.
@@ -323,7 +326,7 @@ pub(crate) fn malformed(operation: &'static str, why: impl fmt::Display) -> Erro
     let message = format!("{NOT_CONSUL}: {why}; check the host and the port in the engine URL");
     Error::new(ErrorKind::Unexpected, operation, message)
         .with_outcome(Outcome::Unknown)
-        .with_mark(Mark::ForeignReply)
+        .with_mark(FOREIGN_REPLY)
 }
 
 /// Every retry conflicted with another client's transaction.

@@ -160,7 +160,7 @@ impl Store for Kv {
         Some(self.0.clone())
     }
 
-    fn name_warning(&self, name: &Name) -> Option<String> {
+    fn name_warning(&self, name: &Name) -> Option<Finding> {
         crate::schema::keys::name_warning(name)
     }
 

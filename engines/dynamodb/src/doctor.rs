@@ -19,8 +19,7 @@ const NUMBERS: [&str; 3] = ["token", "capacity", "lease_duration"];
 
 /// The checks that need no request beyond the table's description.
 pub(crate) fn at_open(http: &Http, config: &Config, table: &Description) -> Vec<Finding> {
-    let mut findings: Vec<_> =
-        config.warnings.iter().map(|warning| Finding::from_warning("url", warning)).collect();
+    let mut findings = config.warnings.clone();
     findings.push(replication(&table.replication));
     findings.extend(http.client.findings());
     findings.push(match (config.arn(), &table.arn) {

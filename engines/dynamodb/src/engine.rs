@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use leasehold_core::claim::Refresh;
 use leasehold_core::engine::{Durability, Engine, EngineInfo, Reach, Reply, Standing, TokensRise};
-use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::hedge::shortest_ttl;
 use leasehold_core::kit::record::{self, Options, RecordEngine, TakeoverMargin};
@@ -93,7 +92,7 @@ impl DynamoDb {
             http.client.require_server_clock()?;
         }
         let mut info = info_of(&config, &table.replication);
-        info.warnings = Finding::warnings(&doctor::at_open(&http, &config, &table));
+        info.warn(doctor::at_open(&http, &config, &table));
         let Description { hash, range, .. } = table;
         let name = config.table_name(http.client.endpoint());
         let table = Table { name, hash, range, layout: config.layout, forget: config.forget };

@@ -10,6 +10,13 @@ use leasehold_core::mark::Mark;
 use leasehold_core::{Error, ErrorKind, Outcome};
 use serde_json::Value;
 
+/// The table does not exist.
+pub(crate) const NO_TABLE: Mark = Mark::OfEngine1;
+/// The table already exists, or is being changed.
+pub(crate) const TABLE_IN_USE: Mark = Mark::OfEngine2;
+/// The table's expiry of items is already enabled.
+pub(crate) const TTL_ENABLED: Mark = Mark::OfEngine3;
+
 /// Throttling and conflicts: the request was not applied, and AWS says to retry it.
 const RETRYABLE: [&str; 8] = [
     "ItemCollectionSizeLimitExceededException",
@@ -46,8 +53,8 @@ pub(crate) fn refused(operation: &'static str, response: &Response, json: &Value
         "ResourceNotFoundException" => new(
             ErrorKind::InvalidInput,
             format!("there is no such table in {region}; `leasehold schema dynamodb --apply` creates it ({words})"),
-        ).with_mark(Mark::NoTable),
-        "ResourceInUseException" => new(ErrorKind::InvalidInput, format!("the table already exists or is in use: {words}")).with_mark(Mark::TableInUse),
+        ).with_mark(NO_TABLE),
+        "ResourceInUseException" => new(ErrorKind::InvalidInput, format!("the table already exists or is in use: {words}")).with_mark(TABLE_IN_USE),
         "AccessDeniedException" => new(
             ErrorKind::Denied,
             format!(
@@ -93,7 +100,7 @@ pub(crate) fn refused(operation: &'static str, response: &Response, json: &Value
     };
     // DynamoDB has no code of its own for this.
     let is_ttl_enabled = words.contains("TimeToLive is already enabled");
-    Fault::Failed(if is_ttl_enabled { error.with_mark(Mark::TtlEnabled) } else { error })
+    Fault::Failed(if is_ttl_enabled { error.with_mark(TTL_ENABLED) } else { error })
 }
 
 /// The error for a response that does not have the form that DynamoDB's would have.

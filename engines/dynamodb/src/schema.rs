@@ -72,7 +72,7 @@ pub async fn create(config: &Config, env: Env) -> Result<()> {
     require_own_layout(config)?;
     let http = Http::new(config, env)?;
     match http.send("CreateTable", &table_spec(config)).await {
-        Err(error) if !error.has_mark(Mark::TableInUse) => return Err(error),
+        Err(error) if !error.has_mark(crate::error::TABLE_IN_USE) => return Err(error),
         // The table may already exist, perhaps from an earlier attempt of this request. Its keys are checked below.
         _ => {}
     }
@@ -83,7 +83,7 @@ pub async fn create(config: &Config, env: Env) -> Result<()> {
             Ok(_) => break,
             Err(error)
                 if error.operation() == CREATING
-                    || error.has_mark(Mark::NoTable) && http.env.now() < visible_by =>
+                    || error.has_mark(crate::error::NO_TABLE) && http.env.now() < visible_by =>
             {
                 http.env.clock.sleep_until(http.env.now() + POLL).await;
             }
@@ -92,7 +92,7 @@ pub async fn create(config: &Config, env: Env) -> Result<()> {
     }
     if config.forget.is_some() {
         match http.send("UpdateTimeToLive", &ttl_spec(config)).await {
-            Err(error) if !error.has_mark(Mark::TtlEnabled) => return Err(error),
+            Err(error) if !error.has_mark(crate::error::TTL_ENABLED) => return Err(error),
             _ => {}
         }
     }

@@ -39,8 +39,7 @@ impl SharedConnection {
             Err(error) if error.is_transient() => return Err(error),
             list => list.map(|list| checks::voters(&list.members)),
         };
-        let mut findings: Vec<Finding> =
-            self.config.warnings.iter().map(|warning| Finding::from_warning("url", warning)).collect();
+        let mut findings = self.config.warnings.clone();
         findings.push(checks::size(voters.as_ref().copied()));
         findings.extend(self.check_members(voters.ok().flatten()).await);
         findings.push(Finding::fine("clock", "leases and tokens do not depend on wall clocks"));

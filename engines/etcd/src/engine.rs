@@ -4,7 +4,6 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use leasehold_core::engine::{ClockKind, Durability, EngineInfo, Reach, TokensRise, Wakeups};
-use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::kit::ordered::Ordered;
 use leasehold_core::{Env, Error, Result};
 
@@ -67,7 +66,7 @@ pub async fn open(config: Config, env: Env) -> Result<Etcd> {
 /// Queries the cluster for the guarantees and limits that depend on its configuration.
 async fn discover_info(connection: &Arc<SharedConnection>) -> Result<EngineInfo> {
     let mut info = INFO.clone();
-    info.warnings.clone_from(&connection.config.warnings);
+    info.warn(connection.config.warnings.clone());
     let mut members = connection.call("connect", MemberListRequest {}).await;
     if members.as_ref().is_err_and(Error::is_transient) {
         // Retry once: this first request also opens the connection, which may be what failed.
@@ -94,7 +93,6 @@ async fn discover_info(connection: &Arc<SharedConnection>) -> Result<EngineInfo>
     // If the revocation fails, the lease expires.
     tokio::spawn(async move { ending.call("connect", LeaseRevokeRequest { id: shortest.id }).await });
     findings.extend(status.ok().map(|status| version::check(&status.version)));
-    findings.retain(|finding| finding.severity > Severity::Fine);
-    info.warnings.extend(findings.iter().map(Finding::to_string));
+    info.warn(findings);
     Ok(info)
 }

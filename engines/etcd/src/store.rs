@@ -163,7 +163,7 @@ impl Store for Leases {
         Some(self.0.connection.clone())
     }
 
-    fn name_warning(&self, name: &Name) -> Option<String> {
+    fn name_warning(&self, name: &Name) -> Option<Finding> {
         self.0.connection.keys.name_warning(name)
     }
 

@@ -4,6 +4,7 @@ use std::env;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use leasehold_core::examine::Finding;
 use leasehold_core::kit::record::TakeoverMargin;
 use leasehold_core::url::{EngineUrl, parse_duration};
 use leasehold_core::{Error, ErrorKind, Result};
@@ -37,7 +38,7 @@ pub struct Config {
     /// to jobs and to the `leasehold` command.
     pub strict_timeout: bool,
     pub(crate) variables: Variables,
-    pub(crate) warnings: Vec<String>,
+    pub(crate) warnings: Vec<Finding>,
 }
 
 /// The environment variables that are used to find the cluster.

@@ -15,7 +15,6 @@ use leasehold_core::kit::hedge::Hedge;
 use leasehold_core::kit::http::{Chunks, Failure};
 use leasehold_core::kit::record::ServerClock;
 use leasehold_core::kit::retry::{Attempts, jitter};
-use leasehold_core::mark::Mark;
 use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Env, Error, ErrorKind, Moment, Outcome, Result};
 use serde_json::Value;
@@ -162,7 +161,7 @@ impl Connection {
                 Some(newer) => session = newer,
                 None => return Err(denial),
             },
-            (StatusCode::FORBIDDEN, Err(denial)) if !denial.has_mark(Mark::Anonymous) => {
+            (StatusCode::FORBIDDEN, Err(denial)) if !denial.has_mark(crate::error::ANONYMOUS) => {
                 if self.is_starting(&session, call).await? {
                     return Err(error::not_ready(call.operation, &denial));
                 }

@@ -14,8 +14,7 @@ use crate::wire::Call;
 /// The checks that need no request.
 pub(crate) fn at_open(connection: &Connection, config: &Config) -> Vec<Finding> {
     let (access, namespace) = (connection.access(), &connection.namespace);
-    let mut findings: Vec<_> =
-        config.warnings.iter().map(|warning| Finding::from_warning("url", warning)).collect();
+    let mut findings = config.warnings.clone();
     let place = format!(
         "the locks are the Leases of the namespace `{namespace}` at {}, from {}",
         access.server, access.source
@@ -114,9 +113,12 @@ async fn creation(connection: &Connection) -> Result<Finding> {
     call.path += "?dryRun=All";
     match connection.send(&call).await {
         Ok(_) => Ok(Finding::fine("namespace", "the namespace exists, and accepts new Leases")),
-        Err(error) if error.kind() == ErrorKind::Denied => {
-            Ok(Finding::from_warning("namespace", &error.to_string()))
-        }
+        Err(error) if error.kind() == ErrorKind::Denied => Ok(Finding::new(
+            "namespace",
+            Severity::Warning,
+            error.to_string(),
+            "let the namespace accept new Leases, or name another",
+        )),
         Err(error) => Err(error),
     }
 }

@@ -4,7 +4,6 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use leasehold_core::engine::{Durability, Engine, EngineInfo, Reach, TokensRise, Wakeups};
-use leasehold_core::examine::Finding;
 use leasehold_core::kit::record::{self, Options, RecordEngine, TakeoverMargin};
 use leasehold_core::{Env, Error, ErrorKind, Result};
 
@@ -60,7 +59,7 @@ pub async fn open(config: Config, env: Env) -> Result<impl Engine> {
         return Err(Error::new(ErrorKind::Unsupported, "connect", message));
     }
     let mut info = INFO.clone();
-    info.warnings = Finding::warnings(&doctor::at_open(&connection, &config));
+    info.warn(doctor::at_open(&connection, &config));
     let mut options = Options::new(POLL, config.timeout);
     options.strict_timeout = config.strict_timeout;
     options.takeover_margin = config.takeover_margin;

@@ -8,6 +8,9 @@ use leasehold_core::{Error, ErrorKind, Outcome};
 use rustls::CertificateError;
 use serde_json::Value;
 
+/// The server has treated the request as anonymous.
+pub(crate) const ANONYMOUS: Mark = Mark::OfEngine1;
+
 /// The verbs that the engine uses on Leases.
 pub(crate) const VERBS: [&str; 5] = ["get", "list", "watch", "create", "update"];
 /// How many characters of another program's text appear in an error.
@@ -84,7 +87,7 @@ pub(crate) fn refused(
             "the API server got no credentials that it knows; give the context's user a token, a client certificate or an \
              `exec` plug-in"
                 .to_owned(),
-        ).with_mark(Mark::Anonymous),
+        ).with_mark(ANONYMOUS),
         403 if words.contains("cannot delete resource") => new(
             ErrorKind::Denied,
             format!(

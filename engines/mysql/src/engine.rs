@@ -116,7 +116,8 @@ impl MySql {
         let (durability, mut findings) = guarantees::check_server(&found.topology, context.servers.len());
         findings.extend(guarantees::of_url(&context.config.warnings, &context.servers));
         findings.extend(found.schema.pause);
-        (info.durability, info.warnings) = (durability, Finding::warnings(&findings));
+        info.durability = durability;
+        info.warn(findings);
         if !context.config.listen {
             info.wakeups = Wakeups::Poll;
         }

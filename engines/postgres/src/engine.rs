@@ -137,7 +137,8 @@ impl Postgres {
             async { Ok(Sweeper::start(&inner, context.env.clone()).await) },
         )
         .await?;
-        (info.durability, info.warnings) = (durability, Finding::warnings(&findings));
+        info.durability = durability;
+        info.warn(findings);
         let worker = inner.clone();
         let batcher = move |row_wait| {
             let (worker, context) = (worker.clone(), worker.context.clone());

@@ -57,7 +57,7 @@ pub struct Config {
     /// least 20 ms and at most 200 ms.
     pub timeout: Option<Duration>,
     /// Warnings to add to [`EngineInfo::warnings`](leasehold_core::EngineInfo::warnings), such as those about the URL.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Finding>,
     /// Findings about the set of nodes, to add to those of [`Engine::examine`].
     pub findings: Vec<Finding>,
     /// The algorithm's safety rules. Only the simulator changes them, to inject bugs and check that it detects them.
@@ -92,7 +92,7 @@ fn refuse(kind: ErrorKind, message: String) -> Error {
 
 /// Returns an error if the nodes cannot form a quorum, and warnings if the set of nodes is valid but not
 /// recommended.
-pub(crate) fn check(nodes: &[(String, Arc<dyn Engine>)]) -> Result<Vec<String>> {
+pub(crate) fn check(nodes: &[(String, Arc<dyn Engine>)]) -> Result<Vec<Finding>> {
     let count = nodes.len();
     if count < NODES_MIN {
         return Err(refuse(
@@ -127,7 +127,7 @@ pub(crate) fn check(nodes: &[(String, Arc<dyn Engine>)]) -> Result<Vec<String>> 
             ));
         }
     }
-    Ok(even_size(count).iter().map(Finding::to_string).collect())
+    Ok(even_size(count).into_iter().collect())
 }
 
 /// Returns a warning if the number of nodes is even.

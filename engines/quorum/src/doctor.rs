@@ -25,8 +25,7 @@ impl Shared {
             });
             findings.into_iter().map(move |finding| (&*node.label, finding))
         });
-        let mut findings: Vec<Finding> =
-            self.config.warnings.iter().map(|warning| Finding::from_warning("url", warning)).collect();
+        let mut findings = self.config.warnings.clone();
         findings.extend(config::even_size(self.nodes.len()));
         findings.push(self.availability(answering));
         findings.extend(self.config.findings.iter().cloned());

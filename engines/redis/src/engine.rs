@@ -107,10 +107,10 @@ impl Redis {
         let cluster = matches!(config.target, Target::Cluster(_));
         let mut info = INFO.clone();
         info.engine = config.engine();
-        info.warnings.clone_from(&config.warnings);
+        info.warn(config.warnings.clone());
         let (connection, report) = SharedConnection::open(config, env, as_node).await?;
         let run_id = report.run_id();
-        info.warnings.extend(report.warnings);
+        info.warn(report.warnings);
         info.durability = report.durability;
         let inner = Inner {
             connection,

@@ -25,10 +25,10 @@ impl Service {
                 format!("`{}` has `{}` on {names}", info.principal, info.rights.join("`, `")),
             ),
         ];
-        findings.extend(self.url_warnings.iter().map(|warning| Finding::from_warning("url", warning)));
+        findings.extend(self.url_warnings.iter().cloned());
         let engines = info.routes.iter().map(|route| &route.engine).chain([&info.engine]);
-        for warning in engines.flat_map(|engine| &engine.warnings) {
-            let finding = Finding::from_warning("service", warning);
+        for mut finding in engines.flat_map(wire::Engine::findings) {
+            finding.remedy.get_or_insert_with(|| "follow the message's advice".into());
             // Skips duplicates, because routes that share an engine repeat its warnings.
             if !findings.contains(&finding) {
                 findings.push(finding);

@@ -13,7 +13,7 @@ use crate::{error, wire};
 /// and must not leave the end of a run unrecorded.
 fn limit_as_unavailable(error: Error) -> Error {
     match error.kind() {
-        ErrorKind::QueueFull => error.recast(ErrorKind::Unavailable, JOB),
+        ErrorKind::QueueFull => error.with_kind(ErrorKind::Unavailable),
         _ => error,
     }
 }

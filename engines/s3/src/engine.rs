@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use leasehold_core::claim::Refresh;
 use leasehold_core::engine::{Durability, Engine, EngineInfo, Reach, Reply, Standing, TokensRise};
-use leasehold_core::examine::Finding;
 use leasehold_core::kit::hedge::shortest_ttl;
 use leasehold_core::kit::record::document::Cells;
 use leasehold_core::kit::record::{self, Options, RecordEngine, TakeoverMargin};
@@ -70,12 +69,11 @@ impl S3 {
         if matches!(config.takeover_margin, TakeoverMargin::Any(_)) {
             bucket.client.require_server_clock()?;
         }
-        let mut findings: Vec<_> =
-            config.warnings.iter().map(|warning| Finding::from_warning("url", warning)).collect();
+        let mut findings = config.warnings.clone();
         findings.extend(bucket.client.findings());
 
         let mut info = INFO.clone();
-        info.warnings = Finding::warnings(findings.iter().chain(&checked.findings));
+        info.warn(findings.iter().chain(&checked.findings).cloned());
         if checked.is_replicated {
             info.durability = Durability::AsyncReplicated;
         } else if !bucket.client.endpoint().is_aws() {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use leasehold_core::Result;
-use leasehold_core::examine::exclusion_at_risk;
+use leasehold_core::examine::Finding;
 use leasehold_core::url::EngineUrl;
 
 use crate::error::invalid_url;
@@ -43,7 +43,7 @@ pub struct Config {
     /// Replaces this machine's boot id, for tests of restarts.
     #[doc(hidden)]
     pub boot_id: Option<String>,
-    pub(crate) warnings: Vec<String>,
+    pub(crate) warnings: Vec<Finding>,
     /// Whether this is the user's default file, because the URL named no file.
     pub(crate) is_default: bool,
     pub(crate) service: bool,
@@ -125,9 +125,10 @@ impl Config {
             url.ignore(&[option, &format!("_{option}")]);
         }
         if config.has_tilde() {
-            url.warn(exclusion_at_risk(
-                "`~` is not expanded, so the locks are in a directory named `~`; write the full path",
-            ));
+            url.warn_of_exclusion(
+                "`~` is not expanded, so the locks are in a directory named `~`",
+                "write the full path",
+            );
         }
         url.warn_of_hash_in_path();
         config.warnings = url.finish()?;
@@ -202,6 +203,7 @@ mod tests {
         ];
         let table = forms.map(|form| match EngineUrl::parse(form).and_then(Config::from_url) {
             Ok(Config { path, create, warnings, .. }) => {
+                let warnings: Vec<_> = warnings.iter().map(ToString::to_string).collect();
                 format!("{form:?}\n    {path:?} {create:?} {warnings:?}")
             }
             Err(error) => format!("{form:?}\n    error: {error}"),

@@ -11,6 +11,7 @@ use leasehold_core::engine::{
     Swap, TokensRise, Validity, Wakeups,
 };
 use leasehold_core::examine::Finding;
+use leasehold_core::examine::Severity;
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::Batcher;
@@ -42,7 +43,7 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     info.raise = true;
     info.notices_death = true;
     info.tokens_rise = TokensRise::ClockAhead;
-    info.warnings.extend(doctor::library().warning());
+    info.warn([doctor::library()]);
     info
 });
 
@@ -108,8 +109,9 @@ impl Sqlite {
             worker.run(move || Inner::open(&config, env, own))
         };
         let inner = Arc::new(opening.await?);
-        info.warnings =
-            doctor::at_open(&config, &inner.context.paths).iter().filter_map(Finding::warning).collect();
+        let findings = doctor::at_open(&config, &inner.context.paths).into_iter();
+        (info.warnings, info.findings) = Default::default();
+        info.warn(findings.filter(|finding| finding.severity >= Severity::Warning));
         let batcher = Batcher::new(
             BATCH_MAX,
             |ops: Vec<(Arc<Inner>, Op)>| ops[0].0.clone().run(ops.into_iter().map(|(_, op)| op).collect()),

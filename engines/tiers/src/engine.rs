@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use leasehold_core::engine::{Alarms, Left, Lifeline, TimesLeft};
+use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
 use leasehold_core::route::{Lane, Route, Router, Tier};
@@ -33,7 +34,7 @@ pub fn open(config: Config, connector: Arc<dyn Connector>, env: Env) -> Result<A
     let host = Host { connector, env };
     let table = Table::new(config, &host)?;
     let mut info = info::weakest(table.homes().map(|home| &home.route().info));
-    info.warnings.extend(table.config.routes.iter().filter_map(|route| lint::warning(&route.pattern)));
+    info.warn(table.config.routes.iter().filter_map(|route| lint::warning(&route.pattern)));
     let agreement = Agreement::new(&table, host.clone());
     Ok(Arc::new(Tiers(Arc::new(Dispatcher { host, table, info, agreement, required: Mutex::default() }))))
 }
@@ -90,7 +91,7 @@ impl Engine for Tiers {
         self.0.table.home(&claim.name).ok()?.engine.gone_reason(claim)
     }
 
-    fn name_warning(&self, name: &Name) -> Option<String> {
+    fn name_warning(&self, name: &Name) -> Option<Finding> {
         self.0.table.home(name).ok()?.engine.name_warning(name)
     }
 
@@ -128,7 +129,7 @@ impl Router for Tiers {
         let (inner, name) = (Arc::clone(&self.0), name.clone());
         Box::pin(async move {
             let mut route = Route::clone(inner.checked_home(&name).await?.route());
-            route.info.warnings.extend(inner.agreement.warnings());
+            route.info.warn(inner.agreement.warnings());
             Ok(Arc::new(route))
         })
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use leasehold_core::credentials::Login;
 use leasehold_core::credentials::logins::Logins;
-use leasehold_core::examine::exclusion_at_risk;
+use leasehold_core::examine::Finding;
 use leasehold_core::mark::Mark;
 use leasehold_core::tls::{Mode, Options};
 use leasehold_core::url::{EngineUrl, decode, format_address, host_and_port, parse_duration};
@@ -36,7 +36,7 @@ pub struct Config {
     pub tick: Option<Duration>,
     /// Supplies the current credentials, which start as `login` and may rotate.
     pub(crate) logins: Logins,
-    pub(crate) warnings: Vec<String>,
+    pub(crate) warnings: Vec<Finding>,
 }
 
 /// The address of a server.
@@ -129,11 +129,10 @@ impl Config {
         config.tls = tls(&mut url)?;
         url.warn_of_hash_in_path();
         if config.chroot.split_once(',').is_some_and(|(_, rest)| rest.contains([':', '/'])) {
-            url.warn(exclusion_at_risk(format!(
-                "the chroot `{}` seems to contain more servers; write the chroot once, after the last server, in all \
-                 clients at the same time",
-                config.chroot
-            )));
+            url.warn_of_exclusion(
+                format!("the chroot `{}` seems to contain more servers", config.chroot),
+                "write the chroot once, after the last server, in all clients at the same time",
+            );
         }
         config.warnings = url.finish()?;
         if config.acl == Acl::Creator && !has_login && config.tls.is_none() {
@@ -259,7 +258,7 @@ mod tests {
         ] {
             let config = parse(url).unwrap_or_else(|error| panic!("{url}: {error}"));
             assert_eq!(summary(&config), expected, "{url}");
-            let warnings = config.warnings.join("\n");
+            let warnings: String = config.warnings.iter().map(ToString::to_string).collect();
             assert!(
                 warnings.contains(warning) && warnings.is_empty() == warning.is_empty(),
                 "{url}: {warnings}"

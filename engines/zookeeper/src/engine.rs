@@ -4,7 +4,6 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use leasehold_core::engine::{ClockKind, Durability, EngineInfo, Reach, TokensRise, Validity, Wakeups};
-use leasehold_core::examine::Severity;
 use leasehold_core::kit::ordered::Ordered;
 use leasehold_core::{Env, Error, ErrorKind, Result};
 
@@ -70,7 +69,7 @@ pub async fn open(config: Config, env: Env) -> Result<ZooKeeper> {
     let (shortest, longest) = ensemble.bounds;
     let tick = given.unwrap_or((shortest / TICKS_MIN).max(longest / TICKS_MAX));
     let mut info = info_of(&ensemble, tick)?;
-    info.warnings.extend_from_slice(&connector.config.warnings);
+    info.warn(connector.config.warnings.clone());
     Ok(Ordered::new(Tree::new(info, connector, inspection, tick), env))
 }
 
@@ -92,6 +91,6 @@ fn info_of(ensemble: &Ensemble, tick: Duration) -> Result<EngineInfo> {
         info.tokens_rise = TokensRise::WithData;
     }
     let size = checks::size(ensemble.voters);
-    info.warnings.extend((size.severity > Severity::Fine).then(|| size.to_string()));
+    info.warn([size.clone()]);
     Ok(info)
 }

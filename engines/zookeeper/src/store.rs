@@ -213,7 +213,7 @@ impl Store for Tree {
         Some(self.inner.clone())
     }
 
-    fn name_warning(&self, name: &Name) -> Option<String> {
+    fn name_warning(&self, name: &Name) -> Option<Finding> {
         self.inner.keys.name_warning(name)
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use leasehold_core::clock::BootClock;
 use leasehold_core::examine::Finding;
+use leasehold_core::examine::Severity;
 use leasehold_core::kit::thread;
 use leasehold_core::sync::Unpoisoned;
 use leasehold_core::warnings::Reporter;
@@ -44,7 +45,12 @@ impl Ages {
             std::mem::forget(sampler.replace((process, sender)));
             if let Err(cause) = thread::spawn("leasehold-ages", move || keep_sampling(&added)) {
                 let warning = format!("the metrics of the oldest hold and wait stay at 0: {cause}");
-                Reporter::default().warn(Finding::from_warning("metrics", &warning));
+                Reporter::default().warn(Finding::new(
+                    "metrics",
+                    Severity::Warning,
+                    warning,
+                    "raise the limit on threads",
+                ));
             }
         }
         drop(sampler.as_ref().map(|(_, sender)| sender.send(Arc::clone(&ages))));

@@ -230,7 +230,8 @@ async fn every_node_gets_the_tls_mode_and_the_warning_appears_once() {
     let nodes = Redis::builder().durable().self_signed_tls().unwrap().start_many(3).unwrap();
     let locks = leasehold::connect(&format!("{}&sslmode=no-verify", url_of_all(&nodes))).await.unwrap();
     locks.mutex("m").unwrap().lock().await.unwrap().release().await.unwrap();
-    assert_eq!(locks.info().warnings, [leasehold_core::tls::Options::NO_VERIFY_WARNING]);
+    let [warning] = &locks.info().findings[..] else { panic!("{:?}", locks.info()) };
+    assert_eq!(warning.message, leasehold_core::tls::Options::NO_VERIFY_WARNING);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -34,11 +34,10 @@ pub(super) async fn info(
         connected: route.connected,
         engine: (&route.info).into(),
     });
-    let mut engine = Engine::from(service.engine.info());
+    let mut engine = service.engine.info().clone();
     // A router has no warnings of its own.
     for tier in service.engine.router().map(|router| router.tiers()).unwrap_or_default() {
-        let warnings = tier.engine.info().warnings.iter();
-        engine.warnings.extend(warnings.map(|warning| format!("{}: {warning}", tier.name)));
+        engine.warn(tier.engine.info().findings.iter().map(|finding| finding.of(&tier.name)));
     }
     let info = Info {
         version: env!("CARGO_PKG_VERSION").into(),
@@ -47,9 +46,9 @@ pub(super) async fn info(
         rights: principal.rights.iter().map(word).collect(),
         prefixes: principal.prefixes.clone(),
         max_ttl_ms: millis(service.max_ttl(&principal)),
-        engine,
+        engine: Engine::from(&engine),
         engine_digest: Some(service.engine_digest.clone()),
         routes: routes.collect(),
     };
-    Json(Description::new(info, service.engine.info().into(), route_costs))
+    Json(Description { info, costs: Costs::from(&engine), route_costs })
 }

@@ -83,7 +83,7 @@ impl Service {
         let has_worked = target.route.as_ref().is_none_or(|route| route.connected);
         let is_reconnection = has_worked && matches!(error.operation(), "connect" | "log in");
         let error = if is_reconnection && !error.is_transient() && may_pass(&error, target.info()) {
-            error.recast(ErrorKind::Unavailable, error.operation())
+            error.with_kind(ErrorKind::Unavailable)
         } else {
             error
         };

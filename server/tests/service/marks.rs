@@ -40,12 +40,12 @@ async fn failing(error: Error, answers_reads: bool) -> (Service, TempDir) {
     (Service::over(Arc::new(Failing { engine, error, answers_reads }), |_| {}).await, directory)
 }
 
-/// The `detail` of a failed listing, and the error that the library makes of it.
+/// The `causes` of a failed listing, and the error that the library makes of it.
 async fn list(service: &Service) -> (String, Error) {
     let problem = service.http.get("/v1/locks").await.expect(503);
     let engine = within(leasehold::open(&format!("leasehold://{}", service.address))).await.unwrap();
     let error = within(engine.inspect(Query { limit: 9, ..Query::default() }, None)).await.unwrap_err();
-    (problem["detail"].as_str().unwrap().to_owned(), error)
+    (problem["causes"].to_string(), error)
 }
 
 #[tokio::test]
@@ -53,9 +53,8 @@ async fn all_clients_learn_whether_only_the_listing_has_failed() {
     for answers_reads in [true, false] {
         let error = Error::new(ErrorKind::Unavailable, "inspect", "no answer");
         let (service, _directory) = failing(error, answers_reads).await;
-        let (detail, error) = list(&service).await;
-        // Clients up to 0.7 search for this phrase.
-        assert_eq!(detail.contains("the engine answers other reads"), answers_reads, "{detail}");
+        let (causes, error) = list(&service).await;
+        assert_eq!(causes.contains("only-listing-failed"), answers_reads, "{causes}");
         assert_eq!(error.has_mark(Mark::OnlyListingFailed), answers_reads, "{error}");
         let overview = service.http.get("/dashboard/overview").await;
         assert_eq!(
@@ -70,9 +69,8 @@ async fn all_clients_learn_of_slow_dns_even_if_the_service_changes_the_errors_ki
     for kind in [ErrorKind::Unavailable, ErrorKind::Denied] {
         let error = Error::new(kind, "connect", "no answer").with_mark(Mark::SlowDns);
         let (service, _directory) = failing(error, false).await;
-        let (detail, error) = list(&service).await;
-        // Clients up to 0.7 search for this phrase.
-        assert!(detail.contains("slow DNS"), "{detail}");
+        let (causes, error) = list(&service).await;
+        assert!(causes.contains("slow-dns"), "{causes}");
         assert!(error.has_mark(Mark::SlowDns), "{error}");
     }
 }

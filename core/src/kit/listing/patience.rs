@@ -11,9 +11,6 @@ use crate::engine::{Engine, Query};
 use crate::error::{Error, ErrorKind, Result};
 use crate::mark::Mark;
 
-/// The words by which an error says that only the listing has failed.
-const ENGINE_ANSWERS: &str = "the engine answers other reads";
-
 /// How long one page may take on an engine that answers other reads.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the engine has to answer a read after a listing has failed.
@@ -50,7 +47,7 @@ pub async fn await_listing<T>(
         });
     }
     let message = format!(
-        "the listing has not finished within {} s, although {ENGINE_ANSWERS}; ask for a lock by its name, or keep the locks in \
+        "the listing has not finished within {} s, although the engine answers other reads; ask for a lock by its name, or keep the locks in \
          a database that has fewer other keys",
         PAGE_TIMEOUT.as_secs()
     );
@@ -62,7 +59,7 @@ pub async fn explain_listing(engine: &dyn Engine, clock: &dyn Clock, error: Erro
     let is_explained = error.has_mark(Mark::OnlyListingFailed);
     if !is_explained && let Some(Ok(())) = clock.in_time(clock.now() + PROBE_TIMEOUT, probe(engine)).await {
         return error
-            .with("note", format_args!("only the listing has failed, and {ENGINE_ANSWERS}"))
+            .with("note", "only the listing has failed, and the engine answers other reads")
             .with_mark(Mark::OnlyListingFailed);
     }
     error

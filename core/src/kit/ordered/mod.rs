@@ -222,7 +222,7 @@ impl<S: Store> Engine for Ordered<S> {
         self.store().jobs()
     }
 
-    fn name_warning(&self, name: &Name) -> Option<String> {
+    fn name_warning(&self, name: &Name) -> Option<Finding> {
         self.store().name_warning(name)
     }
 

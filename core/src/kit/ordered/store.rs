@@ -247,7 +247,7 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     }
 
     /// See [`Engine::name_warning`](crate::Engine::name_warning).
-    fn name_warning(&self, _name: &Name) -> Option<String> {
+    fn name_warning(&self, _name: &Name) -> Option<Finding> {
         None
     }
 

@@ -6,7 +6,6 @@
 use std::path::PathBuf;
 
 use leasehold_core::Result;
-use leasehold_core::examine::exclusion_at_risk;
 use leasehold_core::tls::{Mode, Options};
 use leasehold_core::url::EngineUrl;
 
@@ -41,7 +40,10 @@ pub(crate) fn server(url: &mut EngineUrl, tls: &Options) -> Result<(Address, Opt
     let mut mode = tls.without_negotiation(url.scheme() == "consuls" || is_https(&text) || by_variable)?;
     if mode.is_some() && tls.mode.is_none() && boolean(url, "CONSUL_HTTP_SSL_VERIFY")? == Some(false) {
         mode = Some(Mode::NoVerify);
-        url.warn(format!("CONSUL_HTTP_SSL_VERIFY is false: {}", Options::NO_VERIFY_WARNING));
+        url.warn(
+            format!("CONSUL_HTTP_SSL_VERIFY is false: {}", Options::NO_VERIFY_WARNING),
+            Options::NO_VERIFY_REMEDY,
+        );
     }
     // The value is not shown, because it may hold a password.
     let address = Address::native(&text, mode.is_some()).map_err(|_| {
@@ -70,37 +72,46 @@ pub(crate) fn warn_of_differences(url: &mut EngineUrl, config: &Config) {
                 .is_ok_and(|address| config.servers.iter().any(|server| server.is_same(&address)))
         });
         if is_listed && is_https(&text) && config.tls.is_none() {
-            url.warn(format!(
-                "{ADDRESS} uses TLS, but the engine URL does not; write `consuls://` to encrypt"
-            ));
+            url.warn(
+                format!("{ADDRESS} uses TLS, but the engine URL does not"),
+                "write `consuls://` to encrypt",
+            );
         }
         if !is_listed {
-            url.warn(exclusion_at_risk(format!(
-                "{ADDRESS} names another address and is ignored; the locks are on {}, as the engine URL says",
-                config.servers()
-            )));
+            url.warn_of_exclusion(
+                format!(
+                    "{ADDRESS} names another address and is ignored; the locks are on {}, as the engine URL says",
+                    config.servers()
+                ),
+                "unset it, or correct the URL",
+            );
         }
     }
     if ssl && config.tls.is_none() {
-        url.warn(format!(
-            "{SSL} is ignored because the engine URL does not use TLS; write `consuls://` to encrypt"
-        ));
+        url.warn(
+            format!("{SSL} is ignored because the engine URL does not use TLS"),
+            "write `consuls://` to encrypt",
+        );
     }
     let trusts_public_cas = config.tls.as_ref().is_some_and(|files| files.ca.is_none())
         && config.tls_mode != Mode::NoVerify
         && variable(url, "CONSUL_CACERT").is_none();
     if trusts_public_cas && variable(url, "CONSUL_CAPATH").is_some() {
-        url.warn("CONSUL_CAPATH is not supported, so the system's CAs are trusted instead; name the CA's file with `ca=FILE`");
+        url.warn(
+            "CONSUL_CAPATH is not supported, so the system's CAs are trusted instead",
+            "name the CA's file with `ca=FILE`",
+        );
     }
     if let Some(namespace) = namespace(url)
         && namespace != config.ns.as_deref().unwrap_or("default")
     {
-        url.warn(exclusion_at_risk(format!(
-            "{NAMESPACE} is ignored; to lock in that namespace, write `ns={namespace}` in the engine URL"
-        )));
+        url.warn_of_exclusion(
+            format!("{NAMESPACE} is ignored"),
+            format!("to lock in that namespace, write `ns={namespace}` in the engine URL"),
+        );
     }
     if variable(url, "CONSUL_PARTITION").is_some_and(|partition| partition != "default") {
-        url.warn(exclusion_at_risk("CONSUL_PARTITION is not supported and is ignored; the locks are in the partition of the token or the agent"));
+        url.warn_of_exclusion("CONSUL_PARTITION is not supported and is ignored; the locks are in the partition of the token or the agent", "unset it");
     }
 }
 
@@ -140,7 +151,10 @@ impl Credentials {
                 Some(token)
             }
             Err(why) => {
-                url.warn(format!("{NAME} is ignored because its file cannot be used: {why}"));
+                url.warn(
+                    format!("{NAME} is ignored because its file cannot be used: {why}"),
+                    "correct or unset it",
+                );
                 None
             }
         }
@@ -156,7 +170,8 @@ impl Credentials {
             [None, None] => None,
             _ => {
                 url.warn(
-                    "CONSUL_CLIENT_CERT and CONSUL_CLIENT_KEY are ignored because only one is set; set both",
+                    "CONSUL_CLIENT_CERT and CONSUL_CLIENT_KEY are ignored because only one is set",
+                    "set both",
                 );
                 None
             }

@@ -17,6 +17,7 @@ use hyper::header::HeaderValue;
 use leasehold_core::Result;
 use leasehold_core::credentials::Login;
 use leasehold_core::credentials::logins::Logins;
+use leasehold_core::examine::Finding;
 use leasehold_core::tls::{Mode, Tls};
 
 use self::address::Address;
@@ -65,7 +66,7 @@ pub struct Config {
     pub(crate) credentials: Option<Credentials>,
     /// Supplies the current token, which starts as `token` and may rotate.
     pub(crate) logins: Logins,
-    pub(crate) warnings: Vec<String>,
+    pub(crate) warnings: Vec<Finding>,
 }
 
 /// The token and the TLS settings that the environment has and the URL lacks.

@@ -4,6 +4,7 @@
 //! because leasehold and Consul reserve such segments; a slash next to an empty segment, because Consul collapses
 //! double slashes; and the percent sign, so that the encoding is reversible.
 
+use leasehold_core::examine::Finding;
 use leasehold_core::examine::respelled;
 use leasehold_core::url::decode;
 use leasehold_core::{ClaimId, Name};
@@ -92,7 +93,7 @@ impl Keys {
 }
 
 /// Warns if a name needs escaping, because `consul lock` would then use a different key.
-pub(crate) fn name_warning(name: &Name) -> Option<String> {
+pub(crate) fn name_warning(name: &Name) -> Option<Finding> {
     let remedy = "to share the lock, use a name without `%` in which no part between slashes is empty or starts with a dot";
     respelled(name.as_str(), &escape(name.as_str()), "`consul lock`", remedy)
 }

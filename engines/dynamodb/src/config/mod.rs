@@ -10,6 +10,7 @@ use leasehold_aws::{CA_BUNDLE, Endpoint, Options, Service, Settings, access_key,
 use leasehold_core::Result;
 use leasehold_core::credentials::Login;
 use leasehold_core::credentials::logins::Logins;
+use leasehold_core::examine::Finding;
 use leasehold_core::kit::record::TakeoverMargin;
 use leasehold_core::tls::{Mode, Tls};
 use leasehold_core::url::{EngineUrl, decode, parse_duration};
@@ -58,7 +59,7 @@ pub struct Config {
     arn: Option<Arn>,
     /// Supplies the current access key, which may have changed since `login` was read.
     pub(crate) logins: Logins,
-    pub(crate) warnings: Vec<String>,
+    pub(crate) warnings: Vec<Finding>,
 }
 
 /// The layout of a table's items.

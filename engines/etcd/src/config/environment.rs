@@ -5,7 +5,6 @@ use std::fs::File;
 use std::path::PathBuf;
 
 use leasehold_core::Result;
-use leasehold_core::examine::exclusion_at_risk;
 use leasehold_core::tls::Tls;
 use leasehold_core::url::EngineUrl;
 
@@ -46,11 +45,14 @@ impl Environment {
                 Ok((named, Self { encrypted: endpoints.encrypted, ..Self::read(url, false) }))
             }
             (Some(named), Some(_)) => {
-                url.warn(exclusion_at_risk(format!(
-                    "`ETCDCTL_ENDPOINTS` names other members than the engine URL, so the `ETCDCTL_` variables are ignored \
-                     and the locks are on {}",
-                    named.addresses.join(",")
-                )));
+                url.warn_of_exclusion(
+                    format!(
+                        "`ETCDCTL_ENDPOINTS` names other members than the engine URL, so the `ETCDCTL_` variables are ignored \
+                         and the locks are on {}",
+                        named.addresses.join(",")
+                    ),
+                    "unset them, or correct the URL",
+                );
                 Ok((named, Self::default()))
             }
         }
@@ -86,9 +88,10 @@ impl Environment {
             None if self.secure_transport => "ETCDCTL_INSECURE_TRANSPORT",
             _ => return,
         };
-        url.warn(format!(
-            "`{variable}` makes etcdctl use TLS, but the engine URL does not; write `etcds://` to encrypt, or `sslmode=disable`"
-        ));
+        url.warn(
+            format!("`{variable}` makes etcdctl use TLS, but the engine URL does not"),
+            "write `etcds://` to encrypt, or `sslmode=disable`",
+        );
     }
 
     /// Fills in the certificate files that the URL does not name. Returns whether the system's CAs must stay trusted in
@@ -98,6 +101,7 @@ impl Environment {
             if self.cert.is_some() != self.key.is_some() {
                 url.warn(
                     "only one of `ETCDCTL_CERT` and `ETCDCTL_KEY` is set, so no client certificate is used",
+                    "set both",
                 );
             }
             let cert = self.file(url, "ETCDCTL_CERT", self.cert.as_deref());
@@ -117,7 +121,10 @@ impl Environment {
         if !self.chose_members
             && let Err(error) = File::open(path)
         {
-            url.warn(format!("`{variable}` is ignored, because its file cannot be opened: {error}"));
+            url.warn(
+                format!("`{variable}` is ignored, because its file cannot be opened: {error}"),
+                "correct or unset it",
+            );
             return None;
         }
         Some(path.into())
@@ -127,7 +134,7 @@ impl Environment {
     pub(super) fn login(&self, url: &mut EngineUrl) -> Option<(String, String)> {
         let user = self.user.clone()?;
         if self.password.is_none() {
-            url.warn("`ETCDCTL_USER` is ignored, because it has no password; set `ETCDCTL_PASSWORD`");
+            url.warn("`ETCDCTL_USER` is ignored, because it has no password", "set `ETCDCTL_PASSWORD`");
         }
         Some((user, self.password.clone()?))
     }

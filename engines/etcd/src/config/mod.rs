@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use leasehold_core::credentials::Login;
 use leasehold_core::credentials::logins::Logins;
+use leasehold_core::examine::Finding;
 use leasehold_core::tls::{Mode, Tls};
 use leasehold_core::{Error, ErrorKind};
 
@@ -46,7 +47,7 @@ pub struct Config {
     pub(crate) also_system_cas: bool,
     /// Supplies the current credentials, which start as `login` and may rotate.
     pub(crate) logins: Logins,
-    pub(crate) warnings: Vec<String>,
+    pub(crate) warnings: Vec<Finding>,
 }
 
 fn refuse(message: impl Into<String>) -> Error {

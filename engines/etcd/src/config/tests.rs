@@ -88,7 +88,7 @@ fn accepted_forms() {
     ] {
         let config = parse(form).unwrap_or_else(|error| panic!("{form}: {error}"));
         assert_eq!(summary(&config), expected, "{form}");
-        let warnings = config.warnings.join("\n");
+        let warnings: String = config.warnings.iter().map(ToString::to_string).collect();
         assert!(
             warnings.contains(warning) && warnings.is_empty() == warning.is_empty(),
             "{form}: {warnings}"

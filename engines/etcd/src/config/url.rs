@@ -66,7 +66,7 @@ impl Config {
                 ));
             }
             if options.mode.replace(Mode::NoVerify) != Some(Mode::NoVerify) {
-                url.warn(Options::NO_VERIFY_WARNING);
+                url.warn(Options::NO_VERIFY_WARNING, Options::NO_VERIFY_REMEDY);
             }
         }
         let by_environment = by_members.is_none() && options.mode.is_none() && environment.implies_tls();

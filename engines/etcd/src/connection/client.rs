@@ -189,7 +189,7 @@ impl SharedConnection {
             // Report a transient error unless every member is misconfigured, so that one member's bad certificate does
             // not stop the caller from retrying the others.
             Err(error) if error.kind() == ErrorKind::InvalidInput && misconfigured.into_inner() < count => {
-                Err(error.recast(ErrorKind::Unavailable, "connect").with_outcome(Outcome::NotApplied))
+                Err(error.with_kind(ErrorKind::Unavailable).with_outcome(Outcome::NotApplied))
             }
             Err(error) => Err(error),
         }

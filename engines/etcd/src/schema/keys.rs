@@ -4,7 +4,8 @@
 //! put it under another lock's prefix, so it is written `%2F`, and `%` is written `%25`. All other characters
 //! are unchanged.
 
-use leasehold_core::examine::{exclusion_at_risk, respelled};
+use leasehold_core::examine::Finding;
+use leasehold_core::examine::respelled;
 use leasehold_core::kit::ordered::Key;
 use leasehold_core::{ClaimId, Name};
 
@@ -73,13 +74,13 @@ impl Keys {
     /// Warns if a name needs escaping, because etcd's own clients would then use a different key. There is no warning
     /// under the default prefix. Under an empty prefix, which suggests that locks are shared with those clients, the
     /// warning says that exclusion is at risk.
-    pub(crate) fn name_warning(&self, name: &Name) -> Option<String> {
+    pub(crate) fn name_warning(&self, name: &Name) -> Option<Finding> {
         let remedy = "to share the lock, move the directories into `prefix=`, and use no `%` in the name";
         let warning =
             respelled(name.as_str(), &escape(name.as_str()), "`etcdctl lock` or Go's mutex", remedy)?;
         match &*self.prefix {
             PREFIX_DEFAULT => None,
-            "" => Some(exclusion_at_risk(warning)),
+            "" => Some(warning.at_risk()),
             _ => Some(warning),
         }
     }

@@ -23,6 +23,7 @@ pub(crate) use access::Access;
 use access::Login;
 use hyper::header::HeaderValue;
 use leasehold_core::examine::Finding;
+use leasehold_core::examine::Severity;
 use leasehold_core::kit::http::Pool;
 use leasehold_core::sync::Unpoisoned;
 use leasehold_core::text::FILE_BYTES_MAX;
@@ -145,7 +146,12 @@ impl Sessions {
                 }
                 Err(error) => {
                     let warning = format!("cannot refresh the Kubernetes credentials: {error}");
-                    this.reporter.warn(Finding::from_warning("rights", &warning));
+                    this.reporter.warn(Finding::new(
+                        "rights",
+                        Severity::Warning,
+                        warning,
+                        "correct their source",
+                    ));
                     (this.env.now() + SPACING_AFTER_FAILURE, Some(error))
                 }
             };

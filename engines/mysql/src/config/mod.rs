@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use leasehold_core::credentials::Login;
 use leasehold_core::credentials::logins::Logins;
+use leasehold_core::examine::Finding;
 use leasehold_core::mark::Mark;
 use leasehold_core::tls::{Mode, Tls};
 use leasehold_core::url::{EngineUrl, decode, format_address, parse_duration};
@@ -54,7 +55,7 @@ pub struct Config {
     /// Supplies the current user and password for each new connection.
     pub(crate) logins: Logins,
     /// Warnings about the URL.
-    pub(crate) warnings: Vec<String>,
+    pub(crate) warnings: Vec<Finding>,
 }
 
 pub(crate) fn refuse(message: impl Into<String>) -> Error {

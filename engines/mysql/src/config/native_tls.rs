@@ -124,20 +124,20 @@ pub(super) fn demanded(
 /// Adds a warning to `url` for each stricter TLS setting in the option files. `mode` and `files` are the settings in effect.
 pub(super) fn warn_if_stricter(url: &mut EngineUrl, mode: Option<Mode>, files: &Tls) {
     let settings = Settings::read(paths(url), GROUPS);
-    let mut warn = |entry: &Entry, effect: &str| {
-        url.warn(format!("`{}` in {} is ignored, {effect}", entry.key, entry.file.display()));
+    let mut warn = |entry: &Entry, effect: &str, remedy: &str| {
+        url.warn(format!("`{}` in {} is ignored, {effect}", entry.key, entry.file.display()), remedy);
     };
     let ca_option = settings.find(&["ssl-ca"]).map_or("FILE", |entry| &entry.value);
     match (mode, settings.mode(), settings.find(CAS)) {
         (None, Some((_, entry)), _) => warn(
             entry,
+            "so the server is not verified and the connection may be in plain text",
             &format!(
-                "so the server is not verified and the connection may be in plain text; write \
-                 `sslmode=verify-full&ca={ca_option}` in the engine URL, or `sslmode=prefer` to accept that"
+                "write `sslmode=verify-full&ca={ca_option}` in the engine URL, or `sslmode=prefer` to accept that"
             ),
         ),
         (Some(Mode::VerifyCa | Mode::VerifyFull), _, Some(entry)) if files.ca.is_none() => {
-            warn(entry, &format!("so every public CA is trusted; write `ca={ca_option}` in the engine URL"))
+            warn(entry, "so every public CA is trusted", &format!("write `ca={ca_option}` in the engine URL"))
         }
         _ => {}
     }
@@ -145,11 +145,12 @@ pub(super) fn warn_if_stricter(url: &mut EngineUrl, mode: Option<Mode>, files: &
         if let Some(entry) = settings.find(REVOCATION_LISTS) {
             warn(
                 entry,
-                "so a revoked certificate is accepted; to check revocation, connect through a local TLS proxy",
+                "so a revoked certificate is accepted",
+                "to check revocation, connect through a local TLS proxy",
             );
         }
         if let Some(entry) = settings.forbids_tls_1_2() {
-            warn(entry, "so TLS 1.2 is allowed; restrict `tls_version` on the server");
+            warn(entry, "so TLS 1.2 is allowed", "restrict `tls_version` on the server");
         }
     }
 }

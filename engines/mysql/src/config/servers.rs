@@ -1,7 +1,6 @@
 //! Finds the servers or the socket, in the URL or else in the environment.
 
 use leasehold_core::Result;
-use leasehold_core::examine::exclusion_at_risk;
 use leasehold_core::url::{EngineUrl, decode, host_and_port};
 
 use super::{PORT, enclosed, refuse};
@@ -124,7 +123,10 @@ fn warn_of_environment(url: &mut EngineUrl, servers: &[(String, u16)], socket: O
         path.is_some_and(|path| socket != Some(&path)),
     ];
     for (name, _) in VARIABLES.into_iter().zip(differs).filter(|(_, differs)| *differs) {
-        url.warn(exclusion_at_risk(format!("`{name}` is ignored because the URL names another server; unset it, or remove the server from the URL")));
+        url.warn_of_exclusion(
+            format!("`{name}` is ignored because the URL names another server"),
+            "unset it, or remove the server from the URL",
+        );
     }
 }
 

@@ -57,7 +57,7 @@ pub(super) fn take(url: &mut EngineUrl, config: &mut Config, uses_option_file: b
         }
         Some(_) if verifies_name == Some(true) => Some(Mode::VerifyFull),
         Some(mode) if is_strict(mode) && verifies == Some(false) => {
-            url.warn(Options::NO_VERIFY_WARNING);
+            url.warn(Options::NO_VERIFY_WARNING, Options::NO_VERIFY_REMEDY);
             Some(Mode::NoVerify)
         }
         Some(Mode::VerifyFull) if verifies_name == Some(false) => Some(Mode::VerifyCa),

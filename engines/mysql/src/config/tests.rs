@@ -19,7 +19,9 @@ fn summary(config: &Config) -> String {
     let Tls { ca, identity } = config.tls.clone().unwrap_or_default();
     summary.extend(ca.map(|ca| format!(" ca={}", ca.display())));
     summary.extend(identity.map(|(cert, key)| format!(" {}+{}", cert.display(), key.display())));
-    summary.extend(config.warnings.iter().map(|warning| format!(" !{}", warning.split('`').nth(1).unwrap())));
+    summary.extend(
+        config.warnings.iter().map(|warning| format!(" !{}", warning.message.split('`').nth(1).unwrap())),
+    );
     summary
 }
 

@@ -113,9 +113,9 @@ fn unreported(check: &'static str, variable: &str, consequence: &str) -> Finding
 }
 
 /// The warnings about the URL, and about connections that have fallen back to plain text.
-pub(crate) fn of_url(warnings: &[String], servers: &[Endpoint]) -> Vec<Finding> {
+pub(crate) fn of_url(warnings: &[Finding], servers: &[Endpoint]) -> Vec<Finding> {
     let tls = servers.iter().filter_map(Endpoint::warning);
-    warnings.iter().map(|warning| Finding::from_warning("url", warning)).chain(tls).collect()
+    warnings.iter().cloned().chain(tls).collect()
 }
 
 #[cfg(test)]
@@ -130,7 +130,9 @@ mod tests {
             ("sync_binlog", "1"),
             ("auto_increment_increment", "1"),
         ];
-        assert!(Finding::warnings(&check_server(&Topology::reporting(&sound), 1).1).is_empty());
+        assert!(
+            check_server(&Topology::reporting(&sound), 1).1.iter().all(|it| it.severity == Severity::Fine)
+        );
         for (missing, _) in sound {
             let rest: Vec<_> = sound.into_iter().filter(|(name, _)| *name != missing).collect();
             let (durability, findings) = check_server(&Topology::reporting(&rest), 1);

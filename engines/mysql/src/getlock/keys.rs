@@ -7,6 +7,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use leasehold_core::examine::Finding;
 use leasehold_core::examine::respelled;
 use ring::digest::{SHA512, digest};
 
@@ -47,7 +48,7 @@ impl Key {
 
     /// Returns a warning if the name is hashed, because a program that passes it to `GET_LOCK` directly then takes a
     /// different lock.
-    pub(super) fn name_warning(name: &str) -> Option<String> {
+    pub(super) fn name_warning(name: &str) -> Option<Finding> {
         let remedy = "to share the lock, use at most 64 lower-case ASCII characters without a trailing space";
         respelled(name, Self::of(name).as_str(), "a plain `GET_LOCK`", remedy)
     }

@@ -114,7 +114,7 @@ impl GetLock {
         let url =
             guarantees::of_url(&config.warnings, std::slice::from_ref(&driver.sessions().server().endpoint));
         findings.extend(url.iter().cloned());
-        info.warnings = Finding::warnings(&findings);
+        info.warn(findings);
         let monitor = Handle::current().spawn(monitor::run(Arc::downgrade(driver.sessions()))).abort_handle();
         Ok(Self { driver, monitor, url, info })
     }
@@ -152,7 +152,7 @@ impl Engine for GetLock {
         })
     }
 
-    fn name_warning(&self, name: &Name) -> Option<String> {
+    fn name_warning(&self, name: &Name) -> Option<Finding> {
         keys::Key::name_warning(name.as_str())
     }
 

@@ -124,11 +124,10 @@ impl Advisory {
         };
         let driver = SessionDriver::start(server, waiters).await?;
         let mut info = INFO.clone();
-        info.warnings.clone_from(&context.config.warnings);
-        if let Some(main) = driver.sessions().all().first() {
-            let findings = context.step(checks::of_advisory_locks(&context, main.client())).await?;
-            info.warnings = Finding::warnings(&findings);
-        }
+        info.warn(match driver.sessions().all().first() {
+            Some(main) => context.step(checks::of_advisory_locks(&context, main.client())).await?,
+            None => context.config.warnings.clone(),
+        });
         Ok(Self { driver, info })
     }
 }

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use leasehold_core::credentials::Login;
 use leasehold_core::credentials::logins::Logins;
+use leasehold_core::examine::Finding;
 use leasehold_core::tls::{Mode, Tls};
 use leasehold_core::url::{EngineUrl, parse_duration};
 use leasehold_core::{Error, Result};
@@ -70,7 +71,7 @@ pub struct Config {
     /// The current user, password and password file.
     pub(crate) logins: Logins,
     /// The warnings about the URL and the environment.
-    pub(crate) warnings: Vec<String>,
+    pub(crate) warnings: Vec<Finding>,
 }
 
 impl Config {

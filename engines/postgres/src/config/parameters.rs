@@ -102,7 +102,7 @@ impl Parameters {
             if let Some(variable) = option.variable
                 && url.variable(variable).is_some_and(|value| !option.accepts(&value))
             {
-                url.warn(format!("`{variable}` is set but not used: {}", option.reason));
+                url.warn(format!("`{variable}` is set but not used: {}", option.reason), "unset it");
             }
         }
         Ok(all)
@@ -156,7 +156,10 @@ impl Parameters {
         if text.ends_with('/')
             && let Some(trimmed) = database.strip_suffix('/')
         {
-            url.warn("the `/` after the database's name is ignored; remove it, or write `%2F` if it is part of the name");
+            url.warn(
+                "the `/` after the database's name is ignored",
+                "remove it, or write `%2F` if it is part of the name",
+            );
             database = trimmed;
         }
         let hosts = written.get_hosts().iter().map(|host| crate::system::host_text(host).into_owned());

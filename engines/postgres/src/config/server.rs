@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use leasehold_core::Result;
-use leasehold_core::examine::exclusion_at_risk;
 use leasehold_core::mark::Mark;
 use leasehold_core::url::{EngineUrl, parse_duration};
 use tokio_postgres::Config;
@@ -44,10 +43,13 @@ pub(super) fn configure(parameters: &Parameters, url: &mut EngineUrl) -> Result<
         }
         Some(name) => drop(server.dbname(name)),
         None if parameters.source("user") == Some(Source::Url) => {}
-        None => url.warn(exclusion_at_risk(format!(
-            "the URL names no database and no user, so the locks are in the database `{user}`, and other users' locks are \
-             elsewhere; name the database"
-        ))),
+        None => url.warn_of_exclusion(
+            format!(
+                "the URL names no database and no user, so the locks are in the database `{user}`, and other users' locks are \
+                 elsewhere"
+            ),
+            "name the database",
+        ),
     }
     server.user(user);
     parameters.get("password").map(|password| server.password(password));
@@ -75,7 +77,10 @@ fn parse_by_driver(parameters: &Parameters) -> Result<Config> {
 fn add_hosts(server: &mut Config, parameters: &Parameters, url: &mut EngineUrl) -> Result<()> {
     let (mut hosts, addresses) = (parameters.hosts(), server.get_hostaddrs().len());
     if hosts.is_empty() && addresses == 0 {
-        url.warn(exclusion_at_risk("the URL names no host and `PGHOST` is not set, so the locks are in this machine's server; name the host"));
+        url.warn_of_exclusion(
+            "the URL names no host and `PGHOST` is not set, so the locks are in this machine's server",
+            "name the host",
+        );
         hosts.push(String::new());
     }
     let count = hosts.len().max(addresses);
@@ -140,9 +145,10 @@ fn warn_of_unused_variables(server: &Config, parameters: &Parameters, url: &mut 
             _ => parameters.get(name) == Some(value.as_str()),
         };
         if !is_same {
-            url.warn(exclusion_at_risk(format!(
-                "`{variable}` is set but not used, because the URL names a host; unset it, or put its value in the URL"
-            )));
+            url.warn_of_exclusion(
+                format!("`{variable}` is set but not used, because the URL names a host"),
+                "unset it, or put its value in the URL",
+            );
         }
     }
 }
@@ -155,7 +161,8 @@ pub(super) fn passfile(parameters: &Parameters, url: &mut EngineUrl) -> Option<P
         Ok(_) => return Some(file),
         // Most users have no `~/.pgpass`, and a service's `HOME` may be another user's.
         Err(e) if named.is_none() && (e.kind() == io::ErrorKind::PermissionDenied || !file.exists()) => {}
-        Err(e) => url.warn(format!("the password file `{}` is ignored: {e}", file.display())),
+        Err(e) => url
+            .warn(format!("the password file `{}` is ignored: {e}", file.display()), "correct or remove it"),
     }
     None
 }

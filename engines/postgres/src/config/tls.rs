@@ -70,7 +70,7 @@ impl UrlTls {
         let Options { mut mode, files, .. } = Options::take(url)?;
         if unverified && !demands_verify && mode == Some(Mode::VerifyFull) {
             mode = Some(Mode::NoVerify);
-            url.warn(Options::NO_VERIFY_WARNING);
+            url.warn(Options::NO_VERIFY_WARNING, Options::NO_VERIFY_REMEDY);
         }
         let (other_cert, other_key) = files.identity.unzip();
         Ok(Self {
@@ -137,7 +137,10 @@ impl UrlTls {
             && files != Tls::default()
             && let Err(error) = client_config(mode, &files)
         {
-            url.warn(format!("the certificate files of the environment or the service are ignored: {error}"));
+            url.warn(
+                format!("the certificate files of the environment or the service are ignored: {error}"),
+                "correct or remove them",
+            );
             files = Tls::default();
         }
         let sni = match parameters.get("sslsni") {
@@ -148,7 +151,10 @@ impl UrlTls {
         let verifies = matches!(mode, Mode::VerifyCa | Mode::VerifyFull);
         let uses_ca = !matches!(mode, Mode::Disable | Mode::NoVerify);
         if uses_ca && default("root.crl").is_some() {
-            url.warn("`~/.postgresql/root.crl` is ignored, so a revoked certificate is accepted; to check revocation, connect through a local TLS proxy");
+            url.warn(
+                "`~/.postgresql/root.crl` is ignored, so a revoked certificate is accepted",
+                "to check revocation, connect through a local TLS proxy",
+            );
         }
         let default_files = Tls { ca: default_ca.filter(|_| uses_ca && !system), identity: default_identity };
         let required = verifies.then(|| std::mem::take(&mut files));
@@ -172,7 +178,10 @@ fn shared_mode(parameters: &Parameters, url: &mut EngineUrl, system: bool, has_c
         Some(other) => Mode::parse(other).map_err(|_| parameters.invalid("sslmode", expected))?,
     };
     if mode == Mode::NoVerify {
-        url.warn(format!("by {}, {}", parameters.label("sslmode"), Options::NO_VERIFY_WARNING));
+        url.warn(
+            format!("by {}, {}", parameters.label("sslmode"), Options::NO_VERIFY_WARNING),
+            Options::NO_VERIFY_REMEDY,
+        );
     }
     Ok(mode)
 }

@@ -149,7 +149,7 @@ pub(crate) async fn of_advisory_locks(context: &Context, client: &Client) -> PgR
 }
 
 fn of_url(context: &Context) -> Vec<Finding> {
-    let warnings = context.config.warnings.iter().map(|warning| Finding::from_warning("url", warning));
+    let warnings = context.config.warnings.iter().cloned();
     warnings.chain(context.connector.finding()).collect()
 }
 

@@ -16,9 +16,10 @@ pub fn info(node: &EngineInfo) -> EngineInfo {
 /// The info of a quorum of these nodes.
 pub(crate) fn of(nodes: &[Node]) -> EngineInfo {
     let mut info = weakest(&nodes.iter().map(|node| node.engine.info()).collect::<Vec<_>>());
-    let warnings =
-        nodes.iter().flat_map(|node| node.engine.info().warnings.iter().map(|text| (&*node.label, text)));
-    info.warnings = merge_alike(warnings).iter().map(|(labels, text)| format!("{labels}: {text}")).collect();
+    let warnings = nodes
+        .iter()
+        .flat_map(|node| node.engine.info().findings.iter().map(|finding| (&*node.label, finding)));
+    info.warn(merge_alike(warnings).iter().map(|(labels, finding)| finding.of(labels)));
     info
 }
 

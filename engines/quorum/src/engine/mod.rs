@@ -64,7 +64,7 @@ impl Quorum {
         let nodes: Vec<Node> =
             nodes.into_iter().map(|(label, engine)| Node::new(label, in_order(engine))).collect();
         let mut info = info::of(&nodes);
-        info.warnings.extend(config.warnings.iter().cloned().chain(warnings));
+        info.warn(config.warnings.iter().cloned().chain(warnings));
         let shared = Arc::new(Shared::new(nodes, info, env, config));
         let tail = Tail { shared: Arc::clone(&shared) };
         Ok((Self { guard: Arc::new(ShutdownGuard { shared }) }, tail))

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use leasehold_core::credentials::Login;
 use leasehold_core::credentials::logins::Logins;
+use leasehold_core::examine::Finding;
 use leasehold_core::tls::{Mode, Setup, Tls};
 use leasehold_core::url::format_address;
 use leasehold_core::{Error, ErrorKind, Result};
@@ -42,7 +43,7 @@ pub struct Config {
     /// that has [disabled local handoff](leasehold_core::kit::forward::disable_local_handoff), as the lock service does.
     pub local_handoff: bool,
     /// Warnings about the URL, which the engine adds to its [`EngineInfo`](leasehold_core::EngineInfo).
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Finding>,
 }
 
 /// A host and a port.

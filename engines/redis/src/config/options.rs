@@ -131,7 +131,7 @@ fn take_tls(url: &mut EngineUrl, access: &mut Access, insecure: bool) -> Result<
         }
         (_, relaxed) => {
             if relaxed == Some(Mode::NoVerify) {
-                url.warn(tls::Options::NO_VERIFY_WARNING);
+                url.warn(tls::Options::NO_VERIFY_WARNING, tls::Options::NO_VERIFY_REMEDY);
             }
             relaxed
         }

@@ -32,8 +32,7 @@ impl Inner {
             return Err(Error::new(ErrorKind::Unavailable, "examine", message).with("server", &config.target));
         }
         let report = setup::check(config, &session, self.connection.shared.as_node).await?;
-        let mut findings: Vec<Finding> =
-            config.warnings.iter().map(|warning| Finding::from_warning("url", warning)).collect();
+        let mut findings = config.warnings.clone();
         findings.extend(report.findings);
         findings.push(self.rights(&session).await);
         for server in report.servers.iter().filter(|_| report.has_info) {

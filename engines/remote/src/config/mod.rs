@@ -8,6 +8,7 @@ use hyper::Uri;
 use hyper::header::HeaderValue;
 use leasehold_core::credentials::Login;
 use leasehold_core::credentials::logins::Logins;
+use leasehold_core::examine::Finding;
 use leasehold_core::mark::Mark;
 use leasehold_core::tls::{Mode, Options, Tls};
 use leasehold_core::url::{EngineUrl, format_address, host_and_port, parse_duration};
@@ -29,7 +30,7 @@ pub struct Config {
     pub(crate) addresses: Vec<String>,
     pub(crate) tls: Option<(Mode, Tls)>,
     pub(crate) timeout: Duration,
-    pub(crate) warnings: Vec<String>,
+    pub(crate) warnings: Vec<Finding>,
     /// The original URL with all its options. It is kept so that the bearer token can be read again when it changes.
     url: EngineUrl,
 }
@@ -70,7 +71,7 @@ impl Config {
         let addresses = hosts.iter().map(|(host, port)| address(scheme, host, *port, path));
         let addresses = addresses.collect::<Result<_>>()?;
         if has_token && tls.is_none() && !hosts.iter().all(|(host, _)| is_loopback(host)) {
-            url.warn("the bearer token crosses the network in plain text; use `leaseholds://`");
+            url.warn("the bearer token crosses the network in plain text", "use `leaseholds://`");
         }
         Ok(Self { addresses, tls, timeout, url: whole, warnings: url.finish()? })
     }

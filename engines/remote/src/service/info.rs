@@ -19,13 +19,9 @@ pub fn info() -> EngineInfo {
     info
 }
 
-/// The features and guarantees that one of the service's engines offers to this caller. An older service reports no `costs`.
-pub(super) fn info_of(
-    engine: &wire::Engine,
-    costs: Option<&wire::Costs>,
-    service: &wire::Info,
-) -> EngineInfo {
-    let mut info = costs.copied().unwrap_or_default().apply_to(engine.apply_to(info()));
+/// The features and guarantees that one of the service's engines offers to this caller.
+pub(super) fn info_of(engine: &wire::Engine, costs: wire::Costs, service: &wire::Info) -> EngineInfo {
+    let mut info = costs.apply_to(engine.apply_to(info()));
     info.ttl_max = info.ttl_max.min(Duration::from_millis(service.max_ttl_ms));
     info
 }

@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex};
 
 use futures_util::FutureExt;
 use futures_util::future::try_join;
+use leasehold_core::examine::Finding;
 use leasehold_core::kit::releases::Releases;
 use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{EngineInfo, Env, Name, Result};
@@ -40,7 +41,7 @@ pub(crate) struct Service {
     pub(crate) transport: Arc<Transport>,
     pub(crate) info: EngineInfo,
     pub(crate) routes: Routes,
-    pub(crate) url_warnings: Vec<String>,
+    pub(crate) url_warnings: Vec<Finding>,
     /// Whether the principal had the right `lock` when it connected.
     pub(crate) may_lock: bool,
     /// The destination for requests that are not about one of this client's claims. Any replica can serve them.
@@ -63,8 +64,8 @@ impl Service {
             try_join(any.request(&call), comparison.describe_others().map(Ok)).await?;
         replicas.insert(any.preferred(), described.clone());
         Box::pin(comparison.check(&replicas)).await?;
-        let mut info = info_of(&described.engine, Some(&costs), &described);
-        info.warnings.extend_from_slice(&config.warnings);
+        let mut info = info_of(&described.engine, costs, &described);
+        info.warn(config.warnings.clone());
         let routes = Routes::new(&described, &route_costs)?;
         let lane = |info: &EngineInfo| {
             let home = if info.portable_claims { String::new() } else { described.home.clone() };

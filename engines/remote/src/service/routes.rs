@@ -18,7 +18,9 @@ impl Routes {
         let routes = service.routes.iter().enumerate().map(|(lane, described)| {
             let pattern = Pattern::new(&described.pattern)
                 .map_err(|_| error::malformed("connect", "an invalid route pattern"))?;
-            let info = info_of(&described.engine, costs.get(lane), service);
+            let costs =
+                costs.get(lane).ok_or_else(|| error::malformed("connect", "a route without costs"))?;
+            let info = info_of(&described.engine, *costs, service);
             let mut route = Route::new(pattern.as_str().into(), lane, info);
             route.connected = described.connected;
             route.sharded = described.sharded;

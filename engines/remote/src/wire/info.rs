@@ -4,39 +4,28 @@ use std::time::Duration;
 
 use leasehold_core::EngineInfo;
 use leasehold_core::engine::word;
+use leasehold_core::examine::{EXCLUSION_AT_RISK, Finding};
 use serde::de::{DeserializeOwned, IntoDeserializer, value};
 use serde::{Deserialize, Serialize};
 
 use super::millis;
 
-/// The body of `GET /v1/info`. Programs construct [`Info`], [`Route`] and [`Engine`] with literals, so new keys go here or into
-/// [`Costs`].
+/// The body of `GET /v1/info`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Description {
-    /// The keys that every service sends.
+    /// All but the costs.
     #[serde(flatten)]
     pub info: Info,
     /// The costs of `engine`.
-    #[serde(default)]
     pub costs: Costs,
     /// The costs of each of `routes`, in the same order.
-    #[serde(default)]
     pub route_costs: Vec<Costs>,
-}
-
-impl Description {
-    /// Combines the parts.
-    pub const fn new(info: Info, costs: Costs, route_costs: Vec<Costs>) -> Self {
-        Self { info, costs, route_costs }
-    }
 }
 
 /// What using an engine costs, beyond the requests themselves.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Costs {
     /// Whether each name leaves a record in the engine after its last release.
     pub keeps_records: bool,
@@ -164,6 +153,21 @@ pub struct Engine {
     pub majority: bool,
     /// Risks in the engine's configuration.
     pub warnings: Vec<String>,
+    /// The same warnings in parts. A service of 0.8 does not send them.
+    #[serde(default)]
+    pub warning_details: Vec<Warning>,
+}
+
+/// A risk in an engine's configuration.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Warning {
+    /// What was found.
+    pub message: String,
+    /// What to change.
+    pub remedy: Option<String>,
+    /// Whether it can mean two holders.
+    pub exclusion_at_risk: bool,
 }
 
 impl From<&EngineInfo> for Engine {
@@ -189,6 +193,15 @@ impl From<&EngineInfo> for Engine {
             portable_claims: info.portable_claims,
             majority: info.majority,
             warnings: info.warnings.clone(),
+            warning_details: info
+                .findings
+                .iter()
+                .map(|finding| Warning {
+                    message: finding.problem(),
+                    remedy: finding.remedy.clone(),
+                    exclusion_at_risk: finding.is_exclusion_at_risk(),
+                })
+                .collect(),
         }
     }
 }
@@ -217,7 +230,15 @@ impl Engine {
         info.shared_fate = self.shared_fate;
         info.portable_claims = self.portable_claims;
         info.majority = self.majority;
-        info.warnings.extend_from_slice(&self.warnings);
+        info.warn(self.findings());
         info
+    }
+
+    /// The warnings, as findings of the check `service`.
+    pub fn findings(&self) -> impl Iterator<Item = Finding> {
+        self.warnings.iter().enumerate().map(|(at, text)| match self.warning_details.get(at).cloned() {
+            Some(it) => Finding::relayed("service", it.message, it.remedy, it.exclusion_at_risk),
+            None => Finding::relayed("service", text.clone(), None, text.contains(EXCLUSION_AT_RISK)),
+        })
     }
 }

@@ -7,7 +7,7 @@ mod batch;
 mod info;
 mod jobs;
 mod locks;
-mod phrases;
+
 mod problem;
 
 use std::time::Duration;

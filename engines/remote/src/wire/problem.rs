@@ -1,10 +1,13 @@
 //! Errors, as `application/problem+json` (RFC 9457).
 
 use leasehold_core::engine::word;
+use leasehold_core::mark::Mark;
 use leasehold_core::{Error, ErrorKind, Outcome};
 use serde::{Deserialize, Serialize};
 
-use super::phrases;
+/// The marks that travel in a problem's `causes`.
+const CAUSES: [(Mark, &str); 2] =
+    [(Mark::SlowDns, "slow-dns"), (Mark::OnlyListingFailed, "only-listing-failed")];
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +23,10 @@ pub struct Problem {
     pub kind: String,
     /// Whether the request took effect: `not-applied`, `applied` or `unknown`.
     pub outcome: String,
+    /// What is known about the cause: `slow-dns`, or `only-listing-failed` if the engine answers other reads. A later version may
+    /// add words.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub causes: Vec<String>,
 }
 
 /// The reason for an error. A later version may add codes.
@@ -92,7 +99,14 @@ impl Problem {
     /// A problem with a request that had no effect.
     pub fn new(code: Code, detail: impl Into<String>) -> Self {
         let (status, kind) = code.meaning();
-        Self { status, code, detail: detail.into(), kind: word(&kind), outcome: word(&Outcome::NotApplied) }
+        Self {
+            status,
+            code,
+            detail: detail.into(),
+            kind: word(&kind),
+            outcome: word(&Outcome::NotApplied),
+            causes: Vec::new(),
+        }
     }
 
     /// Sets whether the request took effect.
@@ -109,7 +123,8 @@ impl Problem {
         let mut known = [Outcome::NotApplied, Outcome::Applied].into_iter();
         let outcome = known.find(|outcome| word(outcome) == self.outcome).unwrap_or(Outcome::Unknown);
         let error = Error::new(kind, operation, &self.detail).with_outcome(outcome);
-        phrases::marks_in(&self.detail).fold(error, Error::with_mark)
+        let causes = CAUSES.into_iter().filter(|(_, word)| self.causes.iter().any(|cause| cause == word));
+        causes.fold(error, |error, (mark, _)| error.with_mark(mark))
     }
 }
 
@@ -125,7 +140,28 @@ impl From<Error> for Problem {
             // client can fix.
             _ => Code::Internal,
         };
-        Self { kind: word(&error.kind()), ..Self::new(code, phrases::detail_of(&error)) }
+        let causes = CAUSES
+            .into_iter()
+            .filter(|(mark, _)| error.has_mark(*mark))
+            .map(|(_, word)| word.into())
+            .collect();
+        Self { kind: word(&error.kind()), causes, ..Self::new(code, error.to_string()) }
             .with_outcome(error.outcome())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_field_names_a_cause() {
+        for (causes, is_slow) in [("", false), (r#","causes":["new","slow-dns"]"#, true)] {
+            let json = format!(
+                r#"{{"status":503,"code":"unavailable","detail":"slow DNS","kind":"unavailable","outcome":"unknown"{causes}}}"#
+            );
+            let error = serde_json::from_str::<Problem>(&json).unwrap().into_error("lock");
+            assert_eq!((error.kind(), error.has_mark(Mark::SlowDns)), (ErrorKind::Unavailable, is_slow));
+        }
     }
 }

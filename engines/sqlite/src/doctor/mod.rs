@@ -48,7 +48,7 @@ pub(crate) fn library() -> Finding {
 pub(crate) fn at_open(config: &Config, paths: &Paths) -> Vec<Finding> {
     [library()]
         .into_iter()
-        .chain(config.warnings.iter().map(|warning| Finding::from_warning("url", warning)))
+        .chain(config.warnings.iter().cloned())
         // Service mode omits this warning, because the service would repeat it to every client long after the other
         // default file was closed.
         .chain(config.other_default_in_use().filter(|_| !config.service))

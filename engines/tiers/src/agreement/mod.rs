@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all, try_join_all};
 use leasehold_core::engine::ClockKind;
+use leasehold_core::examine::Finding;
 use leasehold_core::kit::Work;
 use leasehold_core::{Engine, Moment, Name, Result};
 
@@ -151,7 +152,7 @@ impl Agreement {
     }
 
     /// One warning for each engine on which this client cannot see the routes of other clients.
-    pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = Finding> {
         self.watches.iter().filter_map(|watch| watch.warning())
     }
 

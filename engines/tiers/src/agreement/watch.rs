@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use leasehold_core::engine::ClockKind;
+use leasehold_core::examine::Finding;
+use leasehold_core::examine::Severity;
 use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Client, Engine, Error, ErrorKind, Guard, IfFree, Moment, Name, Query, Result};
 
@@ -290,12 +292,18 @@ impl Watch {
         connection.and_then(Result::ok).is_some_and(|own| host(own.client.owner()) == host(owner))
     }
 
-    pub(super) fn warning(&self) -> Option<String> {
+    pub(super) fn warning(&self) -> Option<Finding> {
         let obstacle = self.state.lock().unpoisoned().obstacle.clone()?;
-        Some(format!(
-            "{}: clients with different routes cannot be detected on this engine: {obstacle}",
-            self.tier.name()
-        ))
+        let problem = format!("clients with different routes cannot be detected on this engine: {obstacle}");
+        Some(
+            Finding::new(
+                "route",
+                Severity::Warning,
+                problem,
+                "make sure that all clients have the same routes",
+            )
+            .of(self.tier.name()),
+        )
     }
 
     pub(super) async fn withdraw(self: &Arc<Self>) {

@@ -1,13 +1,15 @@
 //! Warns about valid patterns that seem to be written in another syntax, and so do not match the names that their author meant.
 
 use leasehold_core::Pattern;
+use leasehold_core::examine::Finding;
+use leasehold_core::examine::Severity;
 
 /// If a pattern ends with one of these segments, its author probably meant "everything below", as in a plain prefix, a regular
 /// expression, SQL or a message broker.
 const REST: [&str; 8] = ["", ".*", ".+", "(.+)", "%", "#", ">", "..."];
 
 /// If the pattern seems to be written in another syntax, returns a warning that suggests the intended pattern.
-pub(crate) fn warning(pattern: &Pattern) -> Option<String> {
+pub(crate) fn warning(pattern: &Pattern) -> Option<Finding> {
     let text = pattern.as_str();
     let bare = text.strip_prefix('^').unwrap_or(text);
     let bare = bare.strip_suffix('$').unwrap_or(bare).replace("\\/", "/").replace('\\', "/");
@@ -25,10 +27,8 @@ pub(crate) fn warning(pattern: &Pattern) -> Option<String> {
     let likely = likely.collect::<Vec<_>>().join("/");
     let choice = if text.contains('|') { ", or one route for each alternative" } else { "" };
     (likely != text).then(|| {
-        format!(
-            "the pattern `{text}` is not a prefix or a regular expression: all but `*`, `**` and `{{region}}` is matched \
-             literally; did you mean `{likely}`{choice}?"
-        )
+        let problem = format!("the pattern `{text}` is not a prefix or a regular expression: all but `*`, `**` and `{{region}}` is matched literally");
+Finding::new("route", Severity::Warning, problem, format!("did you mean `{likely}`{choice}?"))
     })
 }
 
@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     fn other_syntaxes_get_the_likely_spelling() {
-        let warning = |text| warning(&Pattern::new(text).unwrap());
+        let warning = |text| warning(&Pattern::new(text).unwrap()).map(|finding| finding.to_string());
         for text in
             ["pay/", "pay/.*", "^pay/.+$", "pay/%", "pay/#", "pay/...", "pay//**", "pay\\/.*", "pay /**"]
         {

@@ -380,7 +380,7 @@ impl Engine for Tier {
         self.raw()?.gone_reason(claim).map(|error| self.label(error))
     }
 
-    fn name_warning(&self, name: &Name) -> Option<String> {
+    fn name_warning(&self, name: &Name) -> Option<Finding> {
         self.raw()?.name_warning(name)
     }
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use leasehold_core::Pattern;
-use leasehold_core::url::parse_duration_quoting;
+use leasehold_core::url::parse_duration;
 use toml::de::DeValue;
 
 use super::problem::{Report, quoted, suggest};
@@ -216,7 +216,7 @@ impl<'a> Field<'a> {
     pub(super) fn pattern(self) -> Option<Pattern> {
         let pattern = Pattern::new(self.string()?).map_err(|error| self.error(error.to_string())).ok()?;
         if let Some(warning) = crate::config::lint::warning(&pattern) {
-            self.warn(&warning);
+            self.warn(&warning.to_string());
         }
         Some(pattern)
     }
@@ -229,11 +229,15 @@ impl<'a> Field<'a> {
             DeValue::String(_) => self.string()?.to_owned(),
             _ => return self.mistyped("a duration, such as \"30s\""),
         };
-        match parse_duration_quoting(&text, quoted(&text)) {
+        match parse_duration(&text) {
             Ok(Duration::ZERO) => {
                 self.refuse(format!("`{}` is zero; write a duration such as \"30s\"", self.key))
             }
             Ok(duration) => Some(duration),
+            // The error quotes the text, which may be a misplaced secret.
+            Err(_) if quoted(&text) == quoted("...") => {
+                self.refuse("`...` is not a duration: write a number and a unit, as in `30s` or `1h30m`")
+            }
             Err(error) => self.refuse(error.to_string()),
         }
     }

@@ -88,7 +88,7 @@ impl ConfigFile {
             let message = "`config:` needs the path of a file; write `config:/etc/leasehold.toml`";
             return Err(Error::new(ErrorKind::InvalidInput, "engine URL", message));
         }
-        url.done().map(|()| path)
+        url.finish().map(|_| path)
     }
 
     fn read_with(

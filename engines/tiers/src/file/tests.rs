@@ -47,7 +47,7 @@ impl Connector for Describing {
         if url.scheme() == "etcd" {
             info.clock = ClockKind::Session;
         }
-        url.done().map(|()| info)
+        url.finish().map(|_| info)
     }
 
     fn open(&self, _url: &str) -> Work<Result<Arc<dyn Engine>>> {

@@ -19,6 +19,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 use leasehold_core::engine::Answers;
 use leasehold_core::engine::TimesLeft;
 use leasehold_core::engine::{Alarms, Left};
+use leasehold_core::examine::Finding;
 use leasehold_core::kit::Work;
 use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{
@@ -334,7 +335,7 @@ impl Engine for Both {
         self.0.old.gone_reason(claim).or_else(|| self.0.new.gone_reason(claim))
     }
 
-    fn name_warning(&self, name: &Name) -> Option<String> {
+    fn name_warning(&self, name: &Name) -> Option<Finding> {
         self.0.old.name_warning(name).or_else(|| self.0.new.name_warning(name))
     }
 

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{Arc, OnceLock};
 
 use futures_util::future::try_join_all;
+use leasehold_core::examine::Finding;
 use leasehold_core::route::Route;
 use leasehold_core::{Engine, EngineInfo, Error, ErrorKind, Guarantee, Name, Result};
 
@@ -75,8 +76,7 @@ impl ResolvedRoute {
         // In the phase `both`, part of a claim's state is in this process, so another process cannot continue the claim.
         info.portable_claims &= !matches!(self.moving, Some((Phase::Both, _)));
         for tier in tiers {
-            info.warnings
-                .extend(tier.info().warnings.iter().map(|warning| format!("{}: {warning}", tier.name())));
+            info.warn(tier.info().findings.iter().map(|finding| finding.of(tier.name())));
             if tier.known_record().is_some_and(|record| record.shifts(&self.scope)) {
                 offsets::weaken(&mut info);
             }
@@ -148,7 +148,7 @@ impl Home {
         self.checked.get_or_init(|| {
             let mut route = Route::clone(&self.defaults);
             (route.info, route.connected) = (self.resolved.info(&self.tiers), true);
-            route.info.warnings.extend(warning);
+            route.info.warn(warning.map(|text| Finding::relayed("route", text, None, false)));
             Arc::new(route)
         });
         Ok(())

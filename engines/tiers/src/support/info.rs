@@ -43,7 +43,7 @@ pub(crate) fn weakest<'a>(engines: impl IntoIterator<Item = &'a EngineInfo>) -> 
     // adjust the proposed token by a moved route's offset. Only a quorum uses `raise`, and a quorum does not need a routing
     // engine as one of its nodes.
     all.raise = false;
-    all.warnings.clear();
+    (all.warnings, all.findings) = Default::default();
     all
 }
 

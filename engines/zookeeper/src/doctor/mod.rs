@@ -46,8 +46,7 @@ impl Inner {
         let answer = env.clock.in_time(env.now() + config.timeout, in_session).await;
         let (voters, of_tree) =
             answer.ok_or_else(|| error::unanswered(OPERATION, config, config.timeout))??;
-        let mut findings: Vec<Finding> =
-            config.warnings.iter().map(|warning| Finding::from_warning("url", warning)).collect();
+        let mut findings = config.warnings.clone();
         findings.push(checks::size(voters));
         findings.extend(self.check_servers(voters).await);
         findings.extend(of_tree);

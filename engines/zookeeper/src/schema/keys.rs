@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 
 use leasehold_core::Name;
+use leasehold_core::examine::Finding;
 use leasehold_core::examine::respelled;
 use leasehold_core::url::decode;
 
@@ -36,7 +37,7 @@ impl Keys {
 
     /// Returns a warning if `name` must be escaped in its path, because Curator and kazoo would then use a different
     /// node.
-    pub(crate) fn name_warning(&self, name: &Name) -> Option<String> {
+    pub(crate) fn name_warning(&self, name: &Name) -> Option<Finding> {
         let remedy = "to share the lock, move the directories into the URL's path, and use a name that needs no escape";
         respelled(name.as_str(), &self.component(name.as_str()), "Curator or kazoo", remedy)
     }

@@ -28,8 +28,8 @@ use crate::wire::info::{Facts, why};
 #[derive(Debug)]
 pub(crate) struct SetupReport {
     pub(crate) findings: Vec<Finding>,
-    /// The findings that become warnings in the engine's `EngineInfo`, as text.
-    pub(crate) warnings: Vec<String>,
+    /// The findings that become warnings in the engine's `EngineInfo`.
+    pub(crate) warnings: Vec<Finding>,
     pub(crate) durability: Durability,
     /// Whether the server sends keyspace events when a key is deleted or expires.
     pub(crate) keyspace_events: bool,
@@ -119,7 +119,7 @@ impl SetupReport {
     /// Otherwise only `examine` shows it.
     fn add(&mut self, finding: Finding, warns: bool) {
         if warns && finding.severity > Severity::Fine {
-            self.warnings.push(finding.to_string());
+            self.warnings.push(finding.clone());
         }
         self.findings.push(finding);
     }
