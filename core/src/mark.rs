@@ -17,6 +17,8 @@ pub enum Mark {
     HeldBack,
     /// The hold was found lost after a renewal had failed.
     AfterFailedRenewal,
+    /// The work was stopped because its maximum hold was about to end.
+    TimeLimit,
     /// The engine URL's user or password is missing or not expected.
     UrlLogin,
     /// The credential callback has failed.
@@ -45,7 +47,9 @@ impl Marks {
         self.0 & (1 << mark as u32) != 0
     }
 
-    pub(crate) const fn with(self, mark: Mark) -> Self {
+    /// The set with `mark` added.
+    #[must_use]
+    pub const fn with(self, mark: Mark) -> Self {
         Self(self.0 | (1 << mark as u32))
     }
 

@@ -68,6 +68,8 @@ pub(super) struct RunReport {
     exit_code: Option<i32>,
     signal: Option<i32>,
     stopped: bool,
+    exception: Option<String>,
+    time_limit_ms: Option<u128>,
     /// The cells of the table's columns DURATION and RESULT.
     #[serde(skip)]
     cells: [String; 2],
@@ -106,12 +108,12 @@ fn age(run: &Run) -> Duration {
 
 impl RunReport {
     fn new(run: &Run, is_running: bool) -> Self {
-        let (outcome, result) = match run.end() {
-            Some(end) if end.is_success() => (Outcome::Succeeded, end.to_string()),
-            Some(end @ End::LockLost) => (Outcome::LockLost, end.to_string()),
-            Some(end) => (Outcome::Failed, end.to_string()),
-            None if is_running => (Outcome::Running, "running".into()),
-            None => (Outcome::NoEnd, "no end recorded".into()),
+        let outcome = match run.end() {
+            Some(end) if end.is_success() => Outcome::Succeeded,
+            Some(End::LockLost) => Outcome::LockLost,
+            Some(_) => Outcome::Failed,
+            None if is_running => Outcome::Running,
+            None => Outcome::NoEnd,
         };
         Self {
             owner: run.owner().to_owned(),
@@ -126,7 +128,9 @@ impl RunReport {
             exit_code: if let Some(End::Exit(code)) = run.end() { Some(code) } else { None },
             signal: if let Some(End::Signal(signal)) = run.end() { Some(signal) } else { None },
             stopped: run.end() == Some(End::Stopped),
-            cells: [run.duration().map(span).unwrap_or_default(), result],
+            exception: run.exception().map(str::to_owned),
+            time_limit_ms: run.time_limit().map(|limit| limit.as_millis()),
+            cells: [run.duration().map(span).unwrap_or_default(), run.result(is_running)],
         }
     }
 }

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 use leasehold::{Clock, Lease, Moment};
+use leasehold_core::mark::{Mark, Marks};
 use nix::sys::signal::Signal;
 use rustix::process::Pid;
 use tokio::net::unix::pipe::{Receiver, Sender};
@@ -164,10 +165,11 @@ impl<'a> Guarded<'a> {
         let when = if self.is_denied { DENIED } else { when };
         let is_revoked = !lease.is_valid() && is_revoked.await;
         if self.at_most_is_over() && !is_revoked {
-            return Err(Failure::new(
-                LOST,
-                format!("`{}` reached its `--at-most` limit {when}", self.plan.name),
-            ));
+            let message = format!("`{}` reached its `--at-most` limit {when}", self.plan.name);
+            return Err(Failure {
+                marks: Marks::default().with(Mark::TimeLimit),
+                ..Failure::new(LOST, message)
+            });
         }
         let cleared = self.stop_cause.as_deref().filter(|_| lease.renewal_error().is_none());
         Err(loss::lost(lease, when, is_revoked.then_some(loss::REVOKED).or(cleared)))

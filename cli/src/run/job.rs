@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use leasehold::job::{self, Attempt, Begin, Run, Started};
 use leasehold::{ErrorKind, Job, Lease};
+use leasehold_core::mark::Mark;
 
 use super::hold::{self, Hold};
 use super::plan::JobPlan;
@@ -52,7 +53,9 @@ pub(super) async fn run(session: &Session, plan: &JobPlan) -> Result<End, Failur
         Some(end) => end,
         None => tokio::join!(hold::execute(session, lease, began), call.warn()).0,
     };
-    call.record_end(started, &end).await;
+    let was_cut_short = end.as_ref().is_err_and(|failure| failure.marks.has(Mark::TimeLimit));
+    let limit = if was_cut_short { session.plan.at_most } else { lease.reached_limit() };
+    call.record_end(started.time_limit(limit), &end).await;
     if let Some(time) = next_success(plan, session.client.clock().now().since(began)) {
         crate::metrics::expect_next_success(time);
     }

@@ -75,6 +75,8 @@ pub(crate) struct Owned {
     /// function has not returned has not succeeded.
     end: End,
     is_stopped: bool,
+    /// The type of the exception that the work under the outermost hold has raised.
+    exception: Option<Box<str>>,
     pub(crate) work: Work,
 }
 
@@ -88,6 +90,7 @@ impl Owned {
                     guards.iter().for_each(|guard| self.connection.failed_holds.insert(guard.name(), until));
                 }
                 if let Some(started) = run {
+                    let started = started.exception(self.exception.as_deref());
                     Box::pin(job::finish(started, &guards[0], end, &self.connection.log)).await;
                 }
                 // Turn off tokio's cooperative budget, as `Guards::release` does, because it would make a large set take
@@ -218,6 +221,7 @@ impl Undelivered {
                 entries: 1,
                 end: End::Failed,
                 is_stopped: false,
+                exception: None,
                 work,
             })),
             is_delivered: false.into(),
@@ -295,6 +299,11 @@ impl Hold {
     /// [finishes on a stop](crate::JobSpec::finishes_on_stop) and is released with a success.
     pub fn note_stop(&self) {
         self.with(|owned| (!self.is_reentry).then(|| owned.is_stopped = true));
+    }
+
+    /// Notes the type of the exception that the work has raised, which a job records with its failure.
+    pub fn note_exception(&self, type_name: &str) {
+        self.with(|owned| (!self.is_reentry).then(|| owned.exception = Some(type_name.into())));
     }
 
     /// The time for which the lease at `index` stays valid. Without an index, the shortest such time among all leases.

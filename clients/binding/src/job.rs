@@ -213,6 +213,7 @@ pub(crate) async fn finish(started: Started, guard: &Guard, end: End, log: &Log)
     if end == End::Stopped {
         log.warn(format!("the job `{}` was stopped, so this run counts as a failed attempt", guard.name()));
     }
+    let started = started.time_limit(guard.reached_limit());
     if let Err(error) = started.finish(if guard.is_valid() { end } else { End::LockLost }).await {
         log.warn(format!(
             "the end of the job `{}` is not recorded, so it may run again: {error}",

@@ -37,6 +37,8 @@ class Kept:
     def __init__(self, guard: Any, exception: BaseException | None) -> None:
         self.hold: _native.Hold = guard._hold
         self._work: Work = guard._work
+        if exception is not None:
+            self.hold.note_exception(exception)
         # The exception itself is not stored, because its frames would keep an abandoned session alive.
         self.exception = SystemExit(exception.code) if isinstance(exception, SystemExit) else None
         self.has_failed = exception is not None and self.exception is None

@@ -122,6 +122,16 @@ impl Hold {
         self.hold.return_unused();
     }
 
+    /// Notes the type of an exception that the work has raised, for a job's record. One without a traceback was never raised, and
+    /// only stands for a failure, such as a rollback.
+    fn note_exception(&self, exception: &Bound<'_, PyAny>) {
+        if exception.getattr("__traceback__").is_ok_and(|traceback| !traceback.is_none())
+            && let Ok(name) = exception.get_type().fully_qualified_name()
+        {
+            self.hold.note_exception(&name.to_string_lossy());
+        }
+    }
+
     /// Starts the release at the end of a `with` block. Only a loss is an error, and only if the block has raised none.
     pub(crate) fn exit(
         &self,
@@ -129,7 +139,7 @@ impl Hold {
         exception: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<Option<Call>> {
         self.caller.iter().for_each(|caller| caller.note_release());
-        let has_failed = exception.is_some();
+        let has_failed = exception.inspect(|exception| self.note_exception(exception)).is_some();
         let end = if has_failed && self.is_stopped.load(Relaxed) { End::Failed } else { end_of(exception) };
         let Some(release) = self.hold.release(end, true) else { return Ok(None) };
         Call::cleanup(py, async move { release.await.or_else(|loss| has_failed.then_some(()).ok_or(loss)) })

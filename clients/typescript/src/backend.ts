@@ -50,7 +50,7 @@ export interface Grant {
   /** Called when `remainingMs` has reached 0. Stops the renewals, and returns the cause of the loss. */
   expire(): string;
   /** Releases the locks, and never rejects. If the release reveals that a lock was already lost, it returns the cause. */
-  release(hasFailed: boolean, wasStopped: boolean): Promise<string | undefined>;
+  release(hasFailed: boolean, wasStopped: boolean, exception?: string): Promise<string | undefined>;
   /** Replaces `release` if the application never received the lease: no minimum hold remains, and no job counts as run. */
   undo(): Promise<undefined>;
 }

@@ -3,7 +3,7 @@ import type { Grant } from "./backend.js";
 import { Block } from "./block.js";
 import { Checks } from "./checks.js";
 import { enclosing, runInside } from "./enclosing.js";
-import { LeaseholdError, messageOf } from "./errors.js";
+import { LeaseholdError, messageOf, typeOf } from "./errors.js";
 import { Transaction } from "./fence/transaction.js";
 import { Held } from "./held.js";
 import { finishesOnStopByDefault, isCancelled, warnOfStop } from "./jobs.js";
@@ -219,8 +219,12 @@ export class Client implements AsyncDisposable {
         const run = async (lease: JobLease) => {
           try {
             const result = await work(lease);
-            await rejectedIn(result);
+            const [rejected] = (await rejectedIn(result)) ?? [];
+            await rejected?.catch((error: unknown) => (held.exception = typeOf(error)));
             return result;
+          } catch (error) {
+            held.exception = typeOf(error);
+            throw error;
           } finally {
             held.wasStopped = isCancelled(held, options);
             // A signal during synchronous work, such as `spawnSync`, has not been delivered yet.

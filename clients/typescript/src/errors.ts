@@ -45,3 +45,12 @@ identifyAcrossCopies(LeaseholdError, "error");
 export function messageOf(error: unknown): string {
   return error instanceof Error ? error.message : String(error);
 }
+
+/** The class of a thrown value, such as `TypeError`. Its `name` is not used, because most subclasses do not set that. */
+export function typeOf(error: unknown): string {
+  try {
+    return (Object.getPrototypeOf(error) as object).constructor.name.replace(/\p{Surrogate}/gu, "?");
+  } catch {
+    return error === null ? "null" : typeof error;
+  }
+}

@@ -54,6 +54,8 @@ export class Held {
    * job's record.
    */
   wasStopped = false;
+  /** The type of what a job's function has thrown. */
+  exception: string | undefined;
   /** Callbacks that run when the lock is lost, and when it is released. */
   readonly onEnd = new Set<() => void>();
   readonly locks: Grant["locks"];
@@ -179,7 +181,7 @@ export class Held {
     this.interrupt(() => this.#releasedError());
     for (const callback of this.onEnd) callback();
     const released = this.isDelivered
-      ? this.grant.release(hasFailed || isLost, this.wasStopped && !isLost)
+      ? this.grant.release(hasFailed || isLost, this.wasStopped && !isLost, this.exception)
       : this.grant.undo();
     void released.then((cause) => {
       this.#timer?.clear();

@@ -147,6 +147,12 @@ impl Lease {
         self.holds().find_map(|hold| hold.state().renewal_error.clone())
     }
 
+    /// The length of the [maximum hold](crate::Mutex::at_most), with its extensions, if the hold has ended by reaching it.
+    pub fn reached_limit(&self) -> Option<Duration> {
+        let now = self.client.shared().env.now();
+        self.hold.state().reached_limit(now)
+    }
+
     /// The `Lost` error for the first of this lease's holds, its own or an ancestor's, that is no longer valid.
     pub(super) fn lost_error(&self) -> Error {
         let now = self.client.shared().env.now();

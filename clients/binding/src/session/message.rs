@@ -63,6 +63,7 @@ pub(super) struct Connect {
 pub(super) struct Release {
     pub(super) hold: u64,
     pub(super) failed: bool,
+    pub(super) exception: Option<String>,
     pub(super) stopped: bool,
     pub(super) only_loss: bool,
     pub(super) token_unread: bool,

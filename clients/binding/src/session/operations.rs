@@ -255,6 +255,9 @@ impl Session {
         if release.stopped {
             entry.hold.note_stop();
         }
+        if let Some(type_name) = &release.exception {
+            entry.hold.note_exception(type_name);
+        }
         let end = if release.failed { End::Failed } else { End::Succeeded };
         self.cleanup(entry.hold.release(end, release.only_loss))
     }

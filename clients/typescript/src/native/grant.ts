@@ -68,12 +68,12 @@ export class NativeGrant implements Grant {
     return "its lease is about to end, and the grace period has begun";
   }
 
-  release(failed: boolean, stopped: boolean): Promise<string | undefined> {
+  release(failed: boolean, stopped: boolean, exception?: string): Promise<string | undefined> {
     this.#forget();
     const lossOf = (error: unknown) =>
       (error as LeaseholdError).code === "lost" ? messageOf(error) : undefined;
     return session()
-      .call({ op: "release", hold: this.hold, failed, stopped, onlyLoss: true })
+      .call({ op: "release", hold: this.hold, failed, exception, stopped, onlyLoss: true })
       .then(() => undefined, lossOf);
   }
 

@@ -154,6 +154,12 @@ impl State {
         self.deadline + 2 * drift(self.granted) >= self.max_end
     }
 
+    /// The length of the maximum hold, if the lease has lasted until its end.
+    pub(crate) fn reached_limit(&self, now: Moment) -> Option<Duration> {
+        let is_reached = self.renewal_error.is_none() && self.is_nearly_capped() && now >= self.deadline;
+        is_reached.then(|| self.max_end.since(self.started))
+    }
+
     /// The TTL from which the time between refreshes is computed.
     fn ttl(&self, timing: &Timing) -> Duration {
         if self.is_held() { timing.ttl } else { timing.ttl.min(WAITING_TTL_MAX) }

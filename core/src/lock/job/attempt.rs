@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use super::calendar::{Calendar, timestamp};
 use super::companion::StoredCalendar;
-use super::history::{End, History, RUNS_KEPT, Run, StoredRun, owner_label, to_millis};
+use super::history::{End, History, RUNS_KEPT, Run, StoredRun, exception_label, owner_label, to_millis};
 use super::records::{Change, Scope, Texts};
 use super::schedule::{Occurrence, Schedule};
 use super::skip::LIKELY_CAUSE;
@@ -58,6 +58,8 @@ pub struct Started {
     before: Option<String>,
     since: Moment,
     warnings: Vec<String>,
+    exception: Option<String>,
+    time_limit: Option<Duration>,
 }
 
 impl Attempt {
@@ -113,7 +115,7 @@ impl Attempt {
             (Occurrence { run: Some(last), starts, .. }, Some(limit)) if *starts >= limit => format!(
                 "this occurrence has used {starts} of {limit} attempts without success, the last by {} ({}); repair the job, and call it with more attempts",
                 last.owner(),
-                last.end().map_or_else(|| "no end recorded".to_owned(), |end| end.to_string())
+                last.result(false)
             ),
             _ => return Ok(()),
         };
@@ -395,6 +397,8 @@ impl Attempt {
             due_ms: occurrence.due_ms,
             local: occurrence.local.clone(),
             stopped: false,
+            exception: None,
+            time_limit_ms: None,
         }))
     }
 
@@ -406,6 +410,8 @@ impl Attempt {
             before,
             since: self.job.client.clock().now(),
             warnings: warnings.to_vec(),
+            exception: None,
+            time_limit: None,
         })
     }
 }
@@ -444,6 +450,18 @@ impl Started {
         job.update(Scope::Main(record.clone()), change).await
     }
 
+    /// Sets the type of the exception that the work has raised. It is recorded if the run ends as [`End::Failed`].
+    pub fn exception(mut self, type_name: Option<&str>) -> Self {
+        self.exception = type_name.filter(|name| !name.is_empty()).map(exception_label);
+        self
+    }
+
+    /// Sets the [maximum hold that the work has reached](Lease::reached_limit). It is recorded if the run ends as [`End::LockLost`].
+    pub fn time_limit(mut self, limit: Option<Duration>) -> Self {
+        self.time_limit = limit;
+        self
+    }
+
     /// Records how the run ended. Call it before releasing the lock, or the next caller may run the job again.
     ///
     /// # Errors
@@ -453,11 +471,20 @@ impl Started {
     /// # Cancel safety
     /// If the future is dropped, the end may or may not be recorded.
     pub async fn finish(self, end: End) -> Result<()> {
-        let Self { job, run, record, since, .. } = self;
+        let Self { job, run, record, since, exception, time_limit, .. } = self;
         let duration_ms = Some(job.client.clock().now().since(since).as_millis() as u64);
+        let exception = exception.filter(|_| end == End::Failed);
+        let time_limit_ms = time_limit.filter(|_| end == End::LockLost).map(|limit| limit.as_millis() as u64);
         let stopped = end == End::Stopped;
         let end = Some(if stopped { End::Failed } else { end });
-        let ended = Run(Box::new(StoredRun { duration_ms, end, stopped, ..(*run.0).clone() }));
+        let ended = Run(Box::new(StoredRun {
+            duration_ms,
+            end,
+            stopped,
+            exception,
+            time_limit_ms,
+            ..(*run.0).clone()
+        }));
         let change = |texts: &Texts| {
             let mut history = texts.parse(&job.name)?;
             if history.runs().contains(&ended) {

@@ -237,6 +237,8 @@ fn summary(owner: &str, token: Token, start_ms: u64, end: End) -> StoredRun {
         due_ms: None,
         local: None,
         stopped: false,
+        exception: None,
+        time_limit_ms: None,
     }
 }
 

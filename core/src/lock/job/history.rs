@@ -13,6 +13,7 @@ use crate::engine::QueueView;
 use crate::error::{Error, ErrorKind, Result};
 use crate::name::Name;
 use crate::token::Token;
+use crate::url::format_duration;
 
 /// A history has at least this many of the latest runs.
 pub const RUNS_KEPT: usize = 20;
@@ -20,7 +21,7 @@ pub const RUNS_KEPT: usize = 20;
 pub const KEYS_KEPT: usize = 1000;
 /// The main record keeps the last run of this many keys. Older keys are only in the companion record.
 const KEYED_RUNS_KEPT: usize = 50;
-/// The longest key, in bytes of UTF-8. A longer owner is cut to the same length.
+/// The longest key, in bytes of UTF-8. A longer owner or [exception type](Run::exception) is cut to the same length.
 pub const KEY_BYTES_MAX: usize = 100;
 
 pub(super) const VERSION: u32 = 1;
@@ -98,6 +99,12 @@ pub(super) struct StoredRun {
     /// `end`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) stopped: bool,
+    /// Only with an `end` of `Failed`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) exception: Option<String>,
+    /// Only with an `end` of `LockLost`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) time_limit_ms: Option<u64>,
 }
 
 fn token<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Token, D::Error> {
@@ -133,6 +140,27 @@ impl Run {
     /// How it ended; `None` if it is still running, its host died, or its end could not be recorded.
     pub fn end(&self) -> Option<End> {
         if self.0.stopped { Some(End::Stopped) } else { self.0.end }
+    }
+
+    /// The type of the exception with which it has [failed](End::Failed), if that is recorded. The message never is, because it can
+    /// contain secrets.
+    pub fn exception(&self) -> Option<&str> {
+        self.0.exception.as_deref()
+    }
+
+    /// Its [maximum hold](super::Job::at_most), if it has [lost its lock](End::LockLost) by reaching that.
+    pub fn time_limit(&self) -> Option<Duration> {
+        self.0.time_limit_ms.map(Duration::from_millis)
+    }
+
+    /// Its result for people, such as `exit 0` or `failed: ValueError`. `is_running` matters only if no end is recorded.
+    pub fn result(&self, is_running: bool) -> String {
+        match (self.end(), self.exception(), self.time_limit()) {
+            (None, ..) => if is_running { "running" } else { "no end recorded" }.into(),
+            (_, _, Some(limit)) => format!("time limit of {}", format_duration(limit)),
+            (Some(end), Some(exception), _) => format!("{end}: {exception}"),
+            (Some(end), ..) => end.to_string(),
+        }
     }
 
     /// Whether it has ended with success.
@@ -267,6 +295,13 @@ pub(super) fn owner_label(owner: &str) -> String {
     label[..label.floor_char_boundary(KEY_BYTES_MAX)].to_owned()
 }
 
+/// The type of an exception as a run stores it. A long name keeps its end, which is the most specific part. It has no character
+/// that JSON escapes, so that the largest history still fits into a record.
+pub(super) fn exception_label(name: &str) -> String {
+    let label = name.replace(|c: char| c.is_control() || c == '"' || c == '\\', "?");
+    label[label.ceil_char_boundary(label.len().saturating_sub(KEY_BYTES_MAX))..].to_owned()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -313,9 +348,11 @@ mod tests {
                 due_ms: period_ms,
                 local: None,
                 stopped: !End::is_success(end),
+                exception: (end == End::Failed).then(|| exception_label(&"\"".repeat(1000))),
+                time_limit_ms: None,
             }))
         };
-        let (mut history, failure) = (History::default(), End::Signal(i32::MIN));
+        let (mut history, failure) = (History::default(), End::Failed);
         history.push(run(None, None, End::Succeeded));
         history.push(run(None, Some(u64::MAX), failure));
         (0..200).for_each(|key| history.push(run(Some(key.min(99)), None, failure)));

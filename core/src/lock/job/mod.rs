@@ -416,7 +416,7 @@ async fn run_started<T, E>(
     let has_succeeded = matches!(output, Some(Ok(_)));
     let Some(output) = output.filter(|_| lease.is_valid()) else {
         // The loss is the error to report, whether or not it can be recorded.
-        drop(started.finish(End::LockLost).await);
+        drop(started.time_limit(lease.reached_limit()).finish(End::LockLost).await);
         return Err(after_work(lease.lost_error(), has_succeeded));
     };
     let unrecorded = started.finish(if output.is_ok() { End::Succeeded } else { End::Failed }).await.err();

@@ -55,6 +55,20 @@ impl Texts {
     }
 }
 
+impl History {
+    /// Reads one job of a store, for a caller without a [`Client`](crate::Client). It is empty if the job has no record.
+    ///
+    /// # Errors
+    /// The engine's error, and as [`parse`](Self::parse).
+    ///
+    /// # Cancel safety
+    /// This method only reads, so it is safe to cancel.
+    pub async fn read(store: &dyn JobStore, name: &Name) -> Result<Self> {
+        let companion = store.read(&companion::name_of(name)).await?;
+        Texts::new(store.read(name).await?, companion).parse(name)
+    }
+}
+
 impl Jobs {
     /// Lists the jobs of a store, for a caller without a [`Client`](crate::Client). Even an empty page can have a next one.
     ///

@@ -63,6 +63,7 @@ public final class Guard extends Lease implements AutoCloseable {
   private volatile @Nullable Transaction keeper;
 
   private volatile boolean isFailed;
+  private volatile @Nullable String exceptionType;
   private volatile boolean isStopped;
 
   /** Whether an interrupt or a shutdown has reached the work, which may have finished anyway. */
@@ -169,8 +170,9 @@ public final class Guard extends Lease implements AutoCloseable {
 
   /** Notes that the work under this guard has failed, possibly by the loss of an inner lock. */
   void failed(Throwable error) {
-    if ((error instanceof CompletionException ? error.getCause() : error)
-        instanceof LostException loss) {
+    Throwable cause = error instanceof CompletionException ? error.getCause() : error;
+    exceptionType = (cause == null ? error : cause).getClass().getName();
+    if (cause instanceof LostException loss) {
       hold.widen(loss);
     }
   }
@@ -427,6 +429,8 @@ public final class Guard extends Lease implements AutoCloseable {
         part,
         "failed",
         isFailed,
+        "exception",
+        isJob() ? exceptionType : null,
         "stopped",
         isJob() && settleStop(),
         "onlyLoss",
