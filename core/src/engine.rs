@@ -23,6 +23,9 @@
 //!     unless it is granted. Of overlapping tries of a free lock, at least one is granted.
 //! 11. `leave` answers [`Left::Missing`] only for a claim that had ended before the call, and never because the engine
 //!     has sent the request twice.
+//!
+//! An engine that may itself send a `join` or try twice says so in [`Answers::resent`], and one whose listing may lack a lock in
+//! [`Page::incomplete`].
 
 use std::fmt;
 use std::pin::Pin;

@@ -121,8 +121,7 @@ impl<'a> Waiting<'a> {
         let shared = self.client.shared();
         match poll_fn(|cx| Poll::Ready(poll_state(shared, hold, cx))).await {
             Poll::Ready(Ok(token)) => return self.end(Ok(token)),
-            // The claim is still waiting, because the try was not sent or the engine's default `try_claim` does not remove
-            // claims.
+            // The claim is still waiting, because the try was not sent or the server has treated it as a `join`.
             Poll::Pending => return self.wait(until, ticket).await,
             Poll::Ready(Err(_)) => self.withdraw(hold),
         }

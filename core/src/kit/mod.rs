@@ -14,7 +14,8 @@
 //! | another atomic update | [`ledger`](crate::ledger), or a server-side script with the same rule | an `Engine` | SQLite, Redis |
 //!
 //! Describe the engine's capabilities in an [`EngineInfo`](crate::EngineInfo), starting from
-//! [`EngineInfo::least`](crate::EngineInfo::least). Take time and randomness only from an [`Env`](crate::Env), so
+//! [`EngineInfo::least`](crate::EngineInfo::least), and name the methods that it does not need in [`without!`](crate::without).
+//! Report risks with [`EngineInfo::warn`](crate::EngineInfo::warn). Take time and randomness only from an [`Env`](crate::Env), so
 //! that tests can simulate them. The conformance suite in the repository's `dev/behavior/` directory checks the contract.
 //!
 //! # Building blocks

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt};
 use leasehold_core::claim::{ClaimId, Manner, Meta};
-use leasehold_core::engine::{Hint, Left, Wakeups};
+use leasehold_core::engine::{Answers, Hint, Left, Wakeups};
 use leasehold_core::kit::wrapper;
 use leasehold_core::{Claim, Engine, Env, ErrorKind, Leave, Memory, Name, Outcome, Query, Reply, Standing};
 
@@ -69,6 +69,26 @@ async fn only_a_leave_that_is_sent_once_finds_a_claim_missing() {
     ] {
         assert_eq!(layered(plan).0.leave(&[claim(1).into_leave()]).await.remove(0).unwrap(), expected);
     }
+}
+
+#[tokio::test]
+async fn a_reply_still_says_that_its_join_was_resent() {
+    #[derive(Debug)]
+    struct Resending(Memory);
+
+    impl wrapper::Wrapper for Resending {
+        fn inner(&self) -> &dyn Engine {
+            &self.0
+        }
+
+        fn join(&self, claims: &[Claim]) -> Reply<Standing> {
+            Reply::new(self.0.join(claims).map(|results| Answers { results, resent: true }))
+        }
+    }
+
+    let chaos = Chaos::new(Arc::new(Resending(Memory::new(Env::system()))), Env::system(), Plan::calm(1));
+    assert!(chaos.join(&[claim(1)]).answers().await.resent);
+    assert!(!layered(Plan::calm(1)).0.join(&[claim(1)]).answers().await.resent);
 }
 
 #[tokio::test]

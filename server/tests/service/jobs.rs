@@ -220,6 +220,46 @@ async fn overdue_job_is_reported_beyond_the_series_limit() {
     service.client_with(&secrets[0]).await_metrics(&[r#"service_job_overdue{name="shop/fine"} 0"#]).await;
 }
 
+/// An engine whose listings of jobs are incomplete.
+#[derive(Debug, Clone)]
+struct Resharding(Arc<dyn Engine>);
+
+impl Wrapper for Resharding {
+    fn inner(&self) -> &dyn Engine {
+        &*self.0
+    }
+
+    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
+        Some(Arc::new(self.clone()))
+    }
+}
+
+impl JobStore for Resharding {
+    fn read<'a>(&'a self, _: &'a Name) -> Call<'a, Option<String>> {
+        Box::pin(ready(Ok(None)))
+    }
+
+    fn swap<'a>(&'a self, _: &'a Name, _: Option<&'a str>, _: Option<&'a str>) -> Call<'a, bool> {
+        Box::pin(ready(Ok(true)))
+    }
+
+    fn list<'a>(&'a self, _: &'a Query, _: Option<&'a ListingHandle>) -> Call<'a, Records> {
+        Box::pin(ready(Ok(Records { incomplete: Some("keys are moving"), ..Records::default() })))
+    }
+
+    leasehold_core::without!(warning);
+}
+
+#[tokio::test]
+async fn an_incomplete_listing_of_jobs_reaches_the_metrics_and_the_clients() {
+    let (spy, _directory) = Spy::start().await;
+    let service = Service::over(Arc::new(Resharding(spy)), |_| {}).await;
+    service.http.await_metrics(&["service_jobs_incomplete 1"]).await;
+    let client = leasehold::connect(&format!("leasehold://{}", service.address)).await.unwrap();
+    let page = client.jobs(Query { limit: 9, ..Query::default() }, None).await.unwrap();
+    assert!(page.incomplete.is_some());
+}
+
 /// An engine whose listings of jobs never end. It counts them.
 #[derive(Debug, Clone)]
 struct Stalled(Arc<dyn Engine>, Arc<AtomicUsize>);

@@ -36,7 +36,7 @@ struct History {
     error: Option<String>,
 }
 
-/// Runs a seed: tries if it is even, and timeouts if it is odd. With `queues_tries` the engine has only the default `try_claim`.
+/// Runs a seed: tries if it is even, and timeouts if it is odd. With `queues_tries` the engine treats a try as a `join`.
 pub(super) fn run(seed: u64, queues_tries: bool) -> Result<(), Violation> {
     let dice = &mut Dice::new(seed, 1);
     let round_trip = dice.span(Duration::from_micros(400), Duration::from_millis(30));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::engine::{Refusal, Swap, TokensRise};
+use leasehold_core::engine::{Answers, Refusal, Reply, Swap, TimesLeft, TokensRise};
 use leasehold_core::job::{Call, JobStore, Records};
 use leasehold_core::kit::{Work, wrapper};
 use leasehold_core::{
@@ -406,5 +406,71 @@ async fn a_cut_over_relies_on_no_incomplete_listing() {
         let page = client.inspect_with(query, &handle).await.unwrap();
         assert_eq!((page.queues.len(), page.incomplete.is_some()), (1, !of_jobs));
         cut_over(servers).await.unwrap();
+    }
+}
+
+/// Opens engines that know the time left of one claim. The one with this URL says that it has resent each join.
+struct Resending<T>(T, &'static str, bool);
+
+impl<T> std::fmt::Debug for Resending<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Resending")
+    }
+}
+
+impl Connector for Resending<Arc<Servers>> {
+    fn describe(&self, url: &str) -> Result<EngineInfo> {
+        self.0.describe(url)
+    }
+
+    fn open(&self, url: &str) -> Work<Result<Arc<dyn Engine>>> {
+        Box::pin(std::future::ready(Ok(Arc::new(Resending(self.0.get(url), self.1, url == self.1)) as _)))
+    }
+}
+
+impl wrapper::Wrapper for Resending<Memory> {
+    fn inner(&self) -> &dyn Engine {
+        &self.0
+    }
+
+    fn join(&self, claims: &[Claim]) -> Reply<Standing> {
+        let (reply, resent) = (self.0.join(claims), self.2);
+        Reply::new(async move { Answers { results: reply.await, resent } })
+    }
+
+    fn times_left(&self, _: &Name) -> Work<Result<TimesLeft>> {
+        Box::pin(async { Ok(vec![(ClaimId(1), Duration::from_secs(1))]) })
+    }
+}
+
+#[tokio::test]
+async fn a_moving_route_passes_on_what_its_engines_say() {
+    for (phase, resending, is_used) in [
+        (Phase::Old, "a", true),
+        (Phase::Both, "a", true),
+        (Phase::Both, "b", true),
+        (Phase::Both, "c", false),
+        (Phase::New, "b", true),
+    ] {
+        let connector = Arc::new(Resending(Arc::<Servers>::default(), resending, false));
+        let engine =
+            crate::open(config([moving("x/**", "a", phase, "b")]), connector, Env::system()).unwrap();
+        let claim = |id| Claim {
+            name: Name::new(&format!("x/{id}")).unwrap(),
+            id: ClaimId(id),
+            capacity: 1,
+            weight: 1,
+            ttl: Duration::from_secs(30),
+            at_least: Duration::ZERO,
+            raise: None,
+            meta: Meta::default(),
+        };
+        // The first join opens the route, and a batch is split by its destinations.
+        for claims in [vec![claim(1)], vec![claim(2)], vec![claim(3), claim(4)]] {
+            let Answers { results, resent } = engine.join(&claims).answers().await;
+            assert!(results.iter().all(|it| matches!(it, Ok(Standing::Held { .. }))), "{results:?}");
+            assert_eq!(resent, is_used, "{phase:?} {resending}");
+        }
+        assert_eq!(engine.times_left(&claim(1).name).await.unwrap().len(), 1, "{phase:?}");
     }
 }
