@@ -1,6 +1,6 @@
 //! The core of leasehold: the queue rule, the engine contract, the client that owns claims, and the memory engine.
 //!
-//! Most programs use the `leasehold` crate, which adds the engines. This crate is for authors of engines and layers. It
+//! Programs use the `leasehold` crate, which adds the engines. This crate is internal to leasehold, and may change in any release. It
 //! contains no other engine and no exporter, and has TLS only with the feature `tls`. To write an engine, start at [`kit`].
 
 pub mod claim;

@@ -14,8 +14,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 SCHEDULER = "admission/scheduler/mod.rs"
 
-# For each test in src/crowd/overload.rs, the flaw that must fail it: a file of core/src/client, a text in that
-# file, and the text that replaces it. `FLAW` is true while the test runs.
+# For each test in src/crowd/overload.rs, the flaw that must fail it: a file of core/src/client, a text in
+# that file, and the text that replaces it. `FLAW` is true while the test runs.
 FLAWS = {
     # Every request is sent at once, so renewals queue behind joins in the engine.
     "the_load_of_a_client_never_costs_it_a_lock": (
@@ -42,7 +42,11 @@ FLAWS = {
         "if now < self.shedding_until || FLAW { let recent",
     ),
     # Under overload, only recent joins are sent.
-    "a_caller_without_a_timeout_is_not_starved": (SCHEDULER, "is_oldest_turn = ", "is_oldest_turn = !FLAW && "),
+    "a_caller_without_a_timeout_is_not_starved": (
+        SCHEDULER,
+        "is_oldest_turn = ",
+        "is_oldest_turn = !FLAW && ",
+    ),
     # A withdrawal does not wait for the answer to its join.
     "a_withdrawal_never_overtakes_its_join": ("leave.rs", "Some(call) if ", "Some(call) if !FLAW && "),
 }
@@ -61,13 +65,17 @@ def patch(copy: Path) -> None:
 def main() -> None:
     with tempfile.TemporaryDirectory() as directory:
         copy = Path(directory)
-        shutil.copytree(ROOT, copy, dirs_exist_ok=True, ignore=shutil.ignore_patterns(".git", "target", "node_modules"))
+        shutil.copytree(
+            ROOT, copy, dirs_exist_ok=True, ignore=shutil.ignore_patterns(".git", "target", "node_modules")
+        )
         patch(copy)
         command = ["cargo", "test", "--offline", "--target-dir", directory, "-p", "leasehold-sim", "--lib"]
         subprocess.run([*command, "crowd::overload::"], cwd=copy, check=True)
         for test in FLAWS:
             env = {**os.environ, "FLAW": test}
-            run = subprocess.run([*command, test], cwd=copy, env=env, capture_output=True, text=True, check=False)
+            run = subprocess.run(
+                [*command, test], cwd=copy, env=env, capture_output=True, text=True, check=False
+            )
             if f"{test} ... FAILED" not in run.stdout:
                 sys.exit(f"{test} passes with its flaw:\n{run.stdout}{run.stderr}")
 

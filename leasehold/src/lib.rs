@@ -66,8 +66,9 @@
 //! If one transaction, unique constraint or compare-and-set covers the whole step, use that instead. A lock is for work
 //! that spans several systems, is too expensive to repeat, or has a target that cannot check anything.
 //!
-//! # Writing an engine
-//! Depend on the crate `leasehold-core`, which documents the [`Engine`] contract, and start at its `kit` module.
+//! # What is stable
+//! This crate and `leasehold-fence` are stable, with the items that their API pages and the manual show. The interface for writing an
+//! [`Engine`] is not. It is in the internal crate `leasehold-core`, whose module `kit` says where to start.
 
 pub mod blocking;
 #[cfg(feature = "config")]

@@ -1,5 +1,7 @@
 //! The HTTP lock service behind `leasehold serve`. `docs/service.md` in the repository is its manual.
 //!
+//! This crate is internal to leasehold, so its Rust interface may change in any release.
+//!
 //! The service passes `join`, `refresh` and `leave` to an engine and holds no guards: each remote client owns its lease. The
 //! service renews a waiting claim only while the claim's owner has a request open, and a held claim only when the owner asks for
 //! a renewal.

@@ -1,5 +1,7 @@
 //! Deterministic simulation of leasehold: the real client on simulated time, with faults by seed.
 //!
+//! This crate is internal to leasehold, so its Rust interface may change in any release.
+//!
 //! # What is simulated
 //! The client, its keeper, the locks and their guards are the real code of `leasehold-core`, and so are the ledger
 //! and the inbox of the engine. Around them, everything is drawn from the seed:

@@ -2,6 +2,8 @@
 //! between them that can be broken. All can be killed and paused, and none outlives the test that started it, even
 //! one that is killed.
 //!
+//! This crate is internal to leasehold, so its Rust interface may change in any release.
+//!
 //! Servers listen on free ports of 127.0.0.1, each with its own folder, and are installed by `.ci/servers`. Starting
 //! them blocks until they are ready; that may be done in async tests too.
 //!

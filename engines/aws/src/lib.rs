@@ -1,5 +1,7 @@
 //! Signed requests to one AWS service, for leasehold's engines. Applications do not need this crate.
 //!
+//! This crate is internal to leasehold, so its Rust interface may change in any release.
+//!
 //! An engine describes its [`Service`], fills in the [`Settings`] from its URL, and creates a [`Client`]. The client finds the
 //! [`Endpoint`] and the credentials as AWS's own tools do. It signs each request, fails over between the endpoint's addresses,
 //! and retries until the timeout. The engine builds the requests, and decides what a response means.

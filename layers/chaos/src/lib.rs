@@ -1,6 +1,8 @@
 //! A fault-injection layer that simulates an unreliable network around an engine. It delays, drops and duplicates
 //! requests and hints, and delays and drops replies. A seed determines the faults.
 //!
+//! This crate is internal to leasehold, so its Rust interface may change in any release.
+//!
 //! It is meant for tests: every guarantee of an engine must still hold under this layer, although calls take longer.
 //! ```
 //! # use std::sync::Arc;

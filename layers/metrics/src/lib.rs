@@ -1,5 +1,7 @@
 //! Metrics for leasehold's distributed locks, through the [`metrics`] facade.
 //!
+//! This crate is internal to leasehold, so its Rust interface may change in any release.
+//!
 //! Install a recorder first, then add [`Metrics`] to the client:
 //! ```
 //! use leasehold_core::{Client, Env, Memory, Result};

@@ -1,5 +1,7 @@
 //! Spans and logs for leasehold's distributed locks, through [`tracing`].
 //!
+//! This crate is internal to leasehold, so its Rust interface may change in any release.
+//!
 //! ```
 //! use leasehold_core::{Client, Env, Memory, Result};
 //! use leasehold_tracing::Tracing;
