@@ -12,6 +12,7 @@ use mysql_async::{Error, Row};
 use crate::connection::pool::Role;
 use crate::error;
 use crate::queue::state::Inner;
+use crate::schema::owner_id::{CAPACITY, ID, OWNER, TOKEN, TTL};
 use crate::schema::sql::{self, get, hex, span};
 use crate::wire::session_setup::Connection;
 
@@ -82,12 +83,12 @@ fn select_queues(range: &Range) -> String {
                     LEAST(deadline, @leasehold_clock + GREATEST(ttl, at_least)) AS until, revoked, owner, payload
                FROM ours
              UNION ALL
-             SELECT l.lock_name, CAST(SUBSTRING(l.owner_id, 72, 16) AS SIGNED), UNHEX(SUBSTRING(l.owner_id, 11, 32)),
-                    CAST(SUBSTRING(l.owner_id, 61, 10) AS SIGNED), CAST(SUBSTRING(l.owner_id, 61, 10) AS SIGNED), TRUE,
+             SELECT l.lock_name, CAST(SUBSTRING(l.owner_id, {TOKEN}) AS SIGNED), UNHEX(SUBSTRING(l.owner_id, {ID})),
+                    CAST(SUBSTRING(l.owner_id, {CAPACITY}) AS SIGNED), CAST(SUBSTRING(l.owner_id, {CAPACITY}) AS SIGNED), TRUE,
                     CAST(UNIX_TIMESTAMP(l.created_at) * 1000000 AS SIGNED),
                     LEAST(CAST(UNIX_TIMESTAMP(l.expires_at) * 1000000 AS SIGNED),
-                          @leasehold_clock + CAST(SUBSTRING(l.owner_id, 44, 16) AS SIGNED)), FALSE,
-                    CONVERT(SUBSTRING(l.owner_id, 89) USING utf8mb4) COLLATE utf8mb4_bin, NULL
+                          @leasehold_clock + CAST(SUBSTRING(l.owner_id, {TTL}) AS SIGNED)), FALSE,
+                    CONVERT(SUBSTRING(l.owner_id, {OWNER}) USING utf8mb4) COLLATE utf8mb4_bin, NULL
                FROM distributed_locks l
               WHERE {rows} AND l.expires_at > FROM_UNIXTIME(@leasehold_clock * 0.000001) AND l.owner_id LIKE 'leasehold:% %'
              UNION ALL

@@ -8,7 +8,7 @@ use leasehold_core::claim::WAITING_TTL_MAX;
 use leasehold_core::engine::Refusal;
 use leasehold_core::kit::sql_table::MISSING;
 use leasehold_core::ledger::QUEUE_CLAIMS_MAX;
-use leasehold_core::{Error, Result, Standing};
+use leasehold_core::{Result, Standing};
 
 use crate::queue::state::Inner;
 use crate::queue::waiters::{Estimate, PAUSE_MAX};
@@ -20,23 +20,6 @@ const FOREIGN_LOCK_POLL: Duration = Duration::from_millis(250);
 
 /// One entry for each item. `None` means that the item has not been applied, and needs another attempt.
 pub(super) type Answers = Vec<Option<Result<Standing>>>;
-
-/// The same error for each item.
-pub(super) fn fail_all(items: &[Item<'_>], error: &Error) -> Answers {
-    vec![Some(Err(error.clone())); items.len()]
-}
-
-/// The items that have no answer yet, in order.
-pub(super) fn unanswered<'a>(items: &[Item<'a>], answers: &Answers) -> Vec<Item<'a>> {
-    items.iter().zip(answers).filter(|(_, answer)| answer.is_none()).map(|(item, _)| *item).collect()
-}
-
-/// Stores `new`, which has one entry for each [`unanswered`] item, in the empty slots of `answers`.
-pub(super) fn fill(answers: &mut Answers, new: Answers) {
-    for (slot, answer) in answers.iter_mut().filter(|answer| answer.is_none()).zip(new) {
-        *slot = answer;
-    }
-}
 
 impl Inner {
     /// Converts a reply of `leasehold_work` into answers. It also notifies those waiting claims of this engine that the

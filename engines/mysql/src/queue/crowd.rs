@@ -9,9 +9,9 @@ use leasehold_core::Result;
 use leasehold_core::claim::Manner;
 
 use crate::connection::pool::Role;
-use crate::queue::answer::Answers;
+use crate::queue::entry::{Entry, groups, items};
 use crate::queue::state::Inner;
-use crate::wire::item::{Item, by_lock};
+use crate::wire::item::Item;
 use crate::wire::procedures::Status;
 use crate::wire::survey;
 
@@ -19,22 +19,22 @@ use crate::wire::survey;
 pub(super) const LOCKS_MIN: usize = 4;
 
 impl Inner {
-    /// Whether these sorted items are many, and go to a crowded server.
-    pub(super) fn meets_crowd(&self, items: &[Item<'_>]) -> bool {
-        self.is_crowded.load(Relaxed) && by_lock(items).count() >= LOCKS_MIN && self.fast_paths.are_on()
+    /// Whether these sorted entries are many, and go to a crowded server.
+    pub(super) fn meets_crowd(&self, entries: &[&Entry<'_>]) -> bool {
+        self.is_crowded.load(Relaxed) && groups(entries).len() >= LOCKS_MIN && self.fast_paths.are_on()
     }
 
     /// Answers the items that would change nothing: releases of claims that do not exist, and tries of held locks. For the other
     /// items, it corrects the guesses that choose their routes.
-    pub(super) async fn answer_by_reading(self: &Arc<Self>, items: &[Item<'_>]) -> Result<Answers> {
-        let mut answers = vec![None; items.len()];
+    pub(super) async fn answer_by_reading(self: &Arc<Self>, entries: &[&Entry<'_>]) -> Result<()> {
+        let items = items(entries);
         let mut session = self.pool.session(Role::Main).await?;
         // A node may not have applied another node's release yet.
         if session.conn.in_cluster {
             session.put_back();
-            return Ok(answers);
+            return Ok(());
         }
-        let result = self.context.timed("request", pin!(survey::read(&mut session.conn, items))).await;
+        let result = self.context.timed("request", pin!(survey::read(&mut session.conn, &items))).await;
         let has_timed_out = result.is_err();
         let found = match self.finish_fast_path(session, result) {
             // Further requests would add load to a server that is already too slow.
@@ -46,28 +46,30 @@ impl Inner {
             item.claim().is_some() && item.is_fast_path() && found.has_row
         };
         let saves_fast_path = self.has_fast_batches && items.iter().zip(&found).any(would_fail);
-        let with_groups = by_lock(items).flat_map(|group| group.iter().map(move |item| (item, group)));
-        for (((item, group), found), answer) in with_groups.zip(found).zip(&mut answers) {
+        let with_groups =
+            groups(entries).into_iter().flat_map(|group| group.iter().map(move |entry| (entry, group)));
+        for ((entry, group), found) in with_groups.zip(found) {
+            let item = &entry.item;
             // The read does not show the effect of the batch's other items.
             let is_unknown = !found.is_in_row
                 && !found.is_in_queue
-                && group.iter().filter(|other| other.id() == item.id()).count() == 1;
-            let may_be_freed = || group.iter().any(|other| matches!(other, Item::Leave(_)));
+                && group.iter().filter(|other| other.item.id() == item.id()).count() == 1;
+            let may_be_freed = || group.iter().any(|other| matches!(other.item, Item::Leave(_)));
             match item {
                 Item::Leave(leave) if is_unknown && leave.manner == Manner::Release => {
-                    *answer = self.answer(item, Status::Missing);
+                    entry.settle(self.answer(item, Status::Missing));
                 }
                 Item::Try(claim)
                     if is_unknown && found.held_capacity == Some(claim.capacity) && !may_be_freed() =>
                 {
-                    *answer = self.answer(item, Status::Refused);
+                    entry.settle(self.answer(item, Status::Refused));
                 }
                 Item::Leave(_) => self.off_fast_path.set(item.name(), found.is_in_queue),
                 Item::Join(_) | Item::Try(_) => self.contended.set(item.name(), found.has_row),
                 Item::Refresh(_) => {}
             }
         }
-        self.is_crowded.store(saves_fast_path || answers.iter().any(Option::is_some), Relaxed);
-        Ok(answers)
+        self.is_crowded.store(saves_fast_path || entries.iter().any(|entry| !entry.is_unanswered()), Relaxed);
+        Ok(())
     }
 }

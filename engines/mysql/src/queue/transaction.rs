@@ -16,7 +16,8 @@ use leasehold_core::{Error, ErrorKind, Moment};
 use crate::connection::pool::Role;
 use crate::connection::stall::find_blocker;
 use crate::error;
-use crate::queue::answer::{Answers, fail_all, fill, unanswered};
+use crate::queue::answer::Answers;
+use crate::queue::entry::{Entry, fail, groups, items, settle, unanswered};
 use crate::queue::state::{Failure, Inner};
 use crate::wire::item::{Item, by_lock};
 use crate::wire::procedures::{self, RowLock};
@@ -65,26 +66,26 @@ impl Inner {
             answers.extend(match self.attempt(Role::Main, Attempt::First, items).await {
                 Ok(answers) => answers,
                 Err(Failure::RowLocked | Failure::RolledBack(_)) => vec![None; items.len()],
-                Err(Failure::Final(error)) => fail_all(items, &error),
+                Err(Failure::Final(error)) => vec![Some(Err(error)); items.len()],
             });
         }
         answers
     }
 
-    /// Retries items until each has an answer. `began` is the time at which the retries started.
+    /// Retries entries until each has an answer. `began` is the time at which the retries started.
     ///
     /// An attempt waits only for the first lock's row. The transaction that blocks it has usually locked the other rows
     /// too, so all become free together and the items share one commit.
-    pub(super) async fn retry(self: &Arc<Self>, items: &[Item<'_>], began: Moment) -> Answers {
+    pub(super) async fn retry(self: &Arc<Self>, entries: &[&Entry<'_>], began: Moment) {
         let (env, address) = (&self.context.env, &self.context.address);
         let elapsed = || env.now().since(began);
         let attempt = if elapsed() < RETRY_FOR { Attempt::Retry } else { Attempt::NoWait };
-        let mut answers: Answers = vec![None; items.len()];
         loop {
-            let pending = unanswered(items, &answers);
-            if pending.is_empty() {
-                return answers;
+            let entries = unanswered(entries);
+            if entries.is_empty() {
+                return;
             }
+            let pending = items(&entries);
             // At first, retry a single lock on the main connection. A burst of clients on one lock is over sooner than each
             // of them could open a second connection.
             let is_one_lock = is_one_lock(&pending);
@@ -95,15 +96,13 @@ impl Inner {
             if has_waited && !is_one_lock {
                 result = self.attempt(role, Attempt::NoWait, &pending).await;
             }
-            let mut new = match result {
-                Ok(new) => new,
-                Err(Failure::RowLocked) => vec![None; pending.len()],
+            match result {
+                Ok(answers) => settle(&entries, answers),
+                Err(Failure::RowLocked) => {}
                 Err(Failure::RolledBack(_)) if !is_one_lock => {
-                    let mut new = Vec::with_capacity(pending.len());
-                    for group in by_lock(&pending) {
-                        new.extend(Box::pin(self.retry(group, began)).await);
+                    for group in groups(&entries) {
+                        Box::pin(self.retry(group, began)).await;
                     }
-                    new
                 }
                 Err(Failure::RolledBack(cause))
                     if (error::is_retryable(&cause) || error::is_dropped(&cause))
@@ -111,19 +110,16 @@ impl Inner {
                 {
                     continue;
                 }
-                Err(Failure::RolledBack(cause)) => {
-                    fail_all(&pending, &error::request("request", address, cause))
-                }
-                Err(Failure::Final(error)) => fail_all(&pending, &error),
-            };
-            if new.iter().all(Option::is_none) {
+                Err(Failure::RolledBack(cause)) => fail(&entries, &error::request("request", address, cause)),
+                Err(Failure::Final(error)) => fail(&entries, &error),
+            }
+            if entries.iter().all(|entry| entry.is_unanswered()) {
                 if elapsed() >= RETRY_FOR {
-                    new = fail_all(&pending, &Box::pin(self.blocked_error()).await);
+                    fail(&entries, &Box::pin(self.blocked_error()).await);
                 } else if !has_waited {
                     env.clock.sleep_until(env.now() + RETRY_PAUSE).await;
                 }
             }
-            fill(&mut answers, new);
         }
     }
 

@@ -5,10 +5,8 @@ use leasehold_core::{Error, ErrorKind, Result};
 use mysql_async::Row;
 
 use crate::error;
+use crate::schema::owner_id::ID_END;
 use crate::schema::sql::{first_column, get};
-
-/// The minimum width of `owner_id`: it must hold `leasehold:` and the 32 digits of a claim id.
-const OWNER_ID_MIN: u64 = 42;
 
 const COLUMNS: &str = "
     SELECT LOWER(column_name), column_type, data_type, COALESCE(character_maximum_length, 0),
@@ -114,7 +112,7 @@ fn column_problems(columns: &[Column]) -> Vec<String> {
         _ => Some("names are byte strings"),
     });
     expect("owner_id", "varchar(255)", &|column| match column.data_type.as_str() {
-        "varchar" | "varbinary" if column.length >= OWNER_ID_MIN => None,
+        "varchar" | "varbinary" if column.length >= ID_END as u64 => None,
         "varchar" | "varbinary" => Some("owners need 42 characters"),
         _ => Some("owners are text"),
     });

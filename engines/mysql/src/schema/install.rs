@@ -32,8 +32,9 @@ const TRANSACTIONS: &str = "
 
 const STORED_VERSION: &str = "SELECT COALESCE(MAX(version), 0) FROM leasehold_schema";
 
-const PROCEDURES: [&str; 5] =
-    ["leasehold_await", "leasehold_work", "leasehold_renew", "leasehold_follow", "leasehold_hear"];
+const PROCEDURES: [&str; 4] = ["leasehold_await", "leasehold_work", "leasehold_renew", "leasehold_follow"];
+/// No client calls this procedure, but those of release 0.8 refuse to connect without it.
+const HEAR: &str = "leasehold_hear";
 
 /// The procedure of MySQL's fast path. It is optional, so that the schemas and grants of earlier releases keep working.
 const TAKE: &str = "leasehold_take";
@@ -219,8 +220,8 @@ pub(crate) async fn finding(conn: &mut Conn, lacks_take: bool) -> std::result::R
 /// not renewed.
 async fn restore_procedures(conn: &mut Conn, visible: &[String], address: &str) -> Result<()> {
     let fail = |e| error::request("connect", address, e);
-    let missing: Vec<&str> =
-        PROCEDURES.into_iter().filter(|name| !visible.iter().any(|found| found == name)).collect();
+    let is_missing = |name: &&str| !visible.iter().any(|found| found == name);
+    let missing: Vec<&str> = PROCEDURES.into_iter().filter(is_missing).collect();
     for name in &missing {
         match define(conn, &creation(name)).await {
             // Another client has just created it.
@@ -236,6 +237,9 @@ async fn restore_procedures(conn: &mut Conn, visible: &[String], address: &str) 
             }
             created => created.map_err(fail)?,
         }
+    }
+    if is_missing(&HEAR) {
+        if_permitted(conn, creation(HEAR)).await.map_err(fail)?;
     }
     Ok(())
 }

@@ -22,17 +22,12 @@ use mysql_async::{Error, Params, Row, Statement};
 
 use crate::error;
 use crate::schema::install::FastPath;
+use crate::schema::owner_id::{CAPACITY_DIGITS, ID, ID_END, OWNER_MAX, TOKEN, TOKEN_DIGITS, TTL_DIGITS};
 use crate::schema::sql::{collect, get, hex, micros, missing_result, rows};
 use crate::wire::item::Item;
 use crate::wire::procedures::{self, ROLLBACK_TIMEOUT, Reply};
 use crate::wire::session_setup::{Connection, NO_IDLE_TIMEOUT};
 use crate::wire::survey::json_list;
-
-/// SQL expressions for the id and the token in an uncontended claim's `owner_id`.
-const ID: &str = "SUBSTRING(owner_id, 11, 32)";
-const TOKEN: &str = "SUBSTRING(owner_id, 72, 16)";
-/// The longest owner that fits into `owner_id`.
-const OWNER_MAX: usize = 255 - 88;
 
 /// An SQL condition for whether the engine is *alone*: no other token has been drawn since the one for this row, and no
 /// claim waits anywhere in the database. It uses only integers, which cost the server less than text and fractions. The
@@ -67,15 +62,15 @@ fn insert_alone(rows: &str, session_check: &str) -> String {
 /// existing row over if that has expired and the lock has no queue. `@leasehold_free` records whether the last row was
 /// taken over. If the existing row belongs to the same claim, it is renewed, but never shortened.
 fn upsert(rows: &str) -> String {
-    const IS_SAME_CLAIM: &str = "LEFT(owner_id, 42) = LEFT(VALUES(owner_id), 42)";
+    let is_same_claim = format!("LEFT(owner_id, {ID_END}) = LEFT(VALUES(owner_id), {ID_END})");
     format!(
         "INSERT INTO distributed_locks (lock_name, owner_id, expires_at, created_at) VALUES {rows}
              ON DUPLICATE KEY UPDATE
-                owner_id = IF(@leasehold_free := expires_at <= SYSDATE(6) AND VALUES(owner_id) <> '' AND NOT {IS_SAME_CLAIM}
+                owner_id = IF(@leasehold_free := expires_at <= SYSDATE(6) AND VALUES(owner_id) <> '' AND NOT {is_same_claim}
                                                  AND NOT EXISTS (SELECT 1 FROM leasehold_claim FORCE INDEX (PRIMARY) WHERE name = lock_name),
                               VALUES(owner_id), owner_id),
                 created_at = IF(@leasehold_free, VALUES(created_at), created_at),
-                expires_at = IF(@leasehold_free OR expires_at > SYSDATE(6) AND VALUES(expires_at) > expires_at AND {IS_SAME_CLAIM},
+                expires_at = IF(@leasehold_free OR expires_at > SYSDATE(6) AND VALUES(expires_at) > expires_at AND {is_same_claim},
                                 VALUES(expires_at), expires_at)"
     )
 }
@@ -84,7 +79,8 @@ fn upsert(rows: &str) -> String {
 fn upsert_returning(rows: &str, session_check: &str) -> String {
     let upsert = upsert(rows);
     format!(
-        "{upsert} RETURNING IF(expires_at > SYSDATE(6), {TOKEN}, ''), {ID}, {session_check} + ({IS_ALONE})"
+        "{upsert} RETURNING IF(expires_at > SYSDATE(6), SUBSTRING(owner_id, {TOKEN}), ''), SUBSTRING(owner_id, {ID}), \
+         {session_check} + ({IS_ALONE})"
     )
 }
 
@@ -402,7 +398,7 @@ pub(crate) async fn run_many(
 fn acquire_many(conn: &Connection, claims: &[&Claim], is_alone: bool) -> String {
     if is_alone {
         let rows = claims.iter().map(|claim| literal_row(claim)).collect::<Vec<_>>().join(",");
-        return format!("{}, {ID}", insert_alone(&rows, &conn.session_check));
+        return format!("{}, SUBSTRING(owner_id, {ID})", insert_alone(&rows, &conn.session_check));
     }
     let rows = claims.iter().map(|claim| with_placeholder(name_literal(claim), &literal_row(claim)));
     upsert_returning(&rows.collect::<Vec<_>>().join(","), &conn.session_check)
@@ -426,7 +422,7 @@ fn is_not_alone(e: &Error) -> bool {
 /// The values of a claim's row. `prefix` is its `owner_id` up to the token, which the server draws.
 fn row(name: impl Display, prefix: impl Display, owner: impl Display, ttl: impl Display) -> String {
     format!(
-        "({name},CONCAT({prefix},LPAD(LAST_INSERT_ID(NEXTVAL(leasehold_token)),16,'0'),' ',{owner}),\
+        "({name},CONCAT({prefix},LPAD(LAST_INSERT_ID(NEXTVAL(leasehold_token)),{TOKEN_DIGITS},'0'),' ',{owner}),\
          SYSDATE(6)+INTERVAL {ttl} MICROSECOND,SYSDATE(6))"
     )
 }
@@ -438,5 +434,5 @@ fn with_placeholder(name: impl Display, row: &str) -> String {
 
 /// The part of `owner_id` between the claim's id and its token.
 fn terms(Claim { ttl, capacity, .. }: &Claim) -> String {
-    format!(" {:016} {capacity:010} ", micros(*ttl))
+    format!(" {:0TTL_DIGITS$} {capacity:0CAPACITY_DIGITS$} ", micros(*ttl))
 }

@@ -2,12 +2,11 @@
 
 use mysql_async::{Error, Row};
 
+use crate::schema::owner_id::{CAPACITY, ID, TTL};
 use crate::schema::sql::{get, hex, missing_result, rows};
 use crate::wire::item::Item;
 use crate::wire::session_setup::Connection;
 
-/// The id in `owner_id`, which may have any character set.
-const HOLDER: &str = "UNHEX(CONVERT(SUBSTRING(l.owner_id, 11, 32) USING ascii))";
 const QUEUE: &str = "leasehold_claim FORCE INDEX (PRIMARY) WHERE name = UNHEX(j.name)";
 
 /// What the tables say about an item's claim and lock.
@@ -24,14 +23,16 @@ pub(crate) struct Found {
 
 /// Returns one entry for each item.
 pub(crate) async fn read(conn: &mut Connection, items: &[Item<'_>]) -> Result<Vec<Found>, Error> {
+    // `owner_id` may have any character set.
+    let holder = format!("UNHEX(CONVERT(SUBSTRING(l.owner_id, {ID}) USING ascii))");
     let sql = format!(
         "SET @leasehold_now = CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS SIGNED);
-         SELECT l.lock_name IS NOT NULL, {HOLDER} <=> UNHEX(j.id),
+         SELECT l.lock_name IS NOT NULL, {holder} <=> UNHEX(j.id),
                 EXISTS (SELECT 1 FROM {QUEUE} AND id = UNHEX(j.id)),
                 IF(l.owner_id LIKE 'leasehold:% %',
-                   IF(UNIX_TIMESTAMP(l.expires_at) * 1000000 - @leasehold_now BETWEEN 1 AND CAST(SUBSTRING(l.owner_id, 44, 16) AS SIGNED),
-                      CAST(SUBSTRING(l.owner_id, 61, 10) AS SIGNED), NULL),
-                   (SELECT MAX(capacity) FROM {QUEUE} AND held AND id = {HOLDER}
+                   IF(UNIX_TIMESTAMP(l.expires_at) * 1000000 - @leasehold_now BETWEEN 1 AND CAST(SUBSTRING(l.owner_id, {TTL}) AS SIGNED),
+                      CAST(SUBSTRING(l.owner_id, {CAPACITY}) AS SIGNED), NULL),
+                   (SELECT MAX(capacity) FROM {QUEUE} AND held AND id = {holder}
                        AND deadline - @leasehold_now BETWEEN 1 AND GREATEST(ttl, at_least)))
            FROM JSON_TABLE('{list}', '$[*]' COLUMNS (nth FOR ORDINALITY, name VARCHAR(510) PATH '$[0]', id CHAR(32) PATH '$[1]')) j
            LEFT JOIN distributed_locks l ON l.lock_name = UNHEX(j.name) WHERE {check} = 0 ORDER BY j.nth",

@@ -16,7 +16,7 @@ async fn a_user_without_privileges_is_told_to_install_the_schema() {
     // Now the user can open the database, but still cannot create tables.
     server.run("CREATE TABLE other (x INT); GRANT SELECT ON other TO guest").unwrap();
     insta::assert_snapshot!(mask_port(&server, &refused(&url).await));
-    server.run(SCHEMA).unwrap();
+    server.run(&SCHEMA).unwrap();
     let grants = grants("guest");
     assert_eq!(grants.len(), 11);
     let (work, tables): (Vec<_>, Vec<_>) = grants.into_iter().partition(|grant| grant.contains("PROCEDURE"));
@@ -35,7 +35,7 @@ async fn a_user_without_privileges_is_told_to_install_the_schema() {
 #[tokio::test]
 async fn a_join_that_cannot_record_its_wait_is_denied() {
     let server = Server::start().unwrap();
-    server.run(&format!("CREATE USER guest; {SCHEMA}")).unwrap();
+    server.run(&format!("CREATE USER guest; {}", *SCHEMA)).unwrap();
     let mut grants = grants("guest");
     grants.retain(|grant| !grant.contains("leasehold_wait"));
     grants.push("GRANT SELECT ON leasehold_wait TO guest;".to_owned());

@@ -47,7 +47,7 @@ async fn proxy_before(server: SocketAddr) -> SocketAddr {
 #[tokio::test]
 async fn each_misconfiguration_is_found_after_connecting() {
     let server = Server::builder().fake_clock().start().unwrap();
-    server.run(&format!("CREATE USER guest; {SCHEMA}")).unwrap();
+    server.run(&format!("CREATE USER guest; {}", *SCHEMA)).unwrap();
     server.run(&grants("guest").join("\n")).unwrap();
     let url = format!("{}?timeout=60s&sslmode=disable", url_of(&server, "guest"));
     let engine = open(&url).await;

@@ -13,7 +13,7 @@ async fn largest_records_need_no_extra_grant_and_are_not_locks() {
     let server = Server::start().unwrap();
     let mut grants = grants("guest");
     grants.retain(|grant| Flavour::chosen().unwrap() == Flavour::MariaDb || !grant.contains("MariaDB only"));
-    server.run(&format!("CREATE USER guest; {SCHEMA}")).unwrap();
+    server.run(&format!("CREATE USER guest; {}", *SCHEMA)).unwrap();
     server.run(&grants.join("\n")).unwrap();
     let url = format!("{}?timeout=60s", url_of(&server, "guest"));
     let jobs = open(&url).await.jobs().unwrap();

@@ -11,7 +11,7 @@ use crate::support::*;
 #[tokio::test]
 async fn the_setting_needs_no_further_grant_and_survives_a_crash() {
     let server = Server::start().unwrap();
-    server.run(&format!("CREATE USER guest; {SCHEMA}")).unwrap();
+    server.run(&format!("CREATE USER guest; {}", *SCHEMA)).unwrap();
     server.run(&grants("guest").join("\n")).unwrap();
     let url = url_of(&server, "guest");
     let engine = open(&url).await;

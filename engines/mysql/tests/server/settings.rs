@@ -7,7 +7,7 @@ use leasehold_testkit::mariadb::{Flavour, MariaDb as Server};
 use crate::support::*;
 
 /// Takes, queues for, renews, lists and releases enough locks to use every procedure and batch statement.
-async fn use_every_statement(engine: &MySql) {
+pub(crate) async fn use_every_statement(engine: &MySql) {
     let names: Vec<_> = (0..10).map(|n| format!("{}{n}", "x".repeat(100))).collect();
     let claims =
         |first: u128| names.iter().zip(first..).map(|(name, id)| claim(name, id)).collect::<Vec<_>>();
@@ -69,10 +69,11 @@ async fn existing_tables(flavour: Flavour, owners: &[&str]) {
     assert!(error.to_string().contains("`leasehold_note`"), "{error}");
 }
 
-const OWNERS: [&str; 5] = [
+const OWNERS: [&str; 6] = [
     "VARCHAR(255) COLLATE utf8mb4_unicode_ci",
     "VARCHAR(255) COLLATE utf8mb3_general_ci",
     "VARCHAR(255) COLLATE latin1_swedish_ci",
+    "VARCHAR(255) COLLATE utf16_general_ci",
     "VARBINARY(255)",
     "VARCHAR(64) COLLATE ascii_bin",
 ];
@@ -123,6 +124,20 @@ async fn missing_procedures_are_created_or_named_on_connecting() {
     );
     drop(open(&server.url()).await);
     use_every_statement(&try_open_in(&url_of(&server, "guest"), without_hedges()).await.unwrap()).await;
+}
+
+/// Release 0.8 refuses to connect without this procedure.
+#[tokio::test]
+async fn the_unused_procedure_is_created_but_not_demanded() {
+    let server = Server::start().unwrap();
+    drop(open(&server.url()).await);
+    server
+        .run("CREATE USER guest; GRANT SELECT, INSERT, UPDATE, DELETE, EXECUTE ON leasehold.* TO guest")
+        .unwrap();
+    server.run("DROP PROCEDURE leasehold_hear").unwrap();
+    token(&open(&url_of(&server, "guest")).await.join_one(claim("m", 1)).await);
+    drop(open(&server.url()).await);
+    server.run("DROP PROCEDURE leasehold_hear").unwrap();
 }
 
 /// On Windows, the server has this maximum.

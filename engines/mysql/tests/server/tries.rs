@@ -112,7 +112,7 @@ async fn a_try_is_queued_until_the_procedures_are_upgraded() {
     let engine = open(&url_of(&server, "clerk")).await;
     let held = token(&try_one(&engine, claim("m", 1)).await);
     assert_eq!(ahead(&try_one(&engine, claim("m", 2)).await), 1);
-    server.run(SCHEMA).unwrap();
+    server.run(&SCHEMA).unwrap();
     assert_eq!(try_one(&engine, claim("m", 3)).await, BUSY);
     assert_eq!(token(&engine.look(&key("m", 1)).await), held);
 }

@@ -51,7 +51,7 @@ async fn the_printed_script_upgrades_old_tables() {
     );
     assert_eq!(versions(&server), "1");
     for _ in 0..2 {
-        server.run(SCHEMA).unwrap();
+        server.run(&SCHEMA).unwrap();
         assert_eq!(versions(&server), "1,105");
     }
     assert_eq!(ahead(&open(&server.url()).await.join_one(claim("old", 2)).await), 1);

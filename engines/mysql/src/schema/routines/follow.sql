@@ -20,16 +20,16 @@ BEGIN
       FROM JSON_TABLE(list, '$[*]' COLUMNS (nth FOR ORDINALITY, name VARCHAR(510) PATH '$[0]',
                                             id CHAR(32) CHARACTER SET utf8mb4 PATH '$[1]')) j
       STRAIGHT_JOIN distributed_locks l ON l.lock_name = UNHEX(j.name)
-     WHERE l.owner_id LIKE 'leasehold:% %' AND SUBSTRING(l.owner_id, 11, 32) <> j.id COLLATE utf8mb4_bin
-       AND CAST(SUBSTRING(l.owner_id, 61, 10) AS SIGNED) = of_capacity AND l.expires_at > SYSDATE(6)
-       AND l.expires_at <= SYSDATE(6) + INTERVAL CAST(SUBSTRING(l.owner_id, 44, 16) AS SIGNED) MICROSECOND
+     WHERE l.owner_id LIKE 'leasehold:% %' AND SUBSTRING(l.owner_id, {ID}) <> j.id COLLATE utf8mb4_bin
+       AND CAST(SUBSTRING(l.owner_id, {CAPACITY}) AS SIGNED) = of_capacity AND l.expires_at > SYSDATE(6)
+       AND l.expires_at <= SYSDATE(6) + INTERVAL CAST(SUBSTRING(l.owner_id, {TTL}) AS SIGNED) MICROSECOND
        FOR UPDATE /*!80000 OF l */ SKIP LOCKED;
     SET at = CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS SIGNED);
     INSERT INTO leasehold_claim (name, seq, id, peer, capacity, weight, ttl, at_least, joined, deadline, keep_until, held,
                                  revoked, owner)
-    SELECT lock_name, SUBSTRING(owner_id, 72, 16), UNHEX(SUBSTRING(owner_id, 11, 32)), '', of_capacity, of_capacity,
-           SUBSTRING(owner_id, 44, 16), 0, CAST(UNIX_TIMESTAMP(created_at) * 1000000 AS SIGNED),
-           CAST(UNIX_TIMESTAMP(expires_at) * 1000000 AS SIGNED), 0, TRUE, FALSE, SUBSTRING(owner_id, 89)
+    SELECT lock_name, SUBSTRING(owner_id, {TOKEN}), UNHEX(SUBSTRING(owner_id, {ID})), '', of_capacity, of_capacity,
+           SUBSTRING(owner_id, {TTL}), 0, CAST(UNIX_TIMESTAMP(created_at) * 1000000 AS SIGNED),
+           CAST(UNIX_TIMESTAMP(expires_at) * 1000000 AS SIGNED), 0, TRUE, FALSE, SUBSTRING(owner_id, {OWNER})
       FROM JSON_TABLE(list, '$[*]' COLUMNS (nth FOR ORDINALITY, name VARCHAR(510) PATH '$[0]')) j
       STRAIGHT_JOIN distributed_locks l ON l.lock_name = UNHEX(j.name)
      WHERE FIND_IN_SET(j.nth, ours);
@@ -41,7 +41,7 @@ BEGIN
      WHERE FIND_IN_SET(j.nth, ours);
     UPDATE JSON_TABLE(list, '$[*]' COLUMNS (nth FOR ORDINALITY, name VARCHAR(510) PATH '$[0]')) j
       STRAIGHT_JOIN distributed_locks l ON l.lock_name = UNHEX(j.name)
-       SET l.owner_id = LEFT(l.owner_id, 42)
+       SET l.owner_id = LEFT(l.owner_id, {ID_END})
      WHERE FIND_IN_SET(j.nth, ours);
     IF ours IS NOT NULL THEN
         CALL leasehold_await(at);

@@ -26,7 +26,7 @@ BEGIN
                              FROM_UNIXTIME(GREATEST(COALESCE(c.deadline, 0), at + j.ttl) * 0.000001)),
            c.deadline = GREATEST(c.deadline, at + IF(c.held, j.ttl, LEAST(j.ttl, waiting_ttl))), c.ttl = GREATEST(c.ttl, j.ttl)
      WHERE FIND_IN_SET(j.nth, ours) AND l.expires_at > FROM_UNIXTIME(at * 0.000001)
-       AND IF(c.id IS NULL, LEFT(l.owner_id, 59) = CONCAT('leasehold:', j.id, ' ', LPAD(j.ttl, 16, '0')) COLLATE utf8mb4_bin
+       AND IF(c.id IS NULL, LEFT(l.owner_id, {TTL_END}) = CONCAT('leasehold:', j.id, ' ', LPAD(j.ttl, {TTL_DIGITS}, '0')) COLLATE utf8mb4_bin
                             AND l.expires_at <= FROM_UNIXTIME((at + j.ttl) * 0.000001),
               (NOT c.held OR l.owner_id = CONCAT('leasehold:', j.id) COLLATE utf8mb4_bin)
               AND NOT c.revoked AND c.deadline > at AND c.deadline <= at + GREATEST(c.ttl, c.at_least));
@@ -40,7 +40,7 @@ BEGIN
            CASE c.held WHEN TRUE THEN c.seq
                        WHEN FALSE THEN (SELECT COUNT(*) FROM leasehold_claim o FORCE INDEX (PRIMARY)
                                          WHERE o.name = c.name AND o.seq < c.seq)
-                       ELSE CAST(SUBSTRING(l.owner_id, 72, 16) AS SIGNED) END,
+                       ELSE CAST(SUBSTRING(l.owner_id, {TOKEN}) AS SIGNED) END,
            IF(c.held, NULL, (SELECT MIN(o.deadline) FROM leasehold_claim o FORCE INDEX (PRIMARY)
                               WHERE o.name = c.name AND o.seq < c.seq) - at)
       FROM JSON_TABLE(list, '$[*]' COLUMNS (nth FOR ORDINALITY, name VARCHAR(510) PATH '$[0]',
@@ -48,7 +48,7 @@ BEGIN
       STRAIGHT_JOIN distributed_locks l ON l.lock_name = UNHEX(j.name)
       LEFT JOIN leasehold_claim c FORCE INDEX (PRIMARY) ON c.name = l.lock_name AND c.id = UNHEX(j.id)
      WHERE FIND_IN_SET(j.nth, ours) AND l.expires_at > FROM_UNIXTIME(at * 0.000001)
-       AND IF(c.id IS NULL, LEFT(l.owner_id, 59) = CONCAT('leasehold:', j.id, ' ', LPAD(j.ttl, 16, '0')) COLLATE utf8mb4_bin
+       AND IF(c.id IS NULL, LEFT(l.owner_id, {TTL_END}) = CONCAT('leasehold:', j.id, ' ', LPAD(j.ttl, {TTL_DIGITS}, '0')) COLLATE utf8mb4_bin
                             AND l.expires_at = FROM_UNIXTIME((at + j.ttl) * 0.000001),
               NOT c.revoked AND c.deadline >= at + LEAST(j.ttl, waiting_ttl) AND c.deadline <= at + GREATEST(c.ttl, c.at_least)
               -- A waiter needs `leasehold_work` if a claim ahead has ended, or has a deadline from before the clock was set

@@ -122,31 +122,31 @@ work: BEGIN
             -- An uncontended claim is stored in owner_id. It refuses tries and is renewed there. Any other request moves it to
             -- leasehold_claim.
             IF old_owner LIKE 'leasehold:% %' THEN
-                SET current = SUBSTRING(old_owner, 61, 10);
-                IF trying AND old_end > at AND old_end <= at + CAST(SUBSTRING(old_owner, 44, 16) AS SIGNED)
-                   AND NOT FIND_IN_SET(SUBSTRING(old_owner, 11, 32), LOWER(claims)) THEN
+                SET current = SUBSTRING(old_owner, {CAPACITY});
+                IF trying AND old_end > at AND old_end <= at + CAST(SUBSTRING(old_owner, {TTL}) AS SIGNED)
+                   AND NOT FIND_IN_SET(SUBSTRING(old_owner, {ID}), LOWER(claims)) THEN
                     SET @leasehold_told = CONCAT(@leasehold_told, IF(current = of_capacity, 'taken,', 'capacity,'), current, ';');
                     LEAVE work;
                 ELSEIF NOT is_exclusive THEN
                     LEAVE with_this_lock;
                 ELSEIF verb IN ('join', 'refresh') AND old_end > at AND old_end <= at + for_ttl
-                   AND LEFT(old_owner, 59) = CONCAT('leasehold:', claims, ' ', LPAD(for_ttl, 16, '0')) THEN
+                   AND LEFT(old_owner, {TTL_END}) = CONCAT('leasehold:', claims, ' ', LPAD(for_ttl, {TTL_DIGITS}, '0')) THEN
                     UPDATE distributed_locks SET expires_at = FROM_UNIXTIME((at + for_ttl) * 0.000001) WHERE lock_name = wanted;
-                    SET @leasehold_told = CONCAT(@leasehold_told, 'gone,,', claims, ':', SUBSTRING(old_owner, 72, 16), ';');
+                    SET @leasehold_told = CONCAT(@leasehold_told, 'gone,,', claims, ':', SUBSTRING(old_owner, {TOKEN}), ';');
                     LEAVE work;
                 END IF;
                 INSERT INTO leasehold_claim (name, seq, id, peer, capacity, weight, ttl, at_least, joined, deadline, keep_until,
                                              held, revoked, owner)
-                SELECT lock_name, SUBSTRING(owner_id, 72, 16), UNHEX(SUBSTRING(owner_id, 11, 32)), '', current, current,
-                       SUBSTRING(owner_id, 44, 16), 0, CAST(UNIX_TIMESTAMP(created_at) * 1000000 AS SIGNED), old_end, 0, TRUE,
-                       FALSE, SUBSTRING(owner_id, 89)
+                SELECT lock_name, SUBSTRING(owner_id, {TOKEN}), UNHEX(SUBSTRING(owner_id, {ID})), '', current, current,
+                       SUBSTRING(owner_id, {TTL}), 0, CAST(UNIX_TIMESTAMP(created_at) * 1000000 AS SIGNED), old_end, 0, TRUE,
+                       FALSE, SUBSTRING(owner_id, {OWNER})
                   FROM distributed_locks WHERE lock_name = wanted;
-                SET old_owner = LEFT(old_owner, 42);
+                SET old_owner = LEFT(old_owner, {ID_END});
                 UPDATE distributed_locks SET owner_id = old_owner WHERE lock_name = wanted;
             ELSEIF old_owner IS NULL AND NOT is_exclusive THEN
                 LEAVE with_this_lock;
             END IF;
-            SET old_id = IF(old_owner LIKE 'leasehold:%' AND old_owner <> shared, UNHEX(SUBSTRING(old_owner, 11, 32)), NULL);
+            SET old_id = IF(old_owner LIKE 'leasehold:%' AND old_owner <> shared, UNHEX(SUBSTRING(old_owner, {ID})), NULL);
 
             -- Fast path: one holder leaves, and that admits at most the first waiter. It reads no claim behind that waiter.
             IF verb = 'release' AND is_exclusive AND (own_id = old_id OR own_id IS NOT NULL AND old_owner = shared) THEN
@@ -418,7 +418,7 @@ work: BEGIN
                 DELETE FROM distributed_locks WHERE lock_name = wanted;
             ELSEIF fresh OR new_owner <> old_owner OR new_end <> old_end THEN
                 UPDATE distributed_locks
-                   SET created_at = IF(LEFT(old_owner, 42) = new_owner, created_at, FROM_UNIXTIME(at * 0.000001)),
+                   SET created_at = IF(LEFT(old_owner, {ID_END}) = new_owner, created_at, FROM_UNIXTIME(at * 0.000001)),
                        owner_id = new_owner, expires_at = FROM_UNIXTIME(new_end * 0.000001)
                  WHERE lock_name = wanted;
             END IF;
