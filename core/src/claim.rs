@@ -22,6 +22,15 @@ pub const PAYLOAD_BYTES_MAX: usize = 1024;
 /// The longest owner of a new claim, in bytes of UTF-8. A stored claim may have a longer one.
 pub const OWNER_BYTES_MAX: usize = 1024;
 
+/// The longest TTL and minimum hold of any engine.
+pub const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// The longest reservation of any engine.
+pub const RESERVATION_MAX: Duration = Duration::from_secs(31 * 24 * 3600);
+
+/// The start of a reservation's payload. The caller's text follows the first space.
+pub const RESERVATION_MARK: &str = "#leasehold-reservation";
+
 /// The id of a claim: 128 random bits, chosen by the client before anything is sent and never reused.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ClaimId(pub u128);
@@ -79,13 +88,26 @@ impl serde::Serialize for ClaimId {
     }
 }
 
-/// The metadata that `inspect` shows for a claim. It has no effect on locking.
+/// The metadata that `inspect` shows for a claim.
 #[derive(Clone, PartialEq, Eq, Debug, Default, serde::Serialize)]
 pub struct Meta {
     /// The owner's label, by default `host:pid`.
     pub owner: Arc<str>,
     /// Text for other clients, such as a leader's address or a job number. At most [`PAYLOAD_BYTES_MAX`] bytes.
     pub payload: Option<Arc<str>>,
+}
+
+impl Meta {
+    /// Whether the claim is a [reservation](crate::Mutex::reserve), or waits to become one.
+    pub fn is_reservation(&self) -> bool {
+        self.payload.as_deref().is_some_and(|payload| payload.starts_with(RESERVATION_MARK))
+    }
+
+    /// The payload that the caller has set, without the mark of a reservation.
+    pub fn text(&self) -> Option<&str> {
+        let payload = self.payload.as_deref()?;
+        if self.is_reservation() { payload.split_once(' ').map(|(_, text)| text) } else { Some(payload) }
+    }
 }
 
 /// One attempt to hold a lock, as the client sends it with `join`.

@@ -5,6 +5,8 @@ use crate::examine::{Finding, Severity};
 use std::fmt;
 use std::time::Duration;
 
+use crate::claim::TTL_MAX;
+
 /// The reason to lock, which determines the suitable engines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, PartialOrd, Ord, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
@@ -115,7 +117,6 @@ pub struct EngineInfo {
     #[serde(skip)]
     pub cheap_waiters: bool,
     /// The URL's `min_in_flight`, or 0.
-    #[doc(hidden)]
     #[serde(skip)]
     pub min_in_flight: usize,
     /// Whether a claim may take part of the capacity: readers, and semaphore permits unless
@@ -129,8 +130,11 @@ pub struct EngineInfo {
     /// on servers whose other lock clients see only one kind.
     #[serde(skip)]
     pub separate_kinds: bool,
-    /// Whether the engine offers minimum holds (`at_least`).
+    /// Whether the engine offers minimum holds (`at_least`) and reservations.
     pub at_least: bool,
+    /// How far ahead a reservation may end. An engine with reservations must accept a `refresh` for that long, from any client.
+    #[serde(skip)]
+    pub reservation_max: Duration,
     /// Whether tokens also order the holders that use the server's other lock clients instead of leasehold.
     pub orders_foreign: bool,
     /// Whether a client loses all of its claims when it loses one session.
@@ -220,7 +224,7 @@ impl EngineInfo {
             wakeups: Wakeups::Poll,
             validity: Validity::Estimated,
             ttl_min: Duration::from_millis(100),
-            ttl_max: Duration::from_secs(24 * 3600),
+            ttl_max: TTL_MAX,
             ttl_step: Duration::from_millis(1),
             batch_max: 1,
             window: 16,
@@ -230,6 +234,7 @@ impl EngineInfo {
             readers_only: false,
             separate_kinds: false,
             at_least: false,
+            reservation_max: TTL_MAX,
             orders_foreign: false,
             shared_fate: false,
             own_queues: false,

@@ -52,6 +52,7 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     info.window = QUEUE_CLAIMS_MAX;
     info.shared = true;
     info.at_least = true;
+    info.reservation_max = crate::claim::RESERVATION_MAX;
     info.raise = true;
     info.tokens_rise = TokensRise::ClockAhead;
     info

@@ -50,8 +50,8 @@ pub(crate) struct ServeArgs {
     #[arg(long, help_heading = ACCESS)]
     pub(super) behind_proxy: bool,
 
-    /// The longest TTL or minimum hold (`run --at-least`) that a caller may request
-    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_max_ttl)]
+    /// The longest TTL, minimum hold (`run --at-least`) or reservation that a caller may request
+    #[arg(long, value_name = "TIME", default_value = "31d", value_parser = parse_max_ttl)]
     #[arg(allow_hyphen_values = true, help_heading = LIMITS)]
     pub(super) max_ttl: Duration,
 

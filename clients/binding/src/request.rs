@@ -245,7 +245,8 @@ impl Request {
         }
         let name = &self.locks[0];
         let client = connection.client(name.as_str(), None).await?;
-        let reservation = with_terms!(self, client.mutex(name.as_str())?).reserve_undelivered(span).await?;
+        let reservation =
+            with_terms!(self, client.mutex(name.as_str())?).reserve_undelivered(span, Duration::ZERO).await?;
         connection.warn_of_route(&client, name);
         Ok(reservation)
     }

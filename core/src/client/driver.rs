@@ -137,7 +137,9 @@ impl Driver {
             }
             if let Some(held) = due.expired {
                 shared.report_end(&hold, now, false);
-                shared.leave(hold.leaving(held, now));
+                if !hold.state().keeps_claim {
+                    shared.leave(hold.leaving(held, now));
+                }
             }
             if due.ended {
                 shared.unregister(&hold);

@@ -117,9 +117,12 @@ impl Shared {
         }
         let delivered = hold.state().delivered;
         let valid = hold.release(now);
+        let keeps_claim = hold.state().keeps_claim;
         // If the hold was already released, the earlier call has sent the request.
         if valid.is_some() {
-            self.start_leave(hold, delivered, now);
+            if !keeps_claim {
+                self.start_leave(hold, delivered, now);
+            }
             self.unregister(hold);
         }
         // This comes last, because observers may panic.

@@ -6,6 +6,7 @@
 // - `request` validates what a caller asks for.
 // - `acquire` loops over claims until one is granted. Its steps are `admission`, `join`, `wait`, `retry` and `takeover`.
 // - `release` ends a hold and waits for the engine; `leave` ends a claim without waiting.
+// - `reserved` renews a reservation, which is not in the registry unless work runs under it.
 // - `drain` waits for the held locks before a shutdown.
 // These run in the background:
 // - `driver` renews claims and completes their removal; `send` has its requests; `runtime` keeps it running when tasks block.
@@ -30,6 +31,7 @@ mod release;
 pub(crate) mod removals;
 mod report;
 mod request;
+mod reserved;
 mod retry;
 pub mod rules;
 mod runtime;
@@ -65,11 +67,11 @@ use admission::scheduler::Kind;
 use admission::window::Window;
 pub use builder::{Builder, Open};
 pub use driver::Driver;
-use hold::{End, Hold, Phase, Releaser};
+use hold::{End, Phase, Releaser};
 use registry::{Registry, Task};
 #[doc(hidden)]
 pub use request::FENCED_OPTION;
-pub(crate) use request::{RESERVATION_MARK, Request, Terms, Timeout};
+pub(crate) use request::{Request, Terms, Timeout};
 pub(crate) use retry::SHORT_TIMEOUT;
 use rules::Rules;
 use runtime::FreeWorker;
@@ -387,15 +389,6 @@ impl Shared {
         }
         // An in-process engine needs no `FreeWorker`, because it has no tasks that a request could wake.
         Ok((self.info.reach != Reach::Process).then(|| FreeWorker))
-    }
-
-    /// Makes the driver remove a claim as if its caller had never held it.
-    pub(crate) fn evict(&self, hold: &Arc<Hold>) {
-        if !self.is_forked() {
-            self.leave(hold.leaving(false, self.env.now()));
-            hold.state().delivered = false;
-            self.unregister(hold);
-        }
     }
 
     /// Makes the driver run a task, or drops the task if the driver has ended. `shutdown` waits for the task.

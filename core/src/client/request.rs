@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use crate::claim::{CAPACITY_MAX, PAYLOAD_BYTES_MAX};
+use crate::claim::{CAPACITY_MAX, PAYLOAD_BYTES_MAX, RESERVATION_MARK};
 use crate::client::Client;
 use crate::clock::nanos;
 use crate::engine::{ClockKind, EngineInfo};
@@ -15,9 +15,6 @@ use crate::url::format_duration;
 /// How errors spell the option `fenced`, if the program is not written in Rust. Not part of the stable API.
 #[doc(hidden)]
 pub static FENCED_OPTION: OnceLock<&str> = OnceLock::new();
-
-/// The start of a reservation's payload.
-pub(crate) const RESERVATION_MARK: &str = "#leasehold-reservation";
 
 /// How long a caller is willing to wait.
 #[derive(Clone, Copy, Debug)]

@@ -10,20 +10,13 @@ pub use crate::client::admission::forwarded::{Limiter, Pass};
 pub use crate::client::admission::window::{Admission, Entry, Ticket, Window};
 #[doc(hidden)]
 pub use crate::client::removals::{LATE_MAX, Orphan, Removals, may_join_late};
-use crate::client::{RESERVATION_MARK, Request, Terms};
+use crate::client::{Request, Terms};
 use crate::engine::EngineInfo;
 use crate::error::Result;
 #[doc(hidden)]
 pub use crate::lock::{STANDBY_COMPANION, find_holder};
 use crate::route::Route;
 pub use crate::util::refusal::{is_same_lock, refused};
-
-/// Whether a payload starts with the marker of a reservation, which an ordinary hold's payload must not do. Not part of the
-/// stable API.
-#[doc(hidden)]
-pub fn marks_reservation(payload: &str) -> bool {
-    payload.starts_with(RESERVATION_MARK)
-}
 
 /// Checks a claim as a [`Client`](crate::Client) would: against its route, or against `info` if it has no route. Returns the
 /// claim's TTL, rounded up to the engine's granularity. `fenced` is the owner's declaration that the storage checks the

@@ -68,7 +68,7 @@ impl Held {
     }
 
     /// Releases the hold. Do not use `self` afterwards.
-    async fn release(&mut self) -> Result<()> {
+    pub(super) async fn release(&mut self) -> Result<()> {
         self.skip_release = true;
         self.lease.release_and_wait().await
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use super::reservation::stop_work;
 use crate::claim::ClaimId;
 use crate::client::hold::{Hold, Phase, Releaser};
 use crate::client::{Client, Started, closed};
@@ -32,7 +33,9 @@ pub struct Lease {
     client: Client,
     hold: Arc<Hold>,
     token: Token,
-    ancestors: Option<Arc<[Self]>>,
+    /// The further holds that this lease includes: a node's ancestors, or the companion of work under a reservation.
+    others: Option<Arc<[Self]>>,
+    is_under_reservation: bool,
 }
 
 /// The combined state of a lease's holds.
@@ -52,14 +55,30 @@ impl Status {
 impl Lease {
     pub(super) fn new(client: &Client, started: Started, fenced: bool) -> Self {
         started.hold.token_unread.store(fenced, Relaxed);
-        Self { client: client.clone(), hold: started.hold, token: started.token, ancestors: None }
+        Self {
+            client: client.clone(),
+            hold: started.hold,
+            token: started.token,
+            others: None,
+            is_under_reservation: false,
+        }
+    }
+
+    /// The lease of work under a reservation. Its companion is attached as an ancestor is.
+    pub(super) fn under_reservation(client: &Client, started: Started, fenced: bool) -> Self {
+        Self { is_under_reservation: true, ..Self::new(client, started, fenced) }
+    }
+
+    /// The client that owns this lease's own hold, and that hold.
+    pub(super) const fn parts(&self) -> (&Client, &Arc<Hold>) {
+        (&self.client, &self.hold)
     }
 
     /// Attaches the leases of a node's ancestors to this lease. The ancestors' tokens then count as read, so only this lease's
     /// own token can cause a `TokenUnread` event.
     pub(super) fn set_ancestors(&mut self, ancestors: Arc<[Self]>) {
         ancestors.iter().for_each(|ancestor| ancestor.hold.token_unread.store(false, Relaxed));
-        self.ancestors = Some(ancestors);
+        self.others = Some(ancestors);
     }
 
     /// The fencing token.
@@ -87,12 +106,21 @@ impl Lease {
 
     /// The shared holds on the ancestors of a [`Node`](super::Node), root first. Empty for every other lock.
     pub fn ancestors(&self) -> &[Self] {
-        self.ancestors.as_deref().unwrap_or_default()
+        if self.is_under_reservation { &[] } else { self.others() }
+    }
+
+    fn others(&self) -> &[Self] {
+        self.others.as_deref().unwrap_or_default()
+    }
+
+    /// The mutex that excludes other work, if this is work under a reservation.
+    fn companion(&self) -> Option<&Self> {
+        self.others().first().filter(|_| self.is_under_reservation)
     }
 
     /// This lease's own hold, then its ancestors' from the parent to the root.
     fn holds(&self) -> impl Iterator<Item = &Arc<Hold>> {
-        std::iter::once(self).chain(self.ancestors().iter().rev()).map(|lease| &lease.hold)
+        std::iter::once(self).chain(self.others().iter().rev()).map(|lease| &lease.hold)
     }
 
     fn status(&self) -> Status {
@@ -246,19 +274,20 @@ impl Lease {
 
     /// Releases the hold without waiting for the engine.
     pub(super) fn release_in_background(&self) {
+        if let Some(companion) = self.companion() {
+            return drop(stop_work(self, companion));
+        }
         let shared = self.client.shared();
         self.holds().for_each(|hold| shared.release_in_background(hold, shared.env.now()));
     }
 
-    /// Removes a released claim despite its minimum hold.
-    pub(super) fn evict_in_background(&self) {
-        self.client.shared().evict(&self.hold);
-    }
-
     /// Releases the hold, and waits for the engine to confirm it.
     pub(super) async fn release_and_wait(&self) -> Result<()> {
-        if self.ancestors.is_none() {
+        if self.others.is_none() {
             return self.client.release(&self.hold).await;
+        }
+        if let Some(companion) = self.companion() {
+            return stop_work(self, companion).await;
         }
         let mut releases = Vec::new();
         for hold in self.holds() {
@@ -300,7 +329,7 @@ impl Lease {
             // so no change is missed.
             let mut own = pin!(self.hold.changed.notified());
             let mut others: Vec<_> =
-                self.ancestors().iter().map(|lease| Box::pin(lease.hold.changed.notified())).collect();
+                self.others().iter().map(|lease| Box::pin(lease.hold.changed.notified())).collect();
             self.holds().for_each(|hold| hold.state().watched = true);
             let status = self.status();
             if !status.is_valid(shared.env.now()) || condition(status) {

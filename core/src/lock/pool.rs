@@ -57,12 +57,12 @@ const MEMBER_BYTES_MAX: usize = NAME_BYTES_MAX - "#leasehold-pool-00000000".len(
 /// ```
 #[derive(Clone, Debug)]
 pub struct Pool {
-    client: Client,
+    pub(super) client: Client,
     /// The pool's name and a slash.
     prefix: String,
-    members: Arc<[Name]>,
+    pub(super) members: Arc<[Name]>,
     turnstile: Name,
-    terms: Terms,
+    pub(super) terms: Terms,
 }
 
 /// A held member of a [`Pool`]. It dereferences to the [`Guard`] of the member's mutex.
@@ -103,7 +103,7 @@ impl Pool {
     terms!();
     within!(lock_within: run_within, run_detached(member: String, lease: Lease));
 
-    fn name(&self) -> &str {
+    pub(super) fn name(&self) -> &str {
         &self.prefix[..self.prefix.len() - 1]
     }
 
@@ -189,7 +189,7 @@ impl Pool {
         run_under(self.lock().await?, |(member, lease)| work(member, lease)).await
     }
 
-    async fn acquire(&self, timeout: Timeout) -> Result<Option<PoolGuard>> {
+    pub(super) async fn acquire(&self, timeout: Timeout) -> Result<Option<PoolGuard>> {
         let first = &self.members[0];
         let (ttl, _) = self.client.lane(first)?.terms(mutex(first, &self.terms))?;
         let route = self.client.route(first)?;

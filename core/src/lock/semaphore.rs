@@ -12,10 +12,10 @@ use crate::name::Name;
 /// one.
 #[derive(Clone, Debug)]
 pub struct Semaphore {
-    client: Client,
-    name: Name,
+    pub(super) client: Client,
+    pub(super) name: Name,
     permits: u32,
-    terms: Terms,
+    pub(super) terms: Terms,
 }
 
 impl Client {
@@ -123,7 +123,7 @@ impl Semaphore {
         run_under(self.acquire().await?, work).await
     }
 
-    fn request(&self, weight: u32) -> Request<'_> {
+    pub(super) fn request(&self, weight: u32) -> Request<'_> {
         Request { name: &self.name, capacity: self.permits, weight, terms: &self.terms }
     }
 }

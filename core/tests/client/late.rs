@@ -259,10 +259,15 @@ async fn a_reservation_is_evicted_only_if_its_caller_has_not_received_it() {
     let (link, client) = Link::connect(Fault::Fails(Outcome::Unknown));
     link.run(client.mutex("m").unwrap().reserve(MINUTE)).await.unwrap().unwrap();
     link.pass(MINUTE * 3).await;
-    assert_eq!(link.take_leaves(), [Manner::Release]);
+    assert_eq!(link.take_leaves(), []);
 
     let (link, client) = Link::connect(Fault::Fails(Outcome::Unknown));
-    drop(link.run(client.mutex("m").unwrap().reserve_undelivered(HOUR)).await.unwrap().unwrap());
+    drop(
+        link.run(client.mutex("m").unwrap().reserve_undelivered(HOUR, Duration::ZERO))
+            .await
+            .unwrap()
+            .unwrap(),
+    );
     link.recovers().await;
 }
 

@@ -33,7 +33,7 @@ use crate::queue::batch;
 use crate::queue::state::Inner;
 use crate::records::jobs::Jobs;
 use crate::records::setting;
-use crate::schema::install::FastPath;
+use crate::session::FastPath;
 use crate::{doctor, listing};
 
 /// The maximum number of claims in one request, and roughly the maximum in one transaction. It is this low because a
@@ -52,6 +52,7 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     info.batch_max = BATCH_MAX;
     info.shared = true;
     info.at_least = true;
+    info.reservation_max = leasehold_core::claim::RESERVATION_MAX;
     info.portable_claims = true;
     info.tokens_rise = TokensRise::ClockAhead;
     info

@@ -54,6 +54,7 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     info.window = 128;
     info.shared = true;
     info.at_least = true;
+    info.reservation_max = leasehold_core::claim::RESERVATION_MAX;
     info.portable_claims = true;
     info.tokens_rise = TokensRise::ClockAhead;
     info

@@ -46,6 +46,7 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     info.window = 128;
     info.shared = true;
     info.at_least = true;
+    info.reservation_max = leasehold_core::claim::RESERVATION_MAX;
     info.portable_claims = true;
     info.raise = true;
     info.tokens_rise = TokensRise::ClockAhead;

@@ -55,14 +55,19 @@ impl Service {
     }
 
     fn claim(&self, Claim { claim, looks_dead }: Claim) -> Option<ClaimView> {
+        let (id, meta) = (
+            claim.id.parse().ok()?,
+            Meta { owner: claim.owner.into(), payload: claim.payload.map(Into::into) },
+        );
         let mut view = ClaimView {
-            id: self.claims.known_id(claim.id.parse().ok()?),
+            // A reservation keeps its public id, under which every replica renews and ends it.
+            id: if meta.is_reservation() { id } else { self.claims.known_id(id) },
             weight: claim.weight,
             token: claim.token.and_then(Token::new),
             age: Duration::from_millis(claim.age_ms.unwrap_or_default()),
             ttl_left: Duration::from_millis(claim.ttl_left_ms.unwrap_or_default()),
             revoked: claim.revoked,
-            meta: Meta { owner: claim.owner.into(), payload: claim.payload.map(Into::into) },
+            meta,
         };
         if looks_dead {
             view.mark_dead();

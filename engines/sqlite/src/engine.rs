@@ -39,6 +39,7 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     info.batch_max = BATCH_MAX;
     info.shared = true;
     info.at_least = true;
+    info.reservation_max = leasehold_core::claim::RESERVATION_MAX;
     info.portable_claims = true;
     info.raise = true;
     info.notices_death = true;

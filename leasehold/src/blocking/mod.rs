@@ -17,6 +17,7 @@ mod election;
 mod hierarchy;
 mod job;
 mod pool;
+mod reservation;
 #[cfg(test)]
 mod tests;
 
@@ -419,22 +420,6 @@ impl Mutex {
     /// As [`lock`](Self::lock), and [`ErrorKind::Lost`] if the hold was over before the work was done.
     pub fn run<T>(&self, work: impl FnOnce(&Lease) -> T) -> Result<T> {
         self.lock()?.run(work)
-    }
-
-    /// Takes the lock for `span` without a guard; see [`leasehold::Mutex::reserve`](core::Mutex::reserve).
-    ///
-    /// # Errors
-    /// The same as for the async API.
-    pub fn reserve(&self, span: Duration) -> Result<Option<core::Token>> {
-        self.runtime.block_on(self.lock.reserve(span))
-    }
-
-    /// Ends the reservation with this token, and returns whether it was found.
-    ///
-    /// # Errors
-    /// As [`leasehold::Mutex::end_reservation`](core::Mutex::end_reservation).
-    pub fn end_reservation(&self, token: core::Token) -> Result<bool> {
-        self.runtime.block_on(self.lock.end_reservation(token))
     }
 }
 

@@ -13,8 +13,8 @@ use super::{Background, Client, Guard, acquire, guard, run_within, terms};
 /// A lock on any one of several resources; see [`leasehold::Pool`](core::Pool).
 #[derive(Clone, Debug)]
 pub struct Pool {
-    lock: core::Pool,
-    runtime: Arc<Background>,
+    pub(super) lock: core::Pool,
+    pub(super) runtime: Arc<Background>,
 }
 
 guard! {

@@ -149,7 +149,11 @@ pub(super) async fn acquire(
     let gives_up = !keyed || options.give_up.unwrap_or_default();
     let key = request.key.unwrap_or_else(|| service.generate_key());
     let own = service.own_claim(&principal, &request.name, &key, &request.home.unwrap_or_default())?;
-    if request.payload.as_deref().is_some_and(leasehold_core::kit::forward::marks_reservation) {
+    if request
+        .payload
+        .as_deref()
+        .is_some_and(|text| text.starts_with(leasehold_core::claim::RESERVATION_MARK))
+    {
         return Err(invalid("`payload` starts with the mark of a reservation; use other text").into());
     }
     let terms = Terms {

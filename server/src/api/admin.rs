@@ -1,4 +1,4 @@
-//! `POST /v1/unlock` and `POST /v1/remove`: an administrator ends another principal's claim.
+//! `POST /v1/unlock` and `POST /v1/remove`: an administrator ends another principal's claim, or a principal its own reservation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use crate::access::Principal;
 use crate::http::extract::{Body, Caller};
 use crate::http::reply::Failure;
 use crate::http::view::{check_token, has_token, known_millis};
+use crate::queue::reservations::{is_own, not_own};
 use crate::service::Service;
 use crate::state::load::FULL_READ;
 use crate::state::snapshot::is_held;
@@ -121,7 +122,7 @@ async fn end_hold(service: &Service, claim: ClaimRef, holder: &ClaimView, force:
 
 /// Remove a claim by its id
 ///
-/// Ends a holder or a waiter, and logs that. Needs the right `admin`.
+/// Ends a holder or a waiter, and logs that. Needs the right `admin`, or `lock` for a reservation that the caller has made.
 #[cfg_attr(test, utoipa::path(
     post, path = "/v1/remove", tag = "admin", request_body = Remove,
     responses(
@@ -134,13 +135,26 @@ pub(super) async fn remove(
     Caller(principal): Caller,
     Body(request): Body<Remove>,
 ) -> Result<StatusCode, Failure> {
-    let name = service.check_name(&principal, Right::Admin, &request.name)?;
+    let admin = principal.require(Right::Admin);
+    let name = service.check_name(
+        &principal,
+        if admin.is_ok() { Right::Admin } else { Right::Lock },
+        &request.name,
+    )?;
     let id = parse_id(&request.id)?;
     let _turn = service.read_turn(&principal.name, Some(&name), FULL_READ).await?;
     let listed = read_claims(&service, &name).await?.into_iter().find(|claim| claim.id == id);
     let claim = ClaimRef { name, id };
-    let audit = Audit::begin(&service, "remove", &principal, &claim, listed.as_ref(), request.force);
     let manner = if request.force { Manner::Evict } else { Manner::Revoke };
+    match listed.as_ref().map(|listed| &listed.meta).filter(|meta| meta.is_reservation()) {
+        Some(meta) if is_own(meta, &principal) => {
+            service.leave_one(claim, manner).await?;
+            return Ok(StatusCode::NO_CONTENT);
+        }
+        Some(_) => admin.map_err(|_| not_own(&principal))?,
+        None => admin?,
+    }
+    let audit = Audit::begin(&service, "remove", &principal, &claim, listed.as_ref(), request.force);
     audit.end(service.remove(claim, manner).await)?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -114,7 +114,9 @@ fn authorize(
 ) -> Result<Arc<Principal>, Problem> {
     let allowed = service.access.authenticate(request).and_then(|principal| {
         *caller = Some(Arc::clone(&principal.name));
-        rule.right.map_or(Ok(()), |right| principal.require(right)).map(|()| principal)
+        // The handler lets a principal remove its own reservation.
+        let may_own = request.uri.path() == "/v1/remove" && principal.rights.contains(&Right::Lock);
+        rule.right.filter(|_| !may_own).map_or(Ok(()), |right| principal.require(right)).map(|()| principal)
     });
     // `detail` never quotes the request. So it contains no secret, and it has few distinct values, so it is safe to pass to
     // `warn_throttled`, which remembers every distinct value.

@@ -18,8 +18,9 @@ use crate::http::extract::{Body, Caller, Params};
 use crate::http::reply::Failure;
 use crate::queue::key::OwnClaim;
 use crate::queue::repeat::gone;
+use crate::queue::reservations::stamp;
 use crate::queue::terms::{Terms, check_wait, invalid};
-use crate::service::{ENGINE_TIMEOUT, Service, Verb};
+use crate::service::{ENGINE_TIMEOUT, Service, Verb, unanswered};
 use crate::state::claims::Shape;
 
 /// Options for all claims of a `join`. They are in the query, which earlier releases ignore.
@@ -68,7 +69,8 @@ pub(super) async fn join(
             meta: Meta { owner: join.owner.into(), payload: join.payload.map(Into::into) },
             fenced: join.fenced,
         };
-        let checked = service.check_terms(&principal, &own, terms)?;
+        let mut checked = service.check_terms(&principal, &own, terms)?;
+        stamp(&mut checked.claim.meta, &principal);
         service.claims.admit(&principal.name, own.claim.id, Shape::of(&checked.claim), until)?;
         if !own.home.is_empty() {
             service.claims.mark_single_use(&principal.name, own.claim.id);
@@ -98,7 +100,8 @@ pub(super) async fn join(
 
 /// Renew held and waiting claims
 ///
-/// Needs the right `lock`.
+/// Needs the right `lock`. For a reservation, `key` may also be its public id, and `ttl_ms` may be up to `max_reservation_ms`.
+/// Another principal's reservation needs the right `admin` too.
 #[cfg_attr(test, utoipa::path(
     post, path = "/v1/batch/refresh", tag = "engine", request_body = Batch<wire::Refresh>,
     responses(
@@ -112,8 +115,9 @@ pub(super) async fn refresh(
 ) -> Result<Json<Results>, Failure> {
     let checked = check_each(batch, |item| {
         let own = service.own_claim(&principal, &item.name, &item.key, &item.home)?;
-        let ttl = service.check_ttl(&principal, &own.target, item.ttl_ms)?;
-        Ok((own, ttl))
+        let ttl = service.check_ttl(&principal, &own.target, item.ttl_ms);
+        let may_be_id = !own.is_home_given && !service.claims.knows(own.claim.id);
+        Ok((own, (ttl, may_be_id, item)))
     })?;
     let (valid, refusals) = check_homes(&service, checked).await;
     let names = valid.iter().map(|(own, _)| &own.claim.name).collect();
@@ -121,17 +125,32 @@ pub(super) async fn refresh(
         Ok(turn) => turn,
         Err(problem) => return Ok(fail_all(refusals, &problem)),
     };
-    let item =
-        |(own, ttl): &(OwnClaim<'_>, Duration)| Refresh { claim: own.claim.clone(), ttl: *ttl, raise: None };
-    let answers = service.refresh(&principal.name, &valid.iter().map(item).collect::<Vec<_>>()).await.results;
-    let states = answers.into_iter().zip(&valid).map(|(answer, (own, ttl))| {
-        let answer = promise(&service, own, None, answer);
-        if matches!(answer, Ok(Standing::Held { .. }) | Err(_)) {
-            service.metrics.renewal(&own.claim.name, answer.is_ok());
-        }
-        state(answer, own.claim.id, *ttl)
+    let ordinary = valid.iter().filter_map(|(own, (ttl, ..))| {
+        Some(Refresh { claim: own.claim.clone(), ttl: *ttl.as_ref().ok()?, raise: None })
     });
-    Ok(merge(refusals, states))
+    let ordinary: Vec<_> = ordinary.collect();
+    let mut answers = service.refresh(&principal.name, &ordinary).await.results.into_iter();
+    let mut states = Vec::with_capacity(valid.len());
+    for (own, (ttl, may_be_id, item)) in valid {
+        let result = ttl.map(|ttl| {
+            let answer =
+                promise(&service, &own, None, answers.next().unwrap_or_else(|| Err(unanswered("refresh"))));
+            if matches!(answer, Ok(Standing::Held { .. }) | Err(_)) {
+                service.metrics.renewal(&own.claim.name, answer.is_ok());
+            }
+            state(answer, own.claim.id, ttl)
+        });
+        let reservation = match &result {
+            Ok(state) if !(may_be_id && matches!(state, wire::State::Gone)) => Ok(None),
+            _ => service.renew_reservation(&principal, &own, &item).await,
+        };
+        states.push(match reservation {
+            Ok(Some((id, standing))) => state(Ok(standing), id, Duration::from_millis(item.ttl_ms)),
+            Ok(None) => result.unwrap_or_else(failed),
+            Err(problem) => failed(problem),
+        });
+    }
+    Ok(merge(refusals, states.into_iter()))
 }
 
 /// End claims

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use leasehold::remote::wire::{Costs, Description, Engine, Info, Route, millis};
+use leasehold_core::claim::{RESERVATION_MAX, TTL_MAX};
 use leasehold_core::engine::word;
 
 use crate::http::extract::Caller;
@@ -45,7 +46,8 @@ pub(super) async fn info(
         principal: principal.name.to_string(),
         rights: principal.rights.iter().map(word).collect(),
         prefixes: principal.prefixes.clone(),
-        max_ttl_ms: millis(service.max_ttl(&principal)),
+        max_ttl_ms: millis(service.max_ttl(&principal).min(TTL_MAX)),
+        max_reservation_ms: Some(millis(service.max_ttl(&principal).min(RESERVATION_MAX))),
         engine: Engine::from(&engine),
         engine_digest: Some(service.engine_digest.clone()),
         routes: routes.collect(),

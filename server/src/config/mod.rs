@@ -89,7 +89,7 @@ pub struct Tls {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Limits {
-    /// The longest TTL and minimum hold. A bearer token may allow less.
+    /// The longest TTL, minimum hold and reservation. A bearer token or the engine may allow less.
     pub max_ttl: Duration,
     /// The maximum number of open requests for one principal. Renewals and releases do not count.
     pub polls: usize,
@@ -106,7 +106,7 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            max_ttl: Duration::from_secs(24 * 3600),
+            max_ttl: leasehold_core::claim::RESERVATION_MAX,
             polls: 4096,
             claims: 100_000,
             connections: 16_384,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use leasehold::remote::wire::{self, Problem, millis};
 use leasehold::{ClaimView, QueueView, TOKEN_END, Token};
+use leasehold_core::claim::RESERVATION_MARK;
 
 use crate::queue::terms::invalid;
 
@@ -45,9 +46,15 @@ pub(crate) fn wire_claim(claim: &ClaimView) -> ListedClaim {
         ttl_left_ms: known_millis(claim.ttl_left),
         revoked: claim.revoked,
         owner: claim.meta.owner.to_string(),
-        payload: claim.meta.payload.as_deref().map(str::to_owned),
+        payload: claim.meta.payload.as_deref().map(without_stamp),
     };
     ListedClaim { fields, looks_dead: claim.looks_dead(), standby: false }
+}
+
+/// A payload as its caller has sent it, without the [stamp](crate::queue::reservations) that a reservation has.
+fn without_stamp(payload: &str) -> String {
+    let rest = payload.strip_prefix(RESERVATION_MARK).and_then(|rest| rest.strip_prefix('@')?.get(16..));
+    rest.map_or_else(|| payload.to_owned(), |rest| format!("{RESERVATION_MARK}{rest}"))
 }
 
 /// The duration in milliseconds, or `None` if it is zero, which is how an engine reports an unknown duration.

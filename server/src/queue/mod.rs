@@ -3,6 +3,7 @@
 //! - [`key`]: finds a claim from its *key*, the caller's secret for that claim.
 //! - [`terms`]: validates what the request asks for.
 //! - [`repeat`]: checks whether an earlier request has already made the claim.
+//! - [`reservations`]: records whose a reservation is, and renews one without its key.
 //! - [`wait`]: the task that waits for a lock across several long polls.
 //! - [`forward`]: sends `join`, `refresh` and `leave` to the engine.
 //! - [`sweep`]: removes unconfirmed claims, and forgets expired ones.
@@ -10,6 +11,7 @@
 mod forward;
 pub(crate) mod key;
 pub(crate) mod repeat;
+pub(crate) mod reservations;
 mod sweep;
 pub(crate) mod terms;
 pub(crate) mod wait;

@@ -88,7 +88,7 @@ impl Service {
 
     /// Reads the lock's queue. Under the limit on concurrent reads, this read has weight 1 instead of `FULL_READ`, because every
     /// acquisition may need it on an engine whose claims are bound to one replica.
-    async fn queue_of(self: &Arc<Self>, own: &OwnClaim<'_>) -> Result<Option<QueueView>, Problem> {
+    pub(super) async fn queue_of(self: &Arc<Self>, own: &OwnClaim<'_>) -> Result<Option<QueueView>, Problem> {
         let read = self.read_lock(&own.principal, &own.claim.name, 1).await;
         let (page, _turn) = read.map_err(|problem| problem.with_outcome(leasehold::Outcome::NotApplied))?;
         Ok(page.queue(&own.claim.name))

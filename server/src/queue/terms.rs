@@ -6,6 +6,7 @@ use leasehold::remote::wire::{Code, Problem, WAIT_MAX, millis};
 use leasehold::{EngineInfo, Meta, TTL_DEFAULT};
 use leasehold_core::Claim;
 use leasehold_core::claim::OWNER_BYTES_MAX;
+use leasehold_core::claim::TTL_MAX;
 use leasehold_core::kit::forward;
 
 use super::key::OwnClaim;
@@ -39,7 +40,7 @@ pub(crate) struct Checked {
 }
 
 impl Service {
-    /// The longest TTL and minimum hold of this principal.
+    /// The longest TTL, minimum hold and reservation of this principal.
     pub(crate) fn max_ttl(&self, principal: &Principal) -> Duration {
         principal.max_ttl.unwrap_or(Duration::MAX).min(self.config.limits.max_ttl)
     }
@@ -69,7 +70,7 @@ impl Service {
             capacity: terms.capacity,
             weight: terms.weight,
             ttl,
-            at_least: at_most("at_least_ms", terms.at_least_ms, self.max_ttl(principal))?,
+            at_least: at_most("at_least_ms", terms.at_least_ms, self.max_ttl(principal).min(TTL_MAX))?,
             raise: None,
             meta: terms.meta,
         };

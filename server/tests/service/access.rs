@@ -6,6 +6,7 @@ mod hang_ups;
 mod isolation;
 mod local;
 mod raw;
+mod reservations;
 mod rights;
 mod settings;
 mod tls;

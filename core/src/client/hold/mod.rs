@@ -15,7 +15,6 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use crate::claim::{Claim, ClaimId, ClaimRef, Leave, Refresh};
-use crate::client::RESERVATION_MARK;
 use crate::client::leave::Leaving;
 use crate::client::registry::Position;
 use crate::client::removals::Orphan;
@@ -49,7 +48,6 @@ pub(crate) struct Hold {
     /// The request that releases the claim.
     pub(crate) leave: Leave,
     timing: Timing,
-    is_reservation: bool,
     state: Mutex<State>,
     /// Notified at every change of phase or deadline, once [`State::watched`] is set.
     pub(crate) changed: Notify,
@@ -87,11 +85,6 @@ impl Hold {
     /// Creates the `Hold` of a claim. The caller must still add it to the client's registry.
     pub(super) fn new(claim: Claim, timing: Timing, state: State) -> Arc<Self> {
         Arc::new(Self {
-            is_reservation: claim
-                .meta
-                .payload
-                .as_deref()
-                .is_some_and(|text| text.starts_with(RESERVATION_MARK)),
             leave: claim.into_leave(),
             timing,
             state: Mutex::new(state),
@@ -138,7 +131,7 @@ impl Hold {
     /// relies on the claim. A reservation is excluded, unless its caller has not received it.
     pub(super) fn take_late_join(&self) -> Option<(Orphan, Moment)> {
         let (mut state, Timing { ttl, at_least, .. }) = (self.state(), self.timing);
-        let is_excluded = state.delivered && self.is_reservation;
+        let is_excluded = state.delivered && state.keeps_claim;
         let since = state.late_join.take_if(|_| !is_excluded)?;
         let kept_until = state.started + at_least + drift(at_least);
         let ended = match state.phase {
@@ -226,6 +219,13 @@ impl Hold {
         state.phase = Phase::Ended(End::Released);
         self.notify(state);
         Some(valid)
+    }
+
+    /// Makes the hold's end leave the claim in the engine, as a reservation. Returns false if the hold has already ended.
+    pub(crate) fn keep_claim(&self, now: Moment) -> bool {
+        let mut state = self.state();
+        state.keeps_claim = state.is_valid(now);
+        state.keeps_claim
     }
 
     /// Ends the claim with this error if it is waiting.

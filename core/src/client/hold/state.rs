@@ -88,6 +88,8 @@ pub(crate) struct State {
     /// Whether the claim's TTL is capped by a maximum hold that has not begun yet, because its call is still acquiring
     /// further locks.
     pub(crate) is_provisional: bool,
+    /// Whether the claim is a reservation, so that the end of this hold sends no `leave`.
+    pub(crate) keeps_claim: bool,
     /// Whether a [stray](RefreshResult::Stray) answer has already caused another `leave`.
     left_again: bool,
     /// When a `join` or try was last given up, if a copy of it may still arrive.
@@ -126,6 +128,7 @@ impl State {
             renewal_error: None,
             delivered: matches!(answer, Standing::Held { .. }),
             is_provisional: false,
+            keeps_claim: false,
             left_again: false,
             late_join: None,
             reported: Reported::Nothing,
@@ -177,6 +180,9 @@ impl State {
     /// Why the hold ended before its release, as far as that is known.
     pub(crate) fn loss_reason(&self) -> String {
         match &self.renewal_error {
+            Some(error) if self.keeps_claim && error.kind() == ErrorKind::Lost => {
+                "its reservation was ended or unlocked, or the engine has lost it".into()
+            }
             Some(error) => error.to_string(),
             None if self.is_nearly_capped() => "its at-most hold ended".into(),
             None => "it was not renewed in time, because the process was paused, its runtime was blocked or the client was \
@@ -195,7 +201,9 @@ impl State {
     ) -> RefreshResult {
         self.schedule.record_answer(sent);
         match (&self.phase, answer) {
-            (Phase::Ended(_), Ok(Standing::Held { .. } | Standing::Queued { .. })) if !self.left_again => {
+            (Phase::Ended(_), Ok(Standing::Held { .. } | Standing::Queued { .. }))
+                if !self.left_again && !self.keeps_claim =>
+            {
                 self.left_again = true;
                 RefreshResult::Stray
             }

@@ -83,7 +83,8 @@ impl Expiry {
     ) -> Entry {
         let seen = self.claims.get(&claim.id);
         let stored = takeover
-            .filter(|_| !seen.is_some_and(|seen| seen.own))
+            // Other clients renew a reservation too, so this client may have seen its beat late even if it has made it.
+            .filter(|_| claim.is_reserved() || !seen.is_some_and(|seen| seen.own))
             .and_then(|(clock, margin)| stored_deadline(claim, clock, margin));
         let held = seen.and_then(|seen| seen.held).filter(|_| !claim.at_least.is_zero());
         Entry {
@@ -96,7 +97,7 @@ impl Expiry {
             deadline: seen.map_or(Moment::NEVER, |seen| seen.deadline).min(stored.unwrap_or(Moment::NEVER)),
             keep_until: held.map_or(Moment::BOOT, |held| held + claim.at_least),
             token: claim.token,
-            revoked: claim.revoked,
+            revoked: claim.revoked && !claim.is_reserved(),
         }
     }
 

@@ -71,13 +71,18 @@ pub(super) fn plan<S: Store>(
     // made the request. If the timestamp advanced with each retry, waiters would pause for that next renewal too late.
     let hint = time.saturating_sub(now.since(requested).as_millis() as u64);
     let with_new_beat = |entry: &Entry, beat_min: u64, since| {
+        let stored = StoredClaim::of(entry, beat_min.max(hint), now, since);
+        if entry.token.is_some() && !entry.revoked && entry.at_least.is_zero() && entry.meta.is_reservation()
+        {
+            return StoredClaim { revoked: true, released: true, ..stored };
+        }
         let released = entry.revoked && released.contains(&entry.id);
         // The mark belongs to the client that has promised the lease. A client that only grants the lock keeps it as it is.
         let margin = match renewed.contains(&entry.id) {
             true => context.options.takeover_margin.mark(),
             false => before.get(&entry.id).and_then(|(old, _)| old.margin).filter(|_| !released),
         };
-        StoredClaim { released, margin, ..StoredClaim::of(entry, beat_min.max(hint), now, since) }
+        StoredClaim { released, margin, ..stored }
     };
     let claims = queue.entries().map(|entry| match before.get(&entry.id) {
         // The claim had expired, and one of the commands has added it again.
@@ -91,6 +96,10 @@ pub(super) fn plan<S: Store>(
         {
             with_new_beat(entry, old.beat + 1, old.since)
         }
+        Some((old, _)) if old.is_reserved() && entry.revoked => {
+            StoredClaim { released: false, margin: Some(0), ..(*old).clone() }
+        }
+        Some((old, _)) if old.is_reserved() => (*old).clone(),
         Some((old, _)) => StoredClaim { token: entry.token, revoked: entry.revoked, ..(*old).clone() },
         None => with_new_beat(entry, 0, context.wall_millis()),
     });
@@ -102,7 +111,7 @@ pub(super) fn plan<S: Store>(
         // client's observation times to be stored in the record.
         let needs_observation = answers.iter().any(|standing| matches!(standing, Standing::Refused(_)));
         let latest = clock.at_most(now);
-        for claim in claims.iter_mut().filter(|claim| !renewed.contains(&claim.id)) {
+        for claim in claims.iter_mut().filter(|claim| claim.is_reserved() || !renewed.contains(&claim.id)) {
             // Do not write just to store an observation of a live foreign holder, because that would make its next renewal
             // conflict.
             let is_live_foreign =

@@ -54,7 +54,7 @@ pub struct StoredClaim {
     /// Whether it can no longer be renewed.
     pub revoked: bool,
     /// Whether its owner has released it, so that it is revoked, and remains only for its minimum hold. Such a claim expires
-    /// by the server's clock.
+    /// by the server's clock. Without a minimum hold, it is a reservation that can still be renewed.
     pub released: bool,
     /// The mark by which the writer of the last renewal lets the server's clock expire the claim: this many seconds after
     /// [`seen`](Self::seen) plus [`life`](Self::life). A client that does not know this field drops it, which is safe.
@@ -100,6 +100,12 @@ impl StoredClaim {
     /// Whether this is a [foreign](Self::foreign) holder.
     pub fn is_foreign(&self) -> bool {
         self.id == FOREIGN
+    }
+
+    /// Whether this is a reservation that can be renewed. It is stored as a released claim, so that clients of every release expire it
+    /// by the server's clock, without watching it.
+    pub(super) const fn is_reserved(&self) -> bool {
+        self.released && self.at_least.is_zero()
     }
 
     /// Roughly when the claim was last renewed, in milliseconds since 1970, if its writer has stored that.

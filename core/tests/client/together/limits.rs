@@ -1,28 +1,18 @@
-//! Extended maximum holds, limited terms and reservations, on a manual clock.
+//! Extended maximum holds and limited terms, on a manual clock.
 
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use leasehold_core::engine::Left;
-use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::observe::What;
-use leasehold_core::{
-    Campaign, Engine, Error, ErrorKind, IfFree, Lease, Leave, Memory, Outcome, Query, Reply, Result, Role,
-    Term, Token,
-};
-use tokio::sync::Semaphore;
+use leasehold_core::{Campaign, ErrorKind, Lease, Query, Result, Role, Term};
 
 use super::support::{TTL, World};
-use crate::common::Told;
 
 const SECOND: Duration = Duration::from_secs(1);
 const STEP: Duration = Duration::from_millis(100);
 
 /// Lets the time pass in steps, and the other tasks run.
-async fn pass(world: &World, span: Duration) {
+pub(super) async fn pass(world: &World, span: Duration) {
     for _ in 0..span.as_millis() / STEP.as_millis() {
         world.advance(STEP);
         settle().await;
@@ -182,119 +172,4 @@ async fn requests_during_a_term_do_not_make_its_deposed_leader_stand() {
     pass(&world, TTL).await;
     assert!(matches!(campaign.role(), Role::Follower(None)));
     assert!(world.client.election("e").unwrap().at_most(Duration::ZERO).campaign("a").is_err());
-}
-
-#[tokio::test]
-async fn a_reservation_lasts_for_its_duration_whatever_the_ttl() {
-    for span in [SECOND, TTL * 2] {
-        let world = World::new();
-        let mutex = world.client.mutex("m").unwrap();
-        let token = mutex.reserve(span).await.unwrap().unwrap();
-        pass(&world, span - STEP).await;
-        assert!(mutex.try_lock().await.if_free().unwrap().is_none());
-        world.advance(STEP);
-        assert!(
-            !mutex.end_reservation(token).await.unwrap()
-                && mutex.try_lock().await.if_free().unwrap().is_some()
-        );
-    }
-}
-
-#[tokio::test]
-async fn a_cancelled_reservation_leaves_the_lock_free() {
-    for answered in [0, 1] {
-        let answers = Arc::new(Semaphore::new(answered));
-        let world = World::on(|memory| Told { memory, answers: Some(answers.clone()), ..Told::default() });
-        let mutex = world.client.mutex("m").unwrap();
-        tokio::select! {
-            reserved = mutex.reserve(TTL) => panic!("{reserved:?}"),
-            () = pass(&world, STEP) => {}
-        }
-        answers.add_permits(9);
-        world.expect_queues(&[]).await;
-    }
-}
-
-/// An engine whose link fails between the two requests of a reservation: while `is_cut` is set, no `leave` reaches it.
-#[derive(Debug)]
-struct CutLink {
-    memory: Memory,
-    is_cut: Arc<AtomicBool>,
-}
-
-impl Wrapper for CutLink {
-    fn inner(&self) -> &dyn Engine {
-        &self.memory
-    }
-
-    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
-        if !self.is_cut.load(Relaxed) {
-            return self.memory.leave(claims);
-        }
-        let refused = Error::new(ErrorKind::Unavailable, "leave", "connection refused");
-        Reply::ready(claims.iter().map(|_| Err(refused.clone())).collect())
-    }
-}
-
-fn on_a_cut_link() -> (World, Arc<AtomicBool>) {
-    let is_cut = Arc::new(AtomicBool::new(true));
-    (World::on(|memory| CutLink { memory, is_cut: is_cut.clone() }), is_cut)
-}
-
-#[tokio::test]
-async fn a_token_ends_its_reservation_after_a_short_outage_during_the_call() {
-    let (world, is_cut) = on_a_cut_link();
-    let mutex = world.client.mutex("m").unwrap();
-    let outage = async {
-        pass(&world, 2 * SECOND).await;
-        is_cut.store(false, Relaxed);
-        pass(&world, 2 * SECOND).await;
-    };
-    let reserve_and_end = async { mutex.end_reservation(mutex.reserve(TTL * 9).await?.unwrap()).await };
-    assert!(tokio::join!(reserve_and_end, outage).0.unwrap());
-    world.expect_queues(&[]).await;
-}
-
-#[tokio::test]
-async fn a_long_outage_during_the_call_yields_a_token_that_ends_the_reservation() {
-    for is_released_first in [false, true] {
-        let (world, is_cut) = on_a_cut_link();
-        let mutex = world.client.mutex("m").unwrap();
-        // The longer outage outlasts the driver's retries, so that the claim is never released.
-        let outage = if is_released_first { 6 * SECOND } else { 2 * TTL };
-        let token = tokio::join!(mutex.reserve(TTL * 9), pass(&world, outage)).0.unwrap().unwrap();
-        is_cut.store(false, Relaxed);
-        pass(&world, 2 * SECOND).await;
-        assert!(mutex.try_lock().await.if_free().unwrap().is_none());
-        assert!(!mutex.end_reservation(Token::new(token.get() + 1).unwrap()).await.unwrap());
-        assert!(mutex.end_reservation(token).await.unwrap());
-        world.expect_queues(&[]).await;
-    }
-}
-
-#[tokio::test]
-async fn a_call_that_is_cancelled_during_an_outage_withdraws_its_reservation() {
-    let (world, is_cut) = on_a_cut_link();
-    let mutex = world.client.mutex("m").unwrap();
-    tokio::select! {
-        reserved = mutex.reserve(TTL * 9) => panic!("{reserved:?}"),
-        () = pass(&world, 2 * SECOND) => {}
-    }
-    is_cut.store(false, Relaxed);
-    pass(&world, 2 * SECOND).await;
-    world.expect_queues(&[]).await;
-}
-
-#[tokio::test]
-async fn an_outage_that_outlasts_the_reservation_yields_no_token() {
-    let (world, is_cut) = on_a_cut_link();
-    let mutex = world.client.mutex("m").unwrap();
-    let outage = async {
-        pass(&world, 3 * SECOND).await;
-        is_cut.store(false, Relaxed);
-        pass(&world, 2 * SECOND).await;
-    };
-    let error = tokio::join!(mutex.reserve(2 * SECOND), outage).0.unwrap_err();
-    assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::Unknown));
-    assert!(error.to_string().contains("unconfirmed reservation"), "{error}");
 }

@@ -6,6 +6,7 @@ mod limits;
 // The testkit has such a clock too, but its dependencies would delay the tests of this crate.
 #[path = "../../../src/clock/manual.rs"]
 mod manual;
+mod reservations;
 mod support;
 
 use std::pin::pin;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold::{ClaimRef, ErrorKind, IfFree, Manner};
+use leasehold::{ClaimRef, ClaimView, ErrorKind, IfFree, Manner, Mutex, Query};
 
 use crate::setup::Setup;
 use crate::test::{AT_LEAST, CALM, Test, test};
@@ -14,6 +14,10 @@ pub(crate) fn tests() -> Vec<Test> {
     vec![
         test!("reservations", another_client_ends_only_that_reservation).needs(&[AT_LEAST, CALM]),
         test!("reservations", the_token_of_a_guard_ends_nothing).needs(&[AT_LEAST, CALM]),
+        test!("reservations", waiters_keep_their_places_and_tokens).needs(&[AT_LEAST, CALM]),
+        test!("reservations", another_client_extends_but_never_shortens_or_revives).needs(&[AT_LEAST, CALM]),
+        test!("reservations", permits_and_members_are_reserved).needs(&[AT_LEAST, CALM]),
+        test!("reservations", work_keeps_the_lock_until_it_has_stopped).needs(&[AT_LEAST, CALM]),
         test!("reservations", bad_reservations_are_refused),
     ]
 }
@@ -42,6 +46,135 @@ async fn another_client_ends_only_that_reservation(setup: Setup) -> Verdict {
     Ok(())
 }
 
+/// The lock's reservations, as a new client lists them.
+async fn listed(setup: &Setup, mutex: &Mutex) -> Verdict<Vec<ClaimView>> {
+    let queue = setup.client().await?.inspect(Query::exactly(mutex.name())).await?.queue(mutex.name());
+    Ok(queue.into_iter().flat_map(|queue| queue.claims).filter(|claim| claim.meta.is_reservation()).collect())
+}
+
+fn is_lost<T>(result: leasehold::Result<T>) -> bool {
+    result.is_err_and(|error| error.kind() == ErrorKind::Lost)
+}
+
+async fn waiters_keep_their_places_and_tokens(setup: Setup) -> Verdict {
+    let ((one, seen), two, name) = (setup.watched().await?, setup.client().await?, setup.name("m"));
+    // The holder belongs to the waiter's client, so that the grant is a local handoff where the engine has that.
+    let (mutex, other) = (one.mutex(&name)?.payload("why"), two.mutex(&name)?);
+    let guard = mutex.lock().await?;
+    let first = guard.token();
+    let behind = async {
+        seen.queued(1).await;
+        let waiting = listed(&setup, &other).await?;
+        ensure!(matches!(&waiting[..], [claim] if claim.ttl_left < LONG / 2), "the waiter is {waiting:?}");
+        let release = async {
+            seen.queued(2).await;
+            guard.release().await
+        };
+        let (last, released) = tokio::join!(mutex.lock(), release);
+        released?;
+        Verdict::Ok(last?.token())
+    };
+    let reserve = async {
+        let token = mutex.reserve_within(LONG, Duration::MAX).await?;
+        let held = listed(&setup, &other).await?;
+        let is_confirmed = |claim: &ClaimView| {
+            claim.token == Some(token)
+                && claim.ttl_left > LONG / 2
+                && !claim.revoked
+                && claim.meta.text() == Some("why")
+        };
+        ensure!(matches!(&held[..], [claim] if is_confirmed(claim)), "the reservation is {held:?}");
+        ensure!(other.end_reservation(token).await?, "the reservation was not found");
+        Verdict::Ok(token)
+    };
+    let (token, last) =
+        setup.within("both are served", async { tokio::try_join!(reserve, behind) }).await??;
+    ensure!(first < token && token < last, "the tokens are {first}, {token} and {last}");
+    Ok(())
+}
+
+async fn another_client_extends_but_never_shortens_or_revives(setup: Setup) -> Verdict {
+    let (one, two, name) = (setup.client().await?, setup.client().await?, setup.name("m"));
+    let (mutex, longest) = (two.mutex(&name)?, two.info().reservation_max);
+    let token = one.mutex(&name)?.reserve(LONG).await?.expect("a new name is free");
+    one.shutdown(LONG).await?;
+    for span in [longest, setup.short()] {
+        mutex.extend_reservation(token, span).await?;
+        ensure!(
+            mutex.try_lock().await.if_free()?.is_none(),
+            "the lock is free after an extension by {span:?}"
+        );
+        let held = listed(&setup, &mutex).await?;
+        let is_kept = |claim: &ClaimView| claim.token == Some(token) && claim.ttl_left > longest - LONG;
+        ensure!(
+            matches!(&held[..], [claim] if is_kept(claim)),
+            "after {span:?}, the reservation is {held:?}"
+        );
+    }
+    ensure!(mutex.end_reservation(token).await?, "the reservation was not found");
+    ensure!(is_lost(mutex.extend_reservation(token, LONG).await), "an ended reservation was extended");
+
+    let next = mutex.reserve(longest).await?.expect("the reservation has ended");
+    ensure!(is_lost(mutex.extend_reservation(token, LONG).await), "an old token has extended its successor");
+    ensure!(mutex.end_reservation(next).await?, "the longest reservation was not found");
+
+    let token =
+        mutex.reserve(setup.offered(Duration::from_secs(3))).await?.expect("the reservation has ended");
+    setup.within("the reservation expires", mutex.lock()).await??.release().await?;
+    ensure!(is_lost(mutex.extend_reservation(token, LONG).await), "an expired reservation was extended");
+    Ok(())
+}
+
+async fn permits_and_members_are_reserved(setup: Setup) -> Verdict {
+    let (one, two, name) = (setup.client().await?, setup.client().await?, setup.name("s"));
+    let (semaphore, other) = (one.semaphore(&name, 3)?, two.semaphore(&name, 3)?);
+    let tokens =
+        [semaphore.reserve_many_within(2, LONG, LONG).await?, semaphore.reserve_within(LONG, LONG).await?];
+    ensure!(other.reserve(LONG).await?.is_none(), "a fourth permit was reserved");
+    let guards = [other.work_under(tokens[0], LONG).await?, other.work_under(tokens[1], LONG).await?];
+    for guard in guards {
+        guard.release().await?;
+    }
+    other.extend_reservation(tokens[0], LONG * 2).await?;
+    ensure!(other.end_reservation(tokens[1]).await?, "the permit was not found");
+    ensure!(other.try_acquire_many(2).await.if_free()?.is_none(), "both reservations have ended");
+    other.try_acquire().await?.release().await?;
+
+    let name = setup.name("p");
+    let pool = one.pool(&name, ["a", "b"])?;
+    let (first, (member, token)) =
+        (pool.reserve_within(LONG, LONG).await?, pool.reserve_within(LONG, LONG).await?);
+    ensure!(first.0 != member && pool.reserve(LONG).await?.is_none(), "a member was reserved twice");
+    let mutex = two.mutex(&format!("{name}/{member}"))?;
+    let both = async { tokio::try_join!(pool.reserve_within(LONG, LONG), mutex.end_reservation(token)) };
+    let ((next, _), ended) = setup.within("the waiter gets the member", both).await??;
+    ensure!(ended && next == member, "the waiter has {next}, and not {member}");
+    Ok(())
+}
+
+async fn work_keeps_the_lock_until_it_has_stopped(setup: Setup) -> Verdict {
+    let (one, two, name) = (setup.client().await?, setup.client().await?, setup.name("m"));
+    let (mutex, worker) = (one.mutex(&name)?, two.mutex(&name)?);
+    let token = mutex.reserve(LONG).await?.expect("a new name is free");
+    let guard = worker.work_under(token, Duration::ZERO).await?;
+    ensure!(guard.token() == token, "the work has the token {}", guard.token());
+    ensure!(mutex.work_under(token, Duration::ZERO).await.if_free()?.is_none(), "two workers run at once");
+    guard.release().await?;
+
+    let guard = worker.work_under(token, Duration::ZERO).await?;
+    let work = async {
+        guard.lost().await;
+        ensure!(worker.try_lock().await.if_free()?.is_none(), "the lock is free under the work");
+        ensure!(is_lost(guard.release().await), "the release has not reported the loss");
+        Verdict::Ok(())
+    };
+    let both = async { tokio::join!(mutex.end_reservation(token), work) };
+    let (ended, worked) = setup.within("the work stops", both).await?;
+    worked?;
+    ensure!(ended? && listed(&setup, &mutex).await?.is_empty(), "the reservation has stayed");
+    Ok(())
+}
+
 async fn the_token_of_a_guard_ends_nothing(setup: Setup) -> Verdict {
     let (one, two) = (setup.client().await?, setup.client().await?);
     for state in ["live", "revoked", "released"] {
@@ -55,6 +188,7 @@ async fn the_token_of_a_guard_ends_nothing(setup: Setup) -> Verdict {
             "released" => guard.release().await?,
             _ => {}
         }
+        ensure!(is_lost(mutex.extend_reservation(token, LONG).await), "a {state} hold was extended");
         ensure!(!mutex.end_reservation(token).await?, "a {state} hold counts as a reservation");
         ensure!(mutex.reserve(LONG).await?.is_none(), "a {state} hold has ended");
     }

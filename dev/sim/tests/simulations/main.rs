@@ -5,6 +5,7 @@ mod handoff;
 mod moves;
 mod mutations;
 mod outage;
+mod reservations;
 mod seeds;
 mod slow_store;
 mod walks;

@@ -81,6 +81,8 @@ pub struct Info {
     pub prefixes: Vec<String>,
     /// The longest TTL and minimum hold that the caller may ask for.
     pub max_ttl_ms: u64,
+    /// The longest reservation that the caller may ask for, unless the engine's limit is lower. Services before 0.9 do not send it.
+    pub max_reservation_ms: Option<u64>,
     /// The engine behind the service. With routes, what all of them offer.
     pub engine: Engine,
     /// Equal at replicas with the same engine settings. Replicas with different digests may still share their locks.

@@ -40,10 +40,16 @@ impl Row {
 
     fn matches(&self, entry: &Entry) -> bool {
         self.deadline == entry.deadline
+            && self.peer == peer_of(entry, self.peer)
             && self.keep_until == entry.keep_until
             && self.token == entry.token
             && self.revoked == entry.revoked
     }
+}
+
+/// The peer to store for a claim that `peer` has made. A held reservation has none, so that it outlasts that process.
+fn peer_of(entry: &Entry, peer: i64) -> i64 {
+    if entry.token.is_some() && entry.meta.is_reservation() { 0 } else { peer }
 }
 
 /// A notification for `peer` that its waiting claim `id` has been granted the lock.
@@ -135,19 +141,27 @@ impl StoredQueue {
                     kept.push(*row);
                     continue;
                 }
+                Some(row) if row.peer != peer_of(entry, row.peer) => {
+                    sql.delete(name, row.seq)?;
+                    sql.insert(
+                        name,
+                        &ClaimRow { seq: row.seq, peer: 0, written: now, entry: entry.clone() },
+                    )?;
+                    (row.seq, row.peer)
+                }
                 Some(row) => {
                     sql.update(name, row.seq, entry, now)?;
                     (row.seq, row.peer)
                 }
                 None => {
                     seq += 1;
-                    let entry = entry.clone();
-                    sql.insert(name, &ClaimRow { seq, peer: own_id, written: now, entry })?;
+                    let (peer, entry) = (peer_of(entry, own_id), entry.clone());
+                    sql.insert(name, &ClaimRow { seq, peer, written: now, entry })?;
                     (seq, own_id)
                 }
             };
             notify(peer, entry);
-            kept.push(Row::of(seq, peer, entry));
+            kept.push(Row::of(seq, peer_of(entry, peer), entry));
         }
         for gone in rows {
             sql.delete(name, gone.seq)?;

@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join, join_all, try_join_all};
 use futures_util::{FutureExt, StreamExt, stream};
 use leasehold_core::engine::Answers;
 use leasehold_core::engine::TimesLeft;
@@ -32,7 +32,7 @@ use crate::moving::claims::{Claims, Tracked};
 use crate::moving::plan::Plan;
 use crate::schema::record::Record;
 use crate::schema::tag::Tag;
-use crate::support::batch::{Method, only};
+use crate::support::batch::{Method, fail_all, only};
 
 /// The engine for the names that move from `old` to `new`. When shards change, these are the same engine for some names.
 #[derive(Clone)]
@@ -62,6 +62,49 @@ impl Both {
         };
         let claims: Vec<_> = claims.iter().zip(&tracked).map(for_old).collect();
         self.continue_all(self.0.old.send_raw(&claims, join_method(is_try)), tracked, is_try)
+    }
+
+    fn renew(&self, claims: &[Refresh]) -> Reply<Standing> {
+        let now = self.0.old.host().env.now();
+        let track =
+            |req: &Refresh| (self.0.claims.lock().unpoisoned().refresh(req.claim.id, req.ttl, now), req.ttl);
+        let tracked = claims.iter().map(track).collect();
+        self.continue_all(
+            self.0.old.send_raw(claims, |engine, claims| engine.refresh(claims)),
+            tracked,
+            false,
+        )
+    }
+
+    /// Starts to track an unknown claim if it is a reservation, which any process may renew. It counts as having joined the new
+    /// engine, so that a renewal never creates it there.
+    async fn track_reservation(&self, Refresh { claim: key, ttl, .. }: &Refresh) -> Result<()> {
+        if self.0.is_tracked(key) {
+            return Ok(());
+        }
+        let Some(queue) = Engine::inspect(self, Query::exactly(&key.name), None).await?.queue(&key.name)
+        else {
+            return Ok(());
+        };
+        let mut held = queue.claims.into_iter().filter(|view| view.token.is_some());
+        let Some(view) = held.find(|view| view.id == key.id && view.meta.is_reservation()) else {
+            return Ok(());
+        };
+        let claim = Claim {
+            name: queue.name,
+            id: view.id,
+            capacity: queue.capacity,
+            weight: view.weight,
+            ttl: *ttl,
+            at_least: Duration::ZERO,
+            raise: None,
+            meta: view.meta,
+        };
+        if let Some(tracked) = self.0.claims.lock().unpoisoned().join(&claim, self.0.old.host().env.now()) {
+            tracked.granted.get_or_init(|| true);
+            tracked.joined_new.set();
+        }
+        Ok(())
     }
 
     /// Awaits the old engine's reply, and takes each claim on to the new engine if the old one has granted it. Each claim comes
@@ -96,6 +139,10 @@ impl Both {
 }
 
 impl Inner {
+    fn is_tracked(&self, claim: &ClaimRef) -> bool {
+        self.claims.lock().unpoisoned().get(&claim.id).is_some()
+    }
+
     /// Handles an error of the old engine. If the error is permanent and the request was not applied, this forgets a claim that
     /// was not yet granted, because the client will send no `leave` for it.
     fn old_failed(&self, tracked: &Tracked, error: Error) -> Error {
@@ -268,15 +315,16 @@ impl Engine for Both {
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        let now = self.0.old.host().env.now();
-        let track =
-            |req: &Refresh| (self.0.claims.lock().unpoisoned().refresh(req.claim.id, req.ttl, now), req.ttl);
-        let tracked = claims.iter().map(track).collect();
-        self.continue_all(
-            self.0.old.send_raw(claims, |engine, claims| engine.refresh(claims)),
-            tracked,
-            false,
-        )
+        if claims.iter().all(|request| self.0.is_tracked(&request.claim)) {
+            return self.renew(claims);
+        }
+        let (both, claims) = (self.clone(), claims.to_vec());
+        Reply::new(async move {
+            match try_join_all(claims.iter().map(|request| both.track_reservation(request))).await {
+                Ok(_) => both.renew(&claims).answers().await,
+                Err(error) => fail_all(claims.len(), &error),
+            }
+        })
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<Left> {

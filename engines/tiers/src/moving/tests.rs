@@ -302,18 +302,39 @@ async fn a_minimum_hold_survives_the_cut_over() {
 }
 
 #[tokio::test]
-async fn a_reservation_survives_the_cut_over_but_copies_cannot_be_ended() {
-    for (phase, can_end) in [(Phase::Old, false), (Phase::Both, true)] {
+async fn a_reservation_and_its_extension_survive_the_cut_over() {
+    use Phase::{Both, New, Old};
+    let (hour, name) = (Duration::from_secs(3600), "x/1".parse().unwrap());
+    for (made, extended) in [(Old, Old), (Old, New), (Both, Old), (Both, Both), (Both, New)] {
         let servers = Arc::<Servers>::default();
-        let [before, after] = [phase, Phase::New].map(|phase| [moving("x/**", "a", phase, "b")]);
-        let client = servers.client(before);
-        let token = client.mutex("x/1").unwrap().reserve(Duration::from_secs(3600)).await.unwrap().unwrap();
-        client.shutdown(Duration::from_secs(60)).await.unwrap();
-        let mutex = servers.client(after).mutex("x/1").unwrap();
+        let client = |phase| servers.client([moving("x/**", "a", phase, "b")]);
+        let token = client(made).mutex("x/1").unwrap().reserve(hour).await.unwrap().unwrap();
+        let extender = client(extended);
+        let mutex = extender.mutex("x/1").unwrap();
+        // Only a lock performs the cut-over.
         assert!(mutex.try_lock().await.if_free().unwrap().is_none());
-        assert_eq!(mutex.end_reservation(token).await.unwrap(), can_end);
-        assert_eq!(mutex.try_lock().await.if_free().unwrap().is_some(), can_end);
+        mutex.extend_reservation(token, hour * 3).await.unwrap();
+        mutex.work_under(token, hour).await.unwrap().release().await.unwrap();
+        extender.shutdown(hour).await.unwrap();
+
+        let after = client(New);
+        let mutex = after.mutex("x/1").unwrap();
+        assert!(mutex.try_lock().await.if_free().unwrap().is_none());
+        let queue = after.inspect(leasehold_core::Query::exactly(&name)).await.unwrap().queue(&name).unwrap();
+        assert!(queue.claims[0].ttl_left > hour * 2, "{made:?}, {extended:?}: {queue:?}");
+        assert!(mutex.end_reservation(token).await.unwrap());
+        assert!(mutex.try_lock().await.unwrap().token() > token);
     }
+}
+
+#[tokio::test]
+async fn the_phase_both_refuses_to_extend_what_only_the_old_engine_has() {
+    let (servers, hour) = (Arc::<Servers>::default(), Duration::from_secs(3600));
+    let mutex = |phase| servers.client([moving("x/**", "a", phase, "b")]).mutex("x/1").unwrap();
+    let token = mutex(Phase::Old).reserve(hour).await.unwrap().unwrap();
+    let error = mutex(Phase::Both).extend_reservation(token, hour).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unsupported, "{error}");
+    assert!(mutex(Phase::Both).end_reservation(token).await.unwrap());
 }
 
 #[tokio::test]

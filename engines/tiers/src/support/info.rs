@@ -23,6 +23,7 @@ pub(crate) fn weakest<'a>(engines: impl IntoIterator<Item = &'a EngineInfo>) -> 
         all.readers_only |= info.readers_only;
         all.separate_kinds |= info.separate_kinds;
         all.at_least &= info.at_least;
+        all.reservation_max = all.reservation_max.min(info.reservation_max);
         all.orders_foreign &= info.orders_foreign;
         all.shared_fate |= info.shared_fate;
         all.own_queues |= info.own_queues;

@@ -49,11 +49,17 @@ const PER_STEP_MAX: usize = 4;
 const CONCURRENT: usize = 32;
 
 /// The cases of the gate.
-const SAMPLE: [Case; 5] = [
+const SAMPLE: [Case; 6] = [
     Case::request(Step::LocalWaiter, true, Step::Handoff),
     Case::request(Step::BusyReservation, true, Step::Release),
     Case::request(Step::AbandonedWait, false, Step::Release),
     Case::request(Step::FreeTry, false, Step::FreeTry),
+    // The first request of this step lists the lock, and the second extends the reservation.
+    Case {
+        step: Step::Extension,
+        trap: Trap { way: Way::ToServer, skip: 1, cuts: true },
+        delivery: Some(Step::EndReservation),
+    },
     Case { step: Step::Handoff, trap: Trap { way: Way::ToClient, skip: 0, cuts: true }, delivery: None },
 ];
 

@@ -47,8 +47,12 @@ pub(super) enum Step {
     MinimumHold,
     /// The client reserves the lock, and the rival waits in vain.
     Reservation,
+    /// The client extends the reservation, and works under it.
+    Extension,
     /// The client ends the reservation.
     EndReservation,
+    /// The client waits for the rival's lock, reserves it, and ends that reservation.
+    WaitingReservation,
     /// After the last delivery, the rival and then the client get the lock.
     End,
 }
@@ -62,8 +66,8 @@ pub(super) struct Story<'a> {
     history: History,
     holder: Option<Guard>,
     waiters: JoinSet<Verdict<Guard>>,
-    /// The reservation's token, its payload and its index in the history.
-    reservation: Option<(Token, String, usize)>,
+    /// The reservation's token, and its index in the history.
+    reservation: Option<(Token, usize)>,
     /// The payloads of hour-long holds that a caller received and that were ended early. The manual lets a late copy of their
     /// join take the lock again, so the rival removes these claims, and no others.
     excused: Arc<std::sync::Mutex<Vec<String>>>,
@@ -95,7 +99,7 @@ impl<'a> Story<'a> {
         use Step::*;
         let common =
             [Lock, LocalWaiter, Renewal, Handoff, BusyReservation, AbandonedWait, Waiter, Release, FreeTry];
-        let with_minimum = [MinimumHold, Reservation, EndReservation];
+        let with_minimum = [MinimumHold, Reservation, Extension, EndReservation, WaitingReservation];
         common.into_iter().chain(with_minimum.into_iter().filter(|_| self.setup.info.at_least)).collect()
     }
 
@@ -162,20 +166,28 @@ impl<'a> Story<'a> {
                 release(lock(other, history).await?).await?;
             }
             Step::Reservation => {
-                while self.reservation.is_none() {
-                    let payload = self.payload();
-                    match tolerate(own.clone().payload(&payload).reserve(HOUR).await)?.flatten() {
-                        Some(token) => self.reservation = Some((token, payload, history.begin(token))),
-                        None => pause(MOMENT).await,
-                    }
-                }
+                let token = reserve(own.ttl(SHORT), Duration::ZERO).await?;
+                self.reservation = Some((token, history.begin(token)));
                 history.use_briefly(other.lock_within(SHORT).await.if_free()).await?;
             }
-            Step::EndReservation => {
-                let (token, payload, index) = self.reservation.take().expect("the step before has reserved");
-                history.holds()[index].until = BootClock.now();
-                self.setup.ask(async || own.end_reservation(token).await).await?;
-                self.excuse(payload);
+            Step::Extension => {
+                let (token, _) = self.reservation.expect("the step before has reserved");
+                self.setup.ask(async || own.extend_reservation(token, HOUR * 2).await).await?;
+                if let Some(guard) = tolerate(own.ttl(SHORT).work_under(token, HOUR).await)? {
+                    release(guard).await?;
+                }
+                history.use_briefly(other.try_lock().await.if_free()).await?;
+            }
+            Step::EndReservation => self.end_reservation().await?,
+            Step::WaitingReservation => {
+                let guard = lock(other, history.clone()).await?;
+                let hand_over = async {
+                    pause(MOMENT).await;
+                    release(guard).await
+                };
+                let (token, ()) = tokio::try_join!(reserve(own.ttl(SHORT), HOUR), hand_over)?;
+                self.reservation = Some((token, history.begin(token)));
+                self.end_reservation().await?;
             }
             Step::End => {
                 release(lock(other, history.clone()).await?).await?;
@@ -183,6 +195,12 @@ impl<'a> Story<'a> {
             }
         }
         Ok(())
+    }
+
+    async fn end_reservation(&mut self) -> Verdict {
+        let (token, index) = self.reservation.take().expect("an earlier step has reserved");
+        self.history.holds()[index].until = BootClock.now();
+        self.setup.ask(async || self.own.end_reservation(token).await).await.map(drop)
     }
 
     async fn wait(&mut self, mutex: Mutex) {
@@ -237,6 +255,16 @@ async fn lock(mutex: Mutex, history: History) -> Verdict<Guard> {
         match tolerate(mutex.lock().await)? {
             Some(guard) => return Ok(history.watch(guard)),
             None => pause(TICK).await,
+        }
+    }
+}
+
+/// Reserves the lock for an hour. A late copy of the `join` blocks the lock only for the mutex's TTL, so it needs no excuse.
+async fn reserve(mutex: Mutex, wait: Duration) -> Verdict<Token> {
+    loop {
+        match tolerate(mutex.reserve_within(HOUR, wait).await.if_free())?.flatten() {
+            Some(token) => return Ok(token),
+            None => pause(MOMENT).await,
         }
     }
 }

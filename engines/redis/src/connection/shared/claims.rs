@@ -5,6 +5,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use leasehold_core::claim::{ClaimId, Leave, Refresh};
+use leasehold_core::client::TTL_DEFAULT;
 use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Claim, Moment, Name, Standing, Token};
 
@@ -27,12 +28,21 @@ pub(crate) struct Known {
     pub(crate) ttl_end: Moment,
     /// Whether the claim's owner has asked to renew it.
     pub(crate) renewed: bool,
+    is_reservation: bool,
 }
 
 impl Known {
     fn new(name: &Name) -> Self {
         let (name, never) = (name.clone(), Moment::BOOT);
-        Self { name, token: None, confirmed: never, live_until: never, ttl_end: never, renewed: false }
+        Self {
+            name,
+            token: None,
+            confirmed: never,
+            live_until: never,
+            ttl_end: never,
+            renewed: false,
+            is_reservation: false,
+        }
     }
 
     fn confirm(&mut self, standing: &Standing, sent: Moment, whole_ttl: Duration) {
@@ -71,7 +81,10 @@ impl Claims {
     pub(crate) fn joined(&self, claim: &Claim, standing: &Standing, sent: Moment) {
         match standing {
             Standing::Refused(_) | Standing::Gone => self.forget(claim.id),
-            _ => self.update(claim.id, &claim.name, |known| known.confirm(standing, sent, claim.ttl)),
+            _ => self.update(claim.id, &claim.name, |known| {
+                known.is_reservation = claim.meta.is_reservation();
+                known.confirm(standing, sent, claim.ttl);
+            }),
         }
     }
 
@@ -85,8 +98,12 @@ impl Claims {
     /// Records the reply to a renewal that was sent after `sent`. A claim that is gone stays until it is
     /// [forgotten](Self::forget).
     pub(crate) fn renewed(&self, refresh: &Refresh, standing: &Standing, sent: Moment) {
-        if let Some(known) = self.lock().get_mut(&refresh.claim.id) {
-            known.confirm(standing, sent, refresh.ttl);
+        let mut all = self.lock();
+        let Some(known) = all.get_mut(&refresh.claim.id) else { return };
+        known.confirm(standing, sent, refresh.ttl);
+        // Another process usually ends a reservation, so its absence after a restart would prove no loss.
+        if known.is_reservation && refresh.ttl > TTL_DEFAULT && matches!(standing, Standing::Held { .. }) {
+            all.remove(&refresh.claim.id);
         }
     }
 

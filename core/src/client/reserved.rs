@@ -1,0 +1,91 @@
+//! Requests for a reservation, which is a claim that outlasts its client, and that any client may renew.
+
+use std::slice;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::claim::{Claim, ClaimRef, Meta, Refresh};
+use crate::client::hold::{Hold, Reported, State, Timing};
+use crate::client::leave::Leaving;
+use crate::client::{Client, Shared, Started, closed, no_answer, unanswered};
+use crate::clock::Moment;
+use crate::engine::Standing;
+use crate::error::{Error, Outcome, Result};
+use crate::observe::What;
+use crate::token::Token;
+use crate::util::backoff::Backoff;
+
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
+
+impl Client {
+    /// Renews a claim that is not in the registry, and retries transient failures until `until`. Returns when the answered request
+    /// was sent, and its answer. If that is `Held`, it has the whole `ttl`.
+    pub(crate) async fn prolong(
+        &self,
+        claim: &ClaimRef,
+        ttl: Duration,
+        until: Moment,
+    ) -> Result<(Moment, Standing)> {
+        let (clock, request) = (self.clock(), Refresh { claim: claim.clone(), ttl, raise: None });
+        let (mut backoff, mut failure) = (BACKOFF, None::<Error>);
+        while clock.now() < until {
+            let sent = clock.now();
+            let call = self.call("renew", async {
+                let mut answers = self.engine().refresh(slice::from_ref(&request)).await;
+                answers.pop().unwrap_or_else(|| Err(no_answer("renew")))
+            });
+            match clock.in_time(until, call).await {
+                // After a local handoff, the server renews the claim only as a waiter until it has the predecessor's release.
+                Some(Ok(Standing::Held { ttl: granted, .. })) if granted < ttl => {}
+                Some(Ok(standing)) => return Ok((sent, standing)),
+                Some(Err(error)) if error.is_transient() => failure = Some(error),
+                Some(Err(error)) => return Err(error),
+                None => break,
+            }
+            clock.sleep_until(until.min(clock.now() + backoff.next_delay())).await;
+        }
+        Err(failure.unwrap_or_else(|| unanswered("renew")).with_outcome(Outcome::Unknown))
+    }
+
+    /// Makes the driver renew a reservation, which the engine has just confirmed with `answer`. The hold's end leaves the claim in
+    /// the engine. `token` is the one that the caller knows.
+    pub(crate) fn adopt(
+        &self,
+        ClaimRef { name, id }: ClaimRef,
+        (sent, answer): (Moment, Standing),
+        (ttl, at_most): (Duration, Option<Duration>),
+        token: Token,
+    ) -> Result<Started> {
+        let (shared, at_least, meta) = (self.shared(), Duration::ZERO, Meta::default());
+        let claim = Claim { name, id, capacity: 1, weight: 1, ttl, at_least, raise: None, meta };
+        let (timing, now) = (Timing::of(&claim, at_most), shared.env.now());
+        let mut state = State::first(&answer, (sent, now), &timing, &shared.rules, None)
+            .ok_or_else(|| unanswered("renew").with("lock", &claim.name))?;
+        state.keeps_claim = true;
+        let hold = Hold::new(claim, timing, state);
+        if !shared.registry.insert(&hold, hold.next_due()) {
+            return Err(closed());
+        }
+        shared.report_begin(&hold, What::Acquired { token, waited: now.since(sent) }, Reported::Holds);
+        Ok(Started { hold, token })
+    }
+
+    /// Makes the driver renew this claim at once. Returns false unless this client has [adopted](Self::adopt) it, and still holds it.
+    pub(crate) fn renew_now(&self, claim: &ClaimRef) -> bool {
+        let (registry, now) = (&self.shared().registry, self.clock().now());
+        let is_adopted = |hold: &Arc<Hold>| hold.key() == claim && hold.state().keeps_claim;
+        let hold = registry.held(now).into_iter().find(is_adopted);
+        hold.inspect(|hold| registry.reschedule(hold, hold.refresh_now(now))).is_some()
+    }
+}
+
+impl Shared {
+    /// Makes the driver remove a reservation of this duration, whose caller has not received it.
+    pub(crate) fn evict(&self, hold: &Arc<Hold>, span: Duration) {
+        if !self.is_forked() {
+            self.leave(Leaving::withdrawal(hold.key().clone(), (Duration::ZERO, span), self.env.now()));
+            hold.state().delivered = false;
+            self.unregister(hold);
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Work under a reservation. The worker holds a companion mutex, and renews the reservation as if it were its own claim.
+//!
+//! A worker takes the companion and then renews the reservation. A caller that ends the reservation revokes it and then reads the
+//! companion. So either the worker's renewal fails and no work starts, or that caller sees the worker and does not free the lock yet.
+
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::by_token::{Listed, Reservation};
+use crate::claim::{Manner, WAITING_TTL_MAX};
+use crate::client::{Request, Terms, closed};
+use crate::engine::Query;
+use crate::error::{ErrorKind, Outcome, Result};
+use crate::lock::guard::Held;
+use crate::lock::{Guard, Lease, Mode, acquire, timeout};
+use crate::name::Name;
+
+/// How often a caller that has ended a reservation checks whether the work under it has stopped.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+impl Reservation<'_> {
+    /// The mutex that workers hold; `None` if its name would be too long. Only a permit's has the token in its name, because some
+    /// engines keep a record for each name.
+    fn companion(&self, listed: &Listed) -> Option<Name> {
+        self.name.companion(&if listed.is_whole { "work".into() } else { format!("work-{}", self.token) })
+    }
+
+    pub(super) async fn work(&self, terms: &Terms, wait: Duration) -> Result<Guard> {
+        let (ttl, at_most) = self.client.terms(Request { name: self.name, capacity: 1, weight: 1, terms })?;
+        let listed = self.renewable().await?;
+        let name = self.companion(&listed).ok_or_else(|| {
+            let why = "the name is too long for work under a reservation; use at most 240 bytes, or 223 for a semaphore";
+            self.error(ErrorKind::InvalidInput, why)
+        })?;
+        let payload = Some(self.token.to_string().into());
+        let own = Terms { at_least: Duration::ZERO, at_most: None, payload, ..terms.clone() };
+        let request = Request { name: &name, capacity: 1, weight: 1, terms: &own };
+        let companion = acquire(self.client, request, timeout(wait), Held::new).await?.ok_or_else(|| {
+            self.error(
+                ErrorKind::Busy,
+                "other work is running under the reservation; wait until it has finished",
+            )
+        })?;
+        let answer = self.renew(&listed, ttl).await?;
+        let hold = self.client.adopt(listed.key, answer, (ttl, at_most), self.token)?;
+        let held = Held::new(Lease::under_reservation(self.client, hold, terms.fenced))
+            .with_ancestors(vec![companion]);
+        Ok(Guard::sole(if listed.is_whole { Mode::Exclusive } else { Mode::Shared }, held))
+    }
+
+    /// Waits until no work runs under a revoked reservation. Returns false at once if the worker is this client, because the caller
+    /// may be that work itself. The release of its guard then frees the lock.
+    pub(super) async fn await_work(&self, listed: &Listed) -> Result<bool> {
+        let Some(name) = self.companion(listed) else { return Ok(true) };
+        if self.client.renew_now(&listed.key) {
+            return Ok(false);
+        }
+        let (clock, token, mut limit) = (self.client.clock(), self.token.to_string(), None);
+        loop {
+            let queue = self.client.inspect(Query::exactly(&name)).await?.queue(&name);
+            let mut claims = queue.iter().flat_map(|queue| &queue.claims);
+            let Some(worker) =
+                claims.find(|claim| claim.token.is_some() && claim.meta.text() == Some(&token))
+            else {
+                return Ok(true);
+            };
+            // A live worker learns of the end within a third of its TTL, and if it dies then, its claim lasts for another TTL.
+            let now = clock.now();
+            if now >= *limit.get_or_insert(now + worker.ttl_left * 2 + WAITING_TTL_MAX) {
+                let why = "the reservation has been ended, but the work under it has not stopped; the lock is freed when it stops, \
+                           so end the reservation again only if that worker dies";
+                return Err(self.error(ErrorKind::Busy, why).with("worker", &worker.meta.owner));
+            }
+            clock.sleep_until(now + POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Releases the lease of work under a reservation, and frees the lock if the reservation has been ended. The driver does that, so
+/// the caller need not await the result.
+pub(in crate::lock) fn stop_work(
+    lease: &Lease,
+    companion: &Lease,
+) -> impl Future<Output = Result<()>> + Send + use<> {
+    let ((client, hold), (sender, result)) = (lease.parts(), oneshot::channel());
+    let (shared, checked) = (client.shared(), lease.check());
+    if !shared.is_forked() {
+        shared.release_in_background(hold, shared.env.now());
+        let (lease, companion) = (lease.clone(), Held::new(companion.clone()));
+        shared.defer(Box::pin(async move { drop(sender.send(finish(&lease, companion).await)) }));
+    }
+    async move {
+        let finished = result.await.unwrap_or_else(|_| Err(closed()));
+        checked.and(finished)
+    }
+}
+
+async fn finish(lease: &Lease, mut companion: Held) -> Result<()> {
+    let (client, _) = lease.parts();
+    let reservation = Reservation { client, name: lease.name(), token: lease.peek_token() };
+    let free = async {
+        match reservation.find().await? {
+            None => Err(reservation.ended().with_outcome(Outcome::Unknown)),
+            // Without the companion, another worker may have started before the revocation.
+            Some(listed) if listed.claim.revoked && companion.is_valid() => {
+                reservation.remove(&listed, Manner::Evict).await
+            }
+            Some(_) => Ok(()),
+        }
+    };
+    let freed = client.clock().in_time(client.clock().now() + WAITING_TTL_MAX, free).await;
+    let released = companion.release().await;
+    // If the engine has not answered, the caller that has ended the reservation frees the lock.
+    freed.unwrap_or(Ok(())).and(released)
+}

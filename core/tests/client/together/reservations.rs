@@ -1,0 +1,345 @@
+//! Reservations, on a manual clock.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use leasehold_core::engine::Left;
+use leasehold_core::kit::wrapper::Wrapper;
+use leasehold_core::{
+    Claim, ClaimRef, Client, Engine, Env, Error, ErrorKind, IfFree, Leave, Manner, Memory, Mode, Outcome,
+    Query, Refresh, Reply, Standing,
+};
+use tokio::sync::Semaphore;
+
+use super::limits::pass;
+use super::support::{TTL, World};
+use crate::common::Told;
+
+const SECOND: Duration = Duration::from_secs(1);
+const STEP: Duration = Duration::from_millis(100);
+const HOUR: Duration = Duration::from_secs(3600);
+const NO_WAIT: Duration = Duration::ZERO;
+
+/// What a test sees of a [`Link`], and changes.
+#[derive(Debug, Default)]
+struct Wire {
+    /// While this is set, no `refresh` or `leave` reaches the engine.
+    is_cut: AtomicBool,
+    requests: AtomicUsize,
+    last_try: Mutex<Vec<Claim>>,
+    /// Makes the next `refresh` find its claim ended, and then queued again by a late copy of the last try.
+    rejoins: AtomicBool,
+}
+
+#[derive(Debug)]
+struct Link(Memory, Arc<Wire>);
+
+impl Link {
+    fn send<T>(&self, count: usize, request: impl FnOnce() -> Reply<T>) -> Reply<T> {
+        self.1.requests.fetch_add(1, Relaxed);
+        if !self.1.is_cut.load(Relaxed) {
+            return request();
+        }
+        Reply::ready((0..count).map(|_| Err(Error::new(ErrorKind::Unavailable, "send", "refused"))).collect())
+    }
+}
+
+impl Wrapper for Link {
+    fn inner(&self) -> &dyn Engine {
+        &self.0
+    }
+
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.1.requests.fetch_add(1, Relaxed);
+        *self.1.last_try.lock().unwrap() = claims.to_vec();
+        self.0.try_claim(claims)
+    }
+
+    fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
+        if self.1.rejoins.swap(false, Relaxed) {
+            drop(self.0.leave(&[Leave { claim: claims[0].claim.clone(), manner: Manner::Evict }]));
+            drop(self.0.try_claim(&self.1.last_try.lock().unwrap()));
+        }
+        self.send(claims.len(), || self.0.refresh(claims))
+    }
+
+    fn leave(&self, claims: &[Leave]) -> Reply<Left> {
+        self.send(claims.len(), || self.0.leave(claims))
+    }
+}
+
+fn linked(is_cut: bool) -> (World, Arc<Wire>) {
+    let wire = Arc::new(Wire { is_cut: is_cut.into(), ..Wire::default() });
+    (World::on(|memory| Link(memory, wire.clone())), wire)
+}
+
+/// A second client of the same engine, and its mutex `m`.
+fn other(world: &World) -> (Client, leasehold_core::Mutex) {
+    let env = Env { clock: world.client.clock().clone(), ..Env::system() };
+    let client = Client::builder_dyn(world.client.engine().clone()).env(env).spawn().unwrap();
+    let mutex = client.mutex("m").unwrap();
+    (client, mutex)
+}
+
+async fn is_taken(world: &World) -> bool {
+    let name = "m".parse().unwrap();
+    world.client.inspect(Query::exactly(&name)).await.unwrap().queue(&name).is_some()
+}
+
+#[tokio::test]
+async fn a_reservation_lasts_for_its_duration_whatever_the_ttl() {
+    for span in [SECOND, TTL * 2, HOUR * 24 * 31] {
+        let world = World::new();
+        let mutex = world.client.mutex("m").unwrap();
+        let token = mutex.reserve(span).await.unwrap().unwrap();
+        world.advance(span - SECOND);
+        pass(&world, SECOND - STEP).await;
+        assert!(mutex.try_lock().await.if_free().unwrap().is_none());
+        world.advance(STEP);
+        assert_eq!(mutex.extend_reservation(token, HOUR).await.unwrap_err().kind(), ErrorKind::Lost);
+        assert!(!mutex.end_reservation(token).await.unwrap());
+        assert!(mutex.try_lock().await.if_free().unwrap().is_some());
+    }
+}
+
+#[tokio::test]
+async fn an_uncontended_reservation_takes_two_requests_and_outlasts_its_client() {
+    let (world, wire) = linked(false);
+    let (client, mutex) = other(&world);
+    mutex.reserve(HOUR).await.unwrap().unwrap();
+    client.shutdown(SECOND).await.unwrap();
+    pass(&world, TTL * 2).await;
+    assert!(is_taken(&world).await);
+    assert_eq!(wire.requests.load(Relaxed), 2);
+}
+
+#[tokio::test]
+async fn the_time_of_a_waiter_starts_at_its_grant() {
+    let world = World::new();
+    let mutex = world.client.mutex("m").unwrap();
+    let guard = mutex.lock().await.unwrap();
+    let holder = async {
+        pass(&world, TTL).await;
+        guard.release().await.unwrap();
+    };
+    tokio::join!(mutex.reserve_within(2 * SECOND, Duration::MAX), holder).0.unwrap();
+    pass(&world, 2 * SECOND - STEP).await;
+    assert!(is_taken(&world).await);
+    world.advance(STEP);
+    assert!(!is_taken(&world).await);
+}
+
+#[tokio::test]
+async fn a_waiter_that_never_confirms_its_grant_leaves_no_reservation() {
+    let world = World::new();
+    let mutex = world.client.mutex("m").unwrap();
+    let guard = mutex.lock().await.unwrap();
+    let mut waiter = Box::pin(mutex.reserve_within(HOUR, HOUR));
+    assert!(futures_util::poll!(&mut waiter).is_pending());
+    world.expect_queues(&[2]).await;
+    guard.release().await.unwrap();
+    pass(&world, TTL * 2).await;
+    assert!(!is_taken(&world).await);
+}
+
+#[tokio::test]
+async fn an_extension_counts_from_now_and_never_shortens() {
+    let world = World::new();
+    let (mutex, (_, other)) = (world.client.mutex("m").unwrap(), other(&world));
+    let token = mutex.reserve(HOUR).await.unwrap().unwrap();
+    assert_eq!(other.extend_reservation(token, SECOND).await.unwrap(), HOUR);
+    world.advance(HOUR - STEP);
+    assert_eq!(other.extend_reservation(token, HOUR).await.unwrap(), HOUR);
+    world.advance(HOUR - STEP);
+    assert!(is_taken(&world).await);
+    world.advance(STEP);
+    assert!(!is_taken(&world).await);
+    let error = other.extend_reservation(token, HOUR * 24 * 31 + SECOND).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::InvalidInput);
+    assert!(error.to_string().contains("at most 744h"), "{error}");
+}
+
+#[tokio::test]
+async fn an_extension_does_not_prolong_a_late_copy_of_an_ended_reservation() {
+    let (world, wire) = linked(false);
+    let mutex = world.client.mutex("m").unwrap();
+    let token = mutex.reserve(HOUR).await.unwrap().unwrap();
+    wire.rejoins.store(true, Relaxed);
+    assert_eq!(mutex.extend_reservation(token, HOUR).await.unwrap_err().kind(), ErrorKind::Lost);
+    assert!(!is_taken(&world).await);
+}
+
+#[tokio::test]
+async fn a_cancelled_reservation_leaves_the_lock_free() {
+    let answers = Arc::new(Semaphore::new(0));
+    let world = World::on(|memory| Told { memory, answers: Some(answers.clone()), ..Told::default() });
+    let mutex = world.client.mutex("m").unwrap();
+    tokio::select! {
+        reserved = mutex.reserve(TTL) => panic!("{reserved:?}"),
+        () = pass(&world, STEP) => {}
+    }
+    answers.add_permits(9);
+    world.expect_queues(&[]).await;
+    drop(mutex.reserve_undelivered(HOUR, NO_WAIT).await.unwrap().unwrap());
+    world.expect_queues(&[]).await;
+}
+
+#[tokio::test]
+async fn an_outage_within_the_lease_only_delays_the_token() {
+    let (world, wire) = linked(true);
+    let mutex = world.client.mutex("m").unwrap();
+    let outage = async {
+        pass(&world, TTL - 2 * SECOND).await;
+        wire.is_cut.store(false, Relaxed);
+        pass(&world, SECOND).await;
+    };
+    let token = tokio::join!(mutex.reserve(HOUR), outage).0.unwrap().unwrap();
+    pass(&world, TTL * 2).await;
+    assert!(mutex.end_reservation(token).await.unwrap());
+    world.expect_queues(&[]).await;
+}
+
+#[tokio::test]
+async fn a_call_that_is_cancelled_during_an_outage_withdraws_its_reservation() {
+    let (world, wire) = linked(true);
+    let mutex = world.client.mutex("m").unwrap();
+    tokio::select! {
+        reserved = mutex.reserve(HOUR) => panic!("{reserved:?}"),
+        () = pass(&world, 2 * SECOND) => {}
+    }
+    wire.is_cut.store(false, Relaxed);
+    pass(&world, 2 * SECOND).await;
+    world.expect_queues(&[]).await;
+}
+
+#[tokio::test]
+async fn an_outage_that_outlasts_the_lease_yields_no_token() {
+    let (world, _) = linked(true);
+    let mutex = world.client.mutex("m").unwrap();
+    let error = tokio::join!(mutex.reserve(HOUR), pass(&world, TTL + SECOND)).0.unwrap_err();
+    assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::Unknown));
+    assert!(error.to_string().contains("unconfirmed reservation"), "{error}");
+    assert!(!is_taken(&world).await);
+}
+
+#[tokio::test]
+async fn work_keeps_its_reservation_and_excludes_other_work() {
+    let world = World::new();
+    let (mutex, (_, other)) = (world.client.mutex("m").unwrap(), other(&world));
+    let token = mutex.reserve(SECOND).await.unwrap().unwrap();
+    let guard = other.work_under(token, NO_WAIT).await.unwrap();
+    assert_eq!((guard.token(), guard.name().as_str(), guard.mode()), (token, "m", Mode::Exclusive));
+    assert!(guard.ancestors().is_empty());
+    pass(&world, TTL * 2).await;
+    assert!(guard.is_valid());
+    assert_eq!(mutex.work_under(token, NO_WAIT).await.unwrap_err().kind(), ErrorKind::Busy);
+    let (next, released) = tokio::join!(mutex.work_under(token, HOUR), guard.release());
+    released.unwrap();
+    drop(next.unwrap());
+    world.expect_queues(&[1]).await;
+    pass(&world, TTL).await;
+    assert_eq!(mutex.work_under(token, NO_WAIT).await.unwrap_err().kind(), ErrorKind::Lost);
+}
+
+#[tokio::test]
+async fn no_end_of_the_work_ends_the_reservation() {
+    for end in ["shutdown", "outage", "maximum hold"] {
+        let (world, wire) = linked(false);
+        let (client, mutex) = other(&world);
+        let token = mutex.reserve(HOUR).await.unwrap().unwrap();
+        let mutex = if end == "maximum hold" { mutex.at_most(SECOND) } else { mutex };
+        let guard = mutex.work_under(token, NO_WAIT).await.unwrap();
+        wire.is_cut.store(end == "outage", Relaxed);
+        if end == "shutdown" {
+            client.shutdown(SECOND).await.unwrap();
+        }
+        pass(&world, TTL).await;
+        wire.is_cut.store(false, Relaxed);
+        assert_eq!(guard.release().await.unwrap_err().kind(), ErrorKind::Lost, "{end}");
+        pass(&world, TTL).await;
+        assert!(is_taken(&world).await, "{end}");
+    }
+}
+
+#[tokio::test]
+async fn an_ended_reservation_keeps_the_lock_until_its_work_has_stopped() {
+    for is_ender_alive in [true, false] {
+        let world = World::new();
+        let (mutex, (_, other)) = (world.client.mutex("m").unwrap(), other(&world));
+        let token = mutex.reserve(HOUR).await.unwrap().unwrap();
+        let guard = other.work_under(token, NO_WAIT).await.unwrap();
+        let mut end = Box::pin(mutex.end_reservation(token));
+        tokio::select! {
+            ended = &mut end => panic!("{ended:?}"),
+            () = pass(&world, TTL) => {}
+        }
+        let error = guard.check().unwrap_err();
+        assert!(error.to_string().contains("its reservation was ended"), "{error}");
+        assert!(is_taken(&world).await);
+        assert_eq!(mutex.extend_reservation(token, HOUR).await.unwrap_err().kind(), ErrorKind::Lost);
+        assert_eq!(mutex.work_under(token, NO_WAIT).await.unwrap_err().kind(), ErrorKind::Lost);
+        let end = is_ender_alive.then_some(end);
+        assert_eq!(guard.release().await.unwrap_err().kind(), ErrorKind::Lost);
+        assert!(!is_taken(&world).await);
+        if let Some(end) = end {
+            assert!(tokio::join!(end, pass(&world, SECOND)).0.unwrap());
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_end_waits_for_a_dead_worker_and_gives_up_on_one_that_does_not_stop() {
+    for is_dead in [true, false] {
+        let world = World::new();
+        let mutex = world.client.mutex("m").unwrap();
+        let token = mutex.reserve(HOUR).await.unwrap().unwrap();
+        let env = Env { clock: world.client.clock().clone(), ..Env::system() };
+        let (client, driver) = Client::builder_dyn(world.client.engine().clone()).env(env).build().unwrap();
+        let _guard = client.mutex("m").unwrap().work_under(token, NO_WAIT).await.unwrap();
+        let _unpolled = if is_dead { Ok(driver) } else { Err(tokio::spawn(driver.run())) };
+        let ended = tokio::join!(mutex.end_reservation(token), pass(&world, TTL * 3)).0;
+        assert_eq!(
+            ended.map_err(|error| error.kind()),
+            if is_dead { Ok(true) } else { Err(ErrorKind::Busy) }
+        );
+        assert_eq!(is_taken(&world).await, !is_dead);
+    }
+}
+
+#[tokio::test]
+async fn work_can_end_its_own_reservation() {
+    let world = World::new();
+    let mutex = world.client.mutex("m").unwrap();
+    let token = mutex.reserve(HOUR).await.unwrap().unwrap();
+    let guard = mutex.work_under(token, NO_WAIT).await.unwrap();
+    assert!(mutex.end_reservation(token).await.unwrap());
+    guard.lost().await;
+    assert!(is_taken(&world).await);
+    drop(guard);
+    world.expect_queues(&[]).await;
+}
+
+#[tokio::test]
+async fn a_forced_unlock_is_a_loss_even_if_only_the_release_finds_it() {
+    let world = World::new();
+    let mutex = world.client.mutex("m").unwrap();
+    let token = mutex.reserve(HOUR).await.unwrap().unwrap();
+    let guard = mutex.work_under(token, NO_WAIT).await.unwrap();
+    let claim = ClaimRef { name: guard.name().clone(), id: guard.id() };
+    world.client.unlock(claim, Manner::Evict).await.unwrap();
+    assert_eq!(guard.release().await.unwrap_err().kind(), ErrorKind::Lost);
+    world.expect_queues(&[]).await;
+}
+
+#[tokio::test]
+async fn work_needs_room_in_the_name() {
+    let world = World::new();
+    for (length, kind) in [(240, None), (241, Some(ErrorKind::InvalidInput))] {
+        let mutex = world.client.mutex(&"m".repeat(length)).unwrap();
+        let token = mutex.reserve(HOUR).await.unwrap().unwrap();
+        assert_eq!(mutex.work_under(token, NO_WAIT).await.err().map(|error| error.kind()), kind);
+        assert!(mutex.end_reservation(token).await.unwrap());
+    }
+}
