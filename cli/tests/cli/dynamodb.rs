@@ -1,5 +1,7 @@
 //! What only DynamoDB needs: a table, a region and credentials.
 
+mod identity;
+
 use std::fs;
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
@@ -269,9 +271,13 @@ impl Aws {
 
     /// Runs `leasehold ls` in a container that has a role. Also returns the requests that it made.
     fn ls(&self, options: &str, variables: &[(&str, &str)]) -> (Ended, String) {
+        self.ls_at(&format!("dynamodb://locks?timeout=60s{options}"), variables)
+    }
+
+    fn ls_at(&self, url: &str, variables: &[(&str, &str)]) -> (Ended, String) {
         let (addr, requests) = Self::mock();
         let endpoint = format!("http://{addr}");
-        let mut command = as_nobody(&self.world, &format!("dynamodb://locks?timeout=60s{options}"));
+        let mut command = as_nobody(&self.world, url);
         command
             .envs(
                 ["AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL_SSO"]

@@ -17,11 +17,14 @@ use leasehold_core::kit::hedge::{Answer, Hedge};
 use leasehold_core::kit::http::Response;
 use leasehold_core::kit::record::ServerClock;
 use leasehold_core::kit::retry::{Attempts, jitter};
+use leasehold_core::mark::Mark;
 use leasehold_core::{Env, Error, ErrorKind, Moment, Result};
+use reqsign_core::SigningCredential;
 use tokio::sync::{Notify, OnceCell, Semaphore};
 
 use crate::credentials::{self, Signer};
 use crate::error::{self, Fault};
+use crate::profile::Profile;
 use crate::tls::TlsConfigs;
 use crate::transport::{Call, Transport};
 use crate::{Endpoint, Service, Settings};
@@ -78,10 +81,9 @@ impl Client {
         let (endpoint, tls) = (Endpoint::of(settings)?, TlsConfigs::new(settings)?);
         let transport =
             Transport::new(settings.service, &endpoint, tls.endpoint, settings.timeout, env.clone())?;
-        let signer = Signer::new(settings, logins, &endpoint.region, tls.providers, &env);
-        let warnings = [("rights", credentials::warning(settings)), ("tls", tls.warning)];
-        let findings =
-            warnings.into_iter().filter_map(|(check, warning)| Some(Finding::from_warning(check, &warning?)));
+        let profile = Profile::read(settings.profile)?;
+        let signer = Signer::new(settings, logins, &profile, &endpoint.region, tls.providers, &env);
+        let findings = credentials::warning(settings).into_iter().chain(tls.warning);
         Ok(Self {
             service: settings.service,
             endpoint,
@@ -270,14 +272,18 @@ impl Client {
                 .ok_or_else(no_credentials)?;
             let credential = signed.map_err(|why| error::signing(call.operation, why))?;
             let result = self.transport.send(call, &Request::from_parts(head, body), until).await;
-            if is_repeated
-                || !matches!(&result, Err(Fault::Failed(error)) if error.kind() == ErrorKind::Denied)
-            {
-                return result;
-            }
+            let is_forbidden = match &result {
+                Err(Fault::Failed(error)) if error.kind() == ErrorKind::Denied => {
+                    error.has_mark(Mark::Forbidden)
+                }
+                _ => return result,
+            };
             let replacing = Box::pin(self.signer.replace(&credential));
-            if !self.env.clock.in_time(until, replacing).await.ok_or_else(no_credentials)? {
-                return result;
+            if is_repeated || !self.env.clock.in_time(until, replacing).await.ok_or_else(no_credentials)? {
+                // Credentials that have expired during an outage of their provider are an outage too, and not a denial.
+                let is_outage =
+                    !is_forbidden && !credential.is_valid() && self.signer.refresh_failure().is_some();
+                return if is_outage { Err(no_credentials()) } else { result };
             }
             is_repeated = true;
         }

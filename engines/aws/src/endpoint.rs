@@ -41,7 +41,7 @@ impl Endpoint {
     /// or ambiguous, or if the TLS options contradict the endpoint's scheme.
     pub fn of(settings: &Settings<'_>) -> Result<Self> {
         let Service { id, resource, .. } = settings.service;
-        let profile = Profile::read(settings.profile);
+        let profile = Profile::read(settings.profile)?;
         let url = match settings.endpoint {
             Some(set) => Some(set.to_owned()),
             None => configured(settings, &profile)?,
@@ -92,9 +92,21 @@ impl Endpoint {
         }
     }
 
-    /// Whether the endpoint is AWS itself, and not a compatible server.
+    /// Whether the endpoint is in one of AWS's domains.
     pub fn is_aws(&self) -> bool {
         is_aws(&self.url)
+    }
+
+    /// Whether the endpoint is Amazon S3 itself. AWS's domains also have its customers' load balancers and instances.
+    pub fn is_amazon_s3(&self) -> bool {
+        let is_s3 = |label: &str| label == "s3" || label.starts_with("s3-");
+        // Only these labels and a region follow the service's.
+        let may_follow = |label: &str| {
+            matches!(label, "dualstack" | "vpce") || label.ends_with(|c: char| c.is_ascii_digit())
+        };
+        subdomain(&self.url).is_some_and(|subdomain| {
+            subdomain.rsplit('.').find(|label| is_s3(label) || !may_follow(label)).is_some_and(is_s3)
+        })
     }
 
     /// Warns if environment variables would lead AWS's own tools to another endpoint or region than the one in `settings`.
@@ -146,9 +158,14 @@ impl Endpoint {
 }
 
 fn is_aws(url: &str) -> bool {
-    let host = url.parse::<Uri>().ok().and_then(|uri| uri.host().map(str::to_ascii_lowercase));
+    subdomain(url).is_some()
+}
+
+/// The part of the URL's host before one of AWS's domains.
+fn subdomain(url: &str) -> Option<String> {
+    let host = url.parse::<Uri>().ok()?.host()?.to_ascii_lowercase();
     let mut domains = PARTITIONS.into_iter().flat_map(|(_, domains)| domains).chain(DOMAINS);
-    host.is_some_and(|host| domains.any(|domain| host.ends_with(domain)))
+    domains.find_map(|domain| host.strip_suffix(domain).map(str::to_owned))
 }
 
 /// The endpoint that the environment or the profile configures. Earlier releases take the endpoint and the region only from
@@ -176,7 +193,7 @@ fn configured(settings: &Settings<'_>, profile: &Profile) -> Result<Option<Strin
 }
 
 /// The host of a service at AWS.
-fn host(service: &str, region: &str, is_fips: bool, is_dual_stack: bool) -> String {
+pub(crate) fn host(service: &str, region: &str, is_fips: bool, is_dual_stack: bool) -> String {
     let partition = PARTITIONS.into_iter().find(|(prefix, _)| region.starts_with(prefix));
     let [domain, dual_stack] = partition.map_or(DOMAINS, |(_, domains)| domains);
     let fips = if is_fips { "-fips" } else { "" };
@@ -210,9 +227,31 @@ mod tests {
             ("dynamodb", "us-east-2", true, false, "dynamodb-fips.us-east-2.amazonaws.com"),
             ("dynamodb", "us-east-2", false, true, "dynamodb.us-east-2.api.aws"),
             ("dynamodb", "us-gov-west-1", true, false, "dynamodb.us-gov-west-1.amazonaws.com"),
+            ("portal.sso", "cn-north-1", false, false, "portal.sso.cn-north-1.amazonaws.com.cn"),
         ] {
             assert_eq!(host(service, region, is_fips, is_dual_stack), expected);
             assert!(is_aws(&format!("https://{expected}/")), "{expected}");
+        }
+    }
+
+    #[test]
+    fn a_customers_host_in_the_domain_of_aws_is_not_s3() {
+        for (host, is_s3) in [
+            ("s3.amazonaws.com", true),
+            ("elb.s3.eu-west-1.amazonaws.com", true),
+            ("s3-eu-west-1.amazonaws.com", true),
+            ("locks.s3-fips.dualstack.us-east-2.amazonaws.com", true),
+            ("locks.s3-accelerate.amazonaws.com", true),
+            ("bucket.vpce-1a2b3c4d-5e6f.s3.us-east-1.vpce.amazonaws.com", true),
+            ("s3.cn-north-1.amazonaws.com.cn", true),
+            ("s3-proxy-123.eu-west-1.elb.amazonaws.com", false),
+            ("minio-0a1b.elb.eu-west-1.amazonaws.com", false),
+            ("ec2-192-0-2-1.compute-1.amazonaws.com", false),
+            ("vpce-1a2b.vpce-svc-0a1b2.us-east-1.vpce.amazonaws.com", false),
+            ("s3.example.com", false),
+        ] {
+            let endpoint = Endpoint { url: format!("https://{host}/"), region: String::new() };
+            assert_eq!(endpoint.is_amazon_s3(), is_s3, "{host}");
         }
     }
 }

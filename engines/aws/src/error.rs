@@ -78,7 +78,7 @@ pub(crate) fn no_response(service: Service, operation: &'static str, failure: Fa
     error.with_source(failure)
 }
 
-/// The error for a request that was not sent, because the credentials did not arrive in time.
+/// The error for a request that was not applied, because usable credentials did not arrive in time.
 pub(crate) fn no_credentials_yet(operation: &'static str, refresh_failure: Option<String>) -> Error {
     let message = match refresh_failure {
         Some(reason) => format!("the AWS credentials cannot be refreshed: {reason}"),
@@ -99,10 +99,6 @@ pub(crate) fn signing(operation: &'static str, why: reqsign_core::Error) -> Faul
     match why.kind() {
         _ if why.is_retryable() => Fault::Again(Error::new(ErrorKind::Unavailable, operation, causes(&why))),
         Signing::ConfigInvalid => Fault::Failed(Error::new(ErrorKind::Denied, operation, causes(&why))),
-        Signing::CredentialInvalid | Signing::PermissionDenied => {
-            let message = format!("the AWS credentials cannot be used: {why}");
-            Fault::Failed(Error::new(ErrorKind::Denied, operation, message).with_source(why))
-        }
         _ => Fault::Failed(unsigned(operation, &why.to_string())),
     }
 }

@@ -2,7 +2,10 @@
 
 use std::path::Path;
 
+use leasehold_core::Result;
+
 use crate::environment::variable;
+use crate::error::refuse;
 use crate::files::Files;
 
 pub(crate) const REGION_VARIABLES: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
@@ -18,8 +21,8 @@ pub(crate) struct Profile {
 impl Profile {
     /// Reads the selected profile. `name` is the profile in the engine URL. Only regular files are read here, because a pipe can
     /// be read only once, and the search for credentials needs it.
-    pub(crate) fn read(name: Option<&str>) -> Self {
-        Self::select(Files::read(Path::is_file), name)
+    pub(crate) fn read(name: Option<&str>) -> Result<Self> {
+        Ok(Self::select(Files::read(Path::is_file).map_err(refuse)?, name))
     }
 
     pub(crate) fn select(files: Files, name: Option<&str>) -> Self {

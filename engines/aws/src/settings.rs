@@ -28,6 +28,9 @@ pub struct Settings<'a> {
     pub service: Service,
     /// The name of the table or other resource, for messages.
     pub resource: &'a str,
+    /// Whether the engine URL names the same resource for every account, as an ARN or a bucket's name does. The choice of
+    /// credentials then cannot lead to other locks.
+    pub is_unique: bool,
     /// The region.
     pub region: Option<&'a str>,
     /// The endpoint, as [`Endpoint::parse`](crate::Endpoint::parse) returns it.
@@ -49,6 +52,6 @@ pub struct Settings<'a> {
 impl Settings<'_> {
     /// Reads a setting of the selected profile, such as `s3.addressing_style`.
     pub fn profile_setting(&self, key: &str) -> Option<String> {
-        Profile::read(self.profile).get(key)
+        Profile::read(self.profile).ok()?.get(key)
     }
 }

@@ -50,7 +50,7 @@ pub(crate) async fn write_probe(
 /// Fails unless the store refuses false conditions and accepts true ones. Returns the form of ETag with which it does so.
 pub(crate) async fn probe(bucket: &Bucket, operation: &'static str) -> Result<ETagForm> {
     refuses_false(bucket, operation, ETagForm::Unchanged).await?;
-    if bucket.client.endpoint().is_aws() {
+    if bucket.client.endpoint().is_amazon_s3() {
         return Ok(ETagForm::Unchanged);
     }
     let form = accepts_true(bucket, operation).await?;

@@ -187,6 +187,7 @@ impl Config {
         Settings {
             service: SERVICE,
             resource: &self.bucket,
+            is_unique: true,
             region: self.region.as_deref(),
             endpoint: self.endpoint.as_deref(),
             login: self.login.as_ref(),
@@ -204,7 +205,7 @@ impl Config {
         let (mut endpoint, bucket) = (Endpoint::of(&self.aws())?, &self.bucket);
         let uri = endpoint.url.parse::<Uri>().unwrap_or_default();
         let host = uri.host().unwrap_or_default().to_ascii_lowercase();
-        if endpoint.is_aws() && host.starts_with(&format!("{bucket}.s3")) {
+        if endpoint.is_amazon_s3() && host.starts_with(&format!("{bucket}.s3")) {
             return Err(refuse(format!(
                 "the endpoint names the bucket too; remove `{bucket}.` from its host"
             )));
@@ -218,7 +219,7 @@ impl Config {
             // Follow the profile only if the URL has no access key, because such a URL may be for a different server than
             // the profile.
             Some("virtual") if self.login.is_none() => !is_address,
-            _ => endpoint.is_aws(),
+            _ => endpoint.is_amazon_s3(),
         };
         let default = if prefers_host && is_label { Addressing::Virtual } else { Addressing::Path };
         let url = match self.addressing.unwrap_or(default) {
@@ -274,6 +275,10 @@ mod tests {
                 "https://s3.cn-north-1.amazonaws.com.cn/locks/",
             ),
             ("s3://locks?endpoint=http://minio:9000", "http://minio:9000/locks/"),
+            (
+                "s3://locks?endpoint=http://minio-1.eu-west-1.elb.amazonaws.com",
+                "http://minio-1.eu-west-1.elb.amazonaws.com/locks/",
+            ),
             (
                 "s3://locks?endpoint=https://store.example&addressing_style=virtual",
                 "https://locks.store.example/",

@@ -76,7 +76,7 @@ impl S3 {
         info.warn(findings.iter().chain(&checked.findings).cloned());
         if checked.is_replicated {
             info.durability = Durability::AsyncReplicated;
-        } else if !bucket.client.endpoint().is_aws() {
+        } else if !bucket.client.endpoint().is_amazon_s3() {
             // The protocol does not reveal how a compatible store keeps its data.
             info.durability = Durability::SingleNode;
         }

@@ -1,16 +1,19 @@
 //! The variables, files, commands and HTTP requests that providers of credentials need.
 
 use std::collections::HashMap;
-use std::env;
+use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{env, io};
 
 use hyper::body::Bytes;
 use hyper::{Request, Response, StatusCode};
 use leasehold_core::Clock;
 use leasehold_core::kit::http::Pool;
 use leasehold_core::kit::retry::Attempts;
+use leasehold_core::text::{self, FILE_BYTES_MAX};
 use reqsign_core::{CommandExecute, CommandOutput, Error, FileRead, HttpSend, Result, StaticEnv};
+use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::environment::variable;
 use crate::error::{causes, excerpt};
@@ -63,7 +66,8 @@ pub(super) struct Files;
 
 impl FileRead for Files {
     async fn file_read(&self, path: &str) -> Result<Vec<u8>> {
-        std::fs::read(path).map_err(|e| Error::unexpected("failed to read file").with_source(e))
+        text::read_bytes(path, FILE_BYTES_MAX)
+            .map_err(|e| Error::unexpected(format!("cannot read `{path}`")).with_source(e))
     }
 }
 
@@ -76,13 +80,28 @@ impl CommandExecute for Process {
     async fn command_execute(&self, _: &str, _: &[&str]) -> Result<CommandOutput> {
         let (program, arguments) =
             self.0.split_first().ok_or_else(|| Error::config_invalid("`credential_process` is empty"))?;
-        // A command whose caller has given up is killed, so that it does not run in parallel with the next attempt.
-        let output = tokio::process::Command::new(program).args(arguments).kill_on_drop(true).output().await;
-        let output =
-            output.map_err(|e| Error::unexpected(format!("cannot run `{program}`")).with_source(e))?;
-        let status = output.status.code().unwrap_or(-1);
-        Ok(CommandOutput { status, stdout: output.stdout, stderr: output.stderr })
+        let run = async {
+            let mut command = tokio::process::Command::new(program);
+            // A command that is given up is killed, so that it does not run in parallel with the next attempt.
+            command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+            let mut child = command.spawn()?;
+            let (stdout, stderr) = (output(child.stdout.take()), output(child.stderr.take()));
+            tokio::try_join!(child.wait(), stdout, stderr)
+        };
+        let (status, stdout, stderr) =
+            run.await.map_err(|e| Error::unexpected(format!("cannot run `{program}`")).with_source(e))?;
+        Ok(CommandOutput { status: status.code().unwrap_or(-1), stdout, stderr })
     }
+}
+
+async fn output(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if let Some(pipe) = pipe
+        && pipe.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).await? as u64 > FILE_BYTES_MAX
+    {
+        return Err(io::Error::other("its output is larger than the limit of 1 MiB; check the command"));
+    }
+    Ok(bytes)
 }
 
 /// Sends the requests of the providers of credentials.

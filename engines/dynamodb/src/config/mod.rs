@@ -163,6 +163,7 @@ impl Config {
         Settings {
             service: SERVICE,
             resource: &self.table,
+            is_unique: self.arn.is_some(),
             region: self.region.as_deref(),
             endpoint: self.endpoint.as_deref(),
             login: self.login.as_ref(),
