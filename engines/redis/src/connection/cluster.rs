@@ -50,15 +50,17 @@ pub(crate) struct Registration {
     number: u64,
     /// The number of requests to the cluster's nodes that have failed without a reply.
     pub(crate) failures: Arc<AtomicU64>,
+    /// The host of the seed, at which the nodes that announce no host are reached.
+    pub(crate) seed_host: String,
 }
 
 impl Registration {
-    fn new(connector: Connector) -> Self {
+    fn new(connector: Connector, seed_host: String) -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let failures = Arc::clone(&connector.failures);
         connectors().insert(number, Arc::new(connector));
-        Self { number, failures }
+        Self { number, failures, seed_host }
     }
 }
 
@@ -106,13 +108,16 @@ pub(crate) async fn connect(
     // work.
     let (seed, location) = first_seed((config, env), seeds).await?;
     let callback_failure = Arc::default();
-    let registration = Registration::new(Connector {
-        config: config.clone(),
-        env: env.clone(),
-        seed: Mutex::new(Some(location)),
-        failures: Arc::default(),
-        callback_failure: Arc::clone(&callback_failure),
-    });
+    let registration = Registration::new(
+        Connector {
+            config: config.clone(),
+            env: env.clone(),
+            seed: Mutex::new(Some(location)),
+            failures: Arc::default(),
+            callback_failure: Arc::clone(&callback_failure),
+        },
+        seed.host.clone(),
+    );
     let client = ClusterClient::builder([ConnectionAddr::Tcp(seed.host, seed.port)])
         .username(registration.number.to_string())
         .use_protocol(ProtocolVersion::RESP3)

@@ -171,6 +171,11 @@ impl Session {
         self.registration.as_ref().map_or(0, |registration| registration.failures.load(Ordering::SeqCst))
     }
 
+    /// In a cluster, the host at which the nodes that announce none are reached.
+    pub(crate) fn seed_host(&self) -> &str {
+        self.registration.as_ref().map_or("", |registration| &registration.seed_host)
+    }
+
     /// Sends a command.
     pub(crate) async fn send(&self, cmd: &Cmd) -> RedisResult<Value> {
         let mut transport = self.transport.clone();

@@ -87,16 +87,22 @@ async fn slots(inner: &Inner, session: &Session, node: &Node) -> Result<(BTreeSe
     let answer = answer.map_err(|error| error::failed(inner.config(), "inspect", error))?;
     let Value::Array(ranges) = &answer else { return Err(unexpected("inspect", &answer)) };
     let (mut masters, mut owners) = (BTreeSet::new(), Owners::new());
+    let mut on_seed_host = BTreeMap::new();
     for range in ranges {
         if let Value::Array(range) = range
             && let [Value::Int(from), Value::Int(to), Value::Array(master), ..] = &range[..]
-            && let [Value::BulkString(host), Value::Int(port), ..] = &master[..]
+            && let [host, Value::Int(port), ..] = &master[..]
         {
-            masters.insert(Some((
-                String::from_utf8_lossy(host).into_owned(),
-                u16::try_from(*port).unwrap_or(0),
-            )));
-            owners.insert((*from, *to), master.get(2).cloned());
+            let (id, host) = (master.get(2), redis::from_redis_value_ref::<String>(host).unwrap_or_default());
+            // As for redis-rs, these mean the host that was asked. Masters that share a port there cannot be told apart.
+            let host = match host.as_str() {
+                "" | "0.0.0.0" | "::" if *on_seed_host.entry(port).or_insert(id) != id => continue,
+                "" | "0.0.0.0" | "::" => session.seed_host().to_owned(),
+                "?" => continue,
+                _ => host,
+            };
+            masters.insert(Some((host, u16::try_from(*port).unwrap_or(0))));
+            owners.insert((*from, *to), id.cloned());
         }
     }
     Ok((masters, owners))

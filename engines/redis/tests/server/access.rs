@@ -66,6 +66,7 @@ async fn locks_work_with_the_minimal_acl() {
     let url = format!("redis://locks:s%23cret@{}", server.addr());
     works(&url).await;
     assert_eq!(leasehold_core::Engine::info(&open(&url).await).warnings, [""; 0]);
+    works(&format!("{url}/3")).await;
     // Locks also work without `INFO`, which only the checks of the server need.
     server.ask("ACL SETUSER locks -info");
     works(&url).await;

@@ -57,6 +57,31 @@ async fn list(engine: &Redis) -> (Vec<String>, bool) {
 
 #[tokio::test]
 #[ignore = "long: needs a cluster"]
+async fn nodes_that_announce_no_host_are_listed_unless_they_share_a_port() {
+    let (cluster, engine) = cluster_and_engine("+info").await;
+    let (masters, mut names) = (masters(&cluster), Vec::new());
+    for master in masters {
+        names.push(lock_on(&cluster, master, &engine).await.0);
+    }
+    names.sort();
+    for node in cluster.nodes() {
+        node.ask("CONFIG SET cluster-preferred-endpoint-type unknown-endpoint");
+    }
+    for engine in [&engine, &open(&format!("{}?timeout=60s", cluster.url())).await] {
+        assert_eq!(list(engine).await, (names.clone(), false));
+    }
+    masters[1].ask(&format!("CONFIG SET cluster-announce-port {}", masters[0].port()));
+    let own_port = format!(":{}@", masters[1].port());
+    until("all nodes know the new port", async || {
+        cluster.nodes().iter().all(|node| !node.ask("CLUSTER NODES").text().contains(&own_port))
+    })
+    .await;
+    let refused = engine.inspect(Query { limit: 100, ..Query::default() }, None).await.unwrap_err();
+    assert!(refused.to_string().contains("a master with a known address"), "{refused}");
+}
+
+#[tokio::test]
+#[ignore = "long: needs a cluster"]
 async fn a_listing_finds_a_lock_that_moves_to_a_master_that_it_has_scanned() {
     for (rules, is_finished) in [("+info", true), ("-info -cluster|nodes", true), ("-cluster|nodes", false)] {
         let (cluster, engine) = cluster_and_engine(rules).await;
