@@ -2,7 +2,6 @@
 //! claims, and checkpointing the write-ahead log. It runs concurrently with requests, on its own connection.
 
 use leasehold_core::Result;
-use rusqlite::Result as SqliteResult;
 
 use crate::connection::context::Context;
 use crate::connection::paths::Identity;
@@ -59,7 +58,7 @@ fn checkpoint(store: &Store) -> Result<()> {
     let mut log_pages = 0;
     for _ in 0..CHECKPOINTS_MAX {
         // Stop at an error. It may only mean that another process is running a checkpoint.
-        let Ok((pages, copied)) = store.sql.checkpoint(false) else { break };
+        let Ok((pages, copied)) = store.sql.checkpoint() else { break };
         if copied == pages && pages == log_pages {
             // All pages are copied and none were added since the last attempt, so the next writer restarts the log.
             return Ok(());
@@ -68,13 +67,7 @@ fn checkpoint(store: &Store) -> Result<()> {
     }
     if log_pages > LOG_PAGES_MAX {
         // This blocks writers only briefly, because most pages have been copied.
-        store.with_turnstile(restart_log)?.ok();
+        store.with_turnstile(Sql::restart_log)?.ok();
     }
     Ok(())
-}
-
-fn restart_log(sql: &Sql) -> SqliteResult<()> {
-    sql.set_busy_timeout(std::time::Duration::from_millis(100))?;
-    sql.checkpoint(true)?;
-    sql.set_busy_timeout(std::time::Duration::ZERO)
 }

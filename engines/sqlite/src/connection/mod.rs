@@ -2,6 +2,7 @@
 //!
 //! - `store` is one connection. It begins write transactions and reserves tokens.
 //! - `maintenance` checkpoints the write-ahead log in the background.
+//! - `space` keeps that log from filling the disk.
 //! - `sweep` is the part of maintenance that deletes expired claims.
 //! - `boot` recovers from a restart of the machine, and refuses clients that read different clocks.
 //! - `service` keeps the lock service from starting again with a lost database.
@@ -17,5 +18,6 @@ pub(crate) mod maintenance;
 pub(crate) mod paths;
 pub(crate) mod peers;
 pub(crate) mod service;
+mod space;
 pub(crate) mod store;
 pub(crate) mod sweep;

@@ -121,8 +121,12 @@ impl Paths {
 
 /// The identity of the file at `path`, if there is one.
 pub(crate) fn identity(path: &Path) -> io::Result<Option<Identity>> {
+    Ok(identity_and_size(path)?.map(|(identity, _)| identity))
+}
+
+pub(crate) fn identity_and_size(path: &Path) -> io::Result<Option<(Identity, u64)>> {
     match std::fs::metadata(path) {
-        Ok(metadata) => Ok(Some(Identity(system::file_id(&metadata)))),
+        Ok(metadata) => Ok(Some((Identity(system::file_id(&metadata)), metadata.len()))),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(e) => Err(e),
     }

@@ -55,14 +55,14 @@ impl LocalPeer {
                 Err(TryLockError::WouldBlock) => continue,
                 Err(TryLockError::Error(e)) => return Err(e),
             }
-            // Ignore a failed write, as on a full disk. Other engines treat an empty file as having a different boot id
-            // from theirs.
-            let _ = (&new.1).write_all(clock_id(boot).as_bytes());
-            match fs::hard_link(&new.0, &path) {
+            // Link only a complete file, because other engines would miss a different clock offset in an empty one.
+            let linked =
+                (&new.1).write_all(clock_id(boot).as_bytes()).and_then(|()| fs::hard_link(&new.0, &path));
+            fs::remove_file(&new.0)?;
+            match linked {
                 Err(e) if e.kind() == io::ErrorKind::AlreadyExists => continue,
                 done => done?,
             }
-            fs::remove_file(&new.0)?;
             // Repeat the check of `boot::check_offset`, because two engines that open at the same time can both pass it
             // before either has a liveness file. By this point each has created its file, so at least one sees the
             // other.

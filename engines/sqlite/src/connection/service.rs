@@ -1,11 +1,11 @@
 //! Service mode: the marker file that keeps a service from starting over with an empty or outdated database, from which
 //! it would grant locks that remote clients still hold.
 //!
-//! The marker is created empty when a service first opens the database. A service writes to it on finding the database
+//! The marker is created empty when a service first opens the database. A service extends it on finding the database
 //! deleted or replaced. Only an operator removes it, because only an operator knows when the remote leases have ended.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use leasehold_core::{Error, ErrorKind, Result};
@@ -21,7 +21,7 @@ const MARKER: &str = "service";
 #[derive(Debug)]
 pub(crate) struct Marker {
     /// The marker file. It stays open instead of being reopened by path. So if an operator has since reset the
-    /// database, this process writes to the deleted marker, and cannot mark the new database as lost.
+    /// database, this process extends the deleted marker, and cannot mark the new database as lost.
     file: File,
     lost: AtomicBool,
 }
@@ -39,8 +39,8 @@ impl Marker {
     /// Records that the database was deleted or replaced, for this engine and for those that open later.
     pub(crate) fn set_lost(&self) {
         if !self.lost.swap(true, Ordering::Relaxed) {
-            // If the write fails, this engine still refuses every request.
-            let _ = (&self.file).write_all(b"lost\n").and_then(|()| self.file.sync_all());
+            // Only the size counts, and setting it needs no room on the disk. If it fails, this engine still refuses every request.
+            let _ = self.file.set_len(1).and_then(|()| self.file.sync_all());
         }
     }
 }

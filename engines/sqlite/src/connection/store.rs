@@ -13,7 +13,8 @@ use std::time::Duration;
 use leasehold_core::{Error, ErrorKind, Result};
 
 use crate::connection::context::Context;
-use crate::connection::paths::{Identity, Paths, identity};
+use crate::connection::paths::{Identity, Paths, identity, identity_and_size};
+use crate::connection::space::Space;
 use crate::connection::{boot, service};
 use crate::schema::{FileKind, MetaRow, Sql, VERSION};
 use crate::system::LockFile;
@@ -43,6 +44,7 @@ pub(crate) struct Store {
     /// connection from [`open_extra`](Self::open_extra).
     companions: Vec<(PathBuf, Identity)>,
     turnstile: Arc<LockFile>,
+    space: Space,
 }
 
 /// The result of an attempt to begin a write transaction.
@@ -50,7 +52,7 @@ pub(crate) struct Store {
 pub(crate) enum Begin {
     /// A write transaction has begun.
     Started,
-    /// Another connection holds the write lock or the turnstile.
+    /// Another connection holds the write lock or the turnstile, or the log must restart first.
     Busy,
     /// The file has been deleted or replaced.
     Replaced,
@@ -86,6 +88,7 @@ impl Store {
                 paths: paths.clone(),
                 companions: Vec::new(),
                 turnstile: turnstile.clone(),
+                space: Space::new(paths),
             };
             if paths.identity().map_err(io)? != Some(identity) {
                 store.discard_files();
@@ -107,7 +110,7 @@ impl Store {
         let paths = context.paths.clone();
         let turnstile = open_turnstile(&paths).map_err(|e| error::file("open", &paths.path, e))?;
         let sql = Sql::open(&paths.path).map_err(|e| context.fail(e))?;
-        Ok(Self { sql, identity, paths, companions: Vec::new(), turnstile })
+        Ok(Self { sql, identity, space: Space::new(&paths), paths, companions: Vec::new(), turnstile })
     }
 
     /// Checks the file's integrity, and runs the first transaction. The caller holds the turnstile.
@@ -129,10 +132,7 @@ impl Store {
     /// above the old one are issued. The caller holds the turnstile.
     fn reserve_durably(&self, context: &Context, wanted: u64, opening: bool) -> Result<()> {
         self.sql.flush_commits(true).map_err(|e| context.fail(e))?;
-        let done = self.reserve(context, wanted, opening);
-        if done.is_err() {
-            self.sql.roll_back();
-        }
+        let done = self.retry_if_full(|| self.reserve(context, wanted, opening));
         self.sql.flush_commits(context.service).map_err(|e| context.fail(e))?;
         done
     }
@@ -142,6 +142,7 @@ impl Store {
     /// the token `wanted`.
     fn reserve(&self, context: &Context, wanted: u64, opening: bool) -> Result<()> {
         let fail = |e| context.fail(e);
+        self.space.make_room(&self.sql, &self.paths);
         wait_until(|| self.sql.begin().map_err(fail))?
             .ok_or_else(|| error::busy("open", &self.paths.path))?;
         if opening {
@@ -205,7 +206,9 @@ impl Store {
         if !self.is_current()? {
             return Ok(Begin::Replaced);
         }
-        if !spin_until(|| try_lock(&self.turnstile)).map_err(|e| self.io(e))? {
+        if self.space.is_short(&self.sql, &self.paths)
+            || !spin_until(|| try_lock(&self.turnstile)).map_err(|e| self.io(e))?
+        {
             return Ok(Begin::Busy);
         }
         let begun = spin_until(|| self.begin());
@@ -217,6 +220,7 @@ impl Store {
     pub(crate) fn begin_write(&self) -> Result<Begin> {
         self.sql.roll_back();
         self.lock_turnstile()?;
+        self.space.make_room(&self.sql, &self.paths);
         let begun = wait_until(|| self.begin());
         self.unlock_turnstile()?;
         begun?.ok_or_else(|| error::busy("request", &self.paths.path))?;
@@ -230,12 +234,27 @@ impl Store {
         }
     }
 
+    /// Whether a transaction has failed for lack of space. If so, the log restarts before the next one, which may then succeed.
+    pub(crate) fn note_if_full(&self, failure: &Error) -> bool {
+        self.space.note(failure)
+    }
+
+    /// Runs a transaction, and rolls it back if it fails. If it has lacked space, runs it once more.
+    pub(crate) fn retry_if_full<T>(&self, transaction: impl Fn() -> Result<T>) -> Result<T> {
+        let attempt = || transaction().inspect_err(|_| self.sql.roll_back());
+        attempt().or_else(|failure| if self.note_if_full(&failure) { attempt() } else { Err(failure) })
+    }
+
     /// Whether the paths of the database, its log and its index still lead to the files that this connection opened. If
     /// any was replaced, a process that opens the database now would not share this one's claims or write lock.
     pub(crate) fn is_current(&self) -> Result<bool> {
         let mut same = self.paths.identity().map_err(|e| self.io(e))? == Some(self.identity);
-        for (path, opened) in &self.companions {
-            same = same && identity(path).map_err(|e| self.io(e))? == Some(*opened);
+        for (nth, (path, opened)) in self.companions.iter().enumerate() {
+            let (found, bytes) = identity_and_size(path).map_err(|e| self.io(e))?.unzip();
+            same = same && found == Some(*opened);
+            if nth == 0 {
+                self.space.log_bytes.set(bytes.unwrap_or(0));
+            }
         }
         Ok(same)
     }
@@ -308,13 +327,17 @@ fn create(context: &Context) -> Result<()> {
         }
     }
     let new = paths.peers.join("new.db");
-    for leftover in ["new.db", "new.db-journal", "new.db-wal", "new.db-shm"] {
-        let _ = fs::remove_file(paths.peers.join(leftover));
-    }
+    let remove_leftovers = || {
+        for leftover in ["new.db", "new.db-journal", "new.db-wal", "new.db-shm"] {
+            let _ = fs::remove_file(paths.peers.join(leftover));
+        }
+    };
+    remove_leftovers();
     let token = context.token_floor();
     let ceiling = token + TOKEN_RESERVATION;
     let meta = MetaRow { boot: context.boot.clone(), boots: String::new(), token, ceiling };
-    Sql::create(&new, &meta, context.service).map_err(|e| error::sqlite("open", &new, e))?;
+    let created = Sql::create(&new, &meta, context.service).map_err(|e| error::sqlite("open", &new, e));
+    created.inspect_err(|_| remove_leftovers())?;
     paths.share(&new).map_err(io)?;
     let linked = fs::hard_link(&new, &paths.path);
     fs::remove_file(&new).map_err(io)?;

@@ -140,6 +140,7 @@ impl Inner {
                 Ok(self.finish(done, identity))
             }
             Err(BatchError::OutOfTokens(_)) => Err(ops),
+            Err(BatchError::Failed(why)) if database.store.note_if_full(&why) => Err(ops),
             Err(BatchError::Failed(why)) => Ok(ops.iter().map(|op| op.fail(&why)).collect()),
         }
     }
@@ -162,14 +163,15 @@ impl Inner {
         matches!(&self.mode, Mode::Service(marker) if marker.is_lost())
     }
 
-    /// Begins a write transaction for `work`, which must commit it or roll it back. Retries after reserving more tokens, or
-    /// after opening a file that has replaced the database.
+    /// Begins a write transaction for `work`, which must commit it or roll it back. Retries after reserving more tokens,
+    /// after opening a file that has replaced the database, and once after a lack of space.
     fn transact<T>(
         &self,
         mut work: impl FnMut(&mut Database) -> std::result::Result<T, BatchError>,
     ) -> Result<T> {
         let mut database = self.database();
         let database = database.as_mut().ok_or_else(|| self.closed())?;
+        let mut was_full = false;
         for _ in 0..TRIES_MAX {
             if self.is_lost() {
                 return Err(service::lost("request", &self.context.paths));
@@ -179,6 +181,9 @@ impl Inner {
                     Ok(done) => return Ok(done),
                     Err(BatchError::OutOfTokens(wanted)) => {
                         database.store.reserve_tokens(&self.context, wanted)?
+                    }
+                    Err(BatchError::Failed(why)) if !was_full && database.store.note_if_full(&why) => {
+                        was_full = true
                     }
                     Err(BatchError::Failed(why)) => return Err(why),
                 },

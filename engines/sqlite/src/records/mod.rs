@@ -39,15 +39,17 @@ pub(crate) fn swap(
     let fail = |e| error::sqlite(record.table(), &context.paths.path, e);
     let sql = &store.sql;
     sql.flush_commits(true).map_err(fail)?;
-    if store.begin_write()? != Begin::Started {
-        return Err(error::replaced(record.table(), &context.paths.path));
-    }
-    // Without a commit, closing the connection rolls the transaction back.
-    let previous = sql.value(record).map_err(fail)?;
-    if previous.as_deref() == expected && expected != new {
-        sql.set_value(record, new).map_err(fail)?;
-        // If only the fsync failed, the commit may be in the log and take effect.
-        sql.commit().map_err(|e| fail(e).with_outcome(Outcome::Unknown))?;
-    }
-    Ok(previous)
+    store.retry_if_full(|| {
+        if store.begin_write()? != Begin::Started {
+            return Err(error::replaced(record.table(), &context.paths.path));
+        }
+        // Without a commit, closing the connection rolls the transaction back.
+        let previous = sql.value(record).map_err(fail)?;
+        if previous.as_deref() == expected && expected != new {
+            sql.set_value(record, new).map_err(fail)?;
+            // If only the fsync failed, the commit may be in the log and take effect.
+            sql.commit().map_err(|e| fail(e).with_outcome(Outcome::Unknown))?;
+        }
+        Ok(previous)
+    })
 }

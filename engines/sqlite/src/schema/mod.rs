@@ -24,6 +24,8 @@ const SERVICE_VERSION: i64 = 1001;
 const PAGE_BYTES: u32 = 2048;
 /// How long opening waits for another connection that is closing the database.
 const WAIT_TO_OPEN: Duration = Duration::from_secs(5);
+/// How long a restart of the log waits for other connections.
+const WAIT_TO_RESTART: Duration = Duration::from_millis(100);
 
 /// A SQLite connection, with a method for each statement.
 #[derive(Debug)]
@@ -127,6 +129,8 @@ impl Sql {
             db.execute_batch("ALTER TABLE meta ADD COLUMN clock_ns INTEGER NOT NULL DEFAULT 0")?;
         }
         db.execute_batch("COMMIT")?;
+        // Closing would run this checkpoint too, but would not report its failure.
+        db.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(()))?;
         db.close().map_err(|(_, e)| e)
     }
 
@@ -447,11 +451,22 @@ impl Sql {
             .map(|_| ())
     }
 
-    /// Runs a checkpoint, and returns the number of pages in the log and the number copied. A passive one blocks no
-    /// connection. With `restart`, it blocks writers and waits for readers, so that the next writer restarts the log.
-    pub(crate) fn checkpoint(&self, restart: bool) -> Result<(i64, i64)> {
-        let sql = if restart { "PRAGMA wal_checkpoint(RESTART)" } else { "PRAGMA wal_checkpoint(PASSIVE)" };
-        self.db.query_row(sql, [], |row| Ok((row.get(1)?, row.get(2)?)))
+    /// Runs a checkpoint that blocks no connection, and returns the number of pages in the log and the number copied.
+    pub(crate) fn checkpoint(&self) -> Result<(i64, i64)> {
+        self.db.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |row| Ok((row.get(1)?, row.get(2)?)))
+    }
+
+    /// Runs a checkpoint that blocks writers and waits briefly for readers, so that the next writer restarts the log from its
+    /// beginning.
+    pub(crate) fn restart_log(&self) -> Result<()> {
+        self.db.busy_timeout(WAIT_TO_RESTART)?;
+        let done = self.db.query_row("PRAGMA wal_checkpoint(RESTART)", [], |_| Ok(()));
+        self.db.busy_timeout(Duration::ZERO).and(done)
+    }
+
+    /// Sets the size to which this connection cuts the log's file when it restarts the log.
+    pub(crate) fn limit_log(&self, bytes: Option<u64>) -> Result<()> {
+        self.db.pragma_update(None, "journal_size_limit", bytes.map_or(-1, signed))
     }
 }
 

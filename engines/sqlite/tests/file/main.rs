@@ -9,4 +9,5 @@ mod jobs;
 mod recovery;
 mod service;
 mod setting;
+mod space;
 mod tries;
