@@ -1,6 +1,7 @@
 //! Large inputs under a cap on memory, too few file descriptors, and files as Windows saves them.
 
 use std::fs;
+use std::net::TcpListener;
 use std::process::Command;
 
 use crate::support::{Ended, Running, World};
@@ -67,4 +68,14 @@ fn the_engine_file_reads_the_same_however_it_was_saved() {
         assert!(ended.err.contains(error) && (ended.code() == 0) == error.is_empty(), "{ended:?}");
     }
     assert!(world.path("named.db").exists());
+}
+
+#[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
+fn zookeeper_does_not_panic_without_descriptors() {
+    let (world, listener) = (World::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let arguments = format!("ls --engine 'zookeeper://{}?timeout=100ms'", listener.local_addr().unwrap());
+    for limit in 6..14 {
+        assert_ne!(limited(&world, &format!("-n {limit}"), &arguments).code(), 0);
+    }
 }

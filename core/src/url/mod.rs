@@ -168,6 +168,7 @@ pub fn host_and_port(text: &str, port: u16, example: &str) -> Result<(String, u1
 }
 
 const URL_BYTES_MAX: usize = 64 << 10;
+const HOSTS_MAX: usize = 1000;
 
 impl EngineUrl {
     /// Parses a URL. Surrounding white space and a leading `jdbc:` are removed.
@@ -197,6 +198,10 @@ impl EngineUrl {
         }
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         appended::check(query)?;
+        let hosts = rest.strip_prefix("//").and_then(|rest| rest.split('/').next()?.rsplit('@').next());
+        if hosts.is_some_and(|hosts| hosts.split(',').count() > HOSTS_MAX) {
+            return Err(refuse(format!("the engine URL has more than {HOSTS_MAX} hosts; list fewer")));
+        }
         let options: Vec<(String, String)> = query
             .split('&')
             .filter(|pair| !pair.is_empty())

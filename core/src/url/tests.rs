@@ -115,6 +115,13 @@ fn a_url_has_at_most_64_kib() {
 }
 
 #[test]
+fn a_url_has_at_most_a_thousand_hosts() {
+    let url = |count| format!("x://me:a,b@{}/c,d?e=f,g", vec!["h"; count].join(","));
+    assert_eq!(parse(&url(1000)).scheme(), "x");
+    assert!(EngineUrl::parse(&url(1001)).unwrap_err().to_string().contains("more than 1000 hosts"));
+}
+
+#[test]
 fn huge_words_get_a_suggestion() {
     let word = "é".repeat(1 << 20);
     assert!(suggestion(&format!("{word}a"), ["b", &word], "").starts_with("did you mean `é"));

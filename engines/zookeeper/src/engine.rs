@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use leasehold_core::engine::{ClockKind, Durability, EngineInfo, Reach, TokensRise, Validity, Wakeups};
 use leasehold_core::kit::ordered::Ordered;
+use leasehold_core::system::check_descriptors;
 use leasehold_core::{Env, Error, ErrorKind, Result};
 
 use crate::config::Config;
@@ -63,6 +64,8 @@ pub fn info() -> &'static EngineInfo {
 /// # Cancel safety
 /// Dropping the future closes its connections. Sessions that it leaves expire on the servers.
 pub async fn open(config: Config, env: Env) -> Result<ZooKeeper> {
+    // The driver's event loop panics if it cannot open its descriptors.
+    check_descriptors().map_err(|lack| Error::new(ErrorKind::Unavailable, "connect", lack.to_string()))?;
     let given = config.tick;
     let connector = SessionConnector::new(config, env.clone())?;
     let (inspection, ensemble) = connector.discover().await?;

@@ -34,7 +34,13 @@ pub(super) fn parse(text: &str) -> Result<Value, String> {
 }
 
 fn malformed(error: ScanError) -> String {
-    format!("is not valid YAML at line {}; correct it", error.marker().line())
+    // Only this message of the parser quotes the file.
+    let cause = if error.info().contains("duplicated key") { "a key is repeated" } else { error.info() };
+    format!(
+        "is not valid YAML at line {}: {}; correct it",
+        error.marker().line(),
+        cause.replace(char::is_control, "?")
+    )
 }
 
 fn check_size(text: &str) -> Result<(), String> {

@@ -35,6 +35,8 @@ async fn a_wrong_kubeconfig_is_refused_without_quoting_its_secrets() {
     for (text, words) in [
         (String::new(), "no `current-context`"),
         ("token: 'hunter2".to_owned(), "not valid YAML at line"),
+        ("hunter2: a\nhunter2: b".to_owned(), "at line 2: a key is repeated"),
+        ("a:\n\tb: hunter2".to_owned(), "tab"),
         (user("").replacen("test", "tset", 1), "no context `tset`"),
         (kubeconfig("server: 'ftp://hunter2@a'", ""), "https://HOST:PORT"),
         (kubeconfig("server: 'http://cluster.invalid'", "token: hunter2"), "would expose the user's token"),
