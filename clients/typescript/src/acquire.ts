@@ -16,6 +16,7 @@ import type { Reply, Service } from "./service.js";
 import { type Slot, SPARE_LONG_POLLS } from "./slots.js";
 import { Timer, within } from "./time.js";
 import { warning } from "./warnings.js";
+import type { Withdrawals } from "./withdrawals.js";
 
 /**
  * The longest TTL of a claim's first lease. It limits how long a lock stays taken if it is granted to a process that has just
@@ -31,7 +32,7 @@ const PLACE_MS = 5000;
 const OVERTIME_MS = 1500;
 /** How long a try (`timeoutMs: 0`) may take, including connecting and confirming the first lease. */
 const TRY_MS = 10_000;
-/** How long a failed acquisition waits for its claim to be withdrawn. After that, the withdrawal continues in the background. */
+/** How long a failed acquisition waits for the first attempt to withdraw its claim. Further attempts run in the background. */
 const WITHDRAWAL_WAIT_MS = 1000;
 /** The acquisition fails once this many of its grants have expired before they could be used. */
 const LAPSES_MAX = 3;
@@ -52,6 +53,7 @@ export interface Context {
   closed: Signal;
   queues: Map<string, Queue>;
   hotNames: Set<string>;
+  withdrawals: Withdrawals;
   evictions: Evictions;
   /** Registers the claim for release at process exit. Returns a function that unregisters it. */
   track: (claim: Claim) => () => void;
@@ -74,6 +76,18 @@ export interface Acquired {
 export function modeOf({ mode, of }: Terms): GrantedLock["mode"] {
   if (of !== undefined) return "permit";
   return mode === "read" ? "shared" : "exclusive";
+}
+
+/**
+ * Call it when a claim's acquisition ends. Returns the function to call after the claim's release or withdrawal. A closure inside
+ * `Acquisition` would keep the call's options and errors in memory until then.
+ */
+function untracker(evictions: Evictions, claim: Claim, atLeastMs: number, unregister?: () => void) {
+  const since = now();
+  return () => {
+    unregister?.();
+    evictions.add(claim, atLeastMs, since);
+  };
 }
 
 export class Acquisition {
@@ -142,15 +156,10 @@ export class Acquisition {
 
   /** Waits for the lock with one new claim. Returns `undefined` if that claim has ended, so that the caller must start another. */
   async #tryClaim(signal: Signal): Promise<Acquired | undefined> {
-    const { service, track, evictions } = this.context;
+    const { service, track, withdrawals, evictions } = this.context;
     const { graceMs = 0, atLeastMs = 0, atMostMs = Infinity } = this.options;
     const claim = newClaim(service, this.name, this.#ttlMs);
     let tracked: (() => void) | undefined;
-    let grantedBy: number | undefined;
-    const untrack = () => {
-      tracked?.();
-      evictions.add(claim, atLeastMs, grantedBy ?? now());
-    };
     [this.#isQueued, this.#call] = [false, undefined as Call<object> | undefined];
     try {
       const held = await this.#inQueue(signal, (place) =>
@@ -163,14 +172,17 @@ export class Acquisition {
         endsAt: endOfHold(atMostMs, claim, this.options),
       };
       const times = await this.#confirm(hold, held, signal);
-      [claim.isUsed, grantedBy] = [true, now()];
-      return { hold, times, untrack };
+      claim.isUsed = true;
+      return { hold, times, untrack: untracker(evictions, claim, atLeastMs, tracked) };
     } catch (error) {
       // After `busy` there is no claim to withdraw, unless another copy of the request can still reach the service.
       const isRefused = error instanceof LeaseholdError && error.code === "busy" && !this.#isQueued;
       const call = isRefused && this.#call?.attempts === 1 ? undefined : this.#call;
       if (!call) this.#call?.close();
-      const withdrawn = Promise.resolve(call && withdraw(service, claim, call)).then(untrack);
+      const untrack = untracker(evictions, claim, atLeastMs, tracked);
+      const withdrawn = Promise.resolve(!call || withdraw(service, claim, call)).then((isGone) =>
+        isGone ? untrack() : withdrawals.add(claim, atLeastMs, untrack),
+      );
       await within(WITHDRAWAL_WAIT_MS, withdrawn);
       const hasEnded = error instanceof LeaseholdError && ["gone", "wrong-replica"].includes(error.code);
       if (!hasEnded) throw error;

@@ -1,7 +1,7 @@
 import { randomUUID } from "node:crypto";
 import { closeSync, openSync, readSync } from "node:fs";
 
-import { LinkedController } from "./abort.js";
+import { LinkedController, type Signal } from "./abort.js";
 import { inBatch } from "./batch.js";
 import { Call, HEDGE_MS, judge, type Verdict } from "./call.js";
 import { LeaseholdError } from "./errors.js";
@@ -11,7 +11,9 @@ import { Timer } from "./time.js";
 
 /** A release is retried for the claim's TTL, within these bounds. */
 const RELEASE_MIN_MS = 5000;
-const RELEASE_MAX_MS = 60_000;
+export const RELEASE_MAX_MS = 60_000;
+/** How long one attempt to withdraw a claim may take. The service itself gives up on its engine after 5 s. */
+export const WITHDRAWAL_MS = 5000;
 
 /**
  * One attempt to get a lock. Its random `key` identifies it to the service. It is plain data, so that a worker thread can receive
@@ -120,19 +122,64 @@ export async function release(
 }
 
 /**
- * Ends a claim whose acquisition was given up, and closes its latest call.
+ * Ends a claim whose acquisition was given up, and closes its latest call. Returns false if the claim may remain, so that the
+ * withdrawal must be repeated.
  *
  * The release can overtake a request that is still open, which would then take the lock. So that request is awaited, and unless it
  * reports the end of the claim, a second release follows it.
  */
-export async function withdraw(service: Service, claim: Claim, call: Call<object>): Promise<void> {
+export async function withdraw(service: Service, claim: Claim, call: Call<object>): Promise<boolean> {
   if (call.isOpen && call.sends > 0) {
-    const released = release(service, claim);
+    const cancelled = cancel(service, claim);
     const result = await call.drain(HEDGE_MS);
     call.close();
     if (result && "answer" in result && "home" in result.answer) claim.home = String(result.answer.home);
-    if ((await released) === "failed" || (result instanceof LeaseholdError && result.code === "gone")) return;
+    if (!(await cancelled)) return false;
+    if (result instanceof LeaseholdError && result.code === "gone") return true;
   }
   call.close();
-  if (call.sends > 0 || claim.isAccepted) await release(service, claim);
+  return (call.sends === 0 && !claim.isAccepted) || cancel(service, claim);
+}
+
+/** Makes one attempt to withdraw a claim, and returns whether the claim is gone. */
+async function cancel(service: Service, claim: Claim): Promise<boolean> {
+  const call = new Call(service, {
+    request: () => protocol.release({ ...fieldsOf(claim), cancel: true }),
+    judge: ({ code }) => (code === "wrong-replica" ? "retry" : "throw"),
+    purpose: "handoff",
+    address: claim.address,
+  });
+  const timeout = new LinkedController();
+  const timer = new Timer(0, () => timeout.abort(), WITHDRAWAL_MS);
+  try {
+    await call.complete(timeout.signal);
+    return true;
+  } catch (error) {
+    // If the service refuses the name or the caller, and has refused every request to acquire, there is no claim.
+    const isRefused =
+      error instanceof LeaseholdError && ["forbidden", "invalid", "unauthenticated"].includes(error.code);
+    return isRefused && !claim.isAccepted && claim.unanswered === 0;
+  } finally {
+    timer.clear();
+  }
+}
+
+/** Sends one request to withdraw a claim, in a way that lets a finished program exit. Returns whether the service has confirmed it. */
+export async function cancelUnawaited(
+  service: Service,
+  claim: Claim,
+  address: number,
+  timeoutMs: number,
+  stop?: Signal,
+): Promise<boolean> {
+  const signal = new LinkedController(stop);
+  const timer = new Timer(timeoutMs, () => signal.abort());
+  const request = protocol.release({ ...fieldsOf(claim), cancel: true });
+  const ignore = () => undefined;
+  const reply = await service
+    .send(address, request, { signal, warn: ignore, isUnawaited: true })
+    .catch(ignore);
+  timer.clear();
+  signal.dispose();
+  return !!reply;
 }

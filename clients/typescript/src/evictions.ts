@@ -1,13 +1,12 @@
-// Repeats the removal of claims whose request may still reach a replica, and would then block the lock for its minimum hold. It
-// follows core/src/client/evictions.rs, and ADR 85 gives the reasons.
+// Repeats the removal of claims whose request may still reach a replica, and would then block the lock for its minimum hold. ADR 85
+// gives the reasons.
 
-import { LinkedController, type Signal } from "./abort.js";
+import type { Signal } from "./abort.js";
 import { HEDGE_MS } from "./call.js";
-import { type Claim, fieldsOf } from "./claim.js";
+import { cancelUnawaited, type Claim } from "./claim.js";
 import { now } from "./clock.js";
-import * as protocol from "./protocol.js";
 import type { Service } from "./service.js";
-import { Sleeper, Timer } from "./time.js";
+import { Sleeper } from "./time.js";
 
 const LATE_MAX_MS = 16 * 60_000;
 const [PAUSE_MIN_MS, PAUSE_MAX_MS] = [1000, 30_000];
@@ -28,7 +27,7 @@ export class Evictions {
     const ended = Math.max(now(), claim.isUsed ? since + atLeastMs * 1.002 : 0);
     if (atLeastMs === 0 || claim.unanswered === 0 || ended - since > LATE_MAX_MS) return;
     const count = this.#late.push({ claim, atLeastMs, since, due: ended + PAUSE_MIN_MS });
-    if (count > CLAIMS_MAX) this.#late.sort((a, b) => b.atLeastMs - a.atLeastMs).pop();
+    if (count > CLAIMS_MAX) this.#late.sort((a, b) => b.atLeastMs - a.atLeastMs || b.since - a.since).pop();
     if (count === 1) void this.#run();
   }
 
@@ -45,7 +44,8 @@ export class Evictions {
       for (const late of due.sort((a, b) => a.due - b.due).slice(0, ROUND_MAX)) {
         const sent = now();
         late.due = sent + Math.min((sent - late.since) / 4, PAUSE_MAX_MS);
-        const isAnswered = await this.#evict(late.claim, address);
+        const timeoutMs = HEDGE_MS + 2 * service.latencyMs;
+        const isAnswered = await cancelUnawaited(service, late.claim, address, timeoutMs, closed);
         const isPrompt = isAnswered && now() - sent <= PROMPT_MS;
         pauseMs = isPrompt ? PAUSE_MIN_MS : Math.min(2 * pauseMs, PAUSE_MAX_MS);
         if (!isAnswered) address = (address + 1) % service.settings.urls.length;
@@ -53,17 +53,5 @@ export class Evictions {
       }
       this.#late = this.#late.filter(({ since }) => now() - since <= LATE_MAX_MS + PAUSE_MAX_MS);
     }
-  }
-
-  async #evict(claim: Claim, address: number): Promise<boolean> {
-    const signal = new LinkedController(this.closed);
-    const timer = new Timer(HEDGE_MS + 2 * this.service.latencyMs, () => signal.abort());
-    const request = protocol.release({ ...fieldsOf(claim), cancel: true });
-    const ignore = () => undefined;
-    const control = { signal, warn: ignore, isUnawaited: true };
-    const reply = await this.service.send(address, request, control).catch(ignore);
-    timer.clear();
-    signal.dispose();
-    return !!reply;
   }
 }

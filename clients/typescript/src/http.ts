@@ -7,6 +7,7 @@ import type { SecureContextOptions } from "node:tls";
 
 import { onAbort, type Signal } from "./abort.js";
 import { now } from "./clock.js";
+import { sharedLookup } from "./lookup.js";
 import { connectUnawaited } from "./unawaited.js";
 
 /** The largest response. It is enough for a lock with a full queue and the longest labels. */
@@ -41,8 +42,6 @@ export interface HttpResponse {
   missing: number[];
 }
 
-type Options = http.RequestOptions & Pick<HttpRequest, "isUnawaited">;
-
 /** The connections to one URL. They never keep the process alive. */
 export class Connections {
   /** For each unanswered request on a new connection: when its response is due, not counting the network's latency. */
@@ -57,22 +56,21 @@ export class Connections {
   ) {
     this.#transport = url.startsWith("https:") ? https : http;
     const options = { ...pem, keepAlive: true, timeout: IDLE_MS, maxFreeSockets: Infinity };
-    const agent = (this.#agent = new this.#transport.Agent(options));
-    const connect = agent.createConnection.bind(agent) as (options: Options) => Socket;
-    agent.createConnection = (options: Options) =>
-      options.isUnawaited ? connectUnawaited((lookup) => connect({ ...options, lookup })) : connect(options);
+    this.#agent = new this.#transport.Agent(options);
   }
 
   async send(request: HttpRequest): Promise<HttpResponse> {
-    const { path, body, bearerToken, signal, isUnawaited } = request;
+    const { path, body, bearerToken, signal, isUnawaited = false } = request;
     const headers = {
       ...(body && { "Content-Type": "application/json" }),
       ...(bearerToken && { Authorization: `Bearer ${bearerToken}` }),
     };
-    const options: Options = { agent: this.#agent, method: body ? "POST" : "GET", headers, isUnawaited };
+    const [method, lookup] = [body ? "POST" : "GET", sharedLookup(isUnawaited)];
+    const start = () =>
+      this.#transport.request(this.url + path, { agent: this.#agent, method, headers, lookup });
     for (;;) {
       signal.throwIfAborted();
-      const outgoing = this.#transport.request(this.url + path, options);
+      const outgoing = isUnawaited && this.#idle().length === 0 ? connectUnawaited(start) : start();
       const probesLimit = !outgoing.reusedSocket && !isUnawaited;
       if (probesLimit) this.#unanswered.set(request, now() + (request.waitMs ?? 0));
       try {
@@ -109,8 +107,12 @@ export class Connections {
 
   /** Closes the oldest first, because the agent skips closed connections only at that end of its list. */
   closeIdle(keep = 0): void {
-    const newestFirst = Object.values(this.#agent.freeSockets).flat().reverse();
-    for (const socket of newestFirst.slice(keep)) socket?.destroy();
+    for (const socket of this.#idle().reverse().slice(keep)) socket.destroy();
+  }
+
+  /** The oldest comes first. */
+  #idle(): Socket[] {
+    return Object.values(this.#agent.freeSockets).flatMap((list = []) => list.filter((it) => !it.destroyed));
   }
 }
 
@@ -126,7 +128,10 @@ function exchange(
     });
     outgoing.on("error", reject).on("socket", (socket) => {
       socket.unref();
-      if (!socket.connecting) return onSent();
+      if (!socket.connecting) {
+        onSent();
+        return;
+      }
       // Node forgets the `unref` if it tries a further address of the host.
       socket.once("connect", () => socket.unref());
       socket.once(outgoing.protocol === "https:" ? "secureConnect" : "connect", onSent);

@@ -19,6 +19,7 @@ import { ignoredEngine, resolveSettings } from "./settings.js";
 import { RenewalThread } from "./thread.js";
 import { Timer } from "./time.js";
 import { warning } from "./warnings.js";
+import { Withdrawals } from "./withdrawals.js";
 
 /** An unused renewal thread ends after this time, so that a dropped client does not keep it. */
 const THREAD_IDLE_MS = 10_000;
@@ -55,6 +56,7 @@ export class Remote implements Backend {
       closed,
       queues: new Map(),
       hotNames: new Set(),
+      withdrawals: new Withdrawals(this.#service, closed),
       evictions: new Evictions(this.#service, closed),
       track: options.releaseOnExit === false ? () => () => undefined : (claim) => releaseAtExit(owner, claim),
     };

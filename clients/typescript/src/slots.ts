@@ -84,24 +84,25 @@ export class Slots {
 
   take(onGranted: () => void, isUrgent = false): Slot {
     let grantedAt = 0;
+    const queue = isUrgent ? this.#urgent : this.#waiting;
     const slot: Slot = {
       state: "waiting",
       free: () => {
         if (slot.state === "granted") {
           this.#used -= 1;
           this.#latencyMs += (now() - grantedAt - this.#latencyMs) * SMOOTHING;
-        }
+        } else if (slot.state === "waiting") queue.splice(queue.indexOf(grant), 1);
         slot.state = "freed";
         this.#serve();
       },
     };
-    (isUrgent ? this.#urgent : this.#waiting).push(() => {
-      if (slot.state !== "waiting") return;
+    const grant = () => {
       slot.state = "granted";
       grantedAt = now();
       this.#used += 1;
       onGranted();
-    });
+    };
+    queue.push(grant);
     this.#serve();
     return slot;
   }

@@ -4,7 +4,8 @@ import { type AddressInfo, createServer, type Socket } from "node:net";
 import { test, type TestContext } from "node:test";
 
 import { Connections } from "../dist/http.js";
-import { defer, freePort } from "./support/process.js";
+import { evaluate } from "./support/native.js";
+import { defer, eventually, freePort } from "./support/process.js";
 import { client } from "./support/service.js";
 
 const response = (body: string) => `HTTP/1.1 200 OK\r\nContent-Length: ${body.length}\r\n\r\n${body}`;
@@ -54,6 +55,22 @@ test("a request is not sent if its connection or its TLS handshake fails", async
   for (const wrong of [`http://127.0.0.1:${await freePort()}`, url.replace("http", "https")])
     await assert.rejects(send(new Connections(wrong, {}), () => (sends += 1)));
   assert.equal(sends, 0);
+});
+
+test("no unanswered request keeps the process alive: on a new or reused connection, or in a TLS handshake", async (t) => {
+  let requests = 0;
+  const { url } = await serve(t, (socket) => ++requests === 1 && socket.write(response("7")));
+  const code = `import { Connections } from ${JSON.stringify(require.resolve("../dist/http.js"))};
+    process.stdin.resume();
+    const request = { path: "/", body: {}, signal: new AbortController().signal, onSent() {} };
+    const [plain, secure] = ["${url}", "${url.replace("http", "https")}"].map((url) => new Connections(url, {}));
+    await plain.send(request);
+    for (const connections of [plain, plain, secure]) connections.send(request);`;
+  const { child, ended } = evaluate(t, code);
+  await eventually(() => requests === 4);
+  child.stdin.end();
+  await eventually(() => child.exitCode !== null);
+  assert.equal(await ended, 0);
 });
 
 test("a response may have 32 MiB, and no more", async (t) => {

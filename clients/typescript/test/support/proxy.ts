@@ -49,7 +49,10 @@ export async function listen(t: TestContext, handle: (exchange: Exchange) => Ans
     );
   });
   await once(server.listen(0, "127.0.0.1"), "listening");
-  defer(t, () => server.close().closeAllConnections());
+  defer(t, () => {
+    server.close();
+    server.closeAllConnections();
+  });
   return `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
 }
 
