@@ -3,9 +3,11 @@
 use crate::engine::{Source, connect, describe, runtime};
 use crate::exit::{End, Failure, UNAVAILABLE};
 use crate::output::{error, json, note, table};
-use crate::view::{Listing, UNLISTED_WAITERS, View, look_tiers, nothing_found, owner_of, span_if_known};
+use crate::view::{Listing, UNLISTED_WAITERS, View, look_tiers, nothing_found, requested};
 
 /// List the locks that have a holder or a waiter
+///
+/// A pool (`run --one-of`) that has waiters gets a row of its own. Its waiters are not counted again for its members.
 ///
 /// With a configuration file, lists the locks of all engines in that file. If one engine is down, lists the locks of the
 /// others, and exits with code 69.
@@ -48,7 +50,7 @@ pub(crate) fn ls(source: &Source, args: &LsArgs) -> Result<End, Failure> {
 }
 
 pub(crate) fn print_table(views: &[View], routed: bool) -> Result<(), Failure> {
-    let header = ["NAME", "TIER", "MODE", "HELD BY", "TOKEN", "AGE", "TTL LEFT", "WAITING"];
+    let header = ["NAME", "TIER", "MODE", "HELD BY", "TOKEN", "REQUESTED", "TTL LEFT", "WAITING"];
     let rows = views.iter().map(row);
     if routed {
         table(header, &[4, 5, 6, 7], rows)?;
@@ -67,15 +69,13 @@ fn without_tier<T>([name, _, mode, owner, token, age, ttl, waiting]: [T; 8]) -> 
 
 fn row(view: &View) -> [String; 8] {
     let first = view.holders.first();
-    let more = view.holders.len().saturating_sub(1);
-    let owner = first.map_or_else(String::new, owner_of);
     [
         view.name.to_string(),
         view.tier.as_deref().unwrap_or_default().to_owned(),
         view.mode(),
-        if more > 0 { format!("{owner} +{more}") } else { owner },
+        view.held_by(),
         first.and_then(|claim| claim.token).map_or_else(String::new, |token| token.to_string()),
-        first.map_or_else(String::new, |claim| span_if_known(claim.age)),
+        first.map_or_else(String::new, |claim| requested(claim.age)),
         first.map_or_else(String::new, |claim| view.ttl_left(claim)),
         view.waiters(),
     ]

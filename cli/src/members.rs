@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use leasehold::{ClaimView, Client, ListingHandle, Name, Query};
+use leasehold::{ClaimView, Client, Name};
 
 use crate::exit::Failure;
 use crate::output::note;
-use crate::view::View;
+use crate::view::{View, look_tier};
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -41,20 +41,8 @@ async fn list(client: &Client, name: &Name) -> Option<PoolView> {
     if client.info().scans_are_billed {
         return None;
     }
-    let (handle, mut pool, mut after) = (ListingHandle::new(), PoolView::default(), None);
-    loop {
-        let query = Query { prefix: format!("{name}/"), after, limit: usize::MAX };
-        let page = client.inspect_with(query, &handle).await.ok()?;
-        for queue in page.queues {
-            match &queue.name.as_str()[queue.name.primary().len()..] {
-                "" => pool.members.push(View::listed(client, queue)),
-                // This is a turnstile: an extra mutex for which the pool's callers queue before they try the members. Its
-                // holder is still waiting for a member too, so every claim on it counts as a waiter.
-                kind if kind.starts_with("#leasehold-pool-") => pool.pool_waiting.extend(queue.claims),
-                _ => {}
-            }
-        }
-        let Some(next) = page.next else { return Some(pool) };
-        after = Some(next);
-    }
+    let views = look_tier(client, None, &format!("{name}/")).await.ok()?;
+    let (pools, members): (Vec<_>, _) = views.into_iter().partition(View::is_pool);
+    let own = pools.into_iter().find(|pool| pool.name == *name);
+    Some(PoolView { members, pool_waiting: own.map(|pool| pool.waiting).unwrap_or_default() })
 }

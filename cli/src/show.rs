@@ -2,24 +2,26 @@
 
 use std::collections::HashMap;
 
-use leasehold::{Client, Name};
+use leasehold::{Client, Moment, Name, Query};
 use leasehold_core::engine::ClaimView;
+use leasehold_core::kit::forward::{STANDBY_COMPANION, find_holder};
 
 use crate::engine::{Source, connect, connect_route, describe, runtime};
 use crate::exit::{End, Failure};
 use crate::ls::print_table;
 use crate::members::{PoolView, look_pool};
 use crate::output::{data, json, note, printable, table};
-use crate::view::{View, holds, look, owner_of, span_if_known};
+use crate::view::{View, look, owner_of, requested};
 
 /// Show the holders and waiters of one lock
 ///
-/// A hold has the state `ending` if it is no longer renewed, for example because `leasehold unlock` has revoked it, or
-/// because it was released before its minimum hold (`run --at-least`) was over. If one program has more than 16 waiters for
-/// the lock, it can keep the others in its own memory, and those are not shown.
+/// Besides `holds` and `waits`, a claim can be `reserved`, released but kept for its `minimum hold` (`run --at-least`), `ending`
+/// because `leasehold unlock` has revoked it, or a `standby` of an election that has been granted the lock but has not begun
+/// to lead. If one program or the lock service has more than 16 waiters for the lock, it can keep the others in its own memory,
+/// and those are not shown.
 ///
-/// The column AGE is the time since the caller asked for the lock, so it includes the time that a holder spent waiting. The
-/// column TTL LEFT is the time until the lease expires. It says "at most" if the engine gives only an upper bound.
+/// The column REQUESTED says when the caller asked for the lock, which can be long before it got it. The column TTL LEFT is the
+/// time until the lease expires. It says "at most" if the engine gives only an upper bound.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ShowArgs {
     /// Name of the lock, or of a pool that is used with `leasehold run --one-of`
@@ -45,7 +47,9 @@ pub(crate) fn show(source: &Source, args: &ShowArgs) -> Result<End, Failure> {
         let client = connect(source).await?;
         let own = async {
             connect_route(&client, &name).await?;
+            let began = client.clock().now();
             let mut view = look(&client, &name).await?;
+            view.standby = is_standby(&client, &view, began).await?;
             if view.ttl_left_at_most {
                 ask_times_left(&client, &mut view).await;
             }
@@ -54,14 +58,20 @@ pub(crate) fn show(source: &Source, args: &ShowArgs) -> Result<End, Failure> {
         let own = own.await;
         Ok::<_, Failure>((look_pool(&client, &name, &own).await, own, describe(source, client.info())))
     })?;
-    let own = if pool.members.is_empty() { own? } else { None };
+    let is_pool = !pool.members.is_empty() || !pool.pool_waiting.is_empty();
+    let own = if is_pool { None } else { own? };
     let view = own.unwrap_or_else(|| View::free(&name));
     if args.json {
         json(&Shown { view, pool })?;
-    } else if !pool.members.is_empty() {
+    } else if is_pool {
         print_table(&pool.members, false)?;
         for claim in &pool.pool_waiting {
-            data(format_args!("{} waits for any member", printable(&owner_of(claim))))?;
+            let since = if claim.age.is_zero() {
+                String::new()
+            } else {
+                format!(" (requested {})", requested(claim.age))
+            };
+            data(format_args!("{} waits for any member{since}", printable(&owner_of(claim))))?;
         }
         note(format_args!(
             "these are the locks under `{name}/`; a plain lock `{name}` does not exclude them"
@@ -70,14 +80,34 @@ pub(crate) fn show(source: &Source, args: &ShowArgs) -> Result<End, Failure> {
         data(format_args!("`{name}` is free"))?;
         note(format_args!("looked on {engine}"));
     } else {
-        let header = ["STATE", "MODE", "OWNER", "TOKEN", "AGE", "TTL LEFT", "PAYLOAD"];
+        let header = ["STATE", "MODE", "OWNER", "TOKEN", "REQUESTED", "TTL LEFT", "PAYLOAD"];
         let claims = view.holders.iter().chain(&view.waiting);
         table(header, &[3, 4, 5], claims.map(|claim| row(&view, claim)))?;
         if view.may_have_more_waiters() {
-            note("there may be more waiters than the engine lists");
+            note(
+                "there may be more waiters: a client or the lock service can keep more than the engine lists",
+            );
         }
     }
     Ok(End::Code(0))
+}
+
+/// Whether the holder is a standby of an election. `began` is when the read of `view` began.
+async fn is_standby(client: &Client, view: &View, began: Moment) -> Result<bool, Failure> {
+    let Some(name) = view.name.companion(STANDBY_COMPANION).filter(|_| view.capacity == Some(1)) else {
+        return Ok(false);
+    };
+    let claims = [&view.holders[..], &view.waiting].concat();
+    let markers = async {
+        Ok(client
+            .inspect(Query::exactly(&name))
+            .await?
+            .queue(&name)
+            .map(|queue| queue.claims)
+            .unwrap_or_default())
+    };
+    let holder = find_holder(&claims, None, markers, || client.clock().now().since(began)).await?;
+    Ok(holder.is_some_and(|(_, is_standby)| is_standby))
 }
 
 /// Replaces the upper bounds on the time left with the server's exact times. If the server cannot supply them, the bounds
@@ -94,19 +124,13 @@ async fn ask_times_left(client: &Client, view: &mut View) {
 }
 
 fn row(view: &View, claim: &ClaimView) -> [String; 7] {
-    let state = match (claim.revoked, holds(claim)) {
-        _ if claim.looks_dead() => "looks dead",
-        (true, _) => "ending",
-        (false, true) => "holds",
-        (false, false) => "waits",
-    };
     [
-        state.into(),
+        view.state(claim),
         view.mode_of(claim),
         claim.meta.owner.to_string(),
         claim.token.map_or_else(String::new, |token| token.to_string()),
-        span_if_known(claim.age),
+        requested(claim.age),
         view.ttl_left(claim),
-        claim.meta.payload.as_deref().unwrap_or_default().to_owned(),
+        claim.meta.text().unwrap_or_default().to_owned(),
     ]
 }

@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use leasehold_core::claim::CAPACITY_MAX;
 use leasehold_core::engine::{ClaimView, ClockKind, QueueView};
 use leasehold_core::kit::dns::despite_slow_dns;
+use leasehold_core::kit::listing::census::{self, Census, State, WAITERS_LISTED};
 use leasehold_core::kit::listing::{await_listing, explain_listing, warn_if_incomplete};
 use leasehold_core::mark::Mark;
 
@@ -14,17 +15,17 @@ use leasehold::route::{Router, Tier};
 use leasehold::{Client, ListingHandle, Name, Page, Query};
 
 use crate::exit::{Failure, UNAVAILABLE};
+use crate::history::{now, timestamp};
 use crate::output::{printable, span, span_rounded_up};
 
 /// How many holders are named in one line.
 const NAMED_MAX: usize = 3;
 
-/// A client sends about this many of its waiters for one lock to the engine, and may keep the others in a local queue.
-const WAITERS_LISTED: usize = 16;
+/// A table of locks shows this many characters of a reservation's reason.
+const REASON_MAX: usize = 40;
 
 /// Explains the `+` of [`View::waiters`].
-pub(crate) const UNLISTED_WAITERS: &str =
-    "`+` under WAITING means at least that many: the engine may not list them all";
+pub(crate) const UNLISTED_WAITERS: &str = "`+` under WAITING means at least that many: a client or the lock service can keep more waiters than the engine lists";
 
 /// How long a tier (an engine of the configuration file) may take to connect and answer. A tier that hangs must not hide the
 /// locks of the others.
@@ -40,6 +41,8 @@ pub(crate) enum Kind {
     Mutex,
     Rwlock,
     Semaphore,
+    /// The callers that wait for any member of a pool.
+    Pool,
 }
 
 impl Kind {
@@ -50,11 +53,6 @@ impl Kind {
             _ => Self::Semaphore,
         }
     }
-}
-
-/// Whether a claim holds the lock. A lock that another program's client has taken counts as held, although it has no token.
-pub(crate) fn holds(claim: &ClaimView) -> bool {
-    claim.token.is_some() || claim.is_foreign()
 }
 
 /// A claim's owner, for people.
@@ -79,6 +77,12 @@ pub(crate) struct View {
     pub(crate) holders: Vec<ClaimView>,
     /// The waiters, in queue order.
     pub(crate) waiting: Vec<ClaimView>,
+    /// Whether the holder is a candidate of an election that has not begun to lead.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) standby: bool,
+    /// For a pool, the number of its members in use.
+    #[serde(skip)]
+    pub(crate) members_held: usize,
     /// Whether the times left are only upper bounds, which need not count down.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) ttl_left_at_most: bool,
@@ -89,7 +93,7 @@ pub(crate) struct View {
 
 impl From<QueueView> for View {
     fn from(queue: QueueView) -> Self {
-        let (holders, waiting) = queue.claims.into_iter().partition(holds);
+        let (holders, waiting) = queue.claims.into_iter().partition(ClaimView::is_held);
         Self {
             name: queue.name,
             tier: None,
@@ -97,6 +101,8 @@ impl From<QueueView> for View {
             capacity: Some(queue.capacity),
             holders,
             waiting,
+            standby: false,
+            members_held: 0,
             ttl_left_at_most: false,
             own_queues: false,
         }
@@ -124,6 +130,71 @@ impl View {
         }
     }
 
+    /// Creates the views of a listing that has taken `elapsed`, sorted by name. The locks that leasehold itself uses, such as
+    /// `NAME#leasehold-leader`, get none. A pool that has waiters gets one, and those waiters appear only there.
+    pub(crate) fn all(client: &Client, queues: &[QueueView], elapsed: Duration) -> Vec<Self> {
+        let census = Census::new(queues, elapsed);
+        let locks = queues.iter().filter(|queue| !queue.name.is_companion()).map(|queue| Self {
+            waiting: census.waiters(queue).cloned().collect(),
+            standby: census.is_standby(&queue.name),
+            ..Self::listed(client, queue.clone())
+        });
+        let pools = census.pools(|_| true).into_iter().map(|pool| Self {
+            kind: Some(Kind::Pool),
+            members_held: census::members(queues, pool.name.as_str()).count(),
+            waiting: pool.waiters,
+            own_queues: client.info().own_queues,
+            ..Self::free(&pool.name)
+        });
+        let mut views: Vec<_> = locks.chain(pools).collect();
+        views.sort_by(|one, other| one.name.cmp(&other.name));
+        views
+    }
+
+    pub(crate) fn is_pool(&self) -> bool {
+        self.kind == Some(Kind::Pool)
+    }
+
+    /// What a claim is doing, for tables.
+    pub(crate) fn state(&self, claim: &ClaimView) -> String {
+        let until = || {
+            let bound = if self.ttl_left_at_most { " at the latest" } else { "" };
+            let end = now().checked_add(claim.ttl_left).filter(|_| !claim.ttl_left.is_zero());
+            end.map(|end| format!(" until {}{bound}", timestamp(end))).unwrap_or_default()
+        };
+        match State::of(claim, self.standby) {
+            State::Holds => "holds".into(),
+            State::Waits => "waits".into(),
+            State::Standby => "standby, no leader".into(),
+            State::Reserved => format!("reserved{}", until()),
+            State::MinimumHold => format!("minimum hold{}", until()),
+            State::Ending => "ending".into(),
+            State::LooksDead => "looks dead".into(),
+        }
+    }
+
+    /// The first holder and the number of the others, for tables. An unusual state precedes the owner, because tables cut off the
+    /// end of long cells.
+    pub(crate) fn held_by(&self) -> String {
+        let Some((first, others)) = self.holders.split_first() else {
+            return match self.members_held {
+                0 => String::new(),
+                1 => "1 member in use".into(),
+                count => format!("{count} members in use"),
+            };
+        };
+        let remark = match (State::of(first, self.standby), first.meta.text()) {
+            (State::Holds, _) => String::new(),
+            (State::Reserved, Some(reason)) => {
+                let cut = if reason.chars().count() > REASON_MAX { "..." } else { "" };
+                format!("({}: {reason:.REASON_MAX$}{cut}) ", self.state(first))
+            }
+            _ => format!("({}) ", self.state(first)),
+        };
+        let more = if others.is_empty() { String::new() } else { format!(" +{}", others.len()) };
+        format!("{remark}{}{more}", first.meta.owner)
+    }
+
     /// Whether the lock may have more waiters than the engine lists.
     pub(crate) fn may_have_more_waiters(&self) -> bool {
         self.own_queues || self.waiting.len() >= WAITERS_LISTED
@@ -146,6 +217,7 @@ impl View {
     /// How it is held, for tables. The permits of a semaphore's holders are added up.
     pub(crate) fn mode(&self) -> String {
         match (&self.holders[..], self.capacity) {
+            _ if self.is_pool() => "pool".into(),
             ([_, _, ..], Some(capacity)) if self.kind == Some(Kind::Semaphore) => {
                 let taken: u64 = self.holders.iter().map(|claim| u64::from(claim.weight)).sum();
                 format!("{taken} of {capacity}")
@@ -207,6 +279,11 @@ pub(crate) fn span_if_known(time: Duration) -> String {
     if time.is_zero() { String::new() } else { span(time) }
 }
 
+/// When a claim with this age was requested, for tables. That can be long before it was granted.
+pub(crate) fn requested(age: Duration) -> String {
+    if age.is_zero() { String::new() } else { format!("{} ago", span(age)) }
+}
+
 /// How long the engine may keep a lock for a holder that stops renewing. The holder's own lease may end sooner.
 pub(crate) fn kept_for(ttl_left: Duration, dead_ttls: u32) -> Duration {
     ttl_left.saturating_mul(dead_ttls)
@@ -255,27 +332,24 @@ pub(crate) async fn look_tiers(client: &Client, prefix: &str) -> Listing {
     listing
 }
 
-/// Lists the locks whose names start with `prefix` on one of the [`tiers`]. Leaves out the auxiliary locks that leasehold
-/// itself uses, such as `NAME#leasehold-leader`.
+/// Lists the locks whose names start with `prefix` on one of the [`tiers`], as [`View::all`] shows them.
 pub(crate) async fn look_tier(
     client: &Client,
     tier: Option<&Tier>,
     prefix: &str,
 ) -> Result<Vec<View>, Failure> {
     let mut query = Query { prefix: prefix.to_owned(), after: None, limit: PAGE_SIZE };
-    let (handle, mut all) = (ListingHandle::new(), Vec::new());
+    let (handle, mut queues, began) = (ListingHandle::new(), Vec::new(), client.clock().now());
     loop {
         let page = page(client, tier, query.clone(), &handle).await?;
-        let queues = page.queues.into_iter().filter(|queue| !queue.name.is_companion());
-        all.extend(queues.map(|queue| View {
-            tier: tier.map(|tier| Arc::clone(&tier.name)),
-            ..View::listed(client, queue)
-        }));
-        match page.next {
-            Some(next) => query.after = Some(next),
-            None => return Ok(all),
+        queues.extend(page.queues);
+        query.after = page.next;
+        if query.after.is_none() {
+            break;
         }
     }
+    let views = View::all(client, &queues, client.clock().now().since(began)).into_iter();
+    Ok(views.map(|view| View { tier: tier.map(|tier| Arc::clone(&tier.name)), ..view }).collect())
 }
 
 async fn page(

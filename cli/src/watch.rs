@@ -16,7 +16,7 @@ use leasehold_core::engine::ClaimView;
 use crate::engine::{Source, connect, describe, runtime};
 use crate::exit::{End, Failure, USAGE};
 use crate::output::{json_line, line, note, printable, warning};
-use crate::view::{View, holds, look_tier, not_listed, nothing_found, owner_of, tiers};
+use crate::view::{View, look_tier, not_listed, nothing_found, owner_of, tiers};
 
 /// Print changes of holders and waiters until interrupted
 ///
@@ -164,12 +164,12 @@ fn tell(change: &Change<'_>, json: bool) -> Result<ControlFlow<()>, Failure> {
 /// The differences, lock by lock: first the claims that have left, then the current claims in queue order.
 fn changes<'a>(before: &'a [View], after: &'a [View]) -> Vec<Change<'a>> {
     let claims = |view: &'a View| view.holders.iter().chain(&view.waiting);
-    let mut looks: BTreeMap<&str, (Option<&'a View>, Option<&'a View>)> = BTreeMap::new();
+    let mut looks: BTreeMap<(&str, bool), (Option<&'a View>, Option<&'a View>)> = BTreeMap::new();
     for view in before {
-        looks.entry(view.name.as_str()).or_default().0 = Some(view);
+        looks.entry((view.name.as_str(), view.is_pool())).or_default().0 = Some(view);
     }
     for view in after {
-        looks.entry(view.name.as_str()).or_default().1 = Some(view);
+        looks.entry((view.name.as_str(), view.is_pool())).or_default().1 = Some(view);
     }
     let mut changes = Vec::new();
     for (old, new) in looks.into_values() {
@@ -182,13 +182,13 @@ fn changes<'a>(before: &'a [View], after: &'a [View]) -> Vec<Change<'a>> {
         };
         if let Some(view) = old {
             for claim in claims(view).filter(|claim| find(new, claim).is_none()) {
-                push(if holds(claim) { What::Ended } else { What::Left }, view, claim);
+                push(if claim.is_held() { What::Ended } else { What::Left }, view, claim);
             }
         }
         if let Some(view) = new {
             for claim in claims(view) {
-                match (find(old, claim), holds(claim)) {
-                    (Some(seen), true) if !holds(seen) => push(What::Holds, view, claim),
+                match (find(old, claim), claim.is_held()) {
+                    (Some(seen), true) if !seen.is_held() => push(What::Holds, view, claim),
                     (Some(seen), _) if claim.revoked && !seen.revoked => push(What::Revoked, view, claim),
                     (Some(_), _) => {}
                     (None, true) => push(What::Holds, view, claim),
@@ -221,6 +221,7 @@ mod tests {
             age: Duration::ZERO,
             ttl_left: Duration::ZERO,
             revoked,
+            minimum_hold: false,
             meta: Meta { owner: format!("h:{id}").as_str().into(), payload: None },
         }
     }

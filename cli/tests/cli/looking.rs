@@ -56,6 +56,31 @@ fn locks_as_tables() {
     assert_eq!(modes, ["MODE", "exclusive", "exclusive", "exclusive", "3 of 3"]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn holders_that_are_not_working_are_named_as_such() {
+    let (world, hour) = (World::new(), std::time::Duration::from_secs(3600));
+    let client = leasehold::connect(&format!("sqlite:{}", world.path("locks.db").display())).await.unwrap();
+    let mutex = |name| client.mutex(name).unwrap().ttl(hour);
+    mutex("db").payload("migration 7").reserve(hour).await.unwrap().unwrap();
+    mutex("cron").at_least(hour).lock().await.unwrap().release().await.unwrap();
+    // These are the two claims of a standby that has been granted the lock.
+    let _standby = mutex("boss").payload("a:80").lock().await.unwrap();
+    let marker =
+        client.rwlock("boss#leasehold-queued").unwrap().ttl(hour).payload("a:80").read().await.unwrap();
+    assert_eq!(world.ran(&["leader", "boss"]).code(), 3);
+    for (name, state) in
+        [("db", "reserved until 2"), ("cron", "minimum hold until 2"), ("boss", "standby, no leader")]
+    {
+        for command in ["ls", "show"] {
+            let text = world.ran(&[command, name]).out;
+            assert!(text.contains(state) && text.contains("REQUESTED") && !text.contains('#'), "{text}");
+            assert_eq!(text.contains("migration 7"), name == "db", "{text}");
+        }
+    }
+    marker.release().await.unwrap();
+    assert!(["ls", "show"].iter().all(|command| !world.ran(&[command, "boss"]).out.contains("standby")));
+}
+
 /// What `watch` says goes into a FIFO, for it does not end by itself.
 pub(crate) fn watching(world: &World, options: &[&str]) -> (Fifo, Running) {
     let said = world.fifo("said");

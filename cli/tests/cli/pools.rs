@@ -70,6 +70,15 @@ async fn show_and_unlock_understand_a_pools_name() {
     until("both waiters are shown", async || shown()["pool_waiting"][1].is_object()).await;
     let text = ran(&world, "show gpu").out;
     assert!(text.contains("gpu/b") && text.matches("waits for any member").count() == 2, "{text}");
+    let member = || serde_json::from_str::<serde_json::Value>(&ran(&world, "show gpu/b --json").out).unwrap();
+    until("the first waiter is in the members' queues", async || member()["waiting"][0].is_object()).await;
+    let listed = ran(&world, "ls").out;
+    let ends = |line: &str| {
+        (line.split(' ').next().unwrap().to_owned(), line.rsplit(' ').next().unwrap().to_owned())
+    };
+    let rows: Vec<_> =
+        listed.lines().skip(1).map(ends).map(|(name, waiting)| format!("{name} {waiting}")).collect();
+    assert!(rows == ["gpu 2", "gpu/a 0", "gpu/b 0"] && listed.contains("2 members in use"), "{listed}");
     assert_ends(ran(&world, "-q unlock gpu --force"), 0, "`leasehold unlock gpu/a`");
     assert_eq!(shown()["members"][0]["holders"][0]["revoked"], false);
     assert_eq!(ran(&world, "show gp").out, "`gp` is free\n");

@@ -292,6 +292,7 @@ impl Queue {
                 age: now.since(e.joined),
                 ttl_left: e.deadline.since(now),
                 revoked: e.revoked,
+                minimum_hold: e.revoked && e.deadline <= e.keep_until,
                 meta: e.meta.clone(),
             })
             .collect();

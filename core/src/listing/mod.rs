@@ -65,11 +65,18 @@ pub struct ClaimView {
     pub ttl_left: Duration,
     /// Whether it can no longer be renewed: it has been revoked, or it has been released and only its minimum hold remains.
     pub revoked: bool,
+    /// Whether it is `revoked`, and ends when its minimum hold does. That is how an engine keeps a lock that was released early.
+    pub minimum_hold: bool,
     /// Its owner's label and its payload.
     pub meta: Meta,
 }
 
 impl ClaimView {
+    /// Whether it holds the lock. A [foreign](Self::is_foreign) lock is held, although it has no token.
+    pub fn is_held(&self) -> bool {
+        self.token.is_some() || self.is_foreign()
+    }
+
     /// Whether this is a lock of another program's client on the same engine, and not a leasehold claim. Such a lock is held,
     /// has no token, and can be ended only by that client or by an operator. Where locks belong to sessions
     /// ([`own_queues`](crate::EngineInfo::own_queues)), it may also be the lock of another leasehold client.
@@ -103,15 +110,20 @@ impl serde::Serialize for ClaimView {
             ttl_left_ms: Option<u64>,
             revoked: bool,
             #[serde(skip_serializing_if = "std::ops::Not::not")]
+            minimum_hold: bool,
+            #[serde(skip_serializing_if = "std::ops::Not::not")]
+            reserved: bool,
+            #[serde(skip_serializing_if = "std::ops::Not::not")]
             looks_dead: bool,
             #[serde(flatten)]
             meta: &'a Meta,
         }
-        let Self { id, weight, token, age, ttl_left, revoked, ref meta } = *self;
+        let Self { id, weight, token, age, ttl_left, revoked, minimum_hold, ref meta } = *self;
         // An unknown time is `null`, because a zero would look like a lock that is about to expire.
         let [age_ms, ttl_left_ms] = [age, ttl_left]
             .map(|time| (!time.is_zero()).then(|| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)));
-        Fields { id, weight, token, age_ms, ttl_left_ms, revoked, looks_dead: self.looks_dead(), meta }
+        let (reserved, looks_dead) = (token.is_some() && meta.is_reservation(), self.looks_dead());
+        Fields { id, weight, token, age_ms, ttl_left_ms, revoked, minimum_hold, reserved, looks_dead, meta }
             .serialize(serializer)
     }
 }

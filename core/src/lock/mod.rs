@@ -25,11 +25,13 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::testing::Target;
 
 pub use all::{All, Guards};
+pub(crate) use election::standby_among;
 pub use election::{Campaign, Election, Leader, Role, Roles, STANDBY_COMPANION, Term, find_holder};
 pub use guard::{AsHold, Guard, Mode, Permit};
 pub use hierarchy::{DEPTH_MAX, Hierarchy, Node};
 pub use lease::Lease;
 pub use mutex::Mutex;
+pub(crate) use pool::pool_of;
 pub use pool::{Pool, PoolGuard};
 pub use reservation::UndeliveredReservation;
 pub use rwlock::RwLock;

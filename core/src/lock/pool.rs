@@ -18,7 +18,7 @@ use super::{Guard, Lease, Mode, acquire, granted, pool_ranges, remaining, run_un
 use crate::claim::WAITING_TTL_MAX;
 use crate::client::{Client, Request, SHORT_TIMEOUT, Terms, Timeout};
 use crate::clock::Moment;
-use crate::engine::EngineInfo;
+use crate::engine::{EngineInfo, QueueView};
 use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::name::{NAME_BYTES_MAX, Name};
 use crate::testing::Target;
@@ -94,6 +94,16 @@ fn turnstile(members: &[Name]) -> Name {
     sorted.sort_unstable();
     let kind = format!("pool-{:08x}", xxh64(sorted.join("\n").as_bytes(), 0) as u32);
     members.iter().min().and_then(|first| first.companion(&kind)).expect("the members were validated")
+}
+
+/// The pool whose callers wait in this queue, if it is a turnstile. The pool's name ends at the last slash of the member's, unless
+/// the callers' payload names the pool.
+pub(crate) fn pool_of(queue: &QueueView) -> Option<Name> {
+    let member = queue.name.primary();
+    queue.name.as_str()[member.len()..].strip_prefix("#leasehold-pool-")?;
+    let mut payloads = queue.claims.iter().filter_map(|claim| claim.meta.payload.as_deref());
+    let named = payloads.find(|pool| member.strip_prefix(pool).is_some_and(|rest| rest.starts_with('/')));
+    Name::new(named.or_else(|| Some(member.rsplit_once('/')?.0))?).ok()
 }
 
 impl Pool {
@@ -242,7 +252,11 @@ impl Search<'_> {
         let ttl =
             if self.info.session_per_ttl { ttl } else { ttl.min(WAITING_TTL_MAX.max(self.info.ttl_min)) };
         // The turnstile protects no data, so it is declared as fenced to pass a route's mandatory fencing.
-        let terms = Terms { ttl: Some(ttl), fenced: true, ..Terms::default() };
+        let mut terms = Terms { ttl: Some(ttl), fenced: true, ..Terms::default() };
+        // If the member has a slash, a listing cannot tell from the turnstile's name where the pool's name ends.
+        if self.pool.turnstile.as_str()[self.pool.prefix.len()..].contains('/') {
+            terms.payload = Some(self.pool.name().into());
+        }
         let is_short = matches!(self.timeout, Timeout::After(span) if span < SHORT_TIMEOUT);
         let turn = match self.lock(&self.pool.turnstile, &terms, self.timeout).await {
             Ok(Some(turn)) => turn,

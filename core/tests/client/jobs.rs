@@ -276,6 +276,7 @@ async fn a_lost_lock_cancels_the_work_and_is_recorded() {
     let error = job.run(|_| std::future::pending::<Result<()>>()).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Lost);
     assert_eq!(ends(&job).await, [Some(End::LockLost)]);
+    assert_eq!(job.history().await.unwrap().runs()[0].result(false), "time limit of 500ms");
 }
 
 #[tokio::test]

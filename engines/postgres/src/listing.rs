@@ -175,6 +175,7 @@ fn claim(row: &Row) -> PgResult<ClaimView> {
         age: span(row.try_get(5)?),
         ttl_left: span(row.try_get(6)?),
         revoked: row.try_get(7)?,
+        minimum_hold: row.try_get(10)?,
         meta: Meta {
             owner: row.try_get::<_, &str>(8)?.into(),
             payload: row.try_get::<_, Option<&str>>(9)?.map(Into::into),

@@ -109,6 +109,7 @@ fn merge_queue(views: Vec<QueueView>, majority: usize, unread: usize) -> Option<
                 known.held.extend(held);
                 known.view.age = known.view.age.max(claim.age);
                 known.view.revoked |= claim.revoked;
+                known.view.minimum_hold |= claim.minimum_hold;
             }
             None => merged.push(Merged { view: claim, held: held.into_iter().collect() }),
         }

@@ -30,6 +30,8 @@ struct Claim {
     claim: wire::Claim,
     #[serde(default)]
     looks_dead: bool,
+    #[serde(default)]
+    minimum_hold: bool,
 }
 
 impl Service {
@@ -54,7 +56,7 @@ impl Service {
         Some(QueueView { name: Name::new(&lock.name).ok()?, capacity: lock.capacity?, claims })
     }
 
-    fn claim(&self, Claim { claim, looks_dead }: Claim) -> Option<ClaimView> {
+    fn claim(&self, Claim { claim, looks_dead, minimum_hold }: Claim) -> Option<ClaimView> {
         let (id, meta) = (
             claim.id.parse().ok()?,
             Meta { owner: claim.owner.into(), payload: claim.payload.map(Into::into) },
@@ -67,6 +69,7 @@ impl Service {
             age: Duration::from_millis(claim.age_ms.unwrap_or_default()),
             ttl_left: Duration::from_millis(claim.ttl_left_ms.unwrap_or_default()),
             revoked: claim.revoked,
+            minimum_hold,
             meta,
         };
         if looks_dead {

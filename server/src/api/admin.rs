@@ -18,7 +18,6 @@ use crate::http::view::{check_token, has_token, known_millis};
 use crate::queue::reservations::{is_own, not_own};
 use crate::service::Service;
 use crate::state::load::FULL_READ;
-use crate::state::snapshot::is_held;
 use crate::tokens::right::Right;
 
 /// A request to end a hold by hand.
@@ -96,7 +95,7 @@ async fn read_claims(service: &Service, name: &Name) -> Result<Vec<ClaimView>> {
 async fn find_holder(service: &Service, name: &Name, token: u64) -> Result<ClaimView, Problem> {
     let claims = read_claims(service, name).await?;
     claims.iter().find(|claim| has_token(claim, token)).cloned().ok_or_else(|| {
-        if !claims.iter().any(is_held) {
+        if !claims.iter().any(ClaimView::is_held) {
             return Problem::new(Code::Gone, format!("`{name}` is not held; there is nothing to unlock"));
         }
         let detail =

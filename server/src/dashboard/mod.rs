@@ -1,8 +1,10 @@
 //! The dashboard at `/`. The static files in `page/` need no bearer token; they fetch their data from [`overview`] and the API.
-//! [`jobs`] builds the overview's table of jobs.
+//! [`locks`] and [`jobs`] build the overview's tables.
 
 mod jobs;
+mod locks;
 mod overview;
+mod paging;
 
 use std::sync::Arc;
 
@@ -15,7 +17,7 @@ use crate::service::Service;
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The path, content type and text of each file.
-const FILES: [(&str, &str, &str); 12] = [
+const FILES: [(&str, &str, &str); 14] = [
     ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
     ("/dashboard/style.css", "text/css; charset=utf-8", include_str!("page/style.css")),
     ("/dashboard/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
@@ -27,7 +29,9 @@ const FILES: [(&str, &str, &str); 12] = [
     ("/dashboard/format.js", SCRIPT, include_str!("page/format.js")),
     ("/dashboard/jobs.js", SCRIPT, include_str!("page/jobs.js")),
     ("/dashboard/locks.js", SCRIPT, include_str!("page/locks.js")),
+    ("/dashboard/rows.js", SCRIPT, include_str!("page/rows.js")),
     ("/dashboard/unlock.js", SCRIPT, include_str!("page/unlock.js")),
+    ("/dashboard/view.js", SCRIPT, include_str!("page/view.js")),
 ];
 
 /// The content security policy. It forbids inline code, resources from other origins, framing, and assigning strings as HTML.

@@ -12,7 +12,6 @@ use serde::Serialize;
 
 use super::view::{ListedClaim, wire_claim};
 use crate::service::listing::Progress;
-use crate::state::snapshot::is_held;
 use crate::state::turns::Turn;
 
 /// A response of this many bytes or more is sent in chunks of about this size.
@@ -47,7 +46,7 @@ fn lock_pieces(
     claims: Vec<ClaimView>,
     standby: Option<ClaimId>,
 ) -> impl Iterator<Item = String> {
-    let (holders, waiters): (Vec<_>, Vec<_>) = claims.into_iter().partition(is_held);
+    let (holders, waiters): (Vec<_>, Vec<_>) = claims.into_iter().partition(ClaimView::is_held);
     let listed =
         move |claim: ClaimView| ListedClaim { standby: standby == Some(claim.id), ..wire_claim(&claim) };
     let list =

@@ -35,6 +35,8 @@ pub(crate) struct ListedClaim {
     pub(crate) looks_dead: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) standby: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) minimum_hold: bool,
 }
 
 pub(crate) fn wire_claim(claim: &ClaimView) -> ListedClaim {
@@ -48,7 +50,7 @@ pub(crate) fn wire_claim(claim: &ClaimView) -> ListedClaim {
         owner: claim.meta.owner.to_string(),
         payload: claim.meta.payload.as_deref().map(without_stamp),
     };
-    ListedClaim { fields, looks_dead: claim.looks_dead(), standby: false }
+    ListedClaim { fields, looks_dead: claim.looks_dead(), standby: false, minimum_hold: claim.minimum_hold }
 }
 
 /// A payload as its caller has sent it, without the [stamp](crate::queue::reservations) that a reservation has.

@@ -89,6 +89,10 @@ impl Service {
         let (sender, status) = watch::channel(asked);
         let waiter = Arc::new(Waiter {
             name: wanted.terms.claim.name.clone(),
+            id: wanted.terms.claim.id,
+            weight: wanted.terms.claim.weight,
+            meta: wanted.terms.claim.meta.clone(),
+            since: self.env.now(),
             status: sender,
             changed: Notify::new(),
             cancelled: AtomicBool::new(false),

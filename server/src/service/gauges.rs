@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold::QueueView;
 use leasehold::metrics::facade::{describe_gauge, gauge, with_local_recorder};
 use metrics_exporter_prometheus::PrometheusBuilder;
 
 use super::Service;
 use crate::access::Principal;
 use crate::state::jobs::Jobs;
-use crate::state::snapshot::{Snapshot, is_held};
+use crate::state::snapshot::Snapshot;
 
 const HOLDERS: &str = "leasehold_service_holders";
 const WAITERS: &str = "leasehold_service_waiters";
@@ -33,12 +34,17 @@ impl Service {
     pub(crate) async fn render_metrics(self: &Arc<Self>, principal: &Principal) -> String {
         let service = Arc::clone(self);
         let locks = self.detached(async move { service.snapshot(LISTING_MAX_AGE).await });
-        let (snapshot, jobs) = tokio::join!(locks, self.jobs(principal));
+        let (snapshot, records) = tokio::join!(locks, self.job_records(principal));
+        let snapshot = snapshot.as_deref().ok();
+        let jobs = match records {
+            Ok(records) => Some(self.current_jobs(&records, snapshot).await),
+            Err(_) => None,
+        };
         // The gauges get a new recorder, so that no value from an earlier scrape remains.
         let gauges = PrometheusBuilder::new().build_recorder();
         with_local_recorder(&gauges, || {
-            self.record_gauges(snapshot.as_deref().ok());
-            record_jobs(jobs.as_deref().ok(), snapshot.as_deref().ok(), self.wall_time());
+            self.record_gauges(snapshot);
+            record_jobs(jobs.as_ref(), self.wall_time());
         });
         self.metrics.recorder.handle().render() + &gauges.handle().render()
     }
@@ -51,17 +57,17 @@ impl Service {
         gauge!(OPEN_REQUESTS).set(self.load.open() as f64);
         let backlogs = self.waiters.backlogs();
         self.metrics.record_sums(BACKLOG, &mut backlogs.iter().map(|(name, count)| (name, *count)));
-        let Some(snapshot) = snapshot else { return };
-        for (metric, held) in [(HOLDERS, true), (WAITERS, false)] {
-            let mut counts = snapshot.queues.iter().map(|queue| {
-                (&queue.name, queue.claims.iter().filter(|claim| is_held(claim) == held).count())
-            });
-            self.metrics.record_sums(metric, &mut counts);
-        }
+        let Some(Snapshot { queues, census, .. }) = snapshot else { return };
+        let holders = |queue: &QueueView| queue.claims.iter().filter(|claim| claim.is_held()).count();
+        self.metrics.record_sums(HOLDERS, &mut queues.iter().map(|queue| (&queue.name, holders(queue))));
+        let pools = census.pools(|_| true);
+        let of_pools = pools.iter().map(|pool| (&pool.member, pool.waiters.len()));
+        let of_locks = queues.iter().map(|queue| (&queue.name, census.waiters(queue).count()));
+        self.metrics.record_sums(WAITERS, &mut of_locks.chain(of_pools));
     }
 }
 
-fn record_jobs(jobs: Option<&Jobs>, locks: Option<&Snapshot>, now: Duration) {
+fn record_jobs(jobs: Option<&Jobs>, now: Duration) {
     describe_gauge!(JOB_LAST_SUCCESS, "When the job's last successful run ended; 0 if none has.");
     describe_gauge!(JOB_PERIOD, "The period of the job's schedule.");
     describe_gauge!(
@@ -71,8 +77,8 @@ fn record_jobs(jobs: Option<&Jobs>, locks: Option<&Snapshot>, now: Duration) {
     describe_gauge!(JOB_FAILED, "1 if the job's last run has failed, or has died without an end.");
     describe_gauge!(JOBS_INCOMPLETE, "1 if the jobs cannot be listed, or are more than the service checks.");
     gauge!(JOBS_INCOMPLETE).set(u8::from(jobs.is_none_or(|jobs| jobs.truncated)));
-    for (nth, job) in jobs.iter().flat_map(|jobs| &jobs.jobs).enumerate() {
-        let trouble = job.trouble(locks, now);
+    for (nth, job) in jobs.into_iter().flat_map(Jobs::iter).enumerate() {
+        let trouble = job.trouble(now);
         if nth >= JOB_SERIES_MAX && !trouble.any() {
             continue;
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold::{ListingHandle, Meta, Name, Query, Result};
+use leasehold_core::kit::listing::census::Census;
 
 use super::{Service, unanswered};
 use crate::state::history::{INTERVAL, Observation};
@@ -90,7 +91,8 @@ impl Service {
             incomplete |= page.incomplete.is_some();
             after = page.next;
             if after.is_none() || queues.len() >= LOCKS_MAX {
-                return Ok(Snapshot { began, queues, truncated: incomplete || after.is_some() });
+                let census = Census::new(&queues, self.env.now().since(began));
+                return Ok(Snapshot { began, queues, census, truncated: incomplete || after.is_some() });
             }
         }
     }

@@ -28,7 +28,7 @@ use crate::access::{Access, Principal};
 use crate::config::Config;
 use crate::state::claims::Claims;
 use crate::state::history::History;
-use crate::state::jobs::Jobs;
+use crate::state::jobs::JobRecords;
 use crate::state::listings::Listings;
 use crate::state::load::Load;
 use crate::state::metrics::Metrics;
@@ -90,7 +90,7 @@ pub(crate) struct Service {
     listing: Cache<Snapshot>,
     pub(crate) listings: Listings,
     /// The latest scan of the jobs for each list of prefixes, so that one team's jobs neither displace nor delay another's.
-    job_scans: Mutex<HashMap<Vec<String>, Arc<Cache<Jobs>>>>,
+    job_scans: Mutex<HashMap<Vec<String>, Arc<JobRecords>>>,
     pub(crate) metrics: Metrics,
     pub(crate) history: History,
     /// For each cause of a warning: when it may be logged again, and how many warnings have been omitted since the last one.

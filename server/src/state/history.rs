@@ -11,7 +11,7 @@ use leasehold::{Moment, Name, QueueView};
 use leasehold_core::sync::Unpoisoned;
 use serde::Serialize;
 
-use super::snapshot::{Snapshot, is_held};
+use super::snapshot::Snapshot;
 
 /// How long a sample is kept.
 const WINDOW: Duration = Duration::from_secs(600);
@@ -26,7 +26,7 @@ pub(crate) struct History(Mutex<VecDeque<Sample>>);
 
 struct Sample {
     at: Moment,
-    /// Each lock that has waiters, with the number of its waiters.
+    /// Each lock that has waiters, with the number of its waiters. A pool has its first member's name.
     contended: Vec<(Name, usize)>,
     partial: bool,
 }
@@ -61,14 +61,17 @@ impl Observation {
         self.snapshot.queues.iter().filter(|queue| !queue.name.is_companion())
     }
 
+    /// The number of a lock's waiters, without those that count as waiters of a pool.
     pub(crate) fn waiters(&self, queue: &QueueView) -> usize {
         let backlog = self.backlogs.get(&queue.name).copied().unwrap_or_default();
-        queue.claims.iter().filter(|claim| !is_held(claim)).count() + backlog
+        self.snapshot.census.waiters(queue).count() + backlog
     }
 
     fn sample(&self) -> Sample {
         let counts = self.queues().map(|queue| (queue.name.clone(), self.waiters(queue)));
-        let mut contended: Vec<_> = counts.filter(|(_, waiters)| *waiters > 0).collect();
+        let pools =
+            self.snapshot.census.pools(|_| true).into_iter().map(|pool| (pool.member, pool.waiters.len()));
+        let mut contended: Vec<_> = counts.chain(pools).filter(|(_, waiters)| *waiters > 0).collect();
         let overflows = contended.len() > SAMPLE_LOCKS_MAX;
         if overflows {
             contended.select_nth_unstable_by_key(SAMPLE_LOCKS_MAX, |(_, waiters)| Reverse(*waiters));
@@ -124,7 +127,15 @@ mod tests {
             waiters.map(|count| (Name::new(&count.to_string()).unwrap(), count)).collect();
         let queue = |name: &Name| QueueView { name: name.clone(), capacity: 1, claims: Vec::new() };
         let queues = backlogs.keys().map(queue).collect();
-        Observation { snapshot: Arc::new(Snapshot { began: second(at), queues, truncated: false }), backlogs }
+        Observation {
+            snapshot: Arc::new(Snapshot {
+                began: second(at),
+                queues,
+                census: Default::default(),
+                truncated: false,
+            }),
+            backlogs,
+        }
     }
 
     #[test]

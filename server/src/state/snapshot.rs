@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold::{ClaimView, Env, Moment, QueueView, Result};
+use leasehold::{Env, Moment, QueueView, Result};
+use leasehold_core::kit::listing::census::Census;
 use tokio::sync::Mutex;
 
 /// After a scan, the next one starts no sooner than this many times the scan's duration, so that slow scans cannot keep the
@@ -15,6 +16,7 @@ pub(crate) struct Snapshot {
     /// When the scan began.
     pub(crate) began: Moment,
     pub(crate) queues: Vec<QueueView>,
+    pub(crate) census: Census,
     /// Whether locks may be missing, because the scan stopped at its limit or the engine reported it as incomplete.
     pub(crate) truncated: bool,
 }
@@ -55,9 +57,4 @@ impl<T> Cache<T> {
             Some(Scan { began: if result.is_ok() { began } else { ended }, ended, result: result.clone() });
         result
     }
-}
-
-/// Whether a claim holds its lock. A lock that was taken by a program other than leasehold is held too, although it has no token.
-pub(crate) fn is_held(claim: &ClaimView) -> bool {
-    claim.token.is_some() || claim.is_foreign()
 }

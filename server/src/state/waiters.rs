@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use hashbrown::HashMap;
 use leasehold::remote::wire::Problem;
-use leasehold::{ClaimId, Moment, Name, Token};
+use leasehold::{ClaimId, ClaimView, Meta, Moment, Name, Token};
 use leasehold_core::kit::forward::Window;
 use leasehold_core::sync::Unpoisoned;
 use tokio::sync::{Notify, watch};
@@ -28,6 +28,11 @@ pub(crate) struct Waiters {
 /// What a claim's task shares with the requests.
 pub(crate) struct Waiter {
     pub(crate) name: Name,
+    pub(crate) id: ClaimId,
+    pub(crate) weight: u32,
+    pub(crate) meta: Meta,
+    /// When its first request arrived.
+    pub(crate) since: Moment,
     /// Publishes the claim's status. Each open request for the claim has a receiver.
     pub(crate) status: watch::Sender<Status>,
     /// Wakes the task when a new request arrives, a request gives up, or the wait is cancelled.
@@ -136,6 +141,26 @@ impl Waiters {
         if let Some(waiter) = waiter {
             Subscription { status: waiter.status.subscribe(), waiter }.cancel().await;
         }
+    }
+
+    /// The waiters in the backlog of one lock, in order.
+    pub(crate) fn backlog(&self, name: &Name, now: Moment) -> Vec<ClaimView> {
+        let is_wanted =
+            |waiter: &&Arc<Waiter>| waiter.name == *name && waiter.in_backlog.load(Ordering::Relaxed);
+        let mut waiters: Vec<_> =
+            self.tasks.lock().unpoisoned().values().filter(is_wanted).cloned().collect();
+        waiters.sort_by_key(|waiter| waiter.since);
+        let view = |waiter: Arc<Waiter>| ClaimView {
+            id: waiter.id,
+            weight: waiter.weight,
+            token: None,
+            age: now.since(waiter.since),
+            ttl_left: Duration::ZERO,
+            revoked: false,
+            minimum_hold: false,
+            meta: waiter.meta.clone(),
+        };
+        waiters.into_iter().map(view).collect()
     }
 
     /// How many waiters of each lock have not joined the engine's queue yet, and so appear in no listing.

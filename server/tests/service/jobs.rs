@@ -146,7 +146,10 @@ async fn engine_without_records_rejects_jobs_and_lists_none() {
         "{error}"
     );
     let jobs = service.http.get("/dashboard/overview").await.expect(200)["jobs"].take();
-    assert_eq!(jobs, json!({"rows": [], "total": 0, "in_trouble": 0, "truncated": false, "error": null}));
+    assert_eq!(
+        json!(["rows", "total", "truncated", "error"].map(|key| &jobs[key])),
+        json!([[], 0, false, null])
+    );
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use leasehold::{ClaimView, Moment};
 
 use super::monitor::{Poll, State};
 use crate::output::{one_line, printable, span};
-use crate::view::{UNLISTED_WAITERS, View, nothing_found, owner_of, span_if_known};
+use crate::view::{UNLISTED_WAITERS, View, nothing_found, owner_of, requested, span_if_known};
 use names::{shorten, width_of};
 
 /// A poll that takes longer than this is shown as overdue.
@@ -52,12 +52,12 @@ const COLUMNS: [Column; 8] = [
         width_min: 40,
         cell: |view| span_if_known(oldest(&view.waiting)),
     },
-    Column { title: "HELD BY", is_number: false, width_min: 50, cell: |view| owners(&view.holders) },
+    Column { title: "HELD BY", is_number: false, width_min: 50, cell: View::held_by },
     Column {
-        title: "AGE",
+        title: "REQUESTED",
         is_number: true,
         width_min: 70,
-        cell: |view| span_if_known(oldest(&view.holders)),
+        cell: |view| requested(oldest(&view.holders)),
     },
     Column { title: "MODE", is_number: false, width_min: 110, cell: View::mode },
     Column { title: NEXT, is_number: false, width_min: 80, cell: |view| owners(&view.waiting) },
@@ -109,7 +109,8 @@ impl Frame<'_> {
             let contended = views.iter().filter(|view| !view.waiting.is_empty()).count();
             let waiting: usize = views.iter().map(|view| view.waiting.len()).sum();
             let more = if views.iter().any(|view| view.may_have_more_waiters()) { "+" } else { "" };
-            format!("locks: {}, contended: {contended}, waiting: {waiting}{more}", views.len())
+            let locks = views.iter().filter(|view| !view.is_pool()).count();
+            format!("locks: {locks}, contended: {contended}, waiting: {waiting}{more}")
         });
         let prefix = (!self.prefix.is_empty()).then(|| format!("prefix `{}`", self.prefix));
         let parts = [totals, prefix, Some(format!("every {}", span(self.every))), Some("q quits".into())];

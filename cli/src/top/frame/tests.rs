@@ -14,6 +14,7 @@ fn view(name: &str, holders: usize, claims: &[(&str, u64)]) -> View {
         age: Duration::from_secs(seconds),
         ttl_left: Duration::ZERO,
         revoked: false,
+        minimum_hold: false,
         meta: Meta { owner: owner.into(), payload: None },
     };
     let claims = claims.iter().enumerate().map(claim).collect();

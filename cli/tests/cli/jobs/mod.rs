@@ -179,7 +179,7 @@ fn a_minimum_hold_keeps_no_caller_of_a_settled_occurrence_waiting() {
     assert_ends(waiter.end(), 0, "already run");
     let world = &gated.world;
     assert_ends(ran(world, "run job -n true"), 75, "is busy");
-    assert!(ran(world, "show job").out.lines().nth(1).unwrap().starts_with("ending "));
+    assert!(ran(world, "show job").out.lines().nth(1).unwrap().starts_with("minimum hold until "));
     assert!(ran(world, "unlock job").out.contains("is already ending; the lock is free within"));
 }
 
@@ -202,6 +202,9 @@ fn signals_and_lost_locks_are_recorded() {
     let holder = gated.start("job --record --at-most 3s --grace 0s --at-least 1h");
     assert_ends(holder.end(), 76, "`--at-most` limit");
     assert_eq!(results(&gated.world), ["signal 15", "signal 2", "lock-lost", "lock-lost"]);
+    let table = ran(&gated.world, "history job").out;
+    let rows: Vec<_> = table.lines().collect();
+    assert!(rows[1].ends_with("time limit of 3s") && rows[2].ends_with("lock lost"), "{table}");
     assert_ends(ran(&gated.world, "run job -n true"), 75, "is busy");
 }
 

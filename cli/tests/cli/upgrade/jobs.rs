@@ -1,5 +1,6 @@
 //! Both versions on the same job records.
 
+use leasehold::job::{Begin, End};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
@@ -90,6 +91,41 @@ fn retries_stopped_run(fleet: &Fleet, (first, second): (Version, Version)) {
     assert!(runs(fleet, second, name, &options) && !runs(fleet, first, name, &options));
     assert_eq!(outcomes(fleet, first, name), ["succeeded", "failed"]);
     assert_eq!(fleet.json(second, &["history", name, "--json"])["runs"][1]["stopped"], true);
+}
+
+/// The released binary reads a time limit as a lost lock, and repeats the work.
+pub(super) fn continues_after_time_limit(mut fleet: Fleet) {
+    fleet.urls = ["sqlite:locks.db"; 2].map(str::to_owned);
+    let fleet = &fleet;
+    let (old, new, name, options) = (Version::Released, Version::Current, "limited", ["--once-for", "key"]);
+    let ended = fleet.run(new, name, &["--once-for", "key", "--at-most", "5s"], "exec sleep 600").end();
+    assert_eq!(ended.code(), 76, "{ended:?}");
+    assert_eq!(fleet.json(new, &["history", name, "--json"])["runs"][0]["time_limit_ms"], 5000);
+    assert_eq!(outcomes(fleet, old, name), ["lock-lost"]);
+    assert!(runs(fleet, old, name, &options) && !runs(fleet, new, name, &options));
+    assert_eq!(outcomes(fleet, new, name), ["succeeded", "lock-lost"]);
+}
+
+/// The released binary reads a run with an exception as a failure, and repeats the work.
+pub(super) fn continues_after_exception(mut fleet: Fleet) {
+    let directory = leasehold_testkit::scratch().unwrap();
+    let url = format!("sqlite:{}/locks.db", directory.path().display());
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = leasehold::connect(&url).await.unwrap();
+        let guard = client.mutex("job").unwrap().lock().await.unwrap();
+        let attempt = client.job("job").unwrap().once_for("key").attempt().unwrap();
+        let Ok(Begin::Started(started)) = attempt.begin(&guard).await else {
+            panic!("the job has not started")
+        };
+        started.exception(Some("ValueError")).finish(End::Failed).await.unwrap();
+        guard.release().await.unwrap();
+    });
+    fleet.urls = [url.clone(), url];
+    let (old, new, options) = (Version::Released, Version::Current, ["--once-for", "key"]);
+    assert_eq!(fleet.json(new, &["history", "job", "--json"])["runs"][0]["exception"], "ValueError");
+    assert_eq!(outcomes(&fleet, old, "job"), ["failed"]);
+    assert!(runs(&fleet, old, "job", &options) && !runs(&fleet, new, "job", &options));
+    assert_eq!(outcomes(&fleet, new, "job"), ["succeeded", "failed"]);
 }
 
 /// The companion record notes the warnings about an ambiguous schedule and a late skip. The released binary still reads and writes the job.

@@ -110,6 +110,8 @@ upgrades! {
     kubernetes: |fleet| rolling_upgrade(fleet, "kubernetes", &Kubernetes::start().unwrap().url()),
     s3: |fleet| rolling_upgrade(fleet, "s3", &S3::start_kind(Minio).unwrap().engine_url()),
     job_keys_on_sqlite: |fleet| jobs::share_old_keys(fleet, "sqlite:locks.db"),
+    job_time_limit_on_sqlite: jobs::continues_after_time_limit,
+    job_exception_on_sqlite: jobs::continues_after_exception,
     pause_on_postgres: |fleet| shares_pause(fleet, Postgres::start, Postgres::url, Postgres::sql),
     pause_on_mysql: |fleet| shares_pause(fleet, MariaDb::start, MariaDb::url, MariaDb::run),
     // The other tests of `mysql://` run on MariaDB, whose fast path differs from MySQL's.

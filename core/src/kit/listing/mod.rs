@@ -8,6 +8,7 @@
 //!
 //! [`await_listing`] is for callers. It tells a slow or failed listing from an engine that is down.
 
+pub mod census;
 mod patience;
 #[cfg(test)]
 mod tests;

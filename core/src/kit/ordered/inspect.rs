@@ -100,6 +100,7 @@ fn claim(contender: Contender, fits: bool, wall: u64) -> ClaimView {
         age: Duration::from_micros(contender.since.map_or(0, |since| wall.saturating_sub(since))),
         ttl_left: contender.ttl.unwrap_or_default(),
         revoked: contender.revoked,
+        minimum_hold: false,
         meta: contender.meta,
     }
 }

@@ -373,7 +373,11 @@ impl<S: Store> LockQueue<S> {
         let mut view = plan::queue_of(context, record, 1, &state.expiry, now).view(now, &self.name)?;
         let dead: HashMap<_, _> =
             state.dead(context, record, now).map(|claim| (claim.id, claim.life)).collect();
+        let released: Vec<_> =
+            record.claims.iter().filter(|claim| claim.released).map(|claim| claim.id).collect();
         for claim in &mut view.claims {
+            // The observed end of a minimum hold is only an upper bound, so it cannot be compared with the deadline.
+            claim.minimum_hold = released.contains(&claim.id);
             if let Some(&life) = dead.get(&claim.id) {
                 // A claim that is marked as dead needs a nonzero age. A foreign holder's age is unknown, except that it
                 // exceeds its lifetime.

@@ -662,6 +662,7 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
                     age: now.since(entry.joined),
                     ttl_left: entry.deadline.since(now),
                     revoked: entry.revoked,
+                    minimum_hold: false,
                     meta: entry.claim.meta.clone(),
                 });
             }

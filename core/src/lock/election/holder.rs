@@ -89,9 +89,7 @@ pub async fn find_holder(
     markers: impl Future<Output = Result<Vec<ClaimView>>>,
     elapsed: impl FnOnce() -> Duration,
 ) -> Result<Option<(&ClaimView, bool)>> {
-    let Some(holder) = claims.iter().find(|claim| claim.token.is_some() && !claim.looks_dead()) else {
-        return Ok(None);
-    };
+    let Some(holder) = live_holder(claims) else { return Ok(None) };
     if holder.token == known || holder.meta.payload.is_none() {
         return Ok(Some((holder, false)));
     }
@@ -101,6 +99,15 @@ pub async fn find_holder(
         markers => markers?,
     };
     Ok(Some((holder, is_marked(holder, claims, &markers, elapsed()))))
+}
+
+/// Whether the holder among `claims` is only a standby, given the `markers` that were read at most `skew` later.
+pub(crate) fn standby_among(claims: &[ClaimView], markers: &[ClaimView], skew: Duration) -> bool {
+    live_holder(claims).is_some_and(|holder| is_marked(holder, claims, markers, skew))
+}
+
+fn live_holder(claims: &[ClaimView]) -> Option<&ClaimView> {
+    claims.iter().find(|claim| claim.token.is_some() && !claim.looks_dead())
 }
 
 /// Whether one of the standby `markers` belongs to the holder, which means that the holder has not begun to lead. The markers
@@ -131,6 +138,7 @@ mod tests {
             age,
             ttl_left: Duration::ZERO,
             revoked: false,
+            minimum_hold: false,
             meta,
         }
     }

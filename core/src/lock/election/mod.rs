@@ -28,6 +28,7 @@ use crate::util::outage::may_pass;
 pub use campaign::Campaign;
 pub use companion::STANDBY_COMPANION;
 pub use holder::find_holder;
+pub(crate) use holder::standby_among;
 pub use role::{Role, Roles, Term};
 use watcher::Watcher;
 

@@ -325,6 +325,14 @@ mod tests {
     }
 
     #[test]
+    fn a_long_exception_type_keeps_its_last_100_bytes() {
+        assert_eq!(
+            exception_label(&format!("{}.\nError", "é".repeat(60))),
+            format!("{}.?Error", "é".repeat(46))
+        );
+    }
+
+    #[test]
     fn later_formats_and_damaged_records_are_refused() {
         assert_eq!(parse(r#"{"version":2,"runs":{}}"#).unwrap_err().kind(), ErrorKind::Unsupported);
         for damaged in ["", "{", "[]", r#"{"version":1,"runs":[{"owner":"a","token":0,"start_ms":1}]}"#] {

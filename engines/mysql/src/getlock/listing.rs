@@ -81,6 +81,7 @@ fn foreign(session: u64) -> ClaimView {
         age: Duration::ZERO,
         ttl_left: Duration::ZERO,
         revoked: false,
+        minimum_hold: false,
         meta: Meta { owner: format!("connection {session}").into(), payload: None },
     }
 }

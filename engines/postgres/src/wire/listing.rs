@@ -78,7 +78,7 @@ pub(crate) fn end_of(prefix: &str) -> Option<String> {
 fn queues(locks: &str, claims: &str) -> String {
     format!("
     SELECT name, id, capacity, weight, token, (extract(epoch FROM now() - joined) * 1000000)::bigint,
-           coalesce((extract(epoch FROM until - now()) * 1000000)::bigint, 0), revoked, owner, payload, seq
+           coalesce((extract(epoch FROM until - now()) * 1000000)::bigint, 0), revoked, owner, payload, kept, seq
       FROM unnest($1) wanted (name), LATERAL (
         WITH row AS (
             SELECT coalesce(owner_id, '?') AS owner_id,
@@ -86,23 +86,24 @@ fn queues(locks: &str, claims: &str) -> String {
                    coalesce(created_at, now()) AS created_at
               FROM {locks} WHERE lock_name = wanted.name AND (expires_at > clock_timestamp()) IS NOT FALSE
         ), ours AS (
-            SELECT seq, id, capacity, weight, ttl, at_least, token, joined, deadline, revoked, owner, payload
+            SELECT seq, id, capacity, weight, ttl, at_least, token, joined, deadline, revoked, owner, payload,
+                   revoked AND deadline <= keep_until AS kept
               FROM {claims} c
              WHERE c.name = wanted.name AND c.deadline > clock_timestamp()
                AND (c.token IS NULL OR (SELECT owner_id FROM row) IN ('leasehold:' || c.id, 'leasehold:shared'))
             UNION ALL
             -- An uncontended claim is stored only in its lock's row, as `leasehold:ID TOKEN CAPACITY WEIGHT TTL OWNER`.
             SELECT a[2]::bigint, substr(a[1], 11), a[3]::int, a[4]::int, a[5]::bigint * interval '1 microsecond', '0', a[2]::bigint,
-                   created_at, expires_at, false, array_to_string(a[6:], ' '), NULL
+                   created_at, expires_at, false, array_to_string(a[6:], ' '), NULL, false
               FROM (SELECT *, string_to_array(owner_id, ' ') AS a FROM row
                      WHERE owner_id COLLATE \"C\" ~ '^leasehold:[0-9a-f]+ [0-9]+ [0-9]+ [0-9]+ [0-9]+ ' OFFSET 0) r
         )
         SELECT seq, id, capacity, weight, token, joined, least(deadline, now() + greatest(ttl, at_least)) AS until,
-               revoked, owner, payload
+               revoked, owner, payload, kept
           FROM ours
         UNION ALL
         SELECT 0, '', coalesce((SELECT min(capacity) FROM ours), 1), coalesce((SELECT min(capacity) FROM ours), 1), NULL,
-               created_at, expires_at, false, owner_id, NULL
+               created_at, expires_at, false, owner_id, NULL, false
           FROM row WHERE NOT starts_with(owner_id, 'leasehold:')
       ) queue")
 }

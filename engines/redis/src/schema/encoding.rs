@@ -122,6 +122,7 @@ impl StoredLock {
             age: self.since(joined),
             ttl_left: Duration::from_micros(left),
             revoked: false,
+            minimum_hold: false,
             meta: parse_meta(meta)?,
         };
         Some((number(47, 57)?.try_into().ok()?, vec![view]))
@@ -139,13 +140,15 @@ impl StoredLock {
                 continue;
             }
             let number = u64::from_be_bytes([&[0, 0], entry.get(45..ENTRY_SIZE)?].concat().try_into().ok()?);
+            let revoked = entry.get(44) == Some(&1);
             let view = ClaimView {
                 id: parse_id(field)?,
                 weight: u32_at(entry, 0)?,
                 token: Token::new(u64_at(entry, 12)?),
                 age: self.since(u64_at(entry, 28)?),
                 ttl_left: Duration::from_micros(deadline - self.now),
-                revoked: entry.get(44) == Some(&1),
+                revoked,
+                minimum_hold: revoked && deadline <= u64_at(entry, 20)?,
                 meta: parse_meta(entry.get(ENTRY_SIZE..)?)?,
             };
             claims.push((number, view));
@@ -174,6 +177,7 @@ impl StoredLock {
             age: Duration::ZERO,
             ttl_left: left,
             revoked: false,
+            minimum_hold: false,
             meta: Meta { owner: owner.into(), payload: None },
         })
     }

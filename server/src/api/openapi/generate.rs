@@ -184,6 +184,10 @@ fn generate() -> String {
         "type": "boolean",
         "description": "Present if its renewal is overdue. It still excludes others, until the service has watched it for its TTL.",
     });
+    document["components"]["schemas"]["Claim"]["properties"]["minimum_hold"] = json!({
+        "type": "boolean",
+        "description": "Present if it is no longer renewed, and ends when its minimum hold does.",
+    });
     document["components"]["schemas"]["Claim"]["properties"]["standby"] = json!({
         "type": "boolean",
         "description": "Present in the answer of `/v1/lock` if this holder is a candidate of an election that has been granted \

@@ -1,27 +1,23 @@
-// The page's state: what the user asks for, signing in, and polling.
+// The page's state: signing in, polling, and what the controls do.
 
 import { bearer, request } from "./api.js";
 import { showChart } from "./chart.js";
 import { byId, setText } from "./dom.js";
 import { showEngine } from "./engine.js";
-import { duration, number, timeOfDay } from "./format.js";
-import { showJobs } from "./jobs.js";
-import { showDetails, showLocks, showTimers } from "./locks.js";
+import { number, timeOfDay } from "./format.js";
+import { showJobDetails, showJobs } from "./jobs.js";
+import { showLockDetails, showLocks, showTimers } from "./locks.js";
+import * as view from "./view.js";
 
 const POLL_MS = 1000;
 const TICK_MS = 250;
 const TYPING_MS = 150;
 /** How often rights and warnings are read again. */
 const INFO_MS = 30_000;
-/** Data that is older is marked as stale. */
+/** The data is stale if it is older than this, or if the service has not answered for `SILENT_MS`. */
 const STALE_MS = 10_000;
+const SILENT_MS = 4000;
 
-/** How many locks the earlier pages have. */
-let skip = 0;
-/** The column that orders the table: "waiters" or "name". */
-let sort = "waiters";
-/** The name of the lock whose details are open. */
-let opened = null;
 /** The latest answers, each with the `performance.now()` of its arrival. */
 let info = null;
 let overview = null;
@@ -30,15 +26,6 @@ let problem = null;
 /** The number of the latest poll. The answers to earlier polls are dropped. */
 let latest = 0;
 let timer;
-
-function filters() {
-  const query = new URLSearchParams();
-  if (byId("prefix").value) query.set("prefix", byId("prefix").value);
-  if (byId("contended").checked) query.set("contended", true);
-  if (sort === "name") query.set("sort", sort);
-  if (opened) query.set("lock", opened);
-  return query;
-}
 
 /** Polls after `delay`, instead of any poll that is planned or in flight. */
 function schedule(delay) {
@@ -49,37 +36,35 @@ function schedule(delay) {
 
 async function fetchAnswers(query) {
   const get = async (path) => ({ ...(await request(path)), received: performance.now(), time: Date.now() });
-  if (skip) query.set("skip", skip);
   const answer = await get(`dashboard/overview?${query}`);
   if (!info || problem || performance.now() - info.received > INFO_MS) info = await get("v1/info");
-  return { ...answer, opened: query.get("lock") };
+  return { ...answer, query };
 }
 
+/** The page of the table that is visible. */
+const pageOf = (answer) => (view.tab() === "jobs" ? answer.jobs : answer).page;
+/** The parameters that choose the rows of the tables. */
+const listOf = (query) => String([...query].filter(([key]) => key !== "lock" && key !== "job"));
+
 async function poll(mine) {
-  const query = filters();
-  // The fragment makes a view a link that can be shared.
-  const url = location.pathname + location.search + (String(query) && `#${query}`);
-  if (new URL(url, location).href !== location.href) history.replaceState(null, "", url);
-  const answer = await fetchAnswers(query).catch((error) => error);
+  const answer = await fetchAnswers(view.filters()).catch((error) => error);
   if (mine !== latest) return;
   problem = answer instanceof Error ? answer : null;
   if (problem?.status === 401 || (problem?.status === 403 && bearer.get())) return askForToken();
-  if (answer.locks?.length === 0 && skip) {
-    skip = answer.previous ?? 0;
-    return schedule(0);
-  }
+  if (!problem && answer.query.has("skip") && pageOf(answer).shown === 0) return change({ skip: pageOf(answer).previous });
   schedule(POLL_MS);
   if (!problem) {
+    const isNewList = !overview || listOf(overview.query) !== listOf(answer.query);
     overview = answer;
-    showOverview(query);
+    showOverview(isNewList);
   }
   showStatus();
 }
 
-function showOverview(query) {
-  const { totals, locks, skipped, previous, next } = overview;
+function showOverview(isNewList) {
+  const { totals, locks, jobs, query } = overview;
   const scope = query.has("prefix") ? ` under “${query.get("prefix")}”` : "";
-  byId("content").hidden = false;
+  byId("content").hidden = byId("tabs").hidden = false;
   byId("account").hidden = !bearer.get();
   setText(byId("principal"), `${info.principal} (${info.rights.join(", ")})`);
   setText(byId("version"), info.version);
@@ -87,18 +72,22 @@ function showOverview(query) {
   for (const [name, value] of Object.entries(totals)) setText(byId(`total-${name}`), number(value));
   setText(byId("scope"), scope);
   showChart(overview);
-  showLocks(locks);
-  showJobs(overview.jobs);
-  const matching = query.has("contended") ? totals.contended : totals.locks;
-  const range = `${number(skipped + 1)}–${number(skipped + locks.length)} of ${number(matching)}`;
-  setText(byId("range"), locks.length ? range : "");
+  showLocks(locks, isNewList);
+  showJobs(jobs, query, isNewList);
+  showPage("", overview.page);
+  showPage("job-", jobs.page);
   setText(byId("empty"), locks.length ? "" : whyEmpty(query, scope));
-  byId("by-name").ariaSort = sort === "name" ? "ascending" : null;
-  byId("by-waiters").ariaSort = sort === "waiters" ? "descending" : null;
-  // Unlike `disabled`, this keeps the focus on the button.
-  byId("previous").ariaDisabled = previous === null;
-  byId("next").ariaDisabled = next === null;
+  byId("by-name").ariaSort = query.has("sort") ? "ascending" : null;
+  byId("by-waiters").ariaSort = query.has("sort") ? null : "descending";
   byId("truncated").hidden = !overview.truncated;
+}
+
+/** Fills the controls whose ids start with `table`. */
+function showPage(table, { skipped, shown, total, previous, next }) {
+  setText(byId(`${table}range`), shown ? `${number(skipped + 1)}–${number(skipped + shown)} of ${number(total)}` : "");
+  // Unlike `disabled`, this keeps the focus on the button.
+  byId(`${table}previous`).ariaDisabled = previous === null;
+  byId(`${table}next`).ariaDisabled = next === null;
 }
 
 /** The text of an empty table. It makes no statement about the locks that the viewer may not see, or that were not scanned. */
@@ -112,15 +101,28 @@ function whyEmpty(query, scope) {
   return `You may not see the locks${scope}. ${limit}`;
 }
 
-/** What is known about the open lock. Only live data shows that it is free. */
-function details(state) {
-  if (overview?.opened === opened) {
-    if (overview.lock_error) return { unknown: `The state of this lock is unknown: ${overview.lock_error}.` };
-    if (overview.lock || state === "live") return { lock: overview.lock };
+/** Why the details of this lock or job are not known; `null` if they are. Only live data shows that there is nothing to list. */
+function whyUnknown(kind, name, state) {
+  if (overview?.query.get(kind) === name) {
+    const error = overview[`${kind}_error`];
+    if (error) return `The state of this ${kind} is unknown: ${error}.`;
+    if (overview[kind] || overview.pool || state === "live") return null;
   } else if (state !== "failed") {
-    return { unknown: "Loading…" };
+    return "Loading…";
   }
-  return { unknown: "The state of this lock is unknown, because the data is not current." };
+  return `The state of this ${kind} is unknown, because the data is not current.`;
+}
+
+function showDetails(state) {
+  const query = view.filters();
+  const kind = ["lock", "job"].find((kind) => query.has(kind));
+  if (!kind) return;
+  const [name, unknown] = [query.get(kind), whyUnknown(kind, query.get(kind), state)];
+  setText(byId("details-name"), name);
+  byId("details-lock").hidden = kind !== "lock" || !!unknown;
+  byId("details-job").hidden = kind !== "job" || !!unknown;
+  const show = () => (kind === "job" ? showJobDetails(overview.job) : showLockDetails(overview, info.rights.includes("admin")));
+  setText(byId("details-summary"), unknown ?? show());
 }
 
 /** The page's state, its label, and the reason if the data is not live. */
@@ -129,12 +131,16 @@ function status() {
   if (document.hidden) return ["paused", "Paused"];
   if (problem) {
     const label = { 0: "Service unreachable", 503: problem.isOnlyListing ? "Listing failed" : "Engine unreachable" }[problem.status] ?? "Request failed";
-    const kept = overview ? ` The data below is from ${timeOfDay(overview.time - overview.age_ms)}.` : "";
+    const kept = overview ? ` The data shown is from ${timeOfDay(overview.time - overview.age_ms)}.` : "";
     return ["failed", label, `${label}: ${problem.message}. Retrying.${kept}`];
   }
   if (!overview) return ["loading", "Connecting"];
-  const age = performance.now() - overview.received + overview.age_ms;
-  return age > STALE_MS ? ["stale", `Delayed by over ${duration(age - (age % STALE_MS))}`] : ["live", "Live"];
+  const silence = performance.now() - overview.received;
+  if (silence <= SILENT_MS && silence + overview.age_ms <= STALE_MS) return ["live", "Live"];
+  // The sentence has no running time, because a screen reader would announce each change.
+  const why = silence > SILENT_MS ? "the service has not answered since" : "the engine takes long to list its locks";
+  const notice = `This data is stale. It is from ${timeOfDay(overview.time - overview.age_ms)}, and ${why}.`;
+  return ["stale", "Stale", notice];
 }
 
 function showStatus() {
@@ -142,7 +148,7 @@ function showStatus() {
   document.body.dataset.state = state;
   setText(byId("status"), label);
   for (const notice of document.querySelectorAll(".problem")) setText(notice, reason);
-  if (opened) showDetails(opened, details(state), info?.rights.includes("admin"));
+  if (byId("details").open) showDetails(state);
   // Stale times stop updating, because the holders may have renewed.
   if (overview) showTimers(state === "live" ? performance.now() - overview.received : 0);
 }
@@ -151,34 +157,37 @@ function askForToken() {
   setText(byId("sign-in-error"), bearer.get() ? `The bearer token was refused: ${problem.message}.` : "");
   bearer.clear();
   info = overview = problem = null;
-  byId("unlock").close();
-  byId("details").close();
-  byId("content").hidden = byId("account").hidden = true;
+  byId("content").hidden = byId("tabs").hidden = byId("account").hidden = true;
   byId("sign-in").hidden = false;
+  showView();
   byId("bearer").focus();
-  showStatus();
 }
 
-function openDetails(name) {
-  opened = name;
-  if (overview) overview.opened = null;
+/** Makes the controls and the dialogs match the URL, and polls for its data. */
+function showView() {
+  view.arrive();
+  const query = view.filters();
+  for (const tab of ["locks", "jobs"]) {
+    byId(`view-${tab}`).hidden = view.tab() !== tab;
+    byId(`tab-${tab}`).ariaCurrent = view.tab() === tab ? "page" : null;
+  }
+  for (const id of ["prefix", "search"]) byId(id).value = query.get(id) ?? "";
+  for (const id of ["contended", "trouble"]) byId(id).checked = query.has(id);
+  byId("unlock").close();
+  // The previous answer may be about other details, or about these as they were some time ago.
+  for (const kind of ["lock", "job"]) overview?.query.delete(kind);
+  if (!hasDetails()) byId("details").close();
+  else if (!byId("details").open) byId("details").showModal();
   showStatus();
-  byId("details").showModal();
   schedule(0);
 }
 
-function search(delay) {
-  skip = 0;
-  schedule(delay);
-}
+const hasDetails = () => byId("sign-in").hidden && ["lock", "job"].some((kind) => view.filters().has(kind));
 
-function readFragment() {
-  const query = new URLSearchParams(location.hash.slice(1));
-  byId("prefix").value = query.get("prefix") ?? "";
-  byId("contended").checked = query.has("contended");
-  sort = query.get("sort") === "name" ? "name" : "waiters";
-  if (query.get("lock")) openDetails(query.get("lock"));
-  search(0);
+/** Changes the filters. The table starts at its first page, unless `skip` is given. */
+function change(filters, delay = 0) {
+  view.change({ skip: 0, ...filters });
+  schedule(delay);
 }
 
 byId("sign-in").onsubmit = (event) => {
@@ -191,43 +200,41 @@ byId("sign-in").onsubmit = (event) => {
   bearer.set(token);
   byId("sign-in").reset();
   byId("sign-in").hidden = true;
-  readFragment();
+  showView();
 };
 byId("sign-out").onclick = () => {
   bearer.clear();
   location.reload();
 };
-byId("prefix").oninput = () => search(TYPING_MS);
-byId("contended").onchange = () => search(0);
+for (const id of ["prefix", "search"]) byId(id).oninput = () => change({ [id]: byId(id).value }, TYPING_MS);
+for (const id of ["contended", "trouble"]) byId(id).onchange = () => change({ [id]: byId(id).checked });
 for (const page of ["previous", "next"]) {
-  byId(page).onclick = () => {
-    skip = overview[page] ?? skip;
-    schedule(0);
+  byId(page).onclick = byId(`job-${page}`).onclick = () => {
+    const skip = pageOf(overview)[page];
+    if (skip !== null) change({ skip });
   };
 }
-for (const column of ["name", "waiters"]) {
-  byId(`by-${column}`).onclick = () => {
-    sort = column;
-    search(0);
-  };
-}
-byId("locks").onclick = ({ target }) => {
-  if (target.matches(".name")) openDetails(target.closest("tr").dataset.key);
+byId("by-name").onclick = () => change({ sort: "name" });
+byId("by-waiters").onclick = () => change({ sort: null });
+document.onclick = ({ target }) => {
+  const details = target.closest("[data-lock], [data-job]")?.dataset;
+  if (!details) return;
+  view.open(details);
+  showView();
 };
 byId("details-close").onclick = () => byId("details").close();
 byId("details").onclose = () => {
-  // The event is late, so another lock may be open by now.
-  if (!byId("details").open) opened = null;
-  schedule(0);
+  // The event is late, so other details may be open by now.
+  if (!byId("details").open && hasDetails()) view.close();
 };
 document.onkeydown = (event) => {
   if (event.key !== "/" || event.ctrlKey || event.metaKey || event.target.closest("input, dialog")) return;
   event.preventDefault();
-  byId("prefix").focus();
+  byId(view.tab() === "jobs" ? "search" : "prefix").focus();
 };
 document.onvisibilitychange = () => schedule(0);
-window.onhashchange = readFragment;
+window.onpopstate = showView;
 window.onresize = () => overview && showChart(overview);
 
 setInterval(showStatus, TICK_MS);
-readFragment();
+showView();

@@ -74,6 +74,8 @@ export function showChart({ history: sampled, totals, age_ms, time: now }) {
   const history = { ...sampled, samples: [...sampled.samples.filter((sample) => sample.age_ms > age_ms), { ...totals, age_ms }] };
   const peak = history.samples.reduce((peak, sample) => (sample.waiters > peak.waiters ? sample : peak));
   const { width, height } = byId("chart").getBoundingClientRect();
+  // The chart has no size while another view is shown.
+  if (!width) return;
   const values = valueTicks(peak.waiters);
   const [top, runs] = [values.at(-1), unbrokenRuns(history)];
   const x = (age) => width - MARGIN.right - (age / history.window_ms) * (width - MARGIN.left - MARGIN.right);

@@ -18,6 +18,16 @@ export function setText(node, value) {
   return node;
 }
 
+/** Sets a text of which a narrow column cuts the middle, because names and owners often differ only at their end. */
+export function setLongText(node, value, tailLength) {
+  const text = printable(value);
+  if (node.textContent === text) return;
+  const characters = [...new Intl.Segmenter().segment(text)].map(({ segment }) => segment);
+  const [head, tail] = [characters.slice(0, -tailLength), characters.slice(-tailLength)];
+  node.replaceChildren(element("span", "head", head.join("")), element("span", "tail", tail.join("")));
+  node.title = text;
+}
+
 /** A new element with children, which are elements or text. */
 export function element(tag, className, ...children) {
   const node = document.createElement(tag);

@@ -25,3 +25,12 @@ export const limit = (ms) => (ms < 1000 ? `${ms}ms` : duration(ms).replace(/ 0.$
 
 /** The local time of day, such as "14:05:09". */
 export const timeOfDay = (epochMs) => new Date(epochMs).toLocaleTimeString("en-GB");
+
+/** The local time of day, after its date unless that is today. */
+export function dateAndTime(epochMs) {
+  const [date, today] = [epochMs, Date.now()].map((time) => new Date(time).toLocaleDateString("sv"));
+  return date === today ? timeOfDay(epochMs) : `${date} ${timeOfDay(epochMs)}`;
+}
+
+/** The minute by which `ms` from now will have passed. Seconds would vary with each request's latency. */
+export const until = (ms) => dateAndTime(Math.ceil((Date.now() + ms) / 60_000) * 60_000).slice(0, -3);

@@ -1,25 +1,34 @@
-// The table of locks, and the details of one lock.
+// The table of locks and pools, and the details of one.
 
-import { byId, printable, setText, syncList } from "./dom.js";
-import { UNKNOWN, count, duration, number } from "./format.js";
+import { byId, printable, setLongText, setText, syncList } from "./dom.js";
+import { UNKNOWN, count, duration, number, until } from "./format.js";
+import { showRows } from "./rows.js";
 import { confirmUnlock } from "./unlock.js";
 
 const RWLOCK_CAPACITY = 2 ** 31 - 1;
-/** A client or another replica sends about this many of its waiters to the engine, and may keep the others in a local queue. */
-const WAITERS_LISTED = 16;
+const MORE_WAITERS = "There may be more: other clients and replicas can keep waiters that the engine does not list.";
 
-/** For each element with a running time: its value in the latest answer, and whether it counts up (1) or down (-1). */
+/** For each unusual state of a holder: its label, and what it means. */
+const STATES = {
+  reserved: ["reserved", "It lasts until that time, unless a program extends or ends it."],
+  "minimum-hold": ["minimum hold", "It is no longer renewed, and is only kept for its minimum hold."],
+  ending: ["ending", "It can no longer be renewed, and the lock passes on when its lease ends."],
+  standby: ["no leader", "This standby has been granted the lock, but has not begun to lead. If it is dead, the lock passes on when its lease ends."],
+  "looks-dead": ["looks dead", "Its renewal is overdue. It excludes others until a caller has waited for its TTL."],
+};
+
+/** For each element with a running time: a function from the time since the latest answer to its text. */
 const timers = new WeakMap();
 
-function setTimer(node, ms, direction) {
-  timers.set(node, { ms, direction });
+/** `direction` is 1 for a time that counts up, and -1 for one that counts down. `pattern` has the time in place of `%`. */
+function setTimer(node, ms, direction, pattern = "%") {
+  timers.set(node, (elapsed) => (ms == null ? "" : pattern.replace("%", duration(ms + direction * elapsed))));
 }
 
-/** Shows all ages and times left as they are `elapsed` ms after the latest answer. */
+/** Shows all running times as they are `elapsed` ms after the latest answer. */
 export function showTimers(elapsed) {
-  for (const node of document.querySelectorAll(".age, .left")) {
-    const { ms, direction } = timers.get(node);
-    setText(node, ms == null ? UNKNOWN : duration(ms + direction * elapsed));
+  for (const node of document.querySelectorAll(".since, .held-for, .requested, .left")) {
+    setText(node, timers.get(node)(elapsed));
   }
 }
 
@@ -30,56 +39,92 @@ function mode(lock, weight, claims = 1) {
   return `${number(weight)} of ${number(lock.capacity)}`;
 }
 
-/** Fills the fields that a table row and an item of the details share. */
-function fillClaim(node, claim) {
-  const field = (name) => node.querySelector(`.${name}`);
-  setText(field("owner"), claim?.owner ?? UNKNOWN);
-  // Engines store a revoked hold and the minimum hold after a release alike.
-  setText(field("revoked"), claim?.looks_dead ? "looks dead" : claim?.revoked ? "ending" : "");
-  setText(field("token"), claim?.token ?? UNKNOWN);
-  setTimer(field("age"), claim?.age_ms, 1);
-  setTimer(field("left"), claim?.ttl_left_ms, -1);
-  return field;
+const fieldsOf = (node) => (name) => node.querySelector(`.${name}`);
+
+function setState(node, { state, ttl_left_ms } = {}) {
+  const hasEnd = (state === "reserved" || state === "minimum-hold") && ttl_left_ms;
+  setText(node, (STATES[state]?.[0] ?? "") + (hasEnd ? ` until ${until(ttl_left_ms)}` : "")).className = `state badge ${state ?? ""}`;
+}
+
+/** Fills the fields that a table row and a pool's member share. */
+function fillLock(field, lock) {
+  const [holder] = lock.holders;
+  field("name").dataset.lock = lock.name;
+  setLongText(field("owner"), lock.is_pool ? `${count(lock.holder_count, "member")} in use` : (holder?.owner ?? UNKNOWN), 8);
+  setState(field("state"), holder);
+  // An engine knows only when a claim was requested, which can be long before it was granted.
+  if (holder?.held_ms == null) setTimer(field("since"), holder?.age_ms, 1, "requested % ago");
+  else setTimer(field("since"), holder.held_ms, 1, "held for %");
 }
 
 function fillRow(row, lock) {
-  const field = fillClaim(row, lock.holders[0]);
-  setText(field("name"), lock.name);
-  setText(field("mode"), lock.holder_count ? mode(lock, lock.weight_held, lock.holder_count) : UNKNOWN);
-  setText(field("more"), lock.holder_count > 1 ? `+${number(lock.holder_count - 1)}` : "");
-  const isLowerBound = lock.waiter_count >= WAITERS_LISTED;
-  const waiting = setText(field("waiting"), number(lock.waiter_count) + (isLowerBound ? "+" : ""));
+  const [field, [holder]] = [fieldsOf(row), lock.holders];
+  fillLock(field, lock);
+  setLongText(field("name"), lock.name, 20);
+  setText(field("mode"), lock.is_pool ? "pool" : holder ? mode(lock, lock.weight_held, lock.holder_count) : UNKNOWN);
+  setText(field("more"), holder && lock.holder_count > 1 ? `+${number(lock.holder_count - 1)}` : "");
+  setText(field("reason"), holder?.state === "reserved" ? (holder.payload ?? "") : "");
+  setText(field("token"), holder?.token ?? "");
+  setTimer(field("left"), holder?.ttl_left_ms, -1);
+  const waiting = setText(field("waiting"), number(lock.waiter_count) + (lock.may_have_more_waiters ? "+" : ""));
   waiting.classList.toggle("badge", lock.waiter_count > 0);
-  waiting.title = isLowerBound ? "At least this many: the engine may not list them all" : "";
-  // The table cuts long text short.
-  for (const name of ["name", "owner"]) field(name).title = field(name).textContent;
+  waiting.title = lock.may_have_more_waiters ? MORE_WAITERS : "";
 }
 
-export function showLocks(locks) {
-  syncList(byId("locks"), "lock-row", locks, (lock) => lock.name, fillRow);
+export function showLocks(locks, isNewList) {
+  // A pool and a lock can have the same name, but no name has a control character.
+  showRows("locks", "lock-row", locks, (lock) => lock.name + (lock.is_pool ? "\t" : ""), fillRow, isNewList);
 }
 
-function showClaims(id, lock, total, mayUnlock) {
-  const claims = lock?.[id] ?? [];
-  syncList(byId(id), "claim-item", claims, (claim) => claim.id, (item, claim) => {
-    const field = fillClaim(item, claim);
-    setText(field("mode"), mode(lock, claim.weight));
-    setText(field("payload"), claim.payload ?? "").parentElement.hidden = !claim.payload;
-    const button = field("unlock");
-    button.hidden = !mayUnlock || claim.token === null;
-    button.ariaLabel = `Unlock the hold of ${printable(claim.owner)}`;
-    button.onclick = () => confirmUnlock(lock.name, claim);
+function fillClaim(item, lock, claim, mayUnlock) {
+  const field = fieldsOf(item);
+  setText(field("owner"), claim.owner);
+  setState(field("state"), claim);
+  setText(field("meaning"), STATES[claim.state]?.[1] ?? "");
+  setText(field("mode"), lock.is_pool ? "" : mode(lock, claim.weight));
+  setTimer(field("held-for"), claim.held_ms, 1);
+  setTimer(field("requested"), claim.age_ms, 1, "% ago");
+  setTimer(field("left"), claim.ttl_left_ms, -1);
+  setText(field("token"), claim.token ?? "");
+  setText(field("payload-title"), claim.state === "reserved" ? "Reason" : "Payload");
+  setText(field("payload"), claim.payload ?? "");
+  const button = field("unlock");
+  button.hidden = !mayUnlock || claim.token === null;
+  button.ariaLabel = `Unlock the hold of ${printable(claim.owner)}`;
+  button.onclick = () => confirmUnlock(lock.name, claim);
+}
+
+/** Says below the list `id` why it has fewer items than there are. */
+function showRest(id, listed, total, mayHaveMore) {
+  const rest = total > listed ? `This page lists only the first ${number(listed)} of ${number(total)}.` : total === 0 ? "None." : "";
+  setText(byId(`${id}-rest`), mayHaveMore ? `${rest} ${MORE_WAITERS}`.trim() : rest);
+}
+
+function showClaims(id, lock, kind, mayUnlock) {
+  const claims = lock?.[`${kind}s`] ?? [];
+  syncList(byId(id), "claim-item", claims, (claim) => claim.id, (item, claim) => fillClaim(item, lock, claim, mayUnlock));
+  showRest(id, claims.length, lock?.[`${kind}_count`] ?? 0, kind === "waiter" && lock?.may_have_more_waiters);
+}
+
+/** Shows the lock and the pool that have the open name, either of which may be null. Returns their summary. */
+export function showLockDetails({ lock, pool, members, member_of }, mayUnlock) {
+  byId("lock-claims").hidden = !lock;
+  showClaims("holders", lock, "holder", mayUnlock);
+  showClaims("waiters", lock, "waiter", false);
+  // Any locks with a common prefix look like a pool's members. Beside a lock of that name, only waiting callers show a pool.
+  const isPool = !!pool && (!lock || pool.waiter_count > 0);
+  byId("pool-claims").hidden = !isPool;
+  syncList(byId("members"), "member-item", members, (member) => member.name, (item, member) => {
+    fillLock(fieldsOf(item), member);
+    setText(item.querySelector(".name"), member.name);
   });
-  const rest = total - claims.length;
-  setText(byId(`${id}-rest`), rest > 0 ? `${number(rest)} more not listed.` : total === 0 ? "None." : "");
-}
-
-/** `lock` is null if the lock is free. If its state is not known, `lock` is undefined and `unknown` says why. */
-export function showDetails(name, { lock, unknown }, mayUnlock) {
-  setText(byId("details-name"), name);
-  const summary = lock && `${count(lock.holder_count, "holder")}, ${count(lock.waiter_count, "waiter")}`;
-  setText(byId("details-summary"), summary ?? (lock === null ? "This lock is free." : unknown));
-  byId("details-claims").hidden = lock === undefined;
-  showClaims("holders", lock, lock?.holder_count ?? 0, mayUnlock);
-  showClaims("waiters", lock, lock?.waiter_count ?? 0, false);
+  showRest("members", members.length, pool?.holder_count ?? 0);
+  showClaims("callers", pool, "waiter", false);
+  byId("details-pool").hidden = !member_of;
+  setText(byId("details-pool").firstElementChild, member_of ?? "").dataset.lock = member_of ?? "";
+  const summaries = [
+    lock && `${count(lock.holder_count, "holder")}, ${count(lock.waiter_count, "waiter")}`,
+    isPool && `${count(pool.holder_count, "member")} in use, ${count(pool.waiter_count, "waiter")}`,
+  ];
+  return summaries.filter(Boolean).join("; as a pool, ") || "This lock is free.";
 }

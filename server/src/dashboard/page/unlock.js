@@ -2,12 +2,19 @@
 
 import { request } from "./api.js";
 import { byId, setText } from "./dom.js";
-import { duration } from "./format.js";
+import { duration, until } from "./format.js";
 
 const [dialog, form, confirm, cancel] = ["", "-form", "-confirm", "-cancel"].map((id) => byId(`unlock${id}`));
 
 /** The hold that the dialog names. Polls do not change it, so a later holder is never unlocked. */
 let target = null;
+
+/** For each state in which revoking the hold would not end it sooner: the title, the button and the reason. */
+const UNRENEWED = {
+  reserved: ["End this reservation?", "End reservation", "This reservation lasts until TIME, unless a program extends or ends it with its token."],
+  "minimum-hold": ["End this minimum hold?", "End minimum hold", "This lock is kept until TIME for its minimum hold."],
+  ending: ["End this hold now?", "Force unlock", "This hold can no longer be renewed, and ends by TIME."],
+};
 
 const isForced = () => form.elements.manner.value === "force";
 const atMost = (ms) => `at most ${duration(Math.ceil(ms / 1000) * 1000)}`;
@@ -22,13 +29,18 @@ function setSent(sent) {
   setText(cancel, sent ? "Close" : "Cancel");
 }
 
-export function confirmUnlock(name, { owner, token }) {
+export function confirmUnlock(name, { owner, token, state, ttl_left_ms }) {
   target = { name, token };
+  const [title, action, reason] = UNRENEWED[state] ?? ["End this hold?", "Revoke"];
+  setText(byId("unlock-title"), title);
   setText(byId("unlock-name"), name);
   setText(byId("unlock-owner"), owner);
   setText(byId("unlock-token"), token);
-  form.reset();
-  form.onchange();
+  setText(byId("unlock-reason"), reason?.replace("TIME", ttl_left_ms ? until(ttl_left_ms) : "its end") ?? "");
+  byId("unlock-unrenewed").hidden = !reason;
+  byId("unlock-manner").hidden = !!reason;
+  form.elements.manner.value = reason ? "force" : "revoke";
+  setText(confirm, action);
   setSent(false);
   showResult("", "");
   dialog.showModal();

@@ -190,6 +190,11 @@ impl Claims {
         self.table.lock().unpoisoned().shape(id).cloned()
     }
 
+    /// When the claim was granted, if it was acquired through this replica.
+    pub(crate) fn held_since(&self, id: ClaimId) -> Option<Moment> {
+        self.table.lock().unpoisoned().records.get(&id).filter(|record| record.shape.is_some())?.held_since
+    }
+
     /// Counts a claim towards its principal's limit until `until` or later. A new claim is rejected if it exceeds the limit, and a
     /// known one if its shape has changed.
     pub(crate) fn admit(
@@ -340,7 +345,10 @@ mod tests {
             claims.mark_single_use(&principal, id);
             claims.confirm(&principal, id, Token::new(1), Moment::BOOT, TOMBSTONE_TTL);
             let began = Moment::BOOT + Duration::from_secs(1);
-            claims.forget_unlisted(&Snapshot { began, queues: Vec::new(), truncated }, began);
+            claims.forget_unlisted(
+                &Snapshot { began, queues: Vec::new(), census: Default::default(), truncated },
+                began,
+            );
             assert_eq!(claims.has_ended(id), !truncated);
         }
     }

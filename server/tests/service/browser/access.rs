@@ -41,6 +41,7 @@ async fn reader_sees_only_its_prefix_and_no_unlock_button() {
     page.click("#locks .name");
     page.shows("#holders .owner, .unlock", &["admin"]);
     page.press(ESCAPE);
+    page.wait_for("location.hash", "");
     page.eval("location.hash = 'prefix=bank/&lock=bank/1'");
     page.shows_match(
         "#details-summary",
@@ -52,6 +53,7 @@ async fn reader_sees_only_its_prefix_and_no_unlock_button() {
         &["You may not see the locks under “bank/”. Your bearer token covers only “shop/”."],
     );
     page.press(ESCAPE);
+    page.wait_for("location.hash", "#prefix=bank%2F");
     page.eval("location.hash = ''");
     page.shows("#locks .name", &["shop/1"]);
     page.click("#sign-out");
@@ -94,12 +96,10 @@ async fn an_admin_cancels_revokes_and_forces_by_keyboard() {
     page.press(ENTER);
     page.shows_match("#unlock-result", r"^Revoked. The lock passes on in at most \d+m");
     page.press(ENTER);
-    page.shows("#holders .owner, #holders .revoked", &["ann", "ending"]);
+    page.shows("#holders .owner, #holders .state", &["ann", "ending"]);
 
     page.press(ENTER);
-    page.tab_to("[value=revoke]");
-    page.press(DOWN);
-    page.shows("#unlock-confirm", &["Force unlock"]);
+    page.shows("#unlock-manner, #unlock-confirm", &["Force unlock"]);
     page.tab_to("#unlock-confirm");
     page.press(ENTER);
     page.shows_match(
@@ -128,6 +128,9 @@ async fn a_late_confirmation_does_not_unlock_the_next_holder() {
     page.shows("#details-summary", &["This lock is free."]);
     let second = hold(http, "job", json!({"owner": "bob"})).await;
     page.shows("#holders .owner, #unlock-owner", &["bob", "ann"]);
+    page.tab_to("[value=revoke]");
+    page.press(DOWN);
+    page.shows("#unlock-confirm", &["Force unlock"]);
     page.click("#unlock-confirm");
     page.shows_match("#unlock-result", "^Nothing was changed");
     assert_eq!(renewal_status(http, "job", &second).await, 200);

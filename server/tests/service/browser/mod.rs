@@ -1,9 +1,11 @@
-//! The dashboard. The tests in `routes` need no browser.
+//! The dashboard. The tests in `routes` and `engines` need no browser.
 
 mod access;
+mod engines;
 mod page;
 mod routes;
 mod screenshot;
+mod views;
 
 use std::ops::Deref;
 

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::{Guarded, TTL_MS, Waiters, hold, hold_many};
 use crate::support::{Http, Service, eventually};
 
-async fn overview(http: &Http, query: &str) -> Value {
+pub(super) async fn overview(http: &Http, query: &str) -> Value {
     http.get(&format!("/dashboard/overview?{query}")).await.expect(200)
 }
 
@@ -52,9 +52,9 @@ async fn pages_have_each_lock_once_and_no_companion() {
     let first = overview_with(http, "prefix=job/", [100, 100, 0, 0]).await;
     let second = overview(http, "prefix=job/&skip=50").await;
     assert_eq!([names(&first), names(&second)].concat(), expected.collect::<Vec<_>>());
-    assert_eq!([&first["next"], &second["next"]], [&json!(50), &Value::Null]);
-    assert_eq!([&first["previous"], &second["previous"]], [&Value::Null, &json!(0)]);
-    assert_eq!([&first["skipped"], &second["skipped"]], [0, 50]);
+    assert_eq!([&first["page"]["next"], &second["page"]["next"]], [&json!(50), &Value::Null]);
+    assert_eq!([&first["page"]["previous"], &second["page"]["previous"]], [&Value::Null, &json!(0)]);
+    assert_eq!([&first["page"]["skipped"], &second["page"]["skipped"]], [0, 50]);
     assert_eq!(first["truncated"], false);
     http.get("/dashboard/overview?contended=maybe").await.expect(400);
 }
@@ -70,7 +70,11 @@ async fn the_locks_with_the_most_waiters_come_first() {
     let first = overview_with(http, "", [60, 60, 4, 3]).await;
     assert_eq!(names(&first)[..4], ["job/159", "job/120", "job/158", "job/100"]);
     assert_eq!(names(&overview(http, "sort=name").await)[..2], ["job/100", "job/101"]);
-    assert_eq!(overview(http, "skip=500").await["previous"], 50, "a page that has gone leads to the last");
+    assert_eq!(
+        overview(http, "skip=500").await["page"]["previous"],
+        50,
+        "a page that has gone leads to the last"
+    );
 }
 
 #[tokio::test]
@@ -113,6 +117,26 @@ async fn counts_include_the_claims_that_are_not_listed() {
     let (hot, pool) = (&overview["locks"][0], &overview["lock"]);
     assert_eq!([&hot["waiter_count"], &pool["holder_count"], &pool["weight_held"]], [70, 201, 201]);
     assert_eq!(pool["holders"].as_array().unwrap().len(), 200);
+    let lists_all = |overview: &Value| overview["lock"]["waiters"].as_array().unwrap().len() == 70;
+    eventually(async || Some(self::overview(http, "lock=hot").await).filter(lists_all)).await;
+}
+
+#[tokio::test]
+async fn a_pool_is_shown_to_a_principal_that_may_read_only_its_members() {
+    let guarded = Guarded::start().await;
+    let names =
+        ["shop", "shop/1", "shop/1#leasehold-pool-00000000", "bank/1", "bank/1#leasehold-pool-00000000"];
+    hold_many(&guarded.admin, 1, names.map(String::from).into_iter()).await;
+    let seen = overview_with(&guarded.reader, "lock=shop", [1, 1, 1, 1]).await;
+    assert!(
+        seen["lock"].is_null() && seen["lock_error"].is_null() && seen["pool"]["waiter_count"] == 1,
+        "{seen}"
+    );
+    let other = overview(&guarded.reader, "lock=bank&job=bank/1").await;
+    assert!(
+        other["pool"].is_null() && other["members"] == json!([]) && other["job_error"].is_string(),
+        "{other}"
+    );
 }
 
 #[tokio::test]

@@ -54,9 +54,9 @@ async fn text_has_enough_contrast_in_light_and_dark() {
     let page = Page::at("about:blank");
     page.devtools("Page.addScriptToEvaluateOnNewDocument", json!({"source": EXAMPLE_HISTORY}));
     page.open(&format!("http://{}/", service.address));
-    page.shows(".totals dd", &["7", "8", "9", "3"]);
+    page.shows(".totals dd", &["7", "8", "9", "3", "0"]);
     if let Some(file) = std::env::var_os("LEASEHOLD_SCREENSHOT") {
-        page.shows_match("#locks .age", r"^1\ds$");
+        page.shows_match("#locks .since", r" 1\ds$");
         std::fs::write(file, page.screenshot()).unwrap();
     }
     page.click("[data-key='deploy/production'] .name");
