@@ -88,7 +88,7 @@ impl Config {
     /// spellings, and what is read from the environment.
     ///
     /// # Errors
-    /// [`ErrorKind::InvalidInput`] for a malformed URL or an unknown option.
+    /// [`ErrorKind::InvalidInput`] for a malformed URL, an unknown option, or a `~/.my.cnf` that is needed and cannot be read.
     pub fn from_url(url: EngineUrl) -> Result<Self> {
         Self::read(url, true)
     }
@@ -115,13 +115,17 @@ impl Config {
         }
         let mut config = Self { servers, socket, ..Self::new("", &user, &decode(&database)?) };
         config.password = take_login(&mut url, &["password", "passwd"], password)?;
-        let mut uses_option_file = false;
+        let mut with_password = Vec::new();
         if config.password.is_none() && !url.has_callback() {
-            let from_file = option_file::password(&url, &user);
-            uses_option_file = from_file.is_some();
-            config.default_password = from_file.or_else(|| url.variable("MYSQL_PWD"));
+            // The password and its TLS come from one reading, because the files may be changing.
+            let entries = option_file::of_user(&url)?;
+            config.default_password = option_file::password(&entries, &user);
+            match config.default_password {
+                Some(_) => with_password = entries,
+                None => config.default_password = url.variable("MYSQL_PWD"),
+            }
         }
-        ssl::take(&mut url, &mut config, uses_option_file)?;
+        ssl::take(&mut url, &mut config, &with_password)?;
         if config.socket.is_some() && config.effective_sslmode().always_encrypts() {
             return Err(refuse(
                 "TLS is not available on a Unix socket; remove the socket or the TLS options",

@@ -3,18 +3,12 @@
 //! Those of `~/.my.cnf` [apply](demanded) if the password comes from that file. In other cases the files may be meant for another
 //! server, so their settings only cause [warnings](warn_if_stricter).
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
-
 use leasehold_core::Result;
 use leasehold_core::tls::{Mode, Tls};
 use leasehold_core::url::EngineUrl;
 
 use super::option_file::{self, Entry};
 use super::refuse;
-
-/// The groups that the command-line clients of MySQL and MariaDB read.
-const GROUPS: &[&str] = &["client", "client-server", "client-mariadb", "mysql", "mariadb-client"];
 
 /// The modes that always encrypt, from the weakest to the strictest.
 const MODES: [Mode; 3] = [Mode::NoVerify, Mode::VerifyCa, Mode::VerifyFull];
@@ -23,27 +17,23 @@ const CAS: &[&str] = &["ssl-ca", "ssl-capath"];
 const REVOCATION_LISTS: &[&str] = &["ssl-crl", "ssl-crlpath"];
 const FINGERPRINTS: &[&str] = &["ssl-fp", "ssl-fplist"];
 
-/// The last entry of each option, by its canonical name.
-struct Settings(BTreeMap<String, Entry>);
+/// Options in the order in which they override each other, each with its canonical name and whether it is turned on.
+struct Settings<'a>(Vec<(String, bool, &'a Entry)>);
 
-impl Settings {
-    fn read(files: impl IntoIterator<Item = PathBuf>, groups: &[&str]) -> Self {
-        let mut all = BTreeMap::new();
-        for (key, entry) in
-            files.into_iter().flat_map(|file| option_file::with_includes(&file, groups)).map(setting)
-        {
-            // `skip-ssl` cancels the options before it that would turn TLS on.
-            if key == "ssl" && !is_on(&entry) {
-                all.retain(|key: &String, _| !key.starts_with("ssl-") || key == "ssl-mode");
-            }
-            all.insert(key, entry);
-        }
-        Self(all)
+impl<'a> Settings<'a> {
+    fn of(entries: impl IntoIterator<Item = &'a Entry>) -> Self {
+        Self(entries.into_iter().map(setting).collect())
     }
 
     /// The first of these options that is set and not turned off.
-    fn find(&self, keys: &[&str]) -> Option<&Entry> {
-        keys.iter().find_map(|key| self.0.get(*key).filter(|entry| is_on(entry)))
+    fn find(&self, keys: &[&str]) -> Option<&'a Entry> {
+        keys.iter().find_map(|wanted| {
+            // `skip-ssl` cancels the options before it that would turn TLS on.
+            let can_be_skipped = wanted.starts_with("ssl-") && *wanted != "ssl-mode";
+            let decides = |key: &str, is_on: bool| key == *wanted || can_be_skipped && key == "ssl" && !is_on;
+            let (_, is_on, entry) = self.0.iter().rfind(|(key, is_on, _)| decides(key, *is_on))?;
+            is_on.then_some(*entry)
+        })
     }
 
     /// The mode that the stricter of MySQL's and MariaDB's clients would enforce, if any, and the option that demands it.
@@ -53,32 +43,33 @@ impl Settings {
             by(&["ssl-verify-server-cert"], Mode::VerifyFull).or(by(FINGERPRINTS, Mode::VerifyFull));
         verified.or_else(|| match self.find(&["ssl-mode"]) {
             None => by(CAS, Mode::VerifyCa).or(by(&["ssl"], Mode::NoVerify)),
-            Some(entry) if entry.value.eq_ignore_ascii_case("required") => Some((Mode::NoVerify, entry)),
+            Some(entry) if entry.text().eq_ignore_ascii_case("required") => Some((Mode::NoVerify, entry)),
             // A misspelt mode must not turn TLS off.
-            Some(entry) => Some((Mode::parse(&entry.value).unwrap_or(Mode::VerifyFull), entry))
+            Some(entry) => Some((Mode::parse(entry.text()).unwrap_or(Mode::VerifyFull), entry))
                 .filter(|(mode, _)| mode.always_encrypts()),
         })
     }
 
     fn forbids_tls_1_2(&self) -> Option<&Entry> {
-        self.find(&["tls-version"]).filter(|entry| !entry.value.contains("1.2"))
+        self.find(&["tls-version"]).filter(|entry| !entry.text().contains("1.2"))
     }
 }
 
-/// The mode for a password from `~/.my.cnf`: the URL's own `mode`, or else the one that the file demands. It also adds the
-/// certificates of the option files to `files`, unless the URL names its own. `names_ca` says whether the URL names a CA, which
-/// may be the system's.
+/// The mode for the password in `entries`, the options of `~/.my.cnf`: the URL's own `mode`, or else the one that they demand. It
+/// also adds the certificates of the option files to `files`, unless the URL names its own. `names_ca` says whether the URL names a
+/// CA, which may be the system's.
 ///
 /// # Errors
 /// If the file demands something that the engine cannot enforce, and the URL does not override that.
 pub(super) fn demanded(
     url: &EngineUrl,
+    entries: &[Entry],
     mode: Option<Mode>,
     names_ca: bool,
     files: &mut Tls,
 ) -> Result<Option<Mode>> {
     // A group for one program can add to the demands of `[client]`, which has the password, but cannot lift them.
-    let views = [&GROUPS[..1], GROUPS].map(|groups| Settings::read(option_file::own(url), groups));
+    let views = [Settings::of(entries.iter().filter(|entry| entry.is_for_all)), Settings::of(entries)];
     let demands = views.iter().filter_map(|own| Some((own, own.mode()?.0)));
     let Some((own, demand)) = demands.max_by_key(|(_, mode)| MODES.iter().position(|known| known == mode))
     else {
@@ -103,11 +94,13 @@ pub(super) fn demanded(
         }
     }
     // As in the `mysql` client, the certificates may be named in one of the machine's files.
-    let all = Settings::read(paths(url), GROUPS);
+    let needs_files = mode.is_none() || verifies && !names_ca;
+    let machine = if needs_files { option_file::of_machine(url)? } else { Vec::new() };
+    let all = Settings::of(machine.iter().chain(entries));
     let find = |keys| own.find(keys).or(all.find(keys));
     if verifies && !names_ca {
         match (find(&CAS[..1]), find(&CAS[1..])) {
-            (Some(ca), _) => files.ca = Some(ca.value.clone().into()),
+            (Some(ca), _) => files.ca = Some(ca.text().into()),
             (None, Some(directory)) if mode.is_none() => {
                 return cannot_enforce(directory, "name the CA's file with `ca=FILE` in the engine URL");
             }
@@ -116,18 +109,20 @@ pub(super) fn demanded(
     }
     if mode.is_none() && files.identity.is_none() {
         let identity = find(&["ssl-cert"]).zip(find(&["ssl-key"]));
-        files.identity = identity.map(|(cert, key)| (cert.value.clone().into(), key.value.clone().into()));
+        files.identity = identity.map(|(cert, key)| (cert.text().into(), key.text().into()));
     }
     Ok(mode.or(Some(demand)))
 }
 
 /// Adds a warning to `url` for each stricter TLS setting in the option files. `mode` and `files` are the settings in effect.
 pub(super) fn warn_if_stricter(url: &mut EngineUrl, mode: Option<Mode>, files: &Tls) {
-    let settings = Settings::read(paths(url), GROUPS);
+    // The files may be meant for another server, so one that cannot be read must not stop this client.
+    let read = [option_file::of_machine(url), option_file::of_user(url)];
+    let settings = Settings::of(read.iter().flatten().flatten());
     let mut warn = |entry: &Entry, effect: &str, remedy: &str| {
         url.warn(format!("`{}` in {} is ignored, {effect}", entry.key, entry.file.display()), remedy);
     };
-    let ca_option = settings.find(&["ssl-ca"]).map_or("FILE", |entry| &entry.value);
+    let ca_option = settings.find(&["ssl-ca"]).map_or("FILE", Entry::text);
     match (mode, settings.mode(), settings.find(CAS)) {
         (None, Some((_, entry)), _) => warn(
             entry,
@@ -155,27 +150,11 @@ pub(super) fn warn_if_stricter(url: &mut EngineUrl, mode: Option<Mode>, files: &
     }
 }
 
-fn is_on(entry: &Entry) -> bool {
-    !["", "0", "off", "false"].contains(&&*entry.value.to_ascii_lowercase())
-}
-
-/// The option files, in the order in which they override each other.
-fn paths(url: &EngineUrl) -> Vec<PathBuf> {
-    let within = |variable, name| url.variable(variable).map(|directory| PathBuf::from(directory).join(name));
-    let server = within("MARIADB_HOME", "my.cnf").or_else(|| within("MYSQL_HOME", "my.cnf"));
-    let global = crate::system::global_option_files(url);
-    global.into_iter().chain(server).chain(option_file::own(url)).collect()
-}
-
-/// An entry under its canonical name. `skip-ssl` is `ssl=0`.
-fn setting(mut entry: Entry) -> (String, Entry) {
+/// An entry with its canonical name, and whether it is turned on. `skip-ssl` is `ssl=0`.
+fn setting(entry: &Entry) -> (String, bool, &Entry) {
     let key = entry.key.replace('_', "-");
     let key = key.trim_start_matches("loose-").trim_start_matches("enable-");
     let negated = key.strip_prefix("skip-").or_else(|| key.strip_prefix("disable-"));
-    if negated.is_some() {
-        entry.value.clear();
-    } else if entry.is_flag {
-        entry.value = "1".to_owned();
-    }
-    (negated.unwrap_or(key).to_owned(), entry)
+    let is_off = |value: &String| ["", "0", "off", "false"].iter().any(|off| value.eq_ignore_ascii_case(off));
+    (negated.unwrap_or(key).to_owned(), negated.is_none() && !entry.value.as_ref().is_some_and(is_off), entry)
 }

@@ -1,84 +1,182 @@
-//! Reads MySQL's option files, such as `~/.my.cnf`.
+//! Reads MySQL's option files, such as `~/.my.cnf`, and the files that they include.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::{fmt, fs, io};
 
 use leasehold_core::system::mode;
+use leasehold_core::text::{self, FILE_BYTES_MAX};
 use leasehold_core::url::EngineUrl;
+use leasehold_core::{Error, Result};
 
-/// The maximum nesting of includes, as in the `mysql` client. It also stops files that include each other.
-const INCLUDE_DEPTH_MAX: u32 = 10;
+use super::refuse;
+
+/// The groups that the command-line clients of MySQL and MariaDB read.
+const GROUPS: [&str; 5] = ["client", "client-server", "client-mariadb", "mysql", "mariadb-client"];
+
+/// The maximum nesting of includes, as in the `mysql` client.
+const DEPTH_MAX: usize = 10;
+/// The most files and directories that one reading visits. A file counts each time that it is included.
+const PATHS_MAX: usize = 1000;
 
 /// One option. It has no `Debug`, because it may be a password.
 pub(super) struct Entry {
-    pub(super) file: PathBuf,
+    pub(super) file: Rc<Path>,
+    /// Whether its group is `[client]`, which all programs read.
+    pub(super) is_for_all: bool,
     pub(super) key: String,
-    pub(super) value: String,
-    /// Whether the line has no `=`.
-    pub(super) is_flag: bool,
+    /// `None` if the line has no `=`.
+    pub(super) value: Option<String>,
 }
 
-/// The path of `~/.my.cnf`.
-pub(super) fn own(url: &EngineUrl) -> Option<PathBuf> {
-    Some(Path::new(&url.variable("HOME")?).join(".my.cnf"))
+impl Entry {
+    pub(super) fn text(&self) -> &str {
+        self.value.as_deref().unwrap_or_default()
+    }
 }
 
-/// The password of the `[client]` group in `~/.my.cnf`, unless the group names another user.
-pub(super) fn password(url: &EngineUrl, user: &str) -> Option<String> {
-    let entries = read(&own(url)?, &["client"], 0);
-    let last =
-        |key| entries.iter().rfind(|entry| entry.key == key && !entry.is_flag).map(|entry| &entry.value);
-    last("password")
-        .filter(|password| last("user").is_none_or(|own| own == user) && !password.is_empty())
-        .cloned()
+/// The options of `~/.my.cnf`, in the order in which they override each other.
+pub(super) fn of_user(url: &EngineUrl) -> Result<Vec<Entry>> {
+    Reader::read(url, url.variable("HOME").map(|home| Path::new(&home).join(".my.cnf")))
 }
 
-/// The options of these groups in a file and in the files that it includes.
-pub(super) fn with_includes(file: &Path, groups: &[&str]) -> Vec<Entry> {
-    read(file, groups, INCLUDE_DEPTH_MAX)
+/// The options of the machine's files, which the user's override.
+pub(super) fn of_machine(url: &EngineUrl) -> Result<Vec<Entry>> {
+    let server = url.variable("MARIADB_HOME").or_else(|| url.variable("MYSQL_HOME"));
+    let server = server.map(|directory| Path::new(&directory).join("my.cnf"));
+    Reader::read(url, crate::system::global_option_files(url).into_iter().chain(server))
 }
 
-/// Reads the options of these groups from a file, following up to `depth` levels of includes. Like the `mysql` client, it
-/// skips a file that is unreadable or that every user can write.
-fn read(file: &Path, groups: &[&str], depth: u32) -> Vec<Entry> {
-    let is_safe = fs::metadata(file)
-        .is_ok_and(|found| found.is_file() && mode(&found).is_none_or(|mode| mode & 0o002 == 0));
-    let contents = if is_safe { fs::read(file).unwrap_or_default() } else { Vec::new() };
-    let (mut is_wanted, mut entries) = (false, Vec::new());
-    for line in String::from_utf8_lossy(&contents).lines().map(str::trim) {
-        if let Some(directive) = line.strip_prefix('!') {
-            let files = if depth > 0 { included(directive) } else { Vec::new() };
-            entries.extend(files.iter().flat_map(|file| read(file, groups, depth - 1)));
-        } else if let Some((group, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-            is_wanted = groups.iter().any(|wanted| group.trim().eq_ignore_ascii_case(wanted));
-        } else if is_wanted {
-            let (key, rest) = line.split_at(line.find(['=', '#']).unwrap_or(line.len()));
-            let text = rest.strip_prefix('=');
-            entries.push(Entry {
-                file: file.to_owned(),
-                key: key.trim_end().to_owned(),
-                value: text.map(value).unwrap_or_default(),
-                is_flag: text.is_none(),
-            });
+/// The password of the `[client]` group, unless the group names another user.
+pub(super) fn password(entries: &[Entry], user: &str) -> Option<String> {
+    let last = |key: &str| {
+        entries
+            .iter()
+            .rev()
+            .filter(|entry| entry.is_for_all && entry.key == key)
+            .find_map(|entry| entry.value.clone())
+    };
+    last("password").filter(|password| last("user").is_none_or(|own| own == user) && !password.is_empty())
+}
+
+/// One reading. It fails at a limit, because an option that it left out could be a demand for TLS.
+#[derive(Default)]
+struct Reader {
+    home: Option<PathBuf>,
+    entries: Vec<Entry>,
+    /// The files that are being read, each included by the one before.
+    open: Vec<PathBuf>,
+    paths: usize,
+    bytes: u64,
+}
+
+impl Reader {
+    fn read(url: &EngineUrl, files: impl IntoIterator<Item = PathBuf>) -> Result<Vec<Entry>> {
+        let mut reader = Self { home: url.variable("HOME").map(PathBuf::from), ..Self::default() };
+        files.into_iter().try_for_each(|file| reader.file(&file))?;
+        Ok(reader.entries)
+    }
+
+    /// Like the `mysql` client, this skips a file that is missing or forbidden, or that every user can write. It also skips one
+    /// that includes itself, directly or not.
+    fn file(&mut self, file: &Path) -> Result<()> {
+        self.count(file)?;
+        let is_safe = fs::metadata(file)
+            .is_ok_and(|found| found.is_file() && mode(&found).is_none_or(|mode| mode & 0o002 == 0));
+        let real = fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
+        if !is_safe || self.open.contains(&real) {
+            return Ok(());
+        }
+        if self.open.len() > DEPTH_MAX {
+            let why = format!(
+                "includes are nested more than {DEPTH_MAX} deep; include the file from an earlier one"
+            );
+            return Err(unreadable(file, why));
+        }
+        let Some(text) = if_accessible(file, text::read_regular(file, FILE_BYTES_MAX))? else {
+            return Ok(());
+        };
+        self.bytes += text.len() as u64;
+        if self.bytes > FILE_BYTES_MAX {
+            return Err(unreadable(
+                file,
+                "the option files together exceed the limit of 1 MiB; shorten them",
+            ));
+        }
+        self.open.push(real);
+        self.lines(&file.into(), &text)?;
+        self.open.pop();
+        Ok(())
+    }
+
+    fn lines(&mut self, file: &Rc<Path>, text: &str) -> Result<()> {
+        let mut group = None;
+        for line in text.lines().map(str::trim) {
+            if let Some(directive) = line.strip_prefix('!') {
+                self.include(directive)?;
+            } else if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+                group = GROUPS.into_iter().find(|group| name.trim().eq_ignore_ascii_case(group));
+            } else if let Some(group) = group
+                && !line.is_empty()
+            {
+                let (key, rest) = line.split_at(line.find(['=', '#']).unwrap_or(line.len()));
+                self.entries.push(Entry {
+                    file: Rc::clone(file),
+                    is_for_all: group == "client",
+                    key: key.trim_end().to_owned(),
+                    value: rest.strip_prefix('=').map(value),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Follows `include FILE` or `includedir DIRECTORY`.
+    fn include(&mut self, directive: &str) -> Result<()> {
+        let Some((verb, path)) = directive.trim_start().split_once(char::is_whitespace) else {
+            return Ok(());
+        };
+        let path = match (&self.home, path.trim().strip_prefix("~/")) {
+            (Some(home), Some(rest)) => home.join(rest),
+            _ => PathBuf::from(path.trim()),
+        };
+        match verb {
+            "include" => self.file(&path),
+            "includedir" => {
+                self.count(&path)?;
+                let all = if_accessible(&path, fs::read_dir(&path))?.into_iter().flatten().flatten();
+                let mut files: Vec<_> = all
+                    .map(|entry| entry.path())
+                    .filter(|file| file.extension().is_some_and(|end| end == "cnf"))
+                    .collect();
+                files.sort();
+                files.iter().try_for_each(|file| self.file(file))
+            }
+            _ => Ok(()),
         }
     }
-    entries
+
+    fn count(&mut self, path: &Path) -> Result<()> {
+        self.paths += 1;
+        if self.paths > PATHS_MAX {
+            let why =
+                format!("the includes exceed the limit of {PATHS_MAX} files and directories; include fewer");
+            return Err(unreadable(path, why));
+        }
+        Ok(())
+    }
 }
 
-/// The files of `include FILE` or `includedir DIRECTORY`.
-fn included(directive: &str) -> Vec<PathBuf> {
-    match directive.split_once(char::is_whitespace) {
-        Some(("include", file)) => vec![file.trim().into()],
-        Some(("includedir", directory)) => {
-            let all =
-                fs::read_dir(directory.trim()).into_iter().flatten().flatten().map(|entry| entry.path());
-            let mut files: Vec<_> =
-                all.filter(|file| file.extension().is_some_and(|end| end == "cnf")).collect();
-            files.sort();
-            files
-        }
-        _ => Vec::new(),
+fn if_accessible<T>(path: &Path, result: io::Result<T>) -> Result<Option<T>> {
+    use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
+    match result {
+        Err(e) if matches!(e.kind(), NotADirectory | NotFound | PermissionDenied) => Ok(None),
+        result => result.map(Some).map_err(|e| unreadable(path, e)),
     }
+}
+
+fn unreadable(path: &Path, why: impl fmt::Display) -> Error {
+    refuse(format!("cannot read the option file `{}`: {why}", path.display()))
 }
 
 /// Removes the comment and the quotes, and resolves escape sequences.

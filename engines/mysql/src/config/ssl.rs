@@ -4,11 +4,12 @@ use leasehold_core::Result;
 use leasehold_core::tls::{Mode, Options, Tls};
 use leasehold_core::url::EngineUrl;
 
+use super::option_file::Entry;
 use super::{Config, enclosed, native_tls, refuse};
 
-/// Removes the TLS options from the URL, and sets the TLS of `config`. `uses_option_file` says whether the password comes from
-/// `~/.my.cnf`.
-pub(super) fn take(url: &mut EngineUrl, config: &mut Config, uses_option_file: bool) -> Result<()> {
+/// Removes the TLS options from the URL, and sets the TLS of `config`. `option_file` has the options of `~/.my.cnf` if
+/// the password comes from there, and is otherwise empty.
+pub(super) fn take(url: &mut EngineUrl, config: &mut Config, option_file: &[Entry]) -> Result<()> {
     let is_socket = config.socket.is_some();
     let names_ca = Tls::take(&mut url.clone()).is_ok_and(|named| named.ca.is_some());
     // In Prisma's URLs, `sslcert` names the CA. It is read that way if no key is given, because a client certificate would
@@ -42,9 +43,9 @@ pub(super) fn take(url: &mut EngineUrl, config: &mut Config, uses_option_file: b
     let is_strict = |mode| matches!(mode, Mode::VerifyCa | Mode::VerifyFull);
     let implied = if is_required { Some(Mode::VerifyFull) } else { is_disabled.then_some(Mode::Disable) };
     mode = mode.or(implied);
-    if uses_option_file && !is_socket {
+    if !is_socket {
         let by_url = (mode, files.clone());
-        mode = native_tls::demanded(url, mode, names_ca || files.ca.is_some(), &mut files)?;
+        mode = native_tls::demanded(url, option_file, mode, names_ca || files.ca.is_some(), &mut files)?;
         config.demanded_tls = (by_url != (mode, files.clone())).then(|| format!("{mode:?} {files:?}"));
     }
     mode = match mode {

@@ -214,6 +214,82 @@ fn the_password_is_read_from_the_option_file() {
     assert_eq!(password("[client]\npassword=pw", 0o666), "env");
 }
 
+/// The summary of the login and its TLS, or the error, for a home directory with these files. `HOME` stands for its path.
+fn with_files<N: AsRef<str>, T: AsRef<[u8]>>(form: &str, files: &[(N, T)]) -> String {
+    let home = tempfile::tempdir().unwrap();
+    let path = home.path().to_str().unwrap();
+    fs::create_dir(home.path().join("d")).unwrap();
+    for (name, bytes) in files {
+        let bytes = str::from_utf8(bytes.as_ref())
+            .map_or(bytes.as_ref().into(), |text| text.replace("HOME", path).into_bytes());
+        let file = home.path().join(name.as_ref());
+        fs::write(&file, bytes).unwrap();
+        let mode = if name.as_ref() == "public" { 0o666 } else { 0o600 };
+        fs::set_permissions(file, fs::Permissions::from_mode(mode)).unwrap();
+    }
+    match Config::from_url(url(form).unwrap().with_variables([("HOME", path)])) {
+        Ok(config) => summary(&config).replace("@h:3306/app", ""),
+        Err(error) => error.to_string().replace(path, "HOME"),
+    }
+}
+
+#[test]
+fn an_included_password_comes_with_the_tls_of_all_files() {
+    for (text, expected) in [
+        ("!include HOME/login", "u:pw Prefer"),
+        ("! include ~/login \n!include HOME/missing\n!includedir HOME/missing", "u:pw Prefer"),
+        ("!includedir HOME/d", "u:second NoVerify"),
+        // The last value wins, and a group continues after an include.
+        ("[client]\npassword=own\n!include HOME/login", "u:pw Prefer"),
+        ("[client]\n!include HOME/login\npassword=own", "u:own Prefer"),
+        ("!include HOME/login\n[client]\npassword=own\n!include HOME/login", "u:pw Prefer"),
+        ("!include HOME/login\n[client]\nuser=other", "u: Prefer"),
+        ("!include HOME/login\n[client]\nssl-ca=/ca", "u:pw VerifyCa ca=/ca"),
+        ("!include HOME/circle\n!include HOME/d/../.my.cnf", "u:pw VerifyFull"),
+        ("!include HOME/public", "u: Prefer"),
+    ] {
+        let files = [
+            (".my.cnf", text),
+            ("login", "[client]\npassword=pw\n[mysqld]"),
+            ("public", "[client]\npassword=pw"),
+            ("circle", "!include HOME/.my.cnf\n!include HOME/login\n[mysql]\nssl-verify-server-cert"),
+            ("d/1.cnf", "[client]\npassword=first\nssl"),
+            ("d/2.cnf", "[client]\npassword=second\n!includedir HOME/d"),
+            ("d/3.txt", "[client]\npassword=third"),
+        ];
+        assert_eq!(with_files("mysql://u@h/app", &files), expected, "{text}");
+    }
+}
+
+#[test]
+fn option_files_are_read_up_to_their_limits_and_refused_beyond() {
+    const LOGIN: &str = "[client]\npassword=pw\n";
+    // Each file includes the next `times` times, and the last has this text.
+    let chain = |depth: usize, times: usize, last: &str| -> Vec<(String, Vec<u8>)> {
+        let name = |nth: usize| if nth == 0 { ".my.cnf".to_owned() } else { nth.to_string() };
+        let text = |nth| {
+            if nth == depth { last.into() } else { format!("!include HOME/{}\n", nth + 1).repeat(times) }
+        };
+        (0..=depth).map(|nth| (name(nth), text(nth).into_bytes())).collect()
+    };
+    let large = format!("{LOGIN}{}", "skip-ssl\n".repeat(60_000));
+    for (files, expected) in [
+        (chain(10, 1, LOGIN), "u:pw Prefer"),
+        (chain(11, 1, LOGIN), "`HOME/11`: includes are nested more than 10 deep"),
+        (chain(1, 999, LOGIN), "u:pw Prefer"),
+        (chain(10, 10, LOGIN), "the limit of 1000 files and directories"),
+        (chain(1, 1, &large), "u:pw Prefer"),
+        (chain(1, 2, &large), "`HOME/1`: the option files together exceed the limit of 1 MiB"),
+        (chain(1, 1, &large.repeat(2)), "`HOME/1`: it is larger than the limit of 1 MiB"),
+        (vec![(".my.cnf".into(), b"[client]\npassword=p\xe4".into())], "`HOME/.my.cnf`: line 2, column 11"),
+    ] {
+        let found = with_files("mysql://u@h/app", &files);
+        assert!(found.contains(expected), "{found}");
+        // A URL with a password does not need the files.
+        assert_eq!(with_files("mysql://u:own@h/app", &files), "u:own Prefer");
+    }
+}
+
 #[test]
 fn stricter_tls_in_an_option_file_is_a_warning() {
     let home = tempfile::tempdir().unwrap();
