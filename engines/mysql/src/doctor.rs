@@ -5,16 +5,17 @@ use std::pin::pin;
 
 use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::{Env, Result};
-use mysql_async::prelude::{FromRow, Queryable};
-use mysql_async::{Conn, Error as Cause};
+use mysql_async::Error as Cause;
+use mysql_async::prelude::FromRow;
 
 use crate::connection::pool::Role;
 use crate::connection::topology::Topology;
 use crate::connection::{guarantees, stall};
 use crate::error;
 use crate::queue::state::Inner;
-use crate::schema::sql::{get, if_permitted, rows};
 use crate::schema::{install, loss};
+use crate::session::Connection;
+use crate::session::sql::{first_column, get, if_permitted, read};
 
 /// With fewer free connections than this, the server counts as full.
 const FREE_MIN: u64 = 3;
@@ -37,7 +38,7 @@ pub(crate) async fn examine(inner: &Inner) -> Result<Vec<Finding>> {
     let mut session = inner.pool.session(Role::Second).await?;
     let checks = async {
         let lacks_take = session.conn.fast_path.is_none() && !session.conn.in_cluster;
-        let (conn, fail) = (&mut *session.conn, |e| error::request("examine", &context.address, e));
+        let (conn, fail) = (&mut session.conn, |e| error::request("examine", &context.address, e));
         let server = Topology::read(conn, &context.address).await?;
         server.require_primary(&context.address)?;
         let (_, mut findings) = guarantees::check_server(&server, context.servers.len());
@@ -60,7 +61,11 @@ pub(crate) async fn examine(inner: &Inner) -> Result<Vec<Finding>> {
 
 /// The checks that both engines share: the server's clock, a proxy in between, and free connections. `per_client` is the
 /// number of connections that each client needs.
-pub(crate) async fn check_common(conn: &mut Conn, env: &Env, per_client: u64) -> Result<[Finding; 3], Cause> {
+pub(crate) async fn check_common(
+    conn: &mut Connection,
+    env: &Env,
+    per_client: u64,
+) -> Result<[Finding; 3], Cause> {
     let before = env.clock.wall_micros();
     let (now, id): (u64, u64) =
         one(conn, "SELECT CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS UNSIGNED), CONNECTION_ID()").await?;
@@ -83,9 +88,8 @@ fn check_proxy(announced: u32, session: u64) -> Finding {
     )
 }
 
-async fn free_slots(conn: &mut Conn, per_client: u64) -> Result<Finding, Cause> {
-    let Some(connected) = rows(conn, "SHOW GLOBAL STATUS LIKE 'Threads_connected'".to_owned()).await?.pop()
-    else {
+async fn free_slots(conn: &mut Connection, per_client: u64) -> Result<Finding, Cause> {
+    let Some(connected) = read(conn, "SHOW GLOBAL STATUS LIKE 'Threads_connected'").await?.pop() else {
         let message = "the server does not report `Threads_connected`, so its free connections are unknown";
         return Ok(Finding::new(
             "limits",
@@ -121,11 +125,10 @@ async fn free_slots(conn: &mut Conn, per_client: u64) -> Result<Finding, Cause> 
     Ok(Finding::new("limits", Severity::Warning, message, format!("raise `{setting}`, or run fewer clients")))
 }
 
-async fn other_databases(conn: &mut Conn) -> Result<Finding, Cause> {
+async fn other_databases(conn: &mut Connection) -> Result<Finding, Cause> {
     let ours: String = one(conn, "SELECT DATABASE()").await?;
     let list = "SELECT table_schema FROM information_schema.tables WHERE table_name = 'distributed_locks' ORDER BY 1";
-    let mut others: Vec<String> =
-        rows(conn, list.to_owned()).await?.iter().map(|row| get(row, 0)).collect::<Result<_, Cause>>()?;
+    let mut others: Vec<String> = first_column(&read(conn, list).await?)?;
     others.retain(|database| *database != ours);
     let found = format!("this client uses the lock tables in the database `{ours}`");
     if others.is_empty() {
@@ -141,7 +144,7 @@ async fn other_databases(conn: &mut Conn) -> Result<Finding, Cause> {
 
 /// Finds missing privileges by running `EXPLAIN` on sample statements. `EXPLAIN` needs the same privileges as its
 /// statement, whichever role or pattern grants them, but does not run it.
-async fn privileges(conn: &mut Conn, server: &Topology) -> Result<Finding, Cause> {
+async fn privileges(conn: &mut Connection, server: &Topology) -> Result<Finding, Cause> {
     let mut missing = Vec::new();
     for (table, updated, deletes) in
         TABLES.into_iter().filter(|(table, ..)| server.is_mariadb() || *table != "leasehold_wait")
@@ -154,14 +157,14 @@ async fn privileges(conn: &mut Conn, server: &Topology) -> Result<Finding, Cause
         ];
         for (privilege, statement) in statements {
             let Some(statement) = statement else { continue };
-            match conn.query_drop(format!("EXPLAIN {statement}")).await {
+            match read(conn, &format!("EXPLAIN {statement}")).await {
                 Err(Cause::Server(err)) if matches!(err.code, 1142 | 1143) => {
                     missing.push(format!("{privilege} on `{table}`"));
                 }
                 // Strict mode rejects the `INSERT` because it has no values. That happens after the privilege check, so the
                 // user has the privilege.
                 Err(Cause::Server(err)) if err.code == 1364 => {}
-                explained => explained?,
+                explained => drop(explained?),
             }
         }
     }
@@ -178,14 +181,14 @@ async fn privileges(conn: &mut Conn, server: &Topology) -> Result<Finding, Cause
     ))
 }
 
-async fn purge_lag(conn: &mut Conn, server: &Topology) -> Result<Finding, Cause> {
+async fn purge_lag(conn: &mut Connection, server: &Topology) -> Result<Finding, Cause> {
     let sql = match server.is_mariadb() {
         true => "SHOW GLOBAL STATUS LIKE 'Innodb_history_list_length'",
         false => {
             "SELECT name, count FROM information_schema.innodb_metrics WHERE name = 'trx_rseg_history_len'"
         }
     };
-    let Some(row) = if_permitted(conn, sql.to_owned()).await?.and_then(|mut rows| rows.pop()) else {
+    let Some(row) = if_permitted(conn, sql).await?.and_then(|mut rows| rows.pop()) else {
         let message = "this user cannot read whether InnoDB keeps up with purging old row versions";
         return Ok(Finding::new("compaction", Severity::Unknown, message, "grant PROCESS"));
     };
@@ -204,7 +207,7 @@ async fn purge_lag(conn: &mut Conn, server: &Topology) -> Result<Finding, Cause>
     ))
 }
 
-async fn one<T: FromRow>(conn: &mut Conn, sql: &str) -> Result<T, Cause> {
-    let row = rows(conn, sql.to_owned()).await?.pop().and_then(|row| T::from_row_opt(row).ok());
+async fn one<T: FromRow>(conn: &mut Connection, sql: &str) -> Result<T, Cause> {
+    let row = read(conn, sql).await?.pop().and_then(|row| T::from_row_opt(row).ok());
     row.ok_or_else(|| Cause::Other("the response has no row of the expected form".into()))
 }

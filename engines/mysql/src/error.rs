@@ -47,7 +47,7 @@ pub(crate) fn request(operation: &'static str, address: &str, cause: Cause) -> E
         _ if operation == "connect" => connect_failed(&cause),
         _ if is_too_large(&cause) => {
             let message =
-                "a request or its response exceeds the server's `max_allowed_packet`; raise that setting";
+                "a request exceeds the server's `max_allowed_packet`; raise that setting";
             Error::new(ErrorKind::InvalidInput, operation, message).with_outcome(Outcome::Unknown)
         }
         Cause::Io(_) | Cause::Driver(DriverError::ConnectionClosed) => Error::new(
@@ -85,17 +85,16 @@ pub(crate) fn cause(error: &Error) -> Option<&Cause> {
     std::error::Error::source(error)?.downcast_ref()
 }
 
-/// Whether the [session check](crate::wire::session_setup::Connection::session_check) failed, or the session does not know a statement that was
+/// Whether the [session check](crate::session::Connection::session_check) failed, or the session does not know a statement that was
 /// prepared on this connection.
 pub(crate) fn is_session_replaced(cause: &Cause) -> bool {
     let Cause::Server(err) = cause else { return false };
     err.code == 1243 || err.code == 1690 && err.message.contains(SESSION_VARIABLE)
 }
 
-/// Whether a packet exceeded the server's size limit. The driver reports that as an I/O error, which only its text
-/// identifies.
+/// Whether a request was not sent, because it exceeds the server's size limit.
 fn is_too_large(cause: &Cause) -> bool {
-    matches!(cause, Cause::Io(e) if e.to_string().contains("max_allowed_packet"))
+    matches!(cause, Cause::Driver(DriverError::PacketTooLarge))
 }
 
 /// Whether the server or a proxy has closed the connection, has announced that it is ending the session, or has replaced
@@ -211,6 +210,13 @@ fn from_server_error(operation: &'static str, err: &ServerError) -> Error {
             ErrorKind::InvalidInput,
             format!(
                 "statement-based replication is not supported ({message}); set `binlog_format` to `ROW` or `MIXED`"
+            ),
+        ),
+        9006 => (
+            ErrorKind::Unsupported,
+            format!(
+                "a query rule of the proxy sends this request to another server than the session's ({message}); add a rule \
+                 that sends all requests of this user to the writer"
             ),
         ),
         1969 | 3024 => (ErrorKind::Unavailable, format!("the database cancelled the request: {message}")),

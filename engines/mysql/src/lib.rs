@@ -8,6 +8,7 @@
 // - `connection`: opening, checking and pooling connections
 // - `wire`: requests as SQL, and their replies
 // - `schema`: the tables and procedures, and creating and checking them
+// - `session`: setting a session up, and sending statements so that only it answers them
 // - `config`, `error`, `system`: options and URLs; the server's failures; what differs between Unix and Windows
 mod config;
 mod connection;
@@ -19,6 +20,7 @@ mod listing;
 mod queue;
 mod records;
 mod schema;
+mod session;
 mod system;
 mod wire;
 

@@ -13,8 +13,8 @@ use crate::connection::pool::Role;
 use crate::error;
 use crate::queue::state::Inner;
 use crate::schema::owner_id::{CAPACITY, ID, OWNER, TOKEN, TTL};
-use crate::schema::sql::{self, get, hex, span};
-use crate::wire::session_setup::Connection;
+use crate::session::Connection;
+use crate::session::sql::{self, get, hex, span};
 
 /// The maximum number of queues in a page.
 const PAGE_QUEUES_MAX: usize = 1024;
@@ -35,7 +35,7 @@ impl Range {
         format!("{column} >= x'{first}' AND {column} <= x'{last}' AND {column} > x'{after}'")
     }
 
-    /// `select`, preceded by statements that check the session, and read the clock. If `bounded` is set, they fail with an
+    /// `select`, preceded by statements that read the clock. If `bounded` is set, they fail with an
     /// overflow if the range has [many rows](FEW_ROWS).
     fn before(&self, select: &str, conn: &Connection, bounded: bool) -> String {
         let bound = |rows| {
@@ -46,11 +46,9 @@ impl Range {
         let tables = [("leasehold_claim", "name"), ("distributed_locks", "lock_name")];
         let tables = tables.map(|(table, column)| format!("{table} WHERE {}", self.contains(column)));
         let bounds = if bounded { tables.map(bound).concat() } else { String::new() };
-        let Connection { consistent_reads, session_check, .. } = conn;
         format!(
-            "{consistent_reads} {bounds}
-             SET @leasehold_checked = {session_check}, @leasehold_clock = CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS SIGNED);
-             {select}"
+            "{} SET @leasehold_clock = CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS SIGNED); {bounds} {select}",
+            conn.consistent_reads
         )
     }
 }
@@ -80,15 +78,17 @@ fn select_queues(range: &Range) -> String {
                 AND (NOT c.held OR l.owner_id = CONCAT('leasehold:', LOWER(HEX(c.id))) OR l.owner_id = 'leasehold:shared')
          ), stands AS (
              SELECT name, seq, id, capacity, weight, held, joined,
-                    LEAST(deadline, @leasehold_clock + GREATEST(ttl, at_least)) AS until, revoked, owner, payload
+                    LEAST(deadline, @leasehold_clock + GREATEST(ttl, at_least)) AS until, revoked, owner, payload,
+                    revoked AND deadline <= keep_until AS kept
                FROM ours
              UNION ALL
-             SELECT l.lock_name, CAST(SUBSTRING(l.owner_id, {TOKEN}) AS SIGNED), UNHEX(SUBSTRING(l.owner_id, {ID})),
+             SELECT l.lock_name, CAST(SUBSTRING(l.owner_id, {TOKEN}) AS SIGNED),
+                    UNHEX(CONVERT(SUBSTRING(l.owner_id, {ID}) USING ascii)),
                     CAST(SUBSTRING(l.owner_id, {CAPACITY}) AS SIGNED), CAST(SUBSTRING(l.owner_id, {CAPACITY}) AS SIGNED), TRUE,
                     CAST(UNIX_TIMESTAMP(l.created_at) * 1000000 AS SIGNED),
                     LEAST(CAST(UNIX_TIMESTAMP(l.expires_at) * 1000000 AS SIGNED),
                           @leasehold_clock + CAST(SUBSTRING(l.owner_id, {TTL}) AS SIGNED)), FALSE,
-                    CONVERT(SUBSTRING(l.owner_id, {OWNER}) USING utf8mb4) COLLATE utf8mb4_bin, NULL
+                    CONVERT(SUBSTRING(l.owner_id, {OWNER}) USING utf8mb4) COLLATE utf8mb4_bin, NULL, FALSE
                FROM distributed_locks l
               WHERE {rows} AND l.expires_at > FROM_UNIXTIME(@leasehold_clock * 0.000001) AND l.owner_id LIKE 'leasehold:% %'
              UNION ALL
@@ -97,13 +97,13 @@ fn select_queues(range: &Range) -> String {
                     COALESCE((SELECT MIN(o.capacity) FROM ours o WHERE o.name = l.lock_name), 1), FALSE,
                     CAST(UNIX_TIMESTAMP(l.created_at) * 1000000 AS SIGNED),
                     CAST(UNIX_TIMESTAMP(l.expires_at) * 1000000 AS SIGNED), FALSE,
-                    CONVERT(l.owner_id USING utf8mb4) COLLATE utf8mb4_bin, NULL
+                    CONVERT(l.owner_id USING utf8mb4) COLLATE utf8mb4_bin, NULL, FALSE
                FROM distributed_locks l
               WHERE {rows} AND l.expires_at > FROM_UNIXTIME(@leasehold_clock * 0.000001) AND l.owner_id NOT LIKE 'leasehold:% %'
                 AND NOT EXISTS (SELECT 1 FROM ours o WHERE o.name = l.lock_name AND o.held)
          )
          SELECT s.name, HEX(s.id), s.capacity, s.weight, IF(s.held, s.seq, NULL), @leasehold_clock - s.joined,
-                s.until - @leasehold_clock, s.revoked, s.owner, s.payload
+                s.until - @leasehold_clock, s.revoked, s.owner, s.payload, s.kept
            FROM stands s ORDER BY s.name, s.seq"
     )
 }
@@ -148,7 +148,7 @@ async fn rows(inner: &Arc<Inner>, range: &Range, select: &str) -> Result<Vec<Row
         }
         let mut session = inner.pool.session(Role::Second).await?;
         let sql = range.before(select, &session.conn, false);
-        let request = sql::rows(&mut session.conn, sql);
+        let request = sql::read(&mut session.conn, &sql);
         let answer = inner.context.timed("inspect", pin!(request)).await?;
         match answer {
             Err(e) if error::is_dropped(&e) && !std::mem::replace(&mut reconnected, true) => {}
@@ -171,7 +171,7 @@ async fn on_idle_main(
     let Some(mut session) = inner.pool.idle_main() else { return Ok(None) };
     let (sql, engine) = (sql(&session.conn), Arc::clone(inner));
     let task = inner.context.runtime.spawn(async move {
-        let rows = engine.context.timed("inspect", pin!(sql::rows(&mut session.conn, sql))).await?;
+        let rows = engine.context.timed("inspect", pin!(sql::read(&mut session.conn, &sql))).await?;
         Ok(engine.finish(session, Ok(rows)).ok())
     });
     task.await.unwrap_or(Ok(None))
@@ -188,6 +188,7 @@ fn claim_view(row: &Row) -> std::result::Result<ClaimView, Error> {
         age: span(get(row, 5)?),
         ttl_left: span(get(row, 6)?),
         revoked: get(row, 7)?,
+        minimum_hold: get(row, 10)?,
         meta: Meta { owner: owner.into(), payload: payload.map(Into::into) },
     })
 }

@@ -17,12 +17,22 @@ const COM_STMT_EXECUTE: u8 = 0x17;
 /// The first byte of the packet that ends a result.
 const END_OF_RESULT: u8 = 0xfe;
 const SERVER_MORE_RESULTS_EXISTS: u8 = 0x08;
+/// An OK packet, with its header.
+const NO_ROWS: &[u8] = &[7, 0, 0, 1, 0, 0, 0, 2, 0, 0, 0];
+const PINNED: &str =
+    "#Y0000ProxySQL Error: connection is locked to hostgroup 10 but trying to reach hostgroup 20";
 
 /// A rule of a proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
     /// If a prepared statement has several results, the client gets the first, and its connection is closed. ProxySQL 2.7 does that.
     OneResult,
+    /// ProxySQL's usual rules: a request that begins with `SELECT` goes to the readers, unless it has `FOR UPDATE`. The replica
+    /// that answers lags so far that it has no rows, and cannot prepare a statement.
+    ReadsToReplica,
+    /// The same rules, with ProxySQL's default of pinning a session to the writer at a `SET` among several statements. From then
+    /// on, a request for the readers gets error 9006.
+    ReadsRefusedOncePinned,
     /// A new connection gets this error code and message in place of the greeting.
     RefuseLogins(u16, &'static str),
     /// A statement gets this error code and message, and does not reach the server. The connection stays open.
@@ -84,7 +94,7 @@ impl Relay {
         self.state.lock().unwrap().rules = rules.to_vec();
     }
 
-    /// How often a rule has refused a login or a statement, or has closed a connection.
+    /// How often a rule has refused a login, has kept a statement from the server, or has closed a connection.
     pub fn refused(&self) -> usize {
         self.state.lock().unwrap().refused
     }
@@ -114,13 +124,21 @@ async fn relay(mut client: TcpStream, server: SocketAddr, state: Arc<Mutex<State
     let ((mut from_client, to_client), (mut from_server, mut to_server)) = (client.split(), server.split());
     let (to_client, is_prepared) = (tokio::sync::Mutex::new(to_client), AtomicBool::new(false));
     let requests = async {
+        let mut is_pinned = false;
         loop {
             let request = read_packet(&mut from_client).await?;
             // A command has the sequence number 0.
             let command = request.get(4).copied().filter(|_| request[3] == 0);
             is_prepared.store(command == Some(COM_STMT_EXECUTE), SeqCst);
             let is_statement = matches!(command, Some(COM_QUERY | COM_STMT_PREPARE | COM_STMT_EXECUTE));
+            let has_text = matches!(command, Some(COM_QUERY | COM_STMT_PREPARE));
+            let digest = if has_text { digest(&request[5..]) } else { String::new() };
+            is_pinned |= digest.starts_with("SET ") && digest.trim_end_matches(';').contains(';');
+            let is_read = digest.starts_with("SELECT") && !digest.contains("FOR UPDATE");
             let refusal = state.lock().unwrap().refusal(|rule| match rule {
+                Rule::ReadsToReplica if is_read && command == Some(COM_QUERY) => Some(NO_ROWS.to_vec()),
+                Rule::ReadsToReplica if is_read => Some(error_packet(1, 1146, "#42S02Table doesn't exist")),
+                Rule::ReadsRefusedOncePinned if is_read && is_pinned => Some(error_packet(1, 9006, PINNED)),
                 Rule::RefuseRequests(code, message) if is_statement => {
                     Some(error_packet(1, code, &format!("#HY000{message}")))
                 }
@@ -149,6 +167,13 @@ async fn relay(mut client: TcpStream, server: SocketAddr, state: Arc<Mutex<State
         ended = requests => ended,
         ended = replies => ended,
     }
+}
+
+/// A request as ProxySQL's rules see it: without comments, with single spaces, and regardless of case.
+fn digest(sql: &[u8]) -> String {
+    let sql = String::from_utf8_lossy(sql).to_uppercase();
+    let outside = sql.split("/*").map(|part| part.split_once("*/").map_or(part, |(_, rest)| rest));
+    outside.flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ")
 }
 
 /// Reads one packet, with its header.

@@ -1,7 +1,7 @@
 //! The proxies and providers through which locks must work. The conformance suite runs one short story through each entry of [`ALL`].
 
 use super::limited_pooler::{Refusal, SUPAVISOR};
-use super::mysql::Rule::{OneResult, RefuseLogins, RefuseRequests};
+use super::mysql::Rule::{OneResult, ReadsRefusedOncePinned, ReadsToReplica, RefuseLogins, RefuseRequests};
 use super::redis::Rule::{DeclaredKeys, DeclaredWrites, LastHashTag, NotInScripts, OneSlot};
 use super::redis::{CROSS_SLOT, DYNAMIC_KEY, NOT_ALLOWED_KEY};
 use super::{mysql, redis};
@@ -41,6 +41,8 @@ const MYSQL: &[&str] = &["mariadb", "mariadb+getlock", "mysql", "mysql+getlock"]
 const REDIS: &[&str] = &["redis"];
 
 const LOADING: &str = "LOADING Redis is loading the dataset in memory";
+const NO_BACKEND: mysql::Rule =
+    RefuseRequests(9001, "Max connect timeout reached while reaching hostgroup 0");
 
 const fn played(name: &'static str, schemes: &'static [&'static str], relay: Relay) -> Played {
     Played { name, schemes, relay }
@@ -64,7 +66,8 @@ pub const ALL: &[Played] = &[
     pooler("odyssey", Refusal::Request("08006", "odyssey: c1: failed to get remote server connection")),
     pooler("rds_proxy", Refusal::Request("XX000", "Timed-out waiting to acquire database connection.")),
 
-    played("proxysql", MYSQL, Relay::MySql(&[OneResult], RefuseRequests(9001, "Max connect timeout reached while reaching hostgroup 0"))),
+    played("proxysql", MYSQL, Relay::MySql(&[OneResult, ReadsRefusedOncePinned], NO_BACKEND)),
+    played("proxysql_without_pinning", MYSQL, Relay::MySql(&[OneResult, ReadsToReplica], NO_BACKEND)),
     played("rds_proxy", MYSQL, Relay::MySql(&[], RefuseRequests(9501, "Timed-out waiting to acquire database connection"))),
     played("rds_proxy_at_its_rate_limit", MYSQL, Relay::MySql(&[], RefuseLogins(1040, "Connections rate limit exceeded (200)"))),
     played("maxscale", MYSQL, Relay::MySqlFailover),

@@ -19,7 +19,7 @@ use crate::connection::endpoint::{Endpoint, first_server};
 use crate::connection::stall::find_blocker;
 use crate::connection::topology::Topology;
 use crate::schema::install::{self, Installed};
-use crate::wire::session_setup::Connection;
+use crate::session::Connection;
 
 /// What all connections of an engine share.
 pub(crate) struct Context {

@@ -20,8 +20,8 @@ use mysql_async::{Conn, DriverError, Error as Cause, IoError, Opts, OptsBuilder}
 use crate::config::{Config, refuse};
 use crate::connection::transport::{Plan, Transport};
 use crate::error;
+use crate::session::Connection;
 use crate::system::KEEPALIVE;
-use crate::wire::session_setup::Connection;
 
 /// For this long after TLS has failed, new connections start in plain text. They then try TLS again, because the server may
 /// have been repaired.
@@ -65,6 +65,10 @@ impl Endpoint {
             // Keep the driver from switching to the socket path that the server reports. That path may exist on this
             // machine and belong to another server.
             .prefer_socket(false)
+            // Unless it has both values, the driver asks for them with a plain `SELECT`, which a proxy may send to a replica.
+            // These are the server's maxima. The session reads the real limit on packets when it is set up.
+            .max_allowed_packet(Some(1 << 30))
+            .wait_timeout(Some(31_536_000))
             // RDS IAM and Entra ID send their tokens with this plug-in. It does not protect them, so it is enabled only if
             // TLS is enforced.
             .enable_cleartext_plugin(config.socket.is_none() && config.effective_sslmode().always_encrypts())

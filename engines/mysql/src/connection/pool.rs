@@ -13,8 +13,8 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use crate::connection::context::Context;
 use crate::error;
+use crate::session::Connection;
 use crate::wire::fast_path::Prepared;
-use crate::wire::session_setup::Connection;
 
 /// How long after a failed attempt to connect the next one may start.
 const RETRY_DELAY: Duration = Duration::from_millis(100);

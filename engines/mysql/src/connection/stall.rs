@@ -2,10 +2,11 @@
 //! respond.
 
 use leasehold_core::examine::{Finding, Severity};
-use mysql_async::{Conn, Error as Cause};
+use mysql_async::Error as Cause;
 
 use crate::error;
-use crate::schema::sql::{get, if_permitted, rows};
+use crate::session::Connection;
+use crate::session::sql::{get, if_permitted, read};
 
 /// Finds a session that is waiting for something that blocks every write, or that blocks leasehold's tables. Without the
 /// `PROCESS` privilege, a user sees only its own sessions.
@@ -24,12 +25,12 @@ const PROBE_TABLES: &str = "
       FROM distributed_locks, leasehold_claim, leasehold_note WHERE FALSE FOR UPDATE";
 
 /// Returns what is blocking requests right now, if this user can see it.
-pub(crate) async fn find_blocker(conn: &mut Conn) -> Result<Option<Finding>, Cause> {
-    if let Some(row) = if_permitted(conn, BLOCKED_SESSION.to_owned()).await?.and_then(|mut rows| rows.pop()) {
+pub(crate) async fn find_blocker(conn: &mut Connection) -> Result<Option<Finding>, Cause> {
+    if let Some(row) = if_permitted(conn, BLOCKED_SESSION).await?.and_then(|mut rows| rows.pop()) {
         let is_replica = get::<String>(&row, 0)?.contains("semi-sync");
         return Ok(Some(if is_replica { absent_replica() } else { table_lock() }));
     }
-    match rows(conn, PROBE_TABLES.to_owned()).await {
+    match read(conn, PROBE_TABLES).await {
         Err(e) if error::is_connection_broken(&e) => Err(e),
         opened => Ok(opened.is_err_and(|e| error::is_lock_wait_timeout(&e)).then(table_lock)),
     }

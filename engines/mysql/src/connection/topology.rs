@@ -2,11 +2,12 @@
 
 use hashbrown::HashMap;
 use leasehold_core::{Error, ErrorKind, Result};
-use mysql_async::{Conn, Error as Cause, Row};
+use mysql_async::{Error as Cause, Row};
 
 use crate::error;
 use crate::schema::server_version::is_before;
-use crate::schema::sql::{get, hex, if_permitted, rows};
+use crate::session::Connection;
+use crate::session::sql::{get, hex, if_permitted, read};
 
 /// Reads the variables and counters with `SHOW`, because that needs no privilege, returns text, and omits the names that
 /// this server does not have.
@@ -36,12 +37,12 @@ pub(crate) struct Topology {
 }
 
 impl Topology {
-    pub(crate) async fn read(conn: &mut Conn, address: &str) -> Result<Self> {
+    pub(crate) async fn read(conn: &mut Connection, address: &str) -> Result<Self> {
         let fail = |e| error::request("connect", address, e);
         let pair = |row: &Row| {
             Ok((get::<String>(row, 0)?.to_lowercase(), get::<Option<String>>(row, 1)?.unwrap_or_default()))
         };
-        let shown = rows(conn, SHOW.to_owned()).await.map_err(fail)?;
+        let shown = read(conn, SHOW).await.map_err(fail)?;
         let values = shown.iter().map(pair).collect::<mysql_async::Result<_>>().map_err(fail)?;
         let mut server = Self { values, is_replica: None, has_replicas: None };
         server.is_replica = server.find_role(conn).await.map_err(fail)?;
@@ -83,13 +84,13 @@ impl Topology {
     }
 
     /// Whether the server is a replica.
-    async fn find_role(&self, conn: &mut Conn) -> mysql_async::Result<Option<bool>> {
+    async fn find_role(&self, conn: &mut Connection) -> mysql_async::Result<Option<bool>> {
         let (status, wait) = match (self.is_mariadb(), self.has_replica_syntax()) {
             (true, _) => ("SHOW ALL SLAVES STATUS", ""),
             (false, true) => ("SHOW REPLICA STATUS", "SOURCE_POS_WAIT"),
             (false, false) => ("SHOW SLAVE STATUS", "MASTER_POS_WAIT"),
         };
-        if let Some(channels) = if_permitted(conn, status.to_owned()).await? {
+        if let Some(channels) = if_permitted(conn, status).await? {
             let of_group = |row: &Row| {
                 let name = row.get_opt::<String, _>("Channel_Name").and_then(|name| name.ok());
                 name.is_some_and(|name| name.starts_with("group_replication_"))
@@ -111,7 +112,7 @@ impl Topology {
         let waits = [own, "binlog", "mysql-bin", "mysql-bin-changelog"]
             .map(|log| format!("{wait}(_utf8mb4 x'{}', 4, 0.01)", hex(format!("{log}.000000"))));
         let sql = format!("SELECT COALESCE({}) IS NOT NULL, @@global.gtid_executed", waits.join(", "));
-        match rows(conn, sql).await {
+        match read(conn, &sql).await {
             Ok(found) => {
                 let Some(row) = found.first() else { return Ok(None) };
                 let (replicates, executed): (bool, String) = (get(row, 0)?, get(row, 1)?);
@@ -120,13 +121,14 @@ impl Topology {
                 let independent = self.value("gtid_mode") == "ON" && executed.split(',').all(own);
                 Ok((replicates || independent).then_some(replicates))
             }
+            Err(e) if error::is_session_replaced(&e) => Err(e),
             // `ER_REPLICA_MULTIPLE_CHANNELS_CMD`
             Err(Cause::Server(err)) => Ok((err.code == 3079 && !self.is_in_group()).then_some(true)),
             Err(e) => Err(e),
         }
     }
 
-    async fn find_replicas(&self, conn: &mut Conn) -> mysql_async::Result<Option<bool>> {
+    async fn find_replicas(&self, conn: &mut Connection) -> mysql_async::Result<Option<bool>> {
         if self.is_mariadb() {
             return Ok(self.reported("slaves_connected").map(|_| self.is_positive("slaves_connected")));
         }
@@ -134,7 +136,7 @@ impl Topology {
             return Ok(Some(false));
         }
         let list = if self.has_replica_syntax() { "SHOW REPLICAS" } else { "SHOW SLAVE HOSTS" };
-        Ok(if_permitted(conn, list.to_owned()).await?.map(|replicas| !replicas.is_empty()))
+        Ok(if_permitted(conn, list).await?.map(|replicas| !replicas.is_empty()))
     }
 
     pub(crate) fn version(&self) -> &str {

@@ -9,7 +9,7 @@ use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::session_lock::{self, Sessions};
 use leasehold_core::{Error, ErrorKind, Moment, Outcome, Result, Token};
 use mysql_async::prelude::Queryable;
-use mysql_async::{Conn, Row, Statement, Value};
+use mysql_async::{Row, Statement, Value};
 use tokio::sync::Notify;
 
 use crate::connection::guarantees;
@@ -18,8 +18,8 @@ use crate::error;
 use crate::getlock::keys::Key;
 use crate::getlock::server::GetLockServer;
 use crate::schema::server_version::is_before;
-use crate::schema::sql::{get, hex, rows};
-use crate::wire::session_setup::Connection;
+use crate::session::Connection;
+use crate::session::sql::{get, hex, one_row, read, rows};
 
 /// The interval at which a new connection polls a server that is still in its first second of uptime.
 const STARTUP_POLL: Duration = Duration::from_millis(100);
@@ -49,9 +49,9 @@ const TOKEN_EPOCH: u64 = 1_767_225_600 << 24;
 const COUNTER_MASK: u64 = (1 << 56) - 1;
 
 /// Whether the server is still in the second in which it started.
-async fn is_just_started(conn: &mut Conn) -> mysql_async::Result<bool> {
-    let uptime: Option<(String, String)> = conn.query_first("SHOW GLOBAL STATUS LIKE 'Uptime'").await?;
-    Ok(uptime.is_some_and(|(_, seconds)| seconds == "0"))
+async fn is_just_started(conn: &mut Connection) -> mysql_async::Result<bool> {
+    let uptime = read(conn, "SHOW GLOBAL STATUS LIKE 'Uptime'").await?;
+    uptime.first().map_or(Ok(false), |row| Ok(get::<String>(row, 1)? == "0"))
 }
 
 /// One caller's request: release the key `unlock`, and then try to lock `take` without waiting. At least one is set.
@@ -141,15 +141,14 @@ impl LockConnection {
         };
         let sent = server.env.now();
         // Query the version separately, because a server that only imitates MySQL may lack the functions in the next query.
-        let version: String = conn.query_first("SELECT VERSION()").await.map_err(fail)?.unwrap_or_default();
+        let version: String =
+            one_row(&mut conn, "SELECT VERSION()").await.and_then(|row| get(&row, 0)).map_err(fail)?;
         if version.split_once("-TiDB-v").is_some_and(|(_, tidb)| is_before(tidb, (0, 0, 0), (6, 1, 0))) {
             return Err(refuse(format!(
                 "the server is TiDB before 6.1 ({version}), whose `GET_LOCK` locks nothing; use MySQL, MariaDB or another engine"
             )));
         }
-        let sql = "SELECT CONNECTION_ID(), UUID_SHORT()";
-        let row: Option<Row> = conn.query_first(sql).await.map_err(fail)?;
-        let row = row.ok_or_else(|| refuse("the server did not report its connection id".into()))?;
+        let row = one_row(&mut conn, "SELECT CONNECTION_ID(), UUID_SHORT()").await.map_err(fail)?;
         if is_before(&version, (10, 0, 2), (5, 7, 5)) {
             return Err(refuse(format!(
                 "version {version} allows only one `GET_LOCK` lock per session; upgrade to at least MySQL 5.7.5 or MariaDB 10.0.2"
@@ -192,7 +191,7 @@ impl LockConnection {
     /// Blocks until this session has locked the key, with no timeout on the client. Returns `false` if the server ended the
     /// wait without granting the lock.
     pub(super) async fn lock(&self, key: &Key) -> Result<bool> {
-        let result = self.session.first_row(wait_statement(key), Vec::new(), Duration::MAX).await;
+        let result = self.session.first_row(wait_statement(key), Duration::MAX).await;
         // This does not update `confirmed_at`. The session is not idle while it waits: its idle timer restarts when the wait ends,
         // and only the server knows that time.
         let row = result?.0;
@@ -235,7 +234,7 @@ impl LockConnection {
                  SELECT {column} FROM {list} AND (LEFT({column}, {chars}) = _utf8mb4 x'{begin}' OR {column} = '{probe}');
                  DO RELEASE_LOCK('{probe}')"
             );
-            match self.session.checked(&list).await {
+            match self.session.checked(list).await {
                 Ok((rows, sent)) => {
                     self.session.confirm(sent);
                     let names: mysql_async::Result<Vec<String>> =
@@ -258,9 +257,11 @@ impl LockConnection {
     /// Whether the session `other` is waiting for this key. The statement's text is compared too, because the id may belong
     /// to a different session by now: a restarted server reuses connection ids.
     pub(super) async fn is_waiting(&self, other: u64, key: &Key) -> Result<bool> {
-        let waits = "SELECT COUNT(*) FROM information_schema.processlist WHERE id = ? AND info = ?";
-        let values = vec![other.into(), wait_statement(key).into()];
-        let (row, _) = self.session.first_row(waits.into(), values, self.session.server.timeout).await?;
+        let waits = format!(
+            "SELECT COUNT(*) FROM information_schema.processlist WHERE id = {other} AND info = {}",
+            literal(wait_statement(key))
+        );
+        let (row, _) = self.session.query(waits).await?;
         get::<u64>(&row, 0).map(|count| count > 0).map_err(|e| self.session.decode_failed(e))
     }
 
@@ -370,7 +371,9 @@ impl Session {
         // A batch that only unlocks uses `SET`, which returns no row: a result row costs the client and the server more than
         // the unlock itself. `DO` returns no row either, but it would hide a failure of the session check.
         let takes = commands.iter().any(|command| command.take.is_some());
-        let (verb, target) = if takes { ("SELECT ", "") } else { ("SET ", "@leasehold_checked=") };
+        // Without the parentheses, a proxy would send the `SELECT` to a replica. A prepared statement cannot begin with another.
+        let (verb, target, end) =
+            if takes { ("(SELECT ", "", ")") } else { ("SET ", "@leasehold_checked=", "") };
         sql.push_str(verb);
         let mut call = |before, key: &Option<Key>, after| {
             if let Some(key) = key {
@@ -382,9 +385,10 @@ impl Session {
             call("RELEASE_LOCK(", &command.unlock, "),");
             call("IF(GET_LOCK(", &command.take, ",0),UUID_SHORT(),NULL),");
         }
-        sql.extend([target, &self.check]);
-        let (sql, keys) = if prepared { (sql, keys) } else { (inline(&sql, &keys), Vec::new()) };
-        self.run(sql, keys, self.server.timeout)
+        sql.extend([target, &self.check, end]);
+        let request =
+            if prepared { Request::Prepared(sql, keys) } else { Request::Text(inline(&sql, &keys)) };
+        self.run(request, self.server.timeout)
     }
 
     /// Reads one command's result from the batch's row, advances `column` past it, and updates the count of held locks.
@@ -400,32 +404,29 @@ impl Session {
 
     /// Runs a query after the session check. Returns its first row, and the time at which it was sent.
     async fn query(&self, sql: String) -> Result<(Row, Moment)> {
-        let (rows, sent) = self.checked(&sql).await?;
-        Ok((rows.into_iter().next().ok_or_else(|| self.missing_row())?, sent))
+        self.first_row(sql, self.server.timeout).await
     }
 
     /// Runs a statement that returns no rows, after the session check. Returns the time at which it was sent.
     async fn execute(&self, sql: String) -> Result<Moment> {
-        self.checked(&sql).await.map(|(_, sent)| sent)
+        self.checked(sql).await.map(|(_, sent)| sent)
     }
 
     /// Runs statements after the session check.
-    async fn checked(&self, sql: &str) -> Result<(Vec<Row>, Moment)> {
-        self.run(format!("SET @leasehold_checked = {}; {sql}", self.check), Vec::new(), self.server.timeout)
-            .await
+    async fn checked(&self, sql: String) -> Result<(Vec<Row>, Moment)> {
+        self.run(Request::AfterCheck(sql), self.server.timeout).await
     }
 
-    async fn first_row(&self, sql: String, values: Vec<Value>, time: Duration) -> Result<(Row, Moment)> {
-        let (rows, sent) = self.run(sql, values, time).await?;
+    async fn first_row(&self, sql: String, time: Duration) -> Result<(Row, Moment)> {
+        let (rows, sent) = self.run(Request::AfterCheck(sql), time).await?;
         Ok((rows.into_iter().next().ok_or_else(|| self.missing_row())?, sent))
     }
 
-    /// Sends one request, as a prepared statement if there are `values` for its placeholders. Returns its rows, and the time
-    /// at which it was sent.
+    /// Sends one request. Returns its rows, and the time at which it was sent.
     ///
     /// If no response arrives within `time`, this ends the session, but not before the server's idle timeout may have
     /// passed. Until then a holder may still have a valid lease, and closing the connection would free its lock.
-    async fn run(&self, sql: String, values: Vec<Value>, time: Duration) -> Result<(Vec<Row>, Moment)> {
+    async fn run(&self, request: Request, time: Duration) -> Result<(Vec<Row>, Moment)> {
         let mut server = self.conn.lock().await;
         let Some(mut conn) = server.take().filter(|_| !self.is_over()) else { return Err(self.lost()) };
         let mut in_flight = InFlight(Some(self));
@@ -433,7 +434,7 @@ impl Session {
         let [confirmed_at, idle_timeout] =
             [&self.confirmed_at, &self.idle_timeout].map(|nanos| nanos.load(Ordering::Acquire));
         let until = Moment::from_nanos(confirmed_at.saturating_add(idle_timeout)).max(sent + time);
-        let response = self.server.env.clock.in_time(until, conn.run(sql, values));
+        let response = self.server.env.clock.in_time(until, conn.run(request));
         let answer = tokio::select! {
             biased;
             answer = response => answer,
@@ -518,6 +519,16 @@ impl Session {
     }
 }
 
+/// What a session sends.
+enum Request {
+    /// Statements that follow the session check.
+    AfterCheck(String),
+    /// A statement that contains the session check.
+    Text(String),
+    /// Such a statement, with the keys for its placeholders.
+    Prepared(String, Vec<Value>),
+}
+
 /// A connection and its few prepared statements. They are cached here because `mysql_async` parses the SQL text on every
 /// lookup in its own cache.
 struct CachingConn {
@@ -526,16 +537,18 @@ struct CachingConn {
 }
 
 impl CachingConn {
-    async fn run(&mut self, sql: String, values: Vec<Value>) -> mysql_async::Result<Vec<Row>> {
-        if values.is_empty() {
-            return rows(&mut self.conn, sql).await;
-        }
+    async fn run(&mut self, request: Request) -> mysql_async::Result<Vec<Row>> {
+        let (sql, values) = match request {
+            Request::AfterCheck(sql) => return read(&mut self.conn, &sql).await,
+            Request::Text(sql) => return rows(&mut self.conn, sql).await,
+            Request::Prepared(sql, values) => (sql, values),
+        };
         let at = self.prepared.iter().position(|(text, _)| *text == sql).unwrap_or(self.prepared.len());
         if at == self.prepared.len() {
             match self.conn.prep(&sql).await {
                 // The server has reached its limit of prepared statements, or a proxy does not support them.
                 Err(e) if !error::is_connection_broken(&e) => {
-                    return rows(&mut self.conn, inline(&sql, &values)).await;
+                    return read(&mut self.conn, &inline(&sql, &values)).await;
                 }
                 statement => self.prepared.push((sql.clone(), statement?)),
             }
@@ -543,7 +556,7 @@ impl CachingConn {
         let mut answer = match self.conn.exec_iter(&self.prepared[at].1, values.clone()).await {
             // A proxy may prepare the statement on its server only now, and meet that limit.
             Err(mysql_async::Error::Server(err)) if err.code == 1461 => {
-                return rows(&mut self.conn, inline(&sql, &values)).await;
+                return read(&mut self.conn, &inline(&sql, &values)).await;
             }
             answer => answer?,
         };

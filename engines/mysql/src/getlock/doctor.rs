@@ -8,7 +8,7 @@ use crate::connection::topology::Topology;
 use crate::doctor;
 use crate::error;
 use crate::getlock::server::GetLockServer;
-use crate::wire::session_setup::Connection;
+use crate::session::Connection;
 
 /// Checks the server on a new connection, so that a failed check cannot end a session that holds locks.
 pub(super) async fn examine(server: &GetLockServer) -> Result<Vec<Finding>> {

@@ -16,7 +16,7 @@ use crate::connection::endpoint::{Endpoint, first_server};
 use crate::error;
 use crate::getlock::connection::{Command, LockConnection};
 use crate::getlock::keys::Key;
-use crate::wire::session_setup::Connection;
+use crate::session::Connection;
 
 /// How long a blocked `GET_LOCK` may take to return after `KILL QUERY`, before the client interrupts it again.
 const INTERRUPT_TIMEOUT: Duration = Duration::from_millis(100);

@@ -18,7 +18,7 @@ use crate::connection::pool::Role;
 use crate::error;
 use crate::queue::state::{Inner, Notifications};
 use crate::queue::waiters::{Estimate, Position, Waiters};
-use crate::schema::sql::{get, hex, rows};
+use crate::session::sql::{get, hex, read};
 use crate::wire::procedures::{Successor, atomically};
 
 /// The pauses after failed polls.
@@ -50,8 +50,8 @@ impl Inner {
         let (name, me) = (hex(claim.name.as_str()), self.context.peer());
         let this = format!("name = x'{name}' AND id = x'{}'", claim.id);
         let mut session = self.pool.session(Role::Main).await.ok()?;
-        let read = format!("SELECT 1 FROM leasehold_claim WHERE {this} AND peer <> x'{me}'");
-        let mut found = rows(&mut session.conn, read).await.ok()?;
+        let query = format!("SELECT 1 FROM leasehold_claim WHERE {this} AND peer <> x'{me}'");
+        let mut found = read(&mut session.conn, &query).await.ok()?;
         if !found.is_empty() {
             session.put_back();
             session = self.pool.session(Role::Second).await.ok()?;
@@ -170,7 +170,7 @@ impl Inner {
             );
         }
         sql += &self.read_notes();
-        let answer = self.context.in_time(rows(&mut session.conn, sql)).await?;
+        let answer = self.context.in_time(read(&mut session.conn, &sql)).await?;
         if !answer.as_ref().is_err_and(error::is_connection_broken) {
             session.put_back();
         }

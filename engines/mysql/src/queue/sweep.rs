@@ -10,7 +10,7 @@ use leasehold_core::{Batch, Leave};
 use crate::connection::pool::Role;
 use crate::queue::batch;
 use crate::queue::state::Inner;
-use crate::schema::sql::{hex, rows};
+use crate::session::sql::{hex, read};
 
 impl Tables for Inner {
     const EXPIRED: [[&'static str; 3]; 2] = [
@@ -28,7 +28,7 @@ impl Tables for Inner {
 
     async fn select(&self, queries: String) -> Option<Vec<(usize, Vec<u8>, bool)>> {
         let mut session = self.session(Role::Main).await.ok()?;
-        let result = self.context.timed("sweep", pin!(rows(&mut session.conn, queries))).await;
+        let result = self.context.timed("sweep", pin!(read(&mut session.conn, &queries))).await;
         let rows = self.finish(session, result).ok()?;
         rows.into_iter().map(|row| mysql_async::from_row_opt(row).ok()).collect()
     }

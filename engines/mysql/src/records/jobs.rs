@@ -11,7 +11,7 @@ use ring::digest::{SHA256, digest};
 
 use crate::queue::state::Inner;
 use crate::records::reserved::{self, Access, Reserved};
-use crate::schema::sql::hex;
+use crate::session::sql::hex;
 
 /// The prefix of each job's key. It is not valid UTF-8, so no lock has such a name. It sorts after all lock names, because
 /// the sweep reads only the table's first rows, and job records must not crowd out the locks there.

@@ -12,9 +12,9 @@ use mysql_async::{Error as Cause, Row};
 use crate::connection::pool::Role;
 use crate::error;
 use crate::queue::state::Inner;
-use crate::schema::sql::{NO_ROW_WAIT, hex, rows};
+use crate::session::Connection;
+use crate::session::sql::{NO_ROW_WAIT, hex, read};
 use crate::wire::procedures;
-use crate::wire::session_setup::Connection;
 
 /// A reserved row, which holds one text in its `payload`.
 pub(super) struct Reserved<'a> {
@@ -111,11 +111,8 @@ async fn run(
     statements: &str,
 ) -> std::result::Result<Vec<Row>, Cause> {
     let Access::Write(key) = access else {
-        let sql = format!(
-            "{} SET @leasehold_checked = {}; {statements}",
-            conn.consistent_reads, conn.session_check
-        );
-        return rows(conn, sql).await;
+        let sql = format!("{} {statements}", conn.consistent_reads);
+        return read(conn, &sql).await;
     };
     if !may_wait {
         let row = format!("FROM leasehold_claim WHERE name = x'{}' FOR UPDATE NOWAIT", hex(key));

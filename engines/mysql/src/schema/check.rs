@@ -6,7 +6,7 @@ use mysql_async::Row;
 
 use crate::error;
 use crate::schema::owner_id::ID_END;
-use crate::schema::sql::{first_column, get};
+use crate::session::sql::{first_column, get};
 
 const COLUMNS: &str = "
     SELECT LOWER(column_name), column_type, data_type, COALESCE(character_maximum_length, 0),

@@ -5,14 +5,14 @@ use std::time::Duration;
 use leasehold_core::examine::{Finding, Severity, exclusion_at_risk};
 use leasehold_core::kit::sql_table::loss::LOST;
 use leasehold_core::{Error, ErrorKind, Result};
-use mysql_async::prelude::Queryable;
-use mysql_async::{Conn, Error as Cause};
+use mysql_async::Error as Cause;
 
 use crate::error;
 use crate::schema::loss::{self, Loss};
 use crate::schema::server_version::{MARIADB, is_before};
-use crate::schema::sql::{NO_ROW_WAIT, first_column, get, if_permitted, one_row, result_sets, rows};
-use crate::schema::{CLOCK, check, statements};
+use crate::schema::{CLOCK, charset, check, statements};
+use crate::session::sql::{NO_ROW_WAIT, first_column, get, if_permitted, one_row, read, result_sets, rows};
+use crate::session::{Connection, DEAD_CLIENT_TIMEOUT, FastPath, NO_IDLE_TIMEOUT};
 
 /// The version of the schema that this release creates.
 const VERSION: u32 = 105;
@@ -29,6 +29,9 @@ const TRANSACTIONS: &str = "
     SET SESSION innodb_lock_wait_timeout = 1;
     SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED;
     SET SESSION TRANSACTION READ WRITE";
+
+/// The errors for a missing privilege.
+const DENIED: [u16; 4] = [1044, 1142, 1227, 1370];
 
 const STORED_VERSION: &str = "SELECT COALESCE(MAX(version), 0) FROM leasehold_schema";
 
@@ -63,16 +66,6 @@ const RAISE_TOKENS_BY_ROW: &str = "
     VALUES ('', @leasehold_clock, '', '', 1, 1, 0, 0, 0, 0, 0, FALSE, FALSE, '');
     ROLLBACK";
 
-/// How a server acquires and releases an uncontended lock without `leasehold_work`. A cluster node has no fast path, because
-/// each of its transactions needs further statements to conflict with those of other nodes and to prove its commit.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum FastPath {
-    /// On MariaDB, a single statement draws the token from a sequence.
-    Sequence,
-    /// On MySQL, the procedure [`TAKE`] does so from `leasehold_claim`.
-    Procedure,
-}
-
 /// What [`prepare`] found out about the installed schema.
 pub(crate) struct Installed {
     /// The maximum length of a lock name, in bytes.
@@ -92,22 +85,25 @@ struct Survey {
     name_max: Option<usize>,
     visible: Vec<String>,
     version: u32,
+    /// The character set that breaks the installed procedures, if any.
+    breaking_charset: Option<String>,
 }
 
 impl Survey {
     /// Sets [`TRANSACTIONS`] and checks the tables, in one round trip.
-    async fn read(conn: &mut Conn, address: &str) -> Result<Self> {
+    async fn read(conn: &mut Connection, address: &str) -> Result<Self> {
         let fail = |e| error::request("connect", address, e);
         let (checks, objects) = (check::QUERIES.join(";"), loss::visible_objects());
-        let sql = format!("{TRANSACTIONS}; {checks}; {objects}; {STORED_VERSION}");
-        let ([checks @ .., visible], version) = result_sets::<5>(conn, sql).await.map_err(fail)?;
+        let sql = format!("{TRANSACTIONS}; {checks}; {}; {objects}; {STORED_VERSION}", charset::WIDE);
+        let ([checks @ .., wide, visible], version) = result_sets::<6>(conn, sql).await.map_err(fail)?;
         let name_max = check::check(checks, address)?;
         let visible: Vec<String> = first_column(&visible).map_err(fail)?;
         let version = match visible.iter().any(|name| name == "leasehold_schema") {
             true => version.and_then(|rows| first_column(&rows)).map_err(fail)?.pop().unwrap_or(0),
             false => 0,
         };
-        Ok(Self { name_max, visible, version })
+        let breaking_charset = charset::breaking(conn, &wide).await.map_err(fail)?;
+        Ok(Self { name_max, visible, version, breaking_charset })
     }
 }
 
@@ -115,7 +111,7 @@ impl Survey {
 /// `version` is the server's version string. `existed` says that this engine has used the schema before, so that missing
 /// tables must have been dropped. `timeout` is the time that connecting may take.
 pub(crate) async fn prepare(
-    conn: &mut Conn,
+    conn: &mut Connection,
     (version, is_cluster_node): (&str, bool),
     address: &str,
     existed: bool,
@@ -134,12 +130,12 @@ pub(crate) async fn prepare(
     // On MySQL, which has no sequences, replacing the procedures drops their grants. So a usable schema is not upgraded
     // there.
     let upgrades = known < VERSION && (sequences || !usable);
+    let breaking_charset = survey.breaking_charset.take().filter(|_| usable);
+    let replaces = breaking_charset.is_some();
     let lost = loss::detect(conn, &survey.visible, sequences, existed).await.map_err(fail)?;
-    if upgrades || lost.is_some() && generation(known) <= generation(VERSION) {
-        match install(conn, sequences, existed).await {
-            Err(Cause::Server(err))
-                if lost == Some(Loss::Tables) && matches!(err.code, 1044 | 1142 | 1227 | 1370) =>
-            {
+    if upgrades || replaces || lost.is_some() && generation(known) <= generation(VERSION) {
+        match install(conn, sequences, existed, replaces).await {
+            Err(Cause::Server(err)) if lost == Some(Loss::Tables) && DENIED.contains(&err.code) => {
                 let message = format!(
                     "{LOST}, and this user cannot recreate them ({}); ask an administrator to run the output of \
                      `leasehold schema mysql` and the grants, once the longest TTL has passed",
@@ -147,8 +143,17 @@ pub(crate) async fn prepare(
                 );
                 return Err(refuse(ErrorKind::Denied, exclusion_at_risk(message)));
             }
+            Err(Cause::Server(err)) if replaces && DENIED.contains(&err.code) => {
+                let message = format!(
+                    "the installed procedures do not work with the character set `{}`, and this user cannot replace them ({}); \
+                     ask an administrator to run the output of `leasehold schema mysql`",
+                    breaking_charset.unwrap_or_default(),
+                    err.message
+                );
+                return Err(refuse(ErrorKind::Denied, message));
+            }
             // A user that may not upgrade the schema uses it as it is.
-            Err(_) if usable && lost.is_none() => {}
+            Err(_) if usable && lost.is_none() && !replaces => {}
             result => result.map_err(fail)?,
         }
         survey = Survey::read(conn, address).await?;
@@ -156,7 +161,7 @@ pub(crate) async fn prepare(
         // Another client may have created the table meanwhile.
         survey = Survey::read(conn, address).await?;
     }
-    let Survey { name_max, visible, version: known } = survey;
+    let Survey { name_max, visible, version: known, .. } = survey;
     if generation(known) > generation(VERSION) {
         let message = format!(
             "the tables have schema version {known}, but this release supports {VERSION}; upgrade leasehold, or use another \
@@ -176,8 +181,10 @@ pub(crate) async fn prepare(
         has_take.then_some(FastPath::Procedure)
     };
     let raise = if sequences { RAISE_TOKENS } else { RAISE_TOKENS_BY_ROW };
-    let mut sql =
-        format!("SET @leasehold_clock = {CLOCK}; {PRUNE}; {raise}; {NO_ROW_WAIT}; {}", loss::pause_query());
+    let mut sql = format!(
+        "SET SESSION {DEAD_CLIENT_TIMEOUT}, @leasehold_clock = {CLOCK}; {PRUNE}; {raise}; {NO_ROW_WAIT}, {NO_IDLE_TIMEOUT}; {}",
+        loss::pause_query()
+    );
     if fast_path == Some(FastPath::Sequence) {
         sql += "; SELECT NEXTVAL(leasehold_wait) >= UNIX_TIMESTAMP() * 1000000";
     }
@@ -194,7 +201,7 @@ pub(crate) async fn prepare(
 
 /// Reports whether the procedures are up to date. They can be outdated because connecting does not replace them on MySQL,
 /// and cannot without the privilege. `lacks_take` says that the server could have a fast path, but [`TAKE`] is not available.
-pub(crate) async fn finding(conn: &mut Conn, lacks_take: bool) -> std::result::Result<Finding, Cause> {
+pub(crate) async fn finding(conn: &mut Connection, lacks_take: bool) -> std::result::Result<Finding, Cause> {
     let known = stored_version(conn).await?;
     if known >= VERSION {
         let mut message = format!("the tables and procedures have schema version {known}");
@@ -218,7 +225,7 @@ pub(crate) async fn finding(conn: &mut Conn, lacks_take: bool) -> std::result::R
 
 /// Creates the procedures that are missing, as they are after restoring a dump without routines. Otherwise a lock could be taken and
 /// not renewed.
-async fn restore_procedures(conn: &mut Conn, visible: &[String], address: &str) -> Result<()> {
+async fn restore_procedures(conn: &mut Connection, visible: &[String], address: &str) -> Result<()> {
     let fail = |e| error::request("connect", address, e);
     let is_missing = |name: &&str| !visible.iter().any(|found| found == name);
     let missing: Vec<&str> = PROCEDURES.into_iter().filter(is_missing).collect();
@@ -226,7 +233,7 @@ async fn restore_procedures(conn: &mut Conn, visible: &[String], address: &str) 
         match define(conn, &creation(name)).await {
             // Another client has just created it.
             Err(Cause::Server(err)) if err.code == 1304 => {}
-            Err(Cause::Server(err)) if matches!(err.code, 1044 | 1142 | 1227 | 1370) => {
+            Err(Cause::Server(err)) if DENIED.contains(&err.code) => {
                 let message = format!(
                     "the procedures {} are missing or not granted to this user, and creating them failed ({}); ask an \
                      administrator to run the output of `leasehold schema mysql`, including the grants for this user",
@@ -239,7 +246,7 @@ async fn restore_procedures(conn: &mut Conn, visible: &[String], address: &str) 
         }
     }
     if is_missing(&HEAR) {
-        if_permitted(conn, creation(HEAR)).await.map_err(fail)?;
+        if_permitted(conn, &creation(HEAR)).await.map_err(fail)?;
     }
     Ok(())
 }
@@ -248,8 +255,8 @@ async fn restore_procedures(conn: &mut Conn, visible: &[String], address: &str) 
 /// second for a backup that blocks schema changes.
 ///
 /// The procedure gets the definer of the others, because MySQL refuses to drop a definer, and this user may be a temporary one.
-async fn create_take(conn: &mut Conn) -> std::result::Result<bool, Cause> {
-    let definers: Vec<String> = first_column(&rows(conn, DEFINER.to_owned()).await?)?;
+async fn create_take(conn: &mut Connection) -> std::result::Result<bool, Cause> {
+    let definers: Vec<String> = first_column(&read(conn, DEFINER).await?)?;
     let Some((user, host)) = definers.first().and_then(|definer| definer.rsplit_once('@')) else {
         return Ok(false);
     };
@@ -263,8 +270,10 @@ async fn create_take(conn: &mut Conn) -> std::result::Result<bool, Cause> {
         Err(e) => matches!(e, Cause::Server(err) if err.code == 1304),
     };
     // The variable is not set if a proxy has refused the whole request.
-    conn.query_drop(
-        "SET lock_wait_timeout = CAST(COALESCE(@leasehold_timeout, @@lock_wait_timeout) AS SIGNED)",
+    rows(
+        conn,
+        "SET lock_wait_timeout = CAST(COALESCE(@leasehold_timeout, @@lock_wait_timeout) AS SIGNED)"
+            .to_owned(),
     )
     .await?;
     Ok(exists)
@@ -280,8 +289,8 @@ fn creation(procedure: &str) -> String {
 }
 
 /// Runs a statement of the schema. If the server does not understand one about a procedure, the error says so.
-async fn define(conn: &mut Conn, statement: &str) -> std::result::Result<(), Cause> {
-    conn.query_drop(statement).await.map_err(|cause| match cause {
+async fn define(conn: &mut Connection, statement: &str) -> std::result::Result<(), Cause> {
+    rows(conn, statement.to_owned()).await.map(drop).map_err(|cause| match cause {
         // `ER_PARSE_ERROR`, `ER_UNKNOWN_ERROR` and `ER_NOT_SUPPORTED_YET`
         Cause::Server(err) if matches!(err.code, 1064 | 1105 | 1235) && statement.contains(" PROCEDURE ") => {
             Cause::Other(Box::new(error::NoProcedures(err)))
@@ -290,18 +299,24 @@ async fn define(conn: &mut Conn, statement: &str) -> std::result::Result<(), Cau
     })
 }
 
-/// Recreates lost tables and runs the schema script, unless another client has done so meanwhile.
-async fn install(conn: &mut Conn, sequences: bool, existed: bool) -> std::result::Result<(), Cause> {
+/// Recreates lost tables and runs the schema script, unless another client has done so meanwhile. With `replaces`, it runs the
+/// script whatever the stored version is.
+async fn install(
+    conn: &mut Connection,
+    sequences: bool,
+    existed: bool,
+    replaces: bool,
+) -> std::result::Result<(), Cause> {
     // Some Galera releases refuse `GET_LOCK`. Continuing without the lock is safe, because every statement of the schema
     // can be repeated.
-    if_permitted(conn, LOCK_SCHEMA.to_owned()).await?;
+    if_permitted(conn, &format!("SET SESSION {DEAD_CLIENT_TIMEOUT}; {LOCK_SCHEMA}")).await?;
     let result = async {
-        let visible: Vec<String> = conn.query(loss::visible_objects()).await?;
+        let visible: Vec<String> = first_column(&read(conn, &loss::visible_objects()).await?)?;
         if let Some(lost) = loss::detect(conn, &visible, sequences, existed).await? {
             loss::repair(conn, lost).await?;
         }
         // Reading the version fails if its table does not exist yet, which counts as version 0.
-        if stored_version(conn).await.unwrap_or(0) < VERSION {
+        if replaces || stored_version(conn).await.unwrap_or(0) < VERSION {
             for statement in statements() {
                 define(conn, statement).await?;
             }
@@ -309,11 +324,11 @@ async fn install(conn: &mut Conn, sequences: bool, existed: bool) -> std::result
         Ok(())
     }
     .await;
-    if_permitted(conn, UNLOCK_SCHEMA.to_owned()).await?;
+    if_permitted(conn, UNLOCK_SCHEMA).await?;
     result
 }
 
 /// The schema version that the database records, or 0 if an installation was started and has not finished.
-async fn stored_version(conn: &mut Conn) -> std::result::Result<u32, Cause> {
+async fn stored_version(conn: &mut Connection) -> std::result::Result<u32, Cause> {
     get(&one_row(conn, STORED_VERSION).await?, 0)
 }

@@ -4,12 +4,12 @@
 use leasehold_core::client::TTL_DEFAULT;
 use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::kit::sql_table::loss::{LOST, check_neighbours};
-use mysql_async::prelude::Queryable;
-use mysql_async::{Conn, Result, Row};
+use mysql_async::{Result, Row};
 
 use crate::error;
-use crate::schema::sql::{get, if_permitted, one_row};
 use crate::schema::{CLOCK, statements};
+use crate::session::Connection;
+use crate::session::sql::{first_column, get, if_permitted, one_row, read, rows};
 
 const REMEDY: &str =
     "keep the tables in a database of their own; docs/engines/mysql.md shows how to move them";
@@ -51,7 +51,7 @@ pub(crate) fn visible_objects() -> String {
 /// Looks for a dropped object. An object counts as dropped if it is missing although one that the script creates later is
 /// `visible`. If `existed` is set, this client has used the tables before, so every missing object counts as dropped.
 pub(crate) async fn detect(
-    conn: &mut Conn,
+    conn: &mut Connection,
     visible: &[String],
     has_sequences: bool,
     existed: bool,
@@ -67,10 +67,10 @@ pub(crate) async fn detect(
         };
         // Query the object to confirm that it is missing. `visible` omits objects on which this user has no privilege, and
         // those that a concurrent installation has just created.
-        match conn.query_drop(format!("SELECT 1 FROM {name} LIMIT 0")).await {
+        match read(conn, &format!("SELECT 1 FROM {name} LIMIT 0")).await {
             Err(e) if error::is_dropped(&e) => found = Some(loss),
             Err(mysql_async::Error::Server(err)) if err.code == 1142 => {}
-            read => read?,
+            result => drop(result?),
         }
     }
     Ok(found)
@@ -79,7 +79,7 @@ pub(crate) async fn detect(
 /// Recreates the missing objects. The order matters, because running clients use each object as soon as it exists: the
 /// pause, and the procedure that enforces it, come before the lock tables. For the same reason, the token counters are
 /// created with the clock as their first value.
-pub(crate) async fn repair(conn: &mut Conn, loss: Loss) -> Result<()> {
+pub(crate) async fn repair(conn: &mut Connection, loss: Loss) -> Result<()> {
     let clock =
         one_row(conn, &format!("SELECT {CLOCK}, CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS SIGNED)"))
             .await?;
@@ -95,13 +95,13 @@ pub(crate) async fn repair(conn: &mut Conn, loss: Loss) -> Result<()> {
         // Create the table and its pause row in one statement. The dropped table may have held an earlier pause, so no
         // client should see the new one empty. With GTIDs, MySQL before 8.0.21 refuses this statement, and the two steps
         // below do the same separately.
-        drop(conn.query_drop(format!("{note} {pause}")).await);
+        drop(rows(conn, format!("{note} {pause}")).await);
         steps.extend([note, format!("INSERT IGNORE INTO leasehold_note (peer, token, id, written) {pause}")]);
         let observes = "SELECT 1 FROM information_schema.routines
                          WHERE routine_schema = DATABASE() AND routine_name = 'leasehold_work' AND routine_comment = 'observes the pause'";
         // Replace the procedures only if they do not enforce the pause, because on MySQL replacing a procedure drops its
         // grants.
-        if conn.query_first::<u8, _>(observes).await?.is_none() {
+        if read(conn, observes).await?.is_empty() {
             steps.extend(with(" PROCEDURE ").map(str::to_owned));
         }
         steps.extend(
@@ -118,14 +118,14 @@ pub(crate) async fn repair(conn: &mut Conn, loss: Loss) -> Result<()> {
         steps.extend(with(" leasehold_schema ").map(str::to_owned));
     }
     for step in steps {
-        conn.query_drop(step).await?;
+        rows(conn, step).await?;
     }
     Ok(())
 }
 
 /// Returns a warning if locks are currently paused because the tables were lost.
-pub(crate) async fn pause(conn: &mut Conn) -> Result<Option<Finding>> {
-    pause_in(&if_permitted(conn, pause_query()).await?.unwrap_or_default())
+pub(crate) async fn pause(conn: &mut Connection) -> Result<Option<Finding>> {
+    pause_in(&if_permitted(conn, &pause_query()).await?.unwrap_or_default())
 }
 
 pub(crate) fn pause_query() -> String {
@@ -145,8 +145,8 @@ pub(crate) fn pause_in(rows: &[Row]) -> Result<Option<Finding>> {
 
 /// Warns if the database has the history table of a migration tool, because such a tool may drop tables that it does not
 /// know.
-pub(crate) async fn migration_tools(conn: &mut Conn) -> Result<Finding> {
+pub(crate) async fn migration_tools(conn: &mut Connection) -> Result<Finding> {
     let sql = "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE() ORDER BY 1";
-    let tables: Vec<String> = conn.query(sql).await?;
+    let tables: Vec<String> = first_column(&read(conn, sql).await?)?;
     Ok(check_neighbours(tables.iter().map(String::as_str), "database", REMEDY))
 }

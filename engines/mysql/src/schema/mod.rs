@@ -1,21 +1,21 @@
-//! What is stored in the database, and how it is created and checked on a bare connection.
+//! What is stored in the database, and how it is created and checked.
 //!
 //! - `tables.sql`, `routines/` and `end.sql` are the parts of the script, [`SCHEMA`].
 //! - [`owner_id`] is the layout of that column, whose fields the SQL files name in braces.
 //! - [`install`] finds, creates or upgrades the schema whenever a connection is opened.
 //! - [`check`] verifies the definition of `distributed_locks`, which another program may have created.
+//! - [`charset`] finds procedures of earlier releases that a character set breaks.
 //! - [`loss`] detects and recreates tables that were dropped.
 //! - [`server_version`] compares the server's version with a required one.
-//! - [`sql`] runs statements and decodes their rows. The higher modules use it too.
 
 use std::sync::LazyLock;
 
+mod charset;
 mod check;
 pub(crate) mod install;
 pub(crate) mod loss;
 pub(crate) mod owner_id;
 pub(crate) mod server_version;
-pub(crate) mod sql;
 
 /// The engine's tables and procedures, as SQL for the command-line client. An administrator runs it once, and again after an
 /// upgrade. Existing tables and the locks in them are kept.

@@ -21,12 +21,13 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Error, Params, Row, Statement};
 
 use crate::error;
-use crate::schema::install::FastPath;
 use crate::schema::owner_id::{CAPACITY_DIGITS, ID, ID_END, OWNER_MAX, TOKEN, TOKEN_DIGITS, TTL_DIGITS};
-use crate::schema::sql::{collect, get, hex, micros, missing_result, rows};
+use crate::session::sql::{
+    check_size, collect, first_column, get, hex, micros, missing_result, read, rows, send,
+};
+use crate::session::{Connection, DEAD_CLIENT_TIMEOUT, FastPath, NO_IDLE_TIMEOUT};
 use crate::wire::item::Item;
-use crate::wire::procedures::{self, ROLLBACK_TIMEOUT, Reply};
-use crate::wire::session_setup::{Connection, NO_IDLE_TIMEOUT};
+use crate::wire::procedures::{self, Reply};
 use crate::wire::survey::json_list;
 
 /// An SQL condition for whether the engine is *alone*: no other token has been drawn since the one for this row, and no
@@ -126,9 +127,9 @@ fn take_statement(conn: &Connection, peer: ClaimId, claim: &Claim, is_try: bool)
     let call = format!(
         "CALL leasehold_take({is_try} + {session_check},x'{peer}',{name},'{id}',{ttl},{capacity},_utf8mb4 x'{owner}')"
     );
-    // Only a try can time out inside a transaction, because the procedure passes it to `leasehold_work`.
+    // Only a try can leave a transaction open, because the procedure passes it to `leasehold_work`.
     if is_try {
-        format!("SET SESSION {ROLLBACK_TIMEOUT}; {call}; SET SESSION {NO_IDLE_TIMEOUT}")
+        format!("SET SESSION {DEAD_CLIENT_TIMEOUT}; {call}; SET SESSION {NO_IDLE_TIMEOUT}")
     } else {
         call
     }
@@ -151,14 +152,16 @@ const DELETE: &str = "DELETE FROM distributed_locks WHERE lock_name = ? AND owne
 
 /// Like [`DELETE`], for a JSON list of `[NAME, ID]` pairs, both in hexadecimal.
 const DELETE_MANY: &str = "
-    DELETE l FROM JSON_TABLE(?, '$[*]' COLUMNS (name VARCHAR(510) PATH '$[0]', id CHAR(32) PATH '$[1]')) j
+    DELETE l FROM JSON_TABLE(?, '$[*]' COLUMNS (name VARCHAR(510) CHARACTER SET ascii PATH '$[0]',
+                                                id CHAR(32) CHARACTER SET utf8mb4 PATH '$[1]')) j
       STRAIGHT_JOIN distributed_locks l
-        ON l.lock_name = UNHEX(j.name) AND l.owner_id LIKE CONCAT('leasehold:', CONVERT(j.id USING utf8mb4), ' %') COLLATE utf8mb4_bin";
+        ON l.lock_name = UNHEX(j.name) AND l.owner_id LIKE CONCAT('leasehold:', j.id, ' %') COLLATE utf8mb4_bin";
 
 /// Selects those claims of a [`DELETE_MANY`] list that are in `leasehold_claim`, and so still have to be released. The
 /// other claims were just deleted, or did not exist.
 const IN_CLAIM_TABLE: &str = "
-    SELECT j.id FROM JSON_TABLE(?, '$[*]' COLUMNS (name VARCHAR(510) PATH '$[0]', id CHAR(32) PATH '$[1]')) j
+    SELECT j.id FROM JSON_TABLE(?, '$[*]' COLUMNS (name VARCHAR(510) CHARACTER SET ascii PATH '$[0]',
+                                                   id CHAR(32) CHARACTER SET utf8mb4 PATH '$[1]')) j
      WHERE EXISTS (SELECT 1 FROM leasehold_claim FORCE INDEX (PRIMARY) WHERE name = UNHEX(j.name) AND id = UNHEX(j.id))";
 
 /// Releases a lock on MySQL by deleting both of its rows, if its only claim is live, holds it exclusively and has no minimum
@@ -350,21 +353,22 @@ pub(crate) async fn run_many(
     let with_list = |sql: &str| sql.replace('?', &format!("'{list}'"));
     let mut is_alone = alone.load(Ordering::Relaxed);
     let acquire = if claims.is_empty() { String::new() } else { acquire_many(conn, &claims, is_alone) };
-    let (deleted, mut rows) = if leaves.is_empty() {
-        (0, conn.query(acquire).await)
+    let (deleted, mut inserted) = if leaves.is_empty() {
+        (0, rows(conn, acquire).await)
     } else if claims.is_empty() {
+        check_size(conn, list.len())?;
         // The prepared statement saves the server about 50 µs.
         (conn.exec_iter(DELETE_MANY, (&list,)).await?.affected_rows(), Ok(Vec::new()))
     } else {
-        let results = conn.query_iter(with_list(DELETE_MANY) + ";" + &acquire).await?;
+        let results = send(conn, with_list(DELETE_MANY) + ";" + &acquire).await?;
         (results.affected_rows(), collect(results).await)
     };
-    if is_alone && rows.as_ref().is_err_and(is_not_alone) {
+    if is_alone && inserted.as_ref().is_err_and(is_not_alone) {
         is_alone = false;
         let upsert = acquire_many(conn, &claims, is_alone);
-        rows = conn.query(upsert).await;
+        inserted = rows(conn, upsert).await;
     }
-    let acquired = rows.and_then(|rows| {
+    let acquired = inserted.and_then(|rows| {
         let parse = |row: &Row| Ok((get(row, 0)?, get(row, 1)?, is_alone || get(row, 2)?));
         rows.iter().map(parse).collect::<Result<Vec<Upserted>, Error>>()
     });
@@ -376,10 +380,11 @@ pub(crate) async fn run_many(
     }
     let mut remaining = Vec::new();
     if deleted < leaves.len() as u64 {
-        let ids: Vec<String> = match conn.query(with_list(IN_CLAIM_TABLE)).await {
+        let found = read(conn, &with_list(IN_CLAIM_TABLE)).await;
+        let ids: Vec<String> = match found.and_then(|rows| first_column(&rows)) {
             Ok(ids) => ids,
             // A server's error would count as having had no effect, although some of the leaves are applied.
-            Err(e) if deleted > 0 && !error::is_connection_broken(&e) => return Err(Error::Other(e.into())),
+            Err(e @ Error::Server(_)) if deleted > 0 => return Err(Error::Other(e.into())),
             // If the joins have failed too, return their error, because their outcome may be unknown.
             Err(e) => return acquired.and(Err(e)),
         };

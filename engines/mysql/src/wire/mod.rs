@@ -4,10 +4,8 @@
 //! - [`procedures`] calls the stored procedures, and wraps statements in transactions.
 //! - [`survey`] reads the state of many claims at once.
 //! - [`item`] is the request for one claim.
-//! - [`session_setup`] sets up a new connection's session, and builds the check that detects a replaced session.
 
 pub(crate) mod fast_path;
 pub(crate) mod item;
 pub(crate) mod procedures;
-pub(crate) mod session_setup;
 pub(crate) mod survey;

@@ -6,13 +6,12 @@ use std::time::Duration;
 use hashbrown::HashMap;
 use leasehold_core::claim::{Claim, ClaimId, Refresh};
 use leasehold_core::{Name, Token};
-use mysql_async::prelude::Queryable;
-use mysql_async::{Conn, Error, Row};
+use mysql_async::{Error, Row};
 
 use crate::error;
-use crate::schema::sql::{NO_ROW_WAIT, get, hex, micros, missing_result, rows, span};
+use crate::session::sql::{NO_ROW_WAIT, get, hex, micros, missing_result, rows, span};
+use crate::session::{Connection, DEAD_CLIENT_TIMEOUT, NO_IDLE_TIMEOUT};
 use crate::wire::item::{Item, by_lock};
-use crate::wire::session_setup::{Connection, NO_IDLE_TIMEOUT};
 
 /// How a transaction locks the row in `distributed_locks` of the first lock in its batch. It never waits for the rows of
 /// the other locks.
@@ -62,15 +61,10 @@ pub(crate) struct Reply {
     pub(crate) successors: Vec<Successor>,
 }
 
-/// A setting for the duration of a transaction. If a statement fails, the server skips the rest of the request, and the
-/// transaction keeps its row locks until the client's `ROLLBACK` arrives. With this, the server closes the connection of a client
-/// that has died in between. The request's last statement restores [`NO_IDLE_TIMEOUT`].
-pub(super) const ROLLBACK_TIMEOUT: &str = "wait_timeout = 5";
-
 /// The `SET` statement that precedes calls of procedures: it lets them wait for rows, and checks the session.
 fn preamble(conn: &Connection) -> String {
     let check = &conn.session_check;
-    format!("SET SESSION innodb_lock_wait_timeout = 1, {ROLLBACK_TIMEOUT}, @leasehold_checked = {check}")
+    format!("SET SESSION innodb_lock_wait_timeout = 1, {DEAD_CLIENT_TIMEOUT}, @leasehold_checked = {check}")
 }
 
 /// The statements that begin and commit a transaction.
@@ -195,12 +189,15 @@ fn force_write(sql: &mut String, name: &Name) {
 
 /// Returns `result` unchanged. If it is an error, this first rolls back the transaction that the failed statement left
 /// open.
-pub(crate) async fn roll_back_on_error<T>(conn: &mut Conn, result: Result<T, Error>) -> Result<T, Error> {
+pub(crate) async fn roll_back_on_error<T>(
+    conn: &mut Connection,
+    result: Result<T, Error>,
+) -> Result<T, Error> {
     // Skip the rollback on a connection that is about to be discarded. It is unnecessary there, and its failure would hide
     // the server's original error.
     if result.as_ref().is_err_and(|e| !error::is_connection_broken(e)) {
         // Without the leading space, some versions of ProxySQL answer this themselves if no transaction is open.
-        conn.query_drop(format!(" ROLLBACK; {NO_ROW_WAIT}, {NO_IDLE_TIMEOUT}, autocommit = 1")).await?;
+        rows(conn, format!(" ROLLBACK; {NO_ROW_WAIT}, {NO_IDLE_TIMEOUT}, autocommit = 1")).await?;
     }
     result
 }

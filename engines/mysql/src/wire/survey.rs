@@ -3,9 +3,9 @@
 use mysql_async::{Error, Row};
 
 use crate::schema::owner_id::{CAPACITY, ID, TTL};
-use crate::schema::sql::{get, hex, missing_result, rows};
+use crate::session::Connection;
+use crate::session::sql::{get, hex, missing_result, rows};
 use crate::wire::item::Item;
-use crate::wire::session_setup::Connection;
 
 const QUEUE: &str = "leasehold_claim FORCE INDEX (PRIMARY) WHERE name = UNHEX(j.name)";
 
@@ -34,7 +34,8 @@ pub(crate) async fn read(conn: &mut Connection, items: &[Item<'_>]) -> Result<Ve
                       CAST(SUBSTRING(l.owner_id, {CAPACITY}) AS SIGNED), NULL),
                    (SELECT MAX(capacity) FROM {QUEUE} AND held AND id = {holder}
                        AND deadline - @leasehold_now BETWEEN 1 AND GREATEST(ttl, at_least)))
-           FROM JSON_TABLE('{list}', '$[*]' COLUMNS (nth FOR ORDINALITY, name VARCHAR(510) PATH '$[0]', id CHAR(32) PATH '$[1]')) j
+           FROM JSON_TABLE('{list}', '$[*]' COLUMNS (nth FOR ORDINALITY, name VARCHAR(510) CHARACTER SET ascii PATH '$[0]',
+                                                     id CHAR(32) CHARACTER SET utf8mb4 PATH '$[1]')) j
            LEFT JOIN distributed_locks l ON l.lock_name = UNHEX(j.name) WHERE {check} = 0 ORDER BY j.nth",
         check = conn.session_check,
         list = json_list(items),

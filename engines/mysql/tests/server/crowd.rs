@@ -16,6 +16,8 @@ use crate::tries::BUSY;
 async fn crowded(flavour: Flavour) -> (Server, MySql, MySql, Arc<Filter>) {
     let server = Server::builder().flavour(flavour).fake_clock().start().unwrap();
     server.stop_clock().unwrap();
+    // The read must not depend on the database's character set.
+    server.run("ALTER DATABASE leasehold CHARACTER SET utf16").unwrap();
     let filter = Filter::before(server.addr(), "SELECT l.lock_name IS NOT NULL");
     let url = |addr| format!("mysql://root@{addr}/leasehold?sslmode=disable&listen=off&timeout=60s");
     let (other, engine) = (open(&url(server.addr())).await, open(&url(filter.addr)).await);

@@ -65,7 +65,7 @@ async fn only_a_temporary_refusal_of_a_new_connection_is_transient() {
         (
             9006,
             "ProxySQL Error: connection is locked to hostgroup 0 but trying to reach 1",
-            ErrorKind::Unexpected,
+            ErrorKind::Unsupported,
         ),
     ];
     for (code, message, kind) in temporary.into_iter().chain(permanent) {

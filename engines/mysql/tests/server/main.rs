@@ -1,6 +1,7 @@
 //! The engine on real servers.
 
 mod access;
+mod charsets;
 mod connections;
 mod crash;
 mod crowd;
@@ -19,6 +20,7 @@ mod queue;
 mod refusals;
 mod replication;
 mod requests;
+mod routing;
 mod row_locks;
 mod setting;
 mod settings;

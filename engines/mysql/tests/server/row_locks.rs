@@ -113,7 +113,14 @@ async fn sixty_callers_with_slow_commits_lose_no_lease() {
 /// A request fails while its transaction has locked the lock's row, and its client never learns of that, as if its host had
 /// failed.
 async fn a_dead_client_keeps_no_row_locked(flavour: Flavour) {
-    let server = Server::builder().flavour(flavour).start().unwrap();
+    // Inside a transaction, MariaDB prefers these settings to `wait_timeout`.
+    let server = Server::builder()
+        .flavour(flavour)
+        .option("loose-idle-transaction-timeout", "600")
+        .option("loose-idle-write-transaction-timeout", "600")
+        .option("loose-idle-readonly-transaction-timeout", "600")
+        .start()
+        .unwrap();
     let proxy = Proxy::before(server.addr(), 0).unwrap();
     let dying = async || open(&format!("mysql://root@{}/leasehold?timeout=600s", proxy.addr())).await;
     let (joining, trying) = (dying().await, dying().await);
@@ -156,4 +163,42 @@ async fn a_dead_client_keeps_no_row_locked_on_mariadb() {
 #[ignore = "long: needs MySQL"]
 async fn a_dead_client_keeps_no_row_locked_on_mysql() {
     a_dead_client_keeps_no_row_locked(Flavour::MySql).await;
+}
+
+/// A client dies while it connects, just after it has got the named lock `gate`. The server must end its session.
+async fn dies_while_connecting(server: &Server, gate: &str) {
+    let (mut conn, proxy) = (connect(server).await, Proxy::before(server.addr(), 0).unwrap());
+    conn.query_drop(format!("DO GET_LOCK({gate}, 0)")).await.unwrap();
+    let recovery = async {
+        let waiting = "SELECT id FROM information_schema.processlist WHERE state = 'User lock'";
+        until("it waits", async || !server.run(waiting).unwrap().is_empty()).await;
+        let session = server.run(waiting).unwrap();
+        proxy.drop_way(Way::ToClient);
+        conn.query_drop(format!("DO RELEASE_LOCK({gate})")).await.unwrap();
+        let exists = format!("SELECT COUNT(*) FROM information_schema.processlist WHERE id = {session}");
+        until_query(server, &exists, "0").await;
+    };
+    let url = format!("mysql://root@{}/leasehold?timeout=600s", proxy.addr());
+    tokio::select! {
+        opened = try_open(&url) => panic!("{opened:?}"),
+        () = recovery => {}
+    }
+}
+
+#[tokio::test]
+async fn a_client_that_dies_while_it_creates_the_schema_blocks_no_other() {
+    let server = Server::start().unwrap();
+    dies_while_connecting(&server, "CONCAT('leasehold schema ', LEFT(SHA2(DATABASE(), 256), 40))").await;
+    token(&open(&server.url()).await.join_one(claim("m", 1)).await);
+}
+
+#[tokio::test]
+#[ignore = "long: needs MySQL"]
+async fn a_client_that_dies_while_it_raises_the_tokens_leaves_no_transaction() {
+    let server = Server::builder().flavour(Flavour::MySql).start().unwrap();
+    drop(open(&server.url()).await);
+    let trigger = "CREATE TRIGGER refuse AFTER INSERT ON leasehold_claim FOR EACH ROW
+                   IF GET_LOCK('gate', 600) THEN SIGNAL SQLSTATE '45000'; END IF";
+    connect(&server).await.query_drop(trigger).await.unwrap();
+    dies_while_connecting(&server, "'gate'").await;
 }

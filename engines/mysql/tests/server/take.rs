@@ -245,3 +245,17 @@ async fn the_schema_and_grants_of_earlier_releases_keep_working() {
     assert_eq!(general_calls_of_a_pair(&server, &clerk().await, 6).await, 0);
     assert!(!is_advised(&clerk().await).await);
 }
+
+/// The caller may die before it can roll back.
+#[tokio::test]
+#[ignore = "long: needs MySQL"]
+async fn the_procedure_rolls_back_when_it_fails() {
+    let server = start();
+    let (engine, mut conn) = (open_prepared(&server.url()).await, connect(&server).await);
+    let trigger = "CREATE TRIGGER refuse BEFORE INSERT ON leasehold_claim FOR EACH ROW
+                   IF NEW.owner = 'doomed' THEN SIGNAL SQLSTATE '45000'; END IF";
+    conn.query_drop(trigger).await.unwrap();
+    let call = format!("CALL leasehold_take(FALSE, '', 'm', '{:032x}', 30000000, 1, 'doomed')", 2);
+    assert!(conn.query_drop(call).await.unwrap_err().to_string().contains("45000"));
+    token(&engine.join_one(claim("m", 3)).await);
+}

@@ -12,13 +12,13 @@ BEGIN
     DECLARE ours LONGTEXT CHARACTER SET utf8mb4;
     DECLARE at BIGINT;
     SELECT GROUP_CONCAT(j.nth) INTO ours
-      FROM JSON_TABLE(list, '$[*]' COLUMNS (nth FOR ORDINALITY, name VARCHAR(510) PATH '$[0]')) j
+      FROM JSON_TABLE(list, '$[*]' COLUMNS (nth FOR ORDINALITY, name VARCHAR(510) CHARACTER SET ascii PATH '$[0]')) j
       STRAIGHT_JOIN distributed_locks l ON l.lock_name = UNHEX(j.name)
        FOR UPDATE /*!80000 OF l */ SKIP LOCKED;
     -- Read the clock after locking, so that it is later than for the previous transaction on these rows.
     SET at = CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS SIGNED);
     -- The result does not depend on the order in which the server evaluates these assignments.
-    UPDATE JSON_TABLE(list, '$[*]' COLUMNS (nth FOR ORDINALITY, name VARCHAR(510) PATH '$[0]',
+    UPDATE JSON_TABLE(list, '$[*]' COLUMNS (nth FOR ORDINALITY, name VARCHAR(510) CHARACTER SET ascii PATH '$[0]',
                                             id CHAR(32) CHARACTER SET utf8mb4 PATH '$[1]', ttl BIGINT PATH '$[2]')) j
       STRAIGHT_JOIN distributed_locks l ON l.lock_name = UNHEX(j.name)
       LEFT JOIN leasehold_claim c FORCE INDEX (PRIMARY) ON c.name = l.lock_name AND c.id = UNHEX(j.id)
@@ -31,7 +31,8 @@ BEGIN
               (NOT c.held OR l.owner_id = CONCAT('leasehold:', j.id) COLLATE utf8mb4_bin)
               AND NOT c.revoked AND c.deadline > at AND c.deadline <= at + GREATEST(c.ttl, c.at_least));
     IF EXISTS (SELECT 1
-                 FROM JSON_TABLE(list, '$[*]' COLUMNS (name VARCHAR(510) PATH '$[0]', id CHAR(32) PATH '$[1]')) j
+                 FROM JSON_TABLE(list, '$[*]' COLUMNS (name VARCHAR(510) CHARACTER SET ascii PATH '$[0]',
+                                                       id CHAR(32) CHARACTER SET utf8mb4 PATH '$[1]')) j
                  STRAIGHT_JOIN leasehold_claim c FORCE INDEX (PRIMARY)
                    ON c.name = UNHEX(j.name) AND c.id = UNHEX(j.id) AND NOT c.held) THEN
         CALL leasehold_await(at);
@@ -43,7 +44,7 @@ BEGIN
                        ELSE CAST(SUBSTRING(l.owner_id, {TOKEN}) AS SIGNED) END,
            IF(c.held, NULL, (SELECT MIN(o.deadline) FROM leasehold_claim o FORCE INDEX (PRIMARY)
                               WHERE o.name = c.name AND o.seq < c.seq) - at)
-      FROM JSON_TABLE(list, '$[*]' COLUMNS (nth FOR ORDINALITY, name VARCHAR(510) PATH '$[0]',
+      FROM JSON_TABLE(list, '$[*]' COLUMNS (nth FOR ORDINALITY, name VARCHAR(510) CHARACTER SET ascii PATH '$[0]',
                                             id CHAR(32) CHARACTER SET utf8mb4 PATH '$[1]', ttl BIGINT PATH '$[2]')) j
       STRAIGHT_JOIN distributed_locks l ON l.lock_name = UNHEX(j.name)
       LEFT JOIN leasehold_claim c FORCE INDEX (PRIMARY) ON c.name = l.lock_name AND c.id = UNHEX(j.id)

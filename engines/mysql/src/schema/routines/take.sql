@@ -26,6 +26,8 @@ take: BEGIN
         attempt: BEGIN
             -- Another transaction has inserted or locked the row.
             DECLARE EXIT HANDLER FOR 1062, 1205, 3572 BEGIN END;
+            -- The caller may die before it can roll back.
+            DECLARE EXIT HANDLER FOR SQLEXCEPTION BEGIN ROLLBACK; RESIGNAL; END;
             -- Unlike the INSERT, this read does not wait for a row that another transaction has locked.
             SELECT COUNT(*), CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS SIGNED) INTO in_use, at
               FROM distributed_locks WHERE lock_name = wanted FOR SHARE NOWAIT;

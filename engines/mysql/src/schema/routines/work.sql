@@ -17,8 +17,8 @@
 /*!80000 DROP PROCEDURE IF EXISTS leasehold_work */ /*M!100300 DO 0 */
 ;;
 CREATE /*M!100300 OR REPLACE */ PROCEDURE leasehold_work(
-    verb         VARCHAR(8), -- join, refresh, release, revoke, evict
-    row_lock     VARCHAR(4),
+    verb         VARCHAR(8) CHARACTER SET ascii, -- join, refresh, release, revoke, evict
+    row_lock     VARCHAR(4) CHARACTER SET ascii,
     caller       BINARY(16), -- the calling client (peer)
     wanted       VARBINARY(255), -- the lock's name
     claims       LONGTEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_general_ci, -- comma-separated hexadecimal ids, in any case
@@ -137,7 +137,7 @@ work: BEGIN
                 END IF;
                 INSERT INTO leasehold_claim (name, seq, id, peer, capacity, weight, ttl, at_least, joined, deadline, keep_until,
                                              held, revoked, owner)
-                SELECT lock_name, SUBSTRING(owner_id, {TOKEN}), UNHEX(SUBSTRING(owner_id, {ID})), '', current, current,
+                SELECT lock_name, SUBSTRING(owner_id, {TOKEN}), UNHEX(SUBSTRING(old_owner, {ID})), '', current, current,
                        SUBSTRING(owner_id, {TTL}), 0, CAST(UNIX_TIMESTAMP(created_at) * 1000000 AS SIGNED), old_end, 0, TRUE,
                        FALSE, SUBSTRING(owner_id, {OWNER})
                   FROM distributed_locks WHERE lock_name = wanted;
@@ -300,7 +300,7 @@ work: BEGIN
 
     general_path: BEGIN
         -- The parts of the result.
-        DECLARE kind VARCHAR(8) DEFAULT IF(existed IS NULL, 'gone', 'missing');
+        DECLARE kind VARCHAR(8) CHARACTER SET utf8mb4 COLLATE utf8mb4_general_ci DEFAULT IF(existed IS NULL, 'gone', 'missing');
         DECLARE number BIGINT;
         DECLARE granted, states, refused LONGTEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_general_ci DEFAULT '';
         DECLARE withdrawing BOOLEAN DEFAULT trying AND known;

@@ -1,23 +1,48 @@
-//! Runs statements on a bare connection, writes SQL literals, and decodes rows.
+//! Runs statements, writes SQL literals, and decodes rows.
+//!
+//! No request may begin with a query, because proxies send such a request to a replica. Queries therefore go through [`read`].
 
 use std::time::Duration;
 
 use mysql_async::prelude::{FromValue, Protocol, Queryable};
-use mysql_async::{Conn, Error, QueryResult, Row};
+use mysql_async::{DriverError, Error, QueryResult, Row, TextProtocol};
 
 use crate::error;
+use crate::session::Connection;
 
 /// The session's setting between transactions, with which single statements do not wait for row locks. It must be raised
 /// before a procedure is called, because `SKIP LOCKED` fails in MariaDB 10.11 if the timeout is zero.
 pub(crate) const NO_ROW_WAIT: &str = "SET SESSION innodb_lock_wait_timeout = /*M!100300 0 * */ 1"; // MySQL's minimum is 1
 
 pub(crate) fn missing_result() -> Error {
-    Error::Other("the response lacks the result of a call".into())
+    Error::Other("the response lacks a result".into())
 }
 
-/// Runs statements, and returns the rows of all of them.
-pub(crate) async fn rows(conn: &mut Conn, sql: String) -> Result<Vec<Row>, Error> {
-    collect(conn.query_iter(sql).await?).await
+/// Refuses a request with this many bytes if the server would close the connection without reading it.
+pub(crate) fn check_size(conn: &Connection, bytes: usize) -> Result<(), Error> {
+    const HEADER_MAX: usize = 64;
+    if bytes + HEADER_MAX > conn.packet_max { Err(DriverError::PacketTooLarge.into()) } else { Ok(()) }
+}
+
+/// Sends statements, of which the first is not a query.
+pub(crate) async fn send(
+    conn: &mut Connection,
+    sql: String,
+) -> Result<QueryResult<'_, 'static, TextProtocol>, Error> {
+    check_size(conn, sql.len())?;
+    conn.conn.query_iter(sql).await
+}
+
+/// Runs statements, of which the first is not a query, and returns the rows of all of them.
+pub(crate) async fn rows(conn: &mut Connection, sql: String) -> Result<Vec<Row>, Error> {
+    collect(send(conn, sql).await?).await
+}
+
+/// Runs the session check and then the statements, in one request, and returns their rows. The check keeps a proxy from taking the
+/// request for a read, and fails if another session gets the request anyway.
+pub(crate) async fn read(conn: &mut Connection, statements: &str) -> Result<Vec<Row>, Error> {
+    let sql = format!("SET @leasehold_checked = {}; {statements}", conn.session_check);
+    rows(conn, sql).await
 }
 
 /// The rows of all result sets.
@@ -35,10 +60,10 @@ pub(crate) async fn collect(mut results: QueryResult<'_, 'static, impl Protocol>
 /// Runs statements, and returns the rows of each of the first `N` queries. The remaining statements have a separate
 /// `Result`, so that the caller still gets those rows if the server refuses a later statement.
 pub(crate) async fn result_sets<const N: usize>(
-    conn: &mut Conn,
+    conn: &mut Connection,
     sql: String,
 ) -> Result<([Vec<Row>; N], Result<Vec<Row>, Error>), Error> {
-    let (mut results, mut sets) = (conn.query_iter(sql).await?, Vec::new());
+    let (mut results, mut sets) = (send(conn, sql).await?, Vec::new());
     while sets.len() < N && !results.is_empty() {
         let is_query = !results.columns_ref().is_empty();
         sets.extend(is_query.then_some(results.collect().await?));
@@ -55,16 +80,17 @@ pub(crate) fn first_column<T: FromValue>(rows: &[Row]) -> Result<Vec<T>, Error> 
     rows.iter().map(|row| get(row, 0)).collect()
 }
 
-/// The rows of a statement, or `None` if the server or a proxy refuses it.
-pub(crate) async fn if_permitted(conn: &mut Conn, statement: String) -> Result<Option<Vec<Row>>, Error> {
-    match rows(conn, statement).await {
+/// Like [`read`], but returns `None` if the server or a proxy refuses the statement.
+pub(crate) async fn if_permitted(conn: &mut Connection, statement: &str) -> Result<Option<Vec<Row>>, Error> {
+    match read(conn, statement).await {
         Err(e) if !error::is_connection_broken(&e) => Ok(None),
         answer => answer.map(Some),
     }
 }
 
-pub(super) async fn one_row(conn: &mut Conn, query: &str) -> Result<Row, Error> {
-    conn.query_first(query).await?.ok_or_else(|| Error::Other("it did not answer".into()))
+/// The last row of a [`read`].
+pub(crate) async fn one_row(conn: &mut Connection, query: &str) -> Result<Row, Error> {
+    read(conn, query).await?.pop().ok_or_else(missing_result)
 }
 
 /// The digits of a hexadecimal literal.
