@@ -14,9 +14,10 @@ use crate::support::*;
 async fn wait_and_examine(engine: &impl Engine, other: &impl Engine) {
     token(&other.join_one(claim("m", 1)).await);
     ahead(&engine.join_one(claim("m", 2)).await);
+    let _hints = engine.watch(&key("m", 2));
     engine.release(&key("m", 2)).await;
-    let mut hints = engine.watch(&key("m", 3));
     ahead(&engine.join_one(claim("m", 3)).await);
+    let mut hints = engine.watch(&key("m", 3));
     other.release(&key("m", 1)).await;
     within("the waiter is notified", hints.next()).await;
     until("it holds the lock", async || matches!(engine.look(&key("m", 3)).await, Standing::Held { .. }))
