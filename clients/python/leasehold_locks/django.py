@@ -1,10 +1,12 @@
 """Locks in a database of Django's `DATABASES` setting."""
 
+import errno
 import logging
 import os
 from collections.abc import Mapping
 from configparser import ConfigParser
 from configparser import Error as ParseError
+from contextlib import suppress
 from functools import partial, wraps
 from pathlib import Path
 from typing import Any
@@ -215,13 +217,25 @@ def _mysql(settings: Mapping[str, Any], driver: str) -> tuple[str, Options]:
     return f"mysql://{server}/{quote(found.pop('database', ''), safe='')}", found
 
 
+def _read_text(path: str) -> str:
+    """Reads up to 1 MiB of UTF-8. Django's MySQL drivers read the file too, and know no UTF-16."""
+    with Path(path).expanduser().open("rb") as file:
+        data = file.read(2**20 + 1)
+    if len(data) > 2**20:
+        raise OSError(errno.EFBIG, "it is larger than the limit of 1 MiB; check the path")
+    with suppress(UnicodeDecodeError):
+        if b"\0" not in data:
+            return data.decode("utf-8-sig").replace("\r\n", "\n").replace("\r", "\n")
+    raise OSError(errno.EILSEQ, "it has a NUL byte or is not valid UTF-8; save the file as UTF-8")
+
+
 def _option_file(path: str | None, group: str) -> Options:
     """Returns the connection's options in a MySQL option file."""
     if path is None:
         return {}
     parser = ConfigParser(allow_no_value=True, strict=False, interpolation=None)
     try:
-        parser.read_string(Path(path).expanduser().read_text())
+        parser.read_string(_read_text(path))
     except (OSError, ParseError) as error:
         # Do not show the parser's message, because it may quote the password.
         reason = error.strerror if isinstance(error, OSError) else "it is not a list of groups and options"

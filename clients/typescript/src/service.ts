@@ -1,5 +1,3 @@
-import { readFileSync } from "node:fs";
-
 import { abortable, type Signal } from "./abort.js";
 import type { Batch } from "./batch.js";
 import { now } from "./clock.js";
@@ -8,6 +6,7 @@ import { Connections, type HttpRequest } from "./http.js";
 import { connectionError, isOutcomeUnknown, problemOf, type Request, responseError } from "./protocol.js";
 import { parseBearerToken, type Settings } from "./settings.js";
 import { LIMITS, type Purpose, REQUESTS_MAX, Slots } from "./slots.js";
+import { readText } from "./text.js";
 import type { Warn } from "./warnings.js";
 
 /** The HTTP statuses with which the service or a proxy answers when it has reached its connection limit. */
@@ -93,7 +92,7 @@ export class Service {
     const file = settings.bearerTokenFile;
     try {
       // Synchronous, so that a renewal never waits for the application's work in the thread pool.
-      if (file !== undefined) settings.bearerToken = parseBearerToken(readFileSync(file, "utf8"));
+      if (file !== undefined) settings.bearerToken = parseBearerToken(readText(file));
       else if (callback) settings.bearerToken = parseBearerToken(await abortable(callback(), signal));
     } catch (cause) {
       const source = file ?? "the function `bearerToken`";

@@ -135,6 +135,21 @@ describe("settings", { concurrency: 3 }, () => {
     );
     await assert.rejects(service.client({ bearerToken }).acquire("job"), { code: "forbidden" });
 
+    const bearerTokenFile = join(temporaryDirectory(t), "token");
+    const saved = `\ufeff${bearerToken}\r\n`;
+    for (const [bytes, expected] of [
+      [Buffer.from(saved), { code: "forbidden" }],
+      [Buffer.from(saved, "utf16le"), { code: "forbidden" }],
+      [Buffer.from(saved, "utf16le").swap16(), { code: "forbidden" }],
+      [Buffer.from(bearerToken.padEnd(2 ** 20)), { code: "forbidden" }],
+      [Buffer.from(bearerToken.padEnd(2 ** 20 + 1)), { message: /limit of 1 MiB/ }],
+      [Buffer.from(bearerToken, "utf16le"), { message: /NUL byte/ }],
+      [Buffer.from("café", "latin1"), { message: /not valid UTF-8/ }],
+    ] as const) {
+      writeFileSync(bearerTokenFile, bytes);
+      await assert.rejects(service.client({ bearerTokenFile }).acquire("job"), expected);
+    }
+
     let current = bearerToken;
     const url = await listen(t, ({ body, forward }) => {
       if (body.wait_ms) body.wait_ms = 100;
