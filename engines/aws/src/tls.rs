@@ -40,7 +40,7 @@ impl TlsConfigs {
                 "tls",
                 Severity::Warning,
                 format!("{source} is ignored: {why}"),
-                "correct the URL or the environment",
+                "unset it if it is not needed",
             )
         });
         Ok(Self { endpoint: endpoint.config(), providers: providers.config(), warning })

@@ -69,7 +69,7 @@ pub async fn open(mut config: Config, env: Env) -> Result<Consul> {
             let names = credentials.names();
             config.warnings.push(warning(
                 format!("connected without {names}, because of this error: {error}"),
-                "correct or unset them",
+                "unset them if they are not needed",
             ));
             connect(config, env, false).await.map_err(|_| error.with("environment", names))
         }

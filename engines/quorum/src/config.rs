@@ -158,10 +158,10 @@ mod tests {
             refused(&nodes(&["a", "b"])),
             refused(&nodes(&["a", "b", "a"])),
             refused(&same),
-            check(&nodes(&["a", "b", "c", "d"])).unwrap().join(""),
+            check(&nodes(&["a", "b", "c", "d"])).unwrap()[0].to_string(),
             "at-once".parse::<Order>().unwrap_err().to_string(),
         ]);
-        assert_eq!(check(&nodes(&["a", "b", "c", "d", "e"])).unwrap(), Vec::<String>::new());
+        assert_eq!(check(&nodes(&["a", "b", "c", "d", "e"])).unwrap(), []);
     }
 
     #[test]

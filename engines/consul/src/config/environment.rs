@@ -153,7 +153,7 @@ impl Credentials {
             Err(why) => {
                 url.warn(
                     format!("{NAME} is ignored because its file cannot be used: {why}"),
-                    "correct or unset it",
+                    "unset it if it is not needed",
                 );
                 None
             }

@@ -123,7 +123,7 @@ impl Environment {
         {
             url.warn(
                 format!("`{variable}` is ignored, because its file cannot be opened: {error}"),
-                "correct or unset it",
+                "unset it if it is not needed",
             );
             return None;
         }

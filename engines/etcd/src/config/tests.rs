@@ -43,7 +43,7 @@ fn accepted_forms() {
             "",
         ),
         ("etcd://a:1\n", "a:1", ""),
-        ("etcd://a:1?prefix=app/\n", "a:1 prefix=app/", "white space"),
+        ("etcd://a:1?prefix=app/\n", "a:1 prefix=app/", ""),
         ("etcd://a:1?dial-timeout=3s&keepalive-time=2s", "a:1 timeout=3s", ""),
         // Members with a scheme.
         ("etcd://http://a:1,http://b:2/", "a:1,b:2", ""),

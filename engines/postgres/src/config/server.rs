@@ -161,8 +161,10 @@ pub(super) fn passfile(parameters: &Parameters, url: &mut EngineUrl) -> Option<P
         Ok(_) => return Some(file),
         // Most users have no `~/.pgpass`, and a service's `HOME` may be another user's.
         Err(e) if named.is_none() && (e.kind() == io::ErrorKind::PermissionDenied || !file.exists()) => {}
-        Err(e) => url
-            .warn(format!("the password file `{}` is ignored: {e}", file.display()), "correct or remove it"),
+        Err(e) => url.warn(
+            format!("the password file `{}` is ignored: {e}", file.display()),
+            "remove it if it is not needed",
+        ),
     }
     None
 }

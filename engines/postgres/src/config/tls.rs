@@ -139,7 +139,7 @@ impl UrlTls {
         {
             url.warn(
                 format!("the certificate files of the environment or the service are ignored: {error}"),
-                "correct or remove them",
+                "remove them if they are not needed",
             );
             files = Tls::default();
         }

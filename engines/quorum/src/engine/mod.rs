@@ -88,7 +88,7 @@ impl Quorum {
         Ok(quorum)
     }
 
-    fn shared(&self) -> &Arc<Shared> {
+    pub(crate) fn shared(&self) -> &Arc<Shared> {
         &self.guard.shared
     }
 }

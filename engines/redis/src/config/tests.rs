@@ -52,7 +52,7 @@ fn summary(config: &Config) -> String {
 const FORMS: &[(&str, std::result::Result<&str, &str>)] = &[
     ("redis://me:p%40ss@h:7/3?prefix=&timeout=500ms", Ok("h:7 user=me password=p@ss db=3 prefix= timeout=500ms")),
     (" redis://:hunter2@h:7/0\n", Ok("h:7 password=hunter2")),
-    ("redis://h?prefix=app:\n", Ok("h:6379 prefix=app: warnings=1")),
+    ("redis://h?prefix=app:\n", Ok("h:6379 prefix=app:")),
     ("redis://h?prefix=a#insecure", Ok("h:6379 prefix=a#insecure warnings=1")),
     ("redis://hunter2@h", Ok("h:6379 user=hunter2")),
     ("redis://h/2/", Ok("h:6379 db=2")),

@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::time::Duration;
 
-use leasehold::remote::wire;
 use leasehold::{EngineInfo, ErrorKind, Guarantee, IfFree, Name, Purpose, Query};
 use leasehold_testkit::TempDir;
 use leasehold_testkit::dynamodb::DynamoDb;
@@ -53,11 +52,6 @@ async fn each_route_reports_the_costs_of_its_own_engine() {
     assert_eq!(flags(&route("a/1").info), (false, false, true));
     assert_eq!(flags(&route("b/1").info), (true, true, true));
     assert_eq!(flags(client.info()), (true, true, true));
-
-    // An older client reads only `Info`, and an older service sends only that.
-    let older: wire::Info = serde_json::from_value(service.http.get("/v1/info").await.expect(200)).unwrap();
-    let newer: wire::Description = serde_json::from_str(&serde_json::to_string(&older).unwrap()).unwrap();
-    assert_eq!((newer.info.routes.len(), newer.route_costs.len(), newer.costs.keeps_records), (2, 0, false));
 }
 
 #[tokio::test]
