@@ -46,7 +46,7 @@ use crate::token::Token;
 use crate::util::Work;
 
 pub use crate::info::*;
-pub use crate::listing::{ClaimView, ListingHandle, Page, QueueView};
+pub use crate::listing::{ClaimView, ListingHandle, Page, QueueView, describe_holders};
 
 /// The open file of [`Engine::lifeline`]: a `BorrowedFd` on Unix, and a `BorrowedHandle` on Windows.
 pub type Lifeline<'a> = crate::system::BorrowedFile<'a>;

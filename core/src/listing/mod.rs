@@ -1,11 +1,13 @@
 //! Holders and waiters, as [`Engine::inspect`](crate::Engine::inspect) lists them.
 
 mod handle;
+mod holders;
 pub(crate) mod kept;
 
 use std::time::Duration;
 
 pub use handle::{ListingHandle, warn_if_incomplete};
+pub use holders::describe_holders;
 
 use crate::claim::{ClaimId, Meta};
 use crate::name::Name;

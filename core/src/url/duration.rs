@@ -51,6 +51,20 @@ pub fn format_duration(duration: Duration) -> String {
     }
 }
 
+/// Formats a duration for people to read. It rounds down.
+pub fn describe_duration(span: Duration) -> String {
+    let (seconds, millis) = (span.as_secs(), span.as_millis());
+    match seconds {
+        0 => format!("{millis} ms"),
+        1..=9 if millis % 1000 >= 100 => format!("{}.{} s", seconds, millis % 1000 / 100),
+        1..=59 => format!("{seconds} s"),
+        60..=3599 if seconds % 60 == 0 => format!("{} min", seconds / 60),
+        60..=3599 => format!("{} min {} s", seconds / 60, seconds % 60),
+        _ if seconds % 3600 < 60 => format!("{} h", seconds / 3600),
+        _ => format!("{} h {} min", seconds / 3600, seconds % 3600 / 60),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

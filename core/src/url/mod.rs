@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
 
-pub use self::duration::{format_duration, parse_duration};
+pub use self::duration::{describe_duration, format_duration, parse_duration};
 use self::rotation::{Rotation, split_login};
 pub use self::scheme::{missing as missing_scheme, split as split_scheme};
 use crate::error::{Error, ErrorKind, Result};
