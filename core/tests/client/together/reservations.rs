@@ -340,6 +340,7 @@ async fn work_needs_room_in_the_name() {
         let mutex = world.client.mutex(&"m".repeat(length)).unwrap();
         let token = mutex.reserve(HOUR).await.unwrap().unwrap();
         assert_eq!(mutex.work_under(token, NO_WAIT).await.err().map(|error| error.kind()), kind);
+        pass(&world, STEP).await;
         assert!(mutex.end_reservation(token).await.unwrap());
     }
 }

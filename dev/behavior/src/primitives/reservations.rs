@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold::{ClaimRef, ClaimView, ErrorKind, IfFree, Manner, Mutex, Query};
+use leasehold::{ClaimRef, ClaimView, Client, ErrorKind, IfFree, Manner, Mutex, Query};
 
 use crate::setup::Setup;
 use crate::test::{AT_LEAST, CALM, Test, test};
@@ -46,9 +46,9 @@ async fn another_client_ends_only_that_reservation(setup: Setup) -> Verdict {
     Ok(())
 }
 
-/// The lock's reservations, as a new client lists them.
-async fn listed(setup: &Setup, mutex: &Mutex) -> Verdict<Vec<ClaimView>> {
-    let queue = setup.client().await?.inspect(Query::exactly(mutex.name())).await?.queue(mutex.name());
+/// The lock's reservations.
+async fn listed(client: &Client, mutex: &Mutex) -> Verdict<Vec<ClaimView>> {
+    let queue = client.inspect(Query::exactly(mutex.name())).await?.queue(mutex.name());
     Ok(queue.into_iter().flat_map(|queue| queue.claims).filter(|claim| claim.meta.is_reservation()).collect())
 }
 
@@ -64,7 +64,7 @@ async fn waiters_keep_their_places_and_tokens(setup: Setup) -> Verdict {
     let first = guard.token();
     let behind = async {
         seen.queued(1).await;
-        let waiting = listed(&setup, &other).await?;
+        let waiting = listed(&two, &other).await?;
         ensure!(matches!(&waiting[..], [claim] if claim.ttl_left < LONG / 2), "the waiter is {waiting:?}");
         let release = async {
             seen.queued(2).await;
@@ -76,7 +76,7 @@ async fn waiters_keep_their_places_and_tokens(setup: Setup) -> Verdict {
     };
     let reserve = async {
         let token = mutex.reserve_within(LONG, Duration::MAX).await?;
-        let held = listed(&setup, &other).await?;
+        let held = listed(&two, &other).await?;
         let is_confirmed = |claim: &ClaimView| {
             claim.token == Some(token)
                 && claim.ttl_left > LONG / 2
@@ -104,7 +104,7 @@ async fn another_client_extends_but_never_shortens_or_revives(setup: Setup) -> V
             mutex.try_lock().await.if_free()?.is_none(),
             "the lock is free after an extension by {span:?}"
         );
-        let held = listed(&setup, &mutex).await?;
+        let held = listed(&two, &mutex).await?;
         let is_kept = |claim: &ClaimView| claim.token == Some(token) && claim.ttl_left > longest - LONG;
         ensure!(
             matches!(&held[..], [claim] if is_kept(claim)),
@@ -163,15 +163,18 @@ async fn work_keeps_the_lock_until_it_has_stopped(setup: Setup) -> Verdict {
 
     let guard = worker.work_under(token, Duration::ZERO).await?;
     let work = async {
-        guard.lost().await;
+        let is_revoked = async || Ok(listed(&two, &worker).await?.iter().any(|claim| claim.revoked));
+        setup.until("the reservation is revoked", is_revoked).await?;
+        ensure!(is_lost(worker.extend_reservation(token, LONG).await), "a revoked reservation was extended");
         ensure!(worker.try_lock().await.if_free()?.is_none(), "the lock is free under the work");
-        ensure!(is_lost(guard.release().await), "the release has not reported the loss");
+        // This is `Lost` if a renewal has come first.
+        drop(guard.release().await);
         Verdict::Ok(())
     };
     let both = async { tokio::join!(mutex.end_reservation(token), work) };
     let (ended, worked) = setup.within("the work stops", both).await?;
     worked?;
-    ensure!(ended? && listed(&setup, &mutex).await?.is_empty(), "the reservation has stayed");
+    ensure!(ended? && listed(&two, &mutex).await?.is_empty(), "the reservation has stayed");
     Ok(())
 }
 

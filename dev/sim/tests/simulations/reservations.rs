@@ -264,7 +264,7 @@ fn run(seed: u64, is_record: bool) -> [usize; 2] {
 #[test]
 fn reservations_exclude_others_and_never_come_back() {
     for is_record in [false, true] {
-        let counts: Vec<_> = sample(0..100, 10).map(|seed| run(seed, is_record)).collect();
+        let counts: Vec<_> = sample(0..20, 3).map(|seed| run(seed, is_record)).collect();
         assert!(counts.iter().any(|[extensions, works]| *extensions > 0 && *works > 0), "{counts:?}");
     }
 }

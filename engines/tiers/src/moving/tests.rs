@@ -308,7 +308,9 @@ async fn a_reservation_and_its_extension_survive_the_cut_over() {
     for (made, extended) in [(Old, Old), (Old, New), (Both, Old), (Both, Both), (Both, New)] {
         let servers = Arc::<Servers>::default();
         let client = |phase| servers.client([moving("x/**", "a", phase, "b")]);
-        let token = client(made).mutex("x/1").unwrap().reserve(hour).await.unwrap().unwrap();
+        let maker = client(made);
+        let token = maker.mutex("x/1").unwrap().reserve(hour).await.unwrap().unwrap();
+        maker.shutdown(hour).await.unwrap();
         let extender = client(extended);
         let mutex = extender.mutex("x/1").unwrap();
         // Only a lock performs the cut-over.
