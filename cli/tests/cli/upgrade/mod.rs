@@ -8,6 +8,7 @@
 mod fleet;
 mod jobs;
 mod pools;
+mod reservations;
 mod routes;
 #[cfg(feature = "server")]
 mod service;
@@ -40,6 +41,7 @@ fn rolling_upgrade(mut fleet: Fleet, engine: &str, url: &str) {
     }
     pools::share(&fleet, &info);
     keeps_minimum_hold(&fleet, &info);
+    reservations::survive(&fleet, &info);
     elects(&fleet, &info);
     routes::check(&mut fleet, url, &info);
 }

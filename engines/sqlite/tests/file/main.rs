@@ -7,6 +7,7 @@ mod examine;
 mod expired;
 mod jobs;
 mod recovery;
+mod reservations;
 mod service;
 mod setting;
 mod space;
