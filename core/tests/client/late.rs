@@ -353,7 +353,7 @@ async fn failed_withdrawals_are_paced_in_an_outage_and_catch_up_after_it() {
 async fn a_shutdown_waits_for_a_failed_withdrawal() {
     let (link, client) = Link::connect(Fault::Outage);
     link.wire.lock().unwrap().fails_leaves = true;
-    link.run(client.mutex("m").unwrap().reserve(HOUR)).await.unwrap_err();
+    link.run(client.mutex("m").unwrap().at_least(HOUR).try_lock()).await.if_free().unwrap_err();
     link.deliver().await;
     link.run(client.shutdown(MINUTE)).await.unwrap_err();
     link.wire.lock().unwrap().fails_leaves = false;

@@ -5,6 +5,8 @@ use std::time::Duration;
 use crate::clock::Moment;
 use crate::util::backoff::Backoff;
 
+/// The longest pause between two batches of retries.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The bounds of the pause between two batches of repeats, and between two repeats for one claim.
 pub(super) const REPEAT_PAUSE_MIN: Duration = Duration::from_secs(1);
 pub(super) const REPEAT_PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -34,7 +36,7 @@ pub(super) struct Pace {
 impl Pace {
     pub(super) fn new(kind: Kind) -> Self {
         let pause = match kind {
-            Kind::Retry => Backoff::new(Duration::from_millis(10), Duration::from_secs(1)),
+            Kind::Retry => Backoff::new(Duration::from_millis(10), RETRY_PAUSE_MAX),
             Kind::Repeat => Backoff::new(2 * REPEAT_PAUSE_MIN, REPEAT_PAUSE_MAX),
         };
         Self { kind, size: 1, not_before: Moment::BOOT, timeout: TIMEOUT, pause }
@@ -48,10 +50,10 @@ impl Pace {
         }
         let (confirmed, took) = (confirmed.unwrap_or(0), now.since(sent));
         (self.size, self.not_before) = match self.kind {
-            // Catch up, but leave at least half of the engine's time to other requests.
+            // Catch up, but pause for as long as the batch took, to leave time for other requests.
             Kind::Retry if confirmed > 0 => {
                 let next = if took <= Duration::from_millis(500) { 2 * confirmed } else { confirmed / 2 };
-                (next.clamp(1, 1024), now + took)
+                (next.clamp(1, 1024), now + took.min(RETRY_PAUSE_MAX))
             }
             Kind::Repeat if confirmed == size.max(1) && took <= Duration::from_millis(250) => {
                 ((2 * size).min(64), sent + REPEAT_PAUSE_MIN)

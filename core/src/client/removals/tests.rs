@@ -53,11 +53,11 @@ fn retries_are_single_in_an_outage_and_catch_up_after_it() {
 }
 
 #[test]
-fn retries_leave_half_of_the_time_of_a_slow_engine() {
-    for (took, size) in [(SECOND / 2, 16), (SECOND, 4)] {
+fn retries_pause_after_a_slow_batch_but_not_for_long() {
+    for (took, size, next) in [(SECOND / 2, 16, SECOND), (7 * SECOND, 4, 8 * SECOND)] {
         let mut pace = Pace::new(Kind::Retry);
         pace.record(8, Some(8), Moment::BOOT, Moment::BOOT + took);
-        assert_eq!((pace.size, pace.not_before), (size, Moment::BOOT + 2 * took));
+        assert_eq!((pace.size, pace.not_before), (size, Moment::BOOT + next));
     }
 }
 
