@@ -1,10 +1,11 @@
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { describe, test } from "node:test";
 
 import { TestEngine } from "leasehold";
 
 import { evaluate, sqlite } from "./support/native.js";
-import { aborted, client, clientWith, warns } from "./support/service.js";
+import { aborted, BINARY, client, clientWith, warns } from "./support/service.js";
 
 describe("jobs", { concurrency: 2 }, () => {
   test("a signal that the application handles stops a run, and any other ends the process", async (t) => {
@@ -27,6 +28,16 @@ describe("jobs", { concurrency: 2 }, () => {
     assert.equal(await program.ended, "SIGTERM", program.output);
     const ends = (await client(t, { url }).history("a")).map(({ end }) => end);
     assert.deepEqual(ends, ["stopped", "stopped", "stopped", "succeeded", "succeeded", null]);
+  });
+
+  test("a run has the type of what it has thrown, or its time limit", async (t) => {
+    class PaymentError extends Error {}
+    const url = sqlite(t);
+    const locks = client(t, { url });
+    await assert.rejects(locks.runOnce("a", { key: "1" }, () => Promise.reject(new PaymentError("secret"))));
+    await assert.rejects(locks.runOnce("a", { key: "1", atMostMs: 2000 }, ({ signal }) => aborted(signal)));
+    const table = execFileSync(BINARY, ["history", "a", "--engine", url], { encoding: "utf8" });
+    assert.match(table, /time limit of 2s\n.*failed: PaymentError\n$/);
   });
 
   test("close and the end of a campaign stop only the work that can see them", async (t) => {

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use leasehold::job::{Calendar, Ran, Run};
+use leasehold::job::{Calendar, History, Ran, Run};
 use leasehold::{Client, Engine, ErrorKind, Job, Query};
 use serde_json::{Map, Value, json};
 
 use super::engines::{UPTIME, WALL_CLOCK, stopped};
+use super::{entries, expected};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -117,4 +118,14 @@ pub(super) async fn assert_stopped_runs_continue(engine: Arc<dyn Engine>, record
     let late = scheduled("warned", "0 0 3 ? 2 1#5").attempt().unwrap();
     let settled = late.settled_by().await.unwrap().expect("it has succeeded");
     assert_eq!(late.skip_warning(Some(&settled)).await, None, "the release has warned of a late call");
+}
+
+#[test]
+fn a_stored_run_keeps_its_exception_and_its_time_limit() {
+    for (name, record) in entries("job-results") {
+        let history = History::parse(&name.parse().unwrap(), &record).unwrap();
+        let with_details =
+            |run: &Run| json!([run.end(), run.exception(), run.time_limit().map(|limit| limit.as_millis())]);
+        assert_eq!(history.runs().iter().map(with_details).collect::<Value>(), expected("job-results")[name]);
+    }
 }
