@@ -92,6 +92,7 @@ impl Connect for Connection {
                 }
             })?;
             connection.failures = Some(Arc::clone(&connector.failures));
+            connection.host = Some(host.as_str().into());
             Ok(connection)
         })
     }

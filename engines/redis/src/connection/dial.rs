@@ -33,7 +33,24 @@ pub(crate) struct Connection {
     inner: MultiplexedConnection,
     /// In a cluster, counts the commands that get no reply.
     pub(crate) failures: Option<Arc<AtomicU64>>,
+    /// In a cluster, the host that this connection was opened to.
+    pub(crate) host: Option<Arc<str>>,
     _driver: Arc<AbortOnDrop>,
+}
+
+impl Connection {
+    /// Completes a redirection to `:PORT`, which means this connection's host. redis-rs would not follow it.
+    fn with_host(&self, reply: Value) -> Value {
+        if let (Value::ServerError(error), Some(host)) = (&reply, &self.host)
+            && let code @ ("ASK" | "MOVED") = error.code()
+            && let Some((slot, port)) = error.details().and_then(|details| details.split_once(" :"))
+            && port.parse::<u16>().is_ok()
+        {
+            return redis::parse_redis_value(format!("-{code} {slot} {host}:{port}\r\n").as_bytes())
+                .unwrap_or(reply);
+        }
+        reply
+    }
 }
 
 struct AbortOnDrop(AbortHandle);
@@ -65,7 +82,7 @@ impl ConnectionLike for Connection {
             if let (Err(_), Some(failures)) = (&reply, &self.failures) {
                 failures.fetch_add(1, Ordering::SeqCst);
             }
-            reply
+            reply.map(|reply| self.with_host(reply))
         })
     }
 
@@ -122,6 +139,7 @@ impl Endpoint<'_> {
             Ok(Connection {
                 inner,
                 failures: None,
+                host: None,
                 _driver: Arc::new(AbortOnDrop(tokio::spawn(driver).abort_handle())),
             })
         };

@@ -59,17 +59,27 @@ async fn list(engine: &Redis) -> (Vec<String>, bool) {
 #[ignore = "long: needs a cluster"]
 async fn nodes_that_announce_no_host_are_listed_unless_they_share_a_port() {
     let (cluster, engine) = cluster_and_engine("+info").await;
-    let (masters, mut names) = (masters(&cluster), Vec::new());
-    for master in masters {
+    let masters = masters(&cluster);
+    let (name, slot) = lock_on(&cluster, masters[2], &engine).await;
+    let mut names = vec![name.clone()];
+    for master in &masters[..2] {
         names.push(lock_on(&cluster, master, &engine).await.0);
     }
     names.sort();
+    cluster.begin_move(slot, masters[0]).unwrap();
+    cluster.move_keys(slot, masters[0]).unwrap();
     for node in cluster.nodes() {
         node.ask("CONFIG SET cluster-preferred-endpoint-type unknown-endpoint");
     }
     for engine in [&engine, &open(&format!("{}?timeout=60s", cluster.url())).await] {
-        assert_eq!(list(engine).await, (names.clone(), false));
+        assert_eq!(list(engine).await, (names.clone(), true));
     }
+    // A redirection names no host either.
+    token(&engine.look(&key(&name, 1)).await);
+    for master in [masters[0], masters[2]] {
+        master.ask(&format!("CLUSTER SETSLOT {slot} NODE {}", masters[0].ask("CLUSTER MYID").text()));
+    }
+    token(&engine.look(&key(&name, 1)).await);
     masters[1].ask(&format!("CONFIG SET cluster-announce-port {}", masters[0].port()));
     let own_port = format!(":{}@", masters[1].port());
     until("all nodes know the new port", async || {
