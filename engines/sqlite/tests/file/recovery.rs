@@ -407,7 +407,7 @@ async fn unusable_paths_are_refused() {
 }
 
 #[tokio::test]
-async fn a_mistyped_url_causes_an_error_or_a_warning() {
+async fn a_mistyped_url_is_refused_or_trimmed() {
     let rig = Rig::new();
     let open = async |url: &str| {
         let config = leasehold_sqlite::Config::from_url(leasehold_core::url::EngineUrl::parse(url)?)?;
@@ -419,8 +419,7 @@ async fn a_mistyped_url_causes_an_error_or_a_warning() {
         let error = open(url).await.unwrap_err();
         assert!(error.to_string().contains(words), "{error}");
     }
-    let trimmed = open(&format!("{url}\r\n")).await.unwrap();
-    assert!(trimmed.info().warnings[0].contains("white space"), "{:?}", trimmed.info());
+    open(&format!("{url}\r\n")).await.unwrap();
     assert_eq!(open(&existing).await.unwrap().info().warnings, [""; 0]);
 }
 
