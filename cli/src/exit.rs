@@ -115,7 +115,7 @@ impl From<Error> for Failure {
         let code = match error.kind() {
             ErrorKind::InvalidInput | ErrorKind::Unsupported | ErrorKind::Refused => USAGE,
             ErrorKind::Unavailable | ErrorKind::Denied | ErrorKind::Corrupt => UNAVAILABLE,
-            ErrorKind::QueueFull => BUSY,
+            ErrorKind::Busy | ErrorKind::QueueFull => BUSY,
             ErrorKind::Lost => LOST,
             _ => INTERNAL,
         };

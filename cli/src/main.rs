@@ -29,6 +29,7 @@ mod outage;
 mod output;
 #[cfg(feature = "kubernetes")]
 mod prune;
+mod reservation;
 mod route;
 mod run;
 mod schema;
@@ -79,7 +80,12 @@ fn main() -> ExitCode {
     // descriptor.
     if matches!(
         cli.command,
-        Command::Run(_) | Command::Elect(_) | Command::Leader(_) | Command::Serve(_) | Command::Guardian(_)
+        Command::Run(_)
+            | Command::Reserve(_)
+            | Command::Elect(_)
+            | Command::Leader(_)
+            | Command::Serve(_)
+            | Command::Guardian(_)
     ) {
         output::stderr::never_block();
     }
@@ -113,6 +119,9 @@ fn execute(mut cli: Cli) -> Result<End, Failure> {
             metrics::leader::declare_candidate();
             metrics::exported(&args.metrics, &args.name, source(), |source| elect::elect(source, &args))
         }
+        Command::Reserve(args) => run::reserve(source()?, &args),
+        Command::Extend(args) => reservation::extend(&source()?, &args),
+        Command::Release(args) => reservation::release(&source()?, &args),
         Command::Leader(args) => leader::leader(&source()?, &args),
         Command::History(args) => history::history(&source()?, &args),
         Command::Ls(args) => ls::ls(&source()?, &args),

@@ -16,7 +16,7 @@ use crate::view::{View, kept_for, look};
 /// The holder is notified, and can no longer renew the lock. The next waiter gets the lock when the holder releases it, or
 /// when the TTL expires. A holder that ignores the notification then keeps working without the lock. So if you can, stop
 /// the holder's process instead of using this command. Without --token, all holders are revoked. Waiters keep their
-/// positions.
+/// positions. A reservation is ended, as by `leasehold release`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct UnlockArgs {
     /// Name of the lock
@@ -60,6 +60,8 @@ struct Ended {
     /// hold.
     #[serde(skip)]
     was_ending: bool,
+    #[serde(skip)]
+    is_reservation: bool,
 }
 
 /// What was done.
@@ -135,7 +137,10 @@ async fn end(
         }
         None => {
             for holder in &holders {
-                client.unlock(claim(name, holder), Manner::Revoke).await?;
+                match holder.token.filter(|_| holder.meta.is_reservation() && !force) {
+                    Some(token) => client.mutex(name.as_str())?.end_reservation(token).await.map(drop)?,
+                    None => client.unlock(claim(name, holder), Manner::Revoke).await?,
+                }
             }
             // A holder that learned of the revocation at once may already have released the lock. It stays in the report,
             // because this call ended its hold.
@@ -163,6 +168,7 @@ fn ended(holder: &ClaimView, force: bool) -> Ended {
         believes_ms: (!holder.is_foreign()).then_some(left),
         raise_to: holder.token.filter(|_| force).map(|token| token.get() + 1),
         was_ending: holder.revoked,
+        is_reservation: holder.meta.is_reservation(),
     }
 }
 
@@ -182,6 +188,9 @@ fn sentence(name: &Name, ended: &Ended, dead_ttls: u32) -> String {
     };
     let free_ms = kept_for(Duration::from_millis(left), dead_ttls).as_millis();
     match ended.raise_to {
+        None if ended.is_reservation => {
+            format!("ended the reservation of `{name}` by {owner} (token {token})")
+        }
         None if ended.was_ending => format!(
             "the hold of {owner} on `{name}` (token {token}) is already ending; the lock is free within {free_ms} ms, or at \
              once with `--force`"

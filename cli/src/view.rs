@@ -18,9 +18,6 @@ use crate::exit::{Failure, UNAVAILABLE};
 use crate::history::{now, timestamp};
 use crate::output::{printable, span, span_rounded_up};
 
-/// How many holders are named in one line.
-const NAMED_MAX: usize = 3;
-
 /// A table of locks shows this many characters of a reservation's reason.
 const REASON_MAX: usize = 40;
 
@@ -243,23 +240,6 @@ impl View {
             Some(Kind::Semaphore) => format!("{} of {}", claim.weight, self.capacity.unwrap_or_default()),
             _ => "exclusive".into(),
         }
-    }
-
-    /// A short description of the holders. A claim's age includes its wait, so it is not the length of the hold.
-    pub(crate) fn holders(&self) -> String {
-        let named = self.holders.iter().take(NAMED_MAX);
-        let mut said = named
-            .map(|claim| match (printable(&claim.meta.owner), claim.age) {
-                (owner, _) if claim.looks_dead() => format!("{owner}, which looks dead"),
-                (owner, Duration::ZERO) => owner.into_owned(),
-                (owner, age) => format!("{owner} (requested {} ago)", span(age)),
-            })
-            .collect::<Vec<_>>()
-            .join(", ");
-        if let Some(more) = self.holders.len().checked_sub(NAMED_MAX).filter(|&more| more > 0) {
-            said.push_str(&format!(" and {more} more"));
-        }
-        said
     }
 }
 

@@ -51,6 +51,7 @@ nav:
       - docs/scheduled-jobs.md
       - docs/semaphores.md
       - docs/election.md
+      - docs/deployments.md
       - docs/testing.md
       - docs/migrating.md
       - docs/recipes.md

@@ -36,7 +36,8 @@ fn every_documented_command_line_is_accepted() {
 }
 
 fn check(arguments: &[String]) -> Result<(), String> {
-    let words = ["leasehold"].into_iter().chain(arguments.iter().map(String::as_str));
+    let expanded = arguments.iter().map(|word| if word == "$token" { "1" } else { word });
+    let words = ["leasehold"].into_iter().chain(expanded);
     match Cli::read(&words.map(OsString::from).collect::<Vec<_>>()).map(|cli| cli.command) {
         Ok(Command::Run(args)) => Timing::new(args.ttl, args.at_most, args.grace).map(drop),
         Err(error) if error.use_stderr() => Err(error.to_string()),

@@ -25,8 +25,9 @@ use crate::manual::{CompletionsArgs, ManArgs};
 use crate::moving::MoveArgs;
 #[cfg(feature = "kubernetes")]
 use crate::prune::PruneArgs;
+use crate::reservation::{ExtendArgs, ReleaseArgs};
 use crate::route::RouteArgs;
-use crate::run::RunArgs;
+use crate::run::{ReserveArgs, RunArgs};
 use crate::schema::SchemaArgs;
 use crate::service::{ServeArgs, TokenArgs};
 use crate::show::ShowArgs;
@@ -74,6 +75,9 @@ impl Cli {
 pub(crate) enum Command {
     Run(Box<RunArgs>),
     History(HistoryArgs),
+    Reserve(Box<ReserveArgs>),
+    Extend(ExtendArgs),
+    Release(ReleaseArgs),
     Elect(Box<ElectArgs>),
     Leader(LeaderArgs),
     Ls(LsArgs),
@@ -106,6 +110,8 @@ impl Command {
         match self {
             Self::Run(args) => Some(&args.name),
             Self::History(args) => args.name.as_deref(),
+            Self::Reserve(args) => Some(&args.name),
+            Self::Extend(ExtendArgs { name, .. }) | Self::Release(ReleaseArgs { name, .. }) => Some(name),
             Self::Elect(args) => Some(&args.name),
             Self::Leader(args) => Some(&args.name),
             Self::Top(args) => Some(&args.prefix),

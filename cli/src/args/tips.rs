@@ -17,7 +17,7 @@ const SUBCOMMANDS: &[(&[&str], &str)] = &[
         "use 'leasehold show NAME' for one lock, or 'leasehold ls' for all",
     ),
     (&["list", "locks", "ps"], "to list locks, use 'leasehold ls'"),
-    (&["release", "revoke", "break", "delete", "rm"], "to revoke a lock, use 'leasehold unlock NAME'"),
+    (&["revoke", "break", "delete", "rm"], "to revoke a lock, use 'leasehold unlock NAME'"),
     (&["validate", "lint", "config"], "to validate a configuration file, use 'leasehold check FILE'"),
     (&["jobs", "job", "runs", "log"], "to list the runs of jobs, use 'leasehold history [NAME]'"),
     (&["version"], "use 'leasehold --version'"),

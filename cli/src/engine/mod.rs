@@ -42,8 +42,11 @@ pub(crate) async fn connect_once(source: &Source) -> Result<Client, Failure> {
     // Read the configuration file now, so that `Source::withhold` knows which secrets to keep from the command even if the file
     // changes later.
     source.config_file()?;
-    let client =
-        observers::observed(leasehold::connect_once(source.url()).credentials(source.credentials())).await?;
+    let mut connect = leasehold::connect_once(source.url()).credentials(source.credentials());
+    if let Some(owner) = &source.owner {
+        connect = connect.owner(owner);
+    }
+    let client = observers::observed(connect).await?;
     if client.engine().router().is_none() {
         require_shareable(client.info())?;
     }

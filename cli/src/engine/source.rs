@@ -36,6 +36,8 @@ pub(crate) struct Source {
     origin: &'static str,
     password_command: Option<OsString>,
     credentials: Credentials,
+    /// Replaces `HOST:PID` as the label of the client.
+    pub(crate) owner: Option<String>,
 }
 
 fn refuse<T>(message: impl Into<String>) -> Result<T, Failure> {
@@ -156,7 +158,15 @@ impl Source {
 
     fn new(url: &str, file: Option<PathBuf>, origin: &'static str) -> Result<Self, Failure> {
         let (configured, credentials) = (Configured::of_url(url)?, Credentials::default());
-        Ok(Self { url: url.to_owned(), file, configured, origin, password_command: None, credentials })
+        Ok(Self {
+            url: url.to_owned(),
+            file,
+            configured,
+            origin,
+            password_command: None,
+            credentials,
+            owner: None,
+        })
     }
 
     fn of_file(path: &Path, origin: &'static str) -> Result<Self, Failure> {

@@ -22,6 +22,8 @@ use leasehold::clock::BootClock;
 use leasehold::examine::Finding;
 use nix::poll::PollTimeout;
 
+pub(crate) use leasehold_core::url::describe_duration as span;
+
 use crate::exit::Failure;
 
 pub(crate) const ERROR: Style = AnsiColor::Red.on_default().bold();
@@ -209,20 +211,6 @@ fn escaped(text: &str, is_escaped: fn(char) -> bool) -> Cow<'_, str> {
 /// Joins the lines of a message, such as an error with its causes.
 pub(crate) fn one_line(message: &str) -> String {
     message.lines().map(str::trim).collect::<Vec<_>>().join("; ")
-}
-
-/// Formats a duration for people to read.
-pub(crate) fn span(span: Duration) -> String {
-    let (seconds, millis) = (span.as_secs(), span.as_millis());
-    match seconds {
-        0 => format!("{millis} ms"),
-        1..=9 if millis % 1000 >= 100 => format!("{}.{} s", seconds, millis % 1000 / 100),
-        1..=59 => format!("{seconds} s"),
-        60..=3599 if seconds % 60 == 0 => format!("{} min", seconds / 60),
-        60..=3599 => format!("{} min {} s", seconds / 60, seconds % 60),
-        _ if seconds % 3600 < 60 => format!("{} h", seconds / 3600),
-        _ => format!("{} h {} min", seconds / 3600, seconds % 3600 / 60),
-    }
 }
 
 /// Like [`span`], but rounds up, for a duration that is an upper bound.

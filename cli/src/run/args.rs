@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::error::ErrorKind;
+use leasehold::Token;
 use leasehold::url::parse_duration;
 
 use super::command::CommandArgs;
@@ -74,6 +75,15 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "LIST", value_parser = Members::parse, conflicts_with_all = ["shared", "permits"])]
     pub(crate) one_of: Option<Members>,
 
+    /// Run CMD under the reservation that has this token, instead of taking the lock
+    ///
+    /// CMD gets that fencing token. The reservation cannot expire while CMD runs, and goes on afterwards. Runs with the same token
+    /// exclude each other. If the reservation has ended, the exit code is 76. If it is ended meanwhile, CMD is stopped, and the
+    /// lock stays taken until then.
+    #[arg(long, value_name = "TOKEN", value_parser = crate::reservation::parse_token)]
+    #[arg(conflicts_with_all = ["shared", "permits", "one_of", "at_least", "payload"])]
+    pub(crate) token: Option<Token>,
+
     /// Time to live: how long the lock stays taken after its last renewal if this machine fails [default: 30s, or the TTL
     /// that the configuration file gives for NAME]
     #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
@@ -142,7 +152,7 @@ pub(crate) struct Permits {
 }
 
 impl Permits {
-    fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
         let (wanted, of) = text.split_once('/').unwrap_or(("1", text));
         match (wanted.parse::<u32>(), of.parse::<u32>()) {
             (Ok(_), Ok(0)) => Err("a semaphore needs at least 1 permit".into()),

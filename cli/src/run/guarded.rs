@@ -172,7 +172,8 @@ impl<'a> Guarded<'a> {
             });
         }
         let cleared = self.stop_cause.as_deref().filter(|_| lease.renewal_error().is_none());
-        Err(loss::lost(lease, when, is_revoked.then_some(loss::REVOKED).or(cleared)))
+        let revoked = if self.plan.token.is_some() { loss::RELEASED } else { loss::REVOKED };
+        Err(loss::lost(lease, when, is_revoked.then_some(revoked).or(cleared)))
     }
 
     /// Passes deadlines and signals on to the guardian until all of the command's processes have exited. `revocation`

@@ -43,13 +43,22 @@ pub(super) async fn acquire(
     session: &Session,
     on_busy: impl AsyncFnOnce(Busy) -> Result<End, Failure>,
 ) -> Result<ControlFlow<End, Hold>, Failure> {
+    request(session, ask(session), on_busy).await
+}
+
+/// Like [`acquire`], for any request that yields `None` if the lock stays busy.
+pub(super) async fn request<T>(
+    session: &Session,
+    request: impl Future<Output = Result<Option<T>>>,
+    on_busy: impl AsyncFnOnce(Busy) -> Result<End, Failure>,
+) -> Result<ControlFlow<End, T>, Failure> {
     let Session { client, plan, .. } = session;
     if let Some(end) = nested::refuse(session).await {
         return Ok(Break(end));
     }
     let answer = tokio::select! {
         biased;
-        answer = ask(session) => answer,
+        answer = request => answer,
         failure = nested::deadlock(session) => return Err(failure),
         failure = outage::longer_than(plan.reach, client, &plan.locks()[0]), if plan.reach < plan.wait => return Err(failure),
         never = waiting::tell(session) => match never {},
@@ -125,12 +134,20 @@ macro_rules! on_terms {
         lock
     }};
 }
+pub(super) use on_terms;
 
 /// Requests the lock, and returns `None` if it stays busy. If there is a timeout, however long, requests to an engine that does
 /// not answer are retried until the timeout ends.
 async fn ask(session: &Session) -> Result<Option<Hold>> {
     let Session { client, info, plan, .. } = session;
     let (name, wait) = (plan.name.as_str(), session.wait);
+    if let Some(token) = plan.token {
+        return Ok(on_terms!(client.mutex(name)?, plan)
+            .work_under(token, wait)
+            .await
+            .if_free()?
+            .map(Hold::Guard));
+    }
     if !plan.members.is_empty() {
         let members = plan.members.iter().filter_map(|lock| pool::member(&plan.name, lock));
         let held = on_terms!(client.pool(name, members)?, plan).lock_within(wait).await.if_free()?;

@@ -17,6 +17,8 @@ const REVOKED_POLL: Duration = Duration::from_millis(500);
 
 /// The cause of a loss if the engine lists the claim as revoked.
 pub(super) const REVOKED: &str = "an operator revoked it with `unlock`";
+/// The same for a command under a reservation.
+pub(super) const RELEASED: &str = "its reservation was ended";
 /// The cause of a loss if the engine no longer lists a claim whose lease is valid. The text names every possibility, because no
 /// engine records who removed a claim.
 pub(super) const REMOVED: &str = "it was removed before its lease ended: by an operator with `unlock --force`, or by a restart, \

@@ -4,6 +4,7 @@
 //! lock, while [`waiting`] reports progress and [`refused`] explains a failure. [`guarded`] runs the command under the guardian
 //! that [`launch`] starts; [`program`] explains a failed start, and [`loss`] a lost lock. [`job`] adds the steps of a job,
 //! [`pool`] reads a list of members, and [`nested`] ends a run that would wait for its own ancestor.
+//! [`mod@reserve`] takes the same steps without a command.
 
 mod args;
 mod command;
@@ -19,6 +20,7 @@ mod plan;
 mod pool;
 mod program;
 mod refused;
+mod reserve;
 mod session;
 mod timing;
 mod waiting;
@@ -35,6 +37,7 @@ pub(crate) use command::CommandArgs;
 pub(crate) use launch::Launch;
 pub(crate) use plan::{Plan, Times};
 pub(crate) use refused::failed;
+pub(crate) use reserve::{ReserveArgs, reserve};
 pub(crate) use session::Session;
 #[cfg(test)]
 pub(crate) use timing::Timing;

@@ -141,20 +141,29 @@ async fn holding(
     name: &Name,
 ) -> Option<(Vec<Ancestor>, Option<View>)> {
     let mut holding = ancestors();
-    holding.retain(|ancestor| ancestor.name == name.as_str());
+    holding.retain(|ancestor| {
+        ancestor.name == name.as_str() && plan.token.is_none_or(|token| token.get() == ancestor.token)
+    });
     if holding.is_empty() {
         return None;
     }
     let view = inspect(client, name).await;
-    holding.retain(|ancestor| match &view {
-        Some(view) if !info.own_queues => view.holders.iter().any(|claim| ancestor.owns(claim)),
+    holding.retain_mut(|ancestor| match &view {
+        Some(view) if !info.own_queues => {
+            let claim = view.holders.iter().find(|claim| ancestor.owns(claim));
+            // A run with `--token` does not know whether its reservation is only for some permits.
+            if let Some((claim, capacity)) = claim.zip(view.capacity)
+                && claim.weight < capacity
+                && plan.token.is_none()
+            {
+                (ancestor.weight, ancestor.capacity) = (claim.weight, capacity);
+            }
+            claim.is_some()
+        }
         Some(view) if view.holders.is_empty() => false,
         // Engines whose locks belong to database sessions list no tokens, and a listing can fail. In those cases, assume that
         // the ancestor holds the lock if it uses the same engine and is still alive.
-        _ => {
-            ancestor.engine == engine_hash(plan)
-                && kill(Pid::from_raw(ancestor.pid), None) != Err(Errno::ESRCH)
-        }
+        _ => ancestor.engine == engine_hash(plan) && ancestor.is_alive(),
     });
     (!holding.is_empty()).then_some((holding, view))
 }
@@ -163,9 +172,15 @@ impl Ancestor {
     /// Whether this claim is the ancestor's. Two engines can issue the same token, so the owner must match too. A revoked
     /// claim does not count, because it ends whatever its command does.
     fn owns(&self, claim: &ClaimView) -> bool {
+        // A reservation has the owner that made it, and outlasts the run.
+        let is_reserved = claim.meta.is_reservation() && self.is_alive();
         claim.token == Token::new(self.token)
-            && claim.meta.owner.ends_with(&format!(":{}", self.pid))
+            && (is_reserved || claim.meta.owner.ends_with(&format!(":{}", self.pid)))
             && !claim.revoked
+    }
+
+    fn is_alive(&self) -> bool {
+        kill(Pid::from_raw(self.pid), None) != Err(Errno::ESRCH)
     }
 }
 

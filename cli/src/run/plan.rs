@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::time::{Duration, SystemTime};
 
 use leasehold::job::Calendar;
-use leasehold::{Client, EngineInfo, Name, TTL_DEFAULT};
+use leasehold::{Client, EngineInfo, Name, TTL_DEFAULT, Token};
 
 use super::args::{Permits, RunArgs};
 use super::command::CommandArgs;
@@ -29,7 +29,7 @@ pub(super) enum Mode {
 }
 
 /// The options `--ttl`, `--at-most` and `--grace`.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Times {
     pub(crate) ttl: Option<Duration>,
     pub(crate) at_most: Option<Duration>,
@@ -45,8 +45,10 @@ pub(crate) struct Plan {
     /// The locks of the members if `name` is a pool, and otherwise empty.
     pub(super) members: Vec<Name>,
     pub(super) mode: Mode,
+    /// The reservation under which the command runs.
+    pub(super) token: Option<Token>,
     /// The options that `timing` was derived from.
-    times: Times,
+    pub(super) times: Times,
     pub(crate) timing: Timing,
     pub(crate) fenced: bool,
     /// Whether the command gets no grace period once the lock is known to be lost.
@@ -89,6 +91,7 @@ impl Plan {
             name,
             members: Vec::new(),
             mode: Mode::Exclusive,
+            token: None,
             times,
             timing,
             fenced: command.fenced,
@@ -127,10 +130,16 @@ impl Plan {
             (true, None) => Mode::Shared,
             (false, None) => Mode::Exclusive,
         };
-        let wait = if args.no_wait { Duration::ZERO } else { args.wait.unwrap_or(Duration::MAX) };
         let job = JobPlan::check(args.job, mode, called)?;
         if job.is_some() {
             plan.engine.require_named("a job")?;
+        }
+        if args.token.is_some() {
+            plan.engine.require_named(crate::reservation::WHAT)?;
+        }
+        if job.is_some() && args.token.is_some() {
+            let message = "a job needs a lock of its own, not `--token`; make `leasehold run NAME --token TOKEN CMD` the job's command";
+            return Err(Failure::new(USAGE, message));
         }
         if job.is_some() && !members.is_empty() {
             let message = "a job needs a lock of its own, not `--one-of`; make `leasehold run POOL --one-of LIST CMD` the job's command";
@@ -140,15 +149,20 @@ impl Plan {
             name: Name::new(&args.name)?,
             members,
             mode,
-            wait,
-            reach: if args.wait.is_some() { wait } else { wait.min(REACH) },
+            token: args.token,
             stop_leftovers: args.stop_leftovers || args.daemon,
             at_least: args.at_least,
             conflict_exit_code: args.conflict_exit_code,
             payload: args.payload,
             job,
-            ..plan
+            ..plan.waiting(args.no_wait, args.wait)
         })
+    }
+
+    /// Applies `--no-wait` and `--wait`.
+    pub(super) fn waiting(self, no_wait: bool, limit: Option<Duration>) -> Self {
+        let wait = if no_wait { Duration::ZERO } else { limit.unwrap_or(Duration::MAX) };
+        Self { wait, reach: if limit.is_some() { wait } else { wait.min(REACH) }, ..self }
     }
 
     /// The locks of which the run acquires one: the members of the pool, or else just `name`. The first decides the route.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use leasehold::{CAPACITY_MAX, Client, Error, ErrorKind, Name};
+use leasehold_core::engine::describe_holders;
 
 use super::nested::REMEDY;
 use super::plan::{Mode, Plan};
@@ -50,8 +51,15 @@ async fn held(client: &Client, plan: &Plan) -> String {
     if !plan.members.is_empty() {
         return format!("every member of `{name}` is busy{waited}; `leasehold ls {name}/` lists the holders");
     }
+    if plan.token.is_some() {
+        return format!("`{name}` is busy{waited}: another command runs under this reservation");
+    }
     let is_printed = plan.conflict_exit_code != 0 || verbose::is_on();
-    let holders = if is_printed { inspect(client, name).await.map(|view| view.holders()) } else { None };
+    let holders = if is_printed {
+        inspect(client, name).await.map(|view| describe_holders(&view.holders, client.clock().wall_micros()))
+    } else {
+        None
+    };
     let held =
         holders.filter(|all| !all.is_empty()).map(|all| format!(": held by {all}")).unwrap_or_default();
     format!("`{name}` is busy{waited}{held}")
@@ -75,6 +83,10 @@ pub(crate) async fn failed(session: &Session, error: Error) -> Failure {
             }
             failure
         }
+        ErrorKind::Lost => match plan.token {
+            Some(token) => crate::reservation::missing(client, &plan.name, token, error.into()).await,
+            None => error.into(),
+        },
         _ => error.into(),
     }
 }

@@ -7,7 +7,9 @@ use std::thread;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
-use leasehold::ClaimId;
+use leasehold::clock::BootClock;
+use leasehold::{ClaimId, Clock};
+use leasehold_core::engine::describe_holders;
 
 use super::session::Session;
 use crate::output::{harmless, is_quiet, note, span_rounded_up};
@@ -55,6 +57,9 @@ async fn sentence(session: &Session) -> String {
     if !plan.members.is_empty() {
         return format!("waiting for a free member of `{name}`; `leasehold ls {name}/` lists the holders");
     }
+    if plan.token.is_some() {
+        return format!("waiting for another command under this reservation of `{name}`");
+    }
     match look(client, name).await {
         Ok(view) => described(&view, verbose::queued(), client.owner(), info.dead_ttls),
         // Only the status is unavailable. The wait continues for as long as the client keeps retrying.
@@ -69,10 +74,11 @@ fn described(view: &View, id: Option<ClaimId>, owner: &str, dead_ttls: u32) -> S
     let by_owner = || view.waiting.iter().rposition(|claim| &*claim.meta.owner == owner);
     let position = view.waiting.iter().position(|claim| Some(claim.id) == id).or_else(by_owner);
     let ahead = position.unwrap_or(view.waiting.len());
-    let holders = view.holders();
+    let holders = describe_holders(&view.holders, BootClock.wall_micros());
     let held = if holders.is_empty() { String::new() } else { format!(", held by {holders}") };
     // Show when the lock expires, because until then a crashed holder looks the same as a long hold.
-    let dead = match view.holders.iter().map(|claim| kept_for(claim.ttl_left, dead_ttls)).max() {
+    let renewed = view.holders.iter().filter(|claim| !claim.minimum_hold && !claim.meta.is_reservation());
+    let dead = match renewed.map(|claim| kept_for(claim.ttl_left, dead_ttls)).max() {
         Some(left) if !left.is_zero() => format!("; expires within {} unless renewed", span_rounded_up(left)),
         _ => String::new(),
     };

@@ -39,6 +39,7 @@ mod quiet;
 mod recovery;
 mod redis;
 mod refusals;
+mod reservations;
 mod round_trips;
 mod running;
 mod s3;

@@ -69,6 +69,38 @@ fn configuration() {
     terminal.follow("docs/configuration.md", &[("leasehold ", "REDIS_EU_PASSWORD=secret leasehold ".into())]);
 }
 
+fn deploying_terminal() -> Terminal {
+    let terminal = Terminal::for_jobs("docs/deployments.md");
+    for script in ["deploy.sh", "smoke-test.sh", "migrate.sh", "restart.sh", "check-health.sh"] {
+        terminal.script(script, "echo $LEASEHOLD_NAME >> ran");
+    }
+    terminal
+}
+
+#[test]
+fn deployments() {
+    let terminal = deploying_terminal();
+    terminal.follow("docs/deployments.md", &[]);
+    assert_eq!(terminal.world.read("ran"), "staging\nmigrate\nrestart\nrestart\n");
+
+    terminal.script("check-health.sh", "false");
+    let restart = shell_blocks("docs/deployments.md").pop().unwrap().code.replace("--wait 30m", "--no-wait");
+    assert_eq!([(); 2].map(|()| terminal.start(&restart).end().code()), [1, 75]);
+}
+
+#[test]
+fn deployments_in_ci() {
+    let terminal = deploying_terminal();
+    let yaml = blocks_in("docs/deployments.md", "yaml");
+    let steps = yaml.lines().filter_map(|line| line.trim().strip_prefix("- "));
+    let steps: Vec<_> = steps.map(|step| step.trim_start_matches("run: ")).collect();
+    // GitLab exports the variables of a dotenv report.
+    let script = steps.join("\n").replace("> staging.env", "> staging.env; . ./staging.env");
+    let variables = "RUNNER_TEMP=. GITHUB_ACTOR=a GITLAB_USER_LOGIN=b CI_PIPELINE_URL=c";
+    let ended = terminal.start(&format!("{variables}\n{script}\nleasehold run -n staging true")).end();
+    assert_eq!((ended.code(), &*terminal.world.read("ran")), (0, "staging\nstaging\nstaging\n"), "{ended:?}");
+}
+
 #[test]
 fn election() {
     let terminal = Terminal::for_jobs("docs/election.md");

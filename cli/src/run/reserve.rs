@@ -1,0 +1,169 @@
+//! `leasehold reserve`: waits for a lock as `run` does, and leaves it reserved.
+
+use std::ops::ControlFlow::{Break, Continue};
+use std::time::Duration;
+
+use leasehold::{CAPACITY_MAX, Name};
+use leasehold_core::UndeliveredReservation;
+
+use super::args::Permits;
+use super::command::CommandArgs;
+use super::plan::{Mode, Plan, Times};
+use super::pool::{self, Members};
+use super::session::Session;
+use super::{hold, refused};
+use crate::engine::Source;
+use crate::exit::{BUSY, CANNOT_CREATE, End, Failure, USAGE};
+use crate::output::{json_line, line, span};
+use crate::reservation::{EXIT_CODES, Length, Reserved, WHAT};
+use crate::signals::Either;
+
+/// With `--until`, the first reservation lasts this long. It is then extended, because only then is the length of the wait known.
+const FIRST_SPAN: Duration = Duration::from_secs(30);
+
+/// Reserve a lock beyond the end of this process, and print its token
+///
+/// Waits for the lock as `run` does. The lock then stays taken until the reservation's end, or until `leasehold release`. Pass
+/// the token to `run --token`, `extend` and `release`, on any host. For a pool, the member is printed before the token.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXIT_CODES)]
+pub(crate) struct ReserveArgs {
+    /// Name of the lock
+    pub(crate) name: String,
+
+    #[command(flatten)]
+    length: Length,
+
+    /// Exit with code 75 instead of waiting if the lock is busy
+    #[arg(short, long, conflicts_with = "wait")]
+    no_wait: bool,
+
+    /// Give up after this time if the lock is still busy or the engine is still unreachable [default: no limit for a busy
+    /// lock, and 1 min for an unreachable engine]
+    #[arg(short, long, value_name = "TIME", value_parser = leasehold::url::parse_duration, allow_hyphen_values = true)]
+    wait: Option<Duration>,
+
+    /// Reserve K of the N permits of a semaphore; `N` alone means 1/N
+    #[arg(long, value_name = "K/N", value_parser = Permits::parse, allow_hyphen_values = true)]
+    permits: Option<Permits>,
+
+    /// Reserve any one free member of this list, such as 0-3; the reserved lock is then named NAME/MEMBER
+    #[arg(long, value_name = "LIST", value_parser = Members::parse, conflicts_with = "permits")]
+    one_of: Option<Members>,
+
+    /// Who has the reservation, for listings and for those who wait [default: HOST:PID]
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    owner: Option<String>,
+
+    /// Why the lock is reserved, for listings and for those who wait
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    payload: Option<String>,
+
+    /// Declare that the token is sent to a storage that rejects outdated tokens, as a route with `fencing = "required"` demands
+    #[arg(long)]
+    fenced: bool,
+
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Makes the reservation, and keeps it only if its token could be printed.
+pub(crate) fn reserve(mut engine: Source, args: &ReserveArgs) -> Result<End, Failure> {
+    engine.require_named(WHAT)?;
+    engine.owner.clone_from(&args.owner);
+    let left = args.length.left()?;
+    let members = args.one_of.clone().map(|list| list.names(&args.name)).transpose()?.unwrap_or_default();
+    let routed = members.first().map_or(&*args.name, Name::as_str);
+    let plan = Plan::new(engine, routed, Times::default(), &CommandArgs::default())?;
+    let mut plan = Plan {
+        name: Name::new(&args.name)?,
+        members,
+        mode: args.permits.map_or(Mode::Exclusive, Mode::Permits),
+        fenced: args.fenced,
+        payload: args.payload.clone(),
+        ..plan.waiting(args.no_wait, args.wait)
+    };
+    if args.length.has_fixed_end() {
+        plan.wait = plan.wait.min(left);
+    }
+    Session::with(plan, async |session| {
+        let busy = async |busy| Ok(refused::busy(session, busy).await);
+        let reserved = async {
+            if session.info.at_least && left > session.info.reservation_max {
+                let (left, longest) = (span(left), span(session.info.reservation_max));
+                return Err(Failure::new(
+                    USAGE,
+                    format!("cannot reserve a lock for {left}; use at most {longest}"),
+                ));
+            }
+            let first = if args.length.has_fixed_end() { left.min(FIRST_SPAN) } else { left };
+            let reserved = hold::request(session, ask(session, first), busy).await?;
+            if let Continue(reservation) = &reserved
+                && args.length.has_fixed_end()
+            {
+                let left = args.length.left().map_err(|failure| Failure { code: BUSY, ..failure })?;
+                session
+                    .client
+                    .mutex(reservation.name().as_str())?
+                    .extend_reservation(reservation.token(), left)
+                    .await?;
+            }
+            Ok(reserved)
+        };
+        match session.or_signal(reserved).await? {
+            Either::Done(reserved) => match reserved? {
+                Continue(reservation) => deliver(session, args, reservation),
+                Break(end) => Ok(end),
+            },
+            Either::Interrupted(signal) => Ok(End::Signal(signal)),
+        }
+    })
+}
+
+async fn ask(session: &Session, span: Duration) -> leasehold::Result<Option<UndeliveredReservation>> {
+    let Session { client, info, plan, wait, .. } = session;
+    let name = plan.name.as_str();
+    if !plan.members.is_empty() {
+        let members = plan.members.iter().filter_map(|lock| pool::member(&plan.name, lock));
+        return hold::on_terms!(client.pool(name, members)?, plan).reserve_undelivered(span, *wait).await;
+    }
+    let Permits { wanted, of } = match plan.mode {
+        Mode::Permits(permits) => permits,
+        // This is a write lock, as that of `run` is, so that runs with `--shared` can wait for it.
+        _ if info.shared => Permits { wanted: CAPACITY_MAX, of: CAPACITY_MAX },
+        _ => Permits { wanted: 1, of: 1 },
+    };
+    hold::on_terms!(client.semaphore(name, of)?, plan).reserve_undelivered(wanted, span, *wait).await
+}
+
+fn deliver(
+    session: &Session,
+    args: &ReserveArgs,
+    reservation: UndeliveredReservation,
+) -> Result<End, Failure> {
+    let (member, token) = (reservation.member(), reservation.token());
+    let printed = if args.json {
+        let reserved = Reserved::new(reservation.name(), token, args.length.end());
+        json_line(&Reserved {
+            member,
+            owner: Some(session.client.owner()),
+            payload: args.payload.as_deref(),
+            ..reserved
+        })
+    } else {
+        line(member.map_or_else(|| token.to_string(), |member| format!("{member} {token}")))
+    };
+    let why = match printed {
+        Ok(Continue(())) => {
+            reservation.deliver();
+            return Ok(End::Code(0));
+        }
+        Ok(Break(())) => "the reader of stdout has exited".to_owned(),
+        Err(failure) => failure.message,
+    };
+    Err(Failure::new(
+        CANNOT_CREATE,
+        format!("the reservation is withdrawn, because its token cannot be printed: {why}"),
+    ))
+}

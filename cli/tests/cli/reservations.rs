@@ -1,0 +1,208 @@
+//! `reserve`, `extend`, `release` and `run --token`.
+
+use std::fs::File;
+use std::process::Stdio;
+
+use leasehold::Clock;
+use leasehold::clock::BootClock;
+use nix::sys::signal::Signal;
+use serde_json::Value;
+
+use crate::jobs::{assert_ends, ran};
+use crate::support::{Ended, Running, World};
+
+fn succeeds(world: &World, line: &str) -> String {
+    let ended = ran(world, line);
+    assert_eq!(ended.code(), 0, "{line}: {ended:?}");
+    ended.out.trim_end().to_owned()
+}
+
+fn is_free(world: &World) -> bool {
+    ran(world, "run -n staging true").code() == 0
+}
+
+fn json(world: &World, line: &str) -> Value {
+    serde_json::from_str(&succeeds(world, &format!("{line} --json"))).unwrap()
+}
+
+#[test]
+fn a_reservation_spans_several_commands() {
+    let world = World::new();
+    let token = succeeds(&world, "reserve staging --for 30m --wait 10m --owner ci --payload 'customer demo'");
+    for line in ["run -n staging true", "run -n --shared staging true", "reserve -n staging --for 1m"] {
+        let busy = ran(&world, line);
+        assert!(busy.err.contains("\"customer demo\""), "{busy:?}");
+        assert_ends(busy, 75, "held by ci (reserved until ");
+    }
+    assert_eq!(succeeds(&world, &format!("run staging --token {token} -c 'echo $LEASEHOLD_TOKEN'")), token);
+    assert_eq!(ran(&world, &format!("run staging --token {token} false")).code(), 1);
+    let until =
+        |span| json(&world, &format!("extend staging --token {token} --for {span}"))["until"].to_string();
+    let [first, longer, shorter] = ["1s", "2h", "1s"].map(until);
+    assert!(first < longer && first < shorter, "{first} {longer} {shorter}");
+    assert!(!is_free(&world));
+    assert_eq!(succeeds(&world, &format!("release staging --token '{token}\r'")), "");
+    assert!(is_free(&world));
+    for rest in ["release staging", "extend staging --for 1h", "run staging -c 'echo > ran'"] {
+        assert_ends(ran(&world, &format!("{rest} --token {token}")), 76, "has expired or was ended");
+    }
+    assert!(is_free(&world) && !world.path("ran").exists());
+}
+
+#[test]
+fn a_reservation_waits_in_the_queue_and_a_cancelled_one_leaves_it() {
+    let world = World::new();
+    let first = succeeds(&world, "reserve staging --for 1h --owner first");
+    let wait = || {
+        let mut waiter = Running::start(world.leasehold(&["reserve", "staging", "--for", "1h"]));
+        waiter.says("held by first (reserved until");
+        waiter
+    };
+    let (cancelled, second) = (wait(), wait());
+    cancelled.signal(Signal::SIGTERM);
+    let cancelled = cancelled.end();
+    assert_eq!((cancelled.code(), &*cancelled.out), (143, ""));
+    succeeds(&world, &format!("release staging --token {first}"));
+    let second = second.end().out;
+    assert!(second.trim().parse::<u64>().unwrap() > first.parse().unwrap());
+    succeeds(&world, &format!("release staging --token {second}"));
+    assert!(is_free(&world));
+}
+
+#[test]
+fn a_token_that_cannot_be_printed_leaves_no_reservation() {
+    let world = World::new();
+    let closed = std::io::pipe().unwrap().1;
+    for stdout in [Stdio::from(File::create("/dev/full").unwrap()), closed.into()] {
+        let output = world.leasehold(&["reserve", "staging", "--for", "1h"]).stdout(stdout).output().unwrap();
+        assert_eq!(output.status.code(), Some(73), "{output:?}");
+        assert!(is_free(&world));
+    }
+}
+
+#[test]
+fn runs_under_one_reservation_exclude_each_other_and_a_nested_one_fails() {
+    let world = World::new();
+    let (mut steps, gate) = (world.fifo("steps"), world.fifo("gate"));
+    let token = succeeds(&world, "reserve staging --for 1h");
+    for inner in [format!("--token {token}"), String::new()] {
+        let nested = world.run(&["staging", "--token", &token], &format!("$LH run staging {inner} true"));
+        assert_ends(nested.end(), 64, "this runs inside a command that holds it");
+    }
+    let first =
+        world.run(&["staging", "--token", &token], "echo in > steps; read go < gate; echo done > first");
+    assert_eq!(steps.line(), "in");
+    assert_ends(
+        ran(&world, &format!("run -n staging --token {token} true")),
+        75,
+        "another command runs under",
+    );
+    let mut second = world.run(&["staging", "--token", &token], "cat first");
+    second.says("waiting for another command");
+    gate.say("go");
+    assert_eq!((first.end().code(), &*second.end().out), (0, "done\n"));
+}
+
+#[test]
+fn the_lock_stays_taken_until_the_command_of_an_ended_reservation_has_stopped() {
+    let world = World::new();
+    let (mut steps, gate) = (world.fifo("steps"), world.fifo("gate"));
+    let token = succeeds(&world, "reserve staging --for 1h");
+    let script = "trap 'echo stopping > steps; read go < gate; exit' TERM; echo in > steps; while :; do sleep 0.02; done";
+    let run = world.run(&["staging", "--token", &token, "--ttl", "15s"], script);
+    assert_eq!(steps.line(), "in");
+    let release = Running::start(world.leasehold(&["release", "staging", "--token", &token]));
+    assert_eq!(steps.line(), "stopping");
+    assert!(!is_free(&world));
+    gate.say("go");
+    assert_ends(run.end(), 76, "its reservation was ended");
+    assert_eq!(release.end().code(), 0);
+    assert!(is_free(&world));
+}
+
+#[test]
+fn unlock_ends_a_reservation() {
+    let world = World::new();
+    for (option, words) in [("", "ended the reservation of `staging`"), ("--force", "took `staging`")] {
+        succeeds(&world, "reserve staging --for 1h");
+        assert!(succeeds(&world, &format!("unlock staging {option}")).contains(words));
+        assert!(is_free(&world));
+    }
+}
+
+#[test]
+fn permits_and_members_can_be_reserved() {
+    let world = World::new();
+    let permit = succeeds(&world, "reserve seats --permits 1/3 --for 1h");
+    let other = succeeds(&world, "reserve seats --permits 1/3 --for 1h");
+    for inner in [format!("--token {other}"), "--permits 1/3".into()] {
+        assert_eq!(
+            world.run(&["seats", "--token", &permit], &format!("$LH run seats {inner} true")).end().code(),
+            0
+        );
+    }
+    assert_eq!(ran(&world, "reserve -n seats --permits 2/3 --for 1h").code(), 75);
+
+    let printed = succeeds(&world, "reserve gpu --one-of a,b --for 1h");
+    let (member, token) = printed.split_once(' ').unwrap();
+    let next = json(&world, "reserve gpu --one-of a,b --for 1h");
+    assert_eq!((member, &next["member"], &next["name"]), ("a", &"b".into(), &"gpu/b".into()));
+    assert_ends(ran(&world, "reserve -n gpu --one-of a,b --for 1h"), 75, "every member");
+    assert_ends(ran(&world, &format!("release gpu --token {token}")), 64, "belongs to `gpu/a`");
+    succeeds(&world, &format!("release gpu/a --token {token}"));
+}
+
+#[test]
+fn until_is_in_the_hosts_zone() {
+    let world = World::new();
+    let day = (jiff::Timestamp::from_microsecond(BootClock.wall_micros().cast_signed()).unwrap()
+        + jiff::SignedDuration::from_hours(48))
+    .strftime("%F")
+    .to_string();
+    let mut command = world.leasehold(&["reserve", "staging", "--json", "--until", &format!("{day} 17:00")]);
+    command.env("TZ", "JST-9");
+    let reserved: Value = serde_json::from_str(&Running::start(command).end().out).unwrap();
+    assert_eq!(reserved["until"], format!("{day}T08:00:00Z"));
+    assert!(json(&world, "show staging")["holders"][0]["ttl_left_ms"].as_u64() > Some(24 * 3_600_000));
+}
+
+#[test]
+fn bad_input_is_refused_before_anything_is_reserved() {
+    let world = World::new();
+    for (line, words) in [
+        ("reserve staging", "--for"),
+        ("reserve staging --for 0", "use more than 0s"),
+        ("reserve staging --for 32d", "use at most"),
+        ("reserve staging --until 2999-01-01", "use at most"),
+        ("reserve staging --until 0:00", "has passed"),
+        ("reserve staging --until teatime", "expected a time such as 17:00"),
+        ("release staging --token ''", "the token is empty"),
+        ("extend staging --for 1h --token ''", "the token is empty"),
+        ("run staging --token '' true", "the token is empty"),
+        ("release staging --token 'a 12'", "without a pool's member"),
+        ("run staging --token 1 --once-per 1d true", "a job needs a lock of its own"),
+    ] {
+        assert_ends(ran(&world, line), 64, words);
+    }
+    let unnamed = |line: &str| -> Ended {
+        let mut command = world.leasehold(&line.split(' ').collect::<Vec<_>>());
+        command.env_remove("LEASEHOLD_ENGINE");
+        Running::start(command).end()
+    };
+    for line in
+        ["reserve m --for 1h", "extend m --for 1h --token 1", "release m --token 1", "run m --token 1 true"]
+    {
+        assert_ends(unnamed(line), 64, "a reservation needs a named engine");
+    }
+    assert!(is_free(&world));
+    succeeds(&world, "reserve staging --for 31d");
+}
+
+#[test]
+fn a_busy_message_explains_a_minimum_hold() {
+    let world = World::new();
+    succeeds(&world, "run staging --at-least 5h --payload 'customer demo' true");
+    let busy = ran(&world, "run -n staging true");
+    assert!(busy.err.contains("\"customer demo\""), "{busy:?}");
+    assert_ends(busy, 75, "(minimum hold until ");
+}
