@@ -222,6 +222,7 @@ mod tests {
             ttl_left: Duration::ZERO,
             revoked,
             minimum_hold: false,
+            is_overdue: false,
             meta: Meta { owner: format!("h:{id}").as_str().into(), payload: None },
         }
     }

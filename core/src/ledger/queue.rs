@@ -293,6 +293,7 @@ impl Queue {
                 ttl_left: e.deadline.since(now),
                 revoked: e.revoked,
                 minimum_hold: e.revoked && e.deadline <= e.keep_until,
+                is_overdue: false,
                 meta: e.meta.clone(),
             })
             .collect();

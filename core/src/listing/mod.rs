@@ -13,11 +13,6 @@ use crate::claim::{ClaimId, Meta};
 use crate::name::Name;
 use crate::token::Token;
 
-/// A claim is marked as looking dead by setting the sub-millisecond part of both `age` and `ttl_left` to this value. The
-/// mark is not a field, because engines construct [`ClaimView`] with struct literals, which a new field would break.
-const DEAD_MARK_NANOS: u32 = 999_983;
-const NANOS_PER_MILLI: u32 = 1_000_000;
-
 /// A page of queues, in the order of their names.
 #[derive(Clone, PartialEq, Eq, Debug, Default, serde::Serialize)]
 pub struct Page {
@@ -69,6 +64,8 @@ pub struct ClaimView {
     pub revoked: bool,
     /// Whether it is `revoked`, and ends when its minimum hold does. That is how an engine keeps a lock that was released early.
     pub minimum_hold: bool,
+    /// See [`looks_dead`](Self::looks_dead).
+    pub is_overdue: bool,
     /// Its owner's label and its payload.
     pub meta: Meta,
 }
@@ -89,15 +86,8 @@ impl ClaimView {
     /// Whether its renewal is overdue, on an engine that [keeps such claims](crate::EngineInfo::keeps_dead_claims).
     /// This is only an estimate from wall clocks, so the claim still excludes others. [`ttl_left`](Self::ttl_left) is
     /// then how long this client must still observe the claim before it expires.
-    pub fn looks_dead(&self) -> bool {
-        [self.age, self.ttl_left].iter().all(|time| time.subsec_nanos() % NANOS_PER_MILLI == DEAD_MARK_NANOS)
-    }
-
-    /// For engines: sets [`looks_dead`](Self::looks_dead). Call it after setting the two times, which it changes by under a millisecond.
-    pub fn mark_dead(&mut self) {
-        for time in [&mut self.age, &mut self.ttl_left] {
-            *time = Duration::new(time.as_secs(), time.subsec_millis() * NANOS_PER_MILLI + DEAD_MARK_NANOS);
-        }
+    pub const fn looks_dead(&self) -> bool {
+        self.is_overdue
     }
 }
 
@@ -120,11 +110,21 @@ impl serde::Serialize for ClaimView {
             #[serde(flatten)]
             meta: &'a Meta,
         }
-        let Self { id, weight, token, age, ttl_left, revoked, minimum_hold, ref meta } = *self;
+        let Self {
+            id,
+            weight,
+            token,
+            age,
+            ttl_left,
+            revoked,
+            minimum_hold,
+            is_overdue: looks_dead,
+            ref meta,
+        } = *self;
         // An unknown time is `null`, because a zero would look like a lock that is about to expire.
         let [age_ms, ttl_left_ms] = [age, ttl_left]
             .map(|time| (!time.is_zero()).then(|| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)));
-        let (reserved, looks_dead) = (token.is_some() && meta.is_reservation(), self.looks_dead());
+        let reserved = token.is_some() && meta.is_reservation();
         Fields { id, weight, token, age_ms, ttl_left_ms, revoked, minimum_hold, reserved, looks_dead, meta }
             .serialize(serializer)
     }

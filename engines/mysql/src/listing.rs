@@ -189,6 +189,7 @@ fn claim_view(row: &Row) -> std::result::Result<ClaimView, Error> {
         ttl_left: span(get(row, 6)?),
         revoked: get(row, 7)?,
         minimum_hold: get(row, 10)?,
+        is_overdue: false,
         meta: Meta { owner: owner.into(), payload: payload.map(Into::into) },
     })
 }

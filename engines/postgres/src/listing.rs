@@ -176,6 +176,7 @@ fn claim(row: &Row) -> PgResult<ClaimView> {
         ttl_left: span(row.try_get(6)?),
         revoked: row.try_get(7)?,
         minimum_hold: row.try_get(10)?,
+        is_overdue: false,
         meta: Meta {
             owner: row.try_get::<_, &str>(8)?.into(),
             payload: row.try_get::<_, Option<&str>>(9)?.map(Into::into),

@@ -61,7 +61,7 @@ impl Service {
             claim.id.parse().ok()?,
             Meta { owner: claim.owner.into(), payload: claim.payload.map(Into::into) },
         );
-        let mut view = ClaimView {
+        Some(ClaimView {
             // A reservation keeps its public id, under which every replica renews and ends it.
             id: if meta.is_reservation() { id } else { self.claims.known_id(id) },
             weight: claim.weight,
@@ -70,11 +70,8 @@ impl Service {
             ttl_left: Duration::from_millis(claim.ttl_left_ms.unwrap_or_default()),
             revoked: claim.revoked,
             minimum_hold,
+            is_overdue: looks_dead,
             meta,
-        };
-        if looks_dead {
-            view.mark_dead();
-        }
-        Some(view)
+        })
     }
 }

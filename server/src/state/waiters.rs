@@ -158,6 +158,7 @@ impl Waiters {
             ttl_left: Duration::ZERO,
             revoked: false,
             minimum_hold: false,
+            is_overdue: false,
             meta: waiter.meta.clone(),
         };
         waiters.into_iter().map(view).collect()

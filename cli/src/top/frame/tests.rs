@@ -15,6 +15,7 @@ fn view(name: &str, holders: usize, claims: &[(&str, u64)]) -> View {
         ttl_left: Duration::ZERO,
         revoked: false,
         minimum_hold: false,
+        is_overdue: false,
         meta: Meta { owner: owner.into(), payload: None },
     };
     let claims = claims.iter().enumerate().map(claim).collect();

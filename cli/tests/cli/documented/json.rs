@@ -93,7 +93,7 @@ fn ls_and_show() {
 #[test]
 fn a_claim_that_looks_dead() {
     let (age, meta) = (Duration::from_secs(60), Meta { owner: "a:1".into(), payload: None });
-    let mut claim = ClaimView {
+    let claim = ClaimView {
         id: ClaimId(1),
         weight: 1,
         token: None,
@@ -101,9 +101,9 @@ fn a_claim_that_looks_dead() {
         ttl_left: age,
         revoked: false,
         minimum_hold: false,
+        is_overdue: true,
         meta,
     };
-    claim.mark_dead();
     assert_contains(&json!(claim), &json!({ "looks_dead": true }));
 }
 

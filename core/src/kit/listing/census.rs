@@ -184,6 +184,7 @@ mod tests {
             ttl_left: Duration::ZERO,
             revoked: false,
             minimum_hold: false,
+            is_overdue: false,
             meta: Meta { owner: owner.to_string().into(), payload: None },
         };
         QueueView {

@@ -101,6 +101,7 @@ fn claim(contender: Contender, fits: bool, wall: u64) -> ClaimView {
         ttl_left: contender.ttl.unwrap_or_default(),
         revoked: contender.revoked,
         minimum_hold: false,
+        is_overdue: false,
         meta: contender.meta,
     }
 }

@@ -379,12 +379,11 @@ impl<S: Store> LockQueue<S> {
             // The observed end of a minimum hold is only an upper bound, so it cannot be compared with the deadline.
             claim.minimum_hold = released.contains(&claim.id);
             if let Some(&life) = dead.get(&claim.id) {
-                // A claim that is marked as dead needs a nonzero age. A foreign holder's age is unknown, except that it
-                // exceeds its lifetime.
+                // A foreign holder's age is unknown, except that it exceeds its lifetime.
                 if claim.age.is_zero() {
                     claim.age = life;
                 }
-                claim.mark_dead();
+                claim.is_overdue = true;
             }
         }
         Some(view)

@@ -663,6 +663,7 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
                     ttl_left: entry.deadline.since(now),
                     revoked: entry.revoked,
                     minimum_hold: false,
+                    is_overdue: false,
                     meta: entry.claim.meta.clone(),
                 });
             }

@@ -139,6 +139,7 @@ mod tests {
             ttl_left: Duration::ZERO,
             revoked: false,
             minimum_hold: false,
+            is_overdue: false,
             meta,
         }
     }

@@ -182,12 +182,13 @@ fn insert_distinct(states: &mut Vec<State>, state: State) {
 /// A queue as a failure prints it, with a line for each claim.
 fn describe(queue: Option<&QueueView>) -> String {
     let Some(QueueView { capacity, claims, .. }) = queue else { return " no queue".to_owned() };
-    let line = |ClaimView { id, weight, token, age, ttl_left, revoked, minimum_hold, meta }: &ClaimView| {
-        let number = number(*id);
-        format!(
-            "\n  claim {number}: {weight} of {capacity}, {token:?}, age {age:?}, {ttl_left:?} left, revoked {revoked}, minimum hold {minimum_hold}, {meta:?}"
-        )
-    };
+    let line =
+        |ClaimView { id, weight, token, age, ttl_left, revoked, minimum_hold, meta, .. }: &ClaimView| {
+            let number = number(*id);
+            format!(
+                "\n  claim {number}: {weight} of {capacity}, {token:?}, age {age:?}, {ttl_left:?} left, revoked {revoked}, minimum hold {minimum_hold}, {meta:?}"
+            )
+        };
     claims.iter().map(line).collect()
 }
 

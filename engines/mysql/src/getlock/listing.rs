@@ -82,6 +82,7 @@ fn foreign(session: u64) -> ClaimView {
         ttl_left: Duration::ZERO,
         revoked: false,
         minimum_hold: false,
+        is_overdue: false,
         meta: Meta { owner: format!("connection {session}").into(), payload: None },
     }
 }

@@ -100,6 +100,7 @@ fn foreign_claim(row: &Row) -> PgResult<(Key, ClaimView)> {
         ttl_left: Duration::ZERO,
         revoked: false,
         minimum_hold: false,
+        is_overdue: false,
         meta: Meta { owner: row.try_get::<_, String>(4)?.into(), payload: None },
     };
     Ok((key_of(row)?, claim))

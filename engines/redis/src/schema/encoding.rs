@@ -123,6 +123,7 @@ impl StoredLock {
             ttl_left: Duration::from_micros(left),
             revoked: false,
             minimum_hold: false,
+            is_overdue: false,
             meta: parse_meta(meta)?,
         };
         Some((number(47, 57)?.try_into().ok()?, vec![view]))
@@ -149,6 +150,7 @@ impl StoredLock {
                 ttl_left: Duration::from_micros(deadline - self.now),
                 revoked,
                 minimum_hold: revoked && deadline <= u64_at(entry, 20)?,
+                is_overdue: false,
                 meta: parse_meta(entry.get(ENTRY_SIZE..)?)?,
             };
             claims.push((number, view));
@@ -178,6 +180,7 @@ impl StoredLock {
             ttl_left: left,
             revoked: false,
             minimum_hold: false,
+            is_overdue: false,
             meta: Meta { owner: owner.into(), payload: None },
         })
     }
