@@ -112,6 +112,8 @@ export interface components {
       id: string;
       /** @description Present if its renewal is overdue. It still excludes others, until the service has watched it for its TTL. */
       looks_dead?: boolean;
+      /** @description Present if it is no longer renewed, and ends when its minimum hold does. */
+      minimum_hold?: boolean;
       /** @description The owner's label. */
       owner: string;
       /** @description The owner's text for other clients. */
@@ -192,6 +194,11 @@ export interface components {
     Mode: "mutex" | "read" | "write" | "permits";
     /** @description Why a request failed. */
     Problem: {
+      /**
+       * @description What is known about the cause: `slow-dns`, or `only-listing-failed` if the engine answers other reads. A later version may
+       *     add words.
+       */
+      causes?: string[];
       /** @description What happened, for programs. */
       code: components["schemas"]["Code"];
       /** @description The cause and the remedy, for people. */

@@ -10,7 +10,7 @@ use leasehold::{ClaimView, Moment};
 
 use super::monitor::{Poll, State};
 use crate::output::{one_line, printable, span};
-use crate::view::{UNLISTED_WAITERS, View, nothing_found, owner_of, requested, span_if_known};
+use crate::view::{UNLISTED_WAITERS, View, nothing_found, owner_of, span_if_known};
 use names::{shorten, width_of};
 
 /// A poll that takes longer than this is shown as overdue.
@@ -57,7 +57,7 @@ const COLUMNS: [Column; 8] = [
         title: "REQUESTED",
         is_number: true,
         width_min: 70,
-        cell: |view| requested(oldest(&view.holders)),
+        cell: |view| span_if_known(oldest(&view.holders)),
     },
     Column { title: "MODE", is_number: false, width_min: 110, cell: View::mode },
     Column { title: NEXT, is_number: false, width_min: 80, cell: |view| owners(&view.waiting) },

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use leasehold::job::{Begin, End, Started};
-use leasehold::{ClaimRef, Client, Guard, Manner, Name, Query};
+use leasehold::{ClaimRef, Client, Guard, Manner, Query};
 use leasehold_testkit::consul::Consul;
 use leasehold_testkit::dynamodb::DynamoDb;
 use leasehold_testkit::etcd::Etcd;
@@ -35,9 +35,10 @@ pub(super) async fn begin(client: &Client, name: &str) -> (Guard, Started) {
     (guard, started)
 }
 
-async fn claims(client: &Client, name: &str) -> usize {
-    let name = Name::new(name).unwrap();
-    client.inspect(Query::exactly(&name)).await.unwrap().queue(&name).map_or(0, |queue| queue.claims.len())
+/// The number of claims on all locks under `prefix`.
+async fn claims(client: &Client, prefix: &str) -> usize {
+    let page = client.inspect(Query { prefix: prefix.into(), after: None, limit: 100 }).await.unwrap();
+    page.queues.iter().map(|queue| queue.claims.len()).sum()
 }
 
 /// Waits for an overview that has `expected` at `pointer`.
@@ -62,13 +63,15 @@ async fn each_caller_of_a_pool_counts_once(http: &Http, url: &str) {
     for owner in ["a", "b", "c", "direct"] {
         clients.push(connect(url, owner).await);
     }
-    for pool in clients[..3].iter().map(pool) {
-        tasks.spawn(async move { drop(pool.lock().await.unwrap()) });
+    // The callers start one after the other. The first has three claims, because it also waits in the queues of both members.
+    for (client, expected) in clients.iter().zip(5..) {
+        let (pool, member) = (pool(client), client.mutex("ci/gpu/dev/1").unwrap());
+        match client.owner() {
+            "direct" => tasks.spawn(async move { drop(member.lock().await.unwrap()) }),
+            _ => tasks.spawn(async move { drop(pool.lock().await.unwrap()) }),
+        };
+        eventually(async || (claims(&holder, "ci/gpu/").await == expected).then_some(())).await;
     }
-    let member = clients[3].mutex("ci/gpu/dev/1").unwrap();
-    tasks.spawn(async move { drop(member.lock().await.unwrap()) });
-    // The first caller waits in the queues of both members.
-    eventually(async || (claims(&holder, "ci/gpu/dev/1").await == 3).then_some(())).await;
 
     let totals = json!({"locks": 2, "holders": 2, "waiters": 4, "contended": 2});
     let seen = overview_with(http, "prefix=ci/gpu/&lock=ci/gpu", "/totals", totals).await;
@@ -81,8 +84,7 @@ async fn each_caller_of_a_pool_counts_once(http: &Http, url: &str) {
     assert_eq!(owners, ["a", "b", "c"]);
     let engine = http.get("/v1/info").await.expect(200)["engine"]["engine"].take();
     http.await_metrics(&[&format!(r#"service_waiters{{engine={engine},group="other"}} 4"#)]).await;
-    drop(held);
-    tasks.join_all().await;
+    drop((tasks, held));
 }
 
 async fn a_standby_is_no_leader(http: &Http, url: &str) {
