@@ -2,9 +2,9 @@
 
 use std::time::{Duration, SystemTime};
 
+use jiff::Timestamp;
 use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, Zoned};
 use leasehold::url::parse_duration;
 use leasehold::{Client, ErrorKind, Name, Token};
 
@@ -53,14 +53,14 @@ impl Length {
 }
 
 fn parse_time(text: &str) -> Result<SystemTime, &'static str> {
-    let local = || -> Result<Zoned, jiff::Error> {
+    let local = || -> Result<Timestamp, jiff::Error> {
         let zone = TimeZone::system();
         let today = zone.to_datetime(Timestamp::try_from(now())?).date();
         let time = Time::strptime("%H:%M", text).or_else(|_| Time::strptime("%H:%M:%S", text));
-        time.map(|time| today.to_datetime(time)).or_else(|_| text.parse::<DateTime>())?.to_zoned(zone)
+        zone.to_timestamp(time.map(|time| today.to_datetime(time)).or_else(|_| text.parse::<DateTime>())?)
     };
-    let time = text.parse::<Timestamp>().or_else(|_| local().map(|time| time.timestamp()));
-    time.map(SystemTime::from)
+    let time = text.parse::<Timestamp>().or_else(|_| local());
+    time.and_then(SystemTime::try_from)
         .map_err(|_| "expected a time such as 17:00, '2027-03-01 09:00' or 2027-03-01T08:00:00Z")
 }
 
