@@ -64,8 +64,10 @@ pub(super) fn password(entries: &[Entry], user: &str) -> Option<String> {
 struct Reader {
     home: Option<PathBuf>,
     entries: Vec<Entry>,
-    /// The files that are being read, each included by the one before.
+    /// The real paths of the files and directories that are being read.
     open: Vec<PathBuf>,
+    /// How many of those are files.
+    depth: usize,
     paths: usize,
     bytes: u64,
 }
@@ -73,21 +75,18 @@ struct Reader {
 impl Reader {
     fn read(url: &EngineUrl, files: impl IntoIterator<Item = PathBuf>) -> Result<Vec<Entry>> {
         let mut reader = Self { home: url.variable("HOME").map(PathBuf::from), ..Self::default() };
-        files.into_iter().try_for_each(|file| reader.file(&file))?;
+        files.into_iter().try_for_each(|file| reader.visit(&file, Self::file))?;
         Ok(reader.entries)
     }
 
-    /// Like the `mysql` client, this skips a file that is missing or forbidden, or that every user can write. It also skips one
-    /// that includes itself, directly or not.
+    /// Like the `mysql` client, this skips a file that is missing or forbidden, or that every user can write.
     fn file(&mut self, file: &Path) -> Result<()> {
-        self.count(file)?;
         let is_safe = fs::metadata(file)
             .is_ok_and(|found| found.is_file() && mode(&found).is_none_or(|mode| mode & 0o002 == 0));
-        let real = fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
-        if !is_safe || self.open.contains(&real) {
+        if !is_safe {
             return Ok(());
         }
-        if self.open.len() > DEPTH_MAX {
+        if self.depth > DEPTH_MAX {
             let why = format!(
                 "includes are nested more than {DEPTH_MAX} deep; include the file from an earlier one"
             );
@@ -103,9 +102,9 @@ impl Reader {
                 "the option files together exceed the limit of 1 MiB; shorten them",
             ));
         }
-        self.open.push(real);
+        self.depth += 1;
         self.lines(&file.into(), &text)?;
-        self.open.pop();
+        self.depth -= 1;
         Ok(())
     }
 
@@ -141,27 +140,35 @@ impl Reader {
             _ => PathBuf::from(path.trim()),
         };
         match verb {
-            "include" => self.file(&path),
-            "includedir" => {
-                self.count(&path)?;
-                let all = if_accessible(&path, fs::read_dir(&path))?.into_iter().flatten().flatten();
-                let mut files: Vec<_> = all
-                    .map(|entry| entry.path())
-                    .filter(|file| file.extension().is_some_and(|end| end == "cnf"))
-                    .collect();
-                files.sort();
-                files.iter().try_for_each(|file| self.file(file))
-            }
+            "include" => self.visit(&path, Self::file),
+            "includedir" => self.visit(&path, Self::directory),
             _ => Ok(()),
         }
     }
 
-    fn count(&mut self, path: &Path) -> Result<()> {
+    fn directory(&mut self, path: &Path) -> Result<()> {
+        let all = if_accessible(path, fs::read_dir(path))?.into_iter().flatten().flatten();
+        let mut files: Vec<_> = all
+            .map(|entry| entry.path())
+            .filter(|file| file.extension().is_some_and(|end| end == "cnf"))
+            .collect();
+        files.sort();
+        files.iter().try_for_each(|file| self.visit(file, Self::file))
+    }
+
+    /// Reads a file or a directory, unless it is already being read, which means that the includes form a cycle.
+    fn visit(&mut self, path: &Path, read: fn(&mut Self, &Path) -> Result<()>) -> Result<()> {
         self.paths += 1;
         if self.paths > PATHS_MAX {
             let why =
                 format!("the includes exceed the limit of {PATHS_MAX} files and directories; include fewer");
             return Err(unreadable(path, why));
+        }
+        let real = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+        if !self.open.contains(&real) {
+            self.open.push(real);
+            read(self, path)?;
+            self.open.pop();
         }
         Ok(())
     }
