@@ -20,7 +20,7 @@ fn summary(config: &Config) -> String {
     summary.extend(ca.map(|ca| format!(" ca={}", ca.display())));
     summary.extend(identity.map(|(cert, key)| format!(" {}+{}", cert.display(), key.display())));
     summary.extend(
-        config.warnings.iter().map(|warning| format!(" !{}", warning.message.split('`').nth(1).unwrap())),
+        config.warnings.iter().map(|warning| format!(" !{}", warning.to_string().split('`').nth(1).unwrap())),
     );
     summary
 }
