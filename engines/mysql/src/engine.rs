@@ -210,14 +210,7 @@ impl Engine for MySql {
         Box::pin(async move { doctor::examine(&inner).await })
     }
 
-    leasehold_core::without!(
-        times_left,
-        alarms,
-        lifeline,
-        gone_reason,
-        explain_busy,
-        name_warning,
-        router,
-        close_files
-    );
+    leasehold_core::without! {
+        times_left, alarms, lifeline, gone_reason, explain_busy, name_warning, router, close_files
+    }
 }

@@ -294,14 +294,7 @@ impl Engine for Postgres {
         Box::pin(async move { doctor::tables(&inner).await })
     }
 
-    leasehold_core::without!(
-        times_left,
-        alarms,
-        lifeline,
-        gone_reason,
-        explain_busy,
-        name_warning,
-        router,
-        close_files
-    );
+    leasehold_core::without! {
+        times_left, alarms, lifeline, gone_reason, explain_busy, name_warning, router, close_files
+    }
 }

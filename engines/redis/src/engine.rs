@@ -199,13 +199,7 @@ impl Engine for Redis {
         Box::pin(async move { inner.examine().await })
     }
 
-    leasehold_core::without!(
-        times_left,
-        lifeline,
-        gone_reason,
-        explain_busy,
-        name_warning,
-        router,
-        close_files
-    );
+    leasehold_core::without! {
+        times_left, lifeline, gone_reason, explain_busy, name_warning, router, close_files
+    }
 }

@@ -93,16 +93,9 @@ impl Engine for Remote {
         Box::pin(async move { service.examine().await })
     }
 
-    leasehold_core::without!(
-        times_left,
-        alarms,
-        lifeline,
-        gone_reason,
-        explain_busy,
-        name_warning,
-        setting,
-        close_files
-    );
+    leasehold_core::without! {
+        times_left, alarms, lifeline, gone_reason, explain_busy, name_warning, setting, close_files
+    }
 }
 
 impl Router for Remote {

@@ -210,17 +210,8 @@ impl Engine for SlowServer {
         Box::pin(std::future::ready(Ok(self.page(&query))))
     }
 
-    leasehold_core::without!(
-        times_left,
-        alarms,
-        lifeline,
-        gone_reason,
-        explain_busy,
-        name_warning,
-        router,
-        setting,
-        jobs,
-        examine,
+    leasehold_core::without! {
+        times_left, alarms, lifeline, gone_reason, explain_busy, name_warning, router, setting, jobs, examine,
         close_files
-    );
+    }
 }

@@ -91,17 +91,8 @@ impl Engine for SimEngine {
         })
     }
 
-    leasehold_core::without!(
-        times_left,
-        alarms,
-        lifeline,
-        gone_reason,
-        explain_busy,
-        name_warning,
-        router,
-        setting,
-        jobs,
-        examine,
+    leasehold_core::without! {
+        times_left, alarms, lifeline, gone_reason, explain_busy, name_warning, router, setting, jobs, examine,
         close_files
-    );
+    }
 }

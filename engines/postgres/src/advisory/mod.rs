@@ -177,14 +177,7 @@ impl Engine for Advisory {
         self.driver.gone_reason(claim)
     }
 
-    leasehold_core::without!(
-        times_left,
-        lifeline,
-        explain_busy,
-        name_warning,
-        router,
-        setting,
-        jobs,
-        close_files
-    );
+    leasehold_core::without! {
+        times_left, lifeline, explain_busy, name_warning, router, setting, jobs, close_files
+    }
 }

@@ -148,14 +148,7 @@ impl Engine for Quorum {
         Box::pin(async move { Ok(shared.examine().await) })
     }
 
-    leasehold_core::without!(
-        times_left,
-        gone_reason,
-        explain_busy,
-        name_warning,
-        router,
-        setting,
-        jobs,
-        close_files
-    );
+    leasehold_core::without! {
+        times_left, gone_reason, explain_busy, name_warning, router, setting, jobs, close_files
+    }
 }

@@ -147,15 +147,7 @@ impl Engine for FaultyNode {
         None
     }
 
-    leasehold_core::without!(
-        times_left,
-        gone_reason,
-        explain_busy,
-        name_warning,
-        router,
-        setting,
-        jobs,
-        examine,
-        close_files
-    );
+    leasehold_core::without! {
+        times_left, gone_reason, explain_busy, name_warning, router, setting, jobs, examine, close_files
+    }
 }
