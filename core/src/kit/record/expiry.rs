@@ -86,16 +86,17 @@ impl Expiry {
             // Other clients renew a reservation too, so this client may have seen its beat late even if it has made it.
             .filter(|_| claim.is_reserved() || !seen.is_some_and(|seen| seen.own))
             .and_then(|(clock, margin)| stored_deadline(claim, clock, margin));
-        let held = seen.and_then(|seen| seen.held).filter(|_| !claim.at_least.is_zero());
+        let at_least = if claim.is_reserved() { Duration::ZERO } else { claim.at_least };
+        let held = seen.and_then(|seen| seen.held).filter(|_| !at_least.is_zero());
         Entry {
             id: claim.id,
             capacity,
             weight: claim.weight.min(capacity),
-            at_least: claim.at_least,
+            at_least,
             meta: claim.meta.clone(),
             joined,
             deadline: seen.map_or(Moment::NEVER, |seen| seen.deadline).min(stored.unwrap_or(Moment::NEVER)),
-            keep_until: held.map_or(Moment::BOOT, |held| held + claim.at_least),
+            keep_until: held.map_or(Moment::BOOT, |held| held + at_least),
             token: claim.token,
             revoked: claim.revoked && !claim.is_reserved(),
         }

@@ -8,6 +8,7 @@ use super::command::Command;
 use super::engine::Context;
 use super::expiry::Expiry;
 use super::pacing::{self, Renewals};
+use super::stored::RESERVED_HOLD;
 use super::{Record, Store, StoredClaim};
 use crate::engine::{Left, Refusal};
 use crate::ledger::{Entry, Queue};
@@ -74,7 +75,7 @@ pub(super) fn plan<S: Store>(
         let stored = StoredClaim::of(entry, beat_min.max(hint), now, since);
         if entry.token.is_some() && !entry.revoked && entry.at_least.is_zero() && entry.meta.is_reservation()
         {
-            return StoredClaim { revoked: true, released: true, ..stored };
+            return StoredClaim { revoked: true, released: true, at_least: RESERVED_HOLD, ..stored };
         }
         let released = entry.revoked && released.contains(&entry.id);
         // The mark belongs to the client that has promised the lease. A client that only grants the lock keeps it as it is.
@@ -97,7 +98,7 @@ pub(super) fn plan<S: Store>(
             with_new_beat(entry, old.beat + 1, old.since)
         }
         Some((old, _)) if old.is_reserved() && entry.revoked => {
-            StoredClaim { released: false, margin: Some(0), ..(*old).clone() }
+            StoredClaim { released: false, at_least: Duration::ZERO, margin: Some(0), ..(*old).clone() }
         }
         Some((old, _)) if old.is_reserved() => (*old).clone(),
         Some((old, _)) => StoredClaim { token: entry.token, revoked: entry.revoked, ..(*old).clone() },

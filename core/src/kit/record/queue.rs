@@ -377,7 +377,7 @@ impl<S: Store> LockQueue<S> {
             record.claims.iter().filter(|claim| claim.released).map(|claim| claim.id).collect();
         for claim in &mut view.claims {
             // The observed end of a minimum hold is only an upper bound, so it cannot be compared with the deadline.
-            claim.minimum_hold = released.contains(&claim.id);
+            claim.minimum_hold = claim.revoked && released.contains(&claim.id);
             if let Some(&life) = dead.get(&claim.id) {
                 // A foreign holder's age is unknown, except that it exceeds its lifetime.
                 if claim.age.is_zero() {

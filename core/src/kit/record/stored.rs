@@ -10,6 +10,9 @@ const FOREIGN: ClaimId = ClaimId(0);
 /// A beat below this value is a counter that an older version of leasehold wrote, and not a time. As a time, this value is
 /// in 2001.
 const TIMED_BEAT_MIN: u64 = 1_000_000_000_000;
+/// The minimum hold with which a reservation that can be renewed is stored. It is not zero, because clients of 0.8 would then drop
+/// `released` when they write the queue.
+pub(super) const RESERVED_HOLD: Duration = Duration::from_millis(1);
 
 /// The stored state of one lock. The default value stands for a lock that has no record yet.
 ///
@@ -54,7 +57,7 @@ pub struct StoredClaim {
     /// Whether it can no longer be renewed.
     pub revoked: bool,
     /// Whether its owner has released it, so that it is revoked, and remains only for its minimum hold. Such a claim expires
-    /// by the server's clock. Without a minimum hold, it is a reservation that can still be renewed.
+    /// by the server's clock. A reservation that can still be renewed is stored like that too.
     pub released: bool,
     /// The mark by which the writer of the last renewal lets the server's clock expire the claim: this many seconds after
     /// [`seen`](Self::seen) plus [`life`](Self::life). A client that does not know this field drops it, which is safe.
@@ -104,8 +107,8 @@ impl StoredClaim {
 
     /// Whether this is a reservation that can be renewed. It is stored as a released claim, so that clients of every release expire it
     /// by the server's clock, without watching it.
-    pub(super) const fn is_reserved(&self) -> bool {
-        self.released && self.at_least.is_zero()
+    pub(super) fn is_reserved(&self) -> bool {
+        self.released && self.at_least == RESERVED_HOLD && self.meta.is_reservation()
     }
 
     /// Roughly when the claim was last renewed, in milliseconds since 1970, if its writer has stored that.
