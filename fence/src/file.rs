@@ -33,6 +33,7 @@
 //! * A file that is restored from a backup without its marks: restore both.
 //! * An earlier holder that enters after the marks were deleted. A holder that had already entered gets an error.
 
+use std::borrow::Cow;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -58,8 +59,18 @@ pub struct Fence {
 /// A handle for fenced reads and writes of a file.
 #[derive(Debug)]
 pub struct Entered<'f> {
-    fence: &'f Fence,
+    fence: Cow<'f, Fence>,
     who: Sequencer,
+}
+
+/// The advisory lock of one access.
+struct Turn(File);
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        // Closing is not enough, because a child that was forked meanwhile has the file open too.
+        let _ = self.0.unlock();
+    }
 }
 
 /// The marks that a token raises, each with the path of the file that stores them.
@@ -121,12 +132,12 @@ impl Fence {
     /// # Errors
     /// [`Error::Stale`] if a later holder has entered; otherwise the file system's error.
     pub fn enter(&self, who: impl Into<Sequencer>) -> Result<Entered<'_>, Error<io::Error>> {
-        let entered = Entered { fence: self, who: who.into() };
+        let entered = Entered { fence: Cow::Borrowed(self), who: who.into() };
         let (turn, raised) = entered.check()?;
         for (path, marks) in raised {
             let text = format!("{} {}\n", marks.exclusive(), marks.shared());
             // Every user that can take the lock must be able to read the marks.
-            let permissions = turn.metadata().map_err(Error::Storage)?.permissions();
+            let permissions = turn.0.metadata().map_err(Error::Storage)?.permissions();
             self.replace(&path, text.as_bytes(), Some(permissions)).map_err(Error::Storage)?;
         }
         Ok(entered)
@@ -192,18 +203,40 @@ impl Entered<'_> {
         self.fence.replace(&self.fence.file, content, old).map_err(Error::Storage)
     }
 
+    /// Like [`write`](Self::write), but renames `draft`, a finished file on the same file system. The draft stays after a refusal.
+    ///
+    /// # Errors
+    /// As `write`.
+    pub fn replace_with(&self, draft: impl AsRef<Path>) -> Result<(), Error<io::Error>> {
+        let file = &self.fence.file;
+        // A large file takes long to flush, so that happens before the advisory lock is taken.
+        let prepared = OpenOptions::new().write(true).open(&draft).and_then(|draft| {
+            if let Ok(old) = fs::metadata(file) {
+                draft.set_permissions(old.permissions())?;
+            }
+            draft.sync_all()
+        });
+        prepared.map_err(Error::Storage)?;
+        let _turn = self.admitted()?;
+        fs::rename(draft, file).and_then(|()| system::sync_entry(file)).map_err(Error::Storage)
+    }
+
+    /// Makes this handle independent of its `Fence`.
+    pub fn into_owned(self) -> Entered<'static> {
+        Entered { fence: Cow::Owned(self.fence.into_owned()), who: self.who }
+    }
+
     /// Takes the advisory lock for an access. Fails if the token is stale, or if the mark that this holder raised on entering has
     /// been lost.
-    fn admitted(&self) -> Result<File, Error<io::Error>> {
+    fn admitted(&self) -> Result<Turn, Error<io::Error>> {
         match self.check()? {
             (turn, raised) if raised.is_empty() => Ok(turn),
             _ => Err(Error::Storage(io::Error::new(io::ErrorKind::InvalidData, MARK_MISSING))),
         }
     }
 
-    /// Takes the advisory lock, which lasts until the returned `File` is dropped, and checks the token. Also returns the marks
-    /// that the token raises.
-    fn check(&self) -> Result<(File, Raised), Error<io::Error>> {
+    /// Takes the advisory lock and checks the token. Also returns the marks that the token raises.
+    fn check(&self) -> Result<(Turn, Raised), Error<io::Error>> {
         let turn = self.turn().map_err(Error::Storage)?;
         let paths: Vec<_> =
             (0..=self.who.ancestors().len()).map(|level| self.fence.marks_at(level)).collect();
@@ -214,10 +247,10 @@ impl Entered<'_> {
         Ok((turn, raised.map(|(raised, _)| raised).collect()))
     }
 
-    fn turn(&self) -> io::Result<File> {
+    fn turn(&self) -> io::Result<Turn> {
         let turn = open_for_all(&self.fence.lock, &self.fence.folder)?;
         flock::acquire(&turn, File::try_lock, &self.fence.lock, self.fence.timeout)?;
-        Ok(turn)
+        Ok(Turn(turn))
     }
 }
 
@@ -274,6 +307,15 @@ mod tests {
         new.write(b"new").unwrap();
         assert_eq!(new.read().unwrap().unwrap(), b"new");
         assert!(fence.enter(who(1)).is_err());
+    }
+
+    #[test]
+    fn a_copy_of_the_lock_files_descriptor_does_not_keep_the_turn() {
+        let folder = leasehold_testkit::scratch().unwrap();
+        let fence = Fence::beside(folder.path().join("value")).unwrap().timeout(Duration::ZERO);
+        let entered = fence.enter(who(1)).unwrap();
+        let _inherited = entered.turn().unwrap().0.try_clone().unwrap();
+        entered.write(b"new").unwrap();
     }
 
     #[test]

@@ -13,6 +13,7 @@ use leasehold_core::sync::Unpoisoned;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
+use crate::holders::Listings;
 use crate::location::location;
 use crate::runtime::within;
 use crate::skip::FailedHolds;
@@ -30,6 +31,7 @@ pub struct Connection {
     pub(crate) log: Log,
     pub(crate) test_engine: Option<TestEngine>,
     pub(crate) failed_holds: FailedHolds,
+    pub(crate) listings: Listings,
     pub(crate) settings: Settings,
     attempt: Mutex<Attempt>,
     /// Each campaign that is waiting for the engine holds a clone of this `Arc`.
@@ -66,8 +68,19 @@ impl Connection {
     pub fn open(process: &'static Process, settings: Settings, log: Log) -> Arc<Self> {
         let (attempt, test_engine) =
             (Attempt::start(process, &settings, &log).into(), settings.test_engine.clone());
-        let (failed_holds, waiters, alive, warned) = Default::default();
-        Arc::new(Self { process, log, test_engine, failed_holds, settings, attempt, waiters, alive, warned })
+        let (failed_holds, listings, waiters, alive, warned) = Default::default();
+        Arc::new(Self {
+            process,
+            log,
+            test_engine,
+            failed_holds,
+            listings,
+            settings,
+            attempt,
+            waiters,
+            alive,
+            warned,
+        })
     }
 
     /// Whether the connection belongs to this process and has not failed permanently. If not, the client opens another.

@@ -74,6 +74,7 @@ impl From<Error> for Failure {
             ErrorKind::Unavailable => "Unavailable",
             ErrorKind::Denied => "Denied",
             ErrorKind::Corrupt => "Corrupt",
+            ErrorKind::Busy => "Busy",
             ErrorKind::Lost => "Lost",
             ErrorKind::Closed => "Closed",
             _ => "Unexpected",

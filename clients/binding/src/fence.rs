@@ -1,6 +1,6 @@
 //! The statements and scripts of `leasehold-fence`, which the host language runs through the application's own connections.
 
-use leasehold::Mode;
+use leasehold::{Mode, Name};
 use leasehold_fence::Sequencer;
 use leasehold_fence::redis::calls::{self, Holder};
 pub use leasehold_fence::sql::steps::Step;
@@ -8,7 +8,12 @@ use leasehold_fence::sql::steps::steps;
 use leasehold_fence::sql::{Dialect, Table, schema};
 
 pub use crate::statements::ending;
-use crate::{Failure, Result};
+use crate::{Failure, Result, spec};
+
+/// The sequencer of the holder of a mutex that has this token.
+pub fn sequencer(name: &str, token: i64) -> Result<String> {
+    Ok(Sequencer::new(Name::new(name)?, spec::token(token)?, Mode::Exclusive).to_string())
+}
 
 /// One statement that creates the table of marks.
 pub fn schema(dialect: &str, table: &str) -> Result<String> {

@@ -13,6 +13,7 @@ mod election;
 mod failure;
 pub mod fence;
 mod hold;
+mod holders;
 mod holds;
 mod job;
 mod location;

@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::runtime::within;
-use crate::spec::duration;
+use crate::spec::{self, duration};
 use crate::{Connection, Failure, Request, Result, Spec};
 
 /// How many queues one request of `inspect` asks for.
-const PAGE_SIZE: usize = 500;
+pub(crate) const PAGE_SIZE: usize = 500;
 
 /// A call that yields no hold. `README.md` has the fields and the results.
 #[derive(Deserialize)]
@@ -27,6 +27,7 @@ pub(crate) enum Question {
     History { name: String },
     Forget { name: String },
     Reserve { lock: Box<Spec>, duration_ms: f64 },
+    ExtendReservation { name: String, token: i64, duration_ms: f64 },
     EndReservation { name: String, token: i64 },
 }
 
@@ -38,9 +39,20 @@ pub struct QueryResult {
 }
 
 impl QueryResult {
-    /// Returns the result as JSON. If the query made a reservation, it is no longer withdrawn, and the result is its token.
+    /// Returns the result as JSON. If the query made a reservation, it is no longer withdrawn.
     pub fn deliver(self) -> Value {
-        self.reservation.map_or(self.value, |(reservation, _)| reservation.deliver().get().into())
+        self.reservation.map_or(self.value, |(reservation, _)| {
+            let member = reservation.member().map(str::to_owned);
+            json!({ "member": member, "token": reservation.deliver().get() })
+        })
+    }
+
+    /// The query that ends the reservation which this query has made.
+    pub fn undo(&self) -> Option<String> {
+        let (made, _) = self.reservation.as_ref()?;
+        Some(
+            json!({ "what": "endReservation", "name": made.name(), "token": made.token().get() }).to_string(),
+        )
     }
 }
 
@@ -92,10 +104,13 @@ impl Question {
                 let reservation = reserved.map(|reservation| (reservation, connection));
                 return Ok(QueryResult { value: Value::Null, reservation });
             }
+            Self::ExtendReservation { name, token, duration_ms } => {
+                let token = spec::token(*token)?;
+                let span = duration("the reservation", Some(*duration_ms))?.unwrap_or_default();
+                millis(client(name).await?.mutex(name)?.extend_reservation(token, span).await?).into()
+            }
             Self::EndReservation { name, token } => {
-                let invalid =
-                    || Failure::invalid(format!("{token} is no token; pass the result of `reserve`"));
-                let token = u64::try_from(*token).ok().and_then(Token::new).ok_or_else(invalid)?;
+                let token = spec::token(*token)?;
                 client(name).await?.mutex(name)?.end_reservation(token).await?.into()
             }
         };

@@ -1,13 +1,14 @@
 //! A valid request for a lock or a campaign, and how it is acquired.
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leasehold::clock::BootClock;
 use leasehold::{Clock, Guard, IfFree, Name, Query};
 use leasehold_core::UndeliveredReservation;
+use leasehold_core::sync::Unpoisoned;
 
 use crate::election::Campaign;
 use crate::hold::{Held, Work};
@@ -16,7 +17,7 @@ use crate::log::Code;
 use crate::query::Run;
 use crate::runtime::within;
 use crate::spec::{duration, positive_duration};
-use crate::{Connection, Kind, Owner, Result, Skip, Spec, Undelivered};
+use crate::{Connection, Failure, Kind, Owner, Result, Skip, Spec, Undelivered};
 
 /// A wait is reported as a possible deadlock once the same hold of the waiter's own process has blocked it for this long. If
 /// the waiter is a thread and the holder is on another thread, that takes three times as long.
@@ -31,7 +32,7 @@ pub struct Request {
     pub(crate) locks: Vec<Name>,
     pub(crate) capacity: u32,
     pub(crate) weight: u32,
-    timeout: Option<Duration>,
+    pub(crate) timeout: Option<Duration>,
     pub(crate) ttl: Option<Duration>,
     pub(crate) at_least: Duration,
     pub(crate) at_most: Option<Duration>,
@@ -39,6 +40,8 @@ pub struct Request {
     schedule: Option<Schedule>,
     /// Whether a warning has already reported that this request was skipped, so that the host language need not log it.
     pub has_warned: AtomicBool,
+    /// Who held the lock during its latest long wait.
+    pub(crate) holders: Mutex<Option<String>>,
 }
 
 /// The result of a request.
@@ -83,6 +86,7 @@ impl Request {
             grace: duration("the grace period", spec.grace_ms)?,
             schedule: (spec.kind == Kind::Job).then(|| Schedule::new(&spec.job)).transpose()?,
             has_warned: false.into(),
+            holders: Mutex::default(),
             spec,
         }))
     }
@@ -106,8 +110,10 @@ impl Request {
 
     /// The message of the error for [`Acquired::Busy`].
     pub fn busy_message(&self) -> String {
+        let holders =
+            self.holders.lock().unpoisoned().take().map(|text| format!("; {text}")).unwrap_or_default();
         format!(
-            "{} is still busy after {} s",
+            "{} is still busy after {} s{holders}",
             self.describe(),
             self.timeout.unwrap_or_default().as_secs_f64()
         )
@@ -189,10 +195,13 @@ impl Request {
         macro_rules! acquire {
             ($lock:expr, $forever:ident / $timed:ident ($($argument:expr)?)) => {{
                 let lock = with_terms!(self, $lock);
-                match self.timeout {
-                    None => Some(Box::pin(lock.$forever($($argument)?)).await?),
-                    Some(timeout) => Box::pin(lock.$timed($($argument,)? timeout)).await.if_free()?,
-                }
+                let wait = async {
+                    Ok::<_, Failure>(match self.timeout {
+                        None => Some(Box::pin(lock.$forever($($argument)?)).await?),
+                        Some(timeout) => Box::pin(lock.$timed($($argument,)? timeout)).await.if_free()?,
+                    })
+                };
+                self.naming_holders(connection, wait).await?
             }};
         }
         let keep = |held| Undelivered::new(held, connection, owner, self.work());
@@ -232,22 +241,39 @@ impl Request {
         Ok(acquired)
     }
 
-    /// Reserves the mutex with a new claim, never as a re-entry.
+    /// Reserves the mutex, the permits or a member of the pool with a new claim, never as a re-entry.
     pub(crate) async fn reserve(
         &self,
         connection: &Connection,
         span: Duration,
     ) -> Result<Option<UndeliveredReservation>> {
+        let (name, wait) = (self.spec.names[0].as_str(), self.timeout.unwrap_or(Duration::MAX));
+        let pool = (self.spec.kind == Kind::Pool).then_some(name);
         if let Some(engine) = &connection.test_engine
-            && !engine.0.target(&self.locks, None).admit(true).await?
+            && !engine.0.target(&self.locks, pool).admit(self.timeout.is_some()).await?
         {
             return Ok(None);
         }
-        let name = &self.locks[0];
-        let client = connection.client(name.as_str(), None).await?;
-        let reservation =
-            with_terms!(self, client.mutex(name.as_str())?).reserve_undelivered(span, Duration::ZERO).await?;
-        connection.warn_of_route(&client, name);
+        let client = connection.client(name, self.timeout).await?;
+        let reserve = Box::pin(async {
+            Ok(match self.spec.kind {
+                Kind::Mutex => with_terms!(self, client.mutex(name)?).reserve_undelivered(span, wait).await?,
+                Kind::Permits => {
+                    let semaphore = with_terms!(self, client.semaphore(name, self.capacity)?);
+                    semaphore.reserve_undelivered(self.weight, span, wait).await?
+                }
+                Kind::Pool => {
+                    let pool = with_terms!(self, client.pool(name, &self.spec.members)?);
+                    pool.reserve_undelivered(span, wait).await?
+                }
+                _ => {
+                    return Err(Failure::invalid("only a mutex, permits or a pool's member can be reserved"));
+                }
+            })
+        });
+        self.refuse_nested(&client).await?;
+        let reservation = self.naming_holders(connection, reserve).await?;
+        connection.warn_of_route(&client, &self.locks[0]);
         Ok(reservation)
     }
 

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use leasehold::{CAPACITY_MAX, Name, Pool};
+use leasehold::{CAPACITY_MAX, Name, Pool, Token};
 use serde::Deserialize;
 
 use crate::{Failure, JobSpec, Result};
@@ -105,6 +105,11 @@ impl Spec {
 pub(crate) fn count(what: &str, value: i64, max: u32) -> Result<u32> {
     let count = u32::try_from(value).ok().filter(|count| (1..=max).contains(count));
     count.ok_or_else(|| Failure::invalid(format!("{what} is {value}; use 1 to {max}")))
+}
+
+pub(crate) fn token(value: i64) -> Result<Token> {
+    let token = u64::try_from(value).ok().and_then(Token::new);
+    token.ok_or_else(|| Failure::invalid(format!("{value} is no token; pass the result of `reserve`")))
 }
 
 pub(crate) fn duration(what: &str, millis: Option<f64>) -> Result<Option<Duration>> {

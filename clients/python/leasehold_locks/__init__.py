@@ -33,6 +33,7 @@ from ._errors import (
     Unsupported,
 )
 from ._lease import Lease
+from ._lock import Lock
 from ._native import VERSION
 from ._records import Claim, Leader, Queue, Run
 from ._sync import (
@@ -68,6 +69,7 @@ __all__ = [
     "InvalidInput",
     "Leader",
     "Lease",
+    "Lock",
     "Lost",
     "Mutex",
     "Options",

@@ -4,13 +4,15 @@ import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
 from . import _native, _system
 from ._errors import Lost
 from ._lease import Holder
 from ._waiters import Waiters
+
+_T = TypeVar("_T")
 
 
 class _LoopWaiters(Waiters):
@@ -77,11 +79,11 @@ async def wait(call: _native.Call | None, default: Any = None) -> Any:
     return call.result()
 
 
-async def receive(start: Callable[..., _native.Call], *args: object) -> Any:
+async def receive(read: Callable[[Any], _T], start: Callable[..., _native.Call], *args: object) -> _T:
     """Starts and awaits a call, and undoes it even if an exception arrives before `wait` has begun."""
     call = start(*args)
     try:
-        return await wait(call)
+        return read(await wait(call))
     except BaseException:
         call.cancel()
         raise

@@ -21,6 +21,10 @@ Purpose: TypeAlias = Literal["efficiency", "correctness"]
 _TOKEN_MAX = 2**53 - 1
 
 
+def _token(token: int) -> int:
+    return _arguments.count("the reservation's token", token, _TOKEN_MAX)
+
+
 def _with_absolute_path(url: str) -> str:
     """Makes a relative path in a `sqlite:` or `config:` URL absolute.
 
@@ -261,21 +265,34 @@ class Handle:
         __exit__ = __aenter__ = __aexit__ = __enter__
 
 
-class BaseMutex(Handle):
+class Reservable(Handle):
     """A handle that can be reserved."""
 
-    def _reserve(self, duration: Seconds) -> _native.Call:
+    def _reserve(self, duration: Seconds, timeout: Seconds | None, **kind: object) -> _native.Call:
         ttl, _, _, payload, fenced, _ = self._terms
-        lock = {"names": self._names, "ttlMs": ttl and ttl * 1000, "payload": payload, "fenced": fenced}
+        seconds = _arguments.seconds("timeout", timeout)
+        times = {"ttlMs": ttl and ttl * 1000, "timeoutMs": seconds and seconds * 1000}
+        lock = {"names": self._names, "payload": payload, "fenced": fenced, **times, **kind}
         question = {"what": "reserve", "lock": lock, "durationMs": _arguments.duration(duration) * 1000}
-        return self._client.reserve(json.dumps(question), json.dumps(self._names[0]))
+        return self._client.reserve(json.dumps(question))
 
-    def _end_reservation(self, token: int) -> _native.Call:
-        token = _arguments.count("the reservation's token", token, _TOKEN_MAX)
-        return _records.ask(self._client, "endReservation", name=self._names[0], token=token)
+    def _ask_reservation(self, what: str, token: int, **fields: object) -> _native.Call:
+        return _records.ask(self._client, what, name=self._names[0], token=_token(token), **fields)
+
+    def _extend_reservation(self, token: int, duration: Seconds) -> _native.Call:
+        millis = _arguments.duration(duration) * 1000
+        return self._ask_reservation("extendReservation", token, durationMs=millis)
 
 
-class BaseSemaphore(Handle):
+class BaseMutex(Reservable):
+    """A handle of one mutex."""
+
+    def sequencer(self, token: int) -> str:
+        """Returns the text with which a fence admits the holder of this token, such as a reservation's."""
+        return _native.sequencer_of(self._names[0], _token(token))
+
+
+class BaseSemaphore(Reservable):
     """A handle with a number of permits."""
 
     def __init__(self, client: _native.Client, name: str, permits: int, options: Options) -> None:
@@ -286,8 +303,12 @@ class BaseSemaphore(Handle):
     def _kind(self, permits: int) -> tuple[str, int, int]:
         return ("permits", self._permits, _arguments.count("permits", permits, self._permits))
 
+    def _reserve_permits(self, duration: Seconds, timeout: Seconds | None, permits: int) -> _native.Call:
+        kind, capacity, weight = self._kind(permits)
+        return self._reserve(duration, timeout, kind=kind, capacity=capacity, weight=weight)
 
-class BasePool(Handle):
+
+class BasePool(Reservable):
     """A handle with a list of members."""
 
     def __init__(
@@ -296,6 +317,9 @@ class BasePool(Handle):
         super().__init__(client, [_arguments.name(name)], options)
         _arguments.refuse_reentrant("a pool", options)
         self._kind = ("pool", _arguments.members(name, members))
+
+    def _reserve_member(self, duration: Seconds, timeout: Seconds | None) -> _native.Call:
+        return self._reserve(duration, timeout, kind="pool", members=self._kind[1])
 
 
 class BaseElection(Handle):

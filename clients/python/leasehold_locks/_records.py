@@ -112,6 +112,17 @@ def flag(answer: str) -> bool:
     return bool(json.loads(answer))
 
 
+def reserved_token(made: tuple[str, str] | None) -> int | None:
+    return None if made is None else int(json.loads(made[0])["token"])
+
+
+def reserved_member(made: tuple[str, str] | None) -> tuple[str, int] | None:
+    if made is None:
+        return None
+    row = json.loads(made[0])
+    return row["member"], row["token"]
+
+
 def queues(answer: str) -> list[Queue]:
     rows = json.loads(answer)
     return [Queue(row["name"], row["capacity"], tuple(map(_claim, row["claims"]))) for row in rows]

@@ -2,16 +2,29 @@
 
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Any, Self, Unpack, overload
+from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
 from . import _arguments, _native, _records, _unstored
 from ._arguments import EngineOptions, Options, Seconds
-from ._base import BaseClient, BaseElection, BaseMutex, BasePool, BaseSemaphore, Credentials, Handle, Purpose
+from ._base import (
+    BaseClient,
+    BaseElection,
+    BaseMutex,
+    BasePool,
+    BaseSemaphore,
+    Credentials,
+    Handle,
+    Purpose,
+    Reservable,
+)
 from ._lease import BaseCampaign, BaseTerm, Lease, Leases, MemberLease
+from ._lock import Lock
 from ._records import Leader, Queue, Run
 
 if TYPE_CHECKING:
     from . import aio
+
+_T = TypeVar("_T")
 
 
 def connect(
@@ -49,12 +62,12 @@ def _wait(call: _native.Call | None, default: Any = None) -> Any:
     return default if call is None else call.wait()
 
 
-def _receive(start: Callable[..., _native.Call], *args: object) -> Any:
+def _receive(read: Callable[[Any], _T], start: Callable[..., _native.Call], *args: object) -> _T:
     call = start(*args)
     try:
-        return call.wait()
+        return read(call.wait())
     except BaseException:
-        # A signal handler can raise its exception just after `wait` has returned a guard.
+        # A signal handler can raise its exception just after `wait` has returned a reservation.
         call.cancel()
         raise
 
@@ -100,7 +113,26 @@ class Guards(Leases):
                 _wait(self._hold.release())
 
 
-class Mutex(BaseMutex):
+class _ByToken(Reservable):
+    def extend_reservation(self, token: int, duration: Seconds) -> float:
+        """Makes the reservation with this token last at least this long from now, from any process.
+
+        It never shortens a reservation, and returns about how many seconds are left.
+
+        Raises:
+            Lost: The reservation has expired or was ended.
+        """
+        return int(self._extend_reservation(token, duration).wait()) / 1000
+
+    def end_reservation(self, token: int) -> bool:
+        """Ends the reservation with this token, from any process. Returns whether it was found.
+
+        It ends no other hold, so a late or repeated call is harmless.
+        """
+        return _records.flag(self._ask_reservation("endReservation", token).wait())
+
+
+class Mutex(BaseMutex, _ByToken):
     """A lock with one holder at a time. It is reentrant only with `reentrant=True`."""
 
     def lock(self, timeout: Seconds | None = None) -> AbstractContextManager[Guard, None]:
@@ -130,20 +162,20 @@ class Mutex(BaseMutex):
         """Asks the engine whether any client holds the lock. That can change at any time."""
         return bool(self._locked(("mutex",)).wait())
 
-    def reserve(self, duration: Seconds) -> int | None:
+    def as_lock(self) -> Lock:
+        """Returns this mutex as a picklable object with the methods of `threading.Lock`, as for Dask."""
+        return Lock(self)
+
+    def reserve(self, duration: Seconds, *, timeout: Seconds | None = 0) -> int | None:
         """Takes the lock for this long without a guard. Returns its fencing token, or `None` if it is busy.
 
         Nothing renews a reservation, and it outlasts this process. The engine must have minimum holds.
-        """
-        token: int | None = _receive(self._reserve, duration)
-        return token
 
-    def end_reservation(self, token: int) -> bool:
-        """Ends the reservation with this token, from any process. Returns whether it was found.
-
-        It ends no other hold, so a late or repeated call is harmless.
+        Args:
+            duration: How long the reservation lasts, from the grant.
+            timeout: How long to wait in the queue: by default not at all, and with `None` without a limit.
         """
-        return _records.flag(self._end_reservation(token).wait())
+        return _receive(_records.reserved_token, self._reserve, duration, timeout)
 
 
 class RwLock(Handle):
@@ -176,7 +208,7 @@ class RwLock(Handle):
         return bool(self._locked(("write",)).wait())
 
 
-class Semaphore(BaseSemaphore):
+class Semaphore(BaseSemaphore, _ByToken):
     """A lock with a fixed number of permits. A fence cannot check their tokens."""
 
     def lock(
@@ -194,6 +226,10 @@ class Semaphore(BaseSemaphore):
         """Asks the engine whether no permit is free. That can change at any time."""
         return bool(self._locked(self._kind(1)).wait())
 
+    def reserve(self, duration: Seconds, *, timeout: Seconds | None = 0, permits: int = 1) -> int | None:
+        """Reserves this many permits under one token; see `Mutex.reserve`."""
+        return _receive(_records.reserved_token, self._reserve_permits, duration, timeout, permits)
+
 
 class Pool(BasePool):
     """Any free one of several mutexes. Waiters with the same members are served in order."""
@@ -210,6 +246,13 @@ class Pool(BasePool):
     def locked(self) -> bool:
         """Asks the engine whether no member is free. That can change at any time."""
         return bool(self._locked(self._kind).wait())
+
+    def reserve(self, duration: Seconds, *, timeout: Seconds | None = 0) -> tuple[str, int] | None:
+        """Reserves a member, and returns it with its token; see `Mutex.reserve`.
+
+        Extend or end the reservation through the mutex `POOL/MEMBER`.
+        """
+        return _receive(_records.reserved_member, self._reserve_member, duration, timeout)
 
 
 class All(Handle):

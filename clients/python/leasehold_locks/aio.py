@@ -16,7 +16,17 @@ from typing import Any, Self, Unpack, overload
 from . import _arguments, _records, _unstored
 from ._arguments import EngineOptions, Options, Seconds
 from ._asyncio import Scope, current_task, receive, wait
-from ._base import BaseClient, BaseElection, BaseMutex, BasePool, BaseSemaphore, Credentials, Handle, Purpose
+from ._base import (
+    BaseClient,
+    BaseElection,
+    BaseMutex,
+    BasePool,
+    BaseSemaphore,
+    Credentials,
+    Handle,
+    Purpose,
+    Reservable,
+)
 from ._lease import BaseCampaign, BaseTerm, Lease, Leases, MemberLease
 from ._records import Leader, Queue, Run
 from ._service import OnLoop
@@ -94,7 +104,17 @@ class Guards(Leases):
                 await wait(self._hold.release())
 
 
-class Mutex(BaseMutex):
+class _ByToken(Reservable):
+    async def extend_reservation(self, token: int, duration: Seconds) -> float:
+        """Extends the reservation with this token; see `leasehold_locks.Mutex.extend_reservation`."""
+        return int(await wait(self._extend_reservation(token, duration))) / 1000
+
+    async def end_reservation(self, token: int) -> bool:
+        """Ends the reservation with this token, from any process. Returns whether it was found."""
+        return _records.flag(await wait(self._ask_reservation("endReservation", token)))
+
+
+class Mutex(BaseMutex, _ByToken):
     """A lock with one holder at a time. It is reentrant only with `reentrant=True`."""
 
     def lock(self, timeout: Seconds | None = None) -> AbstractAsyncContextManager[Guard, None]:
@@ -124,14 +144,9 @@ class Mutex(BaseMutex):
         """Asks the engine whether any client holds the lock. That can change at any time."""
         return bool(await wait(self._locked(("mutex",))))
 
-    async def reserve(self, duration: Seconds) -> int | None:
+    async def reserve(self, duration: Seconds, *, timeout: Seconds | None = 0) -> int | None:
         """Takes the lock for this long without a guard; see `leasehold_locks.Mutex.reserve`."""
-        token: int | None = await receive(self._reserve, duration)
-        return token
-
-    async def end_reservation(self, token: int) -> bool:
-        """Ends the reservation with this token, from any process. Returns whether it was found."""
-        return _records.flag(await wait(self._end_reservation(token)))
+        return await receive(_records.reserved_token, self._reserve, duration, timeout)
 
 
 class RwLock(Handle):
@@ -164,7 +179,7 @@ class RwLock(Handle):
         return bool(await wait(self._locked(("write",))))
 
 
-class Semaphore(BaseSemaphore):
+class Semaphore(BaseSemaphore, _ByToken):
     """A lock with a fixed number of permits. A fence cannot check their tokens."""
 
     def lock(
@@ -182,6 +197,12 @@ class Semaphore(BaseSemaphore):
         """Asks the engine whether no permit is free. That can change at any time."""
         return bool(await wait(self._locked(self._kind(1))))
 
+    async def reserve(
+        self, duration: Seconds, *, timeout: Seconds | None = 0, permits: int = 1
+    ) -> int | None:
+        """Reserves this many permits under one token; see `leasehold_locks.Mutex.reserve`."""
+        return await receive(_records.reserved_token, self._reserve_permits, duration, timeout, permits)
+
 
 class Pool(BasePool):
     """Any free one of several mutexes. Waiters with the same members are served in order."""
@@ -198,6 +219,10 @@ class Pool(BasePool):
     async def locked(self) -> bool:
         """Asks the engine whether no member is free. That can change at any time."""
         return bool(await wait(self._locked(self._kind)))
+
+    async def reserve(self, duration: Seconds, *, timeout: Seconds | None = 0) -> tuple[str, int] | None:
+        """Reserves a member, and returns it with its token; see `leasehold_locks.Pool.reserve`."""
+        return await receive(_records.reserved_member, self._reserve_member, duration, timeout)
 
 
 class All(Handle):

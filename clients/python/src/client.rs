@@ -291,16 +291,17 @@ impl Client {
         )
     }
 
-    /// Starts a query that makes a reservation, whose result is its token. `name` is the lock's name as JSON.
-    fn reserve(&self, py: Python<'_>, question: String, name: String) -> PyResult<Call> {
+    /// Starts a query that makes a reservation. Its result is the answer, and the query that undoes it.
+    fn reserve(&self, py: Python<'_>, question: String) -> PyResult<Call> {
         let connection = self.connection(py)?;
-        let reserve = query::answer(Arc::clone(&connection), question);
-        let call = Call::start_with(py, reserve, |py, result| result.deliver().as_u64().into_py_any(py))?;
-        Ok(call.with_undo(Box::new(move |token| {
-            let question =
-                format!(r#"{{"what":"endReservation","name":{name},"token":{}}}"#, token.extract::<u64>()?);
-            let end = query::answer(Arc::clone(&connection), question);
-            Call::cleanup(token.py(), async { end.await.map(drop) }).map(drop)
+        let reserve = self.until_closed(query::answer(Arc::clone(&connection), question));
+        let call = Call::start_with(py, reserve, |py, result| {
+            result.undo().map(|undo| (result.deliver().to_string(), undo)).into_py_any(py)
+        })?;
+        Ok(call.with_undo(Box::new(move |made| {
+            let Some((_, undo)) = made.extract::<Option<(String, String)>>()? else { return Ok(()) };
+            let end = query::answer(Arc::clone(&connection), undo);
+            Call::cleanup(made.py(), async { end.await.map(drop) }).map(drop)
         })))
     }
 }

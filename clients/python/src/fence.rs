@@ -1,9 +1,13 @@
-//! The statements and scripts of `leasehold-fence`, which the package runs through the application's own connections.
+//! The file fence of `leasehold-fence`, and its statements and scripts, which the package runs through the application's own connections.
 
 use std::collections::HashMap;
+use std::io;
+use std::path::PathBuf;
 
 use leasehold_binding::fence::{self, Script, Step};
+use leasehold_fence::{Error, Sequencer, file};
 use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyString;
 
 use crate::errors::raise;
@@ -11,8 +15,10 @@ use crate::errors::raise;
 pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(fence_schema, module)?)?;
     module.add_function(wrap_pyfunction!(ending, module)?)?;
+    module.add_function(wrap_pyfunction!(sequencer_of, module)?)?;
     module.add_class::<SqlFence>()?;
     module.add_class::<FenceStep>()?;
+    module.add_class::<FileFence>()?;
     module.add_class::<RedisFence>()
 }
 
@@ -115,4 +121,42 @@ impl RedisFence {
     fn check_error(&self, message: &str) -> PyResult<()> {
         self.0.check_error(message).map_err(raise)
     }
+}
+
+#[pyfunction]
+fn sequencer_of(name: &str, token: i64) -> PyResult<String> {
+    fence::sequencer(name, token).map_err(raise)
+}
+
+/// See [`file::Entered`].
+#[pyclass(frozen, module = "leasehold_locks._native")]
+struct FileFence(file::Entered<'static>);
+
+#[pymethods]
+impl FileFence {
+    #[new]
+    fn new(py: Python<'_>, sequencer: &str, path: PathBuf) -> PyResult<Self> {
+        let who: Sequencer = sequencer.parse().map_err(raise)?;
+        access(py, || Ok(Self(file::Fence::beside(path).map_err(Error::Storage)?.enter(who)?.into_owned())))
+    }
+
+    fn read(&self, py: Python<'_>) -> PyResult<Option<Vec<u8>>> {
+        access(py, || self.0.read())
+    }
+
+    fn write(&self, py: Python<'_>, content: PyBackedBytes) -> PyResult<()> {
+        access(py, move || self.0.write(&content))
+    }
+
+    fn replace_with(&self, py: Python<'_>, draft: PathBuf) -> PyResult<()> {
+        access(py, || self.0.replace_with(draft))
+    }
+}
+
+fn access<T: Send>(py: Python<'_>, work: impl FnOnce() -> Result<T, Error<io::Error>> + Send) -> PyResult<T> {
+    py.detach(work).map_err(|error| match error {
+        Error::Stale(stale) => raise(stale),
+        Error::Storage(error) => error.into(),
+        other => io::Error::other(other).into(),
+    })
 }

@@ -102,6 +102,8 @@ WAYS = [
     "asyncio.run(enter_async(locks.aio.election('m').campaign('a:80'), received))",
     "received(locks.mutex('m').reserve(600))",
     "asyncio.run(take(locks.aio.mutex('m').reserve(600), received))",
+    "received(locks.pool('m', [1]).reserve(600, timeout=None))",
+    "asyncio.run(take(locks.aio.semaphore('m', 2).reserve(600, timeout=600), received))",
     "in_transaction(locks.mutex('m', at_least=600).lock(), received)",
 ]
 

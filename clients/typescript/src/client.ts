@@ -25,14 +25,23 @@ import {
   checkDuration,
   checkName,
   checkOptions,
+  checkToken,
   checkWork,
+  DURATION_MAX_MS,
   invalid,
   RULES,
   TTL_DEFAULT_MS,
   urlOptions,
 } from "./options.js";
 import type { CampaignOptions, ClientOptions, FollowOptions, LockOptions, TryOptions } from "./options.js";
-import type { JobOptions, MutexOptions, PoolOptions, ReserveOptions, Terms } from "./options.js";
+import type {
+  JobOptions,
+  MutexOptions,
+  PoolOptions,
+  PoolReserveOptions,
+  ReserveOptions,
+  Terms,
+} from "./options.js";
 import { rejectedIn, withUnhandled } from "./promises.js";
 import { Reentry } from "./reentry.js";
 import { Remote } from "./remote.js";
@@ -164,20 +173,54 @@ export class Client implements AsyncDisposable {
     }
   }
 
+  /** Reserves any free member of a pool. Extend or end the reservation under the name `NAME/MEMBER`. */
+  reserve(
+    name: string,
+    durationMs: number,
+    options: PoolReserveOptions,
+  ): Promise<{ member: string; token: number } | null>;
   /**
-   * Takes a mutex for this long, and returns its fencing token; `null` if it is busy. Nothing renews a reservation, and it outlasts this
-   * process. The engine must have minimum holds.
+   * Takes a mutex or permits for this long, and returns the fencing token; `null` if the lock is still busy after `timeoutMs`. Nothing
+   * renews a reservation, and it outlasts this process. The engine must have minimum holds.
    */
-  reserve(name: string, durationMs: number, options: ReserveOptions = {}): Promise<number | null> {
+  reserve(name: string, durationMs: number, options?: ReserveOptions): Promise<number | null>;
+  reserve(
+    name: string,
+    durationMs: number,
+    options: ReserveOptions & Partial<PoolReserveOptions> = {},
+  ): Promise<unknown> {
     return this.#run(async () => {
       this.#checkName(name);
       checkDuration(durationMs);
-      checkOptions(options, RULES.reserve);
-      return this.#native("a reservation").query({
-        what: "reserve",
-        lock: { ...options, names: [name] },
-        durationMs,
-      });
+      checkOptions(
+        options,
+        (Object(options) as typeof options).members ? RULES.reserveMember : RULES.reserve,
+      );
+      const { signal, of, permits, timeoutMs = 0, ...terms } = options;
+      if (permits && !of) throw invalid("`of` is missing; give the semaphore's number of permits");
+      const kind = terms.members ? "pool" : of ? "permits" : "mutex";
+      const limit = timeoutMs <= DURATION_MAX_MS ? timeoutMs : undefined;
+      const lock = { ...terms, kind, names: [name], capacity: of, weight: permits, timeoutMs: limit };
+      const query = { what: "reserve", lock, durationMs };
+      const made = await this.#native("a reservation").query<{ token: number } | null>(
+        query,
+        undefined,
+        signal,
+      );
+      return made && (terms.members ? made : made.token);
+    });
+  }
+
+  /**
+   * Makes the reservation with this token last at least this long from now, from any process, and returns about how many milliseconds
+   * are left. It never shortens a reservation, and rejects with `lost` if that has expired or was ended.
+   */
+  extendReservation(name: string, token: number, durationMs: number): Promise<number> {
+    return this.#run(async () => {
+      checkName(name);
+      checkToken(token);
+      checkDuration(durationMs);
+      return this.#native("a reservation").query({ what: "extendReservation", name, token, durationMs });
     });
   }
 
@@ -185,7 +228,7 @@ export class Client implements AsyncDisposable {
   endReservation(name: string, token: number): Promise<boolean> {
     return this.#run(async () => {
       checkName(name);
-      if (!Number.isSafeInteger(token)) throw invalid("the token must be the number that `reserve` returned");
+      checkToken(token);
       return this.#native("a reservation").query({ what: "endReservation", name, token });
     });
   }

@@ -15,4 +15,11 @@ export type {
 } from "./lease.js";
 export { TestEngine } from "./native/testing.js";
 export type { CampaignOptions, ClientOptions, FollowOptions, LockOptions, TryOptions } from "./options.js";
-export type { JobOptions, Login, MutexOptions, PoolOptions, ReserveOptions } from "./options.js";
+export type {
+  JobOptions,
+  Login,
+  MutexOptions,
+  PoolOptions,
+  PoolReserveOptions,
+  ReserveOptions,
+} from "./options.js";

@@ -94,7 +94,16 @@ export type Terms = Omit<LockOptions, "signal"> & {
   isTerm?: boolean;
 };
 
-export type ReserveOptions = Pick<TryOptions, "ttlMs" | "payload" | "fenced">;
+export interface ReserveOptions extends Pick<
+  TryOptions,
+  "ttlMs" | "payload" | "fenced" | "permits" | "of" | "signal"
+> {
+  /** How long to wait in the queue. The default is 0, which tries once. */
+  timeoutMs?: number | undefined;
+}
+
+/** The options of a reservation of any free one of the mutexes `NAME/MEMBER`. */
+export type PoolReserveOptions = Omit<ReserveOptions, "permits" | "of"> & Pick<PoolOptions, "members">;
 
 /** The options of the calls that take only mutexes. */
 export type MutexOptions = Omit<LockOptions, "mode" | "permits" | "of">;
@@ -177,6 +186,7 @@ const terms = {
 };
 const mutex: Rules<MutexOptions> = { ...terms, timeoutMs };
 const tryLock = { ...terms, mode: text, permits: count, of: count, members };
+const reserve = { ttlMs: lease.ttlMs, payload: text, fenced: flag, timeoutMs, signal };
 
 export const RULES = {
   client: {
@@ -213,7 +223,8 @@ export const RULES = {
   } satisfies Rules<JobOptions>,
   fence: { table: text },
   campaign: { ...lease, address: text, atMostMs: terms.atMostMs, signal } satisfies Rules<CampaignOptions>,
-  reserve: { ttlMs: lease.ttlMs, payload: text, fenced: flag } satisfies Rules<ReserveOptions>,
+  reserve: { ...reserve, permits: count, of: count } satisfies Rules<ReserveOptions>,
+  reserveMember: { ...reserve, members } satisfies Rules<PoolReserveOptions>,
   follow: { signal } satisfies Rules<FollowOptions>,
 };
 
@@ -259,6 +270,11 @@ export function checkName(name: unknown): asserts name is string {
 export function checkDuration(value: unknown): void {
   if (!millis(0, DURATION_MAX_MS)[1](value))
     throw invalid("the duration must be a number of milliseconds, from 0 to 100 years");
+}
+
+export function checkToken(token: unknown): void {
+  if (!Number.isSafeInteger(token) || Number(token) < 1)
+    throw invalid("the token must be the number that `reserve` returned");
 }
 
 export function checkWork(work: unknown): void {

@@ -57,8 +57,8 @@ test("fences", async (t) => {
     (await pool.query<{ id: number }>("SELECT id FROM stock ORDER BY id")).rows.map(({ id }) => id);
 
   const enter = {
-    pg: (lease: Lease) => fence.pg(lease, pool, nothing),
-    ioredis: (lease: Lease) => fence.ioredis(lease, redis, "k"),
+    pg: (lease: Lease | string) => fence.pg(lease, pool, nothing),
+    ioredis: (lease: Lease | string) => fence.ioredis(lease, redis, "k"),
   };
   for (const [name, use] of Object.entries(enter)) {
     await t.test(`${name}: a later holder makes a token stale, but readers admit each other`, async () => {
@@ -76,6 +76,24 @@ test("fences", async (t) => {
       for (const reader of readers) await assert.rejects(use(reader), { code: "stale" });
       await assert.rejects(http.withLock<unknown>("permits", { of: 2 }, use), /a permit cannot/);
       await assert.rejects(use(writer.token as never), /takes a lease/);
+    });
+
+    await t.test(`${name}: a worker enters with a sequencer, or with a reservation's token`, async () => {
+      const lock = `${name}: 5 % 🔒`;
+      const token = Number(await locks.reserve(lock, 600_000));
+      const reserved = fence.sequencer(lock, token);
+      assert.equal(reserved, askRust({ op: "sequencer", name: lock, token }));
+      await use(reserved);
+      await locks.endReservation(lock, token);
+      const reader = await locks.withLock(lock, { mode: "read" }, (lease) => fence.sequencer(lease));
+      assert.match(reader, /^shared:/);
+      await use(reader);
+      await assert.rejects(use(reserved), { code: "stale" });
+      await locks.withLock<unknown>(lock, use);
+      await assert.rejects(use(reader), { code: "stale" });
+      for (const bad of ["", "34", "exclusive:0:a", "exclusive:1:", "exclusive:1:%ff"])
+        await assert.rejects(use(bad), /a sequencer, which looks like/);
+      await assert.rejects(use("exclusive:1/2:a/b"), /hierarchy/);
     });
   }
 

@@ -38,6 +38,7 @@ pub(super) enum Message {
     TestEngine,
     Fault { test_engine: u64, name: Option<String>, fault: Option<Fault> },
     Metrics,
+    Sequencer { name: String, token: i64 },
     FenceSchema { dialect: String, table: String },
     SqlFence(Sql),
     RedisFence(Redis),

@@ -99,6 +99,7 @@ impl Session {
                 self.cleanup(Some(self.test_engine(test_engine)?.set(self.process, name, fault)))
             }
             Message::Metrics => done(metrics::snapshot()),
+            Message::Sequencer { name, token } => done(fence::sequencer(&name, token)?),
             Message::FenceSchema { dialect, table } => done(fence::schema(&dialect, &table)?),
             Message::SqlFence(fence) => done(fence.run()?),
             Message::RedisFence(fence) => done(fence.run()?),

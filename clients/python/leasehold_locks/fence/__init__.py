@@ -16,9 +16,11 @@ to them, so that they accept its writes.
 from __future__ import annotations
 
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from os import PathLike
 from typing import TYPE_CHECKING, Any, LiteralString, overload
 
 from .._native import fence_schema
+from ._file import FencedFile
 from ._holders import Holder, Holders
 from ._redis import AsyncFencedRedis, FencedRedis
 from ._sql import TABLE, Marks, dialect_of
@@ -31,7 +33,17 @@ if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession, async_scoped_session
     from sqlalchemy.orm import Session, scoped_session
 
-__all__ = ["AsyncFencedRedis", "FencedRedis", "django", "psycopg", "redis", "schema", "sqlalchemy"]
+__all__ = [
+    "AsyncFencedRedis",
+    "FencedFile",
+    "FencedRedis",
+    "django",
+    "file",
+    "psycopg",
+    "redis",
+    "schema",
+    "sqlalchemy",
+]
 
 
 @overload
@@ -114,3 +126,12 @@ def redis(guard: Holder, client: object, key: str | bytes) -> object:
     from ._redis import enter
 
     return enter(guard, client, key)
+
+
+def file(guard: Holder, path: str | PathLike[str]) -> FencedFile:
+    """Raises the lock's mark beside a file, and returns fenced access to that file, also for `with`.
+
+    The file need not exist, but its directory must. All calls block. One that waits 30 seconds for another
+    process's access raises `TimeoutError`.
+    """
+    return FencedFile(guard, path)

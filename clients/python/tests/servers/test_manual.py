@@ -72,9 +72,11 @@ def test_locks_and_fences(server: Server, tmp_path: Path, name: str) -> None:
     postgres, redis_url = f"{server('postgres').rsplit('/', 1)[0]}/{name}", server("redis")
     sql(postgres, "CREATE TABLE stock AS SELECT 42 AS id, 5 AS quantity")
     program = "".join(examples("Python", "Locks", "Fences")).replace("timeout=5", "timeout=60")
+    program = program.replace("report.txt", str(report := tmp_path / "report.txt"))
     printed = python("-c", program, DATABASE_URL=postgres, REDIS_URL=redis_url, XDG_STATE_HOME=str(tmp_path))
     assert re.fullmatch(r"locked, with token \d+\n.*'config'.*\n0 \d+\n\[\d+, \d+\]", printed)
     assert sql(postgres, "SELECT quantity FROM stock") == [4]
+    assert report.read_text() == "42 sold"
     with redis.Redis.from_url(redis_url) as client:
         assert client.get("sold:{42}") == b"1"
 

@@ -1,2 +1,3 @@
+export { sequencer } from "./holder.js";
 export { type FencedRedis, ioredis } from "./ioredis.js";
 export { pg, type PgOptions, pgSchema } from "./pg.js";

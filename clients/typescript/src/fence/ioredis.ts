@@ -5,7 +5,7 @@ import { createHash } from "node:crypto";
 import { messageOf } from "../errors.js";
 import type { Lease } from "../lease.js";
 import { invalid } from "../options.js";
-import { holderOf, holdsOf, stale } from "./holder.js";
+import { holderOf, holdsOf, locksOf, stale } from "./holder.js";
 import { CHECK, ENTER } from "./sources.js";
 
 /** Lua has 8,000 stack slots for a call, and Redis 6.2 crashes if none is left for the reply. */
@@ -37,7 +37,7 @@ export interface FencedRedis {
  * Raises the mark for `key` and the keys with the same hash tag, or rejects with `stale`. Read those keys only after this call
  * has succeeded.
  */
-export async function ioredis(lease: Lease, redis: Redis, key: string): Promise<FencedRedis> {
+export async function ioredis(lease: Lease | string, redis: Redis, key: string): Promise<FencedRedis> {
   const holder = holderOf(lease);
   // A pipeline has no status, and would only queue the check.
   if (typeof (Object(redis) as Partial<Redis>).status !== "string")
@@ -75,7 +75,7 @@ export async function ioredis(lease: Lease, redis: Redis, key: string): Promise<
     }
   };
   const write: typeof run = (...args) => {
-    for (const held of holdsOf([holder.held])) held.noteCommit();
+    for (const held of holdsOf(locksOf([holder]))) held.noteCommit();
     return run(...args);
   };
   const script: FencedRedis["script"] = (code, keys = [], args = []) => write(guarded(code), keys, args);

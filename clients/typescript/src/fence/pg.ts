@@ -5,7 +5,7 @@ import { LeaseholdError, messageOf } from "../errors.js";
 import type { Lease, Leases } from "../lease.js";
 import { checkOptions, checkWork, invalid, RULES } from "../options.js";
 import { rejectedIn } from "../promises.js";
-import { type Holder, holderOf, holdsOf, stale } from "./holder.js";
+import { type Holder, holderOf, holdsOf, locksOf, stale } from "./holder.js";
 import { REVOKE } from "./sources.js";
 import { type Connection, type Database, Transaction } from "./transaction.js";
 
@@ -24,7 +24,7 @@ interface Pool extends Database {
   >;
 }
 
-type Holders = Lease | Leases | readonly Lease[];
+type Holders = Lease | Leases | string | readonly (Lease | string)[];
 type Work<D extends Database, T> = (transaction: Pick<D, "query">) => T;
 
 const RAISE = {
@@ -70,9 +70,9 @@ export async function pg<T>(
   checkWork(work);
   const table = tableOf(options);
   const holders = [(Object(lease) as Partial<Leases>).leases ?? (lease as Lease)].flat().map(holderOf);
-  const held = holders[0]?.held;
-  if (!held) throw invalid("a fence needs at least one lease");
-  const { checks } = held;
+  if (holders.length === 0) throw invalid("a fence needs at least one lease");
+  const [held] = locksOf(holders);
+  const checks = held?.checks;
   checks?.work(work);
   // Raise the marks in the same order as the other languages' fences, so that their transactions and ours cannot deadlock.
   holders.sort((a, b) => Buffer.compare(Buffer.from(a.name), Buffer.from(b.name)));
@@ -88,11 +88,11 @@ export async function pg<T>(
         return result;
       }),
     );
-    const refusal = checks?.result(result, held);
+    const refusal = held && checks?.result(result, held);
     if (refusal) throw refusal;
     return result;
   };
-  const locks = holders.map(({ held }) => held);
+  const locks = locksOf(holders);
   const holds = holdsOf(locks);
   for (const { fences } of holds) fences.add(locks);
   try {
@@ -167,7 +167,7 @@ async function begin(db: Database, holders: Holder[], giveBack?: () => void): Pr
   const results = await db.query(
     "BEGIN; SELECT current_setting('standard_conforming_strings') AS standard WHERE transaction_timestamp() = statement_timestamp()",
   );
-  const [row, locks] = [[results].flat()[1]?.rows[0], holders.map(({ held }) => held)];
+  const [row, locks] = [[results].flat()[1]?.rows[0], locksOf(holders)];
   if (row) return new Transaction(db as Connection, locks, row.standard !== "off", giveBack);
   throw invalid(
     "a fence must be the outermost transaction, so that it commits before the release; commit first, or pass a Pool",

@@ -118,9 +118,9 @@ export class Native implements Backend, Listener {
     }
   }
 
-  query<T>(query: object, signal = this.host.closed): Promise<T> {
+  query<T>(query: object, signal = this.host.closed, abort?: Signal): Promise<T> {
     const client = this.#client();
-    return session().call({ op: "query", client, query }, signal);
+    return session().call({ op: "query", client, query }, signal, abort);
   }
 
   async leader(name: string, signal: Signal): Promise<Leader | null> {

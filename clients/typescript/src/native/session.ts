@@ -17,6 +17,7 @@ const CODES: Record<string, ErrorCode> = {
   QueueFull: "queue-full",
   Unavailable: "unavailable",
   Denied: "forbidden",
+  Busy: "busy",
   Lost: "lost",
   Closed: "closed",
 };

@@ -5,6 +5,10 @@ public final class BusyException extends LeaseholdException {
   private static final long serialVersionUID = 1;
 
   BusyException(String message) {
-    super(Kind.BUSY, message, Outcome.NOT_APPLIED);
+    this(message, Outcome.NOT_APPLIED);
+  }
+
+  BusyException(String message, Outcome outcome) {
+    super(Kind.BUSY, message, outcome);
   }
 }

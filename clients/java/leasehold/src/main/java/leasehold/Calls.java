@@ -136,7 +136,8 @@ final class Calls {
 
   private static long register(Json message, Json response) {
     long call = response.get("pending").integer();
-    if (message.get("op").text().equals("acquire")) {
+    if (message.get("op").text().equals("acquire")
+        || message.has("query") && message.get("query").has("lock")) {
       long client = message.get("client").integer();
       ACQUIRING.put(call, client);
       if (Client.isClosed(client)) {

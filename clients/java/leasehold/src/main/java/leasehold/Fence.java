@@ -3,6 +3,7 @@ package leasehold;
 import java.lang.System.Logger.Level;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.util.List;
 import javax.sql.DataSource;
 import org.jspecify.annotations.Nullable;
 
@@ -76,6 +77,22 @@ public final class Fence {
    */
   public <T extends @Nullable Object, E extends Throwable> T call(
       Lease lease, Work<Connection, T, E> work) throws E, SQLException {
+    return transact(lease, Arguments.required("the guard", lease).sequencers(), work);
+  }
+
+  /**
+   * Like {@link #call(Lease, Work)}, for a worker that has no guard. It passes the holder's {@link
+   * Lease#sequencers}, or the {@link Mutex#sequencer} of a reservation. It does not learn of a
+   * loss, and is refused once a later holder has entered.
+   */
+  public <T extends @Nullable Object, E extends Throwable> T call(
+      List<String> sequencers, Work<Connection, T, E> work) throws E, SQLException {
+    return transact(null, List.copyOf(Arguments.required("the sequencers", sequencers)), work);
+  }
+
+  private <T extends @Nullable Object, E extends Throwable> T transact(
+      @Nullable Lease lease, List<String> sequencers, Work<Connection, T, E> work)
+      throws E, SQLException {
     Arguments.required("the work", work);
     T result = null;
     boolean hasCommitted = false;
@@ -83,7 +100,7 @@ public final class Fence {
     try (Connection connection = source.getConnection()) {
       boolean autoCommit = requireIdle(connection);
       connection.setAutoCommit(false);
-      try (var transaction = FencedTransaction.enter(lease, connection, table, locks)) {
+      try (var transaction = FencedTransaction.enter(lease, sequencers, connection, table, locks)) {
         transaction.markStart();
         try (var fenced = new FencedConnection(connection, transaction)) {
           result = work.apply(fenced.handle);
@@ -120,10 +137,16 @@ public final class Fence {
     return result;
   }
 
-  /** Like {@link #call}, without a result. */
+  /** Like {@link #call(Lease, Work)}, without a result. */
   public <E extends Throwable> void run(Lease lease, Action<Connection, E> action)
       throws E, SQLException {
     call(lease, Block.asWork(action));
+  }
+
+  /** Like {@link #call(List, Work)}, without a result. */
+  public <E extends Throwable> void run(List<String> sequencers, Action<Connection, E> action)
+      throws E, SQLException {
+    call(sequencers, Block.asWork(action));
   }
 
   private static String schema(String dialect, String table) {

@@ -33,7 +33,9 @@ public final class FencedTransaction implements AutoCloseable {
   /** The statement in progress, if it is known. */
   volatile @Nullable Statement running;
 
-  private final Lease lease;
+  /** Null if the worker has only sequencers. */
+  private final @Nullable Lease lease;
+
   private final Connection connection;
   private final Json plan;
 
@@ -55,7 +57,8 @@ public final class FencedTransaction implements AutoCloseable {
   /** A statement that succeeds only in the transaction in which {@link #markStart} was called. */
   private @Nullable String continuityCheck;
 
-  private FencedTransaction(Lease lease, Connection connection, Json plan, Object identity) {
+  private FencedTransaction(
+      @Nullable Lease lease, Connection connection, Json plan, Object identity) {
     this.lease = lease;
     this.connection = connection;
     this.plan = plan;
@@ -73,10 +76,16 @@ public final class FencedTransaction implements AutoCloseable {
   public static FencedTransaction enter(Lease lease, Connection connection, String table)
       throws SQLException {
     Object managed = TransactionViews.current().current().orElse(null);
-    return enter(lease, connection, table, managed != null ? managed : new Object());
+    List<String> sequencers = Arguments.required("the guard", lease).sequencers();
+    return enter(lease, sequencers, connection, table, managed != null ? managed : new Object());
   }
 
-  static FencedTransaction enter(Lease lease, Connection connection, String table, Object identity)
+  static FencedTransaction enter(
+      @Nullable Lease lease,
+      List<String> sequencers,
+      Connection connection,
+      String table,
+      Object identity)
       throws SQLException {
     if (Arguments.required("the connection", connection).getAutoCommit()) {
       throw new IllegalArgumentException("a fence needs a transaction; turn auto-commit off");
@@ -85,7 +94,7 @@ public final class FencedTransaction implements AutoCloseable {
     Json message =
         Json.of("op", "sqlFence", "dialect", dialect, "placeholders", List.of("?", "?"))
             .with("restores", true, "table", Arguments.text("the table", table))
-            .with("sequencers", Arguments.required("the guard", lease).sequencers());
+            .with("sequencers", sequencers);
     Json plan = Calls.run(message);
     List<@Nullable List<Long>> rows = new ArrayList<>();
     try {
@@ -110,7 +119,9 @@ public final class FencedTransaction implements AutoCloseable {
       throw e;
     }
     Calls.run(message.with("rows", rows));
-    lease.checkFor(identity);
+    if (lease != null) {
+      lease.checkFor(identity);
+    }
     if (plan.has("declare")) {
       execute(connection, plan.get("declare").text());
     }
@@ -149,7 +160,9 @@ public final class FencedTransaction implements AutoCloseable {
       }
     } catch (SQLException e) {
       // The work may have committed by itself, which counts as another transaction.
-      lease.hold.noteCommit(new Object());
+      if (lease != null) {
+        lease.hold.noteCommit(new Object());
+      }
       checkLease(e);
       throw new SQLException(
           "the fence's transaction has ended or failed inside the work, and earlier statements may"
@@ -170,7 +183,9 @@ public final class FencedTransaction implements AutoCloseable {
       }
     }
     endWork();
-    lease.hold.admit(lease, identity);
+    if (lease != null) {
+      lease.hold.admit(lease, identity);
+    }
   }
 
   /**
@@ -179,7 +194,7 @@ public final class FencedTransaction implements AutoCloseable {
    * @throws LostException if the lock is no longer held, so that the transaction cannot commit
    */
   public void checkLease() {
-    if (!lease.isValid()) {
+    if (lease != null && !lease.isValid()) {
       lease.checkFor(identity);
     }
   }
@@ -211,7 +226,7 @@ public final class FencedTransaction implements AutoCloseable {
    */
   static void rollBackLost() {
     for (FencedTransaction transaction : WORKING) {
-      if (!transaction.lease.isValid()) {
+      if (transaction.lease != null && !transaction.lease.isValid()) {
         Events.execute(transaction::rollBack);
       }
     }

@@ -34,6 +34,7 @@ public class LeaseholdException extends RuntimeException {
     return switch (failure.get("kind").text()) {
       case "InvalidInput" -> new IllegalArgumentException(message);
       case "Closed", "Deadlock" -> new IllegalStateException(message);
+      case "Busy" -> new BusyException(message, outcome);
       case "Lost" -> new LostException(message, outcome);
       case "Stale" ->
           new StaleException(

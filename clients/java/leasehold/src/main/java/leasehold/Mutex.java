@@ -15,12 +15,25 @@ public final class Mutex extends Lockable<Mutex> {
    * transaction. The engine must support minimum holds ({@code Options.atLeast}).
    */
   public OptionalLong reserve(Duration time) {
-    Arguments.required("the reservation", time);
-    return request
-        .client()
-        .query("what", "reserve", "lock", request.spec(), "durationMs", time)
-        .optional(token -> OptionalLong.of(token.integer()))
-        .orElse(OptionalLong.empty());
+    return Reservations.token(new Reservations(request).reserve(time));
+  }
+
+  /**
+   * Like {@link #reserve(Duration)}, but waits in the queue for at most {@code timeout}. The time
+   * starts at the grant. An interrupt withdraws the claim, and leaves no reservation.
+   */
+  public OptionalLong reserve(Duration time, Duration timeout) throws InterruptedException {
+    return Reservations.token(new Reservations(request).reserve(time, timeout));
+  }
+
+  /**
+   * Makes the reservation with this token last at least this long from now, from any process, and
+   * returns about how long it lasts. It never shortens a reservation.
+   *
+   * @throws LostException if the reservation has expired or was ended
+   */
+  public Duration extendReservation(long token, Duration time) {
+    return new Reservations(request).extend(token, time);
   }
 
   /**
@@ -28,9 +41,15 @@ public final class Mutex extends Lockable<Mutex> {
    * ends no other hold, so a late or repeated call is harmless.
    */
   public boolean endReservation(long token) {
-    return request
-        .client()
-        .query("what", "endReservation", "name", request.names().get(0), "token", token)
-        .isTrue();
+    return new Reservations(request).end(token);
+  }
+
+  /**
+   * Returns the text with which a {@link Fence} admits the holder of this token, such as a
+   * reservation's.
+   */
+  public String sequencer(long token) {
+    return Calls.run(Json.of("op", "sequencer", "name", request.names().get(0), "token", token))
+        .text();
   }
 }
