@@ -52,6 +52,7 @@ nav:
       - docs/semaphores.md
       - docs/election.md
       - docs/deployments.md
+      - docs/pipelines.md
       - docs/testing.md
       - docs/migrating.md
       - docs/recipes.md

@@ -34,6 +34,8 @@ pub(crate) const GUIDES: &[(&str, &[&str])] = &[
     // clients/python/tests/servers/test_lock_guides.py, for these two
     ("docs/lost-locks.md", &["python"]),
     ("docs/semaphores.md", &["python", "sh"]),
+    // clients/python/tests/servers/test_pipelines_guide.py
+    ("docs/pipelines.md", &["python"]),
     // cli/tests/cli/config.rs
     ("docs/reference/configuration.md", &["toml"]),
     // clients/python/tests/servers/test_tutorial.py
