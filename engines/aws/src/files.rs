@@ -66,10 +66,12 @@ impl Files {
     }
 }
 
-/// Reads a file of AWS's tools. They use the locale's encoding, so a comment may not be UTF-8. They cannot read UTF-16, which
-/// this refuses for its NUL bytes.
+/// Reads a file of AWS's tools. They cannot read UTF-16, so the keys in such a file are not those that the host has used so far.
 pub(crate) fn read(path: &Path) -> io::Result<String> {
-    text::decode(String::from_utf8_lossy(&text::read_bytes(path, FILE_BYTES_MAX)?).as_bytes())
+    match &text::read_bytes(path, FILE_BYTES_MAX)?[..] {
+        [0xfe | 0xff, ..] => Err(io::Error::other("AWS's tools cannot read UTF-16; save the file as UTF-8")),
+        bytes => text::decode(bytes),
+    }
 }
 
 /// Parses a file into its sections. `prefix` is put before each header.

@@ -133,7 +133,8 @@ fn a_file_that_cannot_be_used_is_not_replaced_by_the_containers_role() {
         (padded((1 << 20) + 1), "the limit of 1 MiB", ""),
         (format!("\u{feff}{keys}").encode_utf16().flat_map(u16::to_le_bytes).collect(), "as UTF-8", ""),
         (padded(1 << 20), "no such table", AS_OLD),
-        ([b"\xef\xbb\xbf", keys.as_bytes(), b"# caf\xe9\r\n"].concat(), "no such table", AS_OLD),
+        ([keys.as_bytes(), b"# caf\xe9\n"].concat(), "as UTF-8", ""),
+        (format!("\u{feff}{keys}# café\r\n").into_bytes(), "no such table", AS_OLD),
     ] {
         fs::write(aws.world.path(".aws/credentials"), content).unwrap();
         let (ended, sent) = aws.ls("", &[]);
