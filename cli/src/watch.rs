@@ -164,7 +164,7 @@ fn tell(change: &Change<'_>, json: bool) -> Result<ControlFlow<()>, Failure> {
 /// The differences, lock by lock: first the claims that have left, then the current claims in queue order.
 fn changes<'a>(before: &'a [View], after: &'a [View]) -> Vec<Change<'a>> {
     let claims = |view: &'a View| view.holders.iter().chain(&view.waiting);
-    let mut looks: BTreeMap<(&str, bool), (Option<&'a View>, Option<&'a View>)> = BTreeMap::new();
+    let mut looks: BTreeMap<(&str, bool), (Option<&View>, _)> = BTreeMap::new();
     for view in before {
         looks.entry((view.name.as_str(), view.is_pool())).or_default().0 = Some(view);
     }
