@@ -88,9 +88,11 @@ impl<'a> Iterator for Tokens<'a> {
     type Item = &'a str;
 
     fn next(&mut self) -> Option<&'a str> {
-        self.rest = self.rest.trim_ascii_start();
+        // `trim_ascii_start` would keep the vertical tab.
+        let is_space = |it| matches!(it, ' ' | '\t'..='\r');
+        self.rest = self.rest.trim_start_matches(is_space);
         while let Some(length) = self.comment() {
-            self.rest = self.rest[length..].trim_ascii_start();
+            self.rest = self.rest[length..].trim_start_matches(is_space);
         }
         let (token, rest) = self.rest.split_at(self.token()?);
         self.is_escape_string = self.is_escape_string && token.starts_with('\'')
@@ -194,6 +196,11 @@ mod tests {
         for value in ["'OFF'", "\"off\", @a = 'ON'", "FALSE"] {
             assert!(!ends("mysql", &format!("SET autocommit = {value}")), "{value}");
         }
+    }
+
+    #[test]
+    fn a_vertical_tab_is_white_space() {
+        assert!(ends("mysql", "DO 1;\x0b/**/\x0bCOMMIT"));
     }
 
     #[test]
