@@ -106,7 +106,8 @@ impl Plan {
         }
         // The client that performed the cut-over may have died before it reached every shard. The other shards are checked in
         // the background, so that a shard that is down does not delay locks on this one.
-        for shard in self.to.iter().filter(|shard| !shard.is(new)) {
+        let is_unknown = |shard: &&Tier| shard.known_record().is_none_or(|record| !record.is_done(self));
+        for shard in self.to.iter().filter(is_unknown) {
             let (plan, shard) = (Arc::clone(self), shard.clone());
             new.host().connector.spawn(Box::pin(async move {
                 if shard.read_record().await.is_ok_and(|record| !record.is_done(&plan)) {

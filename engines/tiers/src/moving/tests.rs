@@ -1,6 +1,7 @@
 //! Tests of moves between memory engines.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use leasehold_core::engine::{Answers, Refusal, Reply, Swap, TimesLeft, TokensRise};
@@ -11,6 +12,9 @@ use leasehold_core::{
     Meta, Name, Page, Query, Result, Standing,
 };
 
+use crate::moving::plan::Plan;
+use crate::routing::table::Table;
+use crate::support::host::Host;
 use crate::tests::{Servers, client, config, moving, route, token};
 use crate::{Config, Connector, EngineUrl, Phase, RouteConfig, RouteMove};
 
@@ -496,4 +500,39 @@ async fn a_moving_route_passes_on_what_its_engines_say() {
         }
         assert_eq!(engine.times_left(&claim(1).name).await.unwrap().len(), 1, "{phase:?}");
     }
+}
+
+/// Counts the tasks that are started.
+#[derive(Default)]
+struct Spawning(Servers, AtomicUsize);
+
+impl Connector for Spawning {
+    fn describe(&self, url: &str) -> Result<EngineInfo> {
+        self.0.describe(url)
+    }
+
+    fn open(&self, url: &str) -> Work<Result<Arc<dyn Engine>>> {
+        self.0.open(url)
+    }
+
+    fn spawn(&self, work: Work<()>) {
+        self.1.fetch_add(1, Ordering::Relaxed);
+        tokio::spawn(work);
+    }
+}
+
+#[tokio::test]
+async fn opening_a_home_does_not_read_the_shards_that_are_known_to_be_cut_over() {
+    let connector = Arc::<Spawning>::default();
+    let host = Host { connector: Arc::clone(&connector) as _, env: Env::system() };
+    let table = Table::new(config([moving("**", "a", Phase::New, "b,c")]), &host).unwrap();
+    let [a, b, c] = ["a", "b", "c"].map(|name| table.tiers[name].0.clone());
+    let scope = table.homes().next().unwrap().scope().clone();
+    let plan =
+        Arc::new(Plan { scope, from: vec![a.clone()], to: vec![b.clone(), c.clone()], require: vec![] });
+    plan.cut_over().await.unwrap();
+    assert!(plan.is_cut_over(&c).await.unwrap());
+    let before = connector.1.load(Ordering::Relaxed);
+    plan.finish(&a, &b).await.unwrap();
+    assert_eq!(connector.1.load(Ordering::Relaxed), before);
 }
