@@ -1,16 +1,13 @@
 //! The background task that cleans up the table of claims.
 
-use hashbrown::HashSet;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 use leasehold_core::Leave;
-use leasehold_core::sync::Unpoisoned;
 use tokio::sync::Notify;
 
-use crate::service::{ENGINE_TIMEOUT, Service};
+use crate::service::Service;
 
 /// The pause between two sweeps for expired claims.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -58,15 +55,7 @@ impl Service {
     /// Removes from the engine the provisional claims whose time is up: claims that are bound to this replica, and that no client
     /// has confirmed in time. If a removal fails, the claim expires with its TTL instead.
     async fn end_lapsed(&self) {
-        let (late, failed) = (self.env.now() + ENGINE_TIMEOUT, &Mutex::new(HashSet::new()));
-        let remove = |Leave { claim, manner }| async move {
-            // Give up on an engine that hangs, because its claims would lapse faster than their removals time out.
-            let lane = self.lane_of(Some(&claim.name));
-            let is_hopeless = self.env.now() >= late && failed.lock().unpoisoned().contains(&lane);
-            if !is_hopeless && self.remove(claim, manner).await.is_err() {
-                failed.lock().unpoisoned().insert(lane);
-            }
-        };
+        let remove = |Leave { claim, manner }| self.remove(claim, manner).map(drop);
         let lapsed = stream::iter(self.claims.take_lapsed(self.env.now()));
         lapsed.for_each_concurrent(REMOVALS_IN_FLIGHT, remove).await;
     }
