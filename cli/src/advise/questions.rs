@@ -178,9 +178,8 @@ impl<R: BufRead, W: Write> Dialog<R, W> {
         let mut input = self.input.by_ref().take(ANSWER_BYTES_MAX);
         let count = input.read_until(b'\n', &mut line).map_err(Failure::internal("stdin"))?;
         self.print("\n");
-        let line = leasehold_core::text::decode(&line)
-            .map_err(|why| Failure::new(USAGE, format!("stdin: {why}")))?;
-        Ok((count > 0).then(|| line.trim().to_owned()))
+        Ok((count > 0)
+            .then(|| String::from_utf8_lossy(&line).trim_start_matches('\u{feff}').trim().to_owned()))
     }
 
     fn print(&mut self, text: &str) {

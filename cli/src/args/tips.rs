@@ -97,7 +97,7 @@ mod tests {
             ("exec job true", "leasehold run"),
             ("status job", "leasehold show"),
             ("list", "leasehold ls"),
-            ("release job", "leasehold unlock"),
+            ("revoke job", "leasehold unlock"),
             ("run -timeout=10s job true", "--wait"),
             ("run -shell=false job true", "-c STRING"),
             ("run job --kill-after 5s true", "--grace"),

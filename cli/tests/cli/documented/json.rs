@@ -429,7 +429,7 @@ async fn show_of_a_pool() {
     let holders = ["a", "b"].map(|label| Holder::start(&world, label, "gpu --one-of a,b"));
     let _waiter = world.run(&words("gpu --one-of a,b"), "true");
     let shown = || json(&world, "show gpu --json");
-    until("the waiter is shown", async || shown()["members"][0]["waiting"][0].is_object()).await;
+    until("the waiter is shown", async || shown()["pool_waiting"][0].is_object()).await;
     let member = |name, holder: &Holder| json!({ "name": name, "holders": [{ "token": holder.token }] });
     let members = [member("gpu/a", &holders[0]), member("gpu/b", &holders[1])];
     let waiting = json!([{ "id": STRING, "owner": STRING }]);
