@@ -121,6 +121,16 @@ fn the_lock_stays_taken_until_the_command_of_an_ended_reservation_has_stopped() 
 }
 
 #[test]
+fn a_run_frees_the_lock_if_its_command_ends_the_reservation() {
+    let world = World::new();
+    let token = succeeds(&world, "reserve staging --for 1h");
+    let script = format!("$LH release staging --token {token}");
+    let run = world.run(&["staging", "--token", &token, "--ttl", "15s"], &script);
+    assert_ends(run.end(), 76, "its reservation was ended");
+    assert!(is_free(&world));
+}
+
+#[test]
 fn unlock_ends_a_reservation() {
     let world = World::new();
     for (option, words) in [("", "ended the reservation of `staging`"), ("--force", "took `staging`")] {

@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 
 use super::by_token::{Listed, Reservation};
 use crate::claim::{Manner, WAITING_TTL_MAX};
+use crate::client::hold::Releaser;
 use crate::client::{Request, Terms, closed};
 use crate::engine::Query;
 use crate::error::{ErrorKind, Outcome, Result};
@@ -86,6 +87,8 @@ pub(in crate::lock) fn stop_work(
     let ((client, hold), (sender, result)) = (lease.parts(), oneshot::channel());
     let (shared, checked) = (client.shared(), lease.check());
     if !shared.is_forked() {
+        // A shutdown must not release the companion first, because `finish` frees the lock only while it holds that.
+        companion.parts().1.assign(Releaser::Work);
         shared.release_in_background(hold, shared.env.now());
         let (lease, companion) = (lease.clone(), Held::new(companion.clone()));
         shared.defer(Box::pin(async move { drop(sender.send(finish(&lease, companion).await)) }));

@@ -322,6 +322,19 @@ async fn work_can_end_its_own_reservation() {
 }
 
 #[tokio::test]
+async fn a_guard_that_is_dropped_before_a_shutdown_frees_its_ended_reservation() {
+    let world = World::new();
+    let (client, mutex) = other(&world);
+    let token = mutex.reserve(HOUR).await.unwrap().unwrap();
+    let guard = mutex.work_under(token, NO_WAIT).await.unwrap();
+    assert!(mutex.end_reservation(token).await.unwrap());
+    guard.lost().await;
+    drop(guard);
+    client.shutdown(SECOND).await.unwrap();
+    assert!(!is_taken(&world).await);
+}
+
+#[tokio::test]
 async fn a_forced_unlock_is_a_loss_even_if_only_the_release_finds_it() {
     let world = World::new();
     let mutex = world.client.mutex("m").unwrap();
