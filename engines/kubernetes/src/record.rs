@@ -86,7 +86,7 @@ impl Lease {
         if self.holder() != identity(&record) {
             // Another program has taken or released the Lease. Our holders are revoked but not removed, because they may not
             // have noticed yet, and must keep blocking the queue.
-            record.claims.iter_mut().for_each(|claim| claim.revoked |= claim.token.is_some());
+            record.claims.iter_mut().filter(|claim| claim.token.is_some()).for_each(StoredClaim::revoke);
             record.claims.splice(..0, self.foreign_holder());
         }
         Ok((name, Stored { record, version: Some(self) }))
@@ -172,4 +172,28 @@ fn time(since_1970: Duration) -> Value {
 
 fn seconds_of(time: &Value) -> Option<u64> {
     Some(humantime::parse_rfc3339(time.as_str()?).ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reservation_cannot_be_renewed_once_another_program_has_changed_the_holder() {
+        let id = format!("{:032x}", 1);
+        let claim = json!({
+            "id": id, "weight": 1, "beat": 1, "life_ms": 60_000, "since_ms": 0, "owner": "o", "token": 1, "at_least_ms": 1,
+            "revoked": true, "released": true, "payload": "#leasehold-reservation",
+        });
+        let record = json!({"leasehold": 1, "name": "a", "revision": "r", "token": 1, "capacity": 1, "claims": [claim]});
+        for (holder, is_renewable) in [(&*format!("o_{id}"), true), ("other", false), ("", false)] {
+            let lease = Lease(json!({
+                "metadata": {"name": "a", "annotations": {ANNOTATION: record.to_string()}},
+                "spec": {"holderIdentity": holder},
+            }));
+            let claim = lease.decode("lock").unwrap().1.record.claims.pop().unwrap();
+            // A reservation that can be renewed is stored as a released claim.
+            assert_eq!((claim.revoked, claim.released), (true, is_renewable), "{holder}");
+        }
+    }
 }

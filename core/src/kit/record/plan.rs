@@ -98,7 +98,9 @@ pub(super) fn plan<S: Store>(
             with_new_beat(entry, old.beat + 1, old.since)
         }
         Some((old, _)) if old.is_reserved() && entry.revoked => {
-            StoredClaim { released: false, at_least: Duration::ZERO, margin: Some(0), ..(*old).clone() }
+            let mut claim = (*old).clone();
+            claim.revoke();
+            claim
         }
         Some((old, _)) if old.is_reserved() => (*old).clone(),
         Some((old, _)) => StoredClaim { token: entry.token, revoked: entry.revoked, ..(*old).clone() },

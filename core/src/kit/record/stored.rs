@@ -111,6 +111,14 @@ impl StoredClaim {
         self.released && self.at_least == RESERVED_HOLD && self.meta.is_reservation()
     }
 
+    /// Keeps the claim from being renewed. A reservation still expires by the server's clock.
+    pub fn revoke(&mut self) {
+        if self.is_reserved() {
+            (self.released, self.at_least, self.margin) = (false, Duration::ZERO, Some(0));
+        }
+        self.revoked = true;
+    }
+
     /// Roughly when the claim was last renewed, in milliseconds since 1970, if its writer has stored that.
     pub(super) fn renewed(&self) -> Option<u64> {
         match self.is_foreign() {
