@@ -48,19 +48,21 @@ impl Client {
     }
 
     /// Makes the driver renew a reservation, which the engine has just confirmed with `answer`. The hold's end leaves the claim in
-    /// the engine. `token` is the one that the caller knows.
+    /// the engine. Each renewal asks for `margin` more than the lease. `token` is the one that the caller knows.
     pub(crate) fn adopt(
         &self,
         ClaimRef { name, id }: ClaimRef,
         (sent, answer): (Moment, Standing),
-        (ttl, at_most): (Duration, Option<Duration>),
+        (ttl, margin, at_most): (Duration, Duration, Option<Duration>),
         token: Token,
     ) -> Result<Started> {
         let (shared, at_least, meta) = (self.shared(), Duration::ZERO, Meta::default());
         let claim = Claim { name, id, capacity: 1, weight: 1, ttl, at_least, raise: None, meta };
-        let (timing, now) = (Timing::of(&claim, at_most), shared.env.now());
-        let mut state = State::first(&answer, (sent, now), &timing, &shared.rules, None)
-            .ok_or_else(|| unanswered("renew").with("lock", &claim.name))?;
+        let (mut timing, now) = (Timing::of(&claim, at_most), shared.env.now());
+        timing.margin = margin;
+        let mut state =
+            State::first(&timing.without_margin(answer), (sent, now), &timing, &shared.rules, None)
+                .ok_or_else(|| unanswered("renew").with("lock", &claim.name))?;
         state.keeps_claim = true;
         let hold = Hold::new(claim, timing, state);
         if !shared.registry.insert(&hold, hold.next_due()) {

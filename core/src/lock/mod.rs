@@ -33,7 +33,7 @@ pub use lease::Lease;
 pub use mutex::Mutex;
 pub(crate) use pool::pool_of;
 pub use pool::{Pool, PoolGuard};
-pub use reservation::UndeliveredReservation;
+pub use reservation::{UndeliveredReservation, find_worker, work_companion};
 pub use rwlock::RwLock;
 pub use semaphore::Semaphore;
 pub use within::IfFree;

@@ -9,6 +9,7 @@ use axum::http::StatusCode;
 use leasehold::remote::wire::{Code, Problem, Remove};
 use leasehold::{ClaimId, ClaimRef, ClaimView, Manner, Name, Outcome, Query, Result};
 use leasehold_core::engine::word;
+use leasehold_core::kit::forward::{find_worker, work_companion};
 use serde::{Deserialize, Serialize};
 
 use crate::access::Principal;
@@ -73,14 +74,14 @@ pub(super) async fn unlock(
     let holder = find_holder(&service, &name, request.token).await?;
     let (claim, force) = (ClaimRef { name, id: holder.id }, request.force.unwrap_or_default());
     let audit = Audit::begin(&service, "unlock", &principal, &claim, Some(&holder), force);
-    let left = audit.end(end_hold(&service, claim, &holder, force).await)?;
+    let (left, is_free) = audit.end(end_hold(&service, claim, &holder, force).await)?;
     // Rounds up to the next millisecond, because these durations are upper bounds.
     let at_most = |span: Duration| known_millis(span).map(|span_ms| span_ms.saturating_add(1));
     Ok(Json(Unlocked {
         manner: manner_word(force),
         owner: holder.meta.owner.to_string(),
         ttl_left_ms: at_most(left),
-        free_in_ms: if force { Some(0) } else { at_most(left.saturating_mul(dead_ttls)) },
+        free_in_ms: if is_free { Some(0) } else { at_most(left.saturating_mul(dead_ttls)) },
         raise_to: force.then(|| request.token + 1),
     }))
 }
@@ -104,19 +105,36 @@ async fn find_holder(service: &Service, name: &Name, token: u64) -> Result<Claim
     })
 }
 
-/// Revokes the hold, and evicts it too if `force` is set. Returns how long the holder may still rely on its lease. That time is
-/// read after the revocation, so that no renewal can extend it.
-async fn end_hold(service: &Service, claim: ClaimRef, holder: &ClaimView, force: bool) -> Result<Duration> {
+/// Revokes the hold. Evicts it too if `force` is set, or if it is a reservation under which no work runs. Returns how long the holder
+/// may still rely on its lease, and whether it was evicted. That time is read after the revocation, so that no renewal can extend it.
+async fn end_hold(
+    service: &Service,
+    claim: ClaimRef,
+    holder: &ClaimView,
+    force: bool,
+) -> Result<(Duration, bool)> {
     service.remove(claim.clone(), Manner::Revoke).await?;
     // The hold is revoked by now, so no later error may say that nothing was applied.
     let partly_done =
         |error: leasehold::Error| error.with_outcome(if force { Outcome::Unknown } else { Outcome::Applied });
     let claims = read_claims(service, &claim.name).await.map_err(partly_done)?;
     let left = claims.iter().find(|now| now.id == holder.id).unwrap_or(holder).ttl_left;
-    if force {
+    let evicts = force || is_idle_reservation(service, &claim.name, holder).await.map_err(partly_done)?;
+    if evicts {
         service.remove(claim, Manner::Evict).await.map_err(partly_done)?;
     }
-    Ok(left)
+    Ok((left, evicts))
+}
+
+/// Whether `holder` is a reservation without a worker. A worker frees the lock itself once it has stopped.
+async fn is_idle_reservation(service: &Service, name: &Name, holder: &ClaimView) -> Result<bool> {
+    let Some(token) = holder.token.filter(|_| holder.meta.is_reservation()) else { return Ok(false) };
+    for companion in [true, false].into_iter().filter_map(|is_whole| work_companion(name, token, is_whole)) {
+        if find_worker(&read_claims(service, &companion).await?, token).is_some() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Remove a claim by its id

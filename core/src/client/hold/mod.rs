@@ -34,11 +34,21 @@ pub(super) struct Timing {
     ttl: Duration,
     at_most: Option<Duration>,
     at_least: Duration,
+    /// How much longer than the lease each renewal asks the engine to keep the claim.
+    pub(super) margin: Duration,
 }
 
 impl Timing {
     pub(super) fn of(claim: &Claim, at_most: Option<Duration>) -> Self {
-        Self { id: claim.id, ttl: claim.ttl, at_most, at_least: claim.at_least }
+        Self { id: claim.id, ttl: claim.ttl, at_most, at_least: claim.at_least, margin: Duration::ZERO }
+    }
+
+    /// The engine's answer, with only the time on which the lease may rely.
+    pub(super) fn without_margin(&self, mut answer: Standing) -> Standing {
+        if let Standing::Held { ttl, .. } = &mut answer {
+            *ttl = ttl.saturating_sub(self.margin);
+        }
+        answer
     }
 }
 
@@ -183,7 +193,7 @@ impl Hold {
         now: Moment,
         rules: &Rules,
     ) -> (RefreshResult, Moment) {
-        let mut state = self.state();
+        let (mut state, answer) = (self.state(), answer.map(|answer| self.timing.without_margin(answer)));
         let result = state.apply_answer(answer, (sent, now), &self.timing, rules);
         let next = state.next_due();
         self.notify(state);
@@ -265,7 +275,8 @@ impl Hold {
         if at_risk.is_some() {
             self.notify(state);
         }
-        let refresh = ttl.map(|ttl| Refresh { claim: self.key().clone(), ttl, raise: None });
+        let refresh =
+            ttl.map(|ttl| Refresh { claim: self.key().clone(), ttl: ttl + self.timing.margin, raise: None });
         Due { refresh, held, at_risk, ..Due::default() }
     }
 }

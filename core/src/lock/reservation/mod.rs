@@ -21,6 +21,7 @@ use by_token::Reservation;
 pub use making::UndeliveredReservation;
 use making::{Making, reserve};
 pub(super) use work::stop_work;
+pub use work::{find_worker, work_companion};
 
 /// Defines the methods that find a reservation by its lock's name and its token, whatever kind of lock made it.
 macro_rules! by_token {
@@ -57,7 +58,7 @@ macro_rules! by_token {
         }
 
         /// Returns a guard for work under the reservation with this token. The guard has that token, and keeps the reservation from
-        /// expiring, for up to one TTL beyond its release. Releasing it does not end the reservation.
+        /// expiring, also for a short time after its release. Releasing it does not end the reservation.
         ///
         /// Guards under one reservation exclude each other, and this call waits at most `wait` for the previous one. If the
         /// reservation is [ended](Self::end_reservation), the guard is lost. Release it once the work has stopped, which frees the lock.

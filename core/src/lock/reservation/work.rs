@@ -11,26 +11,35 @@ use super::by_token::{Listed, Reservation};
 use crate::claim::{Manner, WAITING_TTL_MAX};
 use crate::client::hold::Releaser;
 use crate::client::{Request, Terms, closed};
-use crate::engine::Query;
+use crate::engine::{ClaimView, Query};
 use crate::error::{ErrorKind, Outcome, Result};
 use crate::lock::guard::Held;
 use crate::lock::{Guard, Lease, Mode, acquire, timeout};
 use crate::name::Name;
+use crate::token::Token;
 
 /// How often a caller that has ended a reservation checks whether the work under it has stopped.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The record engines expire a reservation by the server's clock, which no other lease on them relies on without this margin.
+const CLOCK_MARGIN: Duration = Duration::from_secs(5 * 60);
+
+/// The mutex that the workers under a reservation hold, with its token as their payload; `None` if its name would be too long. Only
+/// a permit's has the token in its name, because some engines keep a record for each name.
+pub fn work_companion(name: &Name, token: Token, is_whole: bool) -> Option<Name> {
+    name.companion(&if is_whole { "work".into() } else { format!("work-{token}") })
+}
+
+/// The worker under the reservation with this token, among the claims of its [`work_companion`].
+pub fn find_worker(claims: &[ClaimView], token: Token) -> Option<&ClaimView> {
+    let token = token.to_string();
+    claims.iter().find(|claim| claim.token.is_some() && claim.meta.text() == Some(&token))
+}
 
 impl Reservation<'_> {
-    /// The mutex that workers hold; `None` if its name would be too long. Only a permit's has the token in its name, because some
-    /// engines keep a record for each name.
-    fn companion(&self, listed: &Listed) -> Option<Name> {
-        self.name.companion(&if listed.is_whole { "work".into() } else { format!("work-{}", self.token) })
-    }
-
     pub(super) async fn work(&self, terms: &Terms, wait: Duration) -> Result<Guard> {
         let (ttl, at_most) = self.client.terms(Request { name: self.name, capacity: 1, weight: 1, terms })?;
         let listed = self.renewable().await?;
-        let name = self.companion(&listed).ok_or_else(|| {
+        let name = work_companion(self.name, self.token, listed.is_whole).ok_or_else(|| {
             let why = "the name is too long for work under a reservation; use at most 240 bytes, or 223 for a semaphore";
             self.error(ErrorKind::InvalidInput, why)
         })?;
@@ -43,8 +52,11 @@ impl Reservation<'_> {
                 "other work is running under the reservation; wait until it has finished",
             )
         })?;
-        let answer = self.renew(&listed, ttl).await?;
-        let hold = self.client.adopt(listed.key, answer, (ttl, at_most), self.token)?;
+        let info = &self.client.shared().info;
+        let margin = if info.keeps_dead_claims { CLOCK_MARGIN } else { Duration::ZERO };
+        let margin = margin.min(info.reservation_max.saturating_sub(ttl));
+        let answer = self.renew(&listed, ttl + margin).await?;
+        let hold = self.client.adopt(listed.key, answer, (ttl, margin, at_most), self.token)?;
         let held = Held::new(Lease::under_reservation(self.client, hold, terms.fenced))
             .with_ancestors(vec![companion]);
         Ok(Guard::sole(if listed.is_whole { Mode::Exclusive } else { Mode::Shared }, held))
@@ -53,17 +65,14 @@ impl Reservation<'_> {
     /// Waits until no work runs under a revoked reservation. Returns false at once if the worker is this client, because the caller
     /// may be that work itself. The release of its guard then frees the lock.
     pub(super) async fn await_work(&self, listed: &Listed) -> Result<bool> {
-        let Some(name) = self.companion(listed) else { return Ok(true) };
+        let Some(name) = work_companion(self.name, self.token, listed.is_whole) else { return Ok(true) };
         if self.client.renew_now(&listed.key) {
             return Ok(false);
         }
-        let (clock, token, mut limit) = (self.client.clock(), self.token.to_string(), None);
+        let (clock, mut limit) = (self.client.clock(), None);
         loop {
             let queue = self.client.inspect(Query::exactly(&name)).await?.queue(&name);
-            let mut claims = queue.iter().flat_map(|queue| &queue.claims);
-            let Some(worker) =
-                claims.find(|claim| claim.token.is_some() && claim.meta.text() == Some(&token))
-            else {
+            let Some(worker) = queue.as_ref().and_then(|queue| find_worker(&queue.claims, self.token)) else {
                 return Ok(true);
             };
             // A live worker learns of the end within a third of its TTL, and if it dies then, its claim lasts for another TTL.

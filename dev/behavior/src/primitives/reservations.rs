@@ -175,6 +175,12 @@ async fn work_keeps_the_lock_until_it_has_stopped(setup: Setup) -> Verdict {
     let (ended, worked) = setup.within("the work stops", both).await?;
     worked?;
     ensure!(ended? && listed(&two, &mutex).await?.is_empty(), "the reservation has stayed");
+
+    let minute = Duration::from_secs(60);
+    let token = mutex.reserve(minute * 2).await?.expect("the lock is free");
+    worker.work_under(token, LONG).await?.release().await?;
+    let has_margin = listed(&two, &mutex).await?[0].ttl_left > minute * 3;
+    ensure!(has_margin == two.info().keeps_dead_claims, "the margin for the server's clock: {has_margin}");
     Ok(())
 }
 

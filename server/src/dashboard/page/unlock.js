@@ -9,9 +9,9 @@ const [dialog, form, confirm, cancel] = ["", "-form", "-confirm", "-cancel"].map
 /** The hold that the dialog names. Polls do not change it, so a later holder is never unlocked. */
 let target = null;
 
-/** For each state in which revoking the hold would not end it sooner: the title, the button and the reason. */
+/** For each state that has only one way to end it: the title, the button and the reason. */
 const UNRENEWED = {
-  reserved: ["End this reservation?", "End reservation", "This reservation lasts until TIME, unless a program extends or ends it with its token."],
+  reserved: ["End this reservation?", "End reservation", "This reservation lasts until TIME, unless a program extends or ends it with its token. If you end it now, work that runs under it is stopped first."],
   "minimum-hold": ["End this minimum hold?", "End minimum hold", "This lock is kept until TIME for its minimum hold."],
   ending: ["End this hold now?", "Force unlock", "This hold can no longer be renewed, and ends by TIME."],
 };
@@ -37,9 +37,11 @@ export function confirmUnlock(name, { owner, token, state, ttl_left_ms }) {
   setText(byId("unlock-owner"), owner);
   setText(byId("unlock-token"), token);
   setText(byId("unlock-reason"), reason?.replace("TIME", ttl_left_ms ? until(ttl_left_ms) : "its end") ?? "");
-  byId("unlock-unrenewed").hidden = !reason;
+  const mustForce = !!reason && state !== "reserved";
+  byId("unlock-reason").hidden = !reason;
+  byId("unlock-unrenewed").hidden = !mustForce;
   byId("unlock-manner").hidden = !!reason;
-  form.elements.manner.value = reason ? "force" : "revoke";
+  form.elements.manner.value = mustForce ? "force" : "revoke";
   setText(confirm, action);
   setSent(false);
   showResult("", "");
@@ -47,6 +49,7 @@ export function confirmUnlock(name, { owner, token, state, ttl_left_ms }) {
 }
 
 function success({ manner, ttl_left_ms, free_in_ms, raise_to }) {
+  if (manner === "revoke" && free_in_ms === 0) return "Ended. The lock has passed on.";
   if (manner === "revoke") {
     return `Revoked. The lock passes on ${free_in_ms === null ? "when the lease ends" : `in ${atMost(free_in_ms)}`}.`;
   }

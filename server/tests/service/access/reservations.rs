@@ -54,6 +54,25 @@ async fn only_its_principal_and_an_administrator_can_use_a_reservation() {
 }
 
 #[tokio::test]
+async fn an_unlock_ends_a_reservation_once_no_work_runs_under_it() {
+    let file = TokensFile::new();
+    let secret = file.grant("root", &[], ALL_RIGHTS);
+    let service = file.serve(|_| {}).await;
+    let (mutex, http) = (connect(&service, &secret).await.mutex("m").unwrap(), service.client_with(&secret));
+    for has_work in [false, true] {
+        let token = mutex.reserve(HOUR).await.unwrap().unwrap();
+        let work = if has_work { Some(mutex.work_under(token, HOUR).await.unwrap()) } else { None };
+        let unlocked = http.post("/v1/unlock", json!({ "name": "m", "token": token })).await.expect(200);
+        assert_eq!(unlocked["free_in_ms"] != 0, has_work);
+        if let Some(work) = work {
+            assert!(mutex.try_lock().await.if_free().unwrap().is_none());
+            drop(work.release().await);
+        }
+        within(mutex.lock()).await.unwrap().release().await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn an_ordinary_hold_gains_nothing_from_the_rules_for_reservations() {
     let file = TokensFile::new();
     let secret = file.grant("ci", &[], USER);
