@@ -157,8 +157,8 @@ impl Sequence<'_> {
                 lookahead.record(parts.len() - first, first + group.len() - parts.len());
             }
             let (leases, acquired) = (|| parts.iter().flat_map(|part| &part.held), clock.now());
-            if caps_ttl {
-                self.await_overdue_renewals(leases().collect()).await;
+            if let Some(ttl) = cap.ttl {
+                self.await_overdue_renewals(leases().collect(), ttl).await;
             }
             if leases().all(|held| held.is_valid()) {
                 return Ok(Some(parts));
@@ -169,13 +169,18 @@ impl Sequence<'_> {
         }
     }
 
-    /// Waits until each lease that is at risk, because half of it has passed without a renewal, has been renewed or lost. Such
-    /// a lease could otherwise end just after the caller's work has begun.
-    async fn await_overdue_renewals(&self, leases: Vec<&Held>) {
-        let (clock, now) = (self.client.clock(), self.client.clock().now());
-        let until = self.after_part_of_timeout(1);
-        let at_risk = leases.into_iter().filter(|held| !held.is_healthy(now));
-        clock.in_time(until, join_all(at_risk.map(|held| held.renewed(held.deadline())))).await;
+    /// Waits until each lease of which half has passed without a renewal has been renewed or lost. Such a lease could otherwise
+    /// end just after the caller's work has begun. Others can become overdue meanwhile, but each is awaited at most once.
+    async fn await_overdue_renewals(&self, mut leases: Vec<&Held>, ttl: Duration) {
+        let (clock, until) = (self.client.clock(), self.after_part_of_timeout(1));
+        loop {
+            let overdue =
+                leases.extract_if(.., |held| !held.is_healthy(clock.now()) || held.remaining() < ttl / 2);
+            let renewals: Vec<_> = overdue.map(|held| held.renewed(held.deadline())).collect();
+            if renewals.is_empty() || clock.in_time(until, join_all(renewals)).await.is_none() {
+                return;
+            }
+        }
     }
 
     /// The time at which `1 / divisor` of the call's timeout has passed; `Moment::NEVER` if the call has no timeout.

@@ -219,8 +219,9 @@ fn a_short_maximum_hold_does_not_keep_a_large_set_from_its_free_locks() {
 #[test]
 fn a_short_maximum_hold_gets_free_locks_over_a_slow_link() {
     let mut failing = Vec::new();
-    for (count, ms) in
-        [2, 200].into_iter().flat_map(|count| (100..1000).step_by(100).map(move |ms| (count, ms)))
+    for (count, ms) in [2, 200]
+        .into_iter()
+        .flat_map(|count| (100..1000).step_by(100).chain([380, 390]).map(move |ms| (count, ms)))
     {
         let stage = Stage::new(0, IDLE, 16);
         stage.server.set_lag(Lag { all: Duration::from_millis(ms), ..Lag::default() });
