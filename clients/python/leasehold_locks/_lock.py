@@ -53,6 +53,10 @@ class Lock:
         local, guards = self._state()
         if not guards:
             raise RuntimeError("this object does not hold the lock; release it where it was acquired")
+        if self._mutex._terms[5]:
+            if not local.acquire(blocking=False):
+                raise RuntimeError("another thread holds this reentrant lock; release it in that thread")
+            local.release()
         guard = guards.pop()
         if not guards:
             _held.discard(self)

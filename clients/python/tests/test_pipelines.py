@@ -88,6 +88,8 @@ def test_a_reentrant_mutex_gives_a_reentrant_lock(locks):
     with lock:
         with lock:
             pass
+        with ThreadPoolExecutor() as pool, pytest.raises(RuntimeError, match="another thread"):
+            pool.submit(lock.release).result()
         assert lock.locked()
     assert not lock.locked()
 
