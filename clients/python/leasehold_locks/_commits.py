@@ -17,7 +17,11 @@ _MYSQL_DEADLOCK = 1213
 _VERB = re.compile(r"(?:[\s(]|/\*.*?\*/|--[^\n]*)*(\w*)", re.S)
 _READS = {"SHOW", "SET", "RESET", "PRAGMA", "DESCRIBE", "DESC", "USE", "BEGIN", "START", "FETCH", "CLOSE", ""}
 _QUERIES = {"SELECT", "WITH", "VALUES", "TABLE", "EXPLAIN", "DECLARE"}
-_CHANGE = re.compile(r"\b(?:INTO\b(?! @)|(?<!FOR )(?<!KEY )UPDATE\s|DELETE\s+FROM)|;\s*\w", re.I)
+# This is for upper case. Each alternative begins with a literal, which makes the search many times faster.
+_CHANGE = re.compile(
+    r"INTO\b(?<!\wINTO)(?! @)|DELETE(?<!\wDELETE)\s+FROM|;\s*\w"
+    r"|UPDATE(?<!\wUPDATE)(?<!FOR UPDATE)(?<!KEY UPDATE)\s"
+)
 _CALL = re.compile(r"""\s*SELECT\b(?:(?!.*\bFROM\b).*[\w"`]\(|[\s\w,.*"]*\bFROM\s+[\w."]+\()""", re.I | re.S)
 # Applications call these to set a transaction up or to read, for example in a listener of each BEGIN.
 _BUILT_IN = re.compile(
@@ -36,9 +40,9 @@ def classify(sql: str, *, has_functions: bool = True) -> str | None:
     verb = str(found[1]).upper()
     if verb in _QUERIES:
         is_call = has_functions and _CALL.match(sql, found.start(1)) and not _BUILT_IN.match(sql)
-        return "WRITE" if is_call or _CHANGE.search(sql) else None
+        return "WRITE" if is_call or _CHANGE.search(sql.upper()) else None
     if verb in _READS:
-        return "WRITE" if ";" in sql and _CHANGE.search(sql) else None
+        return "WRITE" if ";" in sql and _CHANGE.search(sql.upper()) else None
     return verb if verb in _CONTROL else "WRITE"
 
 
