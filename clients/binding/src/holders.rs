@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use leasehold::clock::BootClock;
-use leasehold::{Clock, Moment, Query};
+use leasehold::{Clock, Moment, Name, Query};
 use leasehold_core::engine::describe_holders;
 use leasehold_core::sync::Unpoisoned;
 use tokio::sync::OnceCell;
@@ -25,12 +25,12 @@ const NAMED_MAX: usize = 3;
 
 type Listing = Arc<OnceCell<Option<String>>>;
 
-/// A connection's recent listings, by the names of the request, each with the time until which it is shared.
+/// A connection's recent listings, by the locks of the request, each with the time until which it is shared.
 #[derive(Default)]
-pub(crate) struct Listings(Mutex<HashMap<Vec<String>, (Moment, Listing)>>);
+pub(crate) struct Listings(Mutex<HashMap<Vec<Name>, (Moment, Listing)>>);
 
 impl Listings {
-    fn get(&self, names: &[String]) -> Listing {
+    fn get(&self, names: &[Name]) -> Listing {
         let (mut listings, now) = (self.0.lock().unpoisoned(), BootClock.now());
         listings.retain(|_, (until, _)| *until > now);
         Arc::clone(&listings.entry(names.to_vec()).or_insert_with(|| (now + LIST_AFTER, Arc::default())).1)
@@ -55,7 +55,7 @@ impl Request {
         }
         // Boxed, to keep the future of an uncontended call small.
         let mut list = Box::pin(async {
-            let listing = connection.listings.get(&self.spec.names);
+            let listing = connection.listings.get(&self.locks);
             let holders = listing.get_or_init(|| self.log_holders(connection)).await;
             let when = if timeout > LIST_AFTER { "early in the wait, " } else { "" };
             *self.holders.lock().unpoisoned() = holders.as_ref().map(|holders| format!("{when}{holders}"));
@@ -73,7 +73,8 @@ impl Request {
         result
     }
 
-    /// Lists the locks with one request, and logs and returns their holders. `None` if that fails or shows none.
+    /// Lists the locks with one request, or only the first if that would be costly, and logs and returns their holders.
+    /// `None` if that fails or shows none.
     async fn log_holders(&self, connection: &Connection) -> Option<String> {
         let client = connection.client(&self.spec.names[0], None).await.ok()?;
         let mut query = Query::exactly(&self.locks[0]);
@@ -82,6 +83,9 @@ impl Request {
             while !name.as_str().starts_with(&query.prefix) {
                 query.prefix.pop();
             }
+        }
+        if query.prefix.is_empty() || client.info().scans_are_billed {
+            query = Query::exactly(&self.locks[0]);
         }
         let (mut named, mut is_reserved) = (Vec::new(), false);
         for mut queue in client.inspect(query).await.ok()?.queues {
