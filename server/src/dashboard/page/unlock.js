@@ -11,7 +11,7 @@ let target = null;
 
 /** For each state that has only one way to end it: the title, the button and the reason. */
 const UNRENEWED = {
-  reserved: ["End this reservation?", "End reservation", "This reservation lasts until TIME, unless a program extends or ends it with its token. If you end it now, work that runs under it is stopped first."],
+  reserved: ["End this reservation?", "End reservation", "This reservation lasts until TIME, unless a program extends or ends it with its token. If you end it now, work that runs under it is stopped first. If its worker has just died, end it again after that worker's TTL."],
   "minimum-hold": ["End this minimum hold?", "End minimum hold", "This lock is kept until TIME for its minimum hold."],
   ending: ["End this hold now?", "Force unlock", "This hold can no longer be renewed, and ends by TIME."],
 };
