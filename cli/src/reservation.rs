@@ -25,7 +25,7 @@ pub(crate) struct Length {
     #[arg(long = "for", value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
     span: Option<Duration>,
 
-    /// Keep the lock reserved until this time in the host's zone, such as 17:00 for today, or '2027-03-01 09:00'
+    /// Keep the lock reserved until this time in the host's zone, such as '2027-03-01 09:00', or 17:00 on the current date
     #[arg(long, value_name = "WHEN", value_parser = parse_time)]
     until: Option<SystemTime>,
 }

@@ -115,7 +115,7 @@ pub(super) struct CreateArgs {
     #[arg(long, value_name = "RIGHTS", value_delimiter = ',', default_value = "read,lock")]
     pub(super) rights: Vec<Right>,
 
-    /// The longest TTL or minimum hold (`run --at-least`) that this bearer token allows [default: the service's --max-ttl]
+    /// The longest TTL, minimum hold (`run --at-least`) or reservation that this bearer token allows [default: the service's --max-ttl]
     #[arg(long, value_name = "TIME", value_parser = parse_max_ttl, allow_hyphen_values = true)]
     pub(super) max_ttl: Option<Duration>,
 }
