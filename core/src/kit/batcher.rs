@@ -12,7 +12,7 @@ mod slots;
 use std::collections::VecDeque;
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Context, Poll, Wake, Waker, ready};
 
 use tokio::task::coop;
@@ -34,6 +34,8 @@ struct Shared<Op, Out> {
     run: Box<dyn Fn(Vec<Op>) -> Work<Vec<Out>> + Send + Sync>,
     spawn_driver: Box<dyn Fn(Work<()>) + Send + Sync>,
     size_max: usize,
+    /// A [`BatchWaker`].
+    waker: Waker,
 }
 
 struct State<Op, Out> {
@@ -116,11 +118,12 @@ impl<Op: Send + 'static, Out: Send + 'static> Batcher<Op, Out> {
             last_task: None,
             contended: false,
         };
-        Self(Arc::new(Shared {
+        Self(Arc::new_cyclic(|shared| Shared {
             state: Mutex::new(state),
             run: Box::new(run),
             spawn_driver: Box::new(spawn_driver),
             size_max,
+            waker: Arc::new(BatchWaker(shared.clone())).into(),
         }))
     }
 
@@ -303,8 +306,7 @@ impl<Op: Send + 'static, Out: Send + 'static> Shared<Op, Out> {
     fn advance(self: &Arc<Self>, work: impl FnOnce(&Self) -> Work<Vec<Out>>) {
         let on_panic = FailBatchOnPanic(self);
         let mut work = work(self);
-        let waker = Waker::from(self.clone());
-        let polled = work.as_mut().poll(&mut Context::from_waker(&waker));
+        let polled = work.as_mut().poll(&mut Context::from_waker(&self.waker));
         std::mem::forget(on_panic);
         let mut state = self.lock();
         match polled {
@@ -339,13 +341,18 @@ impl<Op, Out> Drop for FailBatchOnPanic<'_, Op, Out> {
 ///
 /// With more than [`WAKE_ALL_MAX`] handles, it wakes only the driver task, provided that task has been polled and is
 /// waiting. The callers can rely on the driver, because it runs on the engine's runtime and wakes them if it is dropped.
-impl<Op: Send + 'static, Out: Send + 'static> Wake for Shared<Op, Out> {
+///
+/// The reference is weak, because the batcher can own a socket that keeps the waker after a batch, as it does under TLS.
+struct BatchWaker<Op, Out>(Weak<Shared<Op, Out>>);
+
+impl<Op: Send + 'static, Out: Send + 'static> Wake for BatchWaker<Op, Out> {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        let mut state = self.lock();
+        let Some(shared) = self.0.upgrade() else { return };
+        let mut state = shared.lock();
         let Some(flight) = &mut state.flight else { return };
         flight.woken = true;
         if flight.work.is_none() {

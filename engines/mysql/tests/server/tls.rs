@@ -64,6 +64,21 @@ async fn modes_with_a_private_ca() {
 }
 
 #[tokio::test]
+async fn a_dropped_engine_closes_its_encrypted_connection() {
+    let server = Server::builder().tls().start().unwrap();
+    server.run(SECURE_USER).unwrap();
+    let url = secure_url(&server, "");
+    let (table, getlock) = (open(&url).await, open_getlock(&url).await.unwrap());
+    for id in 1..20 {
+        token(&table.join_one(claim(&id.to_string(), id)).await);
+        token(&getlock.join_one(claim(&id.to_string(), id)).await);
+    }
+    drop((table, getlock));
+    let sessions = "SELECT COUNT(*) FROM information_schema.processlist WHERE user = 'secure'";
+    leasehold_testkit::events::until("the sessions end", async || server.run(sessions).unwrap() == "0").await;
+}
+
+#[tokio::test]
 async fn a_renewed_certificate_is_used_and_all_certificates_are_examined() {
     let (server, directory) = (Server::builder().tls().start().unwrap(), tempfile::tempdir().unwrap());
     server.run(SECURE_USER).unwrap();
