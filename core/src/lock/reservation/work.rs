@@ -2,6 +2,7 @@
 //!
 //! A worker takes the companion and then renews the reservation. A caller that ends the reservation revokes it and then reads the
 //! companion. So either the worker's renewal fails and no work starts, or that caller sees the worker and does not free the lock yet.
+//! The worker in turn releases the companion and then reads the reservation, so at least one of the two frees the lock.
 
 use std::time::Duration;
 
@@ -46,20 +47,55 @@ impl Reservation<'_> {
         let payload = Some(self.token.to_string().into());
         let own = Terms { at_least: Duration::ZERO, at_most: None, payload, ..terms.clone() };
         let request = Request { name: &name, capacity: 1, weight: 1, terms: &own };
-        let companion = acquire(self.client, request, timeout(wait), Held::new).await?.ok_or_else(|| {
-            self.error(
-                ErrorKind::Busy,
-                "other work is running under the reservation; wait until it has finished",
-            )
-        })?;
-        let info = &self.client.shared().info;
+        let mut companion =
+            acquire(self.client, request, timeout(wait), Held::new).await?.ok_or_else(|| {
+                self.error(
+                    ErrorKind::Busy,
+                    "other work is running under the reservation; wait until it has finished",
+                )
+            })?;
+        let route = self.client.route(self.name)?;
+        let info = route.as_ref().map_or(self.client.info(), |route| &route.info);
         let margin = if info.keeps_dead_claims { CLOCK_MARGIN } else { Duration::ZERO };
         let margin = margin.min(info.reservation_max.saturating_sub(ttl));
-        let answer = self.renew(&listed, ttl + margin).await?;
+        let answer = match self.renew(&listed, ttl + margin).await {
+            Err(error) if error.kind() == ErrorKind::Lost => {
+                drop(self.leave_work(&mut companion).await);
+                return Err(error);
+            }
+            answer => answer?,
+        };
         let hold = self.client.adopt(listed.key, answer, (ttl, margin, at_most), self.token)?;
         let held = Held::new(Lease::under_reservation(self.client, hold, terms.fenced))
             .with_ancestors(vec![companion]);
         Ok(Guard::sole(if listed.is_whole { Mode::Exclusive } else { Mode::Shared }, held))
+    }
+
+    /// Releases the companion, and then frees the lock if the reservation has been ended and no other work runs under it.
+    async fn leave_work(&self, companion: &mut Held) -> Result<()> {
+        let released = companion.release().await;
+        let free = async {
+            let Some(listed) = self.find().await?.filter(|listed| listed.claim.revoked) else {
+                return Ok(());
+            };
+            match self.worker(companion.name()).await? {
+                Some(_) => Ok(()),
+                None => self.remove(&listed, Manner::Evict).await,
+            }
+        };
+        // If the engine has not answered, the caller that has ended the reservation frees the lock.
+        self.briefly(free).await.and(released)
+    }
+
+    /// Gives a request a few seconds. A timeout is no error.
+    async fn briefly(&self, request: impl Future<Output = Result<()>>) -> Result<()> {
+        let clock = self.client.clock();
+        clock.in_time(clock.now() + WAITING_TTL_MAX, request).await.unwrap_or(Ok(()))
+    }
+
+    async fn worker(&self, companion: &Name) -> Result<Option<ClaimView>> {
+        let queue = self.client.inspect(Query::exactly(companion)).await?.queue(companion);
+        Ok(queue.and_then(|queue| find_worker(&queue.claims, self.token).cloned()))
     }
 
     /// Waits until no work runs under a revoked reservation. Returns false at once if the worker is this client, because the caller
@@ -71,10 +107,7 @@ impl Reservation<'_> {
         }
         let (clock, mut limit) = (self.client.clock(), None);
         loop {
-            let queue = self.client.inspect(Query::exactly(&name)).await?.queue(&name);
-            let Some(worker) = queue.as_ref().and_then(|queue| find_worker(&queue.claims, self.token)) else {
-                return Ok(true);
-            };
+            let Some(worker) = self.worker(&name).await? else { return Ok(true) };
             // A live worker learns of the end within a third of its TTL, and if it dies then, its claim lasts for another TTL.
             let now = clock.now();
             if now >= *limit.get_or_insert(now + worker.ttl_left * 2 + WAITING_TTL_MAX) {
@@ -96,7 +129,7 @@ pub(in crate::lock) fn stop_work(
     let ((client, hold), (sender, result)) = (lease.parts(), oneshot::channel());
     let (shared, checked) = (client.shared(), lease.check());
     if !shared.is_forked() {
-        // A shutdown must not release the companion first, because `finish` frees the lock only while it holds that.
+        // A shutdown must not release the companion first, because the reservation could then be removed before `finish` finds it.
         companion.parts().1.assign(Releaser::Work);
         shared.release_in_background(hold, shared.env.now());
         let (lease, companion) = (lease.clone(), Held::new(companion.clone()));
@@ -111,18 +144,10 @@ pub(in crate::lock) fn stop_work(
 async fn finish(lease: &Lease, mut companion: Held) -> Result<()> {
     let (client, _) = lease.parts();
     let reservation = Reservation { client, name: lease.name(), token: lease.peek_token() };
-    let free = async {
-        match reservation.find().await? {
-            None => Err(reservation.ended().with_outcome(Outcome::Unknown)),
-            // Without the companion, another worker may have started before the revocation.
-            Some(listed) if listed.claim.revoked && companion.is_valid() => {
-                reservation.remove(&listed, Manner::Evict).await
-            }
-            Some(_) => Ok(()),
-        }
+    // This comes first, because once the companion is free, a caller that has ended the reservation may remove it.
+    let exists = async {
+        reservation.find().await?.map(drop).ok_or_else(|| reservation.ended().with_outcome(Outcome::Unknown))
     };
-    let freed = client.clock().in_time(client.clock().now() + WAITING_TTL_MAX, free).await;
-    let released = companion.release().await;
-    // If the engine has not answered, the caller that has ended the reservation frees the lock.
-    freed.unwrap_or(Ok(())).and(released)
+    let existed = reservation.briefly(exists).await;
+    existed.and(reservation.leave_work(&mut companion).await)
 }

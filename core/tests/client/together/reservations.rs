@@ -5,11 +5,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use leasehold_core::engine::Left;
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{
-    Claim, ClaimRef, Client, Engine, Env, Error, ErrorKind, IfFree, Leave, Manner, Memory, Mode, Outcome,
-    Query, Refresh, Reply, Standing,
+    Claim, ClaimRef, Client, Engine, Env, Error, ErrorKind, IfFree, Leave, Manner, Memory, Mode, Name,
+    Outcome, Query, Refresh, Reply, Standing,
 };
 use tokio::sync::Semaphore;
 
@@ -31,6 +32,8 @@ struct Wire {
     last_try: Mutex<Vec<Claim>>,
     /// Makes the next `refresh` find its claim ended, and then queued again by a late copy of the last try.
     rejoins: AtomicBool,
+    /// Revokes the reservation just before the next `refresh` or `leave`, as a caller does that then sees the worker and goes away.
+    revokes: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -39,6 +42,12 @@ struct Link(Memory, Arc<Wire>);
 impl Link {
     fn send<T>(&self, count: usize, request: impl FnOnce() -> Reply<T>) -> Reply<T> {
         self.1.requests.fetch_add(1, Relaxed);
+        if self.1.revokes.swap(false, Relaxed) {
+            let page = self.0.inspect(Query::exactly(&Name::new("m").unwrap()), None).now_or_never().unwrap();
+            let queue = page.unwrap().queues.remove(0);
+            let claim = ClaimRef { name: queue.name, id: queue.claims[0].id };
+            drop(self.0.leave(&[Leave { claim, manner: Manner::Revoke }]));
+        }
         if !self.1.is_cut.load(Relaxed) {
             return request();
         }
@@ -355,5 +364,24 @@ async fn work_needs_room_in_the_name() {
         assert_eq!(mutex.work_under(token, NO_WAIT).await.err().map(|error| error.kind()), kind);
         pass(&world, STEP).await;
         assert!(mutex.end_reservation(token).await.unwrap());
+    }
+}
+
+#[tokio::test]
+async fn a_worker_frees_a_reservation_that_is_ended_as_it_starts_or_stops() {
+    for is_starting in [true, false] {
+        let wire = Arc::new(Wire::default());
+        let client = Client::new(Link(Memory::new(Env::system()), wire.clone())).unwrap();
+        let mutex = client.mutex("m").unwrap();
+        let token = mutex.reserve(HOUR).await.unwrap().unwrap();
+        wire.revokes.store(is_starting, Relaxed);
+        let work = mutex.work_under(token, NO_WAIT).await;
+        if is_starting {
+            assert_eq!(work.unwrap_err().kind(), ErrorKind::Lost);
+        } else {
+            wire.revokes.store(true, Relaxed);
+            work.unwrap().release().await.unwrap();
+        }
+        assert!(mutex.try_lock().await.if_free().unwrap().is_some(), "{is_starting}");
     }
 }
