@@ -2,16 +2,19 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use leasehold::sqlite::{self, Sqlite};
+use leasehold::{Engine, Env, IfFree, Token};
 use leasehold_server::{Config, Server};
 use leasehold_testkit::TempDir;
+use leasehold_testkit::dynamodb::DynamoDb;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::copy;
 use super::engines::{BOOT_ID, UPTIME, assert_opens_whole, stopped};
+use super::{copy, expected, read};
 
 /// The bearer token that may read and lock `shop/`, with a TTL of at most 5 min.
 const SHOP: &str = "lht_bb016c1c61a59b4b3c5419597e3f2b88ccf05a9461ac51aa3f9b11f9f7dd12d9";
@@ -24,6 +27,17 @@ async fn open(directory: &TempDir, boot_id: &str) -> Sqlite {
     let mut config = sqlite::Config::new(directory.path().join("service.db")).for_service();
     config.boot_id = Some(boot_id.to_owned());
     Sqlite::open(config, stopped(UPTIME)).await.unwrap()
+}
+
+/// Starts the service with the tokens file in `directory`.
+async fn serve(engine: Arc<dyn Engine>, directory: &TempDir) -> SocketAddr {
+    let mut config = Config::default();
+    (config.listen, config.tokens) =
+        ((Ipv4Addr::LOCALHOST, 0).into(), Some(directory.path().join("tokens.json")));
+    let server = Server::bind(engine, config).await.unwrap();
+    let address = server.address();
+    tokio::spawn(server.run(std::future::pending()));
+    address
 }
 
 /// Sends a request to `/v1/{route}`, and returns the status and the body.
@@ -50,12 +64,7 @@ async fn sqlite_schema_1001() {
 #[tokio::test]
 async fn bearer_tokens_keep_their_grants_and_keys_their_claims() {
     let directory = copy("service");
-    let mut config = Config::default();
-    (config.listen, config.tokens) =
-        ((Ipv4Addr::LOCALHOST, 0).into(), Some(directory.path().join("tokens.json")));
-    let server = Server::bind(Arc::new(open(&directory, BOOT_ID).await), config).await.unwrap();
-    let address = server.address();
-    tokio::spawn(server.run(std::future::pending()));
+    let address = serve(Arc::new(open(&directory, BOOT_ID).await), &directory).await;
 
     let grant = async |bearer| {
         let (_, info) = send(address, bearer, "info", None).await;
@@ -74,4 +83,24 @@ async fn bearer_tokens_keep_their_grants_and_keys_their_claims() {
         204
     );
     assert_eq!(holders().await, json!([]));
+}
+
+#[tokio::test]
+async fn a_stored_reservation_can_be_extended_and_ended_by_its_principal() {
+    let (server, directory) = (DynamoDb::start().unwrap(), copy("service"));
+    server.make_table("locks", &["lock_name"]).unwrap();
+    let mut item: Value = serde_json::from_str(&read("dynamodb-reservation/items.jsonl")).unwrap();
+    // The clock of dynalite cannot be stopped, so the last renewal moves to the present.
+    item["claims"]["L"][0]["M"]["seen_s"]["N"] =
+        (Env::system().clock.wall_micros() / 1_000_000).to_string().into();
+    server.ask("PutItem", &json!({ "TableName": "locks", "Item": item })).unwrap();
+    let engine =
+        leasehold::open(&format!("{}&timeout=30s", server.url_of("locks", server.addr()))).await.unwrap();
+    let url = format!("leasehold://{}?token={SHOP}", serve(engine, &directory).await);
+    let mutex = leasehold::connect(&url).await.unwrap().mutex("shop/staging").unwrap();
+    let token = Token::new(expected("dynamodb-reservation")["token"].as_u64().unwrap()).unwrap();
+    assert!(mutex.try_lock().await.if_free().unwrap().is_none());
+    mutex.extend_reservation(token, Duration::from_secs(300)).await.unwrap();
+    assert!(mutex.end_reservation(token).await.unwrap());
+    assert!(mutex.try_lock().await.unwrap().token() > token);
 }
