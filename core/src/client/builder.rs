@@ -218,6 +218,7 @@ impl Builder {
             runtime: OnceLock::new(),
             registry,
             lookahead: Default::default(),
+            recent_members: Default::default(),
             releases: Releases::default(),
             observers: self.observer.iter().chain(&self.added).map(for_engine).collect(),
             last_warning: std::sync::Mutex::default(),

@@ -56,6 +56,7 @@ use crate::clock::{Clock, Env, Moment};
 use crate::engine::{Batch, Engine, EngineInfo, Guarantee, ListingHandle, Page, Query, Reach, Reply};
 use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::listing::warn_if_incomplete;
+use crate::lock::pool_order::RecentMembers;
 use crate::observe::Observer;
 use crate::testing::Faults;
 use crate::util::releases::Releases;
@@ -124,6 +125,7 @@ pub(crate) struct Shared {
     window: Arc<Window>,
     gate: Arc<Gate<Unsent>>,
     pub(crate) lookahead: Lookahead,
+    pub(crate) recent_members: RecentMembers,
     observers: Box<[Arc<dyn Observer>]>,
     /// The latest warning about a claim that seems to belong to a crashed client. It is kept to suppress repeats.
     last_warning: Mutex<String>,

@@ -11,6 +11,7 @@ pub mod job;
 mod lease;
 mod mutex;
 mod pool;
+pub(crate) mod pool_order;
 mod pool_ranges;
 mod reservation;
 mod rwlock;

@@ -4,6 +4,7 @@
 //! the turnstile tries the members, and then waits in their queues. The turnstile only orders callers; exclusion comes from
 //! each member's own mutex.
 
+use std::borrow::Cow;
 use std::collections::HashSet;
 use std::fmt::Display;
 use std::ops::Deref;
@@ -117,6 +118,19 @@ impl Pool {
         &self.prefix[..self.prefix.len() - 1]
     }
 
+    fn is_large(&self) -> bool {
+        self.members.len() > QUEUES_MAX
+    }
+
+    /// The members, in the order in which to try them now.
+    fn order(&self) -> Cow<'_, [Name]> {
+        if !self.is_large() {
+            return Cow::Borrowed(&self.members);
+        }
+        let shared = self.client.shared();
+        shared.recent_members.order(&self.prefix, &self.members, &shared.env).into()
+    }
+
     /// Validates a pool, and returns the names of its members' mutexes.
     ///
     /// # Errors
@@ -150,7 +164,7 @@ impl Pool {
         if names.is_empty() { refuse("the pool has no members; list at least one".into()) } else { Ok(names) }
     }
 
-    /// Waits until a member is acquired. Of several free ones, it prefers the first in the list.
+    /// Waits until a member is acquired. In a pool of up to 16, it prefers the first free one in the list.
     ///
     /// # Errors
     /// As [`Mutex::lock`](super::Mutex::lock). A member that is in use as another kind of lock counts as busy. If all members
@@ -215,11 +229,14 @@ impl Pool {
         let terms = Terms { takes_over: false, is_part: true, ..self.terms.clone() };
         let search = Search { pool: self, info, terms, timeout, began: self.client.clock().now() };
         let mut guard = match timeout {
-            Timeout::Zero => search.try_among(&self.members, &mut 0).await?,
+            Timeout::Zero => search.try_among(&self.order(), &mut 0).await?,
             _ => search.wait(ttl).await?,
         };
         if guard.is_none() && self.terms.takes_over && info.keeps_dead_claims {
             guard = search.take_over().await?;
+        }
+        if let Some(guard) = guard.as_ref().filter(|_| self.is_large()) {
+            self.client.shared().recent_members.record(guard);
         }
         test.inspect(Target::apply_losses);
         Ok(guard.map(|guard| PoolGuard { guard, prefix_len: self.prefix.len() }))
@@ -283,7 +300,7 @@ impl Search<'_> {
         let queues = if self.info.own_queues { 1 } else { QUEUES_MAX };
         let (queued, polled) = self.pool.members.split_at(queues.min(self.pool.members.len()));
         // Try the members one by one first, because joining all queues at once would take every free member for a moment.
-        if let Some(guard) = self.poll(&self.pool.members).await? {
+        if let Some(guard) = self.poll(&self.pool.order()).await? {
             return Ok(Some(guard));
         }
         let polls = async {
@@ -356,7 +373,8 @@ impl Search<'_> {
     /// is the error with which the wait ended.
     async fn last_try(&self, failure: Option<Error>) -> Result<Option<Guard>> {
         let (clock, mut answers) = (self.pool.client.clock(), 0);
-        let search = self.try_among(&self.pool.members, &mut answers);
+        let order = self.pool.order();
+        let search = self.try_among(&order, &mut answers);
         match clock.in_time(clock.now() + SEARCH_TIMEOUT, search).await {
             Some(Err(error)) if error.is_transient() => Err(error.with_outcome(Outcome::Unknown)),
             Some(result) => result,

@@ -1,7 +1,7 @@
 //! Pools on a distant engine, in simulated time.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use leasehold_core::ListingHandle;
@@ -23,6 +23,7 @@ struct Distant {
     env: Env,
     delay: Duration,
     is_down: Arc<AtomicBool>,
+    tries: Arc<AtomicUsize>,
 }
 
 impl Distant {
@@ -38,7 +39,14 @@ impl Distant {
             }
         });
         let (memory, delay) = (Memory::new(env.clone()), Duration::from_millis(delay_ms));
-        Self { info: memory.info().clone(), memory, env, delay, is_down: Arc::default() }
+        Self {
+            info: memory.info().clone(),
+            memory,
+            env,
+            delay,
+            is_down: Arc::default(),
+            tries: Arc::default(),
+        }
     }
 
     fn client(&self) -> Client {
@@ -81,6 +89,7 @@ impl Wrapper for Distant {
     }
 
     fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.tries.fetch_add(claims.len(), SeqCst);
         self.late(self.memory.try_claim(claims))
     }
 
@@ -117,13 +126,63 @@ async fn a_timeout_during_an_outage_is_an_error() {
 }
 
 #[tokio::test]
-async fn a_last_try_reaches_the_end_of_a_large_pool_and_keeps_one_member() {
+async fn a_last_try_reaches_the_end_of_a_large_pool() {
     let engine = Distant::new(100);
     let _held = engine.hold(1022).await;
     let pool = engine.client().pool("p", 0..1024).unwrap().at_least(Duration::from_secs(3600));
     let _first = pool.lock_within(Duration::from_millis(200)).await.unwrap();
     let _second = pool.try_lock().await.unwrap();
     assert!(pool.try_lock().await.if_free().unwrap().is_none());
+}
+
+#[tokio::test]
+async fn of_several_members_that_are_tried_together_only_one_is_kept() {
+    let engine = Distant::new(100);
+    let _held = engine.hold(960).await;
+    let pool = engine.client().pool("p", 0..1024).unwrap().at_least(Duration::from_secs(3600));
+    for _ in 960..1024 {
+        pool.try_lock().await.unwrap().release().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_large_pool_is_filled_without_trying_each_busy_member_again() {
+    let (engine, mut held) = (Distant::new(0), Vec::new());
+    for _ in 0..100 {
+        held.push(engine.client().pool("p", 0..200).unwrap().lock().await.unwrap());
+    }
+    // The mean is 139. In the order of the list it would be 5,050.
+    assert!(engine.tries.load(SeqCst) < 500, "{:?}", engine.tries);
+}
+
+#[tokio::test]
+async fn a_client_first_tries_the_members_that_it_has_released() {
+    let (engine, mut held) = (Distant::new(0), Vec::new());
+    let client = engine.client();
+    let lock = async || client.pool("p", 0..100).unwrap().lock().await.unwrap();
+    for _ in 0..100 {
+        held.push(lock().await);
+    }
+    for guard in held.drain(40..43) {
+        guard.release().await.unwrap();
+    }
+    engine.tries.store(0, SeqCst);
+    let _again = [lock().await, lock().await, lock().await];
+    assert_eq!(engine.tries.load(SeqCst), 3);
+}
+
+#[tokio::test]
+async fn a_pool_of_sixteen_hands_out_the_first_free_member() {
+    let pool = Distant::new(0).client().pool("p", (0..16).rev()).unwrap();
+    let mut held = Vec::new();
+    for member in (0..16).rev() {
+        held.push(pool.lock().await.unwrap());
+        assert_eq!(held.last().unwrap().member(), member.to_string());
+    }
+    for guard in held {
+        guard.release().await.unwrap();
+    }
+    assert_eq!(pool.try_lock().await.unwrap().member(), "15");
 }
 
 #[tokio::test]
