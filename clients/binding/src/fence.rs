@@ -3,8 +3,7 @@
 use leasehold::{Mode, Name};
 use leasehold_fence::Sequencer;
 use leasehold_fence::redis::calls::{self, Holder};
-pub use leasehold_fence::sql::steps::Step;
-use leasehold_fence::sql::steps::steps;
+pub use leasehold_fence::sql::steps::{Declaration, Plan, Step, Value};
 use leasehold_fence::sql::{Dialect, Table, schema};
 
 pub use crate::statements::ending;
@@ -25,68 +24,20 @@ pub fn schema(dialect: &str, table: &str) -> Result<String> {
     })
 }
 
-/// The SQL statements that the host language runs to fence one transaction.
-pub struct SqlFence {
-    /// The steps that raise the fence's marks. For each, run its two statements, and pass the row of the second to [`check`].
-    pub steps: Vec<Step>,
-    /// The token to declare to the triggers that `leasehold schema fence` creates. They use one token for all rows, so this is
-    /// the highest token of the exclusive holders.
-    pub token: Option<u64>,
-    /// The statement that declares that token, to run after the steps. On SQLite, define the function `leasehold_token`
-    /// instead.
-    pub declare: Option<String>,
-    /// The statement that clears the declared token, to run before the commit or the rollback.
-    pub reset: Option<&'static str>,
-    /// Statements to run last before the commit, each with a lock name as its parameter. They restore the other holders'
-    /// marks, which the triggers may have raised to the declared token; such a mark would refuse those holders' successors.
-    /// No other transaction can see the raised marks, because the rows are locked.
-    pub restore: Vec<(String, String)>,
-}
-
-impl SqlFence {
-    /// Builds the statements for the holders in `sequencers`, each of which is a lock's mode, token and name in text form.
-    /// `placeholders` are the SQL driver's parameter markers for a step's lock name and its token.
-    pub fn new(dialect: &str, table: &str, sequencers: &[String], placeholders: [&str; 2]) -> Result<Self> {
-        let (dialect, table) = (dialect.parse()?, Table::named(table)?);
-        let holders = sequencers.iter().map(|text| text.parse()).collect::<Result<Vec<Sequencer>, _>>()?;
-        if holders.is_empty() {
-            return Err(Failure::invalid("a fence needs at least one guard"));
-        }
-        let writers = || holders.iter().filter(|holder| holder.mode() == Mode::Exclusive);
-        let token = writers().map(|holder| holder.token().get()).max();
-        let restore = |holder: &Sequencer| {
-            let own = writers()
-                .filter(|other| other.name() == holder.name())
-                .map(|other| other.token().get())
-                .max()?;
-            let (declared, marks) = (token.filter(|token| *token > own)?, table.name());
-            let name = if dialect == Dialect::MySql {
-                &format!("UNHEX({})", placeholders[0])
-            } else {
-                placeholders[0]
-            };
-            let update = format!(
-                "UPDATE {marks} SET exclusive_token = {own} WHERE name = {name} AND exclusive_token = {declared}"
-            );
-            Some((update, steps(dialect, &table, std::slice::from_ref(holder), placeholders).pop()?.name))
-        };
-        let restore = writers().filter_map(restore).collect();
-        let (declare, reset) = match (dialect, token) {
-            (Dialect::Postgres, Some(token)) => {
-                (Some(format!("SET LOCAL leasehold.token = '{token}'")), None)
-            }
-            (Dialect::MySql, Some(token)) => {
-                (Some(format!("SET @leasehold_token = {token}")), Some("SET @leasehold_token = NULL"))
-            }
-            _ => (None, None),
-        };
-        Ok(Self { steps: steps(dialect, &table, &holders, placeholders), token, declare, reset, restore })
+/// The SQL statements that fence one transaction for the holders in `sequencers`, each of which is a lock's mode, token and name in
+/// text form. `placeholder` is as for [`Plan::new`].
+pub fn plan(dialect: &str, table: &str, sequencers: &[String], placeholder: &str) -> Result<Plan> {
+    let (dialect, table) = (dialect.parse()?, Table::named(table)?);
+    let holders = sequencers.iter().map(|text| text.parse()).collect::<Result<Vec<Sequencer>, _>>()?;
+    if holders.is_empty() {
+        return Err(Failure::invalid("a fence needs at least one guard"));
     }
+    Ok(Plan::new(dialect, &table, &holders, placeholder))
 }
 
-/// Fails with `Stale` unless the row of a step's second statement shows that its token was admitted.
-pub fn check(step: &Step, row: Option<(i64, i64)>) -> Result<()> {
-    step.check(row).map_err(|error| match error {
+/// Fails with `Stale` unless the rows of a step show that its tokens were admitted.
+pub fn check(step: &Step, rows: &[(i64, i64)]) -> Result<()> {
+    step.check(rows).map_err(|error| match error {
         leasehold_fence::Error::Invalid(error) => error.into(),
         leasehold_fence::Error::Stale(refusal) => refusal.into(),
         other => Failure::new("Unexpected", other.to_string()),

@@ -1,10 +1,9 @@
 //! The file fence of `leasehold-fence`, and its statements and scripts, which the package runs through the application's own connections.
 
-use std::collections::HashMap;
 use std::io;
 use std::path::PathBuf;
 
-use leasehold_binding::fence::{self, Script, Step};
+use leasehold_binding::fence::{self, Declaration, Plan, Script, Step, Value};
 use leasehold_fence::{Error, Sequencer, file};
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
@@ -34,14 +33,14 @@ fn ending(sql: &Bound<'_, PyString>, dialect: &str, has_escapes: bool) -> Option
     fence::ending(&sql.to_string_lossy(), dialect, has_escapes)
 }
 
-/// See [`fence::SqlFence`].
+/// See [`Plan`]. `token` is set only if SQLite needs a function that returns it.
 #[pyclass(frozen, get_all, module = "leasehold_locks._native")]
 struct SqlFence {
     steps: Vec<Py<FenceStep>>,
     token: Option<u64>,
     declare: Option<String>,
     reset: Option<&'static str>,
-    restore: Vec<(String, String)>,
+    restore: Vec<Py<FenceStep>>,
 }
 
 #[pymethods]
@@ -52,45 +51,57 @@ impl SqlFence {
         dialect: &str,
         table: &str,
         sequencers: Vec<String>,
-        placeholders: [String; 2],
+        placeholder: &str,
     ) -> PyResult<Self> {
-        let placeholders = placeholders.each_ref().map(String::as_str);
-        let fence::SqlFence { steps, token, declare, reset, restore } =
-            fence::SqlFence::new(dialect, table, &sequencers, placeholders).map_err(raise)?;
-        let steps = steps.into_iter().map(|step| Py::new(py, FenceStep(step))).collect::<PyResult<_>>()?;
-        Ok(Self { steps, token, declare, reset, restore })
+        let Plan { steps, declare, restore } =
+            fence::plan(dialect, table, &sequencers, placeholder).map_err(raise)?;
+        let wrap = |steps: Vec<Step>| {
+            steps.into_iter().map(|step| Py::new(py, FenceStep(step))).collect::<PyResult<_>>()
+        };
+        let (token, declare, reset) = match declare {
+            Some(Declaration::Statement { sql, reset }) => (None, Some(sql), reset),
+            Some(Declaration::Function(token)) => (Some(token), None, None),
+            None => (None, None, None),
+        };
+        Ok(Self { steps: wrap(steps)?, token, declare, reset, restore: wrap(restore)? })
     }
 }
 
-/// Raises one mark in an SQL transaction: run `update` and `select`, then give the row to `check`.
+/// See [`Step`].
 #[pyclass(frozen, module = "leasehold_locks._native")]
 struct FenceStep(Step);
 
 #[derive(IntoPyObject)]
 enum Parameter<'a> {
-    Name(&'a str),
+    Text(&'a str),
     Token(u64),
 }
 
 #[pymethods]
 impl FenceStep {
     #[getter]
-    fn update(&self) -> &str {
-        &self.0.raise
+    fn sql(&self) -> &str {
+        &self.0.sql
     }
 
     #[getter]
-    fn select(&self) -> &str {
-        &self.0.look
+    fn values(&self) -> Vec<Parameter<'_>> {
+        let values = self.0.values.iter().map(|value| match value {
+            Value::Text(text) => Parameter::Text(text),
+            Value::Token(token) => Parameter::Token(*token),
+        });
+        values.collect()
     }
 
     #[getter]
-    fn parameters(&self) -> HashMap<&str, Parameter<'_>> {
-        HashMap::from([("name", Parameter::Name(&self.0.name)), ("token", Parameter::Token(self.0.token()))])
+    fn reads(&self) -> bool {
+        self.0.reads()
     }
 
-    fn check(&self, row: Option<(i64, i64)>) -> PyResult<()> {
-        fence::check(&self.0, row).map_err(raise)
+    fn check(&self, rows: &Bound<'_, PyAny>) -> PyResult<()> {
+        let marks = |row: Bound<'_, PyAny>| Ok((row.get_item(0)?.extract()?, row.get_item(1)?.extract()?));
+        let rows = rows.try_iter()?.map(|row| marks(row?)).collect::<PyResult<Vec<(i64, i64)>>>()?;
+        fence::check(&self.0, &rows).map_err(raise)
     }
 }
 

@@ -8,7 +8,13 @@ import generate, { astToString } from "openapi-typescript";
 import { format } from "prettier";
 
 const USED = "Acquire Acquired Claim Code Lease Lock Mode Problem Release Renew State".split(" ");
-const SOURCES = { CHECK: "redis/check.lua", ENTER: "redis/enter.lua", REVOKE: "sql/revoke_web_roles.sql" };
+const SOURCES = {
+  CHECK: "redis/check.lua",
+  ENTER: "redis/enter.lua",
+  RAISE: "sql/postgres/raise.sql",
+  RESTORE: "sql/postgres/restore.sql",
+  REVOKE: "sql/revoke_web_roles.sql",
+};
 
 const read = (path) => readFileSync(new URL(`../../../${path}`, import.meta.url), "utf8");
 

@@ -101,25 +101,21 @@ test("fences", async (t) => {
     const common = { dialect: "postgres", table: "leasehold_fence" };
     assert.equal(fence.pgSchema(), askRust({ op: "fenceSchema", ...common }));
     await using reader = await locks.acquire("🔒", { mode: "read" });
-    await using writer = await locks.acquire("\uff21'; --");
-    const sequencers = [
-      `shared:${reader.token}:${encodeURIComponent(reader.name)}`,
-      `exclusive:${writer.token}:${encodeURIComponent(writer.name)}`,
-    ];
-    const rust = askRust({ op: "sqlFence", ...common, sequencers, placeholders: ["$1", "$2"] }) as {
-      steps: Record<string, unknown>[];
-      declare: string;
-    };
+    await using first = await locks.acquire("\uff21'; --");
+    await using second = await locks.acquire("NULL, {a}");
+    const leases = [reader, first, second];
+    const sequencers = leases.map((lease) => fence.sequencer(lease));
+    const rust = askRust({ op: "sqlFence", ...common, sequencers, placeholder: "${}" }) as Record<
+      "steps" | "restore",
+      { sql: string; values: unknown[] }[]
+    >;
+    assert.deepEqual([rust.steps.length, rust.restore.length], [1, 1]);
     const connection = await pool.connect();
     const { mock } = t.mock.method(connection, "query");
-    await fence.pg([reader, writer], connection, nothing).finally(() => connection.release(true));
-    const steps = rust.steps.flatMap(({ update, select, name, token }) => [
-      [update, [name, token]],
-      [select, [name]],
-    ]);
+    await fence.pg(leases, connection, nothing).finally(() => connection.release(true));
     assert.deepEqual(
       mock.calls.slice(1, -1).map((call) => call.arguments),
-      [...steps, [rust.declare]],
+      [...rust.steps, ...rust.restore].map(({ sql, values }) => [sql, values]),
     );
   });
 

@@ -4,7 +4,7 @@
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::fence::{RedisFence, SqlFence, Step, check};
+use crate::fence::{self, Declaration, RedisFence, Step};
 use crate::{Failure, Result};
 
 #[derive(Deserialize)]
@@ -13,36 +13,36 @@ pub(super) struct Sql {
     dialect: String,
     table: String,
     sequencers: Vec<String>,
-    placeholders: [String; 2],
-    #[serde(default)]
-    restores: bool,
-    rows: Option<Vec<Option<(i64, i64)>>>,
+    placeholder: String,
+    rows: Option<Vec<Vec<(i64, i64)>>>,
 }
 
 impl Sql {
     pub(super) fn run(self) -> Result<Value> {
-        let placeholders = self.placeholders.each_ref().map(String::as_str);
-        let fence = SqlFence::new(&self.dialect, &self.table, &self.sequencers, placeholders)?;
+        let plan = fence::plan(&self.dialect, &self.table, &self.sequencers, &self.placeholder)?;
         if let Some(rows) = self.rows {
-            if rows.len() != fence.steps.len() {
-                return Err(Failure::invalid("a fence checks one row for each of its steps"));
+            if rows.len() != plan.steps.len() {
+                return Err(Failure::invalid("a fence checks the rows of each of its steps"));
             }
-            return fence
-                .steps
-                .iter()
-                .zip(rows)
-                .try_for_each(|(step, row)| check(step, row))
-                .map(Value::from);
+            let mut steps = plan.steps.iter().zip(rows);
+            return steps.try_for_each(|(step, rows)| fence::check(step, &rows)).map(Value::from);
         }
-        let step = |step: &Step| json!({ "update": step.raise, "select": step.look, "name": step.name, "token": step.token() });
-        let steps: Value = fence.steps.iter().map(step).collect();
-        let SqlFence { token, declare, reset, restore, .. } = fence;
-        Ok(if self.restores || restore.is_empty() {
-            json!({ "steps": steps, "token": token, "declare": declare, "reset": reset, "restore": restore })
-        } else {
-            json!({ "steps": steps, "token": null, "declare": null, "reset": null, "restore": [] })
-        })
+        let [steps, restore] =
+            [plan.steps, plan.restore].map(|steps| steps.iter().map(step).collect::<Value>());
+        let (declare, reset) = match plan.declare {
+            Some(Declaration::Statement { sql, reset }) => (Some(sql), reset),
+            _ => (None, None),
+        };
+        Ok(json!({ "steps": steps, "declare": declare, "reset": reset, "restore": restore }))
     }
+}
+
+fn step(step: &Step) -> Value {
+    let value = |value: &fence::Value| match value {
+        fence::Value::Text(text) => json!(text),
+        fence::Value::Token(token) => json!(token),
+    };
+    json!({ "sql": step.sql, "values": step.values.iter().map(value).collect::<Value>(), "reads": step.reads() })
 }
 
 #[derive(Default, Deserialize)]

@@ -1,7 +1,6 @@
 """The fence for Django."""
 
-import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import Any
@@ -32,9 +31,9 @@ def transaction(marks: Marks, alias: str) -> Iterator[None]:
         stack.enter_context(marks.watching(connection.connection, connection))
         with marks.raising(connection.vendor) as fence, connection.cursor() as cursor:
             for step in fence.steps:
-                _run(cursor, step.update, step.parameters)
-                _run(cursor, step.select, step.parameters)
-                step.check(cursor.fetchone())
+                cursor.execute(step.sql, step.values)
+                if step.reads:
+                    step.check(cursor.fetchall())
         with connection.wrap_database_errors:
             if reset := _triggers.declare(fence, connection.connection):
                 stack.callback(_reset, connection, reset)
@@ -46,21 +45,12 @@ def transaction(marks: Marks, alias: str) -> Iterator[None]:
         with aborting, connection.execute_wrapper(partial(_execute, monitor)):
             yield
         if commits := not connection.needs_rollback and monitor.finish():
-            for statement, name in fence.restore:
+            for step in fence.restore:
                 with connection.cursor() as cursor:
-                    _run(cursor, statement, {"name": name})
+                    cursor.execute(step.sql, step.values)
         if commits:
             Transaction.of(connection).check()
         marks.check(commits=commits)
-
-
-def _run(cursor: Any, statement: str, values: Mapping[str, object]) -> None:
-    """Runs a statement after converting its named placeholders to positional ones.
-
-    Before Django 4.2, the SQLite backend does not support named placeholders.
-    """
-    parts = re.split(r"%\((\w+)\)s", statement)
-    cursor.execute("%s".join(parts[::2]), [values[name] for name in parts[1::2]])
 
 
 def _execute(monitor: Monitor, execute: Callable[..., Any], statement: object, *arguments: Any) -> Any:

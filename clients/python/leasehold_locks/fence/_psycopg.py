@@ -147,16 +147,14 @@ def _sync(marks: Marks, connection: Connection[Any]) -> Iterator[None]:
         stack.enter_context(connection.transaction())
         with marks.raising("postgresql") as fence, Cursor(connection, row_factory=tuple_row) as cursor:
             for step in fence.steps:
-                cursor.execute(step.update, step.parameters, prepare=False)
-                cursor.execute(step.select, step.parameters, prepare=False)
-                step.check(cursor.fetchone())
+                step.check(cursor.execute(step.sql, step.values, prepare=False).fetchall())
             if fence.declare:
                 cursor.execute(fence.declare, prepare=False)
         with _monitored(marks, connection):
             yield
         if commits := not is_aborted(connection):
-            for statement, name in fence.restore:
-                Cursor(connection).execute(statement, {"name": name}, prepare=False)
+            for step in fence.restore:
+                Cursor(connection).execute(step.sql, step.values, prepare=False)
         transaction.check()
         marks.check(commits=commits)
 
@@ -183,16 +181,15 @@ async def _async_transaction(
             async with AsyncCursor(connection, row_factory=tuple_row) as cursor:
                 with marks.raising("postgresql") as fence:
                     for step in fence.steps:
-                        await cursor.execute(step.update, step.parameters, prepare=False)
-                        await cursor.execute(step.select, step.parameters, prepare=False)
-                        step.check(await cursor.fetchone())
+                        await cursor.execute(step.sql, step.values, prepare=False)
+                        step.check(await cursor.fetchall())
                 if fence.declare:
                     await cursor.execute(fence.declare, prepare=False)
             with _monitored(marks, connection):
                 yield
             if commits := not is_aborted(connection):
-                for statement, name in fence.restore:
-                    await AsyncCursor(connection).execute(statement, {"name": name}, prepare=False)
+                for step in fence.restore:
+                    await AsyncCursor(connection).execute(step.sql, step.values, prepare=False)
             transaction.check()
             marks.check(commits=commits)
             stack.enter_context(committing())

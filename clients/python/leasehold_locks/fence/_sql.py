@@ -78,10 +78,9 @@ class Marks:
         self.is_sent |= commits
 
     @contextmanager
-    def raising(self, database: str, placeholder: str = "%({})s") -> Iterator[SqlFence]:
+    def raising(self, database: str, placeholder: str = "%s") -> Iterator[SqlFence]:
         """Yields the statements to run, and adds the remedy to the driver's error about a missing table."""
-        placeholders = placeholder.format("name"), placeholder.format("token")
-        fence = SqlFence(dialect_of(database), self.table, self.sequencers, placeholders)
+        fence = SqlFence(dialect_of(database), self.table, self.sequencers, placeholder)
         try:
             yield fence
         except Exception as error:

@@ -13,7 +13,7 @@ from sqlalchemy.orm import Session, scoped_session
 from .. import _hosts
 from .._asyncio import committing
 from .._errors import Lost
-from .._native import SqlFence
+from .._native import FenceStep, SqlFence
 from . import _triggers
 from ._monitor import Monitor
 from ._sql import Marks, nested
@@ -85,11 +85,9 @@ def _require_idle(target: Session | Connection) -> None:
 def _enter(target: Session | Connection, marks: Marks, stack: ExitStack) -> Monitor:
     connection = target.connection() if isinstance(target, Session) else target
     stack.enter_context(marks.watching(connection.connection.driver_connection, connection, target))
-    with marks.raising(connection.dialect.name, ":{}") as fence:
+    with marks.raising(connection.dialect.name, ":p{}") as fence:
         for step in fence.steps:
-            connection.execute(text(step.update), step.parameters)
-            row = connection.execute(text(step.select), step.parameters).first()
-            step.check(None if row is None else tuple(row))
+            _run(connection, step)
     if (autocommits := _hosts.autocommits(connection)) is None:
         raise RuntimeError(
             "with this driver, the fence needs SQLAlchemy 2.0.43 to rule out autocommit; upgrade it"
@@ -106,6 +104,13 @@ def _enter(target: Session | Connection, marks: Marks, stack: ExitStack) -> Moni
     if isinstance(target, Session):
         target.expire_all()
     return monitor
+
+
+def _run(connection: Connection, step: FenceStep) -> None:
+    values = {f"p{nth}": value for nth, value in enumerate(step.values, 1)}
+    result = connection.execute(text(step.sql), values)
+    if step.reads:
+        step.check(result.all())
 
 
 def _listen(target: Session | Connection) -> None:
@@ -170,8 +175,8 @@ def _ending(connection: Connection, marks: Marks, fence: SqlFence, monitor: Moni
         withdraw_token(connection)
         try:
             will_commit = monitor.finish() and (not has_failed or _accepts_statements(connection))
-            for statement, name in fence.restore:
-                connection.execute(text(statement), {"name": name})
+            for step in fence.restore:
+                _run(connection, step)
             marks.check(commits=will_commit)
         except BaseException:
             # Roll back here, because SQLAlchemy assumes that a failed commit has ended the transaction.

@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any
+from urllib.parse import quote
 
 import psycopg
 import pytest
@@ -465,6 +466,38 @@ def test_the_triggers_admit_several_locks_and_keep_their_marks(fenced: tuple[str
         execute(f"INSERT INTO {name} (n) VALUES (1), (2)")
     marks = f"SELECT exclusive_token FROM leasehold_fence WHERE name LIKE '{name}/_' ORDER BY name"
     assert sql(url, marks) == [5, 90, 7]
+
+
+def test_a_stale_token_is_refused_in_any_position(fenced: tuple[str, Fence], name: str) -> None:
+    url, fence = fenced
+    with fence([f"exclusive:5:{name}/{n}" for n in range(3)]):
+        pass
+    for stale in range(3):
+        holders = [f"exclusive:{4 if n == stale else 6}:{name}/{n}" for n in range(3)]
+        with pytest.raises(lh.Stale, match="4"), fence(holders):
+            pytest.fail("the block ran")
+    # A later reader in the same fence does not admit an earlier one.
+    with pytest.raises(lh.Stale), fence([f"shared:6:{name}/0", f"shared:4:{name}/0"]):
+        pytest.fail("the block ran")
+    with fence([f"shared:7:{name}/0", f"shared:6:{name}/0"]):
+        pass
+    marks = f"SELECT exclusive_token * 10 + shared_token FROM leasehold_fence WHERE name LIKE '{name}/_'"
+    assert sql(url, f"{marks} ORDER BY name") == [57, 50, 50]
+
+
+@pytest.mark.parametrize("fence", [with_psycopg, with_connection, with_session, with_django])
+def test_postgresql_locks_all_marks_by_name_in_one_statement(fence: Fence, postgres: str, name: str) -> None:
+    marks = f"{name}_marks"
+    sql(
+        postgres,
+        lh.fence.schema("postgresql", table=marks),
+        f"ALTER TABLE {marks} ADD nth serial, ADD began timestamptz DEFAULT statement_timestamp()",
+    )
+    locks = ["b", "NULL", "é", "a,b", '"', "{", "B", "a/b", "a"]
+    with fence(postgres, [f"exclusive:5:{quote(lock)}" for lock in locks], table=marks):
+        pass
+    assert sql(postgres, f"SELECT name FROM {marks} ORDER BY nth") == sorted(locks)
+    assert sql(postgres, f"SELECT count(DISTINCT began) FROM {marks}") == [1]
 
 
 def test_a_connection_forgets_the_token(database: str, name: str) -> None:

@@ -6,7 +6,7 @@ import type { Lease, Leases } from "../lease.js";
 import { checkOptions, checkWork, invalid, RULES } from "../options.js";
 import { rejectedIn } from "../promises.js";
 import { type Holder, holderOf, holdsOf, locksOf, stale } from "./holder.js";
-import { REVOKE } from "./sources.js";
+import { RAISE, RESTORE, REVOKE } from "./sources.js";
 import { type Connection, type Database, Transaction } from "./transaction.js";
 
 export interface PgOptions {
@@ -26,16 +26,6 @@ interface Pool extends Database {
 
 type Holders = Lease | Leases | string | readonly (Lease | string)[];
 type Work<D extends Database, T> = (transaction: Pick<D, "query">) => T;
-
-const RAISE = {
-  exclusive:
-    "($1, $2, 0) ON CONFLICT (name) DO UPDATE SET exclusive_token = excluded.exclusive_token " +
-    "WHERE f.exclusive_token <= excluded.exclusive_token AND f.shared_token <= excluded.exclusive_token",
-  shared:
-    "($1, 0, $2) ON CONFLICT (name) DO UPDATE SET shared_token = " +
-    "CASE WHEN f.shared_token < excluded.shared_token THEN excluded.shared_token ELSE f.shared_token END " +
-    "WHERE f.exclusive_token <= excluded.shared_token",
-};
 
 /** The statement that creates the table of marks, unless it exists. */
 export function pgSchema(options: PgOptions = {}): string {
@@ -138,20 +128,9 @@ async function transact<T>(
   run: (transaction: Transaction) => Promise<T>,
 ) {
   try {
-    for (const holder of holders) await raise(transaction, table, holder);
-    // The triggers from `leasehold schema fence` check all rows against one declared token, so declare the highest.
-    const writers = holders.filter(({ mode }) => mode === "exclusive");
-    const declared = Math.max(...writers.map(({ token }) => token));
-    if (writers.length > 0) await transaction.query(`SET LOCAL leasehold.token = '${declared}'`);
+    await raise(transaction, table, holders);
     const result = await run(transaction);
-    // The triggers may have raised the other locks' marks to the declared token, which would reject the next holders of those
-    // locks. Set each such mark back to its own lock's token.
-    for (const { name, token } of writers.filter(({ token }) => token < declared)) {
-      await transaction.query(
-        `UPDATE ${table} SET exclusive_token = ${token} WHERE name = $1 AND exclusive_token = ${declared}`,
-        [name],
-      );
-    }
+    await restore(transaction, table, holders);
     await transaction.commit();
     return result;
   } catch (error) {
@@ -174,12 +153,16 @@ async function begin(db: Database, holders: Holder[], giveBack?: () => void): Pr
   );
 }
 
-async function raise(db: Database, table: string, holder: Holder): Promise<void> {
-  const { name, token } = holder;
-  const isShared = holder.mode === "shared";
-  const insert = `INSERT INTO ${table} AS f (name, exclusive_token, shared_token) VALUES`;
-  await db
-    .query(`${insert} ${isShared ? RAISE.shared : RAISE.exclusive}`, [name, token])
+/** Raises the marks, and declares the highest exclusive token to the triggers from `leasehold schema fence`. */
+async function raise(db: Database, table: string, holders: Holder[]): Promise<void> {
+  const tokens = (of: Holder["mode"]) =>
+    holders.map(({ mode, token }) => (mode === of ? token : 0)).join(" ");
+  const { rows } = await db
+    .query(RAISE.trimEnd().replace("{marks}", table), [
+      namesOf(holders),
+      tokens("exclusive"),
+      tokens("shared"),
+    ])
     .catch((cause: unknown) => {
       if ((cause as { code?: string }).code !== "42P01") throw cause;
       throw new LeaseholdError(
@@ -188,15 +171,33 @@ async function raise(db: Database, table: string, holder: Holder): Promise<void>
         { cause },
       );
     });
-  const { rows } = await db.query(`SELECT exclusive_token, shared_token FROM ${table} WHERE name = $1`, [
-    name,
-  ]);
-  const [exclusive = 0, shared = 0] = Object.values(rows[0] ?? {}).map(Number);
-  const seen = isShared ? exclusive : Math.max(exclusive, shared);
-  if (seen <= token && (isShared ? shared : exclusive) >= token) return;
-  throw seen > token
-    ? stale(holder, seen)
-    : invalid(`the mark of \`${name}\` was not raised; let this user see every row of ${table}`);
+  for (const [nth, holder] of holders.entries()) {
+    const { name, token, mode } = holder;
+    // If a row is missing, the others cannot be matched with their locks.
+    const row = rows.length === holders.length ? rows[nth] : undefined;
+    const [exclusive = 0, shared = 0] = Object.values(row ?? {}).map(Number);
+    const seen = mode === "shared" ? exclusive : Math.max(exclusive, shared);
+    if (seen > token) throw stale(holder, seen);
+    if ((mode === "shared" ? shared : exclusive) < token)
+      throw invalid(`the mark of \`${name}\` was not raised; let this user see every row of ${table}`);
+  }
+}
+
+/**
+ * The triggers may have raised the other locks' marks to the declared token, which would reject the next holders of those locks.
+ * Sets each such mark back to its own lock's token.
+ */
+async function restore(db: Database, table: string, holders: Holder[]): Promise<void> {
+  const writers = holders.filter(({ mode }) => mode === "exclusive");
+  const declared = Math.max(...writers.map(({ token }) => token));
+  const lower = writers.filter(({ token }) => token < declared);
+  if (lower.length === 0) return;
+  const tokens = lower.map(({ token }) => token).join(" ");
+  await db.query(RESTORE.trimEnd().replace("{marks}", table), [namesOf(lower), tokens, declared]);
+}
+
+function namesOf(holders: Holder[]): string {
+  return holders.map(({ name }) => name).join("\n");
 }
 
 function tableOf(options: PgOptions): string {

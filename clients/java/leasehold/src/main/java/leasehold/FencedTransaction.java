@@ -92,14 +92,14 @@ public final class FencedTransaction implements AutoCloseable {
     }
     String dialect = dialect(connection);
     Json message =
-        Json.of("op", "sqlFence", "dialect", dialect, "placeholders", List.of("?", "?"))
-            .with("restores", true, "table", Arguments.text("the table", table))
+        Json.of("op", "sqlFence", "dialect", dialect, "placeholder", "?")
+            .with("table", Arguments.text("the table", table))
             .with("sequencers", sequencers);
     Json plan = Calls.run(message);
-    List<@Nullable List<Long>> rows = new ArrayList<>();
+    List<List<List<Long>>> rows = new ArrayList<>();
     try {
       for (Json step : plan.get("steps").list()) {
-        rows.add(raise(connection, step));
+        rows.add(run(connection, step));
       }
     } catch (SQLException e) {
       if ("42P01".equals(e.getSQLState())
@@ -174,9 +174,8 @@ public final class FencedTransaction implements AutoCloseable {
     // With several locks, triggers may have raised each mark to the highest of the tokens, so set
     // the marks back.
     for (Json restore : plan.get("restore").list()) {
-      try (PreparedStatement update = connection.prepareStatement(restore.list().get(0).text())) {
-        update.setString(1, restore.list().get(1).text());
-        update.executeUpdate();
+      try {
+        run(connection, restore);
       } catch (SQLException e) {
         checkLease(e);
         throw e;
@@ -329,25 +328,29 @@ public final class FencedTransaction implements AutoCloseable {
     }
   }
 
-  /**
-   * Raises one lock's marks, and returns their stored values. It reads them back instead of using
-   * the update count, because MariaDB counts a row for a stale token too.
-   */
-  private static @Nullable List<Long> raise(Connection connection, Json step) throws SQLException {
-    String sql = step.get("update").text();
-    try (PreparedStatement update = connection.prepareStatement(sql);
-        PreparedStatement select = connection.prepareStatement(step.get("select").text())) {
-      update.setString(1, step.get("name").text());
-      long parameters = sql.chars().filter(c -> c == '?').count();
-      for (int i = 2; i <= parameters; i++) {
-        update.setLong(i, step.get("token").integer());
+  /** Runs a statement of the plan, and returns the two marks of each of its rows. */
+  private static List<List<Long>> run(Connection connection, Json step) throws SQLException {
+    List<List<Long>> marks = new ArrayList<>();
+    try (PreparedStatement statement = connection.prepareStatement(step.get("sql").text())) {
+      int nth = 0;
+      for (Json value : step.get("values").list()) {
+        if (value.value() instanceof String text) {
+          statement.setString(++nth, text);
+        } else {
+          statement.setLong(++nth, value.integer());
+        }
       }
-      update.executeUpdate();
-      select.setString(1, step.get("name").text());
-      try (ResultSet row = select.executeQuery()) {
-        return row.next() ? List.of(row.getLong(1), row.getLong(2)) : null;
+      if (!step.get("reads").isTrue()) {
+        statement.executeUpdate();
+        return marks;
+      }
+      try (ResultSet row = statement.executeQuery()) {
+        while (row.next()) {
+          marks.add(List.of(row.getLong(1), row.getLong(2)));
+        }
       }
     }
+    return marks;
   }
 
   static String dialect(Connection connection) throws SQLException {

@@ -332,6 +332,16 @@ class FenceTest extends WithEngine {
     database.execute(
         "SET leasehold.token = '" + (guard.token() + 1) + "'", "INSERT INTO sales VALUES (1)");
     assertThatThrownBy(() -> fence.run(guard, FenceTest::sell)).isInstanceOf(StaleException.class);
+
+    // A caller that ignores the refusal of one lock has declared no token for another.
+    List<String> holders = List.of("exclusive:1:sale/1", "exclusive:9007199254740991:sale/2");
+    try (Connection connection = database.source().getConnection()) {
+      connection.setAutoCommit(false);
+      assertThatThrownBy(
+              () -> FencedTransaction.enter(null, holders, connection, Fence.TABLE, this))
+          .isInstanceOf(StaleException.class);
+      assertThatThrownBy(() -> sell(connection)).hasMessageContaining("no fencing token");
+    }
   }
 
   @Test
