@@ -43,6 +43,7 @@ pub(super) enum Message {
     SqlFence(Sql),
     RedisFence(Redis),
     FenceRefused { name: String },
+    Wake,
     Version,
     Panic,
 }
@@ -132,4 +133,5 @@ pub(super) enum Event {
         client: u64,
         request: u64,
     },
+    Wake,
 }

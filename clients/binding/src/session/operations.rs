@@ -107,6 +107,10 @@ impl Session {
                 leasehold_core::observe::fence_refused(&name);
                 done(())
             }
+            Message::Wake => {
+                self.events.push(Event::Wake);
+                done(())
+            }
             Message::Version => done(env!("CARGO_PKG_VERSION")),
             Message::Panic => panic!("a test has asked for this panic"),
         }

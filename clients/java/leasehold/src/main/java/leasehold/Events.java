@@ -7,6 +7,7 @@ import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.LockSupport;
 import java.util.concurrent.locks.ReentrantLock;
 
 /**
@@ -17,6 +18,7 @@ final class Events {
   static final System.Logger LOG = System.getLogger("leasehold");
 
   private static final int SWEEP_MILLIS = 200;
+  private static final long POLL_NANOS = 1_000_000;
 
   /** Unbounded, because one callback may wait for a lock that another will release. */
   private static final Executor CALLBACKS =
@@ -30,15 +32,22 @@ final class Events {
   /** Set by the first fence, because a plain lock must load no class that needs java.sql. */
   static volatile Runnable sweepFences = () -> {};
 
+  /**
+   * Whether the JVM is shutting down. It then waits for up to 300 ms for each thread that is in
+   * native code, so the event thread polls instead. Other shutdown hooks still need its events.
+   */
+  private static volatile boolean isExiting;
+
   private Events() {}
 
   static void start() {
-    daemon("leasehold-events", Events::run).start();
     try {
-      Runtime.getRuntime().addShutdownHook(daemon("leasehold-exit", Events::printUnlogged));
-    } catch (IllegalStateException expected) {
-      // The JVM is already shutting down, because leasehold is first used in a shutdown hook.
+      Runtime.getRuntime().addShutdownHook(daemon("leasehold-exit", Events::exit));
+    } catch (IllegalStateException e) {
+      // leasehold is first used in a shutdown hook.
+      isExiting = true;
     }
+    daemon("leasehold-events", Events::run).start();
   }
 
   /**
@@ -65,12 +74,11 @@ final class Events {
         });
   }
 
-  /**
-   * Prints the warnings that may not have been logged to stderr. A short program can exit before
-   * its warnings are logged, and loggers close at the exit.
-   */
-  private static void printUnlogged() {
-    fetch(0);
+  private static void exit() {
+    isExiting = true;
+    Calls.run(Json.of("op", "wake"));
+    fetch();
+    // A short program can exit before its warnings are logged, and loggers close at the exit.
     UNLOGGED.forEach(message -> System.err.println("leasehold: " + message));
   }
 
@@ -113,7 +121,10 @@ final class Events {
           Calls.wakeAll();
           hasFailed = false;
         }
-        fetch(SWEEP_MILLIS);
+        fetch();
+        if (isExiting) {
+          LockSupport.parkNanos(POLL_NANOS);
+        }
         if (TimeUnit.NANOSECONDS.toMillis(System.nanoTime() - swept) >= SWEEP_MILLIS) {
           swept = System.nanoTime();
           ThreadHolds.abandonDead();
@@ -128,9 +139,10 @@ final class Events {
     }
   }
 
-  private static void fetch(int waitMillis) {
+  private static void fetch() {
     FETCH.lock();
     try {
+      int waitMillis = isExiting ? 0 : SWEEP_MILLIS;
       JsonParser.parse(Native.events(waitMillis)).list().forEach(Events::dispatch);
     } finally {
       FETCH.unlock();
@@ -145,6 +157,7 @@ final class Events {
           execute(
               () -> Client.onLogin(event.get("client").integer(), event.get("request").integer()));
       case "log" -> log(event.get("level").text().equals("info"), event.get("message").text());
+      case "wake" -> {}
       default -> LOG.log(Level.DEBUG, "unknown event: {0}", event);
     }
   }

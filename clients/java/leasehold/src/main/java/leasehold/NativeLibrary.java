@@ -6,6 +6,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import java.io.File;
 import java.io.IOException;
 import java.io.InputStream;
+import java.net.URL;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -15,6 +16,7 @@ import org.jspecify.annotations.Nullable;
 /** Finds and loads the native library. */
 final class NativeLibrary {
   private static final String PREFIX = "leasehold-jni-";
+  private static final String NAME = System.mapLibraryName("leasehold_java");
 
   /**
    * The age from which a temporary copy of the library may be deleted. A younger copy may belong to
@@ -51,7 +53,9 @@ final class NativeLibrary {
   private static void load() {
     String path = System.getProperty("leasehold.library");
     if (path == null) {
-      loadCopy(null);
+      if (!loadCached()) {
+        loadCopy(null);
+      }
       return;
     }
     try {
@@ -71,6 +75,26 @@ final class NativeLibrary {
     }
   }
 
+  /** Returns false if the cache is unusable, or another class loader has loaded its file. */
+  @SuppressWarnings("restricted")
+  private static boolean loadCached() {
+    URL library = Native.class.getResource("native/" + platform() + "/" + NAME);
+    if (library == null) {
+      return false;
+    }
+    try {
+      System.load(
+          LibraryCache.copyOf(library, Path.of(parent()).toAbsolutePath(), NAME).toString());
+      return true;
+    } catch (IOException | RuntimeException | UnsatisfiedLinkError e) {
+      return false;
+    }
+  }
+
+  private static String parent() {
+    return System.getProperty("leasehold.tmpdir", System.getProperty("java.io.tmpdir"));
+  }
+
   /**
    * Loads a private copy of this file, or else of the jar's, because two class loaders cannot load
    * the same file.
@@ -78,11 +102,10 @@ final class NativeLibrary {
   @SuppressWarnings("restricted")
   private static void loadCopy(@Nullable String file) {
     String platform = platform();
-    String name = System.mapLibraryName("leasehold_java");
-    String parent = System.getProperty("leasehold.tmpdir", System.getProperty("java.io.tmpdir"));
+    String parent = parent();
     try (InputStream library =
         file == null
-            ? Native.class.getResourceAsStream("native/" + platform + "/" + name)
+            ? Native.class.getResourceAsStream("native/" + platform + "/" + NAME)
             : Files.newInputStream(Path.of(file))) {
       if (library == null) {
         throw unsupported(
@@ -93,13 +116,13 @@ final class NativeLibrary {
             null);
       }
       Path directory = Files.createTempDirectory(Path.of(parent).toAbsolutePath(), PREFIX);
-      Path copy = directory.resolve(name);
+      Path copy = directory.resolve(NAME);
       try {
         Files.copy(library, copy);
         System.load(copy.toString());
       } finally {
         if (!copy.toFile().delete()) {
-          deleteStaleCopies(directory.getParent().toFile(), name);
+          deleteStaleCopies(directory.getParent().toFile(), NAME);
         }
         // A failure is ignored, because NFS keeps a loaded file under another name.
         directory.toFile().delete();
@@ -123,13 +146,15 @@ final class NativeLibrary {
    * JVM deletes the copies of JVMs that have ended.
    */
   static void deleteStaleCopies(File parent, String name) {
-    long limit = System.currentTimeMillis() - STALE_AGE.toMillis();
-    File[] stale =
-        parent.listFiles(f -> f.getName().startsWith(PREFIX) && f.lastModified() < limit);
+    File[] stale = parent.listFiles(f -> f.getName().startsWith(PREFIX) && isStale(f));
     for (File directory : stale == null ? new File[0] : stale) {
       new File(directory, name).delete();
       directory.delete();
     }
+  }
+
+  static boolean isStale(File copy) {
+    return copy.lastModified() < System.currentTimeMillis() - STALE_AGE.toMillis();
   }
 
   private static String platform() {

@@ -55,6 +55,12 @@ class JvmTest {
   }
 
   @Test
+  void anotherShutdownHookCanWaitReleaseAndLoseALock() throws Exception {
+    assertThat(Child.java(PROGRAMS, "late", "memory:").finish(0))
+        .contains("waited, released and lost");
+  }
+
+  @Test
   void aJobThatReturnsAtSigtermHasNotSucceeded() throws Exception {
     String url = Servers.url("redis");
     try (Client client = Leasehold.connect(url);
@@ -83,6 +89,24 @@ class JvmTest {
     Path temporary = Files.createDirectory(directory.resolve("tmp"));
     withBundledLibrary("-Dleasehold.tmpdir=" + temporary, TwoLoaders.class.getName()).finish(0);
     assertThat(temporary).isEmptyDirectory();
+  }
+
+  @Test
+  void theFirstClassLoaderUsesTheCacheAndTheSecondACopy() throws Exception {
+    Path temporary = Files.createDirectory(directory.resolve("tmp"));
+    Path jar = directory.resolve("native.jar");
+    bundleLibrary();
+    tool("jar", "-c0f", jar, "-C", directory, "leasehold");
+    String path = jar + ":target/classes:target/test-classes";
+    Child.start(
+            Child.JAVA, "-cp", path, "-Dleasehold.tmpdir=" + temporary, TwoLoaders.class.getName())
+        .finish(0);
+    try (var files = Files.walk(temporary)) {
+      assertThat(files.filter(Files::isRegularFile))
+          .singleElement()
+          .asString()
+          .contains("leasehold-cache-");
+    }
   }
 
   @Test
@@ -205,13 +229,17 @@ class JvmTest {
     }
   }
 
-  private Child withBundledLibrary(String... arguments) throws IOException {
+  private void bundleLibrary() throws IOException {
     Path platform =
         directory.resolve(
             "leasehold/native/linux-" + System.getProperty("os.arch").replace("amd64", "x86_64"));
     Files.createSymbolicLink(
         Files.createDirectories(platform).resolve("libleasehold_java.so"),
         Path.of(System.getProperty("leasehold.library")));
+  }
+
+  private Child withBundledLibrary(String... arguments) throws IOException {
+    bundleLibrary();
     return Child.start(
         Child.JAVA, "-cp", directory + ":target/classes:target/test-classes", List.of(arguments));
   }

@@ -26,6 +26,7 @@ final class Programs {
         Runtime.getRuntime().addShutdownHook(new Thread(client::close));
         mutex.ttl(Duration.ofMinutes(5)).run(guard -> System.exit(0));
       }
+      case "late" -> Runtime.getRuntime().addShutdownHook(new Thread(Programs::lockInShutdownHook));
       case "stopped" -> returnAtShutdown(client.job("stopped"));
       case "pooled" -> waitInCommonPool(mutex);
       case "skipped" -> {
@@ -52,6 +53,25 @@ final class Programs {
       }
       case "virtual" -> waitInVirtualThreads(client, mutex);
       default -> mutex.run(guard -> System.out.println("holds"));
+    }
+  }
+
+  /** Each step needs the event thread, after leasehold's own shutdown hook has ended. */
+  private static void lockInShutdownHook() {
+    try (var engine = new TestEngine();
+        Client one = engine.connect();
+        Client other = engine.connect()) {
+      Guard held = one.mutex("a").acquire();
+      Thread.sleep(2000);
+      Future<Guard> next = Await.inThread(() -> other.mutex("a").acquire());
+      Await.claims(one, "a", 2);
+      held.close();
+      Future<LostException> loss = next.get().lost();
+      engine.makeLost("a");
+      loss.get();
+      System.out.println("waited, released and lost");
+    } catch (Exception e) {
+      throw new IllegalStateException(e);
     }
   }
 
