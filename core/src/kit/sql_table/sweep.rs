@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
@@ -16,9 +17,8 @@ use crate::{Batch, ClaimId, ClaimRef, Env, Leave, Manner, Name};
 /// The most rows of a table that a step reads, and the most that it deletes.
 const READ_MAX: usize = 2000;
 const DELETE_MAX: usize = 128;
-/// While an engine is being opened, it starts no further step after this long. A process that exits soon does only this part
-/// of a pass.
-const AT_OPEN: Duration = Duration::from_millis(100);
+/// The pause after the first step, so that further steps do not delay a process that takes one lock and exits.
+const PAUSE_AT_OPEN: Duration = Duration::from_secs(1);
 /// The pause after a pass, as a multiple of the pass's duration. `REST_MIN` and `REST_MAX` bound the pause.
 const REST_FACTOR: u32 = 500;
 const REST_MIN: Duration = Duration::from_secs(60);
@@ -39,7 +39,7 @@ pub trait Tables: Send + Sync + 'static {
     fn leave(self: Arc<Self>, leaves: Batch<Leave>) -> impl Future<Output = ()> + Send;
 }
 
-/// Sweeps for 100 ms when an engine connects, and then in the background until it is dropped. While the engine sends
+/// Sweeps one step when an engine connects, and then in the background until it is dropped. While the engine sends
 /// requests, a pass starts every 1 to 60 minutes, depending on the size of the tables.
 #[derive(Debug)]
 pub struct Sweeper {
@@ -48,15 +48,19 @@ pub struct Sweeper {
 }
 
 impl Sweeper {
-    /// Begins the first pass, and spawns a task that finishes it and runs the later passes.
+    /// Takes the first step of a pass, and spawns a task that finishes it and runs the later passes.
     ///
     /// # Cancel safety
     /// Dropping the future ends the pass.
     pub async fn start<T: Tables>(tables: &Arc<T>, env: Env) -> Self {
-        let (mut pass, until) = (Pass::new(), env.now() + AT_OPEN);
-        while pass.step(tables, &env).await && env.now() < until {}
+        let mut pass = Pass::new();
+        let pause = pass.step(tables, &env).await.then(|| env.clock.sleep_until(env.now() + PAUSE_AT_OPEN));
         let used = Arc::new(Notify::new());
-        let task = tokio::spawn(run(Arc::downgrade(tables), env, pass, Arc::clone(&used)));
+        let rest = run(Arc::downgrade(tables), env, pass, Arc::clone(&used));
+        let task = tokio::spawn(async move {
+            OptionFuture::from(pause).await;
+            rest.await;
+        });
         Self { used, task: task.abort_handle() }
     }
 
