@@ -5,6 +5,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesOrdered;
 use leasehold::clock::BootClock;
 use leasehold::{Clock, Guard, IfFree, Name, Query};
 use leasehold_core::UndeliveredReservation;
@@ -24,6 +26,8 @@ use crate::{Connection, Failure, Kind, Owner, Result, Skip, Spec, Undelivered};
 const STALL_AFTER: Duration = Duration::from_secs(3);
 /// A wait whose timeout is at most this long is never reported as a possible deadlock, because it fails soon enough.
 const QUIET_TIMEOUT_MAX: Duration = Duration::from_secs(60);
+/// The most locks that [`Request::locked`] reads at once.
+const READS_MAX: usize = 100;
 
 /// A request whose arguments are valid. A job's request belongs to the occurrence in which the request was created.
 pub struct Request {
@@ -301,17 +305,27 @@ impl Request {
     /// Asks the engine whether a new owner would have to wait now. It takes no lock.
     pub async fn locked(self: Arc<Self>, connection: Arc<Connection>) -> Result<bool> {
         let needs_all = self.spec.kind != Kind::Pool;
-        for name in &self.locks {
-            let page = connection.client(name.as_str(), None).await?.inspect(Query::exactly(name)).await?;
-            let is_taken = page.queue(name).is_some_and(|queue| {
-                let is_shared = matches!(self.spec.kind, Kind::Read | Kind::Permits);
-                let room = if is_shared { queue.capacity.saturating_sub(self.weight) } else { 0 };
-                queue.claims.iter().map(|claim| u64::from(claim.weight)).sum::<u64>() > u64::from(room)
-            });
-            if is_taken == needs_all {
-                return Ok(is_taken);
+        let (mut rest, mut size) = (&self.locks[..], 1);
+        // The groups grow, because the first names often decide, and some engines bill each read.
+        while let Some(group) = rest.chunks(size).next() {
+            let mut reads =
+                FuturesOrdered::from_iter(group.iter().map(|name| self.is_taken(name, &connection)));
+            while let Some(is_taken) = reads.next().await {
+                if is_taken? == needs_all {
+                    return Ok(needs_all);
+                }
             }
+            (rest, size) = (&rest[group.len()..], READS_MAX.min(size * 10));
         }
         Ok(!needs_all)
+    }
+
+    async fn is_taken(&self, name: &Name, connection: &Connection) -> Result<bool> {
+        let page = connection.client(name.as_str(), None).await?.inspect(Query::exactly(name)).await?;
+        Ok(page.queue(name).is_some_and(|queue| {
+            let is_shared = matches!(self.spec.kind, Kind::Read | Kind::Permits);
+            let room = if is_shared { queue.capacity.saturating_sub(self.weight) } else { 0 };
+            queue.claims.iter().map(|claim| u64::from(claim.weight)).sum::<u64>() > u64::from(room)
+        }))
     }
 }

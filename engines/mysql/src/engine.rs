@@ -21,7 +21,7 @@ use leasehold_core::kit::inbox::Inbox;
 use leasehold_core::kit::sql_table::fast_paths::FastPaths;
 use leasehold_core::kit::sql_table::{Answer, Renewals, Request, Stalls, Sweeper, Waiting, left};
 use leasehold_core::warnings::Reporter;
-use leasehold_core::{Batch, Claim, ClaimRef, Env, Result};
+use leasehold_core::{Batch, Claim, ClaimRef, Env, Name, Result};
 use tokio::runtime::Handle;
 
 use crate::config::Config;
@@ -72,6 +72,7 @@ pub struct MySql {
     /// Repeats an overdue renewal on a new connection, in case the main connection is dead.
     renewals: Arc<Renewals>,
     sweeper: Sweeper,
+    single_reads: Batcher<Name, Result<Page>>,
     jobs: Arc<Jobs>,
     info: EngineInfo,
 }
@@ -155,7 +156,8 @@ impl MySql {
         };
         let renewals = Renewals::new(move || batcher(Role::Second), reconnect, context.env.clone());
         let jobs = Arc::new(Jobs::new(inner.clone()));
-        Ok(Self { batcher: main, waiting, renewals, sweeper, jobs, inner, info })
+        let single_reads = listing::single_reads(inner.clone());
+        Ok(Self { batcher: main, waiting, renewals, sweeper, single_reads, jobs, inner, info })
     }
 
     fn submit(&self, request: Request) -> DetachOnDrop<Batch<Result<Standing>>> {
@@ -192,6 +194,9 @@ impl Engine for MySql {
     }
 
     fn inspect(&self, query: Query, _: Option<&ListingHandle>) -> Work<Result<Page>> {
+        if let Some(name) = query.first() {
+            return Box::pin(self.single_reads.submit(name, 1));
+        }
         let inner = self.inner.clone();
         Box::pin(async move { listing::page(&inner, &query).await })
     }

@@ -4,6 +4,8 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use leasehold_core::engine::{ClaimView, Page, Query};
+use leasehold_core::kit::Work;
+use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::listing::{page_names, valid_names};
 use leasehold_core::kit::sql_table::Pager;
 use leasehold_core::{ClaimId, Meta, Name, Result, Token};
@@ -22,17 +24,28 @@ const PAGE_QUEUES_MAX: usize = 1024;
 /// delay renewals.
 const FEW_ROWS: usize = 100;
 
-/// The names that a statement reads: those from `first` to `last` that are above `after`. All are in hexadecimal.
-struct Range {
-    first: String,
-    last: String,
-    after: String,
+/// The most reads of single locks that share a request. If each has one holder, they are still [few rows](FEW_ROWS).
+const READS_MAX: usize = 90;
+
+/// The names that a statement reads, in hexadecimal.
+enum Range {
+    /// Those from `first` to `last` that are above `after`.
+    Between {
+        first: String,
+        last: String,
+        after: String,
+    },
+    Each(Vec<String>),
 }
 
 impl Range {
     fn contains(&self, column: &str) -> String {
-        let Self { first, last, after } = self;
-        format!("{column} >= x'{first}' AND {column} <= x'{last}' AND {column} > x'{after}'")
+        match self {
+            Self::Between { first, last, after } => {
+                format!("{column} >= x'{first}' AND {column} <= x'{last}' AND {column} > x'{after}'")
+            }
+            Self::Each(names) => format!("{column} IN (x'{}')", names.join("', x'")),
+        }
     }
 
     /// `select`, preceded by statements that read the clock. If `bounded` is set, they fail with an
@@ -108,21 +121,50 @@ fn select_queues(range: &Range) -> String {
     )
 }
 
+/// Batches concurrent reads of single locks into one request, because a connection cannot pipeline requests.
+pub(crate) fn single_reads(inner: Arc<Inner>) -> Batcher<Name, Result<Page>> {
+    let runtime = inner.context.runtime.clone();
+    let read = move |names: Vec<Name>| -> Work<Vec<_>> {
+        let inner = Arc::clone(&inner);
+        Box::pin(async move {
+            let range = Range::Each(names.iter().map(|name| hex(name.as_str())).collect());
+            let all = queues(&inner, &range, names.len()).await;
+            let page = |name: Name| {
+                let queue = all
+                    .as_ref()
+                    .map_err(Clone::clone)?
+                    .queues
+                    .iter()
+                    .find(|queue| queue.name == name)
+                    .cloned();
+                Ok(Page { queues: queue.into_iter().collect(), next: Some(name), incomplete: None })
+            };
+            names.into_iter().map(page).collect()
+        })
+    };
+    Batcher::new(READS_MAX, read, move |rest| drop(runtime.spawn(rest)))
+}
+
 /// A page of queues.
 pub(crate) async fn page(inner: &Arc<Inner>, query: &Query) -> Result<Page> {
     let limit = query.limit.min(PAGE_QUEUES_MAX);
     let (names, next) = page_names(query, limit, names(inner, query, limit + 1)).await?;
     let Some((first, last)) = names.first().zip(names.last()) else { return Ok(Page::default()) };
-    let range = Range { first: hex(first.as_str()), last: hex(last.as_str()), after: String::new() };
+    let range = Range::Between { first: hex(first.as_str()), last: hex(last.as_str()), after: String::new() };
+    // The page ends early if more locks have been taken in the range since its names were read.
+    let page = queues(inner, &range, limit).await?;
+    Ok(Page { next: page.next.or(next), ..page })
+}
+
+/// The first `limit` queues in `range`.
+async fn queues(inner: &Arc<Inner>, range: &Range, limit: usize) -> Result<Page> {
     let fail = |e| error::request("inspect", &inner.context.address, e);
     let mut pager = Pager::new(limit);
-    for row in rows(inner, &range, &select_queues(&range)).await? {
+    for row in rows(inner, range, &select_queues(range)).await? {
         let name: Vec<u8> = get(&row, 0).map_err(fail)?;
         pager.add(&name, get(&row, 2).map_err(fail)?, claim_view(&row).map_err(fail)?);
     }
-    // The pager ends the page early if more locks have been taken in the range since its names were read.
-    let page = pager.finish();
-    Ok(Page { next: page.next.or(next), ..page })
+    Ok(pager.finish())
 }
 
 /// Finds, in order, the first `count` names in use that match `query`, or all if there are fewer.
@@ -131,7 +173,7 @@ async fn names(inner: &Arc<Inner>, query: &Query, count: usize) -> Result<Vec<Na
         let after = last.map_or_else(|| hex(query.after.as_ref().map_or("", Name::as_str)), hex);
         let prefix = hex(&query.prefix);
         // UTF-8 never contains the byte 255.
-        let range = Range { last: format!("{prefix}ff"), first: prefix, after };
+        let range = Range::Between { last: format!("{prefix}ff"), first: prefix, after };
         let rows = rows(inner, &range, &select_names(&range, count)).await?;
         let fail = |e| error::request("inspect", &inner.context.address, e);
         rows.iter().map(|row| get(row, 0).map_err(fail)).collect()

@@ -1,9 +1,10 @@
 //! How many requests and statements each operation takes.
 
+use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt};
 use leasehold_core::claim::{Claim, Leave, Manner};
 use leasehold_core::engine::Left;
-use leasehold_core::{Engine, Hint, Name, Refresh};
+use leasehold_core::{Engine, Hint, Name, Query, Refresh};
 use leasehold_testkit::events::until;
 use leasehold_testkit::mariadb::MariaDb as Server;
 use leasehold_testkit::proxy::Proxy;
@@ -309,6 +310,40 @@ async fn open_counted(server: &Server) -> (leasehold_mysql::MySql, CountingProxy
     let proxy = CountingProxy::before(server.addr());
     let url = format!("mysql://root@{}/leasehold?sslmode=disable&timeout=60s&listen=off", proxy.addr);
     (open(&url).await, proxy)
+}
+
+#[tokio::test]
+async fn concurrent_reads_of_single_locks_share_requests() {
+    let server = Server::start().unwrap();
+    let (engine, proxy) = open_counted(&server).await;
+    let claims: Vec<_> = (1..=100).map(|id| claim(&id.to_string(), id)).collect();
+    let held: Vec<_> =
+        claims.iter().step_by(2).map(|held| Claim { ttl: 600 * SECOND, ..held.clone() }).collect();
+    engine.join(&held).await;
+    let before = proxy.requests();
+    let pages = join_all(claims.iter().map(|claim| engine.inspect(Query::exactly(&claim.name), None))).await;
+    assert_eq!(proxy.requests() - before, 2);
+    for (claim, page) in claims.iter().zip(pages) {
+        let found: Vec<_> = page.unwrap().queues.iter().map(|queue| queue.claims[0].id).collect();
+        assert_eq!(found, Vec::from_iter((claim.id.0 % 2 == 1).then_some(claim.id)));
+    }
+}
+
+#[tokio::test]
+async fn connecting_takes_no_more_requests_with_large_tables() {
+    let server = Server::start().unwrap();
+    let requests = async || {
+        let proxy = CountingProxy::before(server.addr());
+        let url = format!("mysql://root@{}/leasehold?sslmode=disable&listen=off", proxy.addr);
+        let _engine = try_open_in(&url, leasehold_testkit::wakeups::frozen_clock()).await.unwrap();
+        proxy.requests()
+    };
+    drop(open(&server.url()).await);
+    let empty = requests().await;
+    server
+        .run("INSERT INTO distributed_locks SELECT seq, 'plain', '2037-01-01', NOW() FROM seq_1_to_10000")
+        .unwrap();
+    assert_eq!(requests().await, empty);
 }
 
 #[tokio::test]
