@@ -8,6 +8,7 @@ on the line is a pause after each release, in milliseconds.
 """
 
 import functools
+import json
 import os
 import shutil
 import subprocess
@@ -50,6 +51,13 @@ def run(*command: str | Path) -> str:
     if result.returncode != 0:
         sys.exit(f"{result.stdout}report: `{' '.join(map(str, command))}` exited with {result.returncode}")
     return result.stdout.strip()
+
+
+def build() -> Path:
+    packages = (f"--package=leasehold-{name}" for name in ("bench", "cli", "python", "java", "node"))
+    run("cargo", "build", "--release", *packages)
+    metadata = json.loads(run("cargo", "metadata", "--no-deps", "--format-version=1"))
+    return Path(metadata["target_directory"], "release")
 
 
 def install_python(programs: Path, into: Path) -> Command:

@@ -138,6 +138,9 @@ pub(crate) enum Role {
         #[arg(long, value_name = "TIME", value_parser = parse_duration)]
         reply_delay: Option<Duration>,
     },
+    /// The Rust worker of bench/survey.py
+    #[command(hide = true)]
+    Survey { engine: String },
     /// The lock service of the cases `service`, `polls` and `fleet`
     #[command(hide = true)]
     Serve {

@@ -20,6 +20,7 @@ mod processes;
 mod servers;
 mod service;
 mod shop;
+mod survey;
 mod trips;
 mod usage;
 mod whole;
@@ -50,6 +51,7 @@ fn main() -> ExitCode {
         Some(Role::Servers { what, reply_delay }) => {
             Servers::start(*what, false)?.lend(*reply_delay).map(|()| String::new())
         }
+        Some(Role::Survey { engine }) => runtime.block_on(survey::work(engine)).map(|()| String::new()),
         Some(Role::Serve { engine }) => {
             runtime.block_on(service::process::serve(engine)).map(|()| String::new())
         }

@@ -34,14 +34,14 @@ impl Servers {
         })
     }
 
-    /// Prints their URL, and keeps them running until standard input is closed.
+    /// Prints their URL with the delay and without it, and keeps them running until standard input is closed.
     pub(crate) fn lend(self, reply_delay: Option<Duration>) -> Result<()> {
         let url = match reply_delay {
             Some(delay) => replace_addresses(&self.url, |server| network::delay_replies(server, delay)),
             None => Ok(self.url.clone()),
         };
         let ended = url
-            .and_then(|url| writeln!(io::stdout(), "url: {url}"))
+            .and_then(|url| writeln!(io::stdout(), "url: {url}\ndirect: {}", self.url))
             .and_then(|()| io::copy(&mut io::stdin(), &mut io::sink()));
         ended.map(drop).map_err(|e| {
             Error::new(ErrorKind::Unexpected, "bench", "cannot offer the servers").with_source(e)

@@ -41,6 +41,14 @@ final class Worker {
     System.exit(0);
   }
 
+  static HikariDataSource postgres(String url) {
+    var at = URI.create(url);
+    var pool = new HikariDataSource();
+    pool.setJdbcUrl("jdbc:postgresql://" + at.getHost() + ":" + at.getPort() + at.getPath());
+    pool.setUsername(at.getUserInfo());
+    return pool;
+  }
+
   private static Locks connect(String library, String url) throws SQLException {
     switch (library) {
       case "leasehold":
@@ -55,10 +63,7 @@ final class Worker {
           return lock::unlock;
         };
       case "ShedLock's JdbcLockProvider", "ShedLock's JdbcTemplateLockProvider":
-        var at = URI.create(url);
-        var pool = new HikariDataSource();
-        pool.setJdbcUrl("jdbc:postgresql://" + at.getHost() + ":" + at.getPort() + at.getPath());
-        pool.setUsername(at.getUserInfo());
+        var pool = postgres(url);
         try (var connection = pool.getConnection()) {
           connection.createStatement().execute(Peers.SHEDLOCK_TABLE);
         }
