@@ -181,8 +181,8 @@ impl Textfile {
         }
         let mut text = String::new();
         if !totals.is_empty() {
-            // Do not change this description: node_exporter requires the same one in all files, including those that older
-            // releases write.
+            // Do not change this description: node_exporter requires the same one in all files, including those that
+            // release 0.8 writes.
             let _ =
                 writeln!(text, "# HELP {LOST} Locks that ended before their release.\n# TYPE {LOST} counter");
         }

@@ -68,7 +68,7 @@ def _joined(url: Callable[[], str], options: str) -> str:
 class BaseClient:
     """The base of both `Client` classes: the client's configuration, and its connection in this process."""
 
-    # This default is for clients that were pickled by an earlier release, which lack the attribute.
+    # A stored pickle of a client may lack this attribute.
     _finishes_on_stop: Declaration = None
 
     def __init__(self, native: _native.Client, engine: str, finishes_on_stop: Declaration = None) -> None:
@@ -249,7 +249,7 @@ class Handle:
         return _native.Request(self._client, kind, self._names, self._terms, None, "none", object).locked()
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        # A handle that an earlier release has pickled lacks `reentrant`.
+        # A stored pickle may have only five terms, without `reentrant`.
         vars(self).update(state, _terms=(*state["_terms"], False)[:6])
 
     def __repr__(self) -> str:

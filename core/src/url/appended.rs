@@ -1,6 +1,6 @@
 //! Refuses `?option=value` that was appended to a URL which already had options.
 //!
-//! The `?` is never read as `&`. Earlier releases read the option as part of the previous value, so they would use other locks.
+//! The `?` is never read as `&`. Release 0.8 reads the option as part of the previous value, so it would use other locks.
 
 use super::{LOCK_SPACE_OPTIONS, is_secret, refuse};
 use crate::error::Result;

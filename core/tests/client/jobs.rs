@@ -249,7 +249,7 @@ async fn older_keys_keep_their_results_until_any_release_forgets_the_job() {
     for key in 0..55 {
         assert_eq!(ran(&keyed(key), Ok(())).await, key == 0, "{key}");
     }
-    // An earlier release removes only the main record.
+    // Leaves the companion without its main record, as stored data may have it.
     let (store, name) = (client.engine().jobs().unwrap(), Name::new("job").unwrap());
     store.swap(&name, store.read(&name).await.unwrap().as_deref(), None).await.unwrap_err();
     assert!(ran(&keyed(2), Ok(())).await && ran(&keyed(3).attempts(1), Ok(())).await);

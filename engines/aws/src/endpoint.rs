@@ -168,8 +168,8 @@ fn subdomain(url: &str) -> Option<String> {
     domains.find_map(|domain| host.strip_suffix(domain).map(str::to_owned))
 }
 
-/// The endpoint that the environment or the profile configures. Earlier releases take the endpoint and the region only from
-/// variables. So this refuses a set-up in which their clients would use another server, and would not exclude this one.
+/// The endpoint that the environment or the profile configures. It refuses a set-up in which the variables alone lead to
+/// another server than the profile does, because following the profile would move the locks of a working URL.
 fn configured(settings: &Settings<'_>, profile: &Profile) -> Result<Option<String>> {
     let ambiguous = |cause: &str| {
         Err(refuse(format!(

@@ -56,7 +56,7 @@ pub(super) struct Acquire {
     fenced: Option<bool>,
 }
 
-/// Options of a request for a lock. They are in the query, which earlier releases ignore.
+/// Options of a request for a lock.
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(super) struct AcquireOptions {

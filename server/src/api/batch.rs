@@ -23,7 +23,7 @@ use crate::queue::terms::{Terms, check_wait, invalid};
 use crate::service::{ENGINE_TIMEOUT, Service, Verb, unanswered};
 use crate::state::claims::Shape;
 
-/// Options for all claims of a `join`. They are in the query, which earlier releases ignore.
+/// Options for all claims of a `join`.
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(super) struct JoinOptions {

@@ -21,7 +21,6 @@ const SUBCOMMANDS: &[&str] = &[
     "schema postgres",
     "bench",
     "simulate",
-    // Since 0.1.0-2.
     "elect",
     "leader",
     "top",
@@ -36,10 +35,8 @@ const SUBCOMMANDS: &[&str] = &[
     "advise",
     "completions",
     "man",
-    // Since 0.2.0.
     "history",
     "move",
-    // Since 0.3.0.
     "prune",
 ];
 
@@ -183,7 +180,7 @@ fn bench_and_simulate_work_without_json() {
     assert!(world.read("picture.svg").contains("<svg"));
 }
 
-/// The flags that later releases added, with their aliases and values. The tests of each subcommand check their effects.
+/// Further documented flags, with their aliases and values. The tests of each subcommand check their effects.
 #[test]
 #[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn the_flags_of_later_releases_are_accepted() {

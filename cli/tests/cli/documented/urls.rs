@@ -298,7 +298,7 @@ fn zookeeper_options() {
     assert_eq!((c.acl, tls), (Acl::Creator, files()));
 }
 
-/// The URLs that later releases added: after each engine, its schemes and options. None is opened.
+/// Further documented URLs: after each engine, its schemes and options. None is opened.
 const ADDED: &str = "
     consul:
         consuls://a?datacenter=d&namespace=n&tls_server_name=s&sslmode=verify-ca&token=

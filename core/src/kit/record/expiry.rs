@@ -161,7 +161,7 @@ fn stored_deadline(claim: &StoredClaim, clock: ServerClock, margin: Duration) ->
 /// observation time.
 fn is_overdue(claim: &StoredClaim, time: Duration) -> bool {
     let renewed = claim.renewed().map(Duration::from_millis).or_else(|| {
-        // Older versions of leasehold store a counter as the beat, instead of a time. A live claim is renewed at least once
+        // The stored beat of this claim is a counter, and not a time. A live claim is renewed at least once
         // per lifetime, so the counter gives the latest possible time of its last renewal.
         let beats = u32::try_from(claim.beat).ok().filter(|_| !claim.revoked)?;
         Duration::from_millis(claim.since).checked_add(claim.life.max(claim.at_least).checked_mul(beats)?)

@@ -7,8 +7,7 @@ use crate::{Claim, ClaimId, Meta, Moment, Token};
 
 /// The id of a foreign holder.
 const FOREIGN: ClaimId = ClaimId(0);
-/// A beat below this value is a counter that an older version of leasehold wrote, and not a time. As a time, this value is
-/// in 2001.
+/// A stored beat below this value is a counter, and not a time. As a time, this value is in 2001.
 const TIMED_BEAT_MIN: u64 = 1_000_000_000_000;
 /// The minimum hold with which a reservation that can be renewed is stored. It is not zero, because clients of 0.8 would then drop
 /// `released` when they write the queue.

@@ -2,7 +2,7 @@
 //!
 //! An engine grants the lock to the first waiter even if that process has died. So a campaign holds a [standby
 //! marker](Companion::standby) while it waits, and releases it before it leads. A holder without a marker is the leader.
-//! That includes plain mutexes and the campaigns of older versions of leasehold, which never have a marker.
+//! That includes plain mutexes, which never have a marker.
 
 use std::time::Duration;
 

@@ -57,7 +57,7 @@ impl Index {
         (if page < self.pages.into() { page } else { page - span / 2 }) as u32
     }
 
-    /// Whether the archive was written for this companion, and not for a job of the same name that an older version has forgotten.
+    /// Whether the archive was written for this companion, and not for a job of the same name that release 0.8 has forgotten.
     fn belongs_to(self, companion: &Companion) -> bool {
         let has_overlap = companion.keys.first().is_some_and(|oldest| oldest.token.get() < self.token);
         self.pages > 0 && (companion.has_archive() || has_overlap)

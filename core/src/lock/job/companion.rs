@@ -1,7 +1,7 @@
 //! The companion: a job's second record, `NAME#leasehold-job`. It stores the job's calendar, its last 1,000 keys, and how often
 //! each occurrence was started.
 //!
-//! These cannot go into the main record, because older versions of leasehold would drop them when they write it. A start
+//! These cannot go into the main record, because clients of 0.8 would drop them when they write it. A start
 //! writes the companion first. The companion summarizes only runs that the main record already has, so a crash between the
 //! two writes cannot mark an occurrence as settled.
 
@@ -42,7 +42,7 @@ pub(super) fn is_companion(name: &Name) -> bool {
 pub(super) struct Companion {
     version: u32,
     /// A placeholder: one successful run without a period, with the token and the time of the start that wrote this record.
-    /// Older versions list the companion as a job of its own, and this keeps them from reporting it as overdue.
+    /// The stored format has it so that a companion also reads as a main record that is never overdue.
     runs: Vec<StoredRun>,
     pub(super) calendar: Option<StoredCalendar>,
     /// The token and the start time of the last run that is included in `latest` and `keys`.
@@ -116,8 +116,8 @@ pub(super) fn hash(key: &str) -> u64 {
 }
 
 impl Companion {
-    /// Whether this companion was written for these runs. It may instead be left over from a job that was forgotten, because an
-    /// older version of leasehold forgets a job by removing only the main record.
+    /// Whether this companion was written for these runs. Stored data can also have a companion that is left over from a
+    /// forgotten job of the same name.
     pub(super) fn belongs_to(&self, runs: &[Run]) -> bool {
         runs.len() >= RUNS_KEPT
             || runs

@@ -41,8 +41,7 @@ pub enum End {
     Signal(i32),
     /// The lock was lost, or its maximum hold ended, before the work did.
     LockLost,
-    /// The work was interrupted by a signal, a shutdown or a cancellation, so it may be unfinished. Older versions of
-    /// leasehold read this as `Failed`.
+    /// The work was interrupted by a signal, a shutdown or a cancellation, so it may be unfinished.
     Stopped,
 }
 
@@ -95,8 +94,7 @@ pub(super) struct StoredRun {
     /// If the job's calendar has fixed times, the local time of `due_ms`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) local: Option<LocalTime>,
-    /// Set, together with an `end` of `Failed`, to store [`End::Stopped`], because older versions reject an unknown value in
-    /// `end`.
+    /// Set, together with an `end` of `Failed`, to store [`End::Stopped`], because format 1 has no such `end`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) stopped: bool,
     /// Only with an `end` of `Failed`.
@@ -220,8 +218,7 @@ impl History {
             self.companion = stored;
             self.companion.count(&self.runs);
         }
-        // Restore `due_ms`, because older versions do not store it, and drop it from other runs when they rewrite the
-        // record.
+        // Restore `due_ms`, because it is optional in format 1.
         if let Some(calendar) = &self.companion.calendar {
             for run in self.runs.iter_mut().filter(|run| run.0.due_ms.is_none()) {
                 run.0.due_ms = implied_due(run).filter(|due| *due >= calendar.since_ms);

@@ -78,7 +78,7 @@ impl Calendar {
 }
 
 impl History {
-    /// The runs that had a period or a calendar. Older versions store no local time, so for their runs it is that of the stored
+    /// The runs that had a period or a calendar. Release 0.8 stores no local time, so for its runs it is that of the stored
     /// calendar's nearest time.
     pub(super) fn scheduled_runs(&self) -> Vec<Run> {
         let mut runs: Vec<_> = self.runs.iter().filter(|run| run.period().is_some()).cloned().collect();

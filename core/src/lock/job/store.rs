@@ -23,8 +23,8 @@ pub type Call<'a, T> = BoxFuture<'a, Result<T>>;
 /// 1. A record is 1 to [`RECORD_BYTES_MAX`] bytes of UTF-8 without control characters. It never expires, and is as durable as the
 ///    engine's tokens.
 /// 2. `read` and `swap` are linearizable. Names and records are compared byte by byte.
-/// 3. Records are separate from locks: they block no claim and appear in no `inspect`, even for clients of older versions of
-///    leasehold. They are in the same namespace as the locks, so another prefix or schema has other records.
+/// 3. Records are separate from locks: they block no claim and appear in no `inspect`. They are in the same namespace as the
+///    locks, so another prefix or schema has other records.
 /// 4. A read creates nothing. Every request ends within a timeout.
 ///
 /// # Cancel safety

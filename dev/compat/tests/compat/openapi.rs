@@ -1,6 +1,6 @@
 //! The HTTP API v1 of the releases is still in `server/openapi.json`, which a test of the server compares with its routes.
 //!
-//! `fixtures/openapi.txt` is the [`Outline`] of the document of 2b6b2aec, which includes those of the earlier releases.
+//! `fixtures/openapi.txt` is the [`Outline`] of the released document.
 
 use std::collections::{BTreeMap, BTreeSet};
 

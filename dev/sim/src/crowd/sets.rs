@@ -1,4 +1,4 @@
-//! `all` on a slow link and under contention, beside callers that lock one name at a time, as released clients do.
+//! `all` on a slow link and under contention, beside callers that lock one name at a time.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;

@@ -160,8 +160,8 @@ impl Inner {
 
     /// Releases the lock key based on the view that this client has cached, without reading the queue.
     async fn release_cached(&self, name: &Name, leaving: Leaving<'_>, view: &View) -> Result<Attempt> {
-        // Only an exclusive owner may rely on a cached view. Older versions of leasehold admit a claim next to a shared
-        // owner without changing the lock key, so the index check would not detect that claim.
+        // Only an exclusive owner may rely on a cached view. An admission next to a shared owner does not always
+        // change the lock key, so the index check could miss that claim.
         match view.owner().is_some_and(|owner| owner.record.is_exclusive()) {
             true => self.remove(name, leaving, view).await,
             false => Ok(Attempt::Skipped),

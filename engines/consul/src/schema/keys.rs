@@ -45,8 +45,7 @@ impl Keys {
     }
 
     /// The *pause key*. While it exists, claims wait before they delete their queue keys. That gives a release time to
-    /// hand the lock to a waiter that is about to withdraw. Exclusion does not depend on this key, and older versions
-    /// of leasehold ignore it.
+    /// hand the lock to a waiter that is about to withdraw. Exclusion does not depend on this key.
     pub(crate) fn pause(&self, name: &Name) -> String {
         format!("{}pause", self.queue(name))
     }

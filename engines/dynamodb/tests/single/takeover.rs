@@ -97,7 +97,7 @@ async fn an_explicit_margin_lengthens_the_mark_but_never_shortens_it() {
     }
 }
 
-/// This also restores a mark that a client of an earlier release has dropped.
+/// This also restores a mark that a client of 0.8 has dropped.
 #[tokio::test]
 async fn the_last_renewal_decides_the_mark() {
     for (joins, renews, is_taken) in [("", OFF, false), (OFF, "", true)] {

@@ -39,7 +39,7 @@ const PROCEDURES: [&str; 4] = ["leasehold_await", "leasehold_work", "leasehold_r
 /// No client calls this procedure, but those of release 0.8 refuse to connect without it.
 const HEAR: &str = "leasehold_hear";
 
-/// The procedure of MySQL's fast path. It is optional, so that the schemas and grants of earlier releases keep working.
+/// The procedure of MySQL's fast path. It is optional, so that installed schemas and grants without it keep working.
 const TAKE: &str = "leasehold_take";
 /// A client with a shorter timeout does not add [`TAKE`], because the wait for a backup could make it fail to connect.
 const CREATE_TAKE_TIMEOUT_MIN: Duration = Duration::from_secs(3);
@@ -251,7 +251,7 @@ async fn restore_procedures(conn: &mut Connection, visible: &[String], address: 
     Ok(())
 }
 
-/// Adds [`TAKE`] to a schema of an earlier release if this user may, and returns whether it exists now. It waits at most a
+/// Adds [`TAKE`] to a schema that lacks it if this user may, and returns whether it exists now. It waits at most a
 /// second for a backup that blocks schema changes.
 ///
 /// The procedure gets the definer of the others, because MySQL refuses to drop a definer, and this user may be a temporary one.

@@ -4,7 +4,7 @@
 //! - [`owner_id`] is the layout of that column, whose fields the SQL files name in braces.
 //! - [`install`] finds, creates or upgrades the schema whenever a connection is opened.
 //! - [`check`] verifies the definition of `distributed_locks`, which another program may have created.
-//! - [`charset`] finds procedures of earlier releases that a character set breaks.
+//! - [`charset`] finds installed procedures that a character set breaks.
 //! - [`loss`] detects and recreates tables that were dropped.
 //! - [`server_version`] compares the server's version with a required one.
 

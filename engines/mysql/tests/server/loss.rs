@@ -53,7 +53,7 @@ async fn new_clients_distinguish_lost_tables_from_an_unfinished_installation() {
     }
     let idle = open(&url).await;
     token(&idle.join_one(claim("prepared", 2)).await);
-    // The procedure of an earlier release does not observe the pause.
+    // An installed procedure may not observe the pause.
     server
         .run(&format!("{ALL}; DROP PROCEDURE leasehold_work; CREATE PROCEDURE leasehold_work() DO 1"))
         .unwrap();

@@ -1,4 +1,4 @@
-//! What a try costs the server, and how it works with the procedures of an earlier release.
+//! What a try costs the server, and how it works with the procedures of schema 104.
 
 use std::borrow::Borrow;
 

@@ -1,4 +1,4 @@
-//! Upgrading the tables and procedures of an earlier release.
+//! Upgrading the tables and procedures of an older schema version.
 
 use leasehold_core::Engine;
 use leasehold_mysql::SCHEMA;
@@ -6,7 +6,7 @@ use leasehold_testkit::mariadb::{Flavour, MariaDb as Server};
 
 use crate::support::*;
 
-/// Simulates the schema of an earlier release, with one lock held. It lacks one procedure, and has a different
+/// Simulates an older schema version, with one lock held. It lacks one procedure, and has a different
 /// `leasehold_work`.
 async fn install_old_schema(server: &Server) {
     let engine = open(&server.url()).await;

@@ -111,7 +111,7 @@ async fn the_first_waiter_of_a_large_semaphore_listens_at_once() {
     );
 }
 
-/// This also runs on the previous release's functions, as a role that may not upgrade them.
+/// This also runs on the functions of an older schema, as a role that may not upgrade them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn separate_clients_take_turns() {
     let server = Server::builder().option("fsync", "off").start().unwrap();

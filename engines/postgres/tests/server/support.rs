@@ -36,7 +36,7 @@ pub(crate) fn grants(user: &str) -> Vec<String> {
     grants.map(|rest| format!("GRANT{rest}").replace("USER", user)).collect()
 }
 
-/// A dump of the previous release's schema, with locks in it.
+/// A dump of schema 104, with locks in it.
 pub(crate) const RELEASED: &str = include_str!("../../../../dev/compat/fixtures/postgres/dump.sql");
 
 /// Two roles with schemas of their own, which the default `search_path` selects.

@@ -1,4 +1,4 @@
-//! Tables of an earlier release are upgraded in place.
+//! Tables of an older schema version are upgraded in place.
 
 use leasehold_core::{Claim, Engine};
 use leasehold_postgres::SCHEMA;
@@ -6,7 +6,7 @@ use leasehold_testkit::postgres::Postgres as Server;
 
 use crate::support::*;
 
-/// Installs the schema as an earlier release left it, with one lock held.
+/// Installs an older schema version, with one lock held.
 fn earlier_version(server: &Server) {
     server.sql(SCHEMA).unwrap();
     let lock = "SELECT kind FROM leasehold_work(false, '', '{old}', ARRAY[repeat('0', 31) || '1'], '{1}', '{1}', '{30000000}', \
@@ -29,7 +29,7 @@ async fn upgrading_old_tables_keeps_their_locks() {
     let url = server.url();
     let engines = futures_util::future::join_all((0..4).map(|_| open(&url))).await;
     assert_eq!(server.sql("SELECT version FROM leasehold_schema").unwrap(), "108");
-    // A waiter that leaves must not cause a grant while the earlier release's holder still has the lock.
+    // A waiter that leaves must not cause a grant while the holder from before the upgrade still has the lock.
     assert_eq!(ahead(&engines[1].join_one(claim("old", 4)).await), 2);
     engines[1].release(&key("old", 4)).await;
     assert_eq!(ahead(&engines[0].look(&key("old", 2)).await), 1);
@@ -39,8 +39,8 @@ async fn upgrading_old_tables_keeps_their_locks() {
     token(&engines[1].look(&key("old", 2)).await);
 }
 
-/// A client of the first release draws its token before it inserts the row. If another token was drawn in between, it calls
-/// the function in the same transaction.
+/// `leasehold_lock` accepts a caller that has drawn its token and inserted the row itself, in the same transaction. It
+/// draws again, because another token may have been drawn in between.
 #[test]
 fn an_overtaken_token_of_the_first_release_is_drawn_again() {
     let server = Server::start().unwrap();
@@ -57,7 +57,7 @@ fn an_overtaken_token_of_the_first_release_is_drawn_again() {
 
 const SCHEMA_106: &str = include_str!("../../../../dev/compat/fixtures/postgres-106/dump.sql");
 
-/// A role that may not upgrade calls the functions directly, as a released client does.
+/// A role that may not upgrade calls the functions directly.
 #[tokio::test]
 async fn clients_from_before_and_after_an_upgrade_share_locks() {
     let server = Server::start().unwrap();

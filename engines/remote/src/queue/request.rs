@@ -56,8 +56,6 @@ impl Request {
     pub(crate) fn call(batch: &[&Self]) -> Call {
         let operation = batch[0].operation();
         let is_long = |request: &&Self| matches!(request, Self::Join(join) | Self::Try(join) if is_long(Duration::from_millis(join.ttl_ms)));
-        // An older service ignores these options. It then queues the claim of a try like any other claim, and the client
-        // withdraws that claim.
         let options = [
             batch.iter().any(is_long).then(|| format!("first_ttl_ms={}", wire::millis(FIRST_TTL))),
             matches!(batch[0], Self::Try(_)).then(|| "try=true".to_owned()),

@@ -41,7 +41,7 @@ impl Service {
         let id: Option<Arc<String>> = handle.recall(key);
         let listed: Listed<T> =
             match read(id.iter().map(|id| format!("&listing={}", encode(id))).collect()).await {
-                // During an upgrade, the request may have reached a replica that does not know the parameter.
+                // The parameter only saves a scan, so a request that is refused with it is repeated without it.
                 Err(error) if id.is_some() && error.kind() == ErrorKind::InvalidInput => {
                     read(String::new()).await?
                 }

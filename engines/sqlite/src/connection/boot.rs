@@ -22,7 +22,7 @@ const BOOTS_MAX: usize = 64;
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
 
 /// The boot id that this engine stores in the database. In service mode it includes the clock offset of the time
-/// namespace. Direct clients leave the offset out, because releases before 0.5 would mistake the different id for a
+/// namespace. Direct clients leave the offset out, because clients of 0.8 would mistake the different id for a
 /// restart.
 pub(crate) fn id(config: &Config) -> Result<String> {
     if config.service && !system::HAS_BOOT_ID {
@@ -144,7 +144,7 @@ mod tests {
         let holder = open(Env::system()).await.unwrap();
         let held = token(&holder.join_one(claim("r", 1)).await);
 
-        // The liveness file of a release before 0.5 is empty, so it is no reason to refuse.
+        // An empty liveness file shows no offset, so it is no reason to refuse.
         let path = paths.peers.join("0000000000000001.alive");
         let peer = File::create(&path).unwrap();
         peer.lock().unwrap();

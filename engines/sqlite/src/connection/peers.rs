@@ -149,13 +149,12 @@ pub(crate) fn dead(paths: &Paths) -> io::Result<Vec<DeadPeer>> {
     Ok(dead)
 }
 
-/// Whether a live peer has a boot id other than `boot`. A peer from a release before 0.5 records no boot id, so it
-/// counts as different.
+/// Whether a live peer has a boot id other than `boot`. A peer with an empty liveness file counts as different.
 pub(crate) fn any_alive_of_other_boot(paths: &Paths, boot: &str) -> io::Result<bool> {
     any_alive(paths, |_, theirs| !is_of_boot(theirs, boot))
 }
 
-/// Whether a live peer of this boot has a different clock offset. Peers before 0.5 record none, and are ignored.
+/// Whether a live peer of this boot has a different clock offset. A peer with an empty liveness file is ignored.
 pub(crate) fn any_alive_with_other_offset(paths: &Paths, boot: &str) -> io::Result<bool> {
     let ours = clock_id(boot);
     any_alive(paths, |_, theirs| is_of_boot(theirs, boot) && theirs != ours)

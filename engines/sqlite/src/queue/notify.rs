@@ -20,7 +20,7 @@ use crate::system::{self, Receiver, Sender};
 const ITEM_BYTES: usize = 24;
 /// The most notifications in a datagram that this engine sends. macOS refuses datagrams of more than 2,048 bytes.
 const ITEMS_MAX: usize = 2048 / ITEM_BYTES;
-/// The most notifications in a datagram that this engine receives. Releases up to 0.4 send this many.
+/// The most notifications in a datagram that this engine receives.
 const RECEIVED_ITEMS_MAX: usize = 128;
 
 /// The socket of this engine.

@@ -17,8 +17,7 @@ use crate::system;
 const APPLICATION_ID: i64 = 0x6c73_6864;
 /// The version of the schema.
 pub(crate) const VERSION: i64 = 1;
-/// The schema version of a file in service mode. Releases without service mode take it for a newer schema, and refuse
-/// the file.
+/// The schema version that marks a file in service mode.
 const SERVICE_VERSION: i64 = 1001;
 /// The page size. It is half of SQLite's default, because each commit copies and checksums whole pages.
 const PAGE_BYTES: u32 = 2048;

@@ -14,8 +14,7 @@ fn back_up(path: &str) {
     }
 }
 
-/// Runs SQL in another process that uses SQLite's own POSIX locks, as earlier releases do. The statement fails instead
-/// of waiting for a lock.
+/// Runs SQL in another process that uses SQLite's own POSIX locks. The statement fails instead of waiting for a lock.
 pub(super) async fn shell(rig: &Rig, sql: &str) -> String {
     Worker::another([rig.path().to_str().unwrap(), "shell", sql]).unwrap().line().await.unwrap()
 }
@@ -115,7 +114,7 @@ pub(super) async fn the_applications_own_connection_keeps_its_write_lock() {
     assert_eq!(shell(&rig, "BEGIN IMMEDIATE").await, "database is locked");
 }
 
-/// A client of an earlier release loses its POSIX locks if it reads the files. Only the lock on its liveness file then
+/// A client without OFD locks loses its POSIX locks if it reads the files. Only the lock on its liveness file then
 /// shows that it still uses the log.
 pub(super) async fn the_log_stays_while_another_peer_is_alive() {
     let rig = Rig::new();

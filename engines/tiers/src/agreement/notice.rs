@@ -1,5 +1,5 @@
 //! The *notice*: the part of an announcement that differs between clients with the same routes. It is the payload of a separate
-//! claim, which clients of release 0.1.0-2 neither write nor read.
+//! claim, so that a change of it leaves the routes' digest alone.
 
 use std::collections::BTreeMap;
 

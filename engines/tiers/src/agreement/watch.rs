@@ -245,7 +245,7 @@ impl Watch {
             async move { reader.read_within(CLAIM_TIMEOUT).await.if_free() }
         };
         // The claim with the notice is acquired before the claims with the routes. If another client saw these routes without a
-        // notice, it would assume that they come from an older release, and would yield to them.
+        // notice, it would yield to them.
         let mut guards = vec![claim(&payloads[0]).await?];
         guards.extend(try_join_all(payloads[1..].iter().map(claim)).await?);
         let mut state = self.state.lock().unpoisoned();

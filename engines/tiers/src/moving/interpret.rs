@@ -89,7 +89,7 @@ impl Record {
         })
     }
 
-    /// Whether a client of release 0.1.0-2 may have performed the cut-over. That release does not copy job records.
+    /// Whether the cut-over is stored in an entry without identities. Such a cut-over may have copied no job records.
     pub(super) fn is_done_by_first_release(&self, plan: &Plan) -> bool {
         self.is_done(plan) && self.entry(&plan.scope).is_some_and(|entry| entry.identities.is_empty())
     }

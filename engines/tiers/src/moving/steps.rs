@@ -43,7 +43,7 @@ impl Plan {
         match self.read_stage(old, new).await? {
             MoveStage::NotStarted => self.mark().await,
             MoveStage::Pending if !self.is_marked(&*new.record().await?) => {
-                // The entry is from an earlier attempt at this move, or from an earlier release. A failure to update it is
+                // The entry is from an earlier attempt at this move, or it has no identities. A failure to update it is
                 // ignored, because the cut-over replaces it anyway.
                 drop(self.mark().await);
                 Ok(())

@@ -289,7 +289,7 @@ async fn a_half_failed_write_after_copying_reaches_the_new_engine() {
 async fn records_follow_a_cut_over_by_the_first_release() {
     let (servers, step) = (Arc::<Servers>::default(), || moving("**", "a", Phase::New, "b"));
     cut_over(servers.clone(), step()).await.unwrap();
-    // Imitates release 0.1.0-2, which stores no identities in an entry and copies no job records.
+    // Imitates a stored cut-over whose entry has no identities, and which has copied no job records.
     let (new, expected) = (servers.get("b"), servers.get("b").setting(None).await.unwrap());
     let without = expected.as_ref().unwrap().replace("\"identities\"", "\"unknown\"");
     new.setting(Some(Swap { expected, new: without })).await.unwrap();

@@ -14,10 +14,10 @@ pub(crate) struct Entry {
     #[serde(flatten)]
     pub(crate) scope: Scope,
     /// The names of the old engines (and in `to`, of the new ones) in the configuration that made the move. Names are stored
-    /// because they decide which shard has a lock, and because release 0.1.0-2 knows engines only by name.
+    /// because they decide which shard has a lock, and because an entry may have no identities.
     pub(crate) from: Vec<String>,
     pub(crate) to: Vec<String>,
-    /// The identities of the engines in `from` and `to`, by name. Empty if a client of release 0.1.0-2 wrote the record last.
+    /// The identities of the engines in `from` and `to`, by name. A stored entry may have none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) identities: BTreeMap<String, Identity>,
     pub(crate) state: State,

@@ -13,8 +13,7 @@ use crate::schema::tag;
 
 const FORMAT: u32 = 1;
 
-/// The pattern of the dummy entry that holds the engine's identity. The identity has no field of its own, because release
-/// 0.1.0-2 drops unknown fields when it changes a record, whereas it keeps and ignores a superseded entry.
+/// The pattern of the dummy entry that holds the engine's identity. Format 1 has no field for the identity.
 const IDENTITY: &str = "leasehold#leasehold-identity";
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -102,7 +101,7 @@ impl Record {
             (entry.previous, entry.offset, entry.floor) =
                 (offset, entry.offset.max(offset), entry.floor.max(floor));
         }
-        // Release 0.1.0-2 expects each route to have only one entry that is not superseded.
+        // In format 1, each route has only one entry that is not superseded.
         for earlier in self.moves.iter_mut().filter(|earlier| earlier.scope.is_route_of(&entry.scope)) {
             (earlier.was, earlier.state) = (earlier.status(), State::Superseded);
         }

@@ -42,10 +42,10 @@ pub(crate) struct Message {
     /// The claims that this transaction has admitted. The transaction's Raft index is their token.
     #[serde(rename = "let_in", default, skip_serializing_if = "Vec::is_empty")]
     admitted: Vec<Key>,
-    /// The admitted claim that now owns the lock key. Older versions of leasehold neither send nor read this field.
+    /// The admitted claim that now owns the lock key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     owner: Option<Key>,
-    /// The [successors](Plan::successors) of the admitted claim. Older versions of leasehold ignore them.
+    /// The [successors](Plan::successors) of the admitted claim.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     successors: Vec<Successor>,
     /// Another client has evicted or revoked a claim of this session.

@@ -99,7 +99,7 @@ final class CronSchedule {
     }
 
     /**
-     * False if the weekday field has a step, as in {@code 1/2}. Instances that run leasehold 0.3
+     * False if the weekday field has a step, as in {@code 1/2}. Instances that run leasehold 0.8
      * record such a job by key, and all instances must identify its occurrences in the same way.
      */
     boolean isPortable() {
