@@ -51,6 +51,16 @@ async fn locks_work_under_odd_settings() {
 }
 
 #[tokio::test]
+async fn the_server_notices_a_dead_link_within_a_minute() {
+    let server = Server::start().unwrap();
+    let engine = open(&server.url()).await;
+    let seconds = "current_setting('tcp_keepalives_idle')::int
+        + current_setting('tcp_keepalives_interval')::int * current_setting('tcp_keepalives_count')::int";
+    before_each("INSERT", &server, &format!("RAISE 'after % s', {seconds}"));
+    assert_says(&engine.join(&[claim("m", 1)]).await[0].as_ref().unwrap_err().to_string(), "after 60 s");
+}
+
+#[tokio::test]
 async fn pipelined_requests_report_why_their_session_ended() {
     let server = Server::start().unwrap();
     let engine = open(&format!("{}?timeout=60s", server.url())).await;
