@@ -1,44 +1,25 @@
-//! Detects etcd versions in which a leader that resumes after a stall always revokes valid leases.
+//! Detects etcd versions with known faults that can admit two holders.
 
 use leasehold_core::examine::{Finding, Severity};
 
-/// The first release of each series in which a stalled leader checks that it still leads (etcd issue 15247). All
-/// releases from 3.6 on do.
-const FIRST_FIXED: [(u32, u32, u32); 2] = [(3, 4, 31), (3, 5, 13)];
+/// The first release of each series in which a stalled leader checks that it still leads, the renewal of a revoked lease is not
+/// confirmed, and a paused member returns no outdated data.
+const FIRST_FIXED: [(u32, u32, u32); 3] = [(3, 4, 42), (3, 5, 28), (3, 6, 9)];
+const REMEDY: &str = "use 3.4.42, 3.5.28, 3.6.9 or later";
 
-/// Warns if `version` lacks the fix.
+/// Warns if `version` lacks one of the fixes.
 pub(crate) fn check(version: &str) -> Finding {
-    if parts(version).is_none() {
-        let message =
-            format!("cannot tell from the version `{version}` whether a stalled leader revokes valid leases");
-        let remedy = "check that it is 3.4.31, 3.5.13, 3.6 or later";
-        return Finding::new("version", Severity::Unknown, message, remedy);
+    let Some(parts) = parts(version) else {
+        let message = format!("cannot tell whether the version `{version}` has known faults");
+        return Finding::new("version", Severity::Unknown, message, REMEDY);
+    };
+    let series = FIRST_FIXED.iter().find(|first| (first.0, first.1) == (parts.0, parts.1));
+    if parts >= *series.unwrap_or(&FIRST_FIXED[2]) {
+        return Finding::fine("version", format!("etcd {version} has the fixes for stalled members"));
     }
-    if is_fixed(version) {
-        return Finding::fine(
-            "version",
-            format!("etcd {version} has the fix for stalled leaders (etcd issue 15247)"),
-        );
-    }
-    let message = format!(
-        "in etcd {version}, a leader that resumes after a stall revokes valid leases (etcd issue 15247), so locks can be lost \
-         before their deadline"
-    );
-    Finding::new(
-        "version",
-        Severity::Warning,
-        message,
-        "upgrade to 3.4.31, 3.5.13, 3.6 or later, where this is rare",
-    )
-}
-
-fn is_fixed(version: &str) -> bool {
-    parts(version).is_some_and(|(major, minor, patch)| {
-        match FIRST_FIXED.iter().find(|series| (series.0, series.1) == (major, minor)) {
-            Some(first) => patch >= first.2,
-            None => (major, minor) > (3, 5),
-        }
-    })
+    let message =
+        format!("etcd {version} has known faults, by which a stalled member can give a lock two holders");
+    Finding::new("version", Severity::Warning, message, REMEDY)
 }
 
 /// Parses a version such as `3.5.13` or `3.6.0-rc.1`.
@@ -55,11 +36,10 @@ mod tests {
     #[test]
     fn versions() {
         let warning = |version| check(version).warning();
-        for fixed in ["3.4.31", "3.4.40", "3.5.13", "3.5.13+dirty", "3.6.0", "3.6.0-rc.1", "3.10.2", "4.0.0"]
-        {
+        for fixed in ["3.4.42", "3.5.28", "3.5.28+dirty", "3.6.9", "3.7.0-rc.1", "3.10.2", "4.0.0"] {
             assert_eq!(warning(fixed), None);
         }
-        for faulty in ["3.4.23", "3.4.30", "3.5.12", "3.3.27", "2.3.8"] {
+        for faulty in ["3.4.23", "3.4.41", "3.5.27", "3.6.8", "3.3.27", "2.3.8"] {
             assert!(warning(faulty).is_some(), "{faulty}");
         }
         for unreadable in ["", "3.x", "Not provided"] {

@@ -129,5 +129,5 @@ async fn info_reflects_the_servers_configuration() {
     assert_eq!(info.durability, Durability::SingleNode);
     let status = node.ctl(["endpoint", "status"]).unwrap();
     let faulty = status.contains(" 3.4.23,");
-    assert_eq!(info.warnings.iter().any(|warning| warning.contains("15247")), faulty, "{status}");
+    assert_eq!(info.warnings.iter().any(|warning| warning.contains("known faults")), faulty, "{status}");
 }
