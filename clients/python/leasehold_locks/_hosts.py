@@ -17,9 +17,9 @@ from . import _service, _system
 P = ParamSpec("P")
 R = TypeVar("R")
 
-# For each library whose methods are wrapped: the oldest supported release, and the newest supported major
-# version.
-_VERSIONS = {"django": ((3, 2), 6), "sqlalchemy": ((1, 4), 2)}
+# The oldest release of each library whose methods are wrapped. Every later one is tried, because updates can
+# be lost without the hooks.
+_OLDEST = {"django": (3, 2), "sqlalchemy": (1, 4)}
 _PQTRANS_INERROR = 3
 
 _failed: set[str] = set()
@@ -52,7 +52,7 @@ def contained(feature: str) -> Callable[[Callable[P, R]], Callable[P, R | None]]
                 if is_from_signal_handler(error):
                     raise
                 _failed.add(feature)
-                _service.warn_once(f"{feature} is switched off, and locks work as usual: {error!r}", feature)
+                _service.warn_once(f"{feature} is switched off: {error!r}", feature)
                 return None
 
         return call
@@ -113,13 +113,9 @@ def version(library: str) -> tuple[int, ...]:
     return tuple(map(int, re.findall(r"\d+", sys.modules[library].__version__)[:2]))
 
 
-def require_known(library: str) -> None:
-    (oldest, newest), found = _VERSIONS[library], version(library)
-    if found < oldest or found[0] > newest:
-        raise RuntimeError(
-            f"{library} {sys.modules[library].__version__} is not among the versions {oldest[0]}.{oldest[1]} "
-            f"to {newest}.x; upgrade it or leasehold-locks"
-        )
+def require_supported(library: str) -> None:
+    if version(library) < (oldest := _OLDEST[library]):
+        raise RuntimeError(f"upgrade {library} to {oldest[0]}.{oldest[1]} or later")
 
 
 def wrap(target: object, name: str, around: Callable[..., Any]) -> None:

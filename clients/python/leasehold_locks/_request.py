@@ -36,7 +36,7 @@ def install_hooks() -> None:
 def _install(library: str, install: Callable[[], None]) -> bool | None:
     @_hosts.contained(f"keeping a lock until {library} commits")
     def run() -> bool:
-        _hosts.require_known(library)
+        _hosts.require_supported(library)
         install()
         return True
 

@@ -134,7 +134,7 @@ def test_a_check_that_fails_switches_itself_off(locks: lh.Client, caplog: pytest
     lh._hosts._failed.clear()
 
 
-@pytest.mark.parametrize("change", ['sqlalchemy.__version__ = "9.0"', "del sqlalchemy.engine.Connection"])
+@pytest.mark.parametrize("change", ['sqlalchemy.__version__ = "1.3"', "del sqlalchemy.engine.Connection"])
 def test_locks_work_beside_an_unknown_library(url: str, change: str) -> None:
     code = """
         for _ in range(2):
@@ -145,6 +145,17 @@ def test_locks_work_beside_an_unknown_library(url: str, change: str) -> None:
     ).splitlines()
     assert "until sqlalchemy commits is switched off" in warning
     assert rest == ["locked"] * 2
+
+
+def test_a_later_major_version_keeps_the_lock(url: str) -> None:
+    code = """
+        with sqlalchemy.create_engine("sqlite://").begin() as connection:
+            connection.exec_driver_sql("CREATE TABLE stock (quantity int)")
+            with locks.mutex("m").lock():
+                connection.exec_driver_sql("INSERT INTO stock VALUES (1)")
+            print(locks.mutex("m").locked())
+    """
+    assert run(url, code, before='import sqlalchemy; sqlalchemy.__version__ = "9.0"').split() == ["True"]
 
 
 def test_the_first_lock_leaves_running_listeners_alone(url: str) -> None:
