@@ -8,13 +8,13 @@ use pulldown_cmark::{CodeBlockKind, Event, Parser, Tag};
 /// | Language | Test |
 /// |---|---|
 /// | `sh`, `toml`, `json` | cli/tests/cli/docs/guides.rs |
-/// | `crontab`, `ini` | cli/tests/cli/docs/mod.rs |
+/// | `crontab`, `ini` | cli/tests/cli/docs/mod.rs; guides.rs there for the README |
 /// | `rust`, `sql` | guides.rs and sql.rs in this directory |
 /// | `python` | clients/python/tests/test_readme.py |
 /// | `ts` | clients/typescript/test/readme.test.ts |
 /// | `java` | `ManualTest` in clients/java/spring |
 pub(crate) const GUIDES: &[(&str, &[&str])] = &[
-    ("README.md", &["sh", "python", "ts", "java", "rust"]),
+    ("README.md", &["sh", "crontab", "python", "ts", "java", "rust"]),
     ("docs/choosing-an-engine.md", &["sh", "rust"]),
     ("docs/concepts.md", &["sh"]),
     ("docs/configuration.md", &["sh", "toml"]),

@@ -19,9 +19,14 @@ fn readme() {
     let terminal = Terminal::new();
     // `.ci/install` runs the first command with the real Cargo, and `cargo quicktest` is what runs this test.
     terminal.script("bin/cargo", r#"[ "$*" = quicktest ] || exec "$@""#);
-    // `.ci/python wheels` builds and installs the package.
-    terminal.script("bin/python", &format!(r#"test -f "{}/$4/pyproject.toml""#, root().display()));
+    for script in ["deploy.sh", "send-report"] {
+        terminal.script(script, "echo $LEASEHOLD_NAME >> ran");
+    }
     terminal.follow("README.md", &[]);
+    let crontab = blocks_in("README.md", "crontab").replace("postgres://app@db/app", "sqlite:");
+    let command = crontab.splitn(6, ' ').last().unwrap();
+    assert_eq!([(); 2].map(|()| terminal.start(command).end().code()), [0, 0]);
+    assert_eq!(terminal.world.read("ran"), "staging\nreport\n");
 }
 
 #[test]

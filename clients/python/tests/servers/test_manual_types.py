@@ -12,8 +12,10 @@ from programs import APPS, ROOT
 
 PAGES = [ROOT / "README.md", ROOT / "clients/python/README.md", *sorted(ROOT.glob("docs/**/*.md"))]
 # What a page's text says that the reader already has.
+SESSION = "from sqlalchemy.orm import Session\nfrom models import Stock\nsession = Session()\n"
 GIVEN = {
-    "docs/python.md": "from sqlalchemy.orm import Session\nfrom models import Stock\nsession = Session()\n",
+    "README.md": SESSION,
+    "docs/python.md": SESSION,
     "docs/reference/python.md": "import leasehold_locks as lh\nlocks = lh.connect('sqlite:')\n",
 }
 
