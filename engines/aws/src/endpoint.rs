@@ -173,8 +173,7 @@ fn subdomain(url: &str) -> Option<String> {
 fn configured(settings: &Settings<'_>, profile: &Profile) -> Result<Option<String>> {
     let ambiguous = |cause: &str| {
         Err(refuse(format!(
-            "{cause}, which earlier releases of leasehold ignore, so clients could use different servers; name the server \
-             with `endpoint=` in the engine URL"
+            "{cause}, so clients could use different servers; name the server with `endpoint=` in the engine URL"
         )))
     };
     let has_region =

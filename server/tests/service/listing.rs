@@ -1,12 +1,10 @@
 //! `/v1/locks`, `/v1/lock` without a wait, and `/v1/check`.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use leasehold::remote::wire;
 use leasehold::{ListingHandle, Query};
 use leasehold_server::Right;
-use leasehold_testkit::mock::{HttpMock, forward};
 use leasehold_testkit::redis::Redis;
 use serde_json::{Value, json};
 
@@ -263,29 +261,21 @@ async fn a_listing_scans_once_at_each_replica_and_serves_no_other_listing() {
 }
 
 #[tokio::test]
-async fn the_client_passes_the_listing_on_unless_a_replica_refuses_it() {
+async fn the_client_passes_the_listing_on() {
     let redis = Redis::start().unwrap();
     let service = Service::on(&redis.url(), |_| {}).await;
     let all: Vec<String> = (0..6).map(|n| format!("order/{n}")).collect();
     for name in &all {
         service.http.hold(name).await;
     }
-    let (address, is_older) = (service.address, Arc::new(AtomicBool::new(false)));
-    let knows_no_listing = Arc::clone(&is_older);
-    let proxy = HttpMock::start_async(move |mut request| {
-        if knows_no_listing.load(Ordering::SeqCst) {
-            *request.uri_mut() = request.uri().to_string().replace("&listing=", "&unknown=").parse().unwrap();
-        }
-        async move { forward(address, request).await.ok() }
-    });
-    let client = leasehold::connect(&format!("leasehold://{}", proxy.addr())).await.unwrap();
+    let client = leasehold::connect(&format!("leasehold://{}", service.address)).await.unwrap();
     let mut costs = Vec::new();
-    for older in [false, true] {
-        is_older.store(older, Ordering::SeqCst);
-        let (handle, before, mut found, mut after) = (ListingHandle::new(), scans(&redis), Vec::new(), None);
+    for keeps_handle in [true, false] {
+        let (kept, before, mut found, mut after) = (ListingHandle::new(), scans(&redis), Vec::new(), None);
         for _ in &all {
+            let handle = if keeps_handle { &kept } else { &ListingHandle::new() };
             let page =
-                client.inspect_with(Query { after, limit: 1, ..Query::default() }, &handle).await.unwrap();
+                client.inspect_with(Query { after, limit: 1, ..Query::default() }, handle).await.unwrap();
             found.extend(page.queues.iter().map(|queue| queue.name.to_string()));
             after = page.next;
         }

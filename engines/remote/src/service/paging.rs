@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use leasehold_core::{ErrorKind, ListingHandle, Query, Result};
+use leasehold_core::{ListingHandle, Query, Result};
 use serde::de::DeserializeOwned;
 
 use crate::connection::call::{Call, encode, page_parameters};
@@ -35,18 +35,10 @@ impl Service {
         query: &Query,
         (handle, key): (&ListingHandle, &Arc<impl Any + Send + Sync>),
     ) -> Result<(T, Option<&'static str>)> {
-        let read = async |extra: String| {
-            self.any.request(&Call::get(operation, format!("{route}{}{extra}", page_parameters(query)))).await
-        };
         let id: Option<Arc<String>> = handle.recall(key);
-        let listed: Listed<T> =
-            match read(id.iter().map(|id| format!("&listing={}", encode(id))).collect()).await {
-                // The parameter only saves a scan, so a request that is refused with it is repeated without it.
-                Err(error) if id.is_some() && error.kind() == ErrorKind::InvalidInput => {
-                    read(String::new()).await?
-                }
-                listed => listed?,
-            };
+        let listing = id.map(|id| format!("&listing={}", encode(&id))).unwrap_or_default();
+        let call = Call::get(operation, format!("{route}{}{listing}", page_parameters(query)));
+        let listed: Listed<T> = self.any.request(&call).await?;
         if let Some(id) = listed.listing {
             let bytes = id.len();
             handle.keep(key, id, bytes);

@@ -18,10 +18,8 @@ use crate::system::{self, Receiver, Sender};
 
 /// The size of one notification in a datagram: a claim id of 16 bytes, and a token of 8.
 const ITEM_BYTES: usize = 24;
-/// The most notifications in a datagram that this engine sends. macOS refuses datagrams of more than 2,048 bytes.
+/// The most notifications in a datagram. macOS refuses datagrams of more than 2,048 bytes.
 const ITEMS_MAX: usize = 2048 / ITEM_BYTES;
-/// The most notifications in a datagram that this engine receives.
-const RECEIVED_ITEMS_MAX: usize = 128;
 
 /// The socket of this engine.
 #[derive(Debug)]
@@ -87,7 +85,7 @@ impl Drop for Notifier {
 }
 
 async fn read(receiver: Receiver, inbox: Inbox) {
-    let mut datagram = vec![0; ITEM_BYTES * RECEIVED_ITEMS_MAX];
+    let mut datagram = vec![0; ITEM_BYTES * ITEMS_MAX];
     while let Ok(length) = receiver.recv(&mut datagram).await {
         for (id, hint) in items(&datagram[..length]) {
             inbox.deliver(id, if system::TRUSTS_DATAGRAMS { hint } else { Hint::Look });
