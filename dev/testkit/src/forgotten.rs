@@ -41,8 +41,8 @@ pub async fn is_taken_away<E: Engine>(
     assert!(token(&other.join_one(claim("alone", 7)).await) > last);
 }
 
-/// Checks that an engine that stays connected deletes many expired rows that follow many rows of another program. `sql` is as for
-/// [`is_taken_away`], and `numbers` is a table whose column `seq` counts from 1 to 11,000.
+/// Checks that many expired rows after many rows of another program are deleted: some by engines that only connect, and all by one that
+/// stays. `sql` is as for [`is_taken_away`], and `numbers` is a table whose column `seq` counts from 1 to 11,000.
 ///
 /// # Panics
 /// If an expired row stays, or another one is deleted.
@@ -58,6 +58,12 @@ pub async fn is_swept_later<E: Engine>(
          SELECT concat('n', 100000 + seq), CASE WHEN seq > 10400 THEN 'leasehold:shared' ELSE 'plain' END, '2020-01-01', '2020-01-01'
            FROM {numbers}"
     ));
+    // One engine in eight reads far enough, so the chance that all of these miss is below 10^-11.
+    let mut engines = 0..200;
+    while sql("SELECT count(*) FROM distributed_locks") == "11000" {
+        engines.next().expect("no engine has swept while it connected");
+        drop(open(env(&clock)).await);
+    }
     token(&engine.join_one(claim("alive", 1)).await);
     clock.advance(Duration::from_secs(60));
     until("the expired rows are deleted", async || sql("SELECT count(*) FROM distributed_locks") == "10401")

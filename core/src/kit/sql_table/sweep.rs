@@ -17,6 +17,9 @@ use crate::{Batch, ClaimId, ClaimRef, Env, Leave, Manner, Name};
 /// The most rows of a table that a step reads, and the most that it deletes.
 const READ_MAX: usize = 2000;
 const DELETE_MAX: usize = 128;
+/// The first step doubles `READ_MAX` at random up to this often, each time with the probability 1/2. If all processes exit at once, some of
+/// them then still get past the rows that have not expired.
+const DOUBLINGS_MAX: u32 = 5;
 /// The pause after the first step, so that further steps do not delay a process that takes one lock and exits.
 const PAUSE_AT_OPEN: Duration = Duration::from_secs(1);
 /// The pause after a pass, as a multiple of the pass's duration. `REST_MIN` and `REST_MAX` bound the pause.
@@ -54,7 +57,9 @@ impl Sweeper {
     /// Dropping the future ends the pass.
     pub async fn start<T: Tables>(tables: &Arc<T>, env: Env) -> Self {
         let mut pass = Pass::new();
-        let pause = pass.step(tables, &env).await.then(|| env.clock.sleep_until(env.now() + PAUSE_AT_OPEN));
+        let rows = READ_MAX << env.rng.next().trailing_zeros().min(DOUBLINGS_MAX);
+        let has_more = pass.step(tables, &env, rows).await;
+        let pause = has_more.then(|| env.clock.sleep_until(env.now() + PAUSE_AT_OPEN));
         let used = Arc::new(Notify::new());
         let rest = run(Arc::downgrade(tables), env, pass, Arc::clone(&used));
         let task = tokio::spawn(async move {
@@ -79,7 +84,7 @@ impl Drop for Sweeper {
 async fn run<T: Tables>(tables: Weak<T>, env: Env, mut pass: Pass, used: Arc<Notify>) {
     let mut began = env.now();
     while let Some(tables) = tables.upgrade() {
-        let (sent, has_more) = (env.now(), pass.step(&tables, &env).await);
+        let (sent, has_more) = (env.now(), pass.step(&tables, &env, READ_MAX).await);
         drop(tables);
         let now = env.now();
         if has_more {
@@ -101,8 +106,8 @@ impl Pass {
         Self([Some(Vec::new()), Some(Vec::new())])
     }
 
-    /// Returns whether another step is needed.
-    async fn step<T: Tables>(&mut self, tables: &Arc<T>, env: &Env) -> bool {
+    /// Reads at most `rows` of each table. Returns whether another step is needed.
+    async fn step<T: Tables>(&mut self, tables: &Arc<T>, env: &Env, rows: usize) -> bool {
         let mut queries = Vec::new();
         for (source, [table, name, expired]) in T::EXPIRED.into_iter().enumerate() {
             let Some(after) = self.0[source].take().map(|after| T::literal(&after)) else { continue };
@@ -110,8 +115,8 @@ impl Pass {
                 "SELECT {source} AS source, name, expired FROM (
                      SELECT name, expired, row_number() OVER (ORDER BY name) AS nth
                        FROM (SELECT {name} AS name, ({expired}) IS TRUE AS expired FROM {table}
-                              WHERE {name} > {after} ORDER BY {name} LIMIT {READ_MAX}) part
-                 ) numbered WHERE expired OR nth = {READ_MAX} ORDER BY nth LIMIT {DELETE_MAX}"
+                              WHERE {name} > {after} ORDER BY {name} LIMIT {rows}) part
+                 ) numbered WHERE expired OR nth = {rows} ORDER BY nth LIMIT {DELETE_MAX}"
             ));
         }
         if queries.is_empty() {
