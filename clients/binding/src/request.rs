@@ -28,6 +28,8 @@ const STALL_AFTER: Duration = Duration::from_secs(3);
 const QUIET_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// The most locks that [`Request::locked`] reads at once.
 const READS_MAX: usize = 100;
+/// The same for the engines that serve reads one after the other, because the timeouts of a group start together.
+const SERIAL_READS_MAX: usize = 12;
 
 /// A request whose arguments are valid. A job's request belongs to the occurrence in which the request was created.
 pub struct Request {
@@ -306,6 +308,9 @@ impl Request {
     pub async fn locked(self: Arc<Self>, connection: Arc<Connection>) -> Result<bool> {
         let needs_all = self.spec.kind != Kind::Pool;
         let (mut rest, mut size) = (&self.locks[..], 1);
+        let client = connection.client(rest[0].as_str(), None).await?;
+        let is_serial = client.info().is_service || client.info().own_queues;
+        let size_max = if is_serial { SERIAL_READS_MAX } else { READS_MAX };
         // The groups grow, because the first names often decide, and some engines bill each read.
         while let Some(group) = rest.chunks(size).next() {
             let mut reads =
@@ -315,7 +320,7 @@ impl Request {
                     return Ok(needs_all);
                 }
             }
-            (rest, size) = (&rest[group.len()..], READS_MAX.min(size * 10));
+            (rest, size) = (&rest[group.len()..], size_max.min(size * 10));
         }
         Ok(!needs_all)
     }
