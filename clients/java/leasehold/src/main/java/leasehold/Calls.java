@@ -64,7 +64,6 @@ final class Calls {
         wait.on(new Signal(signal));
       }
     } finally {
-      ACQUIRING.remove(call);
       if (response.has("pending")) {
         cancel(call);
       }
@@ -123,15 +122,22 @@ final class Calls {
     SIGNALS.put(call, signal);
     Json response = send(Json.of("op", "take", "call", call), 0);
     if (!response.has("pending")) {
-      SIGNALS.remove(call);
+      Object result = response.get("ok").value();
+      forget(call, result instanceof Map<?, ?> fields ? fields.get("hold") != null : result != null);
     }
     return response;
   }
 
   private static void cancel(long call) {
     send(Json.of("op", "cancel", "call", call), 0);
+    forget(call, false);
+  }
+
+  private static void forget(long call, boolean isGranted) {
     SIGNALS.remove(call);
-    ACQUIRING.remove(call);
+    if (ACQUIRING.remove(call) != null && !isGranted) {
+      Events.onWithdrawal();
+    }
   }
 
   private static long register(Json message, Json response) {
@@ -149,13 +155,17 @@ final class Calls {
 
   /** Makes the client's pending acquisitions fail. */
   static void cancelAcquisitions(long client) {
-    ACQUIRING.forEach(
-        (call, owner) -> {
-          if (owner == client) {
-            send(Json.of("op", "cancel", "call", call), 0);
-            onDone(call);
-          }
-        });
+    boolean hasCancelled = false;
+    for (var entry : ACQUIRING.entrySet()) {
+      if (entry.getValue() == client) {
+        send(Json.of("op", "cancel", "call", entry.getKey()), 0);
+        onDone(entry.getKey());
+        hasCancelled = true;
+      }
+    }
+    if (hasCancelled) {
+      Events.onWithdrawal();
+    }
   }
 
   static void onDone(long call) {

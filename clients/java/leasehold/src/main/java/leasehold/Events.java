@@ -19,6 +19,7 @@ final class Events {
 
   private static final int SWEEP_MILLIS = 200;
   private static final long POLL_NANOS = 1_000_000;
+  private static final long WITHDRAWAL_NANOS = 200_000_000;
 
   /** Unbounded, because one callback may wait for a lock that another will release. */
   private static final Executor CALLBACKS =
@@ -37,6 +38,9 @@ final class Events {
    * native code, so the event thread polls instead. Other shutdown hooks still need its events.
    */
   private static volatile boolean isExiting;
+
+  /** When the latest withdrawal of a waiter should have reached its engine. */
+  private static volatile long withdrawn = System.nanoTime();
 
   private Events() {}
 
@@ -78,8 +82,27 @@ final class Events {
     isExiting = true;
     Calls.run(Json.of("op", "wake"));
     fetch();
+    awaitWithdrawal();
     // A short program can exit before its warnings are logged, and loggers close at the exit.
     UNLOGGED.forEach(message -> System.err.println("leasehold: " + message));
+  }
+
+  /**
+   * Delays the JVM's exit after a wait has ended without its lock, because the claim is withdrawn
+   * in the background, and would otherwise block other waiters until it expires.
+   */
+  static void onWithdrawal() {
+    withdrawn = System.nanoTime() + WITHDRAWAL_NANOS;
+    if (isExiting) {
+      awaitWithdrawal();
+    }
+  }
+
+  private static void awaitWithdrawal() {
+    long until = withdrawn;
+    while (until - System.nanoTime() > 0) {
+      LockSupport.parkNanos(POLL_NANOS);
+    }
   }
 
   /**

@@ -137,12 +137,17 @@ final class LockedMethod {
     if (scheduled.fixedRate() >= 0) {
       return Optional.of(Duration.of(scheduled.fixedRate(), unit));
     }
-    return Optional.ofNullable(resolver.resolveStringValue(scheduled.fixedRateString()))
-        .filter(StringUtils::hasText)
-        .map(
-            text ->
-                DurationFormatterUtils.detectAndParse(
-                    text, DurationFormat.Unit.fromChronoUnit(unit)));
+    try {
+      return Optional.ofNullable(resolver.resolveStringValue(scheduled.fixedRateString()))
+          .filter(StringUtils::hasText)
+          .map(
+              text ->
+                  DurationFormatterUtils.detectAndParse(
+                      text, DurationFormat.Unit.fromChronoUnit(unit)));
+    } catch (IllegalArgumentException e) {
+      // The scheduler reports this, and an application without one needs no rate.
+      return Optional.empty();
+    }
   }
 
   /** Whether the method suspends a caller's transaction, and so commits before the release. */

@@ -56,6 +56,16 @@ class FixedRateTest {
   }
 
   @Test
+  void onlyASchedulerNeedsAValidRate() {
+    var runner = Contexts.TESTING.withPropertyValues("rate=${missing}");
+    runner
+        .withBean(Runs.class, () -> runs::add)
+        .withBean(Digest.class)
+        .run(context -> assertThat(context).hasNotFailed());
+    with(runner, Digest.class).run(context -> assertThat(context).hasFailed());
+  }
+
+  @Test
   void aCallFromAnotherScheduledMethodAlwaysRuns() {
     with(Contexts.TESTING, Digest.class)
         .withBean(Trigger.class)
