@@ -39,7 +39,7 @@ use crate::{doctor, listing};
 /// The maximum number of claims in one request, and roughly the maximum in one transaction. It is this low because a
 /// contended claim costs the server a millisecond of CPU, and a batch must be answered within a waiter's TTL even on a busy
 /// machine.
-const BATCH_MAX: usize = 256;
+pub(crate) const BATCH_MAX: usize = 256;
 
 static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     let mut info = EngineInfo::least("mysql");
@@ -161,7 +161,7 @@ impl MySql {
     }
 
     fn submit(&self, request: Request) -> DetachOnDrop<Batch<Result<Standing>>> {
-        let size = request.size();
+        let size = self.inner.size_in_batch(&request);
         self.sweeper.record_use();
         self.waiting.for_all_of(self.batcher.submit(request, size))
     }

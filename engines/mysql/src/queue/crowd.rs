@@ -1,5 +1,5 @@
-//! Saves calls of the general procedure while the server is *crowded*. That state begins when a batch finds a row locked, or
-//! several locks unexpectedly taken. It ends when a read finds nothing to save. ADR 11 gives the reasons.
+//! Keeps batches small, and saves calls of the general procedure, while the server is *crowded*. That state begins when a batch finds a
+//! row locked, or several locks unexpectedly taken. It ends when a read finds nothing to save. ADR 11 gives the reasons.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -7,8 +7,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use leasehold_core::Result;
 use leasehold_core::claim::Manner;
+use leasehold_core::kit::sql_table::Request;
 
 use crate::connection::pool::Role;
+use crate::engine::BATCH_MAX;
 use crate::queue::entry::{Entry, groups, items};
 use crate::queue::state::Inner;
 use crate::wire::item::Item;
@@ -17,8 +19,16 @@ use crate::wire::survey;
 
 /// A batch for fewer locks gains too little from a further round trip.
 pub(super) const LOCKS_MIN: usize = 4;
+/// How many claims fill a batch for a crowded server. A larger one keeps its rows locked for so long that other batches are repeated.
+const CROWDED_BATCH_MAX: usize = 16;
 
 impl Inner {
+    /// How much of [`BATCH_MAX`] a request takes. Renewals stay small, because many of them cost the server little in one batch.
+    pub(crate) fn size_in_batch(&self, request: &Request) -> usize {
+        let is_limited = self.is_crowded.load(Relaxed) && !matches!(request, Request::Refresh(_));
+        request.size() * if is_limited { BATCH_MAX / CROWDED_BATCH_MAX } else { 1 }
+    }
+
     /// Whether these sorted entries are many, and go to a crowded server.
     pub(super) fn meets_crowd(&self, entries: &[&Entry<'_>]) -> bool {
         self.is_crowded.load(Relaxed) && groups(entries).len() >= LOCKS_MIN && self.fast_paths.are_on()

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use leasehold_core::engine::{Left, Refusal};
 use leasehold_core::{Claim, Engine, Standing};
 use leasehold_mysql::MySql;
@@ -99,6 +100,24 @@ async fn permits_of_held_semaphores_end_the_reads(flavour: Flavour) {
         engine.join(&permits(first_id)).await.iter().for_each(|held| _ = token(held.as_ref().unwrap()));
     }
     assert_eq!(filter.set(None), 1);
+}
+
+#[tokio::test]
+async fn batches_are_small_only_while_the_server_is_crowded() {
+    let (server, other, engine, filter) = crowded(Flavour::MariaDb).await;
+    let many = |prefix: &str, first_id: u128| -> Vec<Claim> {
+        (0..64).map(|n| claim(&format!("{prefix}{n}"), first_id + n)).collect()
+    };
+    other.join(&many("held", 1)).await;
+    let tries = join_all(many("held", 100).chunks(1).map(|claim| engine.try_claim(claim))).await;
+    assert!(tries.into_iter().flatten().all(|standing| standing.unwrap() == BUSY));
+    assert_eq!(filter.set(None), 4, "each batch begins with a read");
+
+    engine.join(&many("first free", 200)).await;
+    let mut conn = connect(&server).await;
+    let before = status_counter(&mut conn, "Com_insert").await;
+    join_all(many("free", 300).chunks(1).map(|claim| engine.join(claim))).await;
+    assert!((1..4).contains(&(status_counter(&mut conn, "Com_insert").await - before)));
 }
 
 #[tokio::test]
