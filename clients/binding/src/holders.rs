@@ -20,6 +20,11 @@ use crate::{Connection, Kind, Request, Result};
 const LIST_AFTER: Duration = Duration::from_secs(3);
 /// A call that gives up earlier lists its lock then, unless its timeout is shorter than this. It waits this long for the answer.
 const SHORT: Duration = Duration::from_secs(1);
+/// A connection lists nothing while calls for this many other locks have waited within `LIST_AFTER`. Its engine may then be overloaded,
+/// and each listing would slow it further.
+const BUSY_LOCKS_MAX: usize = 8;
+/// The most entries of [`Listings`].
+const ENTRIES_MAX: usize = 8 * BUSY_LOCKS_MAX;
 /// How many locks a message names.
 const NAMED_MAX: usize = 3;
 
@@ -33,7 +38,14 @@ impl Listings {
     fn get(&self, names: &[Name]) -> Listing {
         let (mut listings, now) = (self.0.lock().unpoisoned(), BootClock.now());
         listings.retain(|_, (until, _)| *until > now);
-        Arc::clone(&listings.entry(names.to_vec()).or_insert_with(|| (now + LIST_AFTER, Arc::default())).1)
+        if let Some((_, listing)) = listings.get(names) {
+            return Arc::clone(listing);
+        }
+        let listing = Arc::new(OnceCell::new_with((listings.len() >= BUSY_LOCKS_MAX).then_some(None)));
+        if listings.len() < ENTRIES_MAX {
+            listings.insert(names.to_vec(), (now + LIST_AFTER, Arc::clone(&listing)));
+        }
+        listing
     }
 }
 

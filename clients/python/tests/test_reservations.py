@@ -143,6 +143,21 @@ def test_a_busy_error_names_the_holder_after_a_wait_but_not_after_a_try(kind):
         assert locks.mutex("env/b").reserve(600, timeout=0.1) is None
 
 
+def test_a_client_lists_only_a_few_of_many_busy_locks(locks, other):
+    async def is_named(name):
+        with pytest.raises(lh.Busy) as busy:
+            async with locks.aio.mutex(name).lock(1):
+                pass
+        return "was held by" in str(busy.value)
+
+    async def count():
+        return sum(await asyncio.gather(*map(is_named, names)))
+
+    names = [f"item/{number}" for number in range(20)]
+    with other.all(names).lock():
+        assert asyncio.run(count()) == 8
+
+
 def test_a_caller_that_keeps_waiting_logs_the_holder(locks, other, caplog):
     caplog.set_level(logging.INFO, "leasehold_locks")
     token = other.mutex("staging", payload="demo").reserve(3600)
