@@ -132,7 +132,7 @@ impl MySql {
             is_clustered: found.topology.is_cluster_node(),
             alone: AtomicBool::new(!found.schema.has_waiters),
             uses_shared_locks: found.schema.has_shared_mode && !found.topology.is_cluster_node(),
-            is_crowded: AtomicBool::new(false),
+            crowded_until: AtomicU64::new(0),
             contended: Contended::default(),
             off_fast_path: Contended::default(),
             shortest_ttl: AtomicU64::new(u64::MAX),

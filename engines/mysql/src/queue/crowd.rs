@@ -1,9 +1,11 @@
 //! Keeps batches small, and saves calls of the general procedure, while the server is *crowded*. That state begins when a batch finds a
-//! row locked, or several locks unexpectedly taken. It ends when a read finds nothing to save. ADR 11 gives the reasons.
+//! row locked, or several locks unexpectedly taken. It ends when a read finds nothing to save, or when nothing has confirmed it for a
+//! while. ADR 11 gives the reasons.
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use leasehold_core::Result;
 use leasehold_core::claim::Manner;
@@ -21,17 +23,28 @@ use crate::wire::survey;
 pub(super) const LOCKS_MIN: usize = 4;
 /// How many claims fill a batch for a crowded server. A larger one keeps its rows locked for so long that other batches are repeated.
 const CROWDED_BATCH_MAX: usize = 16;
+/// How long one sign of a crowd counts. No read ends the state on a cluster, or for batches with few locks.
+const CROWD_LASTS: Duration = Duration::from_secs(5);
 
 impl Inner {
+    pub(super) fn set_crowded(&self, is_crowded: bool) {
+        let until = if is_crowded { (self.context.env.now() + CROWD_LASTS).as_nanos() } else { 0 };
+        self.crowded_until.store(until, Relaxed);
+    }
+
+    fn is_crowded(&self) -> bool {
+        self.context.env.now().as_nanos() < self.crowded_until.load(Relaxed)
+    }
+
     /// How much of [`BATCH_MAX`] a request takes. Renewals stay small, because many of them cost the server little in one batch.
     pub(crate) fn size_in_batch(&self, request: &Request) -> usize {
-        let is_limited = self.is_crowded.load(Relaxed) && !matches!(request, Request::Refresh(_));
+        let is_limited = self.is_crowded() && !matches!(request, Request::Refresh(_));
         request.size() * if is_limited { BATCH_MAX / CROWDED_BATCH_MAX } else { 1 }
     }
 
     /// Whether these sorted entries are many, and go to a crowded server.
     pub(super) fn meets_crowd(&self, entries: &[&Entry<'_>]) -> bool {
-        self.is_crowded.load(Relaxed) && groups(entries).len() >= LOCKS_MIN && self.fast_paths.are_on()
+        self.is_crowded() && groups(entries).len() >= LOCKS_MIN && self.fast_paths.are_on()
     }
 
     /// Answers the items that would change nothing: releases of claims that do not exist, and tries of held locks. For the other
@@ -79,7 +92,7 @@ impl Inner {
                 Item::Refresh(_) => {}
             }
         }
-        self.is_crowded.store(saves_fast_path || entries.iter().any(|entry| !entry.is_unanswered()), Relaxed);
+        self.set_crowded(saves_fast_path || entries.iter().any(|entry| !entry.is_unanswered()));
         Ok(())
     }
 }

@@ -5,7 +5,6 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use leasehold_core::claim::Refresh;
 use leasehold_core::{Claim, Result};
@@ -57,7 +56,7 @@ impl Inner {
             self.queue_in_bulk(&unanswered(&fast)).await?;
         }
         if unanswered(&fast).len() >= LOCKS_MIN {
-            self.is_crowded.store(true, Ordering::Relaxed);
+            self.set_crowded(true);
         }
         Ok(())
     }

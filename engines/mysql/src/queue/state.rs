@@ -33,8 +33,8 @@ pub(crate) struct Inner {
     /// Whether a waiter's request may take a shared row lock instead of an exclusive one. It is false in a cluster, where
     /// each transaction must write the row.
     pub(crate) uses_shared_locks: bool,
-    /// Whether the server is [crowded](crate::queue::crowd).
-    pub(crate) is_crowded: AtomicBool,
+    /// Until when the server counts as [crowded](crate::queue::crowd), in the clock's nanoseconds.
+    pub(crate) crowded_until: AtomicU64,
     /// Locks on which this engine's last claim had to wait or was refused.
     pub(crate) contended: Contended,
     /// Locks for which this engine's last claim was granted or queued by a procedure for queues, and not by the fast path.

@@ -155,7 +155,7 @@ impl Inner {
             let (reply, notes) = self.finish(session, result)?;
             let answers = self.answers(items, reply);
             if !is_one_lock(items) && answers.iter().any(Option::is_none) {
-                self.is_crowded.store(true, Ordering::Relaxed);
+                self.set_crowded(true);
             }
             // A notification that cannot be read only delays its waiter until the next refresh.
             let _ = self.record_poll(&[], &notes);

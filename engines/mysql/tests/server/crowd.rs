@@ -121,6 +121,18 @@ async fn batches_are_small_only_while_the_server_is_crowded() {
 }
 
 #[tokio::test]
+async fn a_burst_long_after_a_collision_goes_in_large_batches() {
+    let (server, _other, engine, filter) = crowded(Flavour::MariaDb).await;
+    let mut conn = connect(&server).await;
+    conn.query_drop("DO SLEEP(5)").await.unwrap();
+    let before = status_counter(&mut conn, "Com_insert").await;
+    let free: Vec<Claim> = (1..=64).map(|n| claim(&format!("free{n}"), n)).collect();
+    join_all(free.chunks(1).map(|claim| engine.join(claim))).await;
+    assert!((1..4).contains(&(status_counter(&mut conn, "Com_insert").await - before)));
+    assert_eq!(filter.set(None), 0);
+}
+
+#[tokio::test]
 async fn a_broken_read_fails_no_request() {
     for fault in [Fault::Refuse, Fault::Answer(b"")] {
         let (_server, other, engine, filter) = crowded(Flavour::MariaDb).await;
