@@ -18,14 +18,14 @@ use crate::wire::request::Statements;
 
 /// The session settings that the SQL routines rely on. Behind a pooler, `leasehold_pooled` applies them to each transaction.
 /// The planner settings force index scans, because the tables may be empty when a plan is cached and large when it is used.
-/// The keepalives end a transaction whose request has only partly arrived, because it blocks the clients that connect.
+/// The TCP settings end a transaction whose request has only partly arrived, because it blocks the clients that connect.
 const SETTINGS: &str = "
     SET default_transaction_isolation = 'read committed'; SET TimeZone = 'UTC';
     SET standard_conforming_strings = on; SET row_security = on; SET exit_on_error = off; SET client_min_messages = warning;
     SET plan_cache_mode = force_generic_plan; SET enable_seqscan = off; SET enable_bitmapscan = off; SET enable_hashjoin = off;
     SET enable_mergejoin = off; SET enable_indexscan = on; SET enable_tidscan = on; SET enable_nestloop = on; SET jit = off;
     SET max_parallel_workers_per_gather = 0;
-    SET tcp_keepalives_idle = 30; SET tcp_keepalives_interval = 10; SET tcp_keepalives_count = 3;
+    SET tcp_keepalives_idle = 30; SET tcp_keepalives_interval = 10; SET tcp_keepalives_count = 3; SET tcp_user_timeout = 60000;
     SELECT set_config('synchronous_commit', coalesce(nullif(current_setting('synchronous_commit'), 'off'), 'on'), false);
     SELECT set_config(name, '0', false) FROM unnest(ARRAY['idle_session_timeout', 'transaction_timeout']) name
      WHERE current_setting(name, true) IS NOT NULL";

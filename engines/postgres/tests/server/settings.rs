@@ -56,8 +56,11 @@ async fn the_server_notices_a_dead_link_within_a_minute() {
     let engine = open(&server.url()).await;
     let seconds = "current_setting('tcp_keepalives_idle')::int
         + current_setting('tcp_keepalives_interval')::int * current_setting('tcp_keepalives_count')::int";
-    before_each("INSERT", &server, &format!("RAISE 'after % s', {seconds}"));
-    assert_says(&engine.join(&[claim("m", 1)]).await[0].as_ref().unwrap_err().to_string(), "after 60 s");
+    // Keepalives are not sent while a reply is unacknowledged.
+    let unacknowledged = "current_setting('tcp_user_timeout')";
+    before_each("INSERT", &server, &format!("RAISE 'after % s or % ms', {seconds}, {unacknowledged}"));
+    let error = engine.join(&[claim("m", 1)]).await.remove(0).unwrap_err();
+    assert_says(&error.to_string(), "after 60 s or 60000 ms");
 }
 
 #[tokio::test]
