@@ -122,8 +122,8 @@ final class Calls {
     SIGNALS.put(call, signal);
     Json response = send(Json.of("op", "take", "call", call), 0);
     if (!response.has("pending")) {
-      Object result = response.get("ok").value();
-      forget(call, result instanceof Map<?, ?> fields ? fields.get("hold") != null : result != null);
+      Json ok = response.get("ok");
+      forget(call, ok.value() instanceof Map && (ok.has("hold") || ok.has("token")));
     }
     return response;
   }

@@ -7,6 +7,7 @@ import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.locks.LockSupport;
 import java.util.concurrent.locks.ReentrantLock;
 
@@ -41,6 +42,9 @@ final class Events {
 
   /** When the latest withdrawal of a waiter should have reached its engine. */
   private static volatile long withdrawn = System.nanoTime();
+
+  /** Bounds the delay for a shutdown hook that cancels many waits in turn. */
+  private static final AtomicInteger DELAYS_LEFT = new AtomicInteger(5);
 
   private Events() {}
 
@@ -93,7 +97,7 @@ final class Events {
    */
   static void onWithdrawal() {
     withdrawn = System.nanoTime() + WITHDRAWAL_NANOS;
-    if (isExiting) {
+    if (isExiting && DELAYS_LEFT.getAndDecrement() > 0) {
       awaitWithdrawal();
     }
   }
