@@ -120,8 +120,9 @@ impl<'a> Story<'a> {
 
     async fn step(&mut self, step: Step) -> Verdict {
         let (own, other, history) = (self.own.clone(), self.other.clone(), self.history.clone());
+        let short_ttl = self.setup.offered(SHORT);
         match step {
-            Step::Lock => self.holder = Some(lock(own.ttl(self.setup.offered(SHORT)), history).await?),
+            Step::Lock => self.holder = Some(lock(own.ttl(short_ttl), history).await?),
             Step::LocalWaiter => {
                 self.wait(own).await;
                 self.wait(other).await;
@@ -166,14 +167,14 @@ impl<'a> Story<'a> {
                 release(lock(other, history).await?).await?;
             }
             Step::Reservation => {
-                let token = reserve(own.ttl(SHORT), Duration::ZERO).await?;
+                let token = reserve(own.ttl(short_ttl), Duration::ZERO).await?;
                 self.reservation = Some((token, history.begin(token)));
                 history.use_briefly(other.lock_within(SHORT).await.if_free()).await?;
             }
             Step::Extension => {
                 let (token, _) = self.reservation.expect("the step before has reserved");
                 self.setup.ask(async || own.extend_reservation(token, HOUR * 2).await).await?;
-                if let Some(guard) = tolerate(own.ttl(SHORT).work_under(token, HOUR).await)? {
+                if let Some(guard) = tolerate(own.ttl(short_ttl).work_under(token, HOUR).await)? {
                     release(guard).await?;
                 }
                 history.use_briefly(other.try_lock().await.if_free()).await?;
@@ -185,7 +186,7 @@ impl<'a> Story<'a> {
                     pause(MOMENT).await;
                     release(guard).await
                 };
-                let (token, ()) = tokio::try_join!(reserve(own.ttl(SHORT), HOUR), hand_over)?;
+                let (token, ()) = tokio::try_join!(reserve(own.ttl(short_ttl), HOUR), hand_over)?;
                 self.reservation = Some((token, history.begin(token)));
                 self.end_reservation().await?;
             }
