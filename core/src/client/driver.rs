@@ -235,7 +235,7 @@ impl Driver {
             return true;
         }
         if let Some(orphan) = leaving.orphan {
-            let ended = self.shared.registry.removals.retry(orphan, leaving.leave.manner);
+            let ended = self.shared.registry.removals.retry_in(leaving.slot, orphan, leaving.leave.manner);
             // Tries of the lock, and a shutdown, keep waiting for the withdrawal.
             let release = leaving.release;
             self.calls.push(Box::pin(ended.map(move |_| {

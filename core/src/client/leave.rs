@@ -62,7 +62,7 @@ pub(crate) struct Leaving {
     pub(super) orphan: Option<Orphan>,
     /// Keeps a withdrawn claim counted in the window, the limit on this client's pending claims for the lock, until the engine
     /// answers or fails.
-    slot: Option<Withdrawal>,
+    pub(super) slot: Option<Withdrawal>,
     /// The caller that awaits this release.
     pub(super) caller: Option<oneshot::Sender<Result<Left>>>,
     /// Makes a try of the same lock wait for this request. It is dropped after `slot`, so that the try finds the slot free.

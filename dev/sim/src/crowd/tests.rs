@@ -9,11 +9,11 @@ use leasehold_core::client::TTL_DEFAULT;
 use leasehold_core::ledger::QUEUE_CLAIMS_MAX;
 use leasehold_core::observe::{Event, Observer, What};
 use leasehold_core::sync::Unpoisoned;
-use leasehold_core::{ClaimId, Client, ErrorKind, Guard, IfFree, Name, Result};
+use leasehold_core::{ClaimId, Client, EngineInfo, ErrorKind, Guard, IfFree, Name, Result};
 
 use super::server::Cost;
 use super::stage::Stage;
-use super::{ITEM, run};
+use super::{ITEM, Trouble, run};
 use crate::sample::sample;
 
 const WINDOW: usize = 16;
@@ -78,6 +78,13 @@ fn the_rate_recovers_from_each_trouble() {
     for seed in sample(0..3, 1) {
         run(seed, WINDOW).unwrap();
     }
+}
+
+/// In this world, joins that follow unanswered withdrawals would leave more waiters in the queue than the server can renew.
+#[test]
+fn the_rate_of_twenty_clients_recovers_from_a_stall() {
+    let report = run(18, EngineInfo::least("sim").window).unwrap();
+    assert_eq!((report.clients, report.trouble), (20, Trouble::Stall));
 }
 
 #[test]
