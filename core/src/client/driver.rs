@@ -33,6 +33,9 @@ use crate::util::backoff::Backoff;
 const BATCH_HORIZON: Duration = Duration::from_millis(2500);
 /// The delay before a failed release is retried.
 const LEAVE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
+/// How long an unanswered withdrawal keeps its slot during its retries, so that no new joins pile up at a stalled server. It is
+/// bounded, because the retries of other locks can delay its turn.
+const SLOT_KEPT: Duration = Duration::from_secs(5);
 
 /// The client's background task. The caller of [`Builder::build`](super::Builder::build) must run it;
 /// [`Client::new`](super::Client::new) spawns it on tokio.
@@ -235,13 +238,18 @@ impl Driver {
             return true;
         }
         if let Some(orphan) = leaving.orphan {
-            let ended = self.shared.registry.removals.retry_in(leaving.slot, orphan, leaving.leave.manner);
+            let mut ended = self.shared.registry.removals.retry(orphan, leaving.leave.manner);
             // Tries of the lock, and a shutdown, keep waiting for the withdrawal.
-            let release = leaving.release;
-            self.calls.push(Box::pin(ended.map(move |_| {
+            let (slot, release, clock) = (leaving.slot, leaving.release, Arc::clone(&self.shared.env.clock));
+            self.calls.push(Box::pin(async move {
+                let has_ended = slot.is_some() && clock.in_time(now + SLOT_KEPT, &mut ended).await.is_some();
+                drop(slot);
+                if !has_ended {
+                    _ = ended.await;
+                }
                 drop(release);
                 Done::Ran
-            })));
+            }));
             return false;
         }
         let at = (now + LEAVE_BACKOFF.delay_after(leaving.failures)).min(leaving.until);

@@ -14,13 +14,12 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 
 use crate::claim::{ClaimRef, Leave, Manner};
-use crate::client::admission::window::Withdrawal;
 use crate::clock::{Clock, Moment};
 use crate::engine::{Batch, Engine, Standing};
 use crate::error::{Outcome, Result};
 use crate::sync::Unpoisoned;
 use pace::{Kind, Pace, REPEAT_PAUSE_MAX, REPEAT_PAUSE_MIN};
-use table::{Retry, Table};
+use table::Table;
 
 /// How long a request may be on its way. By default, Linux retransmits for a little over 15 minutes.
 pub const LATE_MAX: Duration = Duration::from_secs(16 * 60);
@@ -75,18 +74,8 @@ impl Removals {
     /// Retries a removal that has failed, until the engine confirms it. The result fails if the claim expires first, or if more
     /// important claims displace it. Dropping the result does not stop the retries.
     pub fn retry(&self, orphan: Orphan, manner: Manner) -> oneshot::Receiver<()> {
-        self.retry_in(None, orphan, manner)
-    }
-
-    /// Also keeps a slot of the lock's window until the engine answers or fails, so that no new joins pile up at a stalled server.
-    pub(super) fn retry_in(
-        &self,
-        slot: Option<Withdrawal>,
-        orphan: Orphan,
-        manner: Manner,
-    ) -> oneshot::Receiver<()> {
         let (until, (confirmed, result)) = (orphan.since + orphan.blocks_for(), oneshot::channel());
-        self.retries.table().add(orphan, manner, Moment::BOOT..=until, Some(Retry { confirmed, slot }));
+        self.retries.table().add(orphan, manner, Moment::BOOT..=until, Some(confirmed));
         self.retries.added.notify_one();
         result
     }

@@ -10,7 +10,6 @@ use tokio::sync::oneshot;
 use super::Orphan;
 use super::pace::{Kind, REPEAT_PAUSE_MAX, REPEAT_PAUSE_MIN};
 use crate::claim::{Leave, Manner};
-use crate::client::admission::window::Withdrawal;
 use crate::clock::Moment;
 use crate::engine::Left;
 use crate::error::Result;
@@ -35,14 +34,8 @@ struct Entry {
     /// When the claim has expired, or its `join` can no longer arrive.
     until: Moment,
     attempts: u32,
-    retry: Option<Retry>,
-}
-
-/// What only a retry has. Unlike a repeat, it ends once it is confirmed.
-#[derive(Debug)]
-pub(super) struct Retry {
-    pub(super) confirmed: oneshot::Sender<()>,
-    pub(super) slot: Option<Withdrawal>,
+    /// Set for a retry, which ends once it is confirmed.
+    confirmed: Option<oneshot::Sender<()>>,
 }
 
 #[derive(Debug)]
@@ -65,7 +58,7 @@ impl Table {
         orphan: Orphan,
         manner: Manner,
         during: RangeInclusive<Moment>,
-        retry: Option<Retry>,
+        confirmed: Option<oneshot::Sender<()>>,
     ) {
         self.added += 1;
         // Of equal claims, keep the oldest retries, because the first calls of an outage are the likeliest to have reached the
@@ -76,7 +69,7 @@ impl Table {
         };
         let key = Key { rank: (!orphan.at_least.is_zero(), orphan.blocks_for()), number };
         let (leave, (due, until)) = (Leave { claim: orphan.claim, manner }, during.into_inner());
-        self.entries.insert(key, Entry { leave, since: orphan.since, due, until, attempts: 0, retry });
+        self.entries.insert(key, Entry { leave, since: orphan.since, due, until, attempts: 0, confirmed });
         self.next_due = self.next_due.min(due);
         if self.entries.len() > most {
             self.entries.pop_first();
@@ -112,16 +105,11 @@ impl Table {
     /// Applies the answers to a batch, and returns how many of its removals the engine has confirmed.
     pub(super) fn settle(&mut self, keys: &[Key], answers: &[Result<Left>]) -> usize {
         let mut count = 0;
-        for (key, answer) in keys.iter().zip(answers) {
-            count += usize::from(answer.is_ok());
-            let Some(retry) = self.entries.get_mut(key).and_then(|entry| entry.retry.as_mut()) else {
-                continue;
-            };
-            retry.slot = None;
-            if answer.is_ok()
-                && let Some(retry) = self.entries.remove(key).and_then(|entry| entry.retry)
-            {
-                _ = retry.confirmed.send(());
+        for (key, _) in keys.iter().zip(answers).filter(|(_, answer)| answer.is_ok()) {
+            count += 1;
+            if let Some(confirmed) = self.entries.get_mut(key).and_then(|entry| entry.confirmed.take()) {
+                self.entries.remove(key);
+                _ = confirmed.send(());
             }
         }
         if self.entries.is_empty() {
