@@ -7,7 +7,7 @@ import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
-import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.locks.LockSupport;
 import java.util.concurrent.locks.ReentrantLock;
 
@@ -44,7 +44,7 @@ final class Events {
   private static volatile long withdrawn = System.nanoTime();
 
   /** Bounds the delay for a shutdown hook that cancels many waits in turn. */
-  private static final AtomicInteger DELAYS_LEFT = new AtomicInteger(5);
+  private static final AtomicLong DELAY_LEFT = new AtomicLong(5 * WITHDRAWAL_NANOS);
 
   private Events() {}
 
@@ -96,8 +96,10 @@ final class Events {
    * in the background, and would otherwise block other waiters until it expires.
    */
   static void onWithdrawal() {
-    withdrawn = System.nanoTime() + WITHDRAWAL_NANOS;
-    if (isExiting && DELAYS_LEFT.getAndDecrement() > 0) {
+    long until = System.nanoTime() + WITHDRAWAL_NANOS;
+    long added = Math.min(until - withdrawn, WITHDRAWAL_NANOS);
+    withdrawn = until;
+    if (isExiting && DELAY_LEFT.addAndGet(-added) >= 0) {
       awaitWithdrawal();
     }
   }
