@@ -45,7 +45,8 @@ FEATURES = {
     "pool": Feature("members, half busy", "hold-half"),
     "locked": Feature("names", None, lacking=("Rust", "Node", "command")),
     "job": Feature("earlier keys", "run-jobs", small=20),
-    "election": Feature("other locks", "hold-locks"),
+    # The command's `elect` does not end by itself.
+    "election": Feature("other locks", "hold-locks", lacking=("command",)),
     "reservation": Feature("other locks", "hold-locks"),
     "listing": Feature("locks", "hold-locks", small=10),
     # Rust's fence takes one lock, and has a benchmark of its own.
@@ -93,7 +94,6 @@ class Shell:
                 "permit": f"run {name} --permits=1/{size + 1} true",
                 "pool": f"run {name} --one-of=0-{size - 1} true",
                 "job": f"run {name} --once-for={uuid.uuid4()} true",
-                "election": f"elect {name} --address=here true",
                 "listing": f"ls {name}/",
             }[feature]
             run(*self.command, *words.split())
@@ -115,6 +115,7 @@ def caller(programs: Path, interface: str, url: str) -> Iterator[Caller]:
     worker = Worker(command, url)
     with worker.process:
         yield worker
+        worker.process.communicate()
 
 
 def cpu_seconds(near: Caller, feature: str, name: str, size: int) -> float:
