@@ -22,8 +22,9 @@ fn readme() {
     for script in ["deploy.sh", "send-report"] {
         terminal.script(script, "echo $LEASEHOLD_NAME >> ran");
     }
-    terminal.follow("README.md", &[]);
-    let crontab = blocks_in("README.md", "crontab").replace("postgres://app@db/app", "sqlite:");
+    let engine = "postgres://app@db/app";
+    terminal.follow("README.md", &[(engine, "sqlite:".into())]);
+    let crontab = blocks_in("README.md", "crontab").replace(engine, "sqlite:");
     let command = crontab.splitn(6, ' ').last().unwrap();
     assert_eq!([(); 2].map(|()| terminal.start(command).end().code()), [0, 0]);
     assert_eq!(terminal.world.read("ran"), "staging\nreport\n");
