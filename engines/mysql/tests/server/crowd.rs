@@ -1,10 +1,12 @@
 //! On a crowded server, a batch saves calls of the general procedure.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
+use leasehold_core::clock::BootClock;
 use leasehold_core::engine::{Left, Refusal};
-use leasehold_core::{Claim, Engine, Standing};
+use leasehold_core::{Claim, Clock, Engine, Standing};
 use leasehold_mysql::MySql;
 use leasehold_testkit::fast_paths::{Fault, Filter};
 use leasehold_testkit::mariadb::{Flavour, MariaDb as Server};
@@ -124,7 +126,7 @@ async fn batches_are_small_only_while_the_server_is_crowded() {
 async fn a_burst_long_after_a_collision_goes_in_large_batches() {
     let (server, _other, engine, filter) = crowded(Flavour::MariaDb).await;
     let mut conn = connect(&server).await;
-    conn.query_drop("DO SLEEP(5)").await.unwrap();
+    BootClock.sleep_until(BootClock.now() + Duration::from_secs(5)).await;
     let before = status_counter(&mut conn, "Com_insert").await;
     let free: Vec<Claim> = (1..=64).map(|n| claim(&format!("free{n}"), n)).collect();
     join_all(free.chunks(1).map(|claim| engine.join(claim))).await;
