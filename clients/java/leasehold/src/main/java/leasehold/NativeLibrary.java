@@ -154,7 +154,9 @@ final class NativeLibrary {
   }
 
   static boolean isStale(File copy) {
-    return copy.lastModified() < System.currentTimeMillis() - STALE_AGE.toMillis();
+    // A missing file has the time 0, and another JVM may be about to create it.
+    long modified = copy.lastModified();
+    return modified > 0 && modified < System.currentTimeMillis() - STALE_AGE.toMillis();
   }
 
   private static String platform() {

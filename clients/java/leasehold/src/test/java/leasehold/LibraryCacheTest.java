@@ -50,9 +50,10 @@ class LibraryCacheTest {
     Object first = inode(one);
     assertThat(copyOf(library("two"))).hasContent("two");
     assertThat(inode(copyOf(library("one")))).isEqualTo(first);
-    one.toFile().setLastModified(0);
+    one.toFile().setLastModified(1000);
     assertThat(copyOf(library("six"))).hasContent("six");
     assertThat(one).doesNotExist();
+    assertThat(NativeLibrary.isStale(one.toFile())).isFalse();
   }
 
   @ParameterizedTest
