@@ -61,7 +61,7 @@ pub(crate) struct Leaving {
     /// Set for a withdrawal, and not for the release of a lock that a caller has held.
     pub(super) orphan: Option<Orphan>,
     /// Keeps a withdrawn claim counted in the window, the limit on this client's pending claims for the lock, until the engine
-    /// answers or fails, or has been silent for too long.
+    /// answers or fails the first attempt, or has been silent for too long.
     pub(super) slot: Option<Withdrawal>,
     /// The caller that awaits this release.
     pub(super) caller: Option<oneshot::Sender<Result<Left>>>,

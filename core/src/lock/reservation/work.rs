@@ -145,9 +145,16 @@ async fn finish(lease: &Lease, mut companion: Held) -> Result<()> {
     let (client, _) = lease.parts();
     let reservation = Reservation { client, name: lease.name(), token: lease.peek_token() };
     // This comes first, because once the companion is free, a caller that has ended the reservation may remove it.
-    let exists = async {
-        reservation.find().await?.map(drop).ok_or_else(|| reservation.ended().with_outcome(Outcome::Unknown))
+    let free = async {
+        match reservation.find().await? {
+            None => Err(reservation.ended().with_outcome(Outcome::Unknown)),
+            // `leave_work` would leave this to a waiter that gets the companion next, and that waiter may be dead.
+            Some(listed) if listed.claim.revoked && companion.is_valid() => {
+                reservation.remove(&listed, Manner::Evict).await
+            }
+            Some(_) => Ok(()),
+        }
     };
-    let existed = reservation.briefly(exists).await;
-    existed.and(reservation.leave_work(&mut companion).await)
+    let freed = reservation.briefly(free).await;
+    freed.and(reservation.leave_work(&mut companion).await)
 }

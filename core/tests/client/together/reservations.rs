@@ -385,3 +385,20 @@ async fn a_worker_frees_a_reservation_that_is_ended_as_it_starts_or_stops() {
         assert!(mutex.try_lock().await.if_free().unwrap().is_some(), "{is_starting}");
     }
 }
+
+#[tokio::test]
+async fn work_frees_its_ended_reservation_although_a_stalled_worker_is_next() {
+    let world = World::new();
+    let (mutex, (_, other)) = (world.client.mutex("m").unwrap(), other(&world));
+    let token = mutex.reserve(HOUR).await.unwrap().unwrap();
+    let guard = mutex.work_under(token, NO_WAIT).await.unwrap();
+    let mut stalled = Box::pin(other.work_under(token, HOUR));
+    tokio::select! {
+        work = &mut stalled => panic!("{work:?}"),
+        () = pass(&world, STEP) => {}
+    }
+    assert!(mutex.end_reservation(token).await.unwrap());
+    guard.lost().await;
+    assert_eq!(guard.release().await.unwrap_err().kind(), ErrorKind::Lost);
+    assert!(!is_taken(&world).await);
+}
