@@ -8,6 +8,8 @@ import java.time.Duration;
 import java.util.List;
 import java.util.UUID;
 import java.util.function.IntFunction;
+import java.util.logging.Level;
+import java.util.logging.Logger;
 import java.util.stream.IntStream;
 import leasehold.Campaign;
 import leasehold.Client;
@@ -17,6 +19,8 @@ import leasehold.Mutex;
 
 /** The Java worker of bench/survey.py, which describes its input and output. */
 final class Calls {
+  private static final Logger LOG = Logger.getLogger("leasehold");
+
   private final String url;
   private final Client locks;
   private Fence fence;
@@ -27,6 +31,8 @@ final class Calls {
   }
 
   public static void main(String[] arguments) throws Exception {
+    // Otherwise each election would be logged.
+    LOG.setLevel(Level.WARNING);
     var calls = new Calls(arguments[0]);
     var input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
     for (String line = input.readLine(); line != null; line = input.readLine()) {
