@@ -12,6 +12,7 @@ pub mod loss;
 mod stall;
 mod sweep;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -79,6 +80,28 @@ impl Pager {
     pub fn finish(self) -> Page {
         self.page
     }
+}
+
+/// Answers concurrent reads of [single locks](crate::Query::first) with one call of `read`. That gets at most `size_max` distinct
+/// names, and must return all their queues.
+pub fn single_reads(
+    size_max: usize,
+    runtime: Handle,
+    read: impl Fn(Vec<Name>) -> Work<Result<Page>> + Send + Sync + 'static,
+) -> Batcher<Name, Result<Page>> {
+    let run = move |names: Vec<Name>| -> Work<Vec<_>> {
+        let all = read(BTreeSet::from_iter(&names).into_iter().cloned().collect());
+        Box::pin(async move {
+            let all = all.await;
+            let page = |name: Name| {
+                let queues = &all.as_ref().map_err(Clone::clone)?.queues;
+                let queue = queues.iter().find(|queue| queue.name == name).cloned();
+                Ok(Page { queues: queue.into_iter().collect(), next: Some(name), incomplete: None })
+            };
+            names.into_iter().map(page).collect()
+        })
+    };
+    Batcher::new(size_max, run, move |rest| drop(runtime.spawn(rest)))
 }
 
 /// A call of one of the [`Engine`](crate::Engine)'s methods for claims.

@@ -4,10 +4,9 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use leasehold_core::engine::{ClaimView, Page, Query};
-use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::listing::{page_names, valid_names};
-use leasehold_core::kit::sql_table::Pager;
+use leasehold_core::kit::sql_table::{self, Pager};
 use leasehold_core::{ClaimId, Meta, Name, Result, Token};
 use mysql_async::{Error, Row};
 
@@ -123,26 +122,11 @@ fn select_queues(range: &Range) -> String {
 
 /// Batches concurrent reads of single locks into one request, because a connection cannot pipeline requests.
 pub(crate) fn single_reads(inner: Arc<Inner>) -> Batcher<Name, Result<Page>> {
-    let runtime = inner.context.runtime.clone();
-    let read = move |names: Vec<Name>| -> Work<Vec<_>> {
-        let inner = Arc::clone(&inner);
-        Box::pin(async move {
-            let range = Range::Each(names.iter().map(|name| hex(name.as_str())).collect());
-            let all = queues(&inner, &range, names.len()).await;
-            let page = |name: Name| {
-                let queue = all
-                    .as_ref()
-                    .map_err(Clone::clone)?
-                    .queues
-                    .iter()
-                    .find(|queue| queue.name == name)
-                    .cloned();
-                Ok(Page { queues: queue.into_iter().collect(), next: Some(name), incomplete: None })
-            };
-            names.into_iter().map(page).collect()
-        })
-    };
-    Batcher::new(READS_MAX, read, move |rest| drop(runtime.spawn(rest)))
+    sql_table::single_reads(READS_MAX, inner.context.runtime.clone(), move |names| {
+        let (inner, range) =
+            (Arc::clone(&inner), Range::Each(names.iter().map(|name| hex(name.as_str())).collect()));
+        Box::pin(async move { queues(&inner, &range, names.len()).await })
+    })
 }
 
 /// A page of queues.

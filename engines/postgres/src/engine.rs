@@ -78,6 +78,7 @@ pub struct Postgres {
     releases: Releases,
     renewals: Arc<Renewals>,
     sweeper: Sweeper,
+    single_reads: Batcher<Name, Result<Page>>,
     info: EngineInfo,
 }
 
@@ -166,6 +167,7 @@ impl Postgres {
         };
         let renewals = Renewals::new(move || batcher(RowWait::Retry), reconnect, context.env.clone());
         Ok(Self {
+            single_reads: listing::single_reads(inner.clone()),
             inner,
             batchers,
             waiting: Arc::new(waiting),
@@ -276,6 +278,9 @@ impl Engine for Postgres {
     }
 
     fn inspect(&self, query: Query, handle: Option<&ListingHandle>) -> Work<Result<Page>> {
+        if let Some(name) = query.first() {
+            return Box::pin(self.single_reads.submit(name, 1));
+        }
         let (inner, handle) = (self.inner.clone(), handle.cloned());
         Box::pin(async move { listing::page(&inner, &query, handle.as_ref()).await })
     }

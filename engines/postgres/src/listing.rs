@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use leasehold_core::clock::Moment;
 use leasehold_core::engine::{ClaimView, ListingHandle, Page, Query};
+use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::listing::{kept_names, page_names, valid_names};
-use leasehold_core::kit::sql_table::Pager;
+use leasehold_core::kit::sql_table::{self, Pager};
 use leasehold_core::{ClaimId, Meta, Name, Result, Token};
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
@@ -23,6 +24,9 @@ use crate::wire::request::Parameter;
 
 /// The maximum number of queues on a page.
 const PAGE_QUEUES_MAX: usize = 1024;
+
+/// The most reads of single locks that share a statement, which delays the locks on its connection.
+const READS_MAX: usize = 128;
 
 /// After a statement that takes this long, listings get their own connection, so that they do not delay locks.
 const SLOW: Duration = Duration::from_millis(200);
@@ -39,19 +43,18 @@ pub(crate) async fn page(inner: &Arc<Inner>, query: &Query, handle: Option<&List
         Some(handle) => kept_names(handle, inner, query, limit, reader.names(query, usize::MAX)).await?,
         None => page_names(query, limit, reader.names(query, limit + 1)).await?,
     };
-    let names: Vec<&str> = names.iter().map(Name::as_str).collect();
-    let fail = |e| error::request("inspect", &inner.context.address, e);
-    let mut pager = Pager::new(names.len());
-    if !names.is_empty() {
-        for row in reader.rows(|sql| &sql.queues, &[(&names, Type::TEXT_ARRAY)]).await? {
-            let Some(name) = row.try_get::<_, Option<&str>>(0).map_err(fail)? else { continue };
-            let capacity: i32 = row.try_get(2).map_err(fail)?;
-            pager.add(name.as_bytes(), capacity.unsigned_abs(), claim(&row).map_err(fail)?);
-        }
-    }
-    // A quick read of one lock does not show that the next listing will be quick, so it does not reset the flag.
-    inner.listing_is_slow.fetch_and(query.first().is_some() || reader.was_slow, Ordering::Relaxed);
-    Ok(Page { next, ..pager.finish() })
+    let page = reader.queues(&names).await?;
+    inner.listing_is_slow.fetch_and(reader.was_slow, Ordering::Relaxed);
+    Ok(Page { next, ..page })
+}
+
+/// Batches concurrent reads of single locks, because the server parses and plans the statement each time. They use the main
+/// connection, so that they do not wait behind a listing.
+pub(crate) fn single_reads(inner: Arc<Inner>) -> Batcher<Name, Result<Page>> {
+    sql_table::single_reads(READS_MAX, inner.context.runtime.clone(), move |names| {
+        let inner = Arc::clone(&inner);
+        Box::pin(async move { Reader::on_main(&inner).await?.queues(&names).await })
+    })
 }
 
 /// Runs the statements of one page.
@@ -62,13 +65,13 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Chooses the connection. A listing uses the main one only if it will be quick, or if it cannot have its own. A read of one
-    /// lock always uses the main one, so that it does not wait behind a listing.
+    async fn on_main(inner: &'a Inner) -> Result<Self> {
+        Ok(Self { inner, session: inner.pool.main().await?, was_slow: false })
+    }
+
+    /// Chooses the connection. A listing uses the main one only if it will be quick, or if it cannot have its own.
     async fn open(inner: &'a Inner, query: &Query, handle: Option<&ListingHandle>) -> Result<Self> {
-        let mut reader = Self { inner, session: inner.pool.main().await?, was_slow: false };
-        if query.first().is_some() {
-            return Ok(reader);
-        }
+        let mut reader = Self::on_main(inner).await?;
         let is_slow = inner.listing_is_slow.load(Ordering::Relaxed);
         let is_long = is_slow || reader.is_large(query, handle).await?;
         if is_long && let Some(opening) = inner.pool.open_optional(Purpose::SlowListings) {
@@ -117,6 +120,21 @@ impl<'a> Reader<'a> {
             found.map_err(|e| error::request("inspect", address, e))
         })
         .await
+    }
+
+    /// Reads the queues of these distinct names.
+    async fn queues(&mut self, names: &[Name]) -> Result<Page> {
+        let (address, names) = (&self.inner.context.address, Vec::from_iter(names.iter().map(Name::as_str)));
+        let fail = |e| error::request("inspect", address, e);
+        let mut pager = Pager::new(names.len());
+        if !names.is_empty() {
+            for row in self.rows(|sql| &sql.queues, &[(&names, Type::TEXT_ARRAY)]).await? {
+                let Some(name) = row.try_get::<_, Option<&str>>(0).map_err(fail)? else { continue };
+                let capacity: i32 = row.try_get(2).map_err(fail)?;
+                pager.add(name.as_bytes(), capacity.unsigned_abs(), claim(&row).map_err(fail)?);
+            }
+        }
+        Ok(pager.finish())
     }
 
     /// Runs a statement. If the connection or the database has changed, it tries once more on a new session.

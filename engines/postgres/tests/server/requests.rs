@@ -1,7 +1,8 @@
 //! How many requests and statements each operation takes.
 
-use leasehold_core::Engine;
+use futures_util::future::join_all;
 use leasehold_core::claim::{Leave, Manner, Refresh};
+use leasehold_core::{Engine, Query};
 use leasehold_testkit::postgres::Postgres as Server;
 use leasehold_testkit::{forgotten, missing};
 
@@ -68,6 +69,22 @@ async fn a_batch_of_locks_takes_one_request() {
     }
     assert_eq!(executed(&server), before + 2);
     assert_eq!(server.sql("SELECT count(*) FROM distributed_locks").unwrap(), "0");
+}
+
+#[tokio::test]
+async fn concurrent_reads_of_single_locks_share_a_statement() {
+    let server = Server::builder().option("log_statement", "all").start().unwrap();
+    let engine = open(&server.url()).await;
+    let claims: Vec<_> = (1..=50).map(|id| claim(&id.to_string(), id)).collect();
+    engine.join(&claims[..25]).await;
+    let (before, twice) = (executed(&server), claims.iter().chain(&claims));
+    let pages = join_all(twice.clone().map(|claim| engine.inspect(Query::exactly(&claim.name), None))).await;
+    assert_eq!(executed(&server), before + 1);
+    for (claim, page) in twice.zip(pages) {
+        let found: Vec<_> =
+            page.unwrap().queues.into_iter().flat_map(|queue| queue.claims).map(|it| it.id).collect();
+        assert_eq!(found, Vec::from_iter((claim.id.0 <= 25).then_some(claim.id)));
+    }
 }
 
 #[tokio::test]
