@@ -60,7 +60,7 @@ impl Reservation<'_> {
         let margin = margin.min(info.reservation_max.saturating_sub(ttl));
         let answer = match self.renew(&listed, ttl + margin).await {
             Err(error) if error.kind() == ErrorKind::Lost => {
-                drop(self.leave_work(&mut companion).await);
+                drop(self.leave_work(&mut companion, None).await);
                 return Err(error);
             }
             answer => answer?,
@@ -71,10 +71,15 @@ impl Reservation<'_> {
         Ok(Guard::sole(if listed.is_whole { Mode::Exclusive } else { Mode::Shared }, held))
     }
 
-    /// Releases the companion, and then frees the lock if the reservation has been ended and no other work runs under it.
-    async fn leave_work(&self, companion: &mut Held) -> Result<()> {
+    /// Releases the companion, and then frees the lock if the reservation has been ended and no other work runs under it. `ended` is
+    /// the reservation if it was seen revoked while the companion was held. No later holder of the companion can start work then, and
+    /// that holder may be dead, so the lock is not left for it to free.
+    async fn leave_work(&self, companion: &mut Held, ended: Option<Listed>) -> Result<()> {
         let released = companion.release().await;
         let free = async {
+            if let Some(listed) = ended {
+                return self.remove(&listed, Manner::Evict).await;
+            }
             let Some(listed) = self.find().await?.filter(|listed| listed.claim.revoked) else {
                 return Ok(());
             };
@@ -145,16 +150,13 @@ async fn finish(lease: &Lease, mut companion: Held) -> Result<()> {
     let (client, _) = lease.parts();
     let reservation = Reservation { client, name: lease.name(), token: lease.peek_token() };
     // This comes first, because once the companion is free, a caller that has ended the reservation may remove it.
-    let free = async {
-        match reservation.find().await? {
-            None => Err(reservation.ended().with_outcome(Outcome::Unknown)),
-            // `leave_work` would leave this to a waiter that gets the companion next, and that waiter may be dead.
-            Some(listed) if listed.claim.revoked && companion.is_valid() => {
-                reservation.remove(&listed, Manner::Evict).await
-            }
-            Some(_) => Ok(()),
-        }
+    let mut ended = None;
+    let exists = async {
+        let listed =
+            reservation.find().await?.ok_or_else(|| reservation.ended().with_outcome(Outcome::Unknown))?;
+        ended = (listed.claim.revoked && companion.is_valid()).then_some(listed);
+        Ok(())
     };
-    let freed = reservation.briefly(free).await;
-    freed.and(reservation.leave_work(&mut companion).await)
+    let existed = reservation.briefly(exists).await;
+    existed.and(reservation.leave_work(&mut companion, ended).await)
 }
