@@ -141,8 +141,11 @@ fn by_calendar(calendar: &Calendar, history: &History, called_ms: u64, now_ms: u
     check_date(last, slot.period().max(EARLY_MAX.as_millis() as u64), now_ms)?;
     for (nth, run) in history.scheduled_runs().into_iter().enumerate() {
         let follows_gap = nth == 0 && history.runs.len() >= RUNS_KEPT;
-        if let Some(message) =
-            found.local.as_ref().and_then(|own| calendar.repetition(own, &run, follows_gap))
+        let due = calendar.slot_of(&run).map(|slot| slot.due);
+        // A run in a zone with the same offset is for this very slot, and is counted below.
+        if due != Some(slot.due)
+            && let Some(message) =
+                found.local.as_ref().and_then(|own| calendar.repetition(own, &run, follows_gap))
         {
             found.in_other_zone = Some((run.clone(), message));
             found.starts_in_other_zones += 1;
@@ -151,7 +154,7 @@ fn by_calendar(calendar: &Calendar, history: &History, called_ms: u64, now_ms: u
         let is_early = run.is_success()
             && run.0.due_ms.is_some_and(|due| (slot.due..slot.next).contains(&due))
             && calendar.slot_by_local_time(&run).is_some();
-        match calendar.slot_of(&run).map(|slot| slot.due) {
+        match due {
             Some(due) if due == slot.due || due > slot.due && is_early => {
                 found.run = found.run.filter(Run::is_success).or(Some(run));
                 found.starts += 1;

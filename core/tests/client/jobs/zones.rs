@@ -98,6 +98,17 @@ async fn a_zone_with_the_same_offset_is_skipped() {
     assert!(!hosts.call(&hosts.assumed("0 3 * * *", "Europe/Paris"), at("01-04 02:00")).await);
 }
 
+#[tokio::test]
+async fn a_failure_in_a_zone_with_the_same_offset_uses_one_attempt() {
+    let hosts = Hosts::new();
+    let [berlin, paris] = ["Europe/Berlin", "Europe/Paris"].map(|zone| hosts.assumed("0 3 * * *", zone));
+    let [berlin, paris] = [berlin, paris].map(|job| job.attempts(2));
+    hosts.wall.0.store(at("01-04 02:00"), SeqCst);
+    assert!(ran(&berlin, Err(())).await && ran(&paris, Err(())).await);
+    let error = hosts.refusal(&paris, at("01-04 02:00")).await;
+    assert!(error.contains("used 2 of 2 attempts"), "{error}");
+}
+
 /// Phoenix stays at UTC-7, and Los Angeles is at UTC-8 from 7 November to 14 March.
 const EDITIONS: [&str; 2] = ["America/Phoenix", "America/Los_Angeles"];
 
