@@ -30,6 +30,10 @@ const LOAD_WINDOW: Duration = Duration::from_millis(250);
 /// before the next attempt.
 const IDLE: Duration = Duration::from_secs(5);
 
+/// The server drops a connection whose machine is silent for a minute, as that of a frozen function is, and the machine does not
+/// notice. A request on it would have an unknown outcome, so a connection that has been unused for this long is tested first.
+const UNUSED_MAX: Duration = Duration::from_secs(50);
+
 /// What an optional connection is for, in the order in which `max_connections` allows them.
 #[derive(Clone, Copy)]
 pub(crate) enum Purpose {
@@ -100,6 +104,8 @@ impl Optional {
 pub(crate) struct Pool {
     context: Arc<Context>,
     main: ConnectionSlot,
+    /// When the main session was last handed out, in nanoseconds.
+    used_at: AtomicU64,
     optional: [Arc<Optional>; 2],
     in_flight: [AtomicUsize; LANES],
     /// When the current load window began, and the overlaps in it.
@@ -121,6 +127,7 @@ impl Pool {
         Self {
             context: Arc::clone(context),
             main: slot(Some(main)),
+            used_at: AtomicU64::new(context.env.now().as_nanos()),
             optional: std::array::from_fn(|_| {
                 Arc::new(Optional {
                     slot: slot(None),
@@ -135,7 +142,21 @@ impl Pool {
 
     /// The main session, which is reopened if it was lost.
     pub(crate) async fn main(&self) -> Result<Arc<Session>> {
+        let now = self.context.env.now();
+        if now.since(Moment::from_nanos(self.used_at.load(Ordering::Relaxed))) >= UNUSED_MAX {
+            Box::pin(self.forget_dead_main()).await;
+        }
+        self.used_at.store(now.as_nanos(), Ordering::Relaxed);
         self.main.session().await
+    }
+
+    /// Closes the main session unless it answers an empty query. A pooler's connection does not have the server's short limit.
+    async fn forget_dead_main(&self) {
+        let Some(session) = self.main.open().filter(|_| !self.main.pooled) else { return };
+        let query = pin!(session.connection.client.batch_execute(""));
+        if !matches!(self.await_reply("request", &session, query).await, Ok(Ok(()))) {
+            self.forget(&session);
+        }
     }
 
     /// Whether this is the main session, and still open.

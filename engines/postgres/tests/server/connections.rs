@@ -1,11 +1,16 @@
 //! How many connections a client uses.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use futures_util::StreamExt;
 use futures_util::future::{join, join_all};
 use leasehold_core::clock::BootClock;
 use leasehold_core::{Clock, Engine, Hint, warnings};
 use leasehold_postgres::Postgres;
 use leasehold_testkit::postgres::Postgres as Server;
+use leasehold_testkit::proxy::{Proxy, Trap, Way};
+use leasehold_testkit::time::{self, SkewedClock};
 use sqlx::Connection;
 use sqlx::postgres::PgConnection;
 
@@ -65,6 +70,23 @@ async fn one_connection_holds_renews_waits_lists_and_passes_a_locked_row() {
     };
     assert_says(&refusal.to_string(), "another transaction has locked a row");
     assert_eq!((logins(&server), server.sql(CONNECTIONS).unwrap().as_str()), (2, "2"));
+}
+
+/// The server drops the connection of a frozen machine, which learns of that only when it sends something.
+#[tokio::test]
+async fn a_try_succeeds_after_a_long_pause_and_reconnects_only_if_it_must() {
+    let server = Server::builder().option("log_connections", "on").start().unwrap();
+    let (proxy, clock) = (Proxy::before(server.addr(), 1).unwrap(), Arc::new(SkewedClock::default()));
+    let url = server.url().replace(&server.addr().to_string(), &proxy.addr().to_string());
+    let engine = try_open_in(&url, time::env(&clock)).await.unwrap();
+    clock.skip(Duration::from_secs(60));
+    token(&try_one(&engine, claim("a", 1)).await);
+    assert_eq!(logins(&server), 1);
+
+    clock.skip(Duration::from_secs(60));
+    proxy.set_trap(Trap { way: Way::ToServer, skip: 0, cuts: true });
+    token(&try_one(&engine, claim("b", 2)).await);
+    assert!(proxy.has_caught());
 }
 
 #[tokio::test]
