@@ -4,17 +4,27 @@
 use std::collections::HashSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use nix::sys::signal::Signal;
 use rustix::process::{Pid, getpid};
 
-use super::process::is_detached;
 use crate::signals::listed;
 
 /// The helpers of detached processes among `all`.
-pub(super) fn of_detached(all: &[Pid]) -> HashSet<Pid> {
+pub(super) fn of_detached(all: &[Pid], is_detached: impl Fn(Pid) -> bool) -> HashSet<Pid> {
     with_their_helpers(all.iter().copied().filter(|&process| is_detached(process)).collect(), all)
+}
+
+/// Whether the process shows a sign of background work that a daemon lacks: it ignores the two signals that a shell's `&` makes it
+/// ignore, or it still has the standard output or error of `leasehold`.
+pub(super) fn is_background_work(process: Pid) -> bool {
+    let streams = |process| {
+        let targets = ["fd/1", "fd/2"].into_iter().filter_map(|file| fs::read_link(path(process, file)).ok());
+        targets.filter(|target| target != Path::new("/dev/null")).collect::<HashSet<_>>()
+    };
+    ignores(process, Signal::SIGINT) && ignores(process, Signal::SIGQUIT) && !ignores_interrupt(getpid())
+        || !streams(process).is_disjoint(&streams(getpid()))
 }
 
 /// The helpers of a command that has just exited, among its leftovers. A leftover that has exited too no longer shows its input, so
@@ -44,7 +54,11 @@ fn with_their_helpers(mut served: Vec<Pid>, all: &[Pid]) -> HashSet<Pid> {
 
 /// A shell makes its background processes ignore SIGINT.
 fn ignores_interrupt(process: Pid) -> bool {
-    listed(process.as_raw_pid(), "SigIgn:", &[Signal::SIGINT]).is_ok_and(|set| set.contains(Signal::SIGINT))
+    ignores(process, Signal::SIGINT)
+}
+
+fn ignores(process: Pid, signal: Signal) -> bool {
+    listed(process.as_raw_pid(), "SigIgn:", &[signal]).is_ok_and(|set| set.contains(signal))
 }
 
 /// The pipe that is the process's standard input, unless that is the input of `leasehold` itself.

@@ -11,9 +11,25 @@ use crate::output::{printable, warning_even_if_quiet};
 /// How many processes a message names.
 const NAMED_MAX: usize = 10;
 
-/// Whether the process has left this process's session, as a daemon does.
-pub(super) fn is_detached(process: Pid) -> bool {
-    getsid(Some(for_nix(process))).is_ok_and(|session| getsid(None) != Ok(session))
+/// The session of a process.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Session {
+    /// That of this process.
+    Ours,
+    /// Another one, whose leader still exists, as that of most daemons does.
+    Led,
+    /// Another one, whose leader has exited. It has a daemon that has forked twice, or what the script of `su -c` has left.
+    Leaderless,
+}
+
+impl Session {
+    pub(super) fn of(process: Pid) -> Self {
+        match getsid(Some(for_nix(process))).ok().filter(|&session| getsid(None) != Ok(session)) {
+            None => Self::Ours,
+            Some(leader) if getsid(Some(leader)).is_ok() => Self::Led,
+            Some(_) => Self::Leaderless,
+        }
+    }
 }
 
 /// The id of the process's group. It is 0 if the group's leader is outside this PID namespace.

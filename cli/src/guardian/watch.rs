@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use leasehold_core::clock::BootClock;
 use leasehold_core::{Clock, Moment};
-use nix::sys::signal::{SigSet, Signal as NixSignal};
+use nix::sys::signal::Signal as NixSignal;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::events::Events;
-use super::process::{Denied, is_detached, named};
+use super::process::{Denied, Session, named};
 use super::relay::{Reach, Relay};
 use super::schedule::{Order, Schedule};
 use super::{Ending, Incoming, Message, News, RESCAN, Reaped, Report, Task, helpers, reap, tree};
@@ -57,8 +57,6 @@ pub(super) struct Guardian {
     next_run: Moment,
     schedule: Schedule,
     relay: Relay,
-    /// The signals that `leasehold` has received.
-    received: SigSet,
     /// The processes that have had a signal to stop. Some programs skip their cleanup after a second one.
     asked: HashSet<Pid>,
     denied: Denied,
@@ -86,7 +84,6 @@ impl Guardian {
             next_run: task.next_run.map_or(Moment::NEVER, Moment::from_nanos),
             schedule,
             relay: Relay::start(task.group),
-            received: SigSet::empty(),
             asked: HashSet::new(),
             denied: Denied::default(),
             news: Some(news),
@@ -115,7 +112,8 @@ impl Guardian {
             // The session and the name of a process can be read only until it is reaped.
             let exited = tree::exited_child();
             let is_awaited = matches!(self.stage, Stage::Awaiting { .. });
-            let leftover = exited.ok().flatten().filter(|&pid| is_awaited && !is_detached(pid));
+            let leftover =
+                exited.ok().flatten().filter(|&pid| is_awaited && Session::of(pid) != Session::Led);
             let leftover = leftover.map(|pid| named(&[pid]));
             let reaped = if exited == Ok(None) { Reaped::Nothing } else { reap(exited.ok().flatten())? };
             match reaped {
@@ -158,16 +156,21 @@ impl Guardian {
     /// Returns a function that says whether a process is neither awaited nor stopped.
     fn spared(&self) -> io::Result<impl Fn(Pid) -> bool + use<>> {
         let (witness, spares) = (self.relay.witness(), self.spares_detached);
-        let helpers = if spares { helpers::of_detached(&tree::descendants()?) } else { HashSet::new() };
+        let has_succeeded = matches!(self.stage, Stage::Awaiting { .. });
+        let is_detached = move |pid| match Session::of(pid) {
+            Session::Ours => false,
+            Session::Led => true,
+            // After a failure, the next holder repeats the work, so what may be work must not go on beside it.
+            Session::Leaderless => has_succeeded && !helpers::is_background_work(pid),
+        };
+        let helpers =
+            if spares { helpers::of_detached(&tree::descendants()?, is_detached) } else { HashSet::new() };
         Ok(move |pid| witness == Some(pid) || spares && (is_detached(pid) || helpers.contains(&pid)))
     }
 
     fn command_ended(&mut self, ending: Ending) -> io::Result<()> {
         self.notice_stop()?;
-        if let Ending::Killed(number) = ending
-            && let Ok(signal) = NixSignal::try_from(i32::from(number))
-            && (self.received.contains(signal) || self.relay.reach(signal) != Reach::Leasehold)
-        {
+        if matches!(ending, Ending::Killed(_)) {
             self.spares_detached = false;
         }
         let now = BootClock.now();
@@ -209,11 +212,8 @@ impl Guardian {
 
     fn pass_on_signals(&mut self) -> io::Result<()> {
         while let Some((came, reach)) = self.relay.due(BootClock.now()) {
-            if let Some(signal) = came.signal() {
-                self.received.add(signal);
-                if STOPS.contains(&signal) {
-                    self.stopped_by(signal, reach)?;
-                }
+            if let Some(signal) = came.signal().filter(|signal| STOPS.contains(signal)) {
+                self.stopped_by(signal, reach)?;
             }
             if let Stage::Running(command) = self.stage
                 && !came.from_terminal

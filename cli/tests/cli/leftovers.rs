@@ -192,6 +192,47 @@ fn after_a_failure_background_work_is_stopped_but_a_daemon_is_not() {
     scene.assert_daemon_runs();
 }
 
+/// Like `su -c`, this runs a script in a new session and waits for it.
+fn in_new_session(script: &str) -> String {
+    format!("exec setsid --fork --wait sh -c '{script}'")
+}
+
+#[test]
+fn background_work_of_a_script_in_its_own_session_finishes_under_the_lock() {
+    for work in ["env --default-signal head -n 1 gate > done &", "head -n 1 gate > done 2>&1 &"] {
+        let mut scene = Scene::new();
+        let mut command = Command::new("env");
+        let script = format!("{DAEMON}\n{}", in_new_session(work));
+        let run = ["--default-signal", env!("CARGO_BIN_EXE_leasehold"), "run", "demo", "-c", &script];
+        scene.world.at_home(command.args(run));
+        let mut running = Running::start(command);
+        running.says(WAITING);
+        assert!(!scene.is_free());
+        scene.gate.say("whole");
+        assert_eq!((running.end().code(), &*scene.world.read("done")), (0, "whole\n"));
+        scene.assert_daemon_runs();
+    }
+}
+
+#[test]
+fn a_failure_stops_the_work_of_a_script_in_its_own_session() {
+    for (end, code) in [("exit 3", 3), ("kill -9 $PPID; wait", 137)] {
+        let scene = Scene::new();
+        let script = format!("exec > log 2>&1; sleep 600 & echo $! > work; {end}");
+        assert_ends(scene.run("demo", &in_new_session(&script)).end(), code, "left processes running");
+        assert!(scene.is_gone("work"));
+    }
+}
+
+#[test]
+fn a_daemon_that_forks_twice_keeps_running() {
+    let mut scene = Scene::new();
+    let daemon =
+        "env --default-signal sh -c \"read line < ask && echo alive > steps\" > log 2>&1 & echo $! > daemon";
+    assert_eq!(scene.world.run(&["demo"], &in_new_session(daemon)).end().code(), 0);
+    scene.assert_daemon_runs();
+}
+
 #[test]
 fn the_flag_and_a_daemons_run_stop_everything() {
     for flag in ["--stop-leftovers", "--daemon"] {
