@@ -16,7 +16,7 @@ use leasehold_core::engine::ClaimView;
 use crate::engine::{Source, connect, describe, runtime};
 use crate::exit::{End, Failure, USAGE};
 use crate::output::{json_line, line, note, printable, warning};
-use crate::view::{View, look_tier, not_listed, nothing_found, owner_of, tiers};
+use crate::view::{Kind, View, look_tier, not_listed, nothing_found, owner_of, tiers};
 
 /// Print changes of holders and waiters until interrupted
 ///
@@ -65,6 +65,7 @@ struct Change<'a> {
     name: &'a Name,
     #[serde(skip_serializing_if = "Option::is_none")]
     tier: Option<&'a str>,
+    kind: Option<Kind>,
     #[serde(rename = "as")]
     share: String,
     #[serde(skip)]
@@ -178,7 +179,8 @@ fn changes<'a>(before: &'a [View], after: &'a [View]) -> Vec<Change<'a>> {
         };
         let mut push = |event, view: &'a View, claim: &'a ClaimView| {
             let (share, mode) = (view.share(claim), view.mode_of(claim));
-            changes.push(Change { event, name: &view.name, tier: view.tier.as_deref(), share, mode, claim });
+            let (name, tier, kind) = (&view.name, view.tier.as_deref(), view.kind);
+            changes.push(Change { event, name, tier, kind, share, mode, claim });
         };
         if let Some(view) = old {
             for claim in claims(view).filter(|claim| find(new, claim).is_none()) {

@@ -138,6 +138,7 @@ fn watch() {
     let _watch = Running::start(command);
     let mut expect = |event: &str, share: &str, mut claim: Value| {
         (claim["event"], claim["name"], claim["as"]) = (event.into(), "job".into(), share.into());
+        claim["kind"] = "rwlock".into();
         assert_contains(&serde_json::from_str(&events.line()).unwrap(), &claim);
     };
 
