@@ -5,14 +5,13 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, join_all, select};
 use leasehold::clock::BootClock;
 use leasehold::{Clock, Moment, Name, Query};
 use leasehold_core::engine::describe_holders;
 use leasehold_core::sync::Unpoisoned;
 use tokio::sync::OnceCell;
 
-use crate::query::PAGE_SIZE;
 use crate::runtime::within;
 use crate::{Connection, Kind, Request, Result};
 
@@ -25,6 +24,8 @@ const SHORT: Duration = Duration::from_secs(1);
 const BUSY_LOCKS_MAX: usize = 8;
 /// The most entries of [`Listings`].
 const ENTRIES_MAX: usize = 8 * BUSY_LOCKS_MAX;
+/// How many locks of a request are read. Each is read by its name, because a listing of their prefix scans all keys on some engines.
+const READ_MAX: usize = 8;
 /// How many locks a message names.
 const NAMED_MAX: usize = 3;
 
@@ -85,22 +86,12 @@ impl Request {
         result
     }
 
-    /// Lists the locks with one request, or only the first if that would be costly, and logs and returns their holders.
-    /// `None` if that fails or shows none.
+    /// Reads the first locks, and logs and returns their holders. `None` if that fails or shows none.
     async fn log_holders(&self, connection: &Connection) -> Option<String> {
         let client = connection.client(&self.spec.names[0], None).await.ok()?;
-        let mut query = Query::exactly(&self.locks[0]);
-        for name in &self.locks[1..] {
-            query.limit = PAGE_SIZE;
-            while !name.as_str().starts_with(&query.prefix) {
-                query.prefix.pop();
-            }
-        }
-        if query.prefix.is_empty() || client.info().scans_are_billed {
-            query = Query::exactly(&self.locks[0]);
-        }
+        let reads = self.locks.iter().take(READ_MAX).map(|name| client.inspect(Query::exactly(name)));
         let (mut named, mut is_reserved) = (Vec::new(), false);
-        for mut queue in client.inspect(query).await.ok()?.queues {
+        for mut queue in join_all(reads).await.into_iter().flatten().flat_map(|page| page.queues) {
             // A call for several locks holds some of them itself.
             queue.claims.retain(|claim| {
                 claim.is_held()

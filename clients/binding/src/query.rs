@@ -13,7 +13,7 @@ use crate::spec::{self, duration};
 use crate::{Connection, Failure, Request, Result, Spec};
 
 /// How many queues one request of `inspect` asks for.
-pub(crate) const PAGE_SIZE: usize = 500;
+const PAGE_SIZE: usize = 500;
 
 /// A call that yields no hold. `README.md` has the fields and the results.
 #[derive(Deserialize)]

@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+import redis
 from databases import sql
 from programs import COMMAND
 from support import eventually
@@ -67,3 +68,14 @@ def test_a_program_does_not_skip_or_wait_silently_for_its_own_run(url: str) -> N
     errors = subprocess.run(command, stderr=subprocess.PIPE, text=True).stderr
     assert "its work is not done: this call runs inside the lock's holder" in errors
     assert "RuntimeError: deadlock: `leasehold run` holds `m`" in errors
+
+
+def test_naming_the_holders_of_a_pool_scans_no_keys(server: Server, name: str) -> None:
+    with lh.connect(server("redis")) as locks, redis.Redis.from_url(server("redis")) as admin:
+        pool = locks.pool(name, [1, 2])
+        assert pool.reserve(600)
+        assert pool.reserve(600)
+        admin.config_resetstat()
+        with pytest.raises(lh.Busy, match=f"`{name}/2` was held by"), pool.lock(1):
+            pass
+        assert "cmdstat_scan" not in admin.info("commandstats")
