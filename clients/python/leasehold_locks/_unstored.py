@@ -63,12 +63,15 @@ class _Code:
             elif name == "RETURN_VALUE":
                 return "returned"
             elif name == "LOAD_CONST" and self._steps[index].opname in ("IS_OP", "COMPARE_OP"):
+                if copies > 1:
+                    # The later cases of a `match` statement get the other copy.
+                    return "stored"
                 copies, index = copies - 1, index + 1
             elif name == "CALL" and step.arg == 1 and self._calls(index - 1, "bool"):
                 copies -= 1
             elif name not in (*_NEUTRAL, *_GOTOS, "JUMP_IF_TRUE_OR_POP"):
                 return "stored"
-            if name in _GOTOS or "IF_TRUE" in name:
+            if name in _GOTOS or "IF_TRUE" in name or "IF_NOT_NONE" in name:
                 index = self._at(step.argval)
         return "dropped"
 

@@ -31,6 +31,8 @@ STORING = [
     "guard = CALL if mutex else None; return guard",
     "guards = []; guards.append(CALL); return guards[0]",
     "return CALL",
+    "match CALL:\n     case None: return\n     case guard: return guard",
+    "match CALL:\n     case None | False: return\n     case object() as guard: return guard",
 ]
 CALLS = ["mutex.acquire(timeout=0)", "(mutex\n.acquire(0))", "take(mutex)"]
 HELPERS = "def take(mutex): return mutex.acquire()\nasync def atake(mutex): return await mutex.acquire()\n"
