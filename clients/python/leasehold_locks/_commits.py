@@ -22,13 +22,28 @@ _CHANGE = re.compile(
     r"INTO\b(?<!\wINTO)(?! @)|DELETE(?<!\wDELETE)\s+FROM|;\s*\w"
     r"|UPDATE(?<!\wUPDATE)(?<!FOR UPDATE)(?<!KEY UPDATE)\s"
 )
+# Literals, quoted names and comments. The first alternative takes the rest of a statement that dialects read
+# differently, so that it is searched whole.
+_QUOTED = re.compile(
+    r"""((?:[$#\[]|--\S|/\*M?!|/\*(?:(?!\*/).)*?/\*|'[^']*\\|"[^"]*\\).*)"""
+    r"""|'[^']*'|"[^"]*"|`[^`]*`|--[^\r\n]*|/\*.*?\*/""",
+    re.S,
+)
 _CALL = re.compile(r"""\s*SELECT\b(?:(?!.*\bFROM\b).*[\w"`]\(|[\s\w,.*"]*\bFROM\s+[\w."]+\()""", re.I | re.S)
 # Applications call these to set a transaction up or to read, for example in a listener of each BEGIN.
 _BUILT_IN = re.compile(
-    r"[^(]*\b(?:pg_\w+|current_\w+|set_config|now|version|cast|unnest|generate_series)\(", re.I
+    r"[^(]*\b(?:pg_\w+|current_\w+|set_config|now|version|cast|unnest|generate_series|clock_timestamp"
+    r"|utc_timestamp|last_insert_id|currval|lastval|uuid|gen_random_uuid)\(",
+    re.I,
 )
 _SAVEPOINT = re.compile(r"(?:\bTO|SAVEPOINT)\s+(?:SAVEPOINT\s+)?[\"`]?([^\s;\"`]+)", re.I)
 _CONTROL = {"SAVEPOINT", "RELEASE", "ROLLBACK", "COMMIT"}
+
+
+def _has_change(sql: str) -> bool:
+    # The first search is fast, and settles nearly every query.
+    sql = sql.upper()
+    return bool(_CHANGE.search(sql) and _CHANGE.search(_QUOTED.sub(lambda found: found[1] or " ", sql)))
 
 
 def classify(sql: str, *, has_functions: bool = True) -> str | None:
@@ -40,9 +55,9 @@ def classify(sql: str, *, has_functions: bool = True) -> str | None:
     verb = str(found[1]).upper()
     if verb in _QUERIES:
         is_call = has_functions and _CALL.match(sql, found.start(1)) and not _BUILT_IN.match(sql)
-        return "WRITE" if is_call or _CHANGE.search(sql.upper()) else None
+        return "WRITE" if is_call or _has_change(sql) else None
     if verb in _READS:
-        return "WRITE" if ";" in sql and _CHANGE.search(sql.upper()) else None
+        return "WRITE" if ";" in sql and _has_change(sql) else None
     return verb if verb in _CONTROL else "WRITE"
 
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
+from time import monotonic
 from typing import TYPE_CHECKING, Any
 from weakref import ref
 
@@ -9,6 +10,7 @@ from . import _abandoned, _checks, _closing, _native, _progress
 from ._arguments import Terms
 from ._errors import Lost
 from ._progress import Work
+from ._service import warn
 from ._system import register_at_fork
 
 if TYPE_CHECKING:
@@ -69,6 +71,11 @@ class Kept:
         for key in self._keys:
             if _works.get(key) is self._work:
                 _works.pop(key, None)
+        if self._work.is_job and self._work.is_undone and not self.has_failed:
+            warn(
+                f"the job `{self._work.name}` returned, but its transaction was rolled back, so it may run "
+                "again; commit after a statement that may write, such as a query that only calls a function"
+            )
         return self.hold.exit(Lost() if self.has_failed or self._work.is_undone else self.exception)
 
 
@@ -151,6 +158,7 @@ class Tracker:
             work.name, work.owner, work.is_job = self.names[0], self.owner, self.kind[0] == "job"
             work.engine, work.client_id, work.serial = _engine(self.client), id(self.client), serial
             work.ttl, work.generator = self.terms[0], self.generator
+            self._hold_at_least(work)
             _progress.enter(work)
         work.keeps |= self._keeps
         work.guards.append(ref(guard))
@@ -166,6 +174,11 @@ class Tracker:
         is_pool, engine = self.kind[0] == "pool", _engine(self.client)
         names = [f"{self.names[0]}/{member}" for member in self.kind[1]] if is_pool else self.names
         own = {name: work for name in names if (work := _works.get((engine, name))) and self._may_share(work)}
+        if self.kind[0] != "job" and (early := [name for name, work in own.items() if self._is_early(work)]):
+            if not is_pool or len(early) == len(names):
+                # The engine finds the lock busy. A wait there would make the transaction give the lock up.
+                return self._with(self.names, 0, self._on_busy).start(task)
+            own = {name: work for name, work in own.items() if name not in early}
         if not own:
             return None
         name, work = next(iter(own.items()))
@@ -181,6 +194,15 @@ class Tracker:
         elif own:
             self._borrow(guard, own)
         return _native.Call.of(guard)
+
+    def _hold_at_least(self, work: Work) -> None:
+        if at_least := self.terms[1]:
+            work.held_until = monotonic() + at_least
+
+    def _is_early(self, work: Work) -> bool:
+        """Whether the minimum hold of a kept lock outlasts this request's timeout."""
+        timeout = self._timeout
+        return timeout is not None and work.held_until > monotonic() + timeout and not work.is_in_block()
 
     def _may_share(self, work: Work) -> bool:
         if work.is_in_block() and not self.terms[5]:
@@ -220,6 +242,7 @@ class Tracker:
         guard._hold, guard._work = kept.share(name), work
         work.guards.append(ref(guard))
         work.granted = next(_progress.numbers)
+        self._hold_at_least(work)
         if work not in _progress.works.get():
             _progress.enter(work)
         return guard

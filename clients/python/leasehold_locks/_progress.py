@@ -28,6 +28,8 @@ class Work:
     engine: object = None
     ttl: float | None = None
     generator: tuple[int, object] | None = None
+    # When the minimum hold ends, by the monotonic clock.
+    held_until = 0.0
     # Identifies the native acquisition.
     serial = 0
     # Whether the lock lasts until the writes under it are committed.

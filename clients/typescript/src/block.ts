@@ -4,6 +4,7 @@
 import type { Backend } from "./backend.js";
 import { now, stamp } from "./clock.js";
 import { enclosing } from "./enclosing.js";
+import { LeaseholdError } from "./errors.js";
 import { Transaction } from "./fence/transaction.js";
 import type { Held } from "./held.js";
 import { type Terms, TTL_DEFAULT_MS } from "./options.js";
@@ -127,7 +128,7 @@ export class Block {
     const { held } = this;
     const isIdle = (name: string) => this.lent.get(name) !== true;
     for (const { name } of held.locks) {
-      const hasWaiters = isIdle(name) && (await this.backend.hasWaiters(name).catch(() => null));
+      const hasWaiters = isIdle(name) && (await this.backend.hasWaiters(name).catch(withoutAnswer));
       if (!held.isHeld) return;
       // A COMMIT that has been sent cannot be refused any more.
       const canRefuse = this.#isKept && [...this.#keepers].every((it) => it.isOpen || it.isRolledBack);
@@ -138,4 +139,10 @@ export class Block {
     }
     this.#checkLater();
   }
+}
+
+/** After an outage the next check asks again, and a longer one ends the lease. Any other error would recur. */
+function withoutAnswer(error: unknown): false | null {
+  const isOutage = error instanceof LeaseholdError && ["unavailable", "unreachable"].includes(error.code);
+  return isOutage ? false : null;
 }

@@ -11,6 +11,7 @@ import { Pool } from "pg";
 import { mayWrite } from "../dist/fence/sql.js";
 import { startServer } from "./support/native.js";
 import { defer, eventually } from "./support/process.js";
+import { listen, problem } from "./support/proxy.js";
 import { aborted, client, LONG, Service, warns } from "./support/service.js";
 
 type Tx = Pick<Pool, "query">;
@@ -276,6 +277,22 @@ test("kept locks", async (t) => {
     });
     await assert.rejects(sale, { code: "lost", message: /waiters cannot be listed/ });
     assert.equal(await takeWrites(), 0);
+  });
+
+  await t.test("a listing that is unavailable does not end a kept lock", async (t) => {
+    let failed = 0;
+    const url = await listen(t, ({ request, forward }) => {
+      if (!request.url?.includes("name=unlisted")) return forward(service);
+      failed += 1;
+      return problem(503, "unavailable");
+    });
+    const locks = client(t, { url });
+    await transaction(async (tx) => {
+      await locks.withLock("unlisted", SHORT, () => tx.query(WRITE));
+      await eventually(() => failed > 0);
+      await sleep(SHORT.ttlMs);
+    });
+    assert.equal(await takeWrites(), 1);
   });
 
   await t.test("a fence waits for an array of promises, and rolls back if one fails", async () => {

@@ -46,7 +46,12 @@ impl Hold {
                 for name in &state.names {
                     let answer = Question::HasWaiters { name: name.as_str().to_owned() }
                         .answer(Arc::clone(&connection));
-                    if Box::pin(answer).await.is_ok_and(|answer| answer.deliver().as_bool() == Some(false)) {
+                    let may_keep = match Box::pin(answer).await {
+                        Ok(answer) => answer.deliver().as_bool() == Some(false),
+                        // The next check asks again, and a longer outage ends the lease.
+                        Err(failure) => failure.is_unavailable(),
+                    };
+                    if may_keep {
                         continue;
                     }
                     let is_idle = |owned: &mut Owned| {

@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, nullcontext, suppress
@@ -138,6 +139,18 @@ def test_only_the_same_transaction_takes_a_kept_lock(
 
 
 @on_sqlite
+def test_a_kept_lock_is_busy_during_its_minimum_hold(begin: Any, table: str, locks: lh.Client) -> None:
+    with begin() as transaction:
+        for lock in locks.mutex("sms", at_least=600), locks.pool("p", [1], at_least=600):
+            with lock.lock(0):
+                transaction.count(table)
+            assert (lock.acquire(0), lock.acquire(500)) == (None, None)
+        for _ in range(2):
+            with locks.mutex("brief", at_least=0.1).lock(PATIENCE):
+                transaction.count(table)
+
+
+@on_sqlite
 def test_a_later_call_of_a_pools_thread_waits(database: str, table: str, locks: lh.Client) -> None:
     def write() -> None:
         with locks.mutex("m").lock():
@@ -204,6 +217,20 @@ def test_a_job_succeeds_with_the_commit(begin: Any, database: str, table: str, l
 
 
 @on_sqlite
+def test_a_rollback_that_fails_a_returned_job_is_logged(
+    begin: Any, table: str, locks: lh.Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    job = locks.exclusive("job", record=True)(lambda: transaction.count(table))
+    with begin() as transaction:
+        job()
+    assert "rolled back" not in caplog.text
+    with suppress(KeyError), begin() as transaction:
+        job()
+        raise KeyError
+    assert "the job `job` returned, but its transaction was rolled back" in caplog.text
+
+
+@on_sqlite
 def test_a_job_that_has_raised_stays_failed(begin: Any, table: str, locks: lh.Client) -> None:
     job = locks.exclusive("job", once_per=3600)(lambda: transaction.count(table) or 1 / 0)
     with begin() as transaction:
@@ -267,6 +294,15 @@ def test_only_a_waiter_ends_a_kept_lock(begin: Any, table: str, locks: lh.Client
         pool.submit(wait, "awaited").result()
         assert held(locks) == ["alone", "explicit"]
         assert len(claims(locks)) == 3
+
+
+def test_an_outage_during_the_check_for_waiters_ends_no_lock(isolated_locks: IsolatedLocks) -> None:
+    with isolated_locks.mutex("m", ttl=3600).lock() as guard:
+        with isolated_locks.unreachable():
+            checks = guard._hold.give_way(0.05)
+            time.sleep(0.5)
+        del checks
+        assert guard.valid
 
 
 @on_postgres
@@ -508,6 +544,13 @@ def test_which_statements_write() -> None:
         "SELECT sell(1)",
         "SELECT * FROM public.sell()",
         "SELECT n INTO copy FROM t",
+        "WITH a AS (SELECT '--' AS \"'\") /* it's */ DELETE FROM t WHERE n = 'x'",
+        "WITH a AS (SELECT 'it\\'s') DELETE FROM t WHERE n = 'x'",
+        "--\nWITH a AS (SELECT 1) UPDATE t SET n = 5",
+        "WITH a AS (SELECT 1) --don't\nUPDATE t SET n = 'x'",
+        "WITH a AS (SELECT 1) /* a /* b */ it's */ UPDATE t SET n = 'x'",
+        "WITH a AS (SELECT 1 AS [it's]) UPDATE t SET n = 'x'",
+        "WITH a AS (SELECT $$'$$) DELETE FROM t WHERE n = 'x'",
     ):
         assert classify(statement) == "WRITE", statement
     for statement in (
@@ -518,5 +561,7 @@ def test_which_statements_write() -> None:
         "WITH x AS (SELECT n FROM t FOR UPDATE ) SELECT EXISTS(SELECT 1 FROM x)",
         "SET LOCAL search_path = a",
         "SELECT set_config('app.tenant', '7', true)",
+        "SELECT LAST_INSERT_ID()",
+        "-- update the totals\nSELECT n FROM t WHERE note LIKE '%into%; x' /* delete from t */",
     ):
         assert classify(statement) is None, statement
