@@ -325,7 +325,11 @@ public final class Guard extends Lease implements AutoCloseable {
     ThreadHolds.Entry entry = ThreadHolds.add(this, ThreadHolds.Source.TRANSACTION);
     view.current().orElseThrow().join(this);
     view.runAfterEnd(
-        () -> {
+        hasCommitted -> {
+          // A container's JTA transaction can still roll back after Spring has reported a commit.
+          if (!hasCommitted) {
+            markFailed();
+          }
           ThreadHolds.remove(entry);
           if (closesWithTransaction) {
             close();

@@ -1,6 +1,7 @@
 package leasehold;
 
 import java.util.Optional;
+import java.util.function.Consumer;
 
 /**
  * A framework's view of the calling thread's transaction. The Spring Boot starter installs one, so
@@ -22,9 +23,10 @@ public interface Transactions {
 
   /**
    * Runs the action after the current transaction's {@link Transaction#end}, and after the
-   * application's callbacks for its commit.
+   * application's callbacks for its commit. Its argument says whether the transaction is known to
+   * have committed.
    */
-  default void runAfterEnd(Runnable action) {
+  default void runAfterEnd(Consumer<Boolean> action) {
     throw new IllegalStateException("there is no transaction; begin one first");
   }
 

@@ -7,6 +7,7 @@ import java.io.InputStream;
 import java.lang.ref.WeakReference;
 import java.util.Optional;
 import java.util.function.BiConsumer;
+import java.util.function.Consumer;
 import leasehold.support.Child;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
@@ -17,7 +18,7 @@ class ApplicationsTest extends WithEngine {
   public static final class Application implements Transactions, BiConsumer<String, Object> {
     private Transaction open;
     private boolean isUndeployed;
-    private Runnable afterEnd;
+    private Consumer<Boolean> afterEnd;
 
     @Override
     public void accept(String command, Object argument) {
@@ -29,7 +30,7 @@ class ApplicationsTest extends WithEngine {
         case "commit" -> {
           open.end(true);
           open = null;
-          afterEnd.run();
+          afterEnd.accept(true);
         }
         case "connect" -> Leasehold.connect("memory:").close();
         default -> isUndeployed = true;
@@ -45,7 +46,7 @@ class ApplicationsTest extends WithEngine {
     }
 
     @Override
-    public void runAfterEnd(Runnable callback) {
+    public void runAfterEnd(Consumer<Boolean> callback) {
       afterEnd = callback;
     }
   }

@@ -7,6 +7,7 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
+import java.util.function.Consumer;
 import org.assertj.core.api.ThrowableAssert.ThrowingCallable;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
@@ -20,7 +21,7 @@ class UndoTest extends WithEngine {
 
   private final Error failure = new Error("the view has failed");
   private final Transaction transaction = new Transaction(Transaction.Kind.WRITING, () -> false);
-  private final List<Runnable> ends = new ArrayList<>();
+  private final List<Consumer<Boolean>> ends = new ArrayList<>();
   private volatile String failing = "";
   private volatile boolean isOpen = true;
 
@@ -40,7 +41,7 @@ class UndoTest extends WithEngine {
           }
 
           @Override
-          public void runAfterEnd(Runnable action) {
+          public void runAfterEnd(Consumer<Boolean> action) {
             pass("enlist");
             ends.add(action);
             pass("enlisted");
@@ -64,7 +65,7 @@ class UndoTest extends WithEngine {
     transaction.prepareCommit();
     isOpen = false;
     transaction.end(true);
-    ends.forEach(Runnable::run);
+    ends.forEach(end -> end.accept(true));
   }
 
   private void isUndone(ThrowingCallable call) throws Exception {

@@ -4,6 +4,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.function.Consumer;
 import java.util.stream.Stream;
 import leasehold.Transaction;
 import leasehold.Transactions;
@@ -93,12 +94,12 @@ final class SpringTransactions implements Transactions, TransactionExecutionList
   }
 
   @Override
-  public void runAfterEnd(Runnable action) {
+  public void runAfterEnd(Consumer<Boolean> action) {
     TransactionSynchronizationManager.registerSynchronization(
         new TransactionSynchronization() {
           @Override
           public void afterCompletion(int status) {
-            action.run();
+            action.accept(status == STATUS_COMMITTED);
           }
         });
   }

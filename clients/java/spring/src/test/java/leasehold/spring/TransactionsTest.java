@@ -5,6 +5,8 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowable;
 import static org.assertj.core.api.Assertions.catchThrowableOfType;
+import static org.springframework.transaction.support.TransactionSynchronization.STATUS_COMMITTED;
+import static org.springframework.transaction.support.TransactionSynchronization.STATUS_ROLLED_BACK;
 
 import com.zaxxer.hikari.HikariDataSource;
 import java.sql.SQLException;
@@ -40,6 +42,7 @@ import org.springframework.transaction.annotation.Transactional;
 import org.springframework.transaction.interceptor.TransactionAspectSupport;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.transaction.support.TransactionSynchronizationUtils;
 import org.yaml.snakeyaml.Yaml;
 
 /** The client bean and fenced methods in JDBC transactions. */
@@ -161,6 +164,48 @@ class TransactionsTest {
           assertThat(job.history()).map(Run::succeeded).containsExactly(false, false, true);
           assertThat(sold()).isOne();
         });
+  }
+
+  @Test
+  void aJobUntilCommitFollowsTheEndOfAContainersTransaction() {
+    run(
+        () -> {
+          Job job = client.job("a").onceFor("event").untilCommit();
+          for (int status : List.of(STATUS_ROLLED_BACK, STATUS_COMMITTED)) {
+            var container = new InContainer();
+            var transaction = container.getTransaction(null);
+            job.run(guard -> {});
+            container.commit(transaction);
+            TransactionSynchronizationUtils.invokeAfterCompletion(container.deferred, status);
+          }
+          assertThat(job.history()).map(Run::succeeded).containsExactly(false, true);
+        });
+  }
+
+  /** Takes part in a transaction that ends later, as {@code JtaTransactionManager} does. */
+  @SuppressWarnings("serial")
+  private static final class InContainer extends DataSourceTransactionManager {
+    private List<TransactionSynchronization> deferred;
+
+    InContainer() {
+      super(pool);
+    }
+
+    @Override
+    protected boolean isExistingTransaction(Object transaction) {
+      return true;
+    }
+
+    @Override
+    protected Object doGetTransaction() {
+      return this;
+    }
+
+    @Override
+    protected void registerAfterCompletionWithExistingTransaction(
+        Object transaction, List<TransactionSynchronization> synchronizations) {
+      deferred = synchronizations;
+    }
   }
 
   @Test
