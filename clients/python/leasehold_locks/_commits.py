@@ -32,8 +32,8 @@ _QUOTED = re.compile(
 _CALL = re.compile(r"""\s*SELECT\b(?:(?!.*\bFROM\b).*[\w"`]\(|[\s\w,.*"]*\bFROM\s+[\w."]+\()""", re.I | re.S)
 # Applications call these to set a transaction up or to read, for example in a listener of each BEGIN.
 _BUILT_IN = re.compile(
-    r"[^(]*\b(?:pg_\w+|current_\w+|set_config|now|version|cast|unnest|generate_series|clock_timestamp"
-    r"|utc_timestamp|last_insert_id|currval|lastval|uuid|gen_random_uuid)\(",
+    r"[^(]*\b(?:pg_\w+|current_\w+|set_config|now|version|cast|unnest|generate_series)\("
+    r"|[^(]*\b(?:clock_timestamp|utc_timestamp|last_insert_id|currval|lastval|uuid|gen_random_uuid)\([^(]*$",
     re.I,
 )
 _SAVEPOINT = re.compile(r"(?:\bTO|SAVEPOINT)\s+(?:SAVEPOINT\s+)?[\"`]?([^\s;\"`]+)", re.I)

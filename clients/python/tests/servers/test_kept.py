@@ -542,6 +542,7 @@ def test_which_statements_write() -> None:
         "SELECT 1; TRUNCATE t",
         "SET x = 1; CALL book()",
         "SELECT sell(1)",
+        "SELECT gen_random_uuid(), sell(1)",
         "SELECT * FROM public.sell()",
         "SELECT n INTO copy FROM t",
         "WITH a AS (SELECT '--' AS \"'\") /* it's */ DELETE FROM t WHERE n = 'x'",
