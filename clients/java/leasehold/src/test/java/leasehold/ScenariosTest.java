@@ -1,6 +1,7 @@
 package leasehold;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.catchThrowable;
 
 import java.io.IOException;
 import java.nio.file.Files;
@@ -44,6 +45,10 @@ class ScenariosTest {
                               directory.resolve(Servers.unique()))) {
                         Await.inThread(() -> scenario.run(row.get("steps").list().iterator()))
                             .get(1, TimeUnit.MINUTES);
+                      }
+                      // An open client would create its database again while JUnit deletes it.
+                      try (var files = Files.walk(directory)) {
+                        assertThat(files).noneMatch(file -> file.toString().endsWith(".sock"));
                       }
                     }));
   }
@@ -251,7 +256,13 @@ class ScenariosTest {
 
     @Override
     public void close() {
-      clients.forEach(Client::close);
+      // `Client.close` would leave a lock with the thread or the future that has acquired it.
+      started.values().stream()
+          .filter(future -> !future.cancel(true) && !future.isCompletedExceptionally())
+          .forEach(future -> holds.put(future, future.join()));
+      // A scenario may have lost a lock on purpose.
+      holds.values().forEach(hold -> catchThrowable(hold::close));
+      clients.forEach(client -> client.closeWhenIdle(Duration.ofMinutes(1)));
       engine.close();
       warnings.close();
     }
