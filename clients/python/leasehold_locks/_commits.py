@@ -29,13 +29,17 @@ _QUOTED = re.compile(
     r"""|'[^']*'|"[^"]*"|`[^`]*`|--[^\r\n]*|/\*.*?\*/""",
     re.S,
 )
-_CALL = re.compile(r"""\s*SELECT\b(?:(?!.*\bFROM\b).*[\w"`]\(|[\s\w,.*"]*\bFROM\s+[\w."]+\()""", re.I | re.S)
+_CALL = re.compile(
+    r"""\s*SELECT\b(?:(?!.*\bFROM\b).*[\w"`]\(.*|[\s\w,.*"]*\bFROM\s+[\w."]+\()""", re.I | re.S
+)
 # Applications call these to set a transaction up or to read, for example in a listener of each BEGIN.
 _BUILT_IN = re.compile(
-    r"[^(]*\b(?:pg_\w+|current_\w+|set_config|now|version|cast|unnest|generate_series)\("
-    r"|[^(]*\b(?:clock_timestamp|utc_timestamp|last_insert_id|currval|lastval|uuid|gen_random_uuid)\([^(]*$",
+    r"pg_\w+|current_\w+|set_config|now|version|unnest|generate_series|convert_tz|txid_current"
+    r"|clock_timestamp|utc_timestamp|last_insert_id|currval|lastval|uuid|gen_random_uuid",
     re.I,
 )
+# A parenthesis with the name of its function, if it has one. A cast, NULLIF and a type have none.
+_PARENTHESIS = re.compile(r"""\)|(?:\b(?:CAST|NULLIF|VARYING)|(?:\bAS\s+|::)\w+|\b(\w+)["`]?)?\(""", re.I)
 _SAVEPOINT = re.compile(r"(?:\bTO|SAVEPOINT)\s+(?:SAVEPOINT\s+)?[\"`]?([^\s;\"`]+)", re.I)
 _CONTROL = {"SAVEPOINT", "RELEASE", "ROLLBACK", "COMMIT"}
 
@@ -46,6 +50,19 @@ def _has_change(sql: str) -> bool:
     return bool(_CHANGE.search(sql) and _CHANGE.search(_QUOTED.sub(lambda found: found[1] or " ", sql)))
 
 
+def _calls_own_function(sql: str) -> bool:
+    """Whether a query calls a function that is not built in, other than for an argument of one that is."""
+    depth = 0
+    for found in _PARENTHESIS.finditer(_QUOTED.sub(lambda found: found[1] or " _", sql)):
+        if found[0] == ")":
+            depth = max(depth - 1, 0)
+        elif depth or found[1]:
+            if not depth and not _BUILT_IN.fullmatch(found[1]):
+                return True
+            depth += 1
+    return False
+
+
 def classify(sql: str, *, has_functions: bool = True) -> str | None:
     """Returns `WRITE` if a statement may write, its verb if it controls the transaction, or else `None`.
 
@@ -54,8 +71,8 @@ def classify(sql: str, *, has_functions: bool = True) -> str | None:
     found: Any = _VERB.match(sql)
     verb = str(found[1]).upper()
     if verb in _QUERIES:
-        is_call = has_functions and _CALL.match(sql, found.start(1)) and not _BUILT_IN.match(sql)
-        return "WRITE" if is_call or _has_change(sql) else None
+        call = _CALL.match(sql, found.start(1)) if has_functions else None
+        return "WRITE" if (call and _calls_own_function(call[0])) or _has_change(sql) else None
     if verb in _READS:
         return "WRITE" if ";" in sql and _has_change(sql) else None
     return verb if verb in _CONTROL else "WRITE"
