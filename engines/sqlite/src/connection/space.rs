@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::error::Error as _;
 
 use leasehold_core::Error;
-use rusqlite::ffi::{SQLITE_FULL, SQLITE_IOERR_WRITE};
+use rusqlite::ffi::{self, SQLITE_FULL, SQLITE_IOERR_WRITE};
 
 use crate::connection::paths::Paths;
 use crate::schema::Sql;
@@ -70,8 +70,9 @@ impl Space {
         let cause =
             failure.source().and_then(|cause| cause.downcast_ref::<rusqlite::Error>()?.sqlite_error());
         // SQLite reports an exceeded quota as a failed write.
+        // The type of the field `extended_code` differs between versions of rusqlite, so whole errors are compared.
         let is_full =
-            cause.is_some_and(|cause| matches!(cause.extended_code, SQLITE_FULL | SQLITE_IOERR_WRITE));
+            cause.is_some_and(|cause| [SQLITE_FULL, SQLITE_IOERR_WRITE].map(ffi::Error::new).contains(cause));
         self.must_restart.set(self.must_restart.get() || is_full);
         is_full
     }
