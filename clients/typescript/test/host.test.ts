@@ -108,6 +108,20 @@ const PROGRAMS: Record<string, [schemes: string[], code: string]> = {
     for (const locks of kept) await locks.withLock("a", () => {});
     assert.equal(warnings.filter((text) => /10 clients .*globalThis/.test(text)).length, 1);`,
   ],
+  "a second close waits for the files that the first has left open": [
+    ["leasehold"],
+    `
+    const { readdirSync } = await import("node:fs");
+    for (let n = 0; n < 10; n++) {
+      const file = process.env.XDG_STATE_HOME + "/" + n;
+      const locks = new Client({ url: "sqlite:" + file, closeTimeoutMs: 0, onWarning: () => {} });
+      const lock = await locks.acquire("a", LONG);
+      await locks.close();
+      await lock.release();
+      await locks.close();
+      assert.deepEqual(readdirSync(file + "-peers"), ["turnstile"]);
+    }`,
+  ],
   "closed and dropped clients close their connections": [
     ["leasehold"],
     `

@@ -44,6 +44,7 @@ export class Native implements Backend, Listener {
   space: string;
   readonly identity: string;
   #handle: number | undefined;
+  #closed: Promise<void> | undefined;
 
   constructor(
     private readonly url: string,
@@ -159,8 +160,12 @@ export class Native implements Backend, Listener {
     const client = this.#handle;
     if (client === undefined) return;
     const warn = (error: unknown) => this.host.warn(error as LeaseholdError);
-    await session().call({ op: "close", client, timeoutMs: END_WAIT_MS }).catch(warn);
-    session().removeClient(client);
+    // The addon answers a second request at once, while the first may still be closing the files.
+    this.#closed ??= session()
+      .call({ op: "close", client, timeoutMs: END_WAIT_MS })
+      .catch(warn)
+      .then(() => session().removeClient(client));
+    await this.#closed;
   }
 
   warn(message: string): void {

@@ -103,7 +103,11 @@ export function client(t: TestContext, options: ClientOptions): TestClient {
     locks.push(lock);
     return lock;
   };
-  defer(t, () => Promise.all([client.close(), ...locks.map((lock) => lock.release())]));
+  defer(t, async () => {
+    await Promise.all([client.close(), ...locks.map((lock) => lock.release())]);
+    // The first call may have left locks held, and then it has not waited for the engine's files to close.
+    await client.close();
+  });
   return Object.assign(client, { warnings }, { acquire } as object);
 }
 
