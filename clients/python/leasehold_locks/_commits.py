@@ -34,12 +34,15 @@ _CALL = re.compile(
 )
 # Applications call these to set a transaction up or to read, for example in a listener of each BEGIN.
 _BUILT_IN = re.compile(
-    r"pg_\w+|current_\w+|set_config|now|version|unnest|generate_series|convert_tz|txid_current"
-    r"|clock_timestamp|utc_timestamp|last_insert_id|currval|lastval|uuid|gen_random_uuid",
+    r"pg_\w+|current_\w+|set_config|now|version|unnest|generate_series|txid_current"
+    r"|clock_timestamp|utc_timestamp|currval|lastval|uuid|gen_random_uuid",
     re.I,
 )
-# A parenthesis with the name of its function, if it has one. A cast, NULLIF and a type have none.
-_PARENTHESIS = re.compile(r"""\)|(?:\b(?:CAST|NULLIF|VARYING)|(?:\bAS\s+|::)\w+|\b(\w+)["`]?)?\(""", re.I)
+# A parenthesis with the name of its function. The name is left out for a type, and for a built-in function
+# that passes on the result of its argument.
+_PARENTHESIS = re.compile(
+    r"""\)|(?:\b(?:CAST|NULLIF|CONVERT_TZ|LAST_INSERT_ID|VARYING)|(?:\bAS\s+|::)\w+|\b(\w+)["`]?)?\(""", re.I
+)
 _SAVEPOINT = re.compile(r"(?:\bTO|SAVEPOINT)\s+(?:SAVEPOINT\s+)?[\"`]?([^\s;\"`]+)", re.I)
 _CONTROL = {"SAVEPOINT", "RELEASE", "ROLLBACK", "COMMIT"}
 

@@ -544,6 +544,7 @@ def test_which_statements_write() -> None:
         "SELECT sell(1)",
         "SELECT gen_random_uuid(), sell(1)",
         "SELECT now(), sell(1)",
+        "SELECT LAST_INSERT_ID(sell(1))",
         "SELECT set_config('a', lower('('), true), \"sell\"(1)",
         "SELECT CAST(NULLIF(sell(1), 0) AS int)",
         "SELECT -- the customer's order\n sell('a')",
