@@ -25,12 +25,12 @@ _CHANGE = re.compile(
 # Literals, quoted names and comments. The first alternative takes the rest of a statement that dialects read
 # differently, so that it is searched whole.
 _QUOTED = re.compile(
-    r"""((?:[$#\[]|--\S|/\*M?!|/\*(?:(?!\*/).)*?/\*|'[^']*\\|"[^"]*\\).*)"""
+    r"""((?:\$(?!\d)|[#\[]|--\S|/\*M?!|/\*(?:(?!\*/).)*?/\*|'[^']*\\|"[^"]*\\).*)"""
     r"""|'[^']*'|"[^"]*"|`[^`]*`|--[^\r\n]*|/\*.*?\*/""",
     re.S,
 )
 _CALL = re.compile(
-    r"""\s*SELECT\b(?:(?!.*\bFROM\b).*[\w"`]\(.*|[\s\w,.*"]*\bFROM\s+[\w."]+\()""", re.I | re.S
+    r"""\s*SELECT\b(?:(?!.*\bFROM\b).*[\w"`]\s*\(.*|[\s\w,.*"]*\bFROM\s+[\w."]+\s*\()""", re.I | re.S
 )
 # Applications call these to set a transaction up or to read, for example in a listener of each BEGIN.
 _BUILT_IN = re.compile(
@@ -38,10 +38,14 @@ _BUILT_IN = re.compile(
     r"|clock_timestamp|utc_timestamp|currval|lastval|uuid|gen_random_uuid",
     re.I,
 )
-# A parenthesis with the name of its function. The name is left out for a type, and for a built-in function
-# that passes on the result of its argument.
+# A parenthesis with the name of its function. The name is left out for a keyword, for a type, and for a
+# built-in function that passes on the result of its argument.
 _PARENTHESIS = re.compile(
-    r"""\)|(?:\b(?:CAST|NULLIF|CONVERT_TZ|LAST_INSERT_ID|VARYING)|(?:\bAS\s+|::)\w+|\b(\w+)["`]?)?\(""", re.I
+    r"\)|(?:(?:\b(?<![.$])(?:SELECT|DISTINCT|ON|WHERE|HAVING|UNION|EXCEPT|INTERSECT|VALUES|BY|LIMIT|OFFSET"
+    r"|ONLY|LATERAL|OVER|AND|OR|XOR|NOT|IN|OF|TO|[IR]?LIKE|REGEXP|BINARY|BETWEEN|OVERLAPS|DIV|MOD|CASE|WHEN"
+    r"|THEN|ELSE|EXISTS|ANY|ALL|SOME|ARRAY|ROW|INTERVAL|ZONE|CAST|NULLIF|CONVERT_TZ|LAST_INSERT_ID|VARYING)"
+    r"""|(?:\bAS\s+|::)\w+|\b(\w+)["`]?)\s*)?\(""",
+    re.I,
 )
 _SAVEPOINT = re.compile(r"(?:\bTO|SAVEPOINT)\s+(?:SAVEPOINT\s+)?[\"`]?([^\s;\"`]+)", re.I)
 _CONTROL = {"SAVEPOINT", "RELEASE", "ROLLBACK", "COMMIT"}
@@ -56,7 +60,8 @@ def _has_change(sql: str) -> bool:
 def _calls_own_function(sql: str) -> bool:
     """Whether a query calls a function that is not built in, other than for an argument of one that is."""
     depth = 0
-    for found in _PARENTHESIS.finditer(_QUOTED.sub(lambda found: found[1] or " _", sql)):
+    sql = _QUOTED.sub(lambda found: found[1] or (" " if found[0][0] in "-/" else " _"), sql)
+    for found in _PARENTHESIS.finditer(sql):
         if found[0] == ")":
             depth = max(depth - 1, 0)
         elif depth or found[1]:
