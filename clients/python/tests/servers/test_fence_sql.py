@@ -6,6 +6,7 @@ import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
+from contextvars import Context
 from functools import partial
 from typing import Any
 from urllib.parse import quote
@@ -590,7 +591,8 @@ def test_a_hung_block_does_not_block_the_next_holder(
     guard = isolated_locks.mutex(name).acquire()
     with ThreadPoolExecutor() as pool, pytest.raises(lh.Lost) as loss, fence(guard) as execute:
         execute(f"INSERT INTO {name} (n) VALUES (1)")
-        successor = pool.submit(take_over)
+        # In free-threaded Python, a new thread inherits the locks of this context.
+        successor = pool.submit(Context().run, take_over)
         execute("SELECT pg_sleep(600)") if in_statement else successor.result()
         execute(f"INSERT INTO {name} (n) VALUES (3)")
         pytest.fail("a statement ran after the loss")
