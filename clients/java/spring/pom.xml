@@ -108,6 +108,14 @@
         <maven.main.skip>true</maven.main.skip>
         <maven.test.dependency.excludes>none:none</maven.test.dependency.excludes>
       </properties>
+      <dependencies>
+        <!-- Hibernate needs it for a JSON column. Only Boot 3's actuator includes it. -->
+        <dependency>
+          <groupId>tools.jackson.core</groupId>
+          <artifactId>jackson-databind</artifactId>
+          <scope>test</scope>
+        </dependency>
+      </dependencies>
     </profile>
   </profiles>
 </project>
