@@ -15,7 +15,7 @@ spec:
       automountServiceAccountToken: false
       containers:
         - name: leasehold
-          image: leasehold:0.9.0
+          image: leasehold:0.10.0
           command:
             - leasehold
             - serve

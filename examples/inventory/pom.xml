@@ -12,7 +12,7 @@
   <version>1</version>
 
   <properties>
-    <leasehold.version>0.9.0</leasehold.version>
+    <leasehold.version>0.10.0</leasehold.version>
   </properties>
 
   <dependencies>
