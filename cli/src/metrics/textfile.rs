@@ -182,7 +182,7 @@ impl Textfile {
         let mut text = String::new();
         if !totals.is_empty() {
             // Do not change this description: node_exporter requires the same one in all files, including those that
-            // release 0.8 writes.
+            // earlier releases have written.
             let _ =
                 writeln!(text, "# HELP {LOST} Locks that ended before their release.\n# TYPE {LOST} counter");
         }

@@ -1,6 +1,6 @@
 //! Refuses `?option=value` that was appended to a URL which already had options.
 //!
-//! The `?` is never read as `&`. Release 0.8 reads the option as part of the previous value, so it would use other locks.
+//! The `?` is never read as `&`. That could move the locks that releases before 0.9 have stored under such a URL.
 
 use super::{LOCK_SPACE_OPTIONS, is_secret, refuse};
 use crate::error::Result;

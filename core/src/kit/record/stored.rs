@@ -9,8 +9,7 @@ use crate::{Claim, ClaimId, Meta, Moment, Token};
 const FOREIGN: ClaimId = ClaimId(0);
 /// A stored beat below this value is a counter, and not a time. As a time, this value is in 2001.
 const TIMED_BEAT_MIN: u64 = 1_000_000_000_000;
-/// The minimum hold with which a reservation that can be renewed is stored. It is not zero, because clients of 0.8 would then drop
-/// `released` when they write the queue.
+/// The minimum hold with which a reservation that can be renewed is stored. This value distinguishes it from a released claim.
 pub(super) const RESERVED_HOLD: Duration = Duration::from_millis(1);
 
 /// The stored state of one lock. The default value stands for a lock that has no record yet.

@@ -363,7 +363,7 @@ impl Attempt {
         history.companion.has_lost_archive.then(|| {
             format!(
                 "the records with all but the last 1,000 keys of `{}` are gone, so those keys can run again; check whether the server \
-                 has lost data, or release 0.8 has moved or served the job's route",
+                 has lost data",
                 self.job.name
             )
         })

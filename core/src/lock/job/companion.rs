@@ -1,7 +1,7 @@
 //! The companion: a job's second record, `NAME#leasehold-job`. It stores the job's calendar, its last 1,000 keys, and how often
 //! each occurrence was started.
 //!
-//! These cannot go into the main record, because clients of 0.8 would drop them when they write it. A start
+//! These cannot go into the main record, because the last release drops unknown fields when it writes it. A start
 //! writes the companion first. The companion summarizes only runs that the main record already has, so a crash between the
 //! two writes cannot mark an occurrence as settled.
 
@@ -15,7 +15,6 @@ use crate::name::{JOB_SUFFIX, NAME_BYTES_MAX, Name};
 use crate::token::Token;
 
 /// The bit of `warned_ms` that marks a job with an [archive](super::archive). Scheduled times are whole seconds, so it is free.
-/// Release 0.8 would drop a new field when it writes the companion, but keeps this one until it forgets the job.
 const HAS_ARCHIVE: u64 = 1;
 
 pub(super) fn name_of(job: &Name) -> Name {

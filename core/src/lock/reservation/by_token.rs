@@ -111,7 +111,7 @@ impl<'a> Reservation<'a> {
             held @ (_, Standing::Held { .. }) => Ok(held),
             _ => Err(self.error(
                 ErrorKind::Unsupported,
-                "the reservation exists, but cannot be renewed from here; upgrade the lock service to 0.9, or finish the move of its route",
+                "the reservation exists, but cannot be renewed from here; finish the move of its route",
             )),
         }
     }

@@ -36,8 +36,6 @@ const DENIED: [u16; 4] = [1044, 1142, 1227, 1370];
 const STORED_VERSION: &str = "SELECT COALESCE(MAX(version), 0) FROM leasehold_schema";
 
 const PROCEDURES: [&str; 4] = ["leasehold_await", "leasehold_work", "leasehold_renew", "leasehold_follow"];
-/// No client calls this procedure, but those of release 0.8 refuse to connect without it.
-const HEAR: &str = "leasehold_hear";
 
 /// The procedure of MySQL's fast path. It is optional, so that installed schemas and grants without it keep working.
 const TAKE: &str = "leasehold_take";
@@ -244,9 +242,6 @@ async fn restore_procedures(conn: &mut Connection, visible: &[String], address: 
             }
             created => created.map_err(fail)?,
         }
-    }
-    if is_missing(&HEAR) {
-        if_permitted(conn, &creation(HEAR)).await.map_err(fail)?;
     }
     Ok(())
 }

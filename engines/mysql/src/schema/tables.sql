@@ -13,7 +13,6 @@
 --   GRANT EXECUTE ON PROCEDURE leasehold_renew TO USER;
 --   GRANT EXECUTE ON PROCEDURE leasehold_follow TO USER;
 --   GRANT EXECUTE ON PROCEDURE leasehold_await TO USER;
---   GRANT EXECUTE ON PROCEDURE leasehold_hear TO USER;
 -- On MySQL, `GRANT EXECUTE ON PROCEDURE leasehold_take TO USER;` is optional, and makes uncontended locks faster.
 DELIMITER ;;
 SET NAMES utf8mb4 COLLATE utf8mb4_general_ci

@@ -126,20 +126,6 @@ async fn missing_procedures_are_created_or_named_on_connecting() {
     use_every_statement(&try_open_in(&url_of(&server, "guest"), without_hedges()).await.unwrap()).await;
 }
 
-/// Release 0.8 refuses to connect without this procedure.
-#[tokio::test]
-async fn the_unused_procedure_is_created_but_not_demanded() {
-    let server = Server::start().unwrap();
-    drop(open(&server.url()).await);
-    server
-        .run("CREATE USER guest; GRANT SELECT, INSERT, UPDATE, DELETE, EXECUTE ON leasehold.* TO guest")
-        .unwrap();
-    server.run("DROP PROCEDURE leasehold_hear").unwrap();
-    token(&open(&url_of(&server, "guest")).await.join_one(claim("m", 1)).await);
-    drop(open(&server.url()).await);
-    server.run("DROP PROCEDURE leasehold_hear").unwrap();
-}
-
 /// On Windows, the server has this maximum.
 #[tokio::test]
 async fn a_lower_maximum_of_the_idle_timeout_is_accepted() {

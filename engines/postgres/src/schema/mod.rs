@@ -16,7 +16,6 @@
 //! |---|---|---|
 //! | false | the client and most routines | A batch with one name waits 20 ms for a row of leasehold's, and tries the fast paths. A batch with several names skips locked rows. |
 //! | NULL | `leasehold_line`, and `leasehold_try` for a batch with several names | It skips locked rows, and tries no fast path. One of those calls `leasehold_line`, so the two functions would otherwise call each other forever. |
-//! | true | no client of 0.8 or later | It waits 500 ms for any row, and tries no fast path. |
 //!
 //! The result column `whose` is a text whose meaning depends on the row's `kind`. `wire/reply.rs` calls it `detail`.
 //!

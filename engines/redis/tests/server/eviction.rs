@@ -108,7 +108,7 @@ async fn a_server_that_stays_full_renews_and_hands_over() {
     assert!(token(&other.look(&key("r", 2)).await) > held);
 }
 
-/// A client that connected before the policy changed runs the same scripts as the clients of release 0.8.
+/// A client that connected before the policy changed still gives its queues a TTL.
 #[tokio::test]
 async fn a_client_with_expiring_queues_neither_enters_nor_exposes_the_lock() {
     let server = Server::start().unwrap();

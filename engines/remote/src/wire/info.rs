@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use leasehold_core::EngineInfo;
 use leasehold_core::engine::word;
-use leasehold_core::examine::{EXCLUSION_AT_RISK, Finding};
+use leasehold_core::examine::Finding;
 use serde::de::{DeserializeOwned, IntoDeserializer, value};
 use serde::{Deserialize, Serialize};
 
@@ -81,7 +81,7 @@ pub struct Info {
     pub prefixes: Vec<String>,
     /// The longest TTL and minimum hold that the caller may ask for.
     pub max_ttl_ms: u64,
-    /// The longest reservation that the caller may ask for, unless the engine's limit is lower. Services before 0.9 do not send it.
+    /// The longest reservation that the caller may ask for, unless the engine's limit is lower.
     pub max_reservation_ms: Option<u64>,
     /// The engine behind the service. With routes, what all of them offer.
     pub engine: Engine,
@@ -155,7 +155,7 @@ pub struct Engine {
     pub majority: bool,
     /// Risks in the engine's configuration.
     pub warnings: Vec<String>,
-    /// The same warnings in parts. A service of 0.8 does not send them.
+    /// The same warnings in parts.
     #[serde(default)]
     pub warning_details: Vec<Warning>,
 }
@@ -238,9 +238,7 @@ impl Engine {
 
     /// The warnings, as findings of the check `service`.
     pub fn findings(&self) -> impl Iterator<Item = Finding> {
-        self.warnings.iter().enumerate().map(|(at, text)| match self.warning_details.get(at).cloned() {
-            Some(it) => Finding::relayed("service", it.message, it.remedy, it.exclusion_at_risk),
-            None => Finding::relayed("service", text.clone(), None, text.contains(EXCLUSION_AT_RISK)),
-        })
+        let details = self.warning_details.iter().cloned();
+        details.map(|it| Finding::relayed("service", it.message, it.remedy, it.exclusion_at_risk))
     }
 }

@@ -22,7 +22,7 @@ const BOOTS_MAX: usize = 64;
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
 
 /// The boot id that this engine stores in the database. In service mode it includes the clock offset of the time
-/// namespace. Direct clients leave the offset out, because clients of 0.8 would mistake the different id for a
+/// namespace. Direct clients leave the offset out, because the last release would mistake the different id for a
 /// restart.
 pub(crate) fn id(config: &Config) -> Result<String> {
     if config.service && !system::HAS_BOOT_ID {

@@ -4,7 +4,7 @@
 -- It appends its result to `@leasehold_told`, as `KIND,NUMBER,ID:TOKEN ...,ID:KIND:NUMBER:SPAN ...;`. The third field lists
 -- the claims that were just granted, and the fourth the state of those in `claims`. The first KIND applies to the rest of
 -- `claims`. The KIND `taken` refuses a try, and `busy` means that nothing was done because the row is locked.
--- `missing` means that a leave has not found the claim; older clients read it as `gone`.
+-- `missing` means that a leave has not found the claim.
 --
 -- The lock's row in distributed_locks protects its queue. Changing the holders needs an exclusive row lock. Adding, renewing
 -- or removing a waiter needs only a shared one, and refusing a try needs none. `row_lock` is one of:

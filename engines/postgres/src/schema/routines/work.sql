@@ -3,7 +3,7 @@
 --
 -- The row lock in distributed_locks protects the queue of that name. A name whose row another transaction has locked is
 -- skipped and reported as 'busy'. A batch with only one name waits 20 ms for a row of leasehold's, and tries the fast paths,
--- unless `patient` is NULL. If `patient` is true, as older clients set it for one name, it waits 500 ms for any row.
+-- unless `patient` is NULL.
 --
 -- The result has these rows, by `kind`. `claim` is a claim's id.
 -- * held: the claim holds the lock, and `number` is its token. `whose` is 'alone' if this call has stored it in owner_id.
@@ -14,7 +14,7 @@
 -- * heir: this call has granted the lock to another waiter. `number` is its token, and `whose` the channel to notify.
 -- * full, capacity: the join is refused, because the queue is full or the lock has another capacity (`number`).
 -- * busy: another transaction has locked the row of the name `whose`.
--- * missing: a leave has not found the claim `whose`. `claim` is empty, so that older clients skip the row.
+-- * missing: a leave has not found the claim `whose`. `claim` is empty.
 CREATE OR REPLACE FUNCTION leasehold_work(
     patient boolean, me text,
     join_names text[], join_ids text[], join_capacities int[], join_weights int[], join_ttls bigint[],
@@ -205,32 +205,21 @@ BEGIN
         PERFORM FROM distributed_locks WHERE lock_name = wanted[1] FOR UPDATE;
     END;
     PERFORM set_config('lock_timeout', '500ms', true);
-    patient := patient IS TRUE;
 
     -- Lock the row of each name.
-    LOOP
-        IF patient THEN
-            SELECT array_agg(lock_name), array_agg(owner_id), array_agg(expires_at)
-              INTO names, old_owners, old_ends
-              FROM (SELECT lock_name, coalesce(owner_id, '?') AS owner_id, least(coalesce(expires_at, 'infinity'), far_off) AS expires_at
-                      FROM distributed_locks WHERE lock_name = ANY (wanted) FOR UPDATE) r;
-        ELSE
-            SELECT array_agg(lock_name), array_agg(owner_id), array_agg(expires_at)
-              INTO names, old_owners, old_ends
-              FROM (SELECT lock_name, coalesce(owner_id, '?') AS owner_id, least(coalesce(expires_at, 'infinity'), far_off) AS expires_at
-                      FROM distributed_locks WHERE lock_name = ANY (wanted) FOR UPDATE SKIP LOCKED) r;
-        END IF;
-        names := coalesce(names, '{}');
-        owners := old_owners;
-        ends := old_ends;
-        EXIT WHEN cardinality(names) = cardinality(wanted);
+    SELECT array_agg(lock_name), array_agg(owner_id), array_agg(expires_at)
+      INTO names, old_owners, old_ends
+      FROM (SELECT lock_name, coalesce(owner_id, '?') AS owner_id, least(coalesce(expires_at, 'infinity'), far_off) AS expires_at
+              FROM distributed_locks WHERE lock_name = ANY (wanted) FOR UPDATE SKIP LOCKED) r;
+    names := coalesce(names, '{}');
+    owners := old_owners;
+    ends := old_ends;
+    IF cardinality(names) <> cardinality(wanted) THEN
         -- Insert the missing rows, with the first joining claim as the owner, which is usually right. An insert can wait
         -- for another transaction that inserts the same name, so insert in name order to avoid deadlocks. That transaction
         -- may stay open for hours, so after a timeout insert the names one by one, and skip only the blocked ones.
         missing := ARRAY(SELECT n FROM (SELECT unnest(wanted) EXCEPT SELECT unnest(names)) x (n) ORDER BY n COLLATE "C");
-        IF NOT patient THEN
-            PERFORM set_config('lock_timeout', '20ms', true);
-        END IF;
+        PERFORM set_config('lock_timeout', '20ms', true);
         FOR nth IN 0 .. CASE cardinality(missing) WHEN 1 THEN 0 ELSE cardinality(missing) END LOOP
             IF nth = 1 THEN
                 PERFORM set_config('lock_timeout', '1ms', true);
@@ -261,14 +250,11 @@ BEGIN
                 END IF;
                 EXIT WHEN nth = 0;
             EXCEPTION WHEN lock_not_available THEN
-                IF patient THEN
-                    RAISE;
-                END IF;
+                NULL;
             END;
         END LOOP;
         PERFORM set_config('lock_timeout', '500ms', true);
-        EXIT WHEN NOT patient OR cardinality(names) = cardinality(wanted);
-    END LOOP;
+    END IF;
     IF cardinality(names) < cardinality(wanted) THEN
         RETURN QUERY SELECT 'busy', NULL::text, NULL::bigint, NULL::bigint, n
                        FROM (SELECT unnest(wanted) EXCEPT SELECT unnest(names)) x (n);
