@@ -82,7 +82,7 @@ public final class Guard extends Lease implements AutoCloseable {
     this.around = around;
     stopsAtShutdown = watchesStops() && !Client.isShuttingDown();
     stopWatchingEntities =
-        isExclusive() && !isReentry() ? TransactionViews.current().watchEntities() : () -> {};
+        isNewProtection() ? TransactionViews.current().watchEntities() : () -> {};
     holds().forEach(Hold::beginUse);
     open();
   }
@@ -501,6 +501,11 @@ public final class Guard extends Lease implements AutoCloseable {
   /** Whether it has only entered holds that other guards have acquired. */
   boolean isReentry() {
     return held.get("reentered").isTrue();
+  }
+
+  /** Whether it is a new grant of an exclusive lock that may protect a transaction's data. */
+  boolean isNewProtection() {
+    return isExclusive() && !isReentry() && request.end() != Request.End.WITH_BLOCK;
   }
 
   boolean guardsData() {

@@ -193,6 +193,9 @@ record Request(Client client, Json spec, End end) {
       guard = new Guard(request, result, hold, reentered, around);
       // The guard is registered first, so that a concurrent close() sees it or is seen here.
       request.client.requireOpen();
+      if (guard.isNewProtection()) {
+        TransactionViews.current().admit(guard.names());
+      }
       if (request.isUntilCommit()) {
         guard.joinTransaction();
       }

@@ -1,5 +1,6 @@
 package leasehold;
 
+import java.util.List;
 import java.util.Optional;
 import java.util.function.Consumer;
 
@@ -31,10 +32,18 @@ public interface Transactions {
   }
 
   /**
-   * Called when an exclusive lock is taken, so that an ORM's cached objects can be kept from
-   * overwriting newer rows. The result is run after the release, on any thread.
+   * Called when an exclusive lock without {@link Options#endsWithBlock} is granted, so that an
+   * ORM's cached objects can be kept from overwriting newer rows. The result is run after the
+   * release, on any thread.
    */
   default Runnable watchEntities() {
     return () -> {};
   }
+
+  /**
+   * Called on the acquiring thread when such a lock is granted, before its work. An exception
+   * undoes the acquisition, and reaches the caller. It is not called for a re-entry, or for locks
+   * that a transaction has kept.
+   */
+  default void admit(List<String> names) {}
 }

@@ -109,6 +109,11 @@ final class SpringTransactions implements Transactions, TransactionExecutionList
     return HAS_HIBERNATE ? EarlierEntities.watch() : () -> {};
   }
 
+  @Override
+  public void admit(List<String> names) {
+    Snapshots.admit(names);
+  }
+
   /**
    * The state of one transaction. Its callbacks run before the application's, which may need a lock
    * that the transaction has kept.
