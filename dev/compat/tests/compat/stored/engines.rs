@@ -64,7 +64,7 @@ async fn refresh(engine: &dyn Engine, claim: ClaimRef) -> Standing {
     engine.refresh(&[Refresh { claim, ttl: TTL, raise: None }]).await.remove(0).unwrap()
 }
 
-async fn leave(engine: &dyn Engine, claim: ClaimRef, manner: Manner) {
+pub(super) async fn leave(engine: &dyn Engine, claim: ClaimRef, manner: Manner) {
     engine.leave(&[Leave { claim, manner }]).await.remove(0).unwrap();
 }
 
@@ -103,7 +103,7 @@ pub(super) fn token(standing: Standing, name: &Name) -> u64 {
 }
 
 /// `inspect` shows what it showed in the release. Claims may have additional keys.
-async fn assert_same_view(engine: &dyn Engine, recorded: &Value) {
+pub(super) async fn assert_same_view(engine: &dyn Engine, recorded: &Value) {
     let (seen, recorded) = (json!(queues(engine).await), &recorded["queues"]);
     let length = |array: &Value| array.as_array().unwrap().len();
     assert_eq!(length(&seen), length(recorded), "{seen:#}");
@@ -270,6 +270,14 @@ async fn mysql_pause_on_mariadb() {
     let server = MariaDb::builder().flavour(Flavour::MariaDb).fake_clock().start().unwrap();
     server.run(&read("mariadb-pause/dump.sql")).unwrap();
     pause::assert_pause_continues(&server, &server.url(), "mariadb-pause").await;
+}
+
+#[tokio::test]
+async fn redis_pause() {
+    let server = Redis::builder().fake_clock().start().unwrap();
+    server.stop_clock_at(WALL_CLOCK).unwrap();
+    load_redis(&server, "redis-pause/keys.txt");
+    pause::assert_pause_continues(&server, &server.url(), "redis-pause").await;
 }
 
 async fn mysql(flavour: Flavour, directory: &str) {

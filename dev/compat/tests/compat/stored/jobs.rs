@@ -8,7 +8,7 @@ use leasehold::{Client, Engine, ErrorKind, Job, Query};
 use serde_json::{Map, Value, json};
 
 use super::engines::{UPTIME, WALL_CLOCK, stopped};
-use super::{entries, expected};
+use super::{copy, entries, expected};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -128,4 +128,27 @@ fn a_stored_run_keeps_its_exception_and_its_time_limit() {
             |run: &Run| json!([run.end(), run.exception(), run.time_limit().map(|limit| limit.as_millis())]);
         assert_eq!(history.runs().iter().map(with_details).collect::<Value>(), expected("job-results")[name]);
     }
+}
+
+/// The release ran the job for 00:30 on a host whose rules put Berlin four hours further east.
+#[tokio::test]
+async fn a_stored_local_time_settles_that_time_under_other_rules() {
+    let directory = copy("sqlite-local");
+    let url = format!("sqlite:{}", directory.path().join("locks.db").display());
+    let engine = leasehold::open_on(&url, stopped(UPTIME)).await.unwrap();
+    let client = Client::builder_dyn(engine.clone()).env(stopped(UPTIME)).spawn().unwrap();
+    let calendar = Calendar::new("30 0 * * *", Some("Europe/Berlin")).unwrap();
+    let job = client.job("report").unwrap().schedule(calendar);
+    let settled_at = async |micros| {
+        let attempt = job.attempt().unwrap().called_at(UNIX_EPOCH + Duration::from_micros(micros));
+        attempt.settled_by().await.unwrap().map(|run| describe(&run))
+    };
+    let recorded = expected("sqlite-local");
+    assert_eq!(settled_at(WALL_CLOCK).await.as_ref(), Some(&recorded["run"]));
+    assert_eq!(settled_at(WALL_CLOCK + DAY.as_micros() as u64).await, None);
+
+    // A later run rewrites the record.
+    assert!(runs(client.job("report").unwrap().once_for("key")).await);
+    let record = engine.jobs().unwrap().read(&"report".parse().unwrap()).await.unwrap().unwrap();
+    assert_eq!(serde_json::from_str::<Value>(&record).unwrap()["runs"][0]["local"], recorded["local"]);
 }

@@ -1,5 +1,6 @@
 //! Data that a release stored opens whole. `dev/compat/README.md` describes the fixtures.
 
+mod archive;
 mod engines;
 mod fence;
 mod jobs;

@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use leasehold::tiers::{Config, MoveStage, RouteMove};
-use leasehold::{Env, ErrorKind, Name, Result, UrlConnector};
+use leasehold::{Client, Env, ErrorKind, Name, Query, Result, UrlConnector};
 use leasehold_core::Standing;
 use leasehold_testkit::scratch;
 use serde_json::{Value, json};
 
-use super::copy;
 use super::engines::{UPTIME, newcomer, stopped, token};
+use super::reservations::assert_reservation_continues;
+use super::{copy, expected};
 
 /// The last token of the route in the fixture `move`, which `new` issued after the cut-over.
 const LAST_TOKEN: u64 = 1_833_514_023_643_866;
@@ -81,4 +82,21 @@ async fn identities_tell_a_renamed_engine_from_another_with_its_name() {
     assert_eq!(renamed.unwrap(), Some(MoveStage::Done));
     let error = stage("old.url = 'sqlite:old.db', new.url = 'sqlite:other.db'", "new").await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Refused, "{error}");
+}
+
+#[tokio::test]
+async fn a_reservation_that_a_cut_over_has_copied_keeps_its_token() {
+    let (directory, recorded) = (copy("move-reserved"), expected("move-reserved"));
+    let file = configure(directory.path(), "new.url = 'sqlite:new.db'", "engine = 'new'");
+    let env = stopped(UPTIME);
+    let engine = leasehold::open_on(&format!("config:{}", file.display()), env.clone()).await.unwrap();
+    let client = Client::builder_dyn(engine.clone()).env(env).spawn().unwrap();
+    let name = Name::new("orders/1").unwrap();
+    let queue = client.inspect(Query::exactly(&name)).await.unwrap().queue(&name).unwrap();
+    let claim = &queue.claims[0];
+    assert_eq!(
+        json!([claim.token, &*claim.meta.owner, claim.meta.payload.as_deref()]),
+        json!([recorded["token"], recorded["owner"], recorded["payload"]])
+    );
+    assert_reservation_continues(&*engine, &client, &queue).await;
 }
