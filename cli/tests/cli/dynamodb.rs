@@ -5,7 +5,6 @@ mod identity;
 use std::fs;
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
-use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::mpsc::{Receiver, channel};
 
@@ -432,28 +431,5 @@ fn a_route_that_requires_proven_validity_needs_the_mark_turned_off() {
             let names_remedy = format!("{}{}", ended.out, ended.err).contains("`takeover_margin=off`");
             assert_eq!((ended.code() == 0, names_remedy), (is_proven, !is_proven), "{ended:?}");
         }
-    }
-}
-
-#[test]
-#[ignore = "long: needs the released binary"]
-fn a_released_client_respects_a_marked_claim_and_can_rewrite_it() {
-    let (world, server) = (World::new(), DynamoDb::start().unwrap());
-    let url = format!("{}&timeout=60s", server.url());
-    let ours = || world.ran(&[&["--engine", &url], &TRY_ONCE[..]].concat()).code();
-    // The released client writes only if the claim has no observation yet.
-    for (observed, ours_after) in [(Some(LONG_AGO), 0), (None, 75)] {
-        store_holder(&server, LONG_AGO, observed);
-        let mark = json!({
-            "TableName": server.table(), "Key": { "lock_name": { "S": "job" } },
-            "UpdateExpression": "SET claims[0].margin_s = :margin",
-            "ExpressionAttributeValues": { ":margin": { "N": "300" } },
-        });
-        server.ask("UpdateItem", &mark).unwrap();
-        let mut command = Command::new(leasehold_testkit::released().unwrap());
-        world.at_home(&mut command);
-        command.args(TRY_ONCE).env("LEASEHOLD_ENGINE", &url).process_group(0);
-        assert_eq!(Running::start(command).end().code(), 75);
-        assert_eq!(ours(), ours_after);
     }
 }

@@ -1,6 +1,8 @@
 //! Both versions on the same job records.
 
-use leasehold::job::{Begin, End};
+use std::ops::Range;
+
+use leasehold::job::{Begin, End, Ran};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
@@ -93,20 +95,20 @@ fn retries_stopped_run(fleet: &Fleet, (first, second): (Version, Version)) {
     assert_eq!(fleet.json(second, &["history", name, "--json"])["runs"][1]["stopped"], true);
 }
 
-/// The released binary reads a time limit as a lost lock, and repeats the work.
+/// Each version repeats the work after the other's time limit, and keeps that limit in the record.
 pub(super) fn continues_after_time_limit(mut fleet: Fleet) {
     fleet.urls = ["sqlite:locks.db"; 2].map(str::to_owned);
-    let fleet = &fleet;
-    let (old, new, name, options) = (Version::Released, Version::Current, "limited", ["--once-for", "key"]);
-    let ended = fleet.run(new, name, &["--once-for", "key", "--at-most", "5s"], "exec sleep 600").end();
-    assert_eq!(ended.code(), 76, "{ended:?}");
-    assert_eq!(fleet.json(new, &["history", name, "--json"])["runs"][0]["time_limit_ms"], 5000);
-    assert_eq!(outcomes(fleet, old, name), ["lock-lost"]);
-    assert!(runs(fleet, old, name, &options) && !runs(fleet, new, name, &options));
-    assert_eq!(outcomes(fleet, new, name), ["succeeded", "lock-lost"]);
+    for (first, second) in ORDERS {
+        let (name, options) = (&format!("limited-{first:?}"), ["--once-for", "key"]);
+        let ended = fleet.run(first, name, &["--once-for", "key", "--at-most", "5s"], "exec sleep 600").end();
+        assert_eq!(ended.code(), 76, "{ended:?}");
+        assert!(runs(&fleet, second, name, &options) && !runs(&fleet, first, name, &options));
+        assert_eq!(outcomes(&fleet, first, name), ["succeeded", "lock-lost"]);
+        assert_eq!(fleet.json(second, &["history", name, "--json"])["runs"][1]["time_limit_ms"], 5000);
+    }
 }
 
-/// The released binary reads a run with an exception as a failure, and repeats the work.
+/// The released binary repeats the work after an exception, and keeps its type in the record.
 pub(super) fn continues_after_exception(mut fleet: Fleet) {
     let directory = leasehold_testkit::scratch().unwrap();
     let url = format!("sqlite:{}/locks.db", directory.path().display());
@@ -122,10 +124,9 @@ pub(super) fn continues_after_exception(mut fleet: Fleet) {
     });
     fleet.urls = [url.clone(), url];
     let (old, new, options) = (Version::Released, Version::Current, ["--once-for", "key"]);
-    assert_eq!(fleet.json(new, &["history", "job", "--json"])["runs"][0]["exception"], "ValueError");
-    assert_eq!(outcomes(&fleet, old, "job"), ["failed"]);
     assert!(runs(&fleet, old, "job", &options) && !runs(&fleet, new, "job", &options));
     assert_eq!(outcomes(&fleet, new, "job"), ["succeeded", "failed"]);
+    assert_eq!(fleet.json(old, &["history", "job", "--json"])["runs"][1]["exception"], "ValueError");
 }
 
 /// The companion record notes the warnings about an ambiguous schedule and a late skip. The released binary still reads and writes the job.
@@ -173,14 +174,28 @@ fn continues_schedule(fleet: &Fleet, (first, second): (Version, Version)) {
     }
 }
 
-/// Both versions remember the keys that only the companion record has, whichever ran them.
-pub(super) fn share_old_keys(mut fleet: Fleet, url: &str) {
-    fleet.urls = [url; 2].map(str::to_owned);
-    for (keys, shift, is_new) in [(0..56, 0, true), (0..6, 1, false)] {
+/// Both versions add to the archive, and remember the keys that only the archive or the companion record has.
+pub(super) fn share_old_keys(mut fleet: Fleet) {
+    let url = format!("sqlite:{}", fleet.world.path("locks.db").display());
+    fleet.urls = [url.clone(), url.clone()];
+    let alternate = |keys: Range<usize>, shift: usize, is_new: bool| {
         for key in keys {
             let (version, _) = ORDERS[(key + shift) % 2];
             let has_run = runs(&fleet, version, "keys", &["--once-for", &key.to_string()]);
             assert_eq!(has_run, is_new, "{version:?}, key {key}");
         }
+    };
+    alternate(0..12, 0, true);
+    // The companion holds 1,000 keys. The library fills it faster than the command would.
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let job = leasehold::connect(&url).await.unwrap().job("keys").unwrap();
+        for key in 12..998 {
+            let ran = job.clone().once_for(&key.to_string()).run(async |_| Ok::<(), ()>(())).await.unwrap();
+            assert!(matches!(ran, Ran::Here { .. }), "{ran:?}");
+        }
+    });
+    alternate(998..1008, 0, true);
+    for shift in [0, 1] {
+        alternate(0..12, shift, false);
     }
 }

@@ -41,7 +41,7 @@ fn rolling_upgrade(mut fleet: Fleet, engine: &str, url: &str) {
     }
     pools::share(&fleet, &info);
     keeps_minimum_hold(&fleet, &info);
-    reservations::survive(&fleet, &info);
+    reservations::share(&fleet, &info);
     elects(&fleet, &info);
     routes::check(&mut fleet, url, &info);
 }
@@ -98,6 +98,10 @@ use upgrades;
 upgrades! {
     sqlite: |fleet| rolling_upgrade(fleet, "sqlite", "sqlite:locks.db"),
     redis: |fleet| on_redis(fleet, "redis", Kind::One),
+    redis_volatile: |fleet| {
+        let builder = Redis::builder().option("maxmemory", "100mb").option("maxmemory-policy", "volatile-lru");
+        rolling_upgrade(fleet, "redis", &builder.start().unwrap().url());
+    },
     redis_sentinel: |fleet| on_redis(fleet, "redis", Kind::Sentinels),
     redis_cluster: |fleet| on_redis(fleet, "redis", Kind::Cluster),
     redlock: |fleet| on_redis(fleet, "redlock", Kind::Five),
@@ -111,9 +115,10 @@ upgrades! {
     dynamodb: |fleet| rolling_upgrade(fleet, "dynamodb", &DynamoDb::start().unwrap().url()),
     kubernetes: |fleet| rolling_upgrade(fleet, "kubernetes", &Kubernetes::start().unwrap().url()),
     s3: |fleet| rolling_upgrade(fleet, "s3", &S3::start_kind(Minio).unwrap().engine_url()),
-    job_keys_on_sqlite: |fleet| jobs::share_old_keys(fleet, "sqlite:locks.db"),
+    job_keys_on_sqlite: jobs::share_old_keys,
     job_time_limit_on_sqlite: jobs::continues_after_time_limit,
     job_exception_on_sqlite: jobs::continues_after_exception,
+    pause_on_redis: shares_pause_after_restart,
     pause_on_postgres: |fleet| shares_pause(fleet, Postgres::start, Postgres::url, Postgres::sql),
     pause_on_mysql: |fleet| shares_pause(fleet, MariaDb::start, MariaDb::url, MariaDb::run),
     // The other tests of `mysql://` run on MariaDB, whose fast path differs from MySQL's.
@@ -136,6 +141,19 @@ fn shares_pause<S>(
         assert_eq!(fleet.run(second, "before", &[], "true").end().code(), 0);
         sql(&server, "DROP TABLE distributed_locks, leasehold_claim").unwrap();
         fleet.assert_busy(first, "one", &[]);
+        fleet.assert_busy(second, "other", &[]);
+    }
+}
+
+/// One version finds that a restart of Redis has lost its hold, and the other observes its pause.
+fn shares_pause_after_restart(mut fleet: Fleet) {
+    for (first, second) in ORDERS {
+        let server = Redis::start().unwrap();
+        fleet.urls = [server.url(), server.url()];
+        let mut holder = fleet.request(first, "lost", &[]);
+        holder.token();
+        server.restart().unwrap();
+        assert_eq!(holder.process.end().code(), 76);
         fleet.assert_busy(second, "other", &[]);
     }
 }

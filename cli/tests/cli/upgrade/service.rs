@@ -5,7 +5,7 @@ use nix::sys::signal::Signal;
 
 use super::fleet::Version::{self, Current, Released};
 use super::fleet::{Fleet, MUTEX, ORDERS};
-use super::{jobs, pools, upgrades};
+use super::{jobs, pools, reservations, upgrades};
 use crate::support::Running;
 
 /// Starts a replica, and returns it with its address.
@@ -29,6 +29,7 @@ fn rolling_upgrade(mut fleet: Fleet, engine: &str, engine_url: &str) {
     fleet.check_locks("crossed", &info);
     jobs::share_runs(&fleet);
     pools::share(&fleet, &info);
+    reservations::share(&fleet, &info);
 
     // A hold outlives its replica. The release takes effect only if the other version derives the same claim id from the key.
     for ((first, second), survivor) in ORDERS.into_iter().zip([new, old]) {
