@@ -1,5 +1,5 @@
-// Generates src/schema.ts from the service's OpenAPI description, and src/fence/sources.ts from the scripts of the Rust fence.
-// With --check, it fails if one of those files is stale.
+// Generates src/schema.ts from the service's OpenAPI description, src/fence/sources.ts from the scripts of the Rust fence, and
+// src/fence/postgres.ts from the binding's scanner. With --check, it fails if one of those files is stale.
 
 import { readFileSync, writeFileSync } from "node:fs";
 import { URL } from "node:url";
@@ -14,6 +14,16 @@ const SOURCES = {
   RAISE: "sql/postgres/raise.sql",
   RESTORE: "sql/postgres/restore.sql",
   REVOKE: "sql/revoke_web_roles.sql",
+};
+const SCANNER = "clients/binding/src/statements";
+/** For each constant, the file of the scanner and the text before its string. */
+const STRINGS = {
+  RESERVED: ["calls.rs", "const RESERVED:"],
+  INFIX: ["calls.rs", "const INFIX:"],
+  FUNCTIONS: ["calls.rs", "const FUNCTIONS:"],
+  OF_POSTGRES: ["calls.rs", "const OF_POSTGRES:"],
+  CAN_TELL: ["server.rs", "const POSTGRES:.*?can_tell:"],
+  COUNT: ["server.rs", "const POSTGRES:.*?count:"],
 };
 
 const read = (path) => readFileSync(new URL(`../../../${path}`, import.meta.url), "utf8");
@@ -39,3 +49,9 @@ await write("src/schema.ts", "server/openapi.json", types);
 
 const constant = ([name, path]) => `export const ${name} = ${JSON.stringify(read(`fence/src/${path}`))};`;
 await write("src/fence/sources.ts", "fence/src", Object.entries(SOURCES).map(constant).join("\n"));
+
+function string([name, [file, before]]) {
+  const [, text] = new RegExp(`${before}[^"]*"([^"]*)"`, "s").exec(read(`${SCANNER}/${file}`));
+  return `export const ${name} = ${JSON.stringify(text.replace(/\\\n\s*/g, ""))};`;
+}
+await write("src/fence/postgres.ts", SCANNER, Object.entries(STRINGS).map(string).join("\n"));

@@ -17,7 +17,7 @@ export interface Host {
 export interface Backend {
   /** Describes where the locks are stored, for warnings. It omits options such as a region, so two engines can have the same. */
   readonly space: string;
-  /** Clients with an equal `identity` are known to share their locks. It may contain a password. */
+  /** Clients with an equal `identity` share their locks, unless `claimIds` shows otherwise. It may contain a password. */
   readonly identity: string;
   acquire(name: string, options: Terms): Promise<Grant>;
   /** Yields a grant for each term as leader, and never finishes. The caller releases a term before it asks for the next. */
@@ -27,6 +27,8 @@ export interface Backend {
   follow(name: string, signal: Signal): AsyncGenerator<Leader | null, void>;
   /** Whether a caller waits for this lock; `null` if the engine does not list its waiters. It works until `close`. */
   hasWaiters(name: string): Promise<boolean | null>;
+  /** Lists a lock's claims, or none if all clients would not see the same ids. It works until `close`. */
+  claimIds?(name: string): Promise<string[]>;
   close(): Promise<void>;
 }
 

@@ -14,7 +14,7 @@ const REMEDY =
   "take the lock outside of `fence.pg`, shorten the transaction, raise `ttlMs`, " +
   "or set `endsWithBlock` if the lock does not protect the transaction's data";
 
-/** Identifies a lock in `Transaction.kept`. */
+/** Identifies a lock in `Transaction.keptByKey`. */
 export function keyOf({ identity }: Backend, name: string): string {
   return `${identity}\n${name}`;
 }
@@ -28,12 +28,12 @@ export class Block {
   /** Whether the work has thrown, or its writes were rolled back. A job is then recorded as failed. */
   hasFailed = false;
   isJob = false;
-  /** The `stamp` of the block's end. */
-  endedAt = Infinity;
   readonly #begunAt = stamp();
   readonly #around = enclosing(Transaction);
   /** The transactions that keep the lock, and have not ended. */
   readonly #keepers = new Set<Transaction>();
+  /** The other clients that are known to have this lock's engine. */
+  #sharers: WeakSet<Backend> | undefined;
   #released: Promise<void> | undefined;
   #onReleased: ((released: Promise<void>) => void) | undefined;
   #ended: Promise<void> | undefined;
@@ -48,6 +48,7 @@ export class Block {
     private readonly lender?: Transaction,
   ) {
     this.heldUntil = now() + (options.atLeastMs ?? 0);
+    for (const transaction of this.#around) transaction.noteGrant(held);
   }
 
   /** Resolves when the lock has really been released. Read it before the release, which an ordinary block need not do. */
@@ -55,8 +56,40 @@ export class Block {
     return (this.#released ??= new Promise((resolve) => (this.#onReleased = resolve)));
   }
 
+  get #canKeep(): boolean {
+    const { endsWithBlock, isTerm } = this.options;
+    return this.held.locks[0].mode === "exclusive" && !(endsWithBlock || isTerm || this.lender);
+  }
+
+  get #ttlMs(): number {
+    return this.options.ttlMs ?? TTL_DEFAULT_MS;
+  }
+
   get #isKept(): boolean {
     return this.#keepers.size > 0;
+  }
+
+  /** Whether this client has the lock's engine, as far as `compareEngines` has found out. */
+  isKnownTo(backend: Backend): boolean {
+    return backend === this.backend || !!this.#sharers?.has(backend);
+  }
+
+  /** Equal URLs can name two engines, so both clients list the lock. If they cannot, the URL decides. */
+  async compareEngines(backend: Backend, name: string): Promise<void> {
+    const list = async (it: Backend) => it.claimIds?.(name).catch(() => undefined);
+    const [own, other] = await Promise.all([list(this.backend), list(backend)]);
+    if (!own?.length || !other || own.some((id) => other.includes(id)))
+      (this.#sharers ??= new WeakSet()).add(backend);
+  }
+
+  beginJob(): void {
+    this.isJob = true;
+    for (const { jobs } of this.#canKeep ? this.#around : []) jobs.begin(this.held);
+  }
+
+  /** Call it between the end of a job's work and `end`. It never rejects. */
+  async resolveDoubts(): Promise<void> {
+    for (const { jobs } of this.#around) await jobs.resolveDoubt(this.held);
   }
 
   /** Releases the lock, or hands it to the transactions that must keep it. It never rejects, and only the first call counts. */
@@ -80,14 +113,14 @@ export class Block {
 
   #end(hasFailed: boolean): Promise<void> {
     const { held, lender } = this;
-    const { endsWithBlock, isTerm } = this.options;
-    const canKeep =
-      held.isDelivered && held.locks[0].mode === "exclusive" && !(endsWithBlock || isTerm || lender);
+    const canKeep = held.isDelivered && this.#canKeep;
     const around = [...this.#around, ...enclosing(Transaction)].filter((it) => it.wroteAt >= this.#begunAt);
     this.hasFailed = hasFailed;
-    if (around.length + held.writers.size === 0) return this.#release();
-    this.endedAt = stamp();
-    for (const transaction of new Set([...held.writers, ...around])) {
+    if (this.#around.length + around.length + held.writers.size === 0) return this.#release();
+    const writers = new Set([...held.writers, ...around]);
+    for (const transaction of this.isJob && this.#canKeep ? new Set([...writers, ...this.#around]) : [])
+      if (!transaction.jobs.end(this)) writers.delete(transaction);
+    for (const transaction of writers) {
       // The release makes the lock's own fence roll back, which is right after a failure.
       const isRefused = transaction.isOpen && transaction.locks.includes(held);
       if (transaction.isRolledBack) this.hasFailed ||= canKeep && around.includes(transaction);
@@ -119,8 +152,13 @@ export class Block {
     return released;
   }
 
-  #checkLater(): void {
-    this.#timer = new Timer(this.options.ttlMs ?? TTL_DEFAULT_MS, () => void this.#yieldToWaiter());
+  #checkLater(ms = this.#ttlMs): void {
+    this.#timer = new Timer(ms, () => void this.#yieldToWaiter());
+  }
+
+  /** The time until a TTL has passed since a keeper was granted a new lock, which shows that it was not waiting. */
+  #respiteMs(): number {
+    return Math.max(...Array.from(this.#keepers, ({ grantedAt }) => grantedAt)) + this.#ttlMs - stamp();
   }
 
   /** Gives the lock up if another caller waits for it, because the transaction may be waiting for that caller. */
@@ -128,8 +166,14 @@ export class Block {
     const { held } = this;
     const isIdle = (name: string) => this.lent.get(name) !== true;
     for (const { name } of held.locks) {
-      const hasWaiters = isIdle(name) && (await this.backend.hasWaiters(name).catch(withoutAnswer));
+      const mayYield = isIdle(name) && this.#respiteMs() <= 0;
+      const hasWaiters = mayYield && (await this.backend.hasWaiters(name).catch(withoutAnswer));
       if (!held.isHeld) return;
+      const respiteMs = this.#respiteMs();
+      if (respiteMs > 0) {
+        this.#checkLater(respiteMs);
+        return;
+      }
       // A COMMIT that has been sent cannot be refused any more.
       const canRefuse = this.#isKept && [...this.#keepers].every((it) => it.isOpen || it.isRolledBack);
       if (hasWaiters === false || !isIdle(name) || !canRefuse) continue;

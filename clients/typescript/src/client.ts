@@ -250,6 +250,7 @@ export class Client implements AsyncDisposable {
       const unsubscribe = finishesOnStop ? undefined : signals.onStop(() => (isSignalled = true));
       try {
         const native = this.#native("a job");
+        for (const { jobs } of options.endsWithBlock ? [] : enclosing(Transaction)) await jobs.prepare();
         const begin = (terms: Terms) => native.beginJob(name, terms);
         const grant = await this.#watch([name], job, this.#reentry([name], job)?.job(begin) ?? begin(job));
         if (typeof grant === "string") {
@@ -258,7 +259,7 @@ export class Client implements AsyncDisposable {
         }
         const block = this.#hold(grant, options);
         const { held } = block;
-        block.isJob = true;
+        block.beginJob();
         const run = async (lease: JobLease) => {
           try {
             const result = await work(lease);
@@ -273,6 +274,7 @@ export class Client implements AsyncDisposable {
             // A signal during synchronous work, such as `spawnSync`, has not been delivered yet.
             if (!finishesOnStop) await afterPoll();
             held.wasStopped ||= isSignalled;
+            await block.resolveDoubts();
           }
         };
         const result = await this.#runUnder(block, () => held.lease(), run);
@@ -387,7 +389,7 @@ export class Client implements AsyncDisposable {
     const releaseOf = (blocks: Block[]) => Promise.all(blocks.map(({ released }) => released));
     const closed = releaseOf([...this.#inUse]).then(() => this.#backend.close());
     // A transaction around this call cannot end before the call has returned.
-    const own = new Set(enclosing(Transaction).flatMap(({ kept }) => [...kept.values()]));
+    const own = new Set(enclosing(Transaction).flatMap(({ kept }) => [...kept]));
     const others = [...this.#inUse].filter((block) => !own.has(block));
     const keepsSome = others.length < this.#inUse.size;
     if (others.length === 0 || (await keepAlive(within(this.#closeTimeoutMs, releaseOf(others)))))

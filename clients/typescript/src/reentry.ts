@@ -1,6 +1,6 @@
 // Lets a fenced transaction take a lock again that it keeps (block.ts), instead of waiting for itself.
 
-import { LinkedController, type Signal } from "./abort.js";
+import { abortable, LinkedController, type Signal } from "./abort.js";
 import type { Backend, Grant } from "./backend.js";
 import { type Block, keyOf } from "./block.js";
 import { now } from "./clock.js";
@@ -86,13 +86,15 @@ export class Reentry {
       const onChange = (key: string) => {
         if (this.names.some((name) => keyOf(backend, name) === key)) signal.abort(CHANGED);
       };
-      const kept: Kept = new Map();
-      for (const name of transaction.isOpen ? this.names : []) {
-        const block = transaction.kept.get(keyOf(backend, name));
-        if (block) kept.set(name, block);
-      }
       transaction.onChange.add(onChange);
       try {
+        const kept: Kept = new Map();
+        for (const name of transaction.isOpen ? this.names : []) {
+          for (const block of transaction.keptByKey.get(keyOf(backend, name)) ?? []) {
+            if (!block.isKnownTo(backend)) await abortable(block.compareEngines(backend, name), signal);
+            if (block.isKnownTo(backend)) kept.set(name, block);
+          }
+        }
         signal.throwIfAborted();
         const result = await attempt(kept, { ...options, timeoutMs, signal });
         if (result) return result;

@@ -10,7 +10,7 @@ import Redis from "ioredis";
 import { fence, type Lease, type LeaseholdError, TestEngine } from "leasehold";
 import { Pool, type PoolClient, Query } from "pg";
 
-import { endsTransaction } from "../dist/fence/sql.js";
+import { endsTransaction, statementsOf } from "../dist/fence/sql.js";
 import { anotherCopy } from "./support/copy.js";
 import { ADDON, evaluate, startServer } from "./support/native.js";
 import { blocks } from "./support/pages.js";
@@ -30,12 +30,16 @@ const nothing = () => undefined;
 
 test("the statements that all languages share", () => {
   const table = readFileSync(join(CHECKOUT, "clients/binding/statements.json"), "utf8");
-  const cases = (JSON.parse(table) as { dialect: string; ends: boolean; sql: string }[]).filter(
-    ({ dialect }) => dialect === "postgres",
-  );
+  const cases = (
+    JSON.parse(table) as { dialect: string; sql: string; ends?: boolean; effect?: string }[]
+  ).filter(({ dialect }) => dialect === "postgres");
+  const effectOf = (sql: string) =>
+    ["write", "doubt"].find((effect) => statementsOf(sql).some(({ verb }) => verb === effect)) ?? "read";
   assert.ok(cases.length > 0);
   assert.deepEqual(
-    cases.filter(({ sql, ends }) => endsTransaction(sql) !== ends),
+    cases.filter(({ sql, ends, effect }) =>
+      effect ? effectOf(sql) !== effect : endsTransaction(sql) !== ends,
+    ),
     [],
   );
 });

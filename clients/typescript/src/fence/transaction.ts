@@ -4,6 +4,7 @@ import { connect } from "node:net";
 
 import type { Block } from "../block.js";
 import { stamp } from "../clock.js";
+import { enclosing } from "../enclosing.js";
 import { LeaseholdError } from "../errors.js";
 import { identifyAcrossCopies } from "../global.js";
 import type { Held } from "../held.js";
@@ -11,7 +12,8 @@ import { invalid } from "../options.js";
 import { within } from "../time.js";
 import { replaceQuery, viewWith } from "./guard.js";
 import { holdsOf } from "./holder.js";
-import { endsTransaction, mayWrite, savepointsIn } from "./sql.js";
+import { Jobs } from "./jobs.js";
+import { endsTransaction, type Statement, statementsOf } from "./sql.js";
 
 /**
  * A rollback waits `CANCEL_AFTER_MS` for a running statement, and then cancels that statement. If the rollback has not finished
@@ -45,13 +47,21 @@ export class Transaction {
   /** The `stamp` of the latest query that may have changed data. */
   wroteAt = -Infinity;
   hasCommitted = false;
-  /** The blocks that have ended, and whose locks this transaction keeps, by `keyOf`. */
-  readonly kept = new Map<string, Block>();
+  /** The `stamp` of the latest grant of a lock that was new to this transaction. */
+  grantedAt = -Infinity;
+  /** The blocks that have ended, and whose locks this transaction keeps. */
+  readonly kept = new Set<Block>();
+  /** The same by `keyOf`. A key has several blocks if equal URLs name different engines. */
+  readonly keptByKey = new Map<string, Block[]>();
+  readonly jobs: Jobs;
   /** Callbacks that get the key of a lock when it becomes kept, when a later block has left it, and at the transaction's end. */
   readonly onChange = new Set<(key: string) => void>();
   /** The holds that have this transaction among their `writers`. */
   readonly #written = new Set<Held>();
-  readonly #savepoints: { name: string; setAt: number }[] = [];
+  /** The names of the locks that were granted inside this transaction. */
+  readonly #granted = new Set<string>();
+  /** Whether the work has sent a cursor or a stream. Until that is closed, later queries wait. */
+  #hasStreamed = false;
   /** Whether the server has reported that no transaction is open. Other code may have begun another since. */
   #wasIdle = false;
   /** The fence's locks, the enclosing holds and the kept ones. Their `progress` depends on this transaction. */
@@ -72,6 +82,7 @@ export class Transaction {
   ) {
     this.#send = db.query.bind(db);
     this.#holds = holdsOf(locks);
+    this.jobs = new Jobs(db, (sql) => this.#ask(sql));
     db.connection?.prependListener("readyForQuery", this.#onReady);
     for (const held of locks) {
       // Detect an existing loss before subscribing to `onEnd`. Otherwise it would interrupt the check of the marks, which reports
@@ -94,12 +105,20 @@ export class Transaction {
   keep(block: Block, keys: string[]): void {
     const { held } = block;
     this.#holds.push(held);
-    for (const key of keys) this.kept.set(key, block);
+    this.kept.add(block);
+    for (const key of keys) this.keptByKey.set(key, [...(this.keptByKey.get(key) ?? []), block]);
     const onEnd = () => void this.#refusal([held]);
     held.onEnd.add(onEnd);
     if (this.isOpen) onEnd();
     else held.noteCommit();
     for (const key of keys) this.notify(key);
+  }
+
+  /** A name counts only once, so that a loop that polls under a lock cannot keep the other locks from giving way. */
+  noteGrant({ locks }: Held): void {
+    const known = this.#granted.size;
+    for (const { name } of locks) this.#granted.add(name);
+    if (this.#granted.size > known) this.grantedAt = stamp();
   }
 
   notify(key: string): void {
@@ -139,7 +158,7 @@ export class Transaction {
       await this.query("SAVEPOINT leasehold").catch((error: unknown) => {
         this.#wasIdle = (error as { code?: string }).code === "25P01";
       });
-    this.#check([...this.locks, ...Array.from(this.kept.values(), ({ held }) => held)]);
+    this.#check([...this.locks, ...Array.from(this.kept, ({ held }) => held)]);
     this.#end();
     for (const held of this.#holds) held.noteCommit();
     if ((await this.#send("COMMIT")).command !== "COMMIT")
@@ -182,8 +201,8 @@ export class Transaction {
   /** Releases the kept locks, because the transaction has ended. */
   async #settle(): Promise<void> {
     for (const { writers } of this.#written) writers.delete(this);
-    const released = [...new Set(this.kept.values())].map((block) => block.settle(this, this.hasCommitted));
-    for (const key of this.kept.keys()) this.notify(key);
+    const released = Array.from(this.kept, (block) => block.settle(this, this.hasCommitted));
+    for (const key of this.keptByKey.keys()) this.notify(key);
     await Promise.all(released);
   }
 
@@ -213,6 +232,7 @@ export class Transaction {
     const refusal = this.#refusal();
     if (!refusal) {
       this.#note(text);
+      this.#hasStreamed ||= !!config.submit;
       return Reflect.apply(this.#send, undefined, args);
     }
     // A query for a cursor or a stream returns no promise that could be rejected, so throw.
@@ -223,23 +243,28 @@ export class Transaction {
     return undefined;
   };
 
-  /** Records under which locks a query may write, and which jobs it undoes by a rollback to a savepoint. */
+  /** Records under which locks a query may write, and its savepoints. */
   #note(text: unknown): void {
-    if (typeof text === "string" && !mayWrite(text)) return;
-    this.wroteAt = stamp();
-    for (const held of holdsOf(this.locks)) {
-      held.writers.add(this);
-      this.#written.add(held);
+    const statements: Statement[] =
+      typeof text === "string" ? statementsOf(text, this.hasStandardStrings) : [{ verb: "doubt" }];
+    for (const statement of statements) {
+      if (statement.verb === "read") continue;
+      const holds = holdsOf(this.locks);
+      // A callback of a socket or of an emitter runs outside the transaction's context, so its origin is unknown.
+      this.jobs.note(statement, enclosing(Transaction).includes(this) ? holds : undefined);
+      if (statement.savepoint !== undefined) continue;
+      this.wroteAt = stamp();
+      for (const held of holds) {
+        held.writers.add(this);
+        this.#written.add(held);
+      }
     }
-    const savepoints = this.#savepoints;
-    for (const { verb, name } of typeof text === "string" ? savepointsIn(text) : []) {
-      const index = savepoints.findLastIndex((it) => it.name === name);
-      const { setAt = -Infinity } = savepoints[index] ?? {};
-      if (verb === "savepoint") savepoints.push({ name, setAt: this.wroteAt });
-      else if (index >= 0) savepoints.length = verb === "release" ? index : index + 1;
-      if (verb.startsWith("rollback"))
-        for (const block of this.kept.values()) block.hasFailed ||= block.endedAt >= setAt;
-    }
+  }
+
+  async #ask(sql: string): Promise<unknown> {
+    if (this.#hasStreamed && !this.db.readyForQuery) return undefined;
+    const result = await this.query(sql).catch(() => undefined);
+    return Object.values(result?.rows[0] ?? {})[0];
   }
 
   /** Rolls back if the transaction must not continue, and returns the reason. */

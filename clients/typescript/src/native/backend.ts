@@ -7,7 +7,7 @@ import type { Backend, Grant, Host } from "../backend.js";
 import { LeaseholdError, messageOf } from "../errors.js";
 import { FOLLOW_MS } from "../follow.js";
 import { sharedByCopies } from "../global.js";
-import type { JobResult, Leader } from "../lease.js";
+import type { JobResult, Leader, LockInfo } from "../lease.js";
 import {
   type ClientOptions,
   DURATION_MAX_MS,
@@ -31,6 +31,8 @@ const END_WAIT_MS = 5000;
  * clients that the application has dropped.
  */
 const MANY_CLIENTS = 10;
+/** Matches the URLs whose engines may list one claim with a different id for each client. */
+const HIDES_IDS = /^(leaseholds?|config|\w+\+(advisory|getlock)):/i;
 /** The URL of a `TestEngine` is this prefix, followed by the engine's handle. */
 export const TEST_URL = "memory:test-engine/";
 /** The backend for each `TestEngine`'s URL. Only the copy of the package that created the engine has it in its session. */
@@ -53,7 +55,8 @@ export class Native implements Backend, Listener {
   ) {
     this.space = url;
     // Each client of `memory:` has an engine of its own.
-    this.identity = url.startsWith("memory:") ? randomUUID() : JSON.stringify([url, options.options ?? {}]);
+    const isPrivate = url.startsWith("memory:") && !url.startsWith(TEST_URL);
+    this.identity = isPrivate ? randomUUID() : JSON.stringify([url, options.options ?? {}]);
     for (const option of ["bearerToken", "bearerTokenFile", "tls"] as const) {
       if (options[option] === undefined) continue;
       throw invalid(
@@ -148,6 +151,17 @@ export class Native implements Backend, Listener {
 
   hasWaiters(name: string): Promise<boolean | null> {
     return session().call({ op: "query", client: this.#handle, query: { what: "hasWaiters", name } });
+  }
+
+  async claimIds(name: string): Promise<string[]> {
+    if (HIDES_IDS.test(this.url)) return [];
+    const query = { what: "inspect", prefix: name };
+    const locks = await session().call<LockInfo[]>({
+      op: "query",
+      client: this.#handle ?? this.#client(),
+      query,
+    });
+    return locks.find((lock) => lock.name === name)?.claims.map(({ id }) => id) ?? [];
   }
 
   metrics(): string {
