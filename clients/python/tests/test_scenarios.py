@@ -191,7 +191,9 @@ class Run:
 
 
 @pytest.mark.parametrize("is_async", [False, True], ids=["sync", "aio"])
-@pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario["name"])
+@pytest.mark.parametrize(
+    "scenario", [row for row in SCENARIOS if "transaction" not in row["needs"]], ids=lambda row: row["name"]
+)
 def test_scenario(scenario: Step, is_async: bool, url: str, caplog: pytest.LogCaptureFixture) -> None:
     with ExitStack() as stack:
         stack.callback(signal.signal, STOP, signal.signal(STOP, lambda *_: None))

@@ -5,13 +5,13 @@ import { AsyncResource } from "node:async_hooks";
 import { test, type TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { type Client, fence, type LeaseholdError } from "leasehold";
+import { type Client, fence, type LeaseholdError, TestEngine } from "leasehold";
 import { Pool } from "pg";
 
-import { mayWrite } from "../dist/fence/sql.js";
 import { startServer } from "./support/native.js";
-import { defer, eventually } from "./support/process.js";
+import { defer, eventually, temporaryDirectory } from "./support/process.js";
 import { listen, problem } from "./support/proxy.js";
+import { runScenario, scenarios } from "./support/scenarios.js";
 import { aborted, client, LONG, Service, warns } from "./support/service.js";
 
 type Tx = Pick<Pool, "query">;
@@ -21,39 +21,33 @@ const SHORT = { ttlMs: 3000 };
 const SOLD_OUT = new Error("sold out");
 const fail = () => Promise.reject(SOLD_OUT);
 
-test("only a statement that certainly reads keeps no lock", () => {
-  const reads = [
-    "SELECT count(*), max(n) FROM seats WHERE n IN (1, 2) AND id = ANY($1);",
-    "/* insert */ WITH free AS (SELECT n FROM seats) SELECT * FROM free; SHOW search_path",
-    "SELECT 'sell(); INSERT INTO seats', $$ f() $$ AS \"update\"",
-  ];
-  const writes = [
-    "-- a sale\ninsert into seats values (1)",
-    "WITH sold AS (DELETE FROM seats RETURNING n) SELECT * FROM sold",
-    "SELECT 1; TRUNCATE seats",
-    "SELECT 1 INTO copy",
-    "SELECT max(sell /* it */ ())",
-    'SELECT * FROM public."sell it"()',
-    "CALL book()",
-  ];
-  assert.deepEqual([...reads, ...writes].filter(mayWrite), writes);
-});
-
 test("kept locks", async (t) => {
   const postgres = await startServer("postgres");
   defer(t, () => postgres.stop());
   const pool = new Pool({ connectionString: postgres.url }).on("error", () => undefined);
   defer(t, () => pool.end());
-  await pool.query(`${fence.pgSchema()} CREATE TABLE log (id int); CREATE TABLE stock AS SELECT 0 AS sold`);
+  await pool.query(`${fence.pgSchema()} CREATE TABLE log (id int); CREATE TABLE stock AS SELECT 0 AS sold;
+    CREATE FUNCTION reads() RETURNS bigint LANGUAGE sql AS 'SELECT count(*) FROM log';
+    CREATE FUNCTION writes() RETURNS int LANGUAGE sql AS '${WRITE} RETURNING id'`);
   const takeWrites = async () => (await pool.query("DELETE FROM log")).rowCount;
   const service = await Service.start(t);
   const addonUrl = service.url.replace("http", "leasehold");
+  const advisoryUrl = postgres.url.replace(/^\w+/, "postgres+advisory");
   const observer = service.client({ url: addonUrl });
   const outside = AsyncResource.bind((call: () => Promise<unknown>) => call());
   const isHeld = async (name: string) => (await service.lock(name)).holders.length > 0;
   let requests = 0;
   const transaction = <T>(work: (tx: Tx) => T) =>
     observer.withLock(`request/${requests++}`, LONG, (lease) => fence.pg(lease, pool, work));
+
+  for (const path of ["addon", "http"] as const) {
+    for (const row of scenarios(path)) {
+      // Both paths share the timer for giving way, so only one waits for it.
+      const isSlow = path === "http" && JSON.stringify(row).includes('"repeat"');
+      if (!row.needs.includes("transaction") || isSlow) continue;
+      await t.test(`${path}: ${row.name}`, (t) => runScenario(t, path, row, pool).finally(takeWrites));
+    }
+  }
 
   for (const url of [service.url, addonUrl]) {
     const it = (name: string, run: (locks: Client, t: TestContext) => Promise<void>) =>
@@ -213,15 +207,71 @@ test("kept locks", async (t) => {
     });
   }
 
-  await t.test("a kept lock does not stand in for its namesake on another engine", async (t) => {
-    const [first, second] = [client(t, { url: "memory:" }), client(t, { url: "memory:" })];
-    const rival = await second.acquire("a", LONG);
-    await transaction(async (tx) => {
-      await first.withLock("a", LONG, () => tx.query(WRITE));
-      assert.equal(await second.tryAcquire("a"), null);
+  for (const url of ["memory:", "sqlite:locks.db"]) {
+    await t.test(`a kept lock does not stand in for its namesake on another ${url}`, async (t) => {
+      const home = process.cwd();
+      const connect = async () => {
+        process.chdir(temporaryDirectory(t));
+        const locks = client(t, { url });
+        await locks.inspect().finally(() => process.chdir(home));
+        return locks;
+      };
+      const [first, second] = [await connect(), await connect()];
+      const rival = await second.acquire("a", LONG);
+      await transaction(async (tx) => {
+        await first.withLock("a", LONG, () => tx.query(WRITE));
+        assert.equal(await second.tryAcquire("a"), null);
+        await rival.release();
+        for (const locks of [second, first, second])
+          await locks.withLock("a", { ...LONG, timeoutMs: 0 }, () => tx.query(WRITE));
+      });
+      assert.deepEqual([await first.inspect(), await second.inspect(), await takeWrites()], [[], [], 4]);
     });
-    await rival.release();
-    assert.equal(await takeWrites(), 1);
+  }
+
+  await t.test(
+    "a second client takes a kept lock again on a test engine, and on advisory locks",
+    async (t) => {
+      using engine = new TestEngine();
+      await transaction(async (tx) => {
+        for (const url of [engine.url, engine.url, advisoryUrl, advisoryUrl])
+          await client(t, { url }).withLock("twice", { timeoutMs: 0 }, () => tx.query(WRITE));
+      });
+      assert.equal(await takeWrites(), 4);
+    },
+  );
+
+  const endsOf = async (name: string) => (await observer.history(name)).map(({ end }) => end).join();
+
+  await t.test(
+    "a job depends on its own writes and on those of unknown origin, but not on others",
+    async () => {
+      const run = (name: string, work: () => unknown) => observer.runOnce(name, { key: "1" }, work);
+      const rolledBack = transaction(async (tx) => {
+        const beside = AsyncResource.bind(() => tx.query(WRITE));
+        await run("beside", beside);
+        await run("unknown", () => outside(() => tx.query(WRITE)));
+        await run("unknown function", () => outside(() => tx.query("SELECT writes()")));
+        await Promise.all(["one", "two"].map((name) => run(name, () => tx.query("SELECT reads()"))));
+        await run("then", () => tx.query("SELECT reads()").then(() => tx.query("SELECT writes()")));
+        await run("nested", () => run("inner", () => tx.query("SELECT writes()")));
+        await fail();
+      });
+      await assert.rejects(rolledBack, SOLD_OUT);
+      for (const name of ["beside", "one", "two"]) assert.equal(await endsOf(name), "succeeded", name);
+      for (const name of ["unknown", "unknown function", "then", "nested", "inner"])
+        assert.equal(await endsOf(name), "failed", name);
+    },
+  );
+
+  await t.test("a rollback to a savepoint after a job's last write does not fail it", async () => {
+    await transaction(async (tx) => {
+      await observer.runOnce("before", { key: "1" }, () =>
+        tx.query(WRITE).then(() => tx.query("SAVEPOINT a")),
+      );
+      await tx.query("ROLLBACK TO a");
+    });
+    assert.deepEqual([await endsOf("before"), await takeWrites()], ["succeeded", 1]);
   });
 
   await t.test("an array of names and a pool use the locks that are kept", async () => {
@@ -271,7 +321,7 @@ test("kept locks", async (t) => {
   });
 
   await t.test("an engine that does not list waiters keeps a lock for one TTL", async (t) => {
-    const locks = client(t, { url: postgres.url.replace(/^\w+/, "postgres+advisory") });
+    const locks = client(t, { url: advisoryUrl });
     const sale = transaction(async (tx) => {
       await aborted(await locks.withLock("a", SHORT, ({ signal }) => tx.query(WRITE).then(() => signal)));
     });

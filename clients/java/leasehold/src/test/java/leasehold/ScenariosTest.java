@@ -6,6 +6,7 @@ import static org.assertj.core.api.Assertions.catchThrowable;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.sql.Connection;
 import java.time.Duration;
 import java.time.ZoneId;
 import java.util.HashMap;
@@ -18,8 +19,10 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
+import java.util.function.Predicate;
 import java.util.stream.Stream;
 import leasehold.support.Await;
+import leasehold.support.Database;
 import leasehold.support.Servers;
 import leasehold.support.Warnings;
 import org.junit.jupiter.api.DynamicTest;
@@ -30,27 +33,36 @@ import org.junit.jupiter.api.io.TempDir;
 class ScenariosTest {
   @TestFactory
   Stream<DynamicTest> scenarios(@TempDir Path directory) throws IOException {
+    return tests(directory, needs -> !needs.contains("transaction"), null);
+  }
+
+  /** The rows whose needs are {@code wanted}. Only those with transactions use the database. */
+  static Stream<DynamicTest> tests(
+      Path directory, Predicate<List<String>> wanted, Database database) throws IOException {
     Json table =
         JsonParser.parse(
             Files.readAllBytes(Servers.CHECKOUT.resolve("clients/binding/scenarios.json")));
     return table.list().stream()
+        .filter(row -> wanted.test(row.get("needs").list(Json::text)))
         .map(
             row ->
                 DynamicTest.dynamicTest(
-                    row.get("name").text(),
-                    () -> {
-                      try (var scenario =
-                          new Scenario(
-                              row.get("needs").list(Json::text),
-                              directory.resolve(Servers.unique()))) {
-                        Await.inThread(() -> scenario.run(row.get("steps").list().iterator()))
-                            .get(1, TimeUnit.MINUTES);
-                      }
-                      // An open client would create its database again while JUnit deletes it.
-                      try (var files = Files.walk(directory)) {
-                        assertThat(files).noneMatch(file -> file.toString().endsWith(".sock"));
-                      }
-                    }));
+                    row.get("name").text(), () -> test(row, directory, database)));
+  }
+
+  private static void test(Json row, Path directory, Database database) throws Exception {
+    List<String> needs = row.get("needs").list(Json::text);
+    if (database != null) {
+      database.execute("DELETE FROM log");
+    }
+    try (var scenario = new Scenario(needs, directory.resolve(Servers.unique()), database)) {
+      Await.inThread(() -> scenario.run(row.get("steps").list().iterator()))
+          .get(1, TimeUnit.MINUTES);
+    }
+    // An open client would create its database again while JUnit deletes it.
+    try (var files = Files.walk(directory)) {
+      assertThat(files).noneMatch(file -> file.toString().endsWith(".sock"));
+    }
   }
 
   private static final class Scenario implements AutoCloseable {
@@ -60,8 +72,11 @@ class ScenariosTest {
     private final boolean usesBlocks;
     private final Map<Object, AutoCloseable> holds = new HashMap<>();
     private final Map<Object, CompletableFuture<Guard>> started = new HashMap<>();
+    private final Database database;
+    private Connection connection;
 
-    Scenario(List<String> needs, Path file) {
+    Scenario(List<String> needs, Path file, Database database) {
+      this.database = database;
       clients =
           Stream.generate(
                   () ->
@@ -88,7 +103,11 @@ class ScenariosTest {
         } catch (IllegalArgumentException e) {
           actual = "InvalidInput";
         } catch (IllegalStateException e) {
-          actual = e.getMessage().startsWith("deadlock") ? "Deadlock" : "Closed";
+          String message = e.getMessage();
+          actual =
+              message.startsWith("deadlock")
+                  ? "Deadlock"
+                  : message.contains("the job") ? "refused" : "Closed";
         }
         assertThat(actual)
             .as("%s", step)
@@ -185,9 +204,66 @@ class ScenariosTest {
                   engine::restore);
           faults.get(String.valueOf(step.get("fault").value())).accept(name);
           return "ok";
+        case "transaction":
+          return transaction(client, step);
+        case "sql":
+          connection.createStatement().execute(step.get("sql").text());
+          return "ok";
+        case "use":
+          holds.put(label, use(lock(client, spec), step));
+          return "held";
+        case "repeat":
+          return repeat(client, step);
+        case "stored":
+          return database.number("SELECT count(*) FROM log");
         default:
           throw new AssertionError("unknown step: " + step);
       }
+    }
+
+    private String transaction(Client client, Json step) throws Exception {
+      try (Guard guard = client.mutex(Servers.unique()).acquire()) {
+        return Fence.jdbc(database.source())
+            .call(
+                guard,
+                fenced -> {
+                  connection = fenced;
+                  run(step.get("body").list().iterator());
+                  if (step.get("end").text().equals("rollback")) {
+                    throw new IOException();
+                  }
+                  return "committed";
+                });
+      } catch (IOException e) {
+        return "rolledBack";
+      }
+    }
+
+    private Guard use(Lockable<?> lock, Json step) throws Exception {
+      Optional<Duration> timeout = step.get("lock").get("timeoutMs").optional(Json::duration);
+      try (Guard guard = timeout.isEmpty() ? lock.acquire() : lock.acquire(timeout.get())) {
+        connection.createStatement().execute(step.get("sql").text());
+        return guard;
+      }
+    }
+
+    private String repeat(Client client, Json step) throws Exception {
+      Duration limit = step.get("forMs").optional(Json::duration).orElse(Duration.ofMinutes(1));
+      String name = step.get("lock").get("names").list().get(0).text();
+      for (long n = 0, start = System.nanoTime();
+          System.nanoTime() - start < limit.toNanos();
+          n++) {
+        try {
+          use(client.mutex(name.replace("{n}", Long.toString(n))), step);
+        } catch (LostException expected) {
+          // The transaction has given way.
+        }
+        Thread.sleep(100);
+        if (started.get(step.get("hold").text()).isDone()) {
+          return "held";
+        }
+      }
+      return "waiting";
     }
 
     private Guard guard(Object label) {
@@ -215,6 +291,7 @@ class ScenariosTest {
 
     private static <S extends Lockable<S>> S configure(S plain, Json spec) {
       S lock = spec.get("reentrant").isTrue() ? plain.reentrant() : plain;
+      lock = spec.get("endsWithBlock").isTrue() ? lock.endsWithBlock() : lock;
       lock = spec.get("ttlMs").optional(Json::duration).map(lock::ttl).orElse(lock);
       lock = spec.get("atLeastMs").optional(Json::duration).map(lock::atLeast).orElse(lock);
       return spec.get("atMostMs").optional(Json::duration).map(lock::atMost).orElse(lock);
