@@ -1,9 +1,11 @@
 package leasehold.spring;
 
+import java.sql.Connection;
 import java.util.ArrayList;
 import java.util.List;
 import org.hibernate.FlushMode;
 import org.hibernate.engine.spi.SessionImplementor;
+import org.hibernate.resource.jdbc.spi.LogicalConnectionImplementor;
 import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
@@ -28,15 +30,39 @@ final class OpenEntityManager {
 
   /** This thread's sessions that have entities. */
   static List<SessionImplementor> sessions() {
-    List<SessionImplementor> sessions = new ArrayList<>();
+    return withEntities().stream().map(OpenEntityManager::session).toList();
+  }
+
+  static List<EntityManagerHolder> withEntities() {
+    List<EntityManagerHolder> holders = holders();
+    holders.removeIf(holder -> session(holder).getStatistics().getEntityCount() == 0);
+    return holders;
+  }
+
+  /** The connections that sessions in a transaction have already taken. */
+  static List<Connection> connections() {
+    return holders().stream()
+        .map(OpenEntityManager::session)
+        .filter(SessionImplementor::isTransactionInProgress)
+        .map(session -> session.getJdbcCoordinator().getLogicalConnection())
+        .filter(LogicalConnectionImplementor::isPhysicallyConnected)
+        .map(LogicalConnectionImplementor::getPhysicalConnection)
+        .toList();
+  }
+
+  static SessionImplementor session(EntityManagerHolder holder) {
+    return (SessionImplementor) holder.getEntityManager().getDelegate();
+  }
+
+  private static List<EntityManagerHolder> holders() {
+    List<EntityManagerHolder> holders = new ArrayList<>();
     for (Object resource : TransactionSynchronizationManager.getResourceMap().values()) {
       if (resource instanceof EntityManagerHolder holder
           && holder.getEntityManager().isOpen()
-          && holder.getEntityManager().getDelegate() instanceof SessionImplementor session
-          && session.getStatistics().getEntityCount() > 0) {
-        sessions.add(session);
+          && holder.getEntityManager().getDelegate() instanceof SessionImplementor) {
+        holders.add(holder);
       }
     }
-    return sessions;
+    return holders;
   }
 }

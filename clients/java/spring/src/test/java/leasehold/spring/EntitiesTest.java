@@ -41,6 +41,7 @@ import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
 import org.springframework.orm.jpa.SharedEntityManagerCreator;
 import org.springframework.orm.jpa.persistenceunit.PersistenceManagedTypes;
 import org.springframework.orm.jpa.vendor.HibernateJpaVendorAdapter;
+import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
 
@@ -85,6 +86,8 @@ class EntitiesTest {
                 transaction = new TransactionTemplate(context.getBean(JpaTransactionManager.class));
                 mutex = context.getBean(Client.class).mutex("a");
                 changedColumnsAreRefused();
+                // MySQL's default isolation would refuse the lock itself.
+                transaction.setIsolationLevel(TransactionDefinition.ISOLATION_READ_COMMITTED);
                 anEarlierReadInTheTransactionIsRefused(1);
                 anEarlierReadInTheTransactionIsRefused(2);
                 otherChangesPass();
