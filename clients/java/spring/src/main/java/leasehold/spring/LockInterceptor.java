@@ -47,6 +47,10 @@ record LockInterceptor(LockedMethods methods) implements MethodInterceptor {
           if (isJob) {
             methods.stopAtClose(guard);
           }
+          Runnable leave =
+              SpringTransactions.HAS_HIBERNATE
+                  ? EarlierEntities.enterMethod(call.getArguments())
+                  : () -> {};
           try {
             Object result = call.proceed();
             methods.checks.returned(method, result);
@@ -61,6 +65,8 @@ record LockInterceptor(LockedMethods methods) implements MethodInterceptor {
               throw loss;
             }
             throw e;
+          } finally {
+            leave.run();
           }
         };
     try {
