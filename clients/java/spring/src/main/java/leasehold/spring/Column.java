@@ -30,10 +30,6 @@ record Column(
     return parent == null ? index : parent.property();
   }
 
-  String selection() {
-    return type.isEntityType() ? "id(e." + path + ")" : "e." + path;
-  }
-
   boolean isFetched(Object[] state) {
     return state[property()] != LazyPropertyInitializer.UNFETCHED_PROPERTY;
   }
@@ -51,7 +47,7 @@ record Column(
     return owner == null ? null : ((ComponentType) parent.type).getPropertyValue(owner, index);
   }
 
-  /** Its value as {@link #selection} returns it, so an association is the other entity's id. */
+  /** Its value as {@link Rows} reads it, so an association is the other entity's id. */
   @Nullable Object valueIn(Object[] state) {
     Object field = isFetched(state) ? fieldIn(state) : null;
     return field != null && type.isEntityType()

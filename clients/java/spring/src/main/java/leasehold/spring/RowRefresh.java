@@ -58,14 +58,31 @@ final class RowRefresh {
   static void readAll(List<RowRefresh> all) {
     RowRefresh first = all.get(0);
     Map<Object, Object[]> found = Map.of();
-    if (all.size() > 1 && first.persister.getIdentifierType() instanceof BasicType) {
+    if (all.size() > 1 && Rows.hasBasicId(first.persister)) {
       List<Object> ids = all.stream().map(each -> each.entry.getId()).toList();
       found = first.rows.readAll(first.persister, ids, first.columns);
     }
     for (RowRefresh each : all) {
       each.row = each.columns.equals(first.columns) ? found.get(each.entry.getId()) : null;
       each.row = each.row == null ? each.read(each.columns) : each.row;
+      each.row = each.row == null ? each.readInParts() : each.row;
     }
+  }
+
+  /** Some associations need a join, which hides the whole row if they are null. */
+  private Object @Nullable [] readInParts() {
+    List<Column> plain = columns.stream().filter(each -> !each.type().isEntityType()).toList();
+    Object[] values = plain.size() == columns.size() ? null : read(plain);
+    if (values == null) {
+      return null;
+    }
+    Object[] all = new Object[columns.size()];
+    for (int i = 0; i < all.length; i++) {
+      int index = plain.indexOf(columns.get(i));
+      Object[] part = index < 0 ? read(List.of(columns.get(i))) : values;
+      all[i] = part == null ? null : part[Math.max(index, 0)];
+    }
+    return all;
   }
 
   private Object @Nullable [] read(List<Column> wanted) {
@@ -74,10 +91,6 @@ final class RowRefresh {
 
   boolean hasRow() {
     return row != null;
-  }
-
-  boolean isDeleted() {
-    return row == null && read(List.of()) == null;
   }
 
   /** The columns that have a newer value in the row. */

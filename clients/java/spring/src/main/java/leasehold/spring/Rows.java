@@ -2,13 +2,14 @@ package leasehold.spring;
 
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.Tuple;
+import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.HashMap;
 import java.util.IdentityHashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.stream.Stream;
+import org.hibernate.JDBCException;
 import org.hibernate.Session;
 import org.hibernate.SessionBuilder;
 import org.hibernate.SessionFactory;
@@ -20,10 +21,12 @@ import org.hibernate.type.BasicType;
 import org.hibernate.type.ComponentType;
 import org.hibernate.type.ManyToOneType;
 import org.jspecify.annotations.Nullable;
+import org.springframework.core.NestedExceptionUtils;
 
 /**
  * Reads the rows of a session's entities. It uses the session's connection, but another session, so
- * that it flushes nothing, loads no entity, and asks no cache.
+ * that it flushes nothing, loads no entity, and asks no cache. It throws {@code
+ * UnsupportedOperationException} if Hibernate cannot run the query for a mapping.
  */
 final class Rows {
   private static final int IDS_MAX = 500;
@@ -68,8 +71,21 @@ final class Rows {
    */
   Object @Nullable [] read(
       EntityPersister persister, Object entity, List<Column> wanted, boolean isLatest) {
-    List<Tuple> rows = select(persister, "1", wanted, "e = :key", entity, isLatest);
+    List<Tuple> rows =
+        hasBasicId(persister)
+            ? select(
+                persister,
+                "1",
+                wanted,
+                "id(e) = :key",
+                persister.getIdentifier(entity, session),
+                isLatest)
+            : select(persister, "1", wanted, "e = :key", entity, isLatest);
     return rows.isEmpty() ? null : values(rows.get(0));
+  }
+
+  static boolean hasBasicId(EntityPersister persister) {
+    return persister.getIdentifierType() instanceof BasicType;
   }
 
   /** Returns rows by their ids, which must be basic values. */
@@ -96,11 +112,7 @@ final class Rows {
       String condition,
       Object key,
       boolean isLatest) {
-    List<String> selections =
-        Stream.concat(Stream.of(first), wanted.stream().map(Column::selection)).toList();
-    String query =
-        "select %s from %s e where %s"
-            .formatted(String.join(", ", selections), persister.getEntityName(), condition);
+    String query = selectFrom(persister, first, wanted) + " where " + condition;
     SessionFactory factory = session.getSessionFactory();
     SessionBuilder builder =
         factory.withOptions().tenantIdentifier(session.getTenantIdentifierValue());
@@ -117,7 +129,29 @@ final class Rows {
                 .forEach(reader::disableFilter);
             EntityManager jpa = reader;
             return jpa.createQuery(query, Tuple.class).setParameter("key", key).getResultList();
+          } catch (RuntimeException e) {
+            boolean isFromDatabase =
+                NestedExceptionUtils.getRootCause(e) instanceof SQLException
+                    || e instanceof JDBCException;
+            throw isFromDatabase ? e : new UnsupportedOperationException(e);
           }
         });
+  }
+
+  private static String selectFrom(EntityPersister persister, String first, List<Column> wanted) {
+    var select = new StringBuilder("select " + first);
+    var from = new StringBuilder(" from " + persister.getEntityName() + " e");
+    for (Column column : wanted) {
+      String path = "e." + column.path();
+      if (column.type() instanceof ManyToOneType other
+          && !hasBasicId(other.getAssociatedEntityPersister(persister.getFactory()))) {
+        // Hibernate cannot select every composite key without a join.
+        String alias = "j" + wanted.indexOf(column);
+        from.append(" left join " + path + " " + alias);
+        path = alias;
+      }
+      select.append(", " + (column.type().isEntityType() ? "id(" + path + ")" : path));
+    }
+    return select.append(from).toString();
   }
 }

@@ -69,6 +69,7 @@ final class WatchedSession {
   /** Notes that Hibernate has loaded, refreshed or inserted the entity. */
   void noteFresh(Object entity) {
     notes.remove(entity);
+    deleted.remove(entity);
     fresh.add(entity);
     // A batch job detaches its entities, which must then be freed.
     if (fresh.size() > 2 * session.getStatistics().getEntityCount() + 1000) {
@@ -187,11 +188,11 @@ final class WatchedSession {
               deleted.remove(each.entity);
               if (each.hasRow()) {
                 found.add(each);
-              } else if (each.isDeleted()) {
+              } else {
                 deleted.add(each.entity);
               }
             }
-          } catch (IllegalArgumentException | UnsupportedOperationException e) {
+          } catch (UnsupportedOperationException e) {
             warnUnchecked(type, e);
           }
         });
@@ -253,7 +254,7 @@ final class WatchedSession {
         && (!isEarlierChange || note.isRequested || isQuerying)) {
       try {
         found = RowComparison.findOverwritten(rows, update, !isEarlierChange);
-      } catch (IllegalArgumentException | UnsupportedOperationException e) {
+      } catch (UnsupportedOperationException e) {
         warnUnchecked(update.getPersister(), e);
       }
     }
@@ -283,11 +284,14 @@ final class WatchedSession {
         entity, key -> new EntityNote(rows.columns(entry(key).getPersister())));
   }
 
-  /** Hibernate cannot translate the query for this mapping. */
   private static void warnUnchecked(EntityPersister type, RuntimeException e) {
     String name = type.getEntityName();
     if (UNCHECKED_TYPES.add(name)) {
-      Log.warn("a " + name + " from before a lock is not checked; give it a @Version: " + e);
+      Log.warn(
+          "a "
+              + name
+              + " from before a lock is not checked; give it a @Version: "
+              + e.getMessage());
     }
   }
 }

@@ -12,7 +12,10 @@ import jakarta.persistence.Entity;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
 import jakarta.persistence.FetchType;
+import jakarta.persistence.GeneratedValue;
+import jakarta.persistence.GenerationType;
 import jakarta.persistence.Id;
+import jakarta.persistence.IdClass;
 import jakarta.persistence.Inheritance;
 import jakarta.persistence.InheritanceType;
 import jakarta.persistence.JoinColumn;
@@ -40,6 +43,8 @@ import leasehold.support.Warnings;
 import org.assertj.core.api.ThrowableAssert.ThrowingCallable;
 import org.hibernate.Hibernate;
 import org.hibernate.Session;
+import org.hibernate.annotations.NotFound;
+import org.hibernate.annotations.NotFoundAction;
 import org.hibernate.resource.jdbc.spi.StatementInspector;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.AfterEach;
@@ -94,7 +99,9 @@ class RefreshTest {
         "CREATE TABLE tool (id int PRIMARY KEY, power int)",
         "CREATE TABLE shelf (id int PRIMARY KEY, label text)",
         "CREATE TABLE crate (id int PRIMARY KEY, version int, label text)",
-        "CREATE TABLE slot (x int, y int, used int)");
+        "CREATE TABLE slot (x int, y int, used int)",
+        "CREATE TABLE bin (x int, y int)",
+        "CREATE TABLE tag (id int, uses int, shelf_id int, bin_x int, bin_y int)");
     context.registerBean(Database.class, () -> database);
     context.register(Application.class);
     context.refresh();
@@ -241,6 +248,16 @@ class RefreshTest {
     assertThat(part.shelf.getLabel()).isEqualTo("b!");
     rival("UPDATE part SET shelf_id = NULL");
     locked(() -> assertThat(part(1).shelf).isNull());
+  }
+
+  @Test
+  void associationsThatNeedAJoinAreRefreshed() {
+    rival("INSERT INTO bin VALUES (1, 1), (1, 2); INSERT INTO tag VALUES (0, 0, 1, 1, 1)");
+    Tag tag = entities.find(Tag.class, 0);
+    rival("UPDATE tag SET uses = 1, shelf_id = 9, bin_y = 2");
+    locked(() -> assertThat(entities.find(Tag.class, 0)).isSameAs(tag));
+    assertThat(List.of(tag.uses, tag.bin.y)).containsExactly(1, 2);
+    assertThat(tag.shelf).isNull();
   }
 
   @Test
@@ -530,6 +547,29 @@ class RefreshTest {
     int used;
   }
 
+  record BinId(int x, int y) implements Serializable {}
+
+  @Entity(name = "bin")
+  @IdClass(BinId.class)
+  static class Bin {
+    @Id int x;
+    @Id int y;
+  }
+
+  @Entity(name = "tag")
+  static class Tag {
+    @Id
+    @GeneratedValue(strategy = GenerationType.IDENTITY)
+    int id;
+
+    int uses;
+    @ManyToOne Bin bin;
+
+    @ManyToOne
+    @NotFound(action = NotFoundAction.IGNORE)
+    Shelf shelf;
+  }
+
   interface Parts extends JpaRepository<Part, Integer> {
     List<Part> findByShelfId(int shelf);
 
@@ -606,7 +646,14 @@ class RefreshTest {
       factory.setJpaPropertyMap(Map.of("hibernate.session_factory.statement_inspector", counter));
       factory.setManagedTypes(
           PersistenceManagedTypes.of(
-              Stream.of(Part.class, Tool.class, Shelf.class, Crate.class, Slot.class)
+              Stream.of(
+                      Part.class,
+                      Tool.class,
+                      Shelf.class,
+                      Crate.class,
+                      Slot.class,
+                      Bin.class,
+                      Tag.class)
                   .map(Class::getName)
                   .toArray(String[]::new)));
       return factory;
