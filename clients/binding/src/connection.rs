@@ -132,16 +132,24 @@ impl Connection {
     /// Comparing URLs can neither prove that nor rule it out.
     pub(crate) async fn sees(&self, other: &Self, lease: &Lease) -> bool {
         let Ok(client) = self.connected().await else { return false };
-        let page = client.inspect(Query::exactly(lease.name())).await;
-        let Some(queue) = page.ok().and_then(|page| page.queue(lease.name())) else { return false };
-        // Engines whose locks belong to database sessions, and the lock service, do not list the id of another client's claim.
-        // For such a claim, fall back to comparing the locations in the two URLs.
-        let hides_ids = |claim: &leasehold::ClaimView| {
-            claim.is_foreign() || client.info().is_service && claim.token == Some(lease.token())
+        let route = client.route(lease.name()).ok().flatten();
+        let is_service = route.map_or(client.info().is_service, |route| route.info.is_service);
+        // The service, and engines whose locks belong to database sessions, do not list the id of another client's claim. Each
+        // keeps its locks at the address in its URL, but a URL without a database leaves that to the user's name.
+        let (own, theirs) = (&self.settings.url, &other.settings.url);
+        let is_alike = |needs_path: bool| {
+            let place = location(own);
+            own == theirs || place == location(theirs) && (!needs_path || place.matches('/').count() > 2)
         };
-        queue.claims.iter().any(|claim| claim.id == lease.id())
-            || queue.claims.iter().any(hides_ids)
-                && location(&self.settings.url) == location(&other.settings.url)
+        let is_lease = |claim: &leasehold::ClaimView| {
+            claim.id == lease.id()
+                || is_service && claim.token == Some(lease.token()) && is_alike(false)
+                || claim.is_foreign() && is_alike(true)
+        };
+        match client.inspect(Query::exactly(lease.name())).await {
+            Ok(page) => page.queue(lease.name()).is_some_and(|queue| queue.claims.iter().any(is_lease)),
+            Err(error) => error.kind() == ErrorKind::Denied && client.info().is_service && own == theirs,
+        }
     }
 
     /// Releases all locks, refuses further requests, and closes the engine's files.

@@ -9,13 +9,17 @@ use serde::Serialize;
 /// The result of an operation.
 pub type Result<T, E = Failure> = std::result::Result<T, E>;
 
-/// How messages advise setting the option `reentrant`, if the host language has its own words for that.
-pub(crate) static MAKE_REENTRANT: OnceLock<&str> = OnceLock::new();
+static USES_KEYWORDS: OnceLock<()> = OnceLock::new();
 
 /// From now on, the messages of this process name options as Python's keyword arguments.
 pub fn use_keyword_arguments() {
     FENCED_OPTION.get_or_init(|| "fenced=True");
-    MAKE_REENTRANT.get_or_init(|| "pass reentrant=True");
+    USES_KEYWORDS.get_or_init(|| ());
+}
+
+/// The words for an option in this process's language.
+pub(crate) fn spelled(in_python: &'static str, otherwise: &'static str) -> &'static str {
+    USES_KEYWORDS.get().map_or(otherwise, |()| in_python)
 }
 
 /// An error of the library or of a fence, or a request that was refused because it would deadlock with its own caller.

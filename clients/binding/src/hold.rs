@@ -1,8 +1,10 @@
 //! The native state behind the application's guards, terms and campaigns.
 
-mod kept;
+mod state;
 
+use std::collections::HashMap;
 use std::future::pending;
+use std::iter::once;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
@@ -12,179 +14,17 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use leasehold::job::{End, Started};
-use leasehold::{ClaimRef, Error, ErrorKind, Guard, Lease, Manner, Mode, Moment, Name, Permit, Term, Token};
-use leasehold_core::sync::Unpoisoned;
-use leasehold_fence::Sequencer;
-use tokio::task::coop::unconstrained;
+use leasehold::{ClaimRef, Lease, Manner, Name, Term};
 
+pub use self::state::{Acquisition, Grant};
+pub(crate) use self::state::{Held, Owned, State, Work};
 use crate::election::{self, Campaign};
 use crate::runtime::within;
 use crate::spec::duration;
-use crate::{Connection, Failure, Owner, Process, Result, job};
+use crate::{Connection, Failure, Owner, Releases, Result};
 
 /// How long the undoing of an acquisition waits for the engine. The client keeps trying after that.
 const UNDO_TIMEOUT: Duration = Duration::from_secs(5);
-
-pub(crate) enum Held {
-    /// One or several locks. For a job, also its started run, which is under the first lock.
-    Guards(Vec<Guard>, Option<Started>),
-    /// A permit, and its weight.
-    Permit(Permit, u32),
-    Campaign(Campaign, Name),
-    Term(Term),
-}
-
-impl Held {
-    /// The lease at `position`, with its mode. The mode is `None` for a permit.
-    pub(crate) fn lease(&self, position: usize) -> Option<(&Lease, Option<Mode>)> {
-        match (self, position) {
-            (Self::Guards(guards, _), _) => guards.get(position).map(|guard| (&**guard, Some(guard.mode()))),
-            (Self::Permit(permit, _), 0) => Some((permit, None)),
-            (Self::Term(term), 0) => Some((term, Some(Mode::Exclusive))),
-            _ => None,
-        }
-    }
-
-    fn leases(&self) -> Vec<(&Lease, Option<Mode>)> {
-        (0..).map_while(|position| self.lease(position)).collect()
-    }
-}
-
-/// What the request has declared about the application's work under a hold.
-#[derive(Default)]
-pub(crate) struct Work {
-    /// The work's name; see [`Spec::skips`](crate::Spec::skips).
-    pub(crate) name: Option<String>,
-    /// When the minimum hold ends.
-    pub(crate) held_until: Option<Moment>,
-    /// The minimum and the maximum hold time.
-    pub(crate) limits: (Duration, Option<Duration>),
-    pub(crate) is_fenced: bool,
-    pub(crate) finishes_on_stop: bool,
-    /// Whether this is a started job that has `attempts` or is at-most-once.
-    pub(crate) has_limited_starts: bool,
-}
-
-/// The resources that a [`State`] gives up when it is released.
-pub(crate) struct Owned {
-    pub(crate) held: Held,
-    pub(crate) connection: Arc<Connection>,
-    /// How many unreleased [`Hold`]s share this acquisition.
-    entries: usize,
-    /// How the work under the outermost hold ended; re-entries do not set it. It starts as `Failed`, because a job whose
-    /// function has not returned has not succeeded.
-    end: End,
-    is_stopped: bool,
-    /// The type of the exception that the work under the outermost hold has raised.
-    exception: Option<Box<str>>,
-    pub(crate) work: Work,
-}
-
-impl Owned {
-    async fn release(self) -> Result<(), Error> {
-        match self.held {
-            Held::Guards(guards, run) => {
-                let is_finished = self.work.finishes_on_stop && self.end.is_success();
-                let end = if self.is_stopped && !is_finished { End::Stopped } else { self.end };
-                if let Some(until) = self.work.held_until.filter(|_| !end.is_success()) {
-                    guards.iter().for_each(|guard| self.connection.failed_holds.insert(guard.name(), until));
-                }
-                if let Some(started) = run {
-                    let started = started.exception(self.exception.as_deref());
-                    Box::pin(job::finish(started, &guards[0], end, &self.connection.log)).await;
-                }
-                // Turn off tokio's cooperative budget, as `Guards::release` does, because it would make a large set take
-                // quadratic time.
-                let results = unconstrained(join_all(guards.into_iter().map(Guard::release))).await;
-                // Report a loss in preference to other errors, because the work may have overlapped with another holder's.
-                let errors = results.into_iter().filter_map(Result::err);
-                errors.min_by_key(|error| error.kind() != ErrorKind::Lost).map_or(Ok(()), Err)
-            }
-            Held::Permit(permit, _) => permit.release().await,
-            // Ignore errors: it is normal for a term to end, and a failed campaign has already returned its error from
-            // `elected`.
-            Held::Campaign(campaign, _) => campaign.resign().await.or(Ok(())),
-            Held::Term(_) => Ok(()),
-        }
-    }
-}
-
-/// The name, token and mode of one granted lock. They stay readable after the release.
-#[derive(Clone)]
-pub struct Grant {
-    /// The lock's name.
-    pub name: Name,
-    /// The fencing token; see [`Hold::note_token_read`].
-    pub token: Token,
-    pub(crate) mode: Option<Mode>,
-    /// Its index in [`Held::leases`].
-    pub(crate) position: usize,
-}
-
-impl Grant {
-    /// `exclusive`, `shared` or `permit`.
-    pub fn mode(&self) -> &'static str {
-        match self.mode {
-            Some(Mode::Exclusive) => "exclusive",
-            Some(Mode::Shared) => "shared",
-            None => "permit",
-        }
-    }
-
-    /// The lock's mode, token and name as one string (a sequencer), to pass to a fence; `None` for a permit.
-    pub fn sequencer(&self) -> Option<String> {
-        self.mode.map(|mode| Sequencer::new(self.name.clone(), self.token, mode).to_string())
-    }
-}
-
-/// The state of one acquisition. The first `Hold` and all of its re-entries share it.
-pub(crate) struct State {
-    process: &'static Process,
-    pub(crate) serial: u64,
-    pub(crate) owner: Owner,
-    /// The granted locks, sorted by name for a binary search.
-    pub(crate) grants: Vec<Grant>,
-    /// The names under which this acquisition is in the registry of holds. A term has none, because its campaign releases
-    /// it.
-    pub(crate) names: Vec<Name>,
-    /// `None` once it is released.
-    owned: Mutex<Option<Owned>>,
-    pub(crate) is_delivered: AtomicBool,
-    /// Whether a long wait for this hold has already been reported.
-    pub(crate) has_stalled: AtomicBool,
-    must_read_token: AtomicBool,
-}
-
-impl State {
-    /// Calls `work` with the held resources. Returns `None` after the release, and in a forked child.
-    pub(crate) fn with<T>(&self, work: impl FnOnce(&mut Owned) -> Option<T>) -> Option<T> {
-        self.process.is_current().then(|| self.owned.lock().unpoisoned())?.as_mut().and_then(work)
-    }
-
-    fn take_if(&self, condition: impl FnOnce(&mut Owned) -> bool) -> Option<Owned> {
-        let owned = self.process.is_current().then(|| self.owned.lock().unpoisoned())?.take_if(condition)?;
-        self.process.holds.remove(self);
-        Some(owned)
-    }
-
-    /// Releases the locks, however many holds share them, because the process or the session is ending.
-    pub(crate) fn release_in_background(&self) {
-        if let Some(owned) = self.take_if(|_| true) {
-            self.process.spawn_cleanup(
-                Owned { is_stopped: owned.is_stopped || !owned.end.is_success(), ..owned }.release(),
-            );
-        }
-    }
-
-    /// Creates a re-entrant hold on some of these grants. Returns `None` after the release.
-    pub(crate) fn reenter(self: &Arc<Self>, grants: Vec<Grant>) -> Option<Result<Undelivered>> {
-        let hold = self.with(|owned| {
-            owned.entries += 1;
-            Some(Hold { state: Arc::clone(self), grants, is_reentry: true, is_released: false.into() })
-        })?;
-        Some(hold.check(None).map(|()| Undelivered(hold)))
-    }
-}
 
 /// A lock that its caller has not received yet. If it is dropped, it is released without its minimum hold, and the start
 /// of a job with limited starts is taken back.
@@ -199,6 +39,7 @@ impl Undelivered {
                 token: lease.token(),
                 mode,
                 position,
+                part: 0,
             })
             .collect();
         let names = match &held {
@@ -219,6 +60,8 @@ impl Undelivered {
                 held,
                 connection: Arc::clone(connection),
                 entries: 1,
+                is_followed: false,
+                is_undone: false,
                 end: End::Failed,
                 is_stopped: false,
                 exception: None,
@@ -229,7 +72,31 @@ impl Undelivered {
             must_read_token: (is_fenced && !grants.is_empty()).into(),
         });
         process.holds.insert(&state);
-        Self(Hold { state, grants, is_reentry: false, is_released: false.into() })
+        Self(Hold::new(state, grants, false))
+    }
+
+    /// Creates a re-entrant hold on some grants of an acquisition. Returns `None` after its release.
+    pub(crate) fn reenter(state: &Arc<State>, grants: Vec<Grant>) -> Option<Result<Self>> {
+        let hold = Hold::enter(state, grants)?;
+        Some(hold.check(None).map(|()| Self(hold)))
+    }
+
+    /// Creates one hold of these locks. Each is in `rest`, or else in an acquisition to which a transaction has added a block.
+    pub(crate) fn combine(rest: Option<Self>, mut lent: Vec<Arc<State>>, names: &[&Name]) -> Result<Self> {
+        let mut hold = rest.map_or_else(|| Hold::new(lent.remove(0), Vec::new(), true), |rest| rest.0);
+        (hold.borrowed, hold.is_retake) = (lent, true);
+        let mut grants: HashMap<_, _> = HashMap::new();
+        for (part, state) in hold.parts().enumerate() {
+            grants.extend(
+                state.grants.iter().map(|grant| (grant.name.clone(), Grant { part, ..grant.clone() })),
+            );
+        }
+        hold.grants = names.iter().filter_map(|name| grants.remove(*name)).collect();
+        hold.check(None).map(|()| Self(hold))
+    }
+
+    pub(crate) fn state(&self) -> &State {
+        &self.0.state
     }
 
     pub(crate) fn with_run(self, started: Started, has_limited_starts: bool) -> Self {
@@ -256,23 +123,70 @@ impl Undelivered {
 /// Held locks, a campaign or a term. Any thread may use it, and dropping it releases it. In a forked child it counts as released.
 pub struct Hold {
     pub(crate) state: Arc<State>,
+    /// The further acquisitions that it has re-entered, because a transaction kept some of its locks.
+    borrowed: Vec<Arc<State>>,
     grants: Vec<Grant>,
-    pub(crate) is_reentry: bool,
-    is_released: AtomicBool,
+    /// Whether it has re-entered `state` too.
+    is_reentry: bool,
+    is_retake: bool,
+    /// Whether its block has ended.
+    has_left: AtomicBool,
+    /// Whether it has left a lock to a transaction, and so still shows that lock's lease.
+    is_kept: AtomicBool,
+    /// Whether its block has ended before its caller got it, so that it can still be undone.
+    is_handed_over: AtomicBool,
 }
 
 impl Hold {
+    fn new(state: Arc<State>, grants: Vec<Grant>, is_reentry: bool) -> Self {
+        let (borrowed, is_retake, has_left, is_kept, is_handed_over) = Default::default();
+        Self { state, borrowed, grants, is_reentry, is_retake, has_left, is_kept, is_handed_over }
+    }
+
+    /// Adds a block to an acquisition. Returns `None` after its release.
+    fn enter(state: &Arc<State>, grants: Vec<Grant>) -> Option<Self> {
+        let is_followed = state.with(|owned| {
+            owned.entries += 1;
+            Some(owned.is_followed)
+        })?;
+        drop(is_followed.then(|| state.note_blocks()));
+        Some(Self::new(Arc::clone(state), grants, true))
+    }
+
+    fn parts(&self) -> impl Iterator<Item = &Arc<State>> {
+        once(&self.state).chain(&self.borrowed)
+    }
+
+    /// The acquisitions of its locks. There are several only if a transaction kept some of them.
+    pub fn acquisitions(&self) -> impl Iterator<Item = Acquisition> {
+        self.parts().cloned().map(Acquisition)
+    }
+
+    /// Whether the engine has granted none of its locks anew.
+    pub fn is_reentry(&self) -> bool {
+        self.is_reentry
+    }
+
+    /// Its locks that a transaction has lent to it.
+    pub fn borrowed(&self) -> impl Iterator<Item = &Grant> {
+        self.grants.iter().filter(|grant| grant.part > 0 || self.is_retake && self.is_reentry)
+    }
+
     fn with<T>(&self, work: impl FnOnce(&mut Owned) -> Option<T>) -> Option<T> {
-        if self.is_released.load(Relaxed) { None } else { self.state.with(work) }
+        if self.has_left.load(Relaxed) { None } else { self.state.with(work) }
     }
 
     /// Clones of the lease at `index`, or of all leases; `None` if there are none.
     fn leases(&self, index: Option<usize>) -> Option<Vec<Lease>> {
         let grants = index.map_or(Some(&self.grants[..]), |index| self.grants.get(index..=index))?;
-        self.with(|owned| {
-            let leases = grants.iter().filter_map(|grant| owned.held.lease(grant.position));
-            (!grants.is_empty()).then(|| leases.map(|(lease, _)| lease.clone()).collect())
-        })
+        if grants.is_empty() || self.has_left.load(Relaxed) && !self.is_kept.load(Relaxed) {
+            return None;
+        }
+        let lease = |grant: &Grant| {
+            let state = grant.part.checked_sub(1).map_or(&self.state, |part| &self.borrowed[part]);
+            state.with(|owned| Some(owned.held.lease(grant.position)?.0.clone()))
+        };
+        grants.iter().map(lease).collect()
     }
 
     /// Its locks, in the order in which they were named. A campaign has none.
@@ -292,7 +206,7 @@ impl Hold {
 
     /// Notes that the application has read a token, as it must if the lock is declared as fenced.
     pub fn note_token_read(&self) {
-        self.state.must_read_token.store(false, Relaxed);
+        self.parts().for_each(|state| state.must_read_token.store(false, Relaxed));
     }
 
     /// Notes that a signal, a shutdown or a cancellation has reached the work. A job then records [`End::Stopped`], unless it
@@ -316,16 +230,7 @@ impl Hold {
         if let Some(leases) = self.leases(index) {
             return leases.iter().try_for_each(Lease::check).map_err(Failure::from);
         }
-        let message = if self.state.process.is_current() {
-            "the lock has been released"
-        } else {
-            "the lock belongs to the parent of this forked process"
-        };
-        let mut error = Error::new(ErrorKind::Lost, "check", message);
-        if let Some(grant) = self.grants.get(index.unwrap_or(0)) {
-            error = error.with("lock", &grant.name);
-        }
-        Err(error.into())
+        Err(self.state.released(self.grants.get(index.unwrap_or(0)).map(|grant| &grant.name)))
     }
 
     /// Extends the maximum hold of the lease at `index`, or of all leases, or the limit of a term.
@@ -344,9 +249,14 @@ impl Hold {
         self.with(|owned| if let Held::Term(term) = &owned.held { Some(term.clone()) } else { None })
     }
 
-    /// Whether its release has begun.
+    /// Whether its block has ended, or its release has begun for another reason.
     pub fn is_released(&self) -> bool {
         self.with(|_| Some(())).is_none()
+    }
+
+    /// Whether it is released, and no transaction keeps its locks.
+    pub(crate) fn is_over(&self) -> bool {
+        self.leases(None).is_none()
     }
 
     /// Returns a task that waits until a lease or the term has ended, and yields false after `timeout`. Returns `None` after
@@ -368,55 +278,92 @@ impl Hold {
         Some(async move { Ok(within(timeout, ended).await.is_some()) })
     }
 
-    /// Ends this hold's share of the acquisition. If it was the last share, returns the resources to release.
-    fn leave(&self, end: End) -> Option<Owned> {
-        if self.is_released.swap(true, Relaxed) {
-            return None;
+    /// Ends its block. Returns its first acquisition if that is now due to be released, and what else is.
+    fn leave(&self, end: End) -> (Option<Owned>, Releases) {
+        let (mut first, mut others) = (None, Releases::default());
+        if self.has_left.swap(true, Relaxed) {
+            return (first, others);
         }
-        self.state.take_if(|owned| {
-            if !self.is_reentry {
-                owned.end = end;
+        for (part, state) in self.parts().enumerate() {
+            let mut is_followed = false;
+            let owned = state.take_if(|owned| {
+                if part == 0 && !self.is_reentry {
+                    owned.end = end;
+                }
+                owned.entries -= 1;
+                is_followed = owned.is_followed;
+                owned.entries == 0 && !is_followed
+            });
+            match owned {
+                Some(owned) if part == 0 => first = Some(owned),
+                Some(owned) => others.0.push((Arc::clone(state), owned)),
+                None if is_followed => {
+                    self.is_kept.store(true, Relaxed);
+                    others.0.append(&mut state.note_blocks().0);
+                }
+                None => {}
             }
-            owned.entries -= 1;
-            owned.entries == 0
-        })
+        }
+        (first, others)
     }
 
-    /// Returns the task that releases the lock, for [`Call::cleanup`](crate::Call::cleanup), or `None` if the release has
-    /// already begun. A job records `end`.
+    /// Ends its block at once, because a transaction holds its locks until its end.
+    pub(crate) fn hand_over(&self) {
+        self.is_handed_over.fetch_or(!self.has_left.load(Relaxed), Relaxed);
+        drop(self.leave(End::Succeeded));
+    }
+
+    /// A job that only a guess keeps does not wait for the transaction. This returns the task that records its end, and a block
+    /// that keeps the lock until then.
+    fn record_now(&self, end: End) -> Option<(impl Future<Output = ()> + use<>, Self)> {
+        self.with(|owned| (!self.is_reentry && owned.is_followed && owned.has_run()).then_some(()))?;
+        let block = if self.state.is_undecided() { None } else { Self::enter(&self.state, Vec::new()) }?;
+        let record = self.with(|owned| {
+            owned.end = end;
+            owned.record(owned.outcome())
+        })?;
+        Some((record, block))
+    }
+
+    /// Ends its block, and returns the task that releases the locks which no transaction keeps, for
+    /// [`Call::cleanup`](crate::Call::cleanup). Returns `None` if the release has already begun. A job records `end`.
     ///
     /// With `only_loss`, only a lost lock is an error. A release that the engine has not confirmed is logged and succeeds,
     /// which suits the end of a scoped block such as Python's `with`.
     pub fn release(&self, end: End, only_loss: bool) -> Option<impl Future<Output = Result<()>> + use<>> {
-        let is_shared = self.with(|owned| Some(owned.entries > 1))?;
-        let validity = if is_shared { self.check(None) } else { Ok(()) };
-        let (owned, state) = (self.leave(end), Arc::clone(&self.state));
+        let may_stay = self.with(|owned| Some(owned.entries > 1 || owned.is_followed))? || self.is_retake;
+        let (validity, recording) =
+            if may_stay { (self.check(None), self.record_now(end)) } else { (Ok(()), None) };
+        let ((mut first, mut others), state) = (self.leave(end), Arc::clone(&self.state));
         Some(async move {
-            let Some(owned) = owned else { return validity };
-            let connection = Arc::clone(&owned.connection);
-            if state.must_read_token.load(Relaxed) {
-                connection.report_unread_token(owned.held.leases()[0].0);
+            if let Some((record, block)) = recording {
+                record.await;
+                (first, others) = block.leave(end);
             }
-            match owned.release().await {
-                Err(error) if only_loss && error.kind() != ErrorKind::Lost => {
-                    connection.log.warn(format!("a release is not confirmed, and is being retried: {error}"));
-                    Ok(())
-                }
-                result => result.map_err(Failure::from),
+            if let Some(others) = others.task() {
+                Box::pin(others).await?;
+            }
+            match first {
+                Some(owned) => state.release(owned, only_loss).await.and(validity),
+                None => validity,
             }
         })
     }
 
     /// Releases the hold in the background. Returns whether this call has released a lock whose lease was still valid.
     pub fn discard(&self) -> bool {
-        let Some(Owned { held, connection: _connection, .. }) = &self.leave(End::Failed) else {
-            return false;
-        };
-        let leases = held.leases();
+        let (Some(owned), mut others) = self.leave(End::Failed) else { return false };
+        let leases = owned.held.leases();
         if !self.state.is_delivered.load(Relaxed) {
             leases.iter().for_each(|(lease, _)| lease.disown());
         }
-        !matches!(held, Held::Term(_)) && leases.iter().any(|(lease, _)| lease.is_valid())
+        let was_valid =
+            !matches!(owned.held, Held::Term(_)) && leases.iter().any(|(lease, _)| lease.is_valid());
+        // The outer block has ended, so a job has a result to record.
+        if self.is_reentry {
+            others.0.push((Arc::clone(&self.state), owned));
+        }
+        was_valid
     }
 
     /// Undoes the acquisition in the background, because the host language could not hand it to its caller. No minimum hold
@@ -428,9 +375,11 @@ impl Hold {
     /// The task of [`return_unused`](Self::return_unused), if there is something to release. It never fails, because its caller
     /// already has an error to report.
     pub(crate) fn undo(&self) -> Option<impl Future<Output = Result<()>> + use<>> {
-        let owned = self.leave(End::Failed)?;
+        let is_unused =
+            !self.is_reentry && (!self.has_left.load(Relaxed) || self.is_handed_over.load(Relaxed));
+        let owned = self.leave(End::Failed).0.or_else(|| is_unused.then(|| self.state.withdraw())?)?;
         if self.is_reentry || matches!(owned.held, Held::Campaign(..) | Held::Term(_)) {
-            return Some(async { owned.release().await.or(Ok(())) }.left_future());
+            return Some(Arc::clone(&self.state).release(owned, true).map(|_| Ok(())).left_future());
         }
         let Owned { mut held, connection, work, .. } = owned;
         let disown = |(lease, _): (&Lease, _)| {
@@ -463,17 +412,21 @@ impl Hold {
     /// Gives up this handle without releasing the lock, which stays held until the process ends, because a thread may still
     /// work under it.
     pub fn leak(&self) {
-        self.is_released.store(true, Relaxed);
+        self.has_left.store(true, Relaxed);
     }
 
     /// Lets the lock end with its current lease, as if its holder had died. Its re-entries end too, and a job records no end.
     pub(crate) fn abandon(&self) {
-        let Some(owned) = self.state.take_if(|_| true) else { return };
+        self.parts().for_each(Self::abandon_part);
+    }
+
+    fn abandon_part(state: &Arc<State>) {
+        let Some(owned) = state.take_if(|_| true) else { return };
         let remaining = match &owned.held {
             Held::Campaign(campaign, _) => campaign.term().map(|term| Lease::remaining(&term)),
             held => held.leases().iter().map(|(lease, _)| lease.remaining()).max(),
         };
-        self.state.process.runtime.spawn(async move {
+        state.process.runtime.spawn(async move {
             within(Some(remaining.unwrap_or_default()), pending::<()>()).await;
             drop(owned);
         });
@@ -528,7 +481,7 @@ impl Hold {
 impl Drop for Hold {
     fn drop(&mut self) {
         if !self.state.process.is_current() {
-            return std::mem::forget(Arc::clone(&self.state));
+            return self.parts().for_each(State::leak_if_inherited);
         }
         let has_limited_starts = || self.with(|owned| Some(owned.work.has_limited_starts)) == Some(true);
         if !self.state.is_delivered.load(Relaxed) && has_limited_starts() {

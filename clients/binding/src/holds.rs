@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex};
 use leasehold::{Lease, Mode, Name};
 use leasehold_core::sync::Unpoisoned;
 
-use crate::failure::MAKE_REENTRANT;
-use crate::hold::{Grant, Held, State};
+use crate::failure::spelled;
+use crate::hold::{Held, State};
 use crate::{Connection, Failure, Kind, Request, Result, Undelivered};
 
 const ANY_OWNER: RangeInclusive<u64> = 0..=u64::MAX;
@@ -59,13 +59,9 @@ impl State {
         self.with(|owned| Some(is_connection(&owned.connection))) == Some(true)
     }
 
-    fn grant(&self, name: &Name) -> Option<&Grant> {
-        self.grants.get(self.grants.binary_search_by(|grant| grant.name.cmp(name)).ok()?)
-    }
-
     /// This acquisition's lease on the lock `name`, if it is still valid. For a campaign, that is the lease of its current
     /// term.
-    fn lease(&self, name: &Name) -> Option<Lease> {
+    pub(crate) fn lease(&self, name: &Name) -> Option<Lease> {
         let lease = self.with(|owned| match &owned.held {
             Held::Campaign(campaign, _) => campaign.term().map(|term| Lease::clone(&term)),
             held => held.lease(self.grant(name)?.position).map(|(lease, _)| lease.clone()),
@@ -170,7 +166,7 @@ impl Holds {
                     "a re-entry shares the outer hold, so its own minimum or maximum hold has no effect; set it on the outer lock",
                 );
             }
-            state.reenter(grants)
+            Undelivered::reenter(state, grants)
         };
         let own = self.own(&request.locks[0], Owner { blocks_thread: false, ..owner });
         own.iter()
@@ -267,10 +263,10 @@ impl Holds {
 }
 
 fn make_reentrant() -> &'static str {
-    MAKE_REENTRANT.get().unwrap_or(&"make it reentrant")
+    spelled("pass reentrant=True", "make it reentrant")
 }
 
-fn deadlock(name: &str, remedy: &str) -> Failure {
+pub(crate) fn deadlock(name: &str, remedy: &str) -> Failure {
     let message = format!(
         "deadlock: this thread or task already holds the lock `{name}`; {remedy}, or pass a timeout if another thread or \
          task will release it"

@@ -209,7 +209,7 @@ async fn skipped(job: &Job, mut run: Run, is_final: bool) -> Acquired {
 }
 
 /// Records the end of a run. If that fails, it only logs a warning, so the caller still gets the result of the job's function.
-pub(crate) async fn finish(started: Started, guard: &Guard, end: End, log: &Log) {
+pub(crate) async fn finish(started: Started, guard: &leasehold::Lease, end: End, log: &Log) {
     if end == End::Stopped {
         log.warn(format!("the job `{}` was stopped, so this run counts as a failed attempt", guard.name()));
     }

@@ -12,6 +12,7 @@ use tokio::task::JoinHandle;
 use crate::holds::Holds;
 pub use crate::runtime::Pause;
 use crate::runtime::Runtime;
+use crate::transaction::Transactions;
 use crate::{Failure, Result};
 
 static GENERATION: AtomicU32 = AtomicU32::new(0);
@@ -56,6 +57,7 @@ impl<T> PerProcess<T> {
 pub struct Process {
     pub(crate) runtime: Runtime,
     pub(crate) holds: Holds,
+    pub(crate) transactions: Transactions,
     /// Has a receiver for each piece of work that [`flush`](Self::flush) waits for.
     unfinished: watch::Sender<()>,
     generation: u32,
@@ -77,8 +79,14 @@ impl Process {
         let runtime = Runtime::start().map_err(|cause| {
             Failure::new("Unavailable", format!("the background thread did not start: {cause}"))
         })?;
-        let (holds, unfinished) = Default::default();
-        Ok(PROCESS.get_or_init(|| Self { runtime, holds, unfinished, generation: generation() }))
+        let (holds, transactions, unfinished) = Default::default();
+        Ok(PROCESS.get_or_init(|| Self {
+            runtime,
+            holds,
+            transactions,
+            unfinished,
+            generation: generation(),
+        }))
     }
 
     /// Whether this state belongs to the current process. It is false in a forked child, which must then neither use nor

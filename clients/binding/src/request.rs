@@ -5,8 +5,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
+use futures_util::{FutureExt, StreamExt};
 use leasehold::clock::BootClock;
 use leasehold::{Clock, Guard, IfFree, Name, Query};
 use leasehold_core::UndeliveredReservation;
@@ -19,7 +19,8 @@ use crate::log::Code;
 use crate::query::Run;
 use crate::runtime::within;
 use crate::spec::{duration, positive_duration};
-use crate::{Connection, Failure, Kind, Owner, Result, Skip, Spec, Undelivered};
+use crate::transaction::Retake;
+use crate::{Connection, Failure, Kind, Owner, Result, Skip, Spec, Undelivered, Within};
 
 /// A wait is reported as a possible deadlock once the same hold of the waiter's own process has blocked it for this long. If
 /// the waiter is a thread and the holder is on another thread, that takes three times as long.
@@ -58,6 +59,13 @@ pub enum Acquired {
     Busy,
     /// The job was skipped, because the given earlier run has already started this occurrence.
     Skipped(Skip, Box<Run>),
+    /// A wait would be in vain, because a [suspended](Within::suspended) transaction keeps the lock.
+    Suspended {
+        /// That transaction.
+        transaction: u64,
+        /// The cause and the remedy.
+        message: String,
+    },
 }
 
 /// Sets the options of a request on one of the core's lock types.
@@ -130,6 +138,21 @@ impl Request {
         self: Arc<Self>,
         connection: Arc<Connection>,
         owner: Owner,
+        within: Within,
+    ) -> Result<impl Future<Output = Result<Acquired>> + Send + use<>> {
+        let retake = Retake { request: self, connection, owner, within };
+        if retake.is_needed() {
+            return Ok(Box::pin(retake.run()).left_future());
+        }
+        retake.request.start_anew(retake.connection, owner, retake.within).map(FutureExt::right_future)
+    }
+
+    /// Like [`start`](Self::start), for locks that the caller's transactions do not keep.
+    pub(crate) fn start_anew(
+        self: Arc<Self>,
+        connection: Arc<Connection>,
+        owner: Owner,
+        within: Within,
     ) -> Result<impl Future<Output = Result<Acquired>> + Send + use<>> {
         let holds = &connection.process.holds;
         let again = if self.spec.reentrant { holds.reenter(&self, &connection, owner)? } else { None };
@@ -139,11 +162,15 @@ impl Request {
             if may_deadlock {
                 Box::pin(holds.refuse_deadlock_across(&self, &connection, owner)).await?;
             }
-            match (again, &connection.test_engine) {
+            let acquired = match (again, &connection.test_engine) {
                 (Some(again), _) => Ok(Acquired::Held(again)),
                 (None, Some(engine)) => Box::pin(self.acquire_in_test(engine, &connection, owner)).await,
                 (None, None) => self.acquire_or_warn(&connection, owner).await,
+            };
+            if let Ok(Acquired::Held(held)) = &acquired {
+                within.note_grant(held.state());
             }
+            acquired
         })
     }
 
@@ -287,6 +314,7 @@ impl Request {
     fn work(&self) -> Work {
         Work {
             name: self.spec.skips.clone(),
+            ttl: self.ttl,
             held_until: (!self.at_least.is_zero()).then(|| BootClock.now() + self.at_least),
             limits: (self.at_least, self.at_most),
             is_fenced: self.spec.fenced,

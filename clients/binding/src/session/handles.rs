@@ -22,7 +22,11 @@ impl<T> Default for Handles<T> {
 impl<T> Handles<T> {
     pub(super) fn insert(&self, value: T) -> Result<u64> {
         static NEXT: AtomicU64 = AtomicU64::new(1);
-        let id = NEXT.fetch_add(1, Relaxed);
+        self.insert_as(NEXT.fetch_add(1, Relaxed), value)
+    }
+
+    /// Adds an object that has a number of its own, to a table that has only such objects.
+    pub(super) fn insert_as(&self, id: u64, value: T) -> Result<u64> {
         self.0.lock().unpoisoned().as_mut().ok_or_else(Failure::closed)?.insert(id, value);
         Ok(id)
     }

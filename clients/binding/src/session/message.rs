@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::fence::{Redis, Sql};
+use super::transactions::Report;
 use crate::log::Code;
 use crate::query::Question;
 use crate::{Failure, Fault, Level, Spec};
@@ -14,35 +15,120 @@ use crate::{Failure, Fault, Level, Spec};
 #[serde(tag = "op", rename_all = "camelCase", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub(super) enum Message {
     Connect(Connect),
-    Close { client: u64, timeout_ms: Option<f64>, when_idle: Option<bool> },
-    Login { request: u64, user: Option<String>, password: Option<String>, error: Option<String> },
-    JoinUrl { url: String, options: Value },
-    Locate { url: String, variables: Option<BTreeMap<String, String>> },
-    Trust { pem: String },
-    Validate { lock: Box<Spec> },
-    Acquire { client: u64, lock: Box<Spec>, owner: Option<u64>, watch: Option<bool> },
-    Locked { client: u64, lock: Box<Spec> },
-    Query { client: u64, query: Question },
-    Take { call: u64 },
-    Cancel { call: u64 },
-    Check { hold: u64, index: Option<usize> },
-    Extend { hold: u64, duration_ms: f64 },
-    Watch { hold: u64 },
+    Close {
+        client: u64,
+        timeout_ms: Option<f64>,
+        when_idle: Option<bool>,
+    },
+    Login {
+        request: u64,
+        user: Option<String>,
+        password: Option<String>,
+        error: Option<String>,
+    },
+    JoinUrl {
+        url: String,
+        options: Value,
+    },
+    Locate {
+        url: String,
+        variables: Option<BTreeMap<String, String>>,
+    },
+    Trust {
+        pem: String,
+    },
+    Validate {
+        lock: Box<Spec>,
+    },
+    Acquire {
+        client: u64,
+        lock: Box<Spec>,
+        owner: Option<u64>,
+        watch: Option<bool>,
+        within: Option<Vec<u64>>,
+        suspended: Option<Vec<u64>>,
+    },
+    Begin {
+        undo_releases: bool,
+    },
+    Report {
+        transaction: u64,
+        event: Report,
+    },
+    Effect {
+        sql: String,
+        dialect: String,
+        has_escapes: bool,
+    },
+    WriteQueries {
+        dialect: String,
+    },
+    Locked {
+        client: u64,
+        lock: Box<Spec>,
+    },
+    Query {
+        client: u64,
+        query: Question,
+    },
+    Take {
+        call: u64,
+    },
+    Cancel {
+        call: u64,
+    },
+    Check {
+        hold: u64,
+        index: Option<usize>,
+    },
+    Extend {
+        hold: u64,
+        duration_ms: f64,
+    },
+    Watch {
+        hold: u64,
+    },
     Release(Release),
-    Abandon { hold: u64 },
-    Drop { handle: u64, wait: Option<bool> },
-    Elected { hold: u64, timeout_ms: Option<f64> },
-    Term { hold: u64 },
-    Resign { hold: u64 },
-    Stand { hold: u64 },
+    Abandon {
+        hold: u64,
+    },
+    Drop {
+        handle: u64,
+        wait: Option<bool>,
+    },
+    Elected {
+        hold: u64,
+        timeout_ms: Option<f64>,
+    },
+    Term {
+        hold: u64,
+    },
+    Resign {
+        hold: u64,
+    },
+    Stand {
+        hold: u64,
+    },
     TestEngine,
-    Fault { test_engine: u64, name: Option<String>, fault: Option<Fault> },
+    Fault {
+        test_engine: u64,
+        name: Option<String>,
+        fault: Option<Fault>,
+    },
     Metrics,
-    Sequencer { name: String, token: i64 },
-    FenceSchema { dialect: String, table: String },
+    Sequencer {
+        name: String,
+        token: i64,
+    },
+    FenceSchema {
+        dialect: String,
+        table: String,
+    },
     SqlFence(Sql),
     RedisFence(Redis),
-    FenceRefused { name: String },
+    FenceRefused {
+        name: String,
+    },
     Wake,
     Version,
     Panic,
@@ -69,6 +155,7 @@ pub(super) struct Release {
     pub(super) stopped: bool,
     pub(super) only_loss: bool,
     pub(super) token_unread: bool,
+    pub(super) keep_handle: bool,
 }
 
 #[derive(Serialize)]
@@ -99,6 +186,8 @@ pub(super) struct Held {
     pub(super) hold: u64,
     pub(super) grants: Vec<Granted>,
     pub(super) reentered: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) borrowed: Vec<leasehold::Name>,
     pub(super) member: Option<String>,
     pub(super) scheduled_ms: Option<u64>,
 }

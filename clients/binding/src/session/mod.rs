@@ -6,13 +6,16 @@ mod message;
 mod operations;
 #[cfg(test)]
 mod tests;
+mod transactions;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, Weak};
 use std::task::{Wake, Waker};
 use std::time::Duration;
 
-use crate::{Call, Failure, Hold, Level, LoginRequest, Process, Queue, Result, TestEngine, queue};
+use crate::{
+    Call, Failure, Hold, Level, LoginRequest, Process, Queue, Result, TestEngine, Transaction, queue,
+};
 use handles::Handles;
 use leasehold_core::sync::Unpoisoned;
 use message::{Answer, Event, Message, Response};
@@ -40,6 +43,7 @@ pub struct Session {
     holds: Handles<Arc<Entry>>,
     logins: Arc<Handles<LoginRequest>>,
     test_engines: Handles<TestEngine>,
+    transactions: Handles<Arc<Transaction>>,
 }
 
 struct Entry {
@@ -64,8 +68,8 @@ impl Session {
                 });
             }
         });
-        let (clients, calls, holds, logins, test_engines) = Default::default();
-        Ok(Self { process, events, clients, calls, holds, logins, test_engines })
+        let (clients, calls, holds, logins, test_engines, transactions) = Default::default();
+        Ok(Self { process, events, clients, calls, holds, logins, test_engines, transactions })
     }
 
     /// Runs a message, and returns `{"ok":RESULT}`, `{"error":FAILURE}` or `{"pending":CALL}`.
@@ -142,6 +146,7 @@ impl Session {
             self.events.close();
             self.calls.close().for_each(|call| call.cancel());
             self.holds.close().for_each(|entry| entry.hold.state.release_in_background());
+            self.transactions.close().for_each(drop);
             drop((self.clients.close(), self.logins.close(), self.test_engines.close()));
         })));
         self.flush(timeout);

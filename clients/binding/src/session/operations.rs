@@ -13,7 +13,7 @@ use crate::query::millis;
 use crate::spec::{duration, positive_duration};
 use crate::{
     Acquired, Call, Connection, Failure, Grant, Hold, Kind, Log, Owner, Request, Result, Settings, Spec,
-    TestEngine, check_url, credentials, election, fence, join_url, metrics,
+    TestEngine, Transaction, Within, check_url, credentials, election, fence, join_url, metrics, statements,
 };
 
 pub(super) struct Client {
@@ -56,12 +56,26 @@ impl Session {
                 done(())
             }
             Message::Validate { lock } => Request::new(*lock).map(drop).and_then(done),
-            Message::Acquire { client, lock, owner, watch } => {
+            Message::Acquire { client, lock, owner, watch, within, suspended } => {
                 // Each session numbers its own owners, so an address that is unique to this session serves as their thread.
                 let thread = Arc::as_ptr(&self.events).addr() as u64;
                 let owner = Owner { id: owner.unwrap_or(0), thread, session: thread, ..Owner::default() };
-                self.acquire(client, *lock, owner, watch == Some(true))
+                let within = Within {
+                    own: within.unwrap_or_default(),
+                    suspended: suspended.unwrap_or_default(),
+                    is_until_end: false,
+                };
+                self.acquire(client, *lock, owner, within, watch == Some(true))
             }
+            Message::Begin { undo_releases } => {
+                let transaction = Transaction::begin(self.process, undo_releases);
+                done(self.transactions.insert_as(transaction.id(), Arc::new(transaction))?)
+            }
+            Message::Report { transaction, event } => self.cleanup(self.report(transaction, event)?.task()),
+            Message::Effect { sql, dialect, has_escapes } => {
+                done(statements::effect(&sql, &dialect, has_escapes))
+            }
+            Message::WriteQueries { dialect } => done(json!(statements::write_queries(&dialect))),
             Message::Locked { client, lock } => self
                 .start(Request::new(*lock)?.locked(self.connection(client)?), |_, is_locked| {
                     Ok(is_locked.into())
@@ -135,7 +149,7 @@ impl Session {
         self.calls.insert(Arc::new(call)).map(Started::Call)
     }
 
-    fn entry(&self, hold: u64) -> Result<Arc<Entry>> {
+    pub(super) fn entry(&self, hold: u64) -> Result<Arc<Entry>> {
         self.holds.get(hold).ok_or_else(|| Failure::new("Lost", "the lock has been released"))
     }
 
@@ -192,9 +206,9 @@ impl Session {
         Ok(Arc::clone(connection.insert(Connection::open(self.process, settings, log))))
     }
 
-    fn acquire(&self, client: u64, spec: Spec, owner: Owner, watch: bool) -> Result<Started> {
+    fn acquire(&self, client: u64, spec: Spec, owner: Owner, within: Within, watch: bool) -> Result<Started> {
         let request = Request::new(spec)?;
-        let task = Arc::clone(&request).start(self.connection(client)?, owner)?;
+        let task = Arc::clone(&request).start(self.connection(client)?, owner, within)?;
         self.start(task, move |session, acquired| match acquired {
             Acquired::Held(held) => {
                 let pool = (request.spec.kind == Kind::Pool).then(|| request.spec.names[0].as_str());
@@ -203,6 +217,9 @@ impl Session {
             Acquired::Busy => Ok(json!({ "status": "busy", "message": request.busy_message() }).into()),
             Acquired::Skipped(skip, run) => {
                 Ok(json!({ "status": "skipped", "occurrence": skip, "run": run }).into())
+            }
+            Acquired::Suspended { transaction, message } => {
+                Ok(json!({ "status": "suspended", "transaction": transaction, "message": message }).into())
             }
         })
     }
@@ -219,7 +236,8 @@ impl Session {
             pool.and_then(|pool| hold.grants()[0].name.as_str().strip_prefix(pool)?.strip_prefix('/'));
         let held = Held {
             grants: hold.grants().iter().map(grant).collect(),
-            reentered: hold.is_reentry,
+            reentered: hold.is_reentry(),
+            borrowed: hold.borrowed().map(|grant| grant.name.clone()).collect(),
             member: member.map(str::to_owned),
             scheduled_ms: hold.scheduled().map(millis),
             hold: self.holds.insert(Arc::new(Entry { hold, watch: Mutex::default() }))?,
@@ -243,7 +261,7 @@ impl Session {
             let Some(entry) = watched.upgrade() else { return Ok(()) };
             let error =
                 entry.hold.check(None).err().unwrap_or_else(|| Failure::new("Lost", "the term has ended"));
-            if !entry.hold.is_released() {
+            if !entry.hold.is_over() {
                 events.push(Event::Lost { hold: id, error });
             }
             Ok(())
@@ -253,7 +271,9 @@ impl Session {
     }
 
     fn release(&self, release: &Release) -> Result<Started> {
-        let Some(entry) = self.holds.remove(release.hold) else { return done(()) };
+        let entry =
+            if release.keep_handle { self.holds.get(release.hold) } else { self.holds.remove(release.hold) };
+        let Some(entry) = entry else { return done(()) };
         if !release.token_unread {
             entry.hold.note_token_read();
         }
