@@ -164,7 +164,8 @@ class Scope:
             return
         loss = watch.stop()
         with watch.guard._work:
-            release = None if watch.guard._keep(exception) else watch.hold.exit(exception)
+            watch.guard._end_block()
+            release = watch.hold.exit(exception)
             # A coroutine that is being closed cannot await. The release continues without it.
             if not isinstance(exception, GeneratorExit):
                 await wait(release)
@@ -198,7 +199,7 @@ class _LossWatch:
 
     def _cancel(self) -> None:
         # The body may have ended, or have released the lock itself.
-        if self._ended is None or self.hold.released or self.guard._is_kept:
+        if self._ended is None or self.hold.released:
             return
         if self._task in _deferred:
             _deferred[self._task].append(self._cancel)

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, Unpack, overload
 
-from . import _arguments, _closing, _decorator, _native, _records, _request, _service, _system
+from . import _arguments, _closing, _decorator, _hooks, _native, _records, _request, _service, _system
 from ._arguments import EngineOptions, Options, Seconds, Terms
 
 if TYPE_CHECKING:
@@ -114,7 +114,7 @@ class BaseClient:
             is_copy=False,
         )
         # Connections and transactions can begin before the first lock, so their hooks are installed now too.
-        _request.install_hooks()
+        _hooks.install()
         return cls(native, engine, finishes_on_stop)
 
     @overload

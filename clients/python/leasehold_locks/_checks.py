@@ -18,15 +18,11 @@ from functools import cache
 from threading import get_ident
 from traceback import walk_stack
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import TYPE_CHECKING, Any, ParamSpec
+from typing import Any, ParamSpec
 from weakref import WeakValueDictionary
 
 from . import _hosts
 from ._service import warn_once
-
-if TYPE_CHECKING:
-    from ._kept import Tracker
-    from ._progress import Work
 
 P = ParamSpec("P")
 
@@ -164,7 +160,7 @@ def lazy_result(result: Any, function: Any, place: str, is_awaited: bool) -> Exc
 
 
 @_check
-def locate(lock: "Tracker", place: str | None) -> None:
+def locate(lock: Any, place: str | None) -> None:
     frame = sys._getframe(1)
     while not place and frame.f_back and (_package(frame) in _LIBRARIES or _is_ours(frame)):
         frame = frame.f_back
@@ -172,7 +168,7 @@ def locate(lock: "Tracker", place: str | None) -> None:
 
 
 @_check
-def interleaved_generators(lock: "Tracker", held: "list[Work]") -> Exception | None:
+def interleaved_generators(lock: Any, held: list[Any]) -> Exception | None:
     """Detects two generators that run in turn and share one reentrant lock.
 
     If the same line of code resumes both, that line may be a scheduler whose tasks are generators, and these
@@ -186,11 +182,11 @@ def interleaved_generators(lock: "Tracker", held: "list[Work]") -> Exception | N
                 lock.generator = id(frame), (id(caller.f_code), caller.f_lineno, get_ident())
     if not (own := lock.generator):
         return None
-    first = next((other.generator for other in held if other.name == lock.names[0]), None)
+    first = next((other.generator for other in held if other.name == lock.name), None)
     if not first or first[0] == own[0] or first[1] != own[1]:
         return None
     message = (
-        f"two generators that run in turn share the lock `{lock.names[0]}` ({lock.place}), because they "
+        f"two generators that run in turn share the lock `{lock.name}` ({lock.place}), because they "
         "have one owner; if they are tasks, resume each in its own contextvars.Context, or leave "
         "reentrant out"
     )

@@ -38,10 +38,8 @@ def note(client: _native.Client, holder: Any, *, is_for_block: bool) -> Any:
 
 
 def close(client: _native.Client, timeout: float | None, *, reopen: bool) -> _native.Call | None:
-    from ._kept import is_any_kept
-
     client.stop(reopen)
-    unused, has_others, closer = [], is_any_kept(client), (_caller(), get_ident())
+    unused, has_others, closer = [], False, (_caller(), get_ident())
     for each, (owner, caller) in _holders.copy().items():
         holder: Any = each()
         if owner() is not client or (hold := getattr(holder, "_hold", None)) is None or hold.released:

@@ -26,15 +26,20 @@ _failed: set[str] = set()
 
 
 @cache
-def may_patch() -> bool:
-    """Whether classes of Django and SQLAlchemy may be wrapped."""
-    if (value := os.environ.get("LEASEHOLD_HOOKS") or "on") not in ("on", "off"):
-        _service.warn_once(f"LEASEHOLD_HOOKS is {value!r}, which counts as on; use on or off")
-    return value != "off"
+def may_patch(library: str) -> bool:
+    """Whether this library's classes may be wrapped."""
+    values = (os.environ.get("LEASEHOLD_HOOKS") or "on").replace(" ", "").split(",")
+    for value in set(values) - {"on", "off", "no-django", "no-sqlalchemy"}:
+        _service.warn_once(
+            f"LEASEHOLD_HOOKS is {value!r}, which counts as on; use on, off, no-django or no-sqlalchemy"
+        )
+    return "off" not in values and f"no-{library}" not in values
 
 
 def has_unseen_orm() -> bool:
-    return not may_patch() and ("django.db" in sys.modules or "sqlalchemy" in sys.modules)
+    return any(
+        name in sys.modules and not may_patch(name.partition(".")[0]) for name in ("django.db", "sqlalchemy")
+    )
 
 
 def contained(feature: str) -> Callable[[Callable[P, R]], Callable[P, R | None]]:
@@ -113,9 +118,17 @@ def version(library: str) -> tuple[int, ...]:
     return tuple(map(int, re.findall(r"\d+", sys.modules[library].__version__)[:2]))
 
 
-def require_supported(library: str) -> None:
-    if version(library) < (oldest := _OLDEST[library]):
+def require_supported(library: str) -> bool:
+    """Raises an error for an ORM that is too old. Returns whether the library is an ORM."""
+    if library in _OLDEST and version(library) < (oldest := _OLDEST[library]):
         raise RuntimeError(f"upgrade {library} to {oldest[0]}.{oldest[1]} or later")
+    return library in _OLDEST
+
+
+def require(cls: type, *names: str) -> None:
+    """Raises an error unless a class has the private attributes that a hook will use later."""
+    for name in names:
+        getattr(cls, name)
 
 
 def wrap(target: object, name: str, around: Callable[..., Any]) -> None:
@@ -145,6 +158,12 @@ def current_task() -> Any:
     return (
         asyncio.current_task() if hasattr(asyncio, "current_task") and asyncio._get_running_loop() else None
     )
+
+
+def in_async_session() -> bool:
+    """Whether the caller runs inside a method of SQLAlchemy's async session or connection."""
+    greenlet = sys.modules.get("greenlet")
+    return greenlet is not None and type(greenlet.getcurrent()).__name__ == "_AsyncIoGreenlet"
 
 
 def committing() -> AbstractContextManager[None]:

@@ -8,19 +8,15 @@ from datetime import UTC, datetime
 from functools import cached_property
 from typing import Literal, overload
 
-from . import _arguments, _kept, _native
+from . import _arguments, _native
 from ._errors import Lost
-from ._progress import Work
+from ._transactions.progress import Work
 
 
 class Holder:
     """The owner of a native hold."""
 
     _hold: _native.Hold
-    # Whether the block has ended, and the lock is kept for a transaction.
-    _is_kept = False
-    # The guards of those locks that the caller's transaction already kept, and that `_hold` therefore lacks.
-    _borrowed: Sequence["Lease"] = ()
 
     @cached_property
     def _work(self) -> Work:
@@ -33,18 +29,10 @@ class Holder:
         work: Work = vars(self).setdefault("_work", Work())
         return work
 
-    def _keep(self, exception: BaseException | None) -> bool:
-        """Ends the block. Returns true if an open transaction keeps the lock, so that no release is due.
-
-        Raises `Lost` if such a lock has been lost, unless the block has raised an exception.
-        """
-        was_kept = self._is_kept
-        if not self._work.may_keep or not _kept.keep(self, exception):
-            return False
-        if exception is None and not was_kept and not self._hold.released:
-            with self._work:
-                self._hold.check(None)
-        return True
+    def _end_block(self) -> None:
+        """Call this before the release, which leaves the lock to the transactions that still need it."""
+        for transaction in self._work.transactions.copy():
+            transaction.end_block()
 
     def _leave_block(self, loss: Lost) -> None:
         """Sets the final `progress` of a `Lost` error that propagates out of the lock's block.
@@ -67,15 +55,12 @@ class Validity(Holder):
     @property
     def remaining(self) -> float:
         """The seconds for which the lock is held without another renewal; 0 once the hold is over."""
-        own = self._hold.remaining(self._index)
-        return min(own, *(each.remaining for each in self._borrowed)) if self._borrowed else own
+        return self._hold.remaining(self._index)
 
     def check(self) -> None:
         """Raises `Lost`, with the reason, unless the lock is held now."""
         with self._work:
             self._hold.check(self._index)
-        for each in self._borrowed:
-            each.check()
 
     def extend(self, duration: _arguments.Seconds) -> None:
         """Moves the end of the maximum hold (`at_most`) to `duration` from now, unless it is already later.
@@ -88,8 +73,6 @@ class Validity(Holder):
         """
         with self._work:
             self._hold.extend(self._index, _arguments.duration(duration))
-        for each in self._borrowed:
-            each.extend(duration)
 
 
 class Lease(Validity):
@@ -144,11 +127,8 @@ class MemberLease(Lease):
 class Leases(Validity, Sequence[Lease]):
     """The leases of several locks, in the order in which they were named."""
 
-    # All leases, if some are borrowed.
-    _leases: Sequence[Lease] = ()
-
     def __len__(self) -> int:
-        return len(self._leases or self._hold)
+        return len(self._hold)
 
     @overload
     def __getitem__(self, index: int) -> Lease: ...
@@ -158,8 +138,6 @@ class Leases(Validity, Sequence[Lease]):
         chosen = range(len(self))[index]
         if isinstance(chosen, range):
             return [self[each] for each in chosen]
-        if self._leases:
-            return self._leases[chosen]
         lease = Lease()
         lease._hold, lease._index, lease._work = self._hold, chosen, self._work
         return lease

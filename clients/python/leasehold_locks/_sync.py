@@ -95,8 +95,8 @@ class Guard(Lease):
             Unavailable: The engine did not confirm the release, which is retried in the background.
         """
         with self._work:
-            if not self._keep(None):
-                _wait(self._hold.release())
+            self._end_block()
+            _wait(self._hold.release())
 
 
 class PoolGuard(Guard, MemberLease):
@@ -109,8 +109,8 @@ class Guards(Leases):
     def release(self) -> None:
         """Releases all of them; see `Guard.release`."""
         with self._work:
-            if not self._keep(None):
-                _wait(self._hold.release())
+            self._end_block()
+            _wait(self._hold.release())
 
 
 class _ByToken(Reservable):

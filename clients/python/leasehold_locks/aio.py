@@ -86,8 +86,8 @@ class Guard(Lease):
     async def release(self) -> None:
         """See `leasehold_locks.Guard.release`. If the task is cancelled, the release continues."""
         with self._work:
-            if not self._keep(None):
-                await wait(self._hold.release())
+            self._end_block()
+            await wait(self._hold.release())
 
 
 class PoolGuard(Guard, MemberLease):
@@ -100,8 +100,8 @@ class Guards(Leases):
     async def release(self) -> None:
         """Releases all of them; see `Guard.release`."""
         with self._work:
-            if not self._keep(None):
-                await wait(self._hold.release())
+            self._end_block()
+            await wait(self._hold.release())
 
 
 class _ByToken(Reservable):

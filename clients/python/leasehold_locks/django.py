@@ -289,7 +289,7 @@ def _on_connection(connection: Any, **_: object) -> None:
 
 # The clients must disconnect before these steps, because PostgreSQL neither copies nor drops a database that
 # is in use. Django has no signal for them.
-if _hosts.may_patch():
+if _hosts.may_patch("django"):
     for _step in "create_test_db", "clone_test_db", "destroy_test_db":
         setattr(BaseDatabaseCreation, _step, _disconnecting(getattr(BaseDatabaseCreation, _step)))
 else:

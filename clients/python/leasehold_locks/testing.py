@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import Literal
 
-from . import _arguments, _native, _request
+from . import _arguments, _hooks, _native
 from ._errors import Closed
 from ._sync import Client
 
@@ -83,7 +83,7 @@ if "pytest" in sys.modules:
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_setup() -> None:
         """Installs the hooks before any fixture runs, so that its transaction is known as the test's."""
-        _request.install_hooks()
+        _hooks.install()
 
     @pytest.fixture
     def isolated_locks() -> Iterator[IsolatedLocks]:

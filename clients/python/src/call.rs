@@ -76,12 +76,6 @@ impl Call {
 
 #[pymethods]
 impl Call {
-    /// A call whose result is `value`.
-    #[staticmethod]
-    fn of(py: Python<'_>, value: Py<PyAny>) -> PyResult<Self> {
-        Self::start_with(py, async { Ok(()) }, |_, ()| Ok(value))
-    }
-
     /// Blocks the current thread or greenlet, and returns the result. An exception that interrupts the wait cancels the call.
     pub(crate) fn wait(slf: &Bound<'_, Self>) -> PyResult<Py<PyAny>> {
         let (py, call) = (slf.py(), slf.get());

@@ -202,16 +202,10 @@ impl Client {
     fn __reduce__<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyTuple>> {
         let Self { url, ttl, owner, credentials, needs_correctness, token, is_copy, is_in_memory, .. } =
             slf.get();
-        let is_in_memory = is_in_memory.load(Relaxed);
-        if is_in_memory && !is_copy {
+        if is_in_memory.load(Relaxed) && !is_copy {
             token.iter().copied().for_each(sharing::note_pickled);
         }
-        // The token is left out where possible, because a worker of release 0.8 cannot load it.
-        if is_in_memory || credentials.is_some() {
-            return (slf.get_type(), (url, ttl, owner, credentials, needs_correctness, token))
-                .into_pyobject(slf.py());
-        }
-        (slf.get_type(), (url, ttl, owner, credentials, needs_correctness)).into_pyobject(slf.py())
+        (slf.get_type(), (url, ttl, owner, credentials, needs_correctness, token)).into_pyobject(slf.py())
     }
 
     #[getter]
@@ -239,12 +233,13 @@ impl Client {
     ) -> PyResult<Option<Call>> {
         let timeout = duration(timeout)?;
         let Some(process) = Process::current() else { return Ok(None) };
-        let is_sole_user = !has_others && !self.is_copy && !self.token.is_some_and(sharing::was_pickled_here);
         // A test runner drops its database after `close`, so no connection may stay open for later copies.
         let (own, recent) = (self.take_connections(), process.copies.lock().unpoisoned().take_recent());
         if own.is_empty() && recent.is_empty() && unused.is_empty() {
             return Ok(None);
         }
+        let is_needed = has_others || own.iter().any(|connection| connection.has_kept_locks());
+        let is_sole_user = !is_needed && !self.is_copy && !self.token.is_some_and(sharing::was_pickled_here);
         let (sole, shared) = if is_sole_user { (own, recent) } else { (Vec::new(), [own, recent].concat()) };
         let releases: Vec<_> = (unused.iter().filter(|_| !is_sole_user))
             .filter_map(|hold| hold.get().hold.release(End::Failed, false))

@@ -13,11 +13,12 @@ use crate::call::Call;
 use crate::errors::{duration, raise, warn_from_destructor};
 use crate::owner::Caller;
 use crate::process::Process;
+use crate::transaction::Acquisition;
 
 #[pyclass(frozen, module = "leasehold_locks._native")]
 pub(crate) struct Hold {
     pub(crate) hold: leasehold_binding::Hold,
-    caller: Option<Arc<Caller>>,
+    pub(crate) caller: Option<Arc<Caller>>,
     is_stopped: AtomicBool,
     /// Whether `__enter__` has returned it.
     pub(crate) is_for_block: AtomicBool,
@@ -82,20 +83,17 @@ impl Hold {
         self.hold.extend(index, seconds * 1000.0).map_err(raise)
     }
 
-    /// Identifies the acquisition, which re-entries share.
-    #[getter]
-    fn serial(&self) -> u64 {
-        self.hold.serial()
-    }
-
-    /// A re-entry for one of its locks; `None` after the release.
-    fn share(&self, name: &str) -> Option<Self> {
-        self.hold.share(name).map(|hold| Self::new(hold, self.caller.clone()))
-    }
-
-    /// Gives the locks up if another caller waits for them after a TTL, until the call is dropped.
-    fn give_way(&self, py: Python<'_>, ttl: Option<f64>) -> PyResult<Option<Call>> {
-        self.hold.give_way(duration(ttl)?).map(|watch| Call::start(py, watch)).transpose()
+    /// The acquisitions of its locks, each with whether it is new, and whether a transaction has lent it.
+    fn acquisitions(&self) -> Vec<(Acquisition, bool, bool)> {
+        let describe = |(part, inner)| {
+            let is_new = part == 0 && !self.hold.is_reentry();
+            (
+                Acquisition { inner, _caller: self.caller.clone() },
+                is_new,
+                !is_new && self.hold.borrowed().next().is_some(),
+            )
+        };
+        self.hold.acquisitions().enumerate().map(describe).collect()
     }
 
     /// Notes that a stop has reached a job's function. Its `sys.exit(0)` is then no success.
@@ -104,7 +102,7 @@ impl Hold {
         self.hold.note_stop();
     }
 
-    /// Whether `release` or `exit` has been called, or this is a forked child.
+    /// Whether its block has ended, or this is a forked child.
     #[getter]
     fn released(&self) -> bool {
         self.hold.is_released()
@@ -122,16 +120,6 @@ impl Hold {
         self.hold.return_unused();
     }
 
-    /// Notes the type of an exception that the work has raised, for a job's record. One without a traceback was never raised, and
-    /// only stands for a failure, such as a rollback.
-    fn note_exception(&self, exception: &Bound<'_, PyAny>) {
-        if exception.getattr("__traceback__").is_ok_and(|traceback| !traceback.is_none())
-            && let Ok(name) = exception.get_type().fully_qualified_name()
-        {
-            self.hold.note_exception(&name.to_string_lossy());
-        }
-    }
-
     /// Starts the release at the end of a `with` block. Only a loss is an error, and only if the block has raised none.
     pub(crate) fn exit(
         &self,
@@ -139,7 +127,10 @@ impl Hold {
         exception: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<Option<Call>> {
         self.caller.iter().for_each(|caller| caller.note_release());
-        let has_failed = exception.inspect(|exception| self.note_exception(exception)).is_some();
+        if let Some(Ok(name)) = exception.map(|exception| exception.get_type().fully_qualified_name()) {
+            self.hold.note_exception(&name.to_string_lossy());
+        }
+        let has_failed = exception.is_some();
         let end = if has_failed && self.is_stopped.load(Relaxed) { End::Failed } else { end_of(exception) };
         let Some(release) = self.hold.release(end, true) else { return Ok(None) };
         Call::cleanup(py, async move { release.await.or_else(|loss| has_failed.then_some(()).ok_or(loss)) })

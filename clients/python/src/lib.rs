@@ -27,6 +27,7 @@ mod request;
 mod sharing;
 mod system;
 mod testing;
+mod transaction;
 
 use leasehold_binding::Level;
 use pyo3::prelude::*;
@@ -64,5 +65,6 @@ fn native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(testing::close_test_engine, module)?)?;
     module.add_function(wrap_pyfunction!(testing::isolate, module)?)?;
     module.add_function(wrap_pyfunction!(testing::set_fault, module)?)?;
+    transaction::register(module)?;
     fence::register(module)
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use leasehold_binding::Unpoisoned;
-use leasehold_binding::{Acquired, Failure, Kind, Level, Owner, Skip, Spec};
+use leasehold_binding::{Acquired, Failure, Kind, Level, Owner, Skip, Spec, Within};
 use pyo3::exceptions::{PyRuntimeError, PyTypeError};
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
@@ -29,8 +29,6 @@ enum OnBusy {
     ReturnNone,
     /// Logs that the lock is busy, and returns `None`.
     Skip,
-    /// Refuses a job whose lock the caller's own transaction keeps.
-    Kept,
 }
 
 impl OnBusy {
@@ -56,13 +54,6 @@ impl OnBusy {
                     run.owner
                 ),
             )),
-            (Self::Kept, Acquired::Busy) => Err(Failure::new(
-                "Deadlock",
-                format!(
-                    "the job `{name}` cannot start another run, because its lock is kept until this transaction commits; \
-                     commit first, put the key into the job's name, or pass ends_with_block=True"
-                ),
-            )),
             (Self::Skip, Acquired::Busy) if !wanted.has_warned.load(Relaxed) => {
                 events::log(Level::Info, format!("skipped a call, because {} is busy", wanted.describe()));
                 Ok(())
@@ -76,10 +67,9 @@ impl OnBusy {
 pub(crate) struct Request {
     client: Py<Client>,
     /// Creates the Python object of the guard or campaign.
-    #[pyo3(get, name = "result_class")]
     class: Py<PyAny>,
     wanted: Arc<leasehold_binding::Request>,
-    /// The `Tracker` of `_kept.py`. A campaign has none.
+    /// The `Tracker` of `_transactions/tracker.py`. A campaign has none.
     #[pyo3(get)]
     tracker: Option<Py<PyAny>>,
     on_busy: OnBusy,
@@ -114,7 +104,6 @@ impl Request {
             "raise" => OnBusy::Raise,
             "raise-unless-finished" => OnBusy::RaiseUnlessFinished,
             "skip" => OnBusy::Skip,
-            "kept" => OnBusy::Kept,
             _ => OnBusy::ReturnNone,
         };
         let (is_used, is_entered, guard) = Default::default();
@@ -126,15 +115,14 @@ impl Request {
     fn start<'py>(&self, py: Python<'py>, task: Option<Bound<'py, PyAny>>) -> PyResult<Bound<'py, Call>> {
         self.is_used.store(true, Relaxed);
         let connection = self.client.get().connection(py)?;
-        let caller = owner::current(py, task.clone(), Arc::clone(&self.wanted))?;
+        let caller = owner::current(py, task, Arc::clone(&self.wanted))?;
+        let mut within = Within::default();
         if let Some(tracker) = &self.tracker {
-            let again = tracker.bind(py).call_method1("retake", (caller.owner.id, task))?;
-            if !again.is_none() {
-                return Ok(again.cast_into::<Call>()?);
-            }
+            (within.own, within.is_until_end) =
+                tracker.bind(py).call_method1("started", (caller.owner.id,))?.extract()?;
         }
         let owner = Owner { may_pass_guard: matches!(self.on_busy, OnBusy::ReturnNone), ..caller.owner };
-        let task = Arc::clone(&self.wanted).start(connection, owner).map_err(raise)?;
+        let task = Arc::clone(&self.wanted).start(connection, owner, within).map_err(raise)?;
         let task = self.client.get().until_closed(task);
         let (wanted, class, on_busy) = (Arc::clone(&self.wanted), self.class.clone_ref(py), self.on_busy);
         let tracker = self.tracker.as_ref().map(|tracker| tracker.clone_ref(py));
@@ -164,14 +152,6 @@ impl Request {
     fn locked(&self, py: Python<'_>) -> PyResult<Call> {
         self.dismiss();
         Call::start(py, Arc::clone(&self.wanted).locked(self.client.get().connection(py)?))
-    }
-
-    /// Its client, its locks and whether it only reads; `None` if each such request takes something of its own.
-    #[getter]
-    fn key(&self) -> Option<(&Py<Client>, &[String], bool)> {
-        let spec = self.wanted.spec();
-        matches!(spec.kind, Kind::Mutex | Kind::Read | Kind::Write | Kind::All)
-            .then(|| (&self.client, &spec.names[..], spec.kind == Kind::Read))
     }
 
     fn __enter__(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
@@ -211,21 +191,11 @@ impl Request {
             Call::wait(&Bound::new(py, release)?).map(drop)
         };
         // Reading these attributes runs no bytecode, so a signal cannot interrupt the release of a lock without a transaction.
-        let may_keep =
-            self.tracker.is_some() && guard.bind(py).getattr("_work")?.getattr("may_keep")?.is_truthy()?;
-        let is_kept = if may_keep {
-            guard.call_method1(py, "_keep", (exception,)).and_then(|kept| kept.is_truthy(py))
-        } else {
-            Ok(false)
-        };
-        let result = match is_kept {
-            Ok(true) => Ok(()),
-            Ok(false) => release(exception),
-            Err(error) if is_loss(error.value(py).as_any()) => Err(error),
-            Err(error) => {
-                let released = release(Some(error.value(py).as_any()));
-                released.and(Err(error))
-            }
+        let has_transactions = self.tracker.is_some()
+            && guard.bind(py).getattr("_work")?.getattr("transactions")?.is_truthy()?;
+        let result = match has_transactions.then(|| guard.call_method0(py, "_end_block")) {
+            Some(Err(error)) => release(Some(error.value(py).as_any())).and(Err(error)),
+            _ => release(exception),
         };
         let raised = result.as_ref().err().map(|error| error.value(py).as_any());
         if let Some(loss) = raised.or(exception).filter(|error| is_loss(error)) {

@@ -35,7 +35,7 @@ def as_in_a_new_process(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setattr("leasehold_locks._native.stop_count", lambda: count() - earlier)
     monkeypatch.setattr("leasehold_locks._service._warned", set())
     monkeypatch.setattr("leasehold_locks._hosts._failed", failed := set())
-    lh._progress.works.set(())
+    lh._transactions.progress.works.set(())
     lh._checks.mode.cache_clear()
     yield
     assert not failed, "a check has switched itself off"

@@ -134,17 +134,38 @@ def test_a_check_that_fails_switches_itself_off(locks: lh.Client, caplog: pytest
     lh._hosts._failed.clear()
 
 
-@pytest.mark.parametrize("change", ['sqlalchemy.__version__ = "1.3"', "del sqlalchemy.engine.Connection"])
-def test_locks_work_beside_an_unknown_library(url: str, change: str) -> None:
+@pytest.mark.parametrize("is_too_old", [True, False])
+def test_locks_work_beside_a_library_that_is_not_followed(
+    url: str, monkeypatch: pytest.MonkeyPatch, is_too_old: bool
+) -> None:
+    monkeypatch.setenv("LEASEHOLD_HOOKS", "on" if is_too_old else "no-sqlalchemy")
+    change = 'sqlalchemy.__version__ = "1.3"' if is_too_old else "del sqlalchemy.engine.Connection"
     code = """
         for _ in range(2):
             locks.exclusive("m")(print)("locked")
     """
-    warning, *rest = run(
+    *warnings, first, second = run(
         url, code, before=f"import sys, sqlalchemy; sys.stderr = sys.stdout; {change}"
     ).splitlines()
-    assert "until sqlalchemy commits is switched off" in warning
-    assert rest == ["locked"] * 2
+    assert ["until sqlalchemy commits is switched off" in each for each in warnings] == [True] * is_too_old
+    assert first == second == "locked"
+
+
+def test_a_hook_that_fails_refuses_the_locks_that_could_be_kept(url: str) -> None:
+    code = """
+        for lock in locks.mutex("m", ends_with_block=True).lock(), locks.rwlock("r").read():
+            with lock, locks.semaphore("s", 1).lock():
+                print("locked")
+        try:
+            locks.mutex("m").acquire()
+        except RuntimeError as error:
+            print(error)
+    """
+    *locked, refusal = run(
+        url, code, before="import sqlalchemy.orm; del sqlalchemy.orm.Session._flush"
+    ).splitlines()
+    assert locked == ["locked"] * 2
+    assert all(words in refusal for words in ("ends_with_block=True", "LEASEHOLD_HOOKS=no-sqlalchemy"))
 
 
 def test_a_later_major_version_keeps_the_lock(url: str) -> None:

@@ -45,7 +45,9 @@ original = methods()
     *warnings, result = run(url, code, before=before).splitlines()
     assert result == str(value != "off")
     assert warnings == (
-        ["LEASEHOLD_HOOKS is 'no', which counts as on; use on or off"] if value == "no" else []
+        ["LEASEHOLD_HOOKS is 'no', which counts as on; use on, off, no-django or no-sqlalchemy"]
+        if value == "no"
+        else []
     )
 
 

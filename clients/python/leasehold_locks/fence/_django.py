@@ -7,8 +7,9 @@ from typing import Any
 
 from django.db.transaction import atomic
 
-from .._django_hooks import Transaction
+from .._hooks.django import Transaction
 from .._hosts import test_blocks
+from .._transactions.link import run
 from ..django import _connection
 from . import _triggers
 from ._monitor import Monitor
@@ -64,7 +65,7 @@ def _execute(monitor: Monitor, execute: Callable[..., Any], statement: object, *
 def _reset(connection: Any, statement: str) -> None:
     try:
         with connection.wrap_database_errors:
-            _triggers.run(statement, connection.connection)
+            run(statement, connection.connection)
     except BaseException:
         # The connection may still have the token declared to the triggers, so it must not be reused.
         connection.close()

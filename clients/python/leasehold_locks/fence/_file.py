@@ -6,9 +6,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Self
 
-from .. import _progress
 from .._lease import Lease
 from .._native import FileFence
+from .._transactions import progress
 from ._holders import sequencer
 
 
@@ -26,7 +26,7 @@ class FencedFile:
 
     def write(self, content: bytes) -> None:
         """Replaces the file atomically. It is on disk when this returns."""
-        _progress.note_write([*self._works, *_progress.current()])
+        progress.note_write([*self._works, *progress.current()])
         self._fence.write(content)
 
     @contextmanager
@@ -40,7 +40,7 @@ class FencedFile:
         # Libraries choose a format by the file's name, and skip hidden entries when they read a directory.
         with TemporaryDirectory(prefix=".", suffix=".draft", dir=self._path.parent) as directory:
             yield (draft := Path(directory, self._path.name))
-            _progress.note_write([*self._works, *_progress.current()])
+            progress.note_write([*self._works, *progress.current()])
             self._fence.replace_with(draft)
 
     def __enter__(self) -> Self:

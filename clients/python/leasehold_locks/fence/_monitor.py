@@ -8,18 +8,16 @@ from typing import Any
 from .. import _native, _service
 from .._errors import Lost
 from .._hosts import in_transaction, is_aborted, sql_text
-from . import _triggers
+from .._transactions.link import has_escapes, run
 from ._sql import Marks, dialect_of
 
 _POLL_SECONDS = 0.05
-_NO_BACKSLASH_ESCAPES = 512
 _DRIVER_ERRORS = {"DatabaseError", "InterfaceError", "DBAPIError"}
 
 
 def ending(statement: object, dialect: str, driver: object = None) -> str | None:
     """Returns the first words of the first statement that would end the transaction."""
-    has_escapes = dialect == "mysql" and not getattr(driver, "server_status", 0) & _NO_BACKSLASH_ESCAPES
-    return _native.ending(sql_text(statement, driver), dialect, has_escapes)
+    return _native.ending(sql_text(statement, driver), dialect, has_escapes(dialect, driver))
 
 
 def _left(cause: str) -> RuntimeError:
@@ -39,7 +37,7 @@ class Monitor:
         # missing in `finish`, the transaction has ended early.
         self._with_savepoint = dbapi if self._dialect == "mysql" or in_transaction(driver) is None else None
         if self._with_savepoint:
-            _triggers.run("SAVEPOINT leasehold_fence", dbapi)
+            run("SAVEPOINT leasehold_fence", dbapi)
         # Held while the background thread uses the connection.
         self._mutex = _thread.allocate_lock()
         self.is_committing = self._is_running = self._is_stopped = self._has_rolled_back = False
@@ -95,7 +93,7 @@ class Monitor:
         self._check()
         if self._with_savepoint:
             try:
-                _triggers.run("RELEASE SAVEPOINT leasehold_fence", self._with_savepoint)
+                run("RELEASE SAVEPOINT leasehold_fence", self._with_savepoint)
             except Exception as error:
                 raise self._ended_early() from error
         return not is_aborted(self._driver)
@@ -177,4 +175,4 @@ def _roll_back(driver: Any) -> None:
     else:
         driver.rollback()
         if hasattr(driver, "in_transaction"):
-            _triggers.run("BEGIN", driver)
+            run("BEGIN", driver)

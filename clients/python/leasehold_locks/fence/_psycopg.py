@@ -5,19 +5,20 @@ prepares no statement, because a pooler may not support that.
 """
 
 from collections.abc import AsyncIterator, Generator, Iterator
-from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from typing import Any
 from weakref import WeakSet, ref
 
 from psycopg import AsyncConnection, AsyncCursor, AsyncTransaction, Connection, Cursor, Transaction
-from psycopg.pq import TransactionStatus
+from psycopg.errors import error_from_result
+from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.rows import tuple_row
 
-from .. import _commits, _kept, _progress
 from .._asyncio import committing, wait
-from .._errors import Lost
 from .._hosts import is_aborted, sql_text
 from .._native import Call
+from .._transactions import link, statements
+from .._transactions import transaction as followed
 from ._monitor import Monitor
 from ._sql import Marks, nested
 from ._stragglers import Block, refuse_straggler
@@ -36,7 +37,7 @@ def _require_idle(connection: Connection[Any] | AsyncConnection[Any]) -> None:
         raise nested("commit or roll back first, or connect with autocommit=True")
 
 
-class _Transaction(_commits.Transaction):
+class _Transaction(followed.Transaction):
     """A fence's transaction, which keeps the further locks under which it writes."""
 
     def __init__(self, connection: Any) -> None:
@@ -47,12 +48,29 @@ class _Transaction(_commits.Transaction):
     def wait(self, release: Call) -> None:
         self.releases.append(release)
 
-    def following(self, operation: Any, statement: object) -> Generator[Any, Any, Any]:
-        verb = _commits.classify(sql := sql_text(statement, self.handle()))
-        if verb == "WRITE":
-            self.write(_progress.current())
-        with self.statement(verb, sql):
-            return (yield from operation)
+
+class _Link(link.Link):
+    def database(self) -> object:
+        info = self.handle.info
+        return self.dialect, info.host, str(info.port), info.dbname
+
+    def transaction(self) -> _Transaction:
+        return _Transaction.of(self.handle)
+
+    def ask(self, query: str) -> list[Any] | None:
+        # This runs inside an operation of the connection, so it cannot use a cursor.
+        connection = self.handle.pgconn
+        if connection.pipeline_status or connection.transaction_status != TransactionStatus.INTRANS:
+            return None
+        if (result := connection.exec_(query.encode())).status != ExecStatus.TUPLES_OK:
+            raise error_from_result(result)
+        value = result.get_value(0, 0)
+        return [[{b"t": 1, b"f": 0}.get(value, value)]]
+
+
+def _following(connection: Any, operation: Any, statement: object) -> Generator[Any, Any, Any]:
+    with statements.following(_Link(connection, "postgres"), sql_text(statement, connection)):
+        return (yield from operation)
 
 
 class _Wait:
@@ -83,14 +101,14 @@ class _Wait:
         statement, monitor = arguments.get("query", arguments.get("statement")), self.monitor
         # A nested `transaction` block sends its savepoints' statements without a cursor.
         if monitor and isinstance(block := arguments.get("self"), Transaction | AsyncTransaction):
-            operation = _Transaction.of(connection).following(operation, _savepoint(block, arguments))
+            operation = _following(connection, operation, _savepoint(block, arguments))
         try:
             if statement is not None:
                 self.sees_statements = True
                 refuse_straggler(connection)
                 if monitor:
                     monitor.before(statement)
-                    operation = _Transaction.of(connection).following(operation, statement)
+                    operation = _following(connection, operation, statement)
             return type(connection).wait(connection, operation, *args, **kwargs)
         finally:
             if monitor:
@@ -101,7 +119,11 @@ def _savepoint(block: Any, arguments: dict[str, Any]) -> str:
     """Returns a statement with the effect of entering or leaving a nested `transaction` block."""
     if "exc_val" not in arguments:
         return f"SAVEPOINT s{id(block)}"
-    return f"ROLLBACK TO s{id(block)}" if arguments["exc_val"] or block.force_rollback else ""
+    return (
+        f"ROLLBACK TO s{id(block)}"
+        if arguments["exc_val"] or block.force_rollback
+        else f"RELEASE s{id(block)}"
+    )
 
 
 @contextmanager
@@ -142,7 +164,7 @@ def _sync(marks: Marks, connection: Connection[Any]) -> Iterator[None]:
     _require_idle(connection)
     releases: list[Call] = []
     with ExitStack() as stack:
-        stack.callback(_kept.wait_for, releases, Call.wait)
+        stack.callback(lambda: [release.wait() for release in releases])
         transaction = stack.enter_context(_hooked(marks, connection, releases))
         stack.enter_context(connection.transaction())
         with marks.raising("postgresql") as fence, Cursor(connection, row_factory=tuple_row) as cursor:
@@ -168,8 +190,7 @@ async def _async(marks: Marks, connection: AsyncConnection[Any]) -> AsyncIterato
             yield
     finally:
         for release in releases:
-            with suppress(Lost):
-                await wait(release)
+            await wait(release)
 
 
 @asynccontextmanager

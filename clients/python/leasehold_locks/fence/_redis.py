@@ -5,9 +5,9 @@ from contextlib import asynccontextmanager, contextmanager
 from hashlib import sha1
 from typing import Any, Generic, TypeVar
 
-from .. import _progress
 from .._lease import Lease
 from .._native import RedisFence
+from .._transactions import progress
 from ._holders import sequencer
 
 Key = str | bytes
@@ -74,7 +74,7 @@ class _Commands(Generic[Reply]):
         source, keys, arguments = call
         if writes:
             own = [self._holder._work] if isinstance(self._holder, Lease) else []
-            _progress.note_write([*own, *_progress.current()])
+            progress.note_write([*own, *progress.current()])
         try:
             yield sha1(source.encode(), usedforsecurity=False).hexdigest(), [len(keys), *keys, *arguments]
         except ResponseError as error:

@@ -3,22 +3,16 @@
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 
-from .. import _checks, _commits, _hosts, _progress, _request
+from .. import _checks, _hooks, _hosts
 from .._errors import Lost, Stale
 from .._lease import Lease
 from .._native import SqlFence
+from .._transactions import progress
+from .._transactions.link import DIALECTS
+from .._transactions.transaction import fenced
 from ._holders import listed, sequencer
 
 TABLE = "leasehold_fence"
-
-# Maps each name that Django, SQLAlchemy or the `leasehold` command uses for a database to its SQL dialect.
-_DIALECTS = {
-    "postgresql": "postgres",
-    "postgres": "postgres",
-    "mysql": "mysql",
-    "mariadb": "mysql",
-    "sqlite": "sqlite",
-}
 
 
 def dialect_of(database: str) -> str:
@@ -26,9 +20,9 @@ def dialect_of(database: str) -> str:
         raise TypeError(
             f'expected the name of a database, such as "postgresql", not {type(database).__name__}'
         )
-    if database not in _DIALECTS:
+    if database not in DIALECTS:
         raise ValueError(f"there is no fence for {database!r}; use postgresql, mysql, mariadb or sqlite")
-    return _DIALECTS[database]
+    return DIALECTS[database]
 
 
 def nested(remedy: str) -> RuntimeError:
@@ -45,24 +39,24 @@ class Marks:
         self.sequencers = [sequencer(holder) for holder in holders]
         self.table = table
         self.leases = [holder for holder in holders if isinstance(holder, Lease)]
-        self.writer = _progress.Writer()
+        self.writer = progress.Writer()
         # Whether COMMIT may have been sent.
         self.is_sent = False
 
     @_hosts.block
     def watching(self, driver: object, *handles: object) -> Generator[None]:
         """Registers the fence as open on these handles, for `Lost.progress` and for `_checks`."""
-        _request.install_hooks()
-        works = [*(lease._work for lease in self.leases), *_progress.current()]
+        _hooks.install()
+        works = [*(lease._work for lease in self.leases), *progress.current()]
         self.writer.join(works)
         try:
-            with _checks.in_fence(driver), _commits.fenced(self.writer, *handles):
+            with _checks.in_fence(driver), fenced(self.writer, *handles):
                 yield
         except BaseException as error:
             if not self.is_sent and (isinstance(error, Stale) or not all(each.valid for each in self.leases)):
                 self.writer.is_refused = True
             if isinstance(error, Lost) and self.writer.is_refused:
-                _commits.refused(error, works)
+                progress.note_refusal(error, works)
             raise
         finally:
             self.writer.end(may_have_written=self.is_sent)

@@ -14,6 +14,7 @@ from .. import _hosts
 from .._asyncio import committing
 from .._errors import Lost
 from .._native import FenceStep, SqlFence
+from .._transactions import link
 from . import _triggers
 from ._monitor import Monitor
 from ._sql import Marks, nested
@@ -164,7 +165,7 @@ def _ending(connection: Connection, marks: Marks, fence: SqlFence, monitor: Moni
         monitor.stop()
         if reset and not connection.invalidated:
             try:
-                _triggers.run(reset, connection.connection.dbapi_connection)
+                link.run(reset, connection.connection.dbapi_connection)
             except BaseException:
                 # The connection may still have the token declared to the triggers, so it must not return to
                 # the pool.
@@ -205,7 +206,7 @@ def _accepts_statements(connection: Connection) -> bool:
     This detects a transaction that an error has aborted, because asyncpg does not report that state.
     """
     try:
-        _triggers.run("SELECT 1", connection.connection.dbapi_connection)
+        link.run("SELECT 1", connection.connection.dbapi_connection)
     except connection.dialect.loaded_dbapi.Error:
         return False
     return True

@@ -1,9 +1,9 @@
 """Declares a fence's token to the triggers of `leasehold schema fence`, on a DB-API connection."""
 
-from contextlib import closing
 from typing import Any
 
 from .._native import SqlFence
+from .._transactions.link import run
 
 _FUNCTIONS = "SELECT name FROM pragma_function_list WHERE name IN ('leasehold_token', 'leasehold_declare')"
 
@@ -20,12 +20,6 @@ def declare(fence: SqlFence, connection: Any) -> str | None:
         run(f"SELECT leasehold_declare({fence.token})", connection)
         return "SELECT leasehold_declare(NULL)"
     return fence.reset
-
-
-def run(statement: str, connection: Any) -> list[Any]:
-    with closing(connection.cursor()) as cursor:
-        cursor.execute(statement)
-        return list(cursor.fetchall()) if cursor.description else []
 
 
 def _define_functions(connection: Any) -> bool:

@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from .._django_hooks import Transaction
+from .._hooks.django import Transaction
 from ..django import _connection
-from ._guards import add, find, old_snapshot, request_of
+from ._guards import old_snapshot, request_of
 
 
 def acquire(lock: object, alias: str) -> Any:
@@ -18,14 +18,10 @@ def acquire(lock: object, alias: str) -> Any:
     if connection.vendor == "mysql" and connection.isolation_level in (None, "repeatable read"):
         raise old_snapshot("use Django's default, READ COMMITTED, or take the lock around `atomic`")
     transaction = Transaction.of(connection)
-    if (guard := find(transaction, request)) is None:
-        if request.tracker:
-            request.tracker.within = [transaction]
-        call = request.start()
-        try:
-            guard = call.wait()
-            add(transaction, request, guard)
-        except BaseException:
-            call.cancel()
-            raise
-    return guard
+    request.tracker.until = [transaction]
+    call = request.start()
+    try:
+        return transaction.hold(call.wait())
+    except BaseException:
+        call.cancel()
+        raise

@@ -8,9 +8,10 @@ from sqlalchemy import event
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
 from .. import _asyncio, _native
-from .._commits import STATE
-from .._sqlalchemy_hooks import OfSession, of_connections, share, wait
-from ._guards import add, find, old_snapshot, remove, request_of
+from .._hooks.sessions import OfSession, of_connections
+from .._hooks.sqlalchemy import wait
+from .._transactions.transaction import STATE
+from ._guards import old_snapshot, request_of
 
 _LISTENS = f"{STATE}_listens"
 
@@ -38,29 +39,27 @@ def _acquire(session: Session, request: _native.Request, start: Callable[[], _na
     if not vars(session).get(_LISTENS):
         event.listen(session, "before_commit", _before_commit)
         vars(session)[_LISTENS] = True
-    if (guard := find(own, request)) is None:
-        outers = own.outer(transaction)
-        for outer in outers:
-            share(outer, own)
-        call = None
-        try:
-            if (guard := find(own, request)) is None:
-                _refuse_old_snapshot(transaction)
-                if request.tracker:
-                    request.tracker.within = [own, *outers, *of_connections(session)]
-                guard = wait(call := start())
-                add(own, request, guard)
-            for outer in outers:
-                share(own, outer)
+    outers = own.outer(transaction)
+    request.tracker.until = [own, *outers, *of_connections(session)]
+    # A lock that the transaction already holds is older than its snapshot.
+    if not (may_hold := any(each.held for each in (own, *outers))):
+        _refuse_old_snapshot(transaction)
+    call = start()
+    try:
+        guard: Any = wait(call)
+        serials = {acquisition.serial for acquisition, *_ in guard._hold.acquisitions()}
+        is_known = serials <= own.held
+        if may_hold and not is_known and not any(serials <= each.held for each in outers):
+            _refuse_old_snapshot(transaction)
+        for each in *outers, own:
+            guard = each.hold(guard)
+        if not is_known:
             session.flush()
             session.expire_all()
-        except BaseException:
-            # A listener of the flush may have asked for the same lock, and relies on it until the commit.
-            if call is not None and not hasattr(guard, "_was_found"):
-                call.cancel()
-                for each in own, *outers:
-                    remove(each, guard)
-            raise
+    except BaseException:
+        # The lock stays if a listener of the flush has asked for it too.
+        call.cancel()
+        raise
     return guard
 
 

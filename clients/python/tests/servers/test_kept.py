@@ -2,7 +2,6 @@
 
 import asyncio
 import gc
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, nullcontext, suppress
@@ -25,7 +24,6 @@ from sqlalchemy.pool import NullPool
 from support import PATIENCE, claims, eventually, in_loop, run
 
 import leasehold_locks as lh
-from leasehold_locks._commits import classify
 from leasehold_locks.testing import IsolatedLocks
 
 on_postgres = pytest.mark.parametrize("database", ["postgres"], indirect=True)
@@ -207,7 +205,7 @@ def test_a_job_succeeds_with_the_commit(begin: Any, database: str, table: str, l
             raise KeyError
         assert ends(locks) == ["failed", "failed"]
         assert (job("a"), job("a")) == (True, None)
-        with pytest.raises(RuntimeError, match="commit first, put the key into the job's name"):
+        with pytest.raises(RuntimeError, match="for each run, put the key into the job's name"):
             job("b")
         assert ends(locks)[-1] is None
     with begin() as transaction:
@@ -227,7 +225,7 @@ def test_a_rollback_that_fails_a_returned_job_is_logged(
     with suppress(KeyError), begin() as transaction:
         job()
         raise KeyError
-    assert "the job `job` returned, but its transaction was rolled back" in caplog.text
+    eventually(lambda: "the job `job` returned, but its transaction was rolled back" in caplog.text)
 
 
 @on_sqlite
@@ -292,17 +290,8 @@ def test_only_a_waiter_ends_a_kept_lock(begin: Any, table: str, locks: lh.Client
             transaction.count(table)
         pool.submit(wait, "explicit")
         pool.submit(wait, "awaited").result()
-        assert held(locks) == ["alone", "explicit"]
-        assert len(claims(locks)) == 3
-
-
-def test_an_outage_during_the_check_for_waiters_ends_no_lock(isolated_locks: IsolatedLocks) -> None:
-    with isolated_locks.mutex("m", ttl=3600).lock() as guard:
-        with isolated_locks.unreachable():
-            checks = guard._hold.give_way(0.05)
-            time.sleep(0.5)
-        del checks
-        assert guard.valid
+        eventually(lambda: held(locks) == ["explicit"])
+        assert len(claims(locks)) == 2
 
 
 @on_postgres
@@ -532,63 +521,3 @@ async def test_a_psycopg_fence_keeps_further_locks(database: str, table: str, lo
                 await other.execute(f"DELETE FROM {table}")
             assert held(locks) == ["inner", table]
     assert held(locks) == []
-
-
-def test_which_statements_write() -> None:
-    for statement in (
-        "-- a sale\n/* 1 */ insert into t values (1)",
-        'UPDATE"t"SET n = 1',
-        "WITH sold AS (DELETE FROM t RETURNING n) SELECT * FROM sold",
-        "SELECT 1; TRUNCATE t",
-        "SET x = 1; CALL book()",
-        "SELECT sell(1)",
-        "SELECT sell (1)",
-        "SELECT app.like(1, 2)",
-        "SELECT $1, $a$it's$a$, sell('a')",
-        'select (1), "sell"\n  (now())',
-        "SELECT CASE WHEN (1 = 1) THEN sell (1) END",
-        "SELECT * FROM public.sell (1)",
-        "SELECT gen_random_uuid(), sell(1)",
-        "SELECT now(), sell(1)",
-        "SELECT LAST_INSERT_ID(sell(1))",
-        "SELECT set_config('a', lower('('), true), \"sell\"(1)",
-        "SELECT CAST(NULLIF(sell(1), 0) AS int)",
-        "SELECT -- the customer's order\n sell('a')",
-        "SELECT 'it\\'s', sell('a')",
-        "SELECT $$it's$$, sell('a')",
-        "SELECT * FROM public.sell()",
-        "SELECT n INTO copy FROM t",
-        "WITH a AS (SELECT '--' AS \"'\") /* it's */ DELETE FROM t WHERE n = 'x'",
-        "WITH a AS (SELECT 'it\\'s') DELETE FROM t WHERE n = 'x'",
-        "--\nWITH a AS (SELECT 1) UPDATE t SET n = 5",
-        "WITH a AS (SELECT 1) --don't\nUPDATE t SET n = 'x'",
-        "WITH a AS (SELECT 1) /* a /* b */ it's */ UPDATE t SET n = 'x'",
-        "WITH a AS (SELECT 1 AS [it's]) UPDATE t SET n = 'x'",
-        "WITH a AS (SELECT $$'$$) DELETE FROM t WHERE n = 'x'",
-    ):
-        assert classify(statement) == "WRITE", statement
-    for statement in (
-        "SELECT 1;",
-        "SELECT t.intolerance FROM t",
-        'SELECT count(*), "t"."update" FROM "t" WHERE (n IN (1, 2)) FOR NO KEY UPDATE NOWAIT',
-        "(SELECT n FROM t) UNION (SELECT max(n) FROM t)",
-        "WITH x AS (SELECT n FROM t FOR UPDATE ) SELECT EXISTS(SELECT 1 FROM x)",
-        "SET LOCAL search_path = a",
-        "SELECT set_config('app.tenant', '7', true)",
-        "SELECT LAST_INSERT_ID()",
-        "SELECT pg_advisory_xact_lock (hashtext (%s)), 1::numeric (5, 2)",
-        "SELECT (1 + 2), 1 IN (1, 2) AND NOT (1 = ANY (%s)) UNION ALL (SELECT 1, true)",
-        "SELECT -- a sum\n (1 + 2), now() AT TIME ZONE (%s)",
-        "SELECT * FROM ONLY (t)",
-        "SELECT set_config('a', $1, true) -- the tenant (for a policy)",
-        "SELECT %s MEMBER OF (%s) LIMIT (1) OFFSET (0)",
-        "SELECT CAST(NULLIF(current_setting('a', true), '') AS int)",
-        "SELECT set_config('a', CAST(lower(%s) AS text), true), set_config('b', ')', true), 'f(x)'",
-        "SELECT pg_advisory_xact_lock(hashtext(%s)), (1 + 2)",
-        "SELECT CAST('a' AS CHAR(60)), CAST(now() AS character varying(20)), now()::timestamp(0)",
-        "SELECT pg_advisory_xact_lock(1) -- see book()",
-        "SELECT * FROM unnest(%s) AS u(n) JOIN t ON abs(t.n) = u.n",
-        "SELECT VERSION(), @@sql_mode, CONVERT_TZ('2001-01-01 01:00:00', 'UTC', 'UTC') IS NOT NULL",
-        "-- update the totals\nSELECT n FROM t WHERE note LIKE '%into%; x' /* delete from t */",
-    ):
-        assert classify(statement) is None, statement

@@ -40,7 +40,7 @@ def item(database: str, name: str) -> Any:
     return Item
 
 
-@pytest.mark.parametrize("way", ["commit inside", "commit after", "changed before", "detached", "fence"])
+@pytest.mark.parametrize("way", ["commit inside", "commit after", "changed before too", "detached", "fence"])
 def test_an_overwrite_is_refused(database: str, item: Any, name: str, locks: lh.Client, way: str) -> None:
     sql(database, lh.fence.schema(kind(database)))
     with Session(engine(database)) as session:
@@ -48,7 +48,7 @@ def test_an_overwrite_is_refused(database: str, item: Any, name: str, locks: lh.
         if way in ("detached", "fence"):
             session.close()
         sql(database, f"UPDATE {name} SET sold = 1")
-        loaded.sold += way == "changed before"
+        loaded.sold += way == "changed before too"
 
         def sell() -> None:
             with (
@@ -56,9 +56,8 @@ def test_an_overwrite_is_refused(database: str, item: Any, name: str, locks: lh.
                 lh.fence.sqlalchemy(guard, session) if way == "fence" else nullcontext(),
             ):
                 session.add(loaded)
-                if way != "changed before":
-                    session.query(item).one().sold += 1
-                if way in ("commit inside", "changed before"):
+                loaded.sold += 1
+                if way == "commit inside":
                     session.commit()
             session.commit()
 
@@ -72,7 +71,9 @@ def test_an_overwrite_is_refused(database: str, item: Any, name: str, locks: lh.
     assert sql(database, f"SELECT sold FROM {name}") == [2]
 
 
-@pytest.mark.parametrize("way", ["unchanged", "other column", "expression", "refresh", "unrelated lock"])
+@pytest.mark.parametrize(
+    "way", ["unchanged", "other column", "expression", "refresh", "unrelated lock", "query", "get"]
+)
 def test_other_writes_pass(database: str, item: Any, name: str, locks: lh.Client, way: str) -> None:
     level = {"isolation_level": "READ COMMITTED"} if kind(database) == "mysql" else {}
     with Session(engine(database, **level)) as session:
@@ -82,9 +83,15 @@ def test_other_writes_pass(database: str, item: Any, name: str, locks: lh.Client
         with locks.mutex("m", ends_with_block=way == "unrelated lock").lock():
             if way == "refresh":
                 session.refresh(loaded)
+            elif way == "query":
+                session.query(item).one()
+            elif way == "get":
+                session.get(item, loaded.id)
             loaded.sold = (item if way == "expression" else loaded).sold + 1
             session.commit()
-    assert sql(database, f"SELECT sold FROM {name}") == [2 if way in ("expression", "refresh") else 1]
+    assert sql(database, f"SELECT sold FROM {name}") == [
+        2 if way in ("expression", "refresh", "query", "get") else 1
+    ]
 
 
 @pytest.mark.parametrize(
@@ -126,18 +133,6 @@ def test_an_entity_from_under_the_lock_costs_no_query(database: str, item: Any, 
         session.get(item, 1).sold += 1
         session.commit()
     assert statements == ["SELECT", "UPDATE"]
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("database", ["mysql"], indirect=True)
-def test_a_snapshot_from_before_the_lock(database: str, item: Any, name: str, locks: lh.Client) -> None:
-    with Session(engine(database)) as session:
-        session.query(item).count()
-        sql(database, f"UPDATE {name} SET sold = 1")
-        with locks.mutex("m").lock():
-            session.get(item, 1).sold += 1
-        with pytest.raises(StaleDataError):
-            session.commit()
 
 
 @pytest.mark.parametrize("database", ["postgres"], indirect=True)

@@ -8,14 +8,19 @@ from databases import engine, kind, sql
 from programs import ROOT
 from pymysql.constants import CLIENT
 
+from leasehold_locks._native import scan
 from leasehold_locks.fence._monitor import ending
 
-CASES = json.loads((ROOT / "clients/binding/statements.json").read_text("utf-8"))
+ROWS = json.loads((ROOT / "clients/binding/statements.json").read_text("utf-8"))
+CASES = [row for row in ROWS if "ends" in row]
 
 
 def test_the_scanner_agrees_with_the_table() -> None:
     assert {case["dialect"] for case in CASES} == {"postgres", "mysql", "sqlite"}
     assert [case for case in CASES if bool(ending(case["sql"], case["dialect"])) != case["ends"]] == []
+    for row in (row for row in ROWS if "effect" in row):
+        verbs = {each.verb for each in scan(row["sql"], row["dialect"], row["dialect"] == "mysql")}
+        assert next((verb for verb in ("write", "doubt") if verb in verbs), "read") == row["effect"], row
 
 
 @pytest.mark.long

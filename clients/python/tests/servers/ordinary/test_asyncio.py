@@ -59,16 +59,3 @@ async def test_a_transaction_gathers_calls_that_share_a_token(locks, db):
         session.add(Event(name="start"))
         session.add_all(await asyncio.gather(fetch("a"), fetch("b"), fetch("c")))
     assert (tokens, db.events()) == (["secret"], ["start", "a", "b", "c"])
-
-
-@in_loop
-async def test_each_step_of_a_transaction_runs_in_a_task_with_a_time_limit(locks, db):
-    async def geocode(session, city):
-        async with locks.aio.mutex("geocoder").lock(timeout=WAIT):
-            session.add(Event(name=city))
-            await session.flush()
-
-    async with async_sessions(db) as sessions, sessions.begin() as session:
-        for city in ["Oslo", "Rome"]:
-            await asyncio.wait_for(geocode(session, city), 2 * WAIT)
-    assert db.events() == ["Oslo", "Rome"]

@@ -1,16 +1,18 @@
 """What keeping costs: correct programs that need `ends_with_block`, and what happens to them without it."""
 
+import asyncio
 from contextlib import nullcontext, suppress
 
 import pytest
 from django.db import transaction
 from sqlalchemy import func, insert, select
 from sqlalchemy.orm import Session
+from support import in_loop
 
 import leasehold_locks as lh
 
 from . import django_shop
-from .shop import SHORT_TTL, WAIT, Customer, Declined, Event, Order, Product, in_thread, on
+from .shop import SHORT_TTL, WAIT, Customer, Declined, Event, Order, Product, async_sessions, in_thread, on
 
 
 @pytest.fixture
@@ -79,3 +81,19 @@ def test_a_report_reads_its_total_before_the_lock_and_its_lines_under_it(locks, 
             lines = session.scalars(select(Order.total)).all()
     # By default the snapshot is renewed, so the lines do not add up to the total.
     assert (total, sum(lines)) == (60, 60 if ends_with_block else 65)
+
+
+@in_loop
+async def test_each_step_of_a_transaction_runs_in_a_task_of_its_own(
+    locks, db, ends_with_block, by_default_raises
+):
+    async def geocode(session, city):
+        async with locks.aio.mutex("geocoder").lock(timeout=0):
+            session.add(Event(name=city))
+            await session.flush()
+
+    with by_default_raises(lh.Busy):
+        async with async_sessions(db) as sessions, sessions.begin() as session:
+            for city in ["Oslo", "Rome"]:
+                await asyncio.create_task(geocode(session, city))
+    assert db.events() == (["Oslo", "Rome"] if ends_with_block else [])

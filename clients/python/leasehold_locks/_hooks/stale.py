@@ -1,60 +1,68 @@
 """Keeps an entity that SQLAlchemy loaded before a lock from overwriting a newer row."""
 
 import json
-from typing import Any, NamedTuple
+from collections.abc import Iterator
+from typing import Any
 
-from . import _hosts
-from ._progress import Work
-
-_KNOWN = f"_leasehold_entities_{id(_hosts)}"
-
-
-class _Known(NamedTuple):
-    """What a session knew when it was first used under a lock."""
-
-    granted: int
-    states: set[Any]
-    # Whether it had begun a transaction on MySQL, whose later queries may read a snapshot from that time.
-    has_snapshot: bool
-    # The attributes that have passed the comparison, and whose values are therefore from under the lock.
-    compared: set[tuple[Any, str]]
-
-
-def note_use(session: Any, under: list[Work]) -> _Known | None:
-    if not (granted := max((work.granted for work in under if work.keeps), default=0)):
-        return None
-    known: _Known | None = vars(session).get(_KNOWN)
-    if known is None or known.granted < granted:
-        states = {state for state in session.identity_map.all_states() if not state.expired}
-        binds = getattr(session.get_transaction(), "_connections", ())
-        has_snapshot = any(map(_is_mysql, binds))
-        known = vars(session)[_KNOWN] = _Known(granted, states, has_snapshot, set())
-    return known
+from .._transactions.progress import Work
+from . import objects
 
 
 def _is_mysql(bind: Any) -> bool:
     return bind.dialect.name in ("mysql", "mariadb")
 
 
-def note_attached(session: Any, state: Any) -> None:
-    if known := vars(session).get(_KNOWN):
-        known.states.add(state)
+def refuse_overwrites(session: Any) -> None:
+    """Raises `StaleDataError` if a flush would write a column whose row has changed since it was loaded.
 
-
-def refuse_overwrites(session: Any, under: list[Work]) -> None:
-    """Raises `StaleDataError` if a flush would write a column whose row has changed since it was loaded."""
+    An object whose changes were all made before the lock is left alone, because its last write may win.
+    """
     from sqlalchemy.orm.exc import StaleDataError
 
-    if not (known := note_use(session, under)) or not (known.states or known.has_snapshot):
-        return
-    states = [each for each in session._dirty_states if each.key and each not in session._deleted]
+    written: dict[Any, tuple[Work, set[str]]] = {}
+    for changed in (*session._new, *session._dirty_states):
+        work = vars(changed).get(objects.CHANGED)
+        for state, key in _writes(changed) if work and (work.is_current() or work.transactions) else ():
+            if state.key and state not in session._deleted:
+                written.setdefault(state, (work, set()))[1].add(key)
     # Lock the rows in the order of a flush, so that two sessions do not deadlock.
-    for state in sorted(states, key=_order):
-        if (known.has_snapshot or state in known.states) and (changed := _overwritten(session, state, known)):
+    for state in sorted(written, key=_order):
+        work, keys = written[state]
+        reader, misread = vars(state).pop(objects.MISREAD, (None, ()))
+        misread = (
+            keys.intersection(misread) if reader and (reader.is_current() or reader.transactions) else ()
+        )
+        if key := min(misread, default=None) or _overwritten(session, state, keys, work):
             raise StaleDataError(
-                f"{state.class_.__name__} {state.identity} has values from before the lock "
-                f"`{under[-1].name}`, and would overwrite a newer `{changed}`; roll back, and "
-                "load the object under the lock, or call session.refresh() on it there"
+                f"{state.class_.__name__} {state.identity} has values from before the lock `{work.name}`, "
+                f"and would overwrite a newer `{key}`; roll back, and query the object under the lock before "
+                "you read it, or call session.refresh() on it there"
+            )
+        vars(state).pop(objects.CHANGED, None)
+
+
+def _writes(state: Any) -> Iterator[tuple[Any, str]]:
+    """Yields the state and the attribute of each column that the changes to an object write."""
+    from sqlalchemy import inspect
+    from sqlalchemy.sql import ClauseElement
+
+    mapper = state.mapper
+    for key in state.committed_state.keys() & mapper.column_attrs.keys():
+        history = state.attrs[key].history
+        # A value from an old read may equal the newer one, as after two sales, and still lose an update.
+        added = history.added or (
+            history.unchanged if key in vars(state).get(objects.MISREAD, (None, ()))[1] else ()
+        )
+        # An expression such as `Stock.sold + 1` is computed from the newest row.
+        if added and not isinstance(added[0], ClauseElement) and not hasattr(added[0], "__clause_element__"):
+            yield state, key
+    for key in state.committed_state.keys() & mapper.relationships.keys():
+        relationship, (added, _, deleted) = mapper.relationships[key], state.attrs[key].history
+        if added or deleted:
+            yield from ((state, each) for each in objects.foreign_keys(relationship, mapper, "MANYTOONE"))
+        for child in (inspect(each) for each in (*added, *deleted) if each is not None):
+            yield from (
+                (child, each) for each in objects.foreign_keys(relationship, child.mapper, "ONETOMANY")
             )
 
 
@@ -62,26 +70,20 @@ def _order(state: Any) -> tuple[str, str]:
     return state.mapper.base_mapper.class_.__name__, "".join(f"{each!s:>20}" for each in state.identity)
 
 
-def _written(state: Any, known: _Known) -> dict[Any, list[tuple[str, Any, Any]]]:
-    """Returns the attribute, the column and the loaded value of each change, by table."""
+def _loaded(state: Any, keys: set[str], work: Work) -> dict[Any, list[tuple[str, Any, Any]]]:
+    """Returns the attribute, column and value of each key that was loaded before the lock, by table."""
     from sqlalchemy import Column
-    from sqlalchemy.sql import ClauseElement
 
     found: dict[Any, list[tuple[str, Any, Any]]] = {}
-    for key in state.committed_state.keys() & state.mapper.column_attrs.keys():
-        if (state, key) in known.compared:
-            continue
-        added, _, deleted = state.attrs[key].history
-        # An expression such as `Stock.sold + 1` is computed from the newest row.
-        if added and (isinstance(added[0], ClauseElement) or hasattr(added[0], "__clause_element__")):
-            continue
-        for column in state.mapper.column_attrs[key].columns if deleted else ():
+    for key in sorted(key for key in keys if not objects.is_fresh(state, key, work)):
+        _, unchanged, deleted = state.attrs[key].history
+        for column in state.mapper.column_attrs[key].columns if deleted or unchanged else ():
             if isinstance(column, Column):
-                found.setdefault(column.table, []).append((key, column, deleted[0]))
+                found.setdefault(column.table, []).append((key, column, (deleted or unchanged)[0]))
     return found
 
 
-def _overwritten(session: Any, state: Any, known: _Known) -> str | None:
+def _overwritten(session: Any, state: Any, written: set[str], work: Work) -> str | None:
     """Returns an attribute that is about to be written, and whose column has changed in the database."""
     from sqlalchemy import select
 
@@ -90,7 +92,7 @@ def _overwritten(session: Any, state: Any, known: _Known) -> str | None:
         mapper.get_property_by_column(column): value
         for column, value in zip(mapper.primary_key, state.identity, strict=True)
     }
-    for table, changes in _written(state, known).items():
+    for table, changes in _loaded(state, written, work).items():
         keys = {
             column: mapper.get_property_by_column(column) for column in mapper._pks_by_table.get(table, ())
         }
@@ -112,7 +114,7 @@ def _overwritten(session: Any, state: Any, known: _Known) -> str | None:
                 connection, query, column, loaded, stored
             ):
                 return key
-            known.compared.add((state, key))
+            objects.note_fresh(state, [key])
     return None
 
 

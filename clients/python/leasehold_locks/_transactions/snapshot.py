@@ -1,0 +1,97 @@
+"""Keeps a block from using the snapshot that MySQL has taken before its lock.
+
+Under REPEATABLE READ, the first plain read fixes what the transaction sees. Unlike PostgreSQL, MySQL then
+lets it overwrite newer rows.
+"""
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from .._native import Statement
+from . import progress
+from .link import Link
+from .progress import Work
+
+_LEVEL = "SHOW SESSION VARIABLES WHERE Variable_name IN ('transaction_isolation', 'tx_isolation')"
+
+
+class Snapshot:
+    """What the transactions of one connection have read."""
+
+    # Whether the application has had the driver's own connection, whose statements nobody sees.
+    is_exposed = False
+    # The framework's object for the current transaction, if it has one.
+    transaction: object = None
+
+    def __init__(self, *, has_missed_statements: bool) -> None:
+        self.restart()
+        if has_missed_statements:
+            self._taken, self._is_plain = 0, False
+
+    def restart(self) -> None:
+        self._taken: int | None = None
+        # Whether the transaction has nothing that a commit would store or free.
+        self._is_plain = True
+        self._is_repeatable: bool | None = None
+        self._savepoints: list[str] = []
+        # The locks whose blocks have read from a snapshot that is older than they are.
+        self._misled: set[Work] = set()
+        # Whether the latest statement has done so.
+        self.is_outdated = False
+
+    def ending(self, end: Callable[[], Any]) -> Any:
+        result = end()
+        self.restart()
+        return result
+
+    def before(self, link: Link, statement: Statement, sql: str, under: list[Work]) -> None:
+        """Follows a statement that is about to run, and may renew the snapshot or refuse a write."""
+        self.is_outdated = False
+        match statement.verb:
+            case "read" | "doubt" as verb:
+                # A flush reads back only the rows that it has written.
+                if (statement.reads_table or verb == "doubt") and not statement.is_current:
+                    self._read(link, under if link.flushed is None else [])
+                self._is_plain &= verb == "read" and not (statement.is_current or link.is_streamed)
+            case "write":
+                if self._misled and not statement.is_current:
+                    # The comparison in `stale.py` checks the UPDATE of a flush.
+                    is_checked = link.flushed is not None and sql.startswith("UPDATE")
+                    self._refuse(() if is_checked else under if link.flushed is None else link.flushed)
+                self._is_plain = False
+            case "begin":
+                self._is_plain = False
+                if statement.is_current:
+                    self._is_repeatable = False
+            case "savepoint":
+                self._savepoints.append(statement.name)
+            case "release":
+                while self._savepoints and self._savepoints.pop() != statement.name:
+                    pass
+            case "commit" | "rollback":
+                self.restart()
+
+    def _read(self, link: Link, under: list[Work]) -> None:
+        if self._taken is None:
+            self._taken = next(progress.numbers)
+        if not (later := [work for work in under if work.protects and work.granted > self._taken]):
+            return
+        if self._is_repeatable is None:
+            self._is_repeatable = any(row[1] == "REPEATABLE-READ" for row in link.ask(_LEVEL) or ())
+        if not self._is_repeatable:
+            return
+        if self._is_plain and not self._savepoints and not self.is_exposed:
+            link.ask("COMMIT")
+            self._taken = next(progress.numbers)
+        else:
+            self.is_outdated = True
+            self._misled.update(work for work in later if work.keeps)
+
+    def _refuse(self, under: Iterable[Work]) -> None:
+        if work := next((work for work in under if work in self._misled), None):
+            raise RuntimeError(
+                f"the block of the lock `{work.name}` has read from a snapshot that this transaction took "
+                "before the lock, so its write may overwrite newer data; use READ COMMITTED, take the lock "
+                "before the first query, read with FOR UPDATE, or pass ends_with_block=True if the lock does "
+                "not protect the transaction's data"
+            )

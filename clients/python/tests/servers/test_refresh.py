@@ -1,0 +1,179 @@
+"""A query in a lock's block returns each row as it is now, also if SQLAlchemy's session has its object."""
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+import sqlalchemy as sa
+from databases import engine, for_sqlalchemy, sql
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.ext.mutable import MutableDict
+from sqlalchemy.orm import (
+    Session,
+    aliased,
+    declarative_base,
+    joinedload,
+    load_only,
+    relationship,
+    selectinload,
+)
+from sqlalchemy.orm.exc import StaleDataError
+from support import in_loop
+
+import leasehold_locks as lh
+
+pytestmark = pytest.mark.parametrize("database", ["postgres"], indirect=True)
+
+
+@pytest.fixture
+def shop(database: str, name: str) -> Any:
+    base = declarative_base()
+
+    class User(base):
+        __tablename__ = f"{name}u"
+        id, seen = sa.Column(sa.Integer, primary_key=True), sa.Column(sa.Integer)
+        seats = relationship("Seat", overlaps="holder")
+
+    class Seat(base):
+        __tablename__ = name
+        id, sold = sa.Column(sa.Integer, primary_key=True), sa.Column(sa.Integer, default=0)
+        notes = sa.Column(MutableDict.as_mutable(sa.JSON), default=dict)
+        holder_id = sa.Column(sa.ForeignKey(User.id))
+        holder = relationship(User, overlaps="seats")
+
+    class Versioned(base):
+        __tablename__ = f"{name}v"
+        id, version = sa.Column(sa.Integer, primary_key=True), sa.Column(sa.Integer, nullable=False)
+        __mapper_args__ = {"version_id_col": version}  # noqa: RUF012
+
+    base.metadata.create_all(bind := engine(database))
+    with Session(bind) as session, session.begin():
+        session.add_all([User(id=1), User(id=2), Seat(id=1), Versioned(id=1)])
+    statements: list[str] = []
+    sa.event.listen(
+        bind, "before_cursor_execute", lambda _, __, text, *___: statements.append(text.split()[0])
+    )
+    with Session(bind) as session:
+        yield SimpleNamespace(
+            User=User, Seat=Seat, Versioned=Versioned, session=session, statements=statements
+        )
+
+
+@pytest.mark.parametrize("way", ["get", "query", "alias", "text", "stream", "joined"])
+def test_each_kind_of_query_refreshes(
+    database: str, shop: Any, name: str, locks: lh.Client, way: str
+) -> None:
+    session, query = shop.session, sa.select(shop.Seat)
+    seat = session.get(shop.Seat, 1)
+    sql(database, f"""UPDATE {name} SET sold = 1, holder_id = 1, notes = '{{"a": 1}}'""")
+    with locks.mutex("m").lock():
+        if way == "get":
+            session.get(shop.Seat, 1)
+        else:
+            queries = {
+                "alias": sa.select(aliased(shop.Seat)),
+                "text": query.from_statement(sa.text(f"SELECT * FROM {name}")),
+                "stream": query.execution_options(yield_per=1),
+                "joined": sa.select(shop.User).options(joinedload(shop.User.seats)),
+            }
+            result = session.execute(queries.get(way, query))
+            (result.unique() if way == "joined" else result).all()
+        seat.sold += 1
+        seat.notes["b"] = 2
+        session.commit()
+    assert (seat.sold, seat.notes) == (2, {"a": 1, "b": 2})
+
+
+@pytest.mark.parametrize(("key", "value"), [("sold", 1), ("sold", 5), ("holder", None)])
+def test_a_value_that_was_read_before_the_refresh_overwrites_nothing(
+    database: str, shop: Any, name: str, locks: lh.Client, key: str, value: int | None
+) -> None:
+    session = shop.session
+    seat, user = session.get(shop.Seat, 1), session.get(shop.User, 2)
+    assert seat.holder is None
+    sql(database, f"UPDATE {name} SET sold = 5, holder_id = 1")
+    with locks.mutex("m").lock():
+        assert not getattr(seat, key)
+        session.query(shop.Seat).one()
+        assert (seat.sold, seat.holder.id) == (5, 1)
+        setattr(seat, key, value or user)
+        with pytest.raises(StaleDataError, match=f"newer `{key}"):
+            session.commit()
+
+
+@pytest.mark.parametrize("side", ["reference", "collection"])
+@pytest.mark.parametrize("is_taken", [False, True])
+def test_the_key_of_a_relationship_is_compared(
+    database: str, shop: Any, name: str, locks: lh.Client, side: str, is_taken: bool
+) -> None:
+    session = shop.session
+    seat, user = session.get(shop.Seat, 1), session.get(shop.User, 2)
+    sql(database, f"UPDATE {name} SET {'holder_id' if is_taken else 'sold'} = 1")
+    with locks.mutex("m").lock():
+        user.seats.append(seat) if side == "collection" else setattr(seat, "holder", user)
+        if is_taken:
+            with pytest.raises(StaleDataError, match="newer `holder_id`"):
+                session.commit()
+        else:
+            session.commit()
+    assert sql(database, f"SELECT holder_id FROM {name}") == [1 if is_taken else 2]
+
+
+@pytest.mark.parametrize("when", ["before", "after"])
+def test_the_last_write_wins_outside_the_block(
+    database: str, shop: Any, name: str, locks: lh.Client, when: str
+) -> None:
+    session = shop.session
+    user = session.get(shop.User, 1)
+    sql(database, f"UPDATE {name}u SET seen = 1")
+    if when == "before":
+        user.seen = 2
+    with locks.mutex("m").lock():
+        session.get(shop.Seat, 1).sold += 1
+    if when == "after":
+        user.seen = 2
+    session.commit()
+    assert user.seen == 2
+
+
+def test_what_is_not_refreshed_costs_no_query(database: str, shop: Any, name: str, locks: lh.Client) -> None:
+    session = shop.session
+    sql(database, f"UPDATE {name} SET holder_id = 1")
+    seat, changed, holder = session.get(shop.Seat, 1), session.get(shop.User, 2), session.get(shop.User, 1)
+    versioned = session.get(shop.Versioned, 1)
+    changed.seen = 7
+    shop.statements.clear()
+    with locks.mutex("other", ends_with_block=True).lock():
+        session.get(shop.Seat, 1)
+    with locks.mutex("m").lock():
+        assert (seat.holder, session.get(shop.User, 2).seen, session.get(shop.Versioned, 1)) == (
+            holder,
+            7,
+            versioned,
+        )
+        assert shop.statements == []
+        # It asks once, and flushes nothing.
+        assert session.get(shop.Seat, 1) is session.get(shop.Seat, 1) is seat
+        assert shop.statements == ["SELECT"]
+
+
+def test_a_row_that_is_gone_is_not_found(database: str, shop: Any, name: str, locks: lh.Client) -> None:
+    seat = shop.session.get(shop.Seat, 1)
+    sql(database, f"DELETE FROM {name}")
+    with locks.rwlock("m").read():
+        assert shop.session.get(shop.Seat, seat.id) is None
+
+
+@in_loop
+async def test_async_code_gets_no_hidden_query(database: str, shop: Any, name: str, locks: lh.Client) -> None:
+    async with AsyncSession(create_async_engine(for_sqlalchemy(database), poolclass=sa.NullPool)) as session:
+        seat = await session.get(shop.Seat, 1, options=[joinedload(shop.Seat.holder)])
+        users = sa.select(shop.User).filter_by(id=2).options(selectinload(shop.User.seats))
+        user = await session.scalar(users)
+        sql(database, f"UPDATE {name} SET sold = 1, holder_id = 2")
+        async with locks.aio.mutex("m").lock():
+            await session.scalar(sa.select(shop.Seat).options(load_only(shop.Seat.sold)))
+            assert (seat.sold, seat.notes, seat.holder, user.seats) == (1, {}, None, [])
+            await session.get(shop.Seat, 1)
+            await session.scalar(users)
+            assert (seat.holder, user.seats) == (user, [seat])
