@@ -71,6 +71,8 @@ function describe(tokens: string[]): Statement {
 function effectOfQuery(tokens: string[]): "read" | "doubt" | "write" {
   let hasDoubt = false;
   for (const [at, token] of tokens.entries()) {
+    // Like a write, a notification is lost in a rollback.
+    if (token === "(" && tokens[at - 1] === "pg_notify") return "write";
     if (token === "(") hasDoubt ||= mayWrite(tokens[at - 3], tokens[at - 2], tokens[at - 1]);
     else if (token === "into" || token === "update" || token === "delete") {
       if (!precedesName(tokens[at - 1]) && WORD.test(tokens[at + 1] ?? "")) return "write";
