@@ -1,7 +1,6 @@
 package leasehold;
 
 import java.lang.reflect.Method;
-import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
@@ -187,15 +186,8 @@ final class Calls {
   /** Undoes the acquisition in this result, if it has one, and waits for the engine. */
   static void undo(Json result) {
     if (result.has("hold")) {
-      handles(result).forEach(each -> run(Json.of("op", "drop", "handle", each, "wait", true)));
+      run(Json.of("op", "drop", "handle", result.get("hold").integer(), "wait", true));
     }
-  }
-
-  /** The handles of an acquisition; see {@link Retake#combine}. */
-  static List<Long> handles(Json held) {
-    return held.has("handles")
-        ? held.get("handles").list(Json::integer)
-        : List.of(held.get("hold").integer());
   }
 
   private static Json send(Json message, int waitMillis) {

@@ -25,18 +25,12 @@ public final class Client implements AutoCloseable {
 
   final Checks checks = new Checks();
   final @Nullable Boolean finishesOnStop;
-  final Duration ttl;
   private final long handle;
   private final String engine;
   private final @Nullable Callable<Login> credentials;
   private volatile boolean isClosed;
 
-  Client(
-      Json connected,
-      Duration ttl,
-      @Nullable Callable<Login> credentials,
-      @Nullable Boolean finishesOnStop) {
-    this.ttl = ttl;
+  Client(Json connected, @Nullable Callable<Login> credentials, @Nullable Boolean finishesOnStop) {
     long id = connected.get("client").integer();
     this.handle = id;
     this.engine = connected.get("engine").text();

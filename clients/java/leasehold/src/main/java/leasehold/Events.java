@@ -157,7 +157,6 @@ final class Events {
         if (TimeUnit.NANOSECONDS.toMillis(System.nanoTime() - swept) >= SWEEP_MILLIS) {
           swept = System.nanoTime();
           ThreadHolds.abandonDead();
-          Transaction.pollAll();
           sweepFences.run();
         }
       } catch (RuntimeException | Error e) {

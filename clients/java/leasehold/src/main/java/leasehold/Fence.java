@@ -96,13 +96,14 @@ public final class Fence {
     Arguments.required("the work", work);
     T result = null;
     boolean hasCommitted = false;
-    var locks = new Transaction(Transaction.Kind.WRITING, () -> true);
+    var writes = new FencedWrites();
+    var locks = new Transaction(Transaction.Kind.WRITING, () -> true, writes);
     try (Connection connection = source.getConnection()) {
       boolean autoCommit = requireIdle(connection);
       connection.setAutoCommit(false);
       try (var transaction = FencedTransaction.enter(lease, sequencers, connection, table, locks)) {
         transaction.markStart();
-        try (var fenced = new FencedConnection(connection, transaction)) {
+        try (var fenced = new FencedConnection(connection, transaction, locks, writes)) {
           result = work.apply(fenced.handle);
         } catch (Exception e) {
           // If the work has unwrapped a driver's object, a loss reaches it as the driver's error.

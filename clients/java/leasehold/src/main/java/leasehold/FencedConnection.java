@@ -11,6 +11,7 @@ import java.sql.Connection;
 import java.sql.DatabaseMetaData;
 import java.sql.ResultSet;
 import java.sql.SQLException;
+import java.sql.Savepoint;
 import java.sql.Statement;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.stream.Stream;
@@ -42,6 +43,8 @@ final class FencedConnection implements AutoCloseable {
   final Connection handle;
   private final Connection connection;
   private final FencedTransaction transaction;
+  private final Transaction locks;
+  private final FencedWrites writes;
   private final String dialect;
 
   /**
@@ -53,11 +56,16 @@ final class FencedConnection implements AutoCloseable {
   private boolean isClosed;
   private boolean hasEnded;
 
-  FencedConnection(Connection connection, FencedTransaction transaction) throws SQLException {
+  FencedConnection(
+      Connection connection, FencedTransaction transaction, Transaction locks, FencedWrites writes)
+      throws SQLException {
     this.connection = connection;
     this.transaction = transaction;
+    this.locks = locks;
+    this.writes = writes;
     dialect = FencedTransaction.dialect(connection);
-    handle = (Connection) wrap(Connection.class, connection);
+    writes.begin(connection, dialect, calls);
+    handle = (Connection) wrap(Connection.class, connection, null);
   }
 
   @Override
@@ -67,7 +75,8 @@ final class FencedConnection implements AutoCloseable {
     calls.unlock();
   }
 
-  private Object wrap(Class<?> type, Object target) {
+  /** {@code prepared} is the text of a prepared statement. */
+  private Object wrap(Class<?> type, Object target, @Nullable String prepared) {
     InvocationHandler handler =
         (proxy, method, arguments) ->
             switch (method.getName()) {
@@ -79,8 +88,8 @@ final class FencedConnection implements AutoCloseable {
               case "unwrap" ->
                   ((Class<?>) arguments[0]).isAssignableFrom(type)
                       ? proxy
-                      : call(target, method, arguments);
-              default -> call(target, method, arguments);
+                      : call(target, prepared, method, arguments);
+              default -> call(target, prepared, method, arguments);
             };
     ClassLoader loader = target.getClass().getClassLoader();
     try {
@@ -90,8 +99,11 @@ final class FencedConnection implements AutoCloseable {
     }
   }
 
-  private @Nullable Object call(Object target, Method method, Object @Nullable [] arguments)
+  private @Nullable Object call(
+      Object target, @Nullable String prepared, Method method, Object @Nullable [] arguments)
       throws Throwable {
+    Object argument = arguments == null ? null : arguments[0];
+    String sql = argument instanceof String text ? text : prepared;
     calls.lock();
     try {
       if (isClosed || hasEnded) {
@@ -100,22 +112,28 @@ final class FencedConnection implements AutoCloseable {
                 + " not catch an error that rolls back",
             "25000");
       }
-      if (endsTransaction(method.getName(), arguments == null ? null : arguments[0])) {
+      if (endsTransaction(method.getName(), argument)) {
         throw new IllegalStateException(
             "the fence ends its own transaction; return to commit, or throw to roll back, and on"
                 + " MySQL run DDL outside it");
       }
+      writes.note(method, sql);
       Object result =
           target instanceof Statement statement && method.getName().startsWith("execute")
               ? execute(statement, method, arguments)
               : forward(target, method, arguments);
+      if (result instanceof Savepoint savepoint) {
+        locks.setSavepoint(savepoint);
+      } else if (argument instanceof Savepoint savepoint && method.getName().equals("rollback")) {
+        locks.rollBackTo(savepoint);
+      }
       Class<?> type = method.getReturnType();
       boolean reachesConnection =
           Statement.class.isAssignableFrom(type)
               || type == ResultSet.class
               || type == DatabaseMetaData.class;
       return result != null && reachesConnection && type.isInterface()
-          ? wrap(type, result)
+          ? wrap(type, result, method.getName().startsWith("prepare") ? sql : null)
           : result;
     } catch (SQLException e) {
       if (!isClosed) {

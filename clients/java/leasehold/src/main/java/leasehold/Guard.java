@@ -1,18 +1,12 @@
 package leasehold;
 
 import java.lang.System.Logger.Level;
-import java.time.Duration;
 import java.time.Instant;
-import java.util.HashSet;
 import java.util.List;
-import java.util.Map;
 import java.util.Optional;
-import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
-import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
-import java.util.concurrent.atomic.AtomicInteger;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -28,62 +22,30 @@ public final class Guard extends Lease implements AutoCloseable {
   /** Whether the application has received this guard. Until then, a failure discards it. */
   volatile boolean isDelivered;
 
-  private final Request request;
+  final Request request;
+
+  /** The number by which the native library recognizes a re-entry. */
+  final long owner;
+
+  final WorkEnd work;
+  final Keepers keepers;
   private final Json held;
   private final AtomicBoolean isClosed = new AtomicBoolean();
-  private volatile ThreadHolds.@Nullable Entry binding;
   private final Thread acquirer = Thread.currentThread();
-  private final long acquiredNanos = System.nanoTime();
-  private final Map<String, Hold> reentered;
-
-  /** The writing transactions in which the lock was taken. */
-  private final List<Transaction> around;
-
-  private final Runnable stopWatchingEntities;
-  private final AtomicBoolean isUsed = new AtomicBoolean(true);
-
-  /**
-   * The number of events that must still happen before the release: the closing of this guard, and
-   * the end of each transaction that has it.
-   */
-  private final AtomicInteger pending = new AtomicInteger(1);
-
-  /**
-   * Whether the JVM's shutdown counts as a request to stop this job. It does not for a job that
-   * begins during the shutdown, as in a shutdown hook.
-   */
-  private final boolean stopsAtShutdown;
-
+  private volatile ThreadHolds.@Nullable Entry binding;
   private volatile boolean closesWithTransaction;
 
   /** Whether a block or a future, and not the acquiring thread, decides when to close it. */
   private volatile boolean isPassedOn;
 
-  /** The transaction that has kept this guard beyond its block. */
-  private volatile @Nullable Transaction keeper;
-
-  private volatile boolean isFailed;
-  private volatile @Nullable String exceptionType;
-  private volatile boolean isStopped;
-
-  /** Whether an interrupt or a shutdown has reached the work, which may have finished anyway. */
-  private volatile boolean isStopRequested;
-
-  Guard(
-      Request request,
-      Json held,
-      Hold hold,
-      Map<String, Hold> reentered,
-      List<Transaction> around) {
+  /** {@code around} has the writing transactions in which the lock was taken. */
+  Guard(Request request, Json held, long owner, Hold hold, List<Transaction> around) {
     super(held, hold);
     this.request = request;
     this.held = held;
-    this.reentered = reentered;
-    this.around = around;
-    stopsAtShutdown = watchesStops() && !Client.isShuttingDown();
-    stopWatchingEntities =
-        isNewProtection() ? TransactionViews.current().watchEntities() : () -> {};
-    holds().forEach(Hold::beginUse);
+    this.owner = owner;
+    work = new WorkEnd(request);
+    keepers = new Keepers(this, around);
     open();
   }
 
@@ -128,7 +90,7 @@ public final class Guard extends Lease implements AutoCloseable {
    * job's own {@link Job#finishesOnStop()} overrides that.
    */
   public void markStopped() {
-    isStopped = true;
+    work.isStopped = true;
   }
 
   /**
@@ -136,7 +98,7 @@ public final class Guard extends Lease implements AutoCloseable {
    * fails the run unless it {@linkplain Job#finishesOnStop(boolean) finishes on a stop}.
    */
   public void markStopRequested() {
-    isStopRequested = true;
+    work.isStopRequested = true;
   }
 
   /**
@@ -158,215 +120,55 @@ public final class Guard extends Lease implements AutoCloseable {
   }
 
   void release(boolean hasFailed) {
-    if (isClosed()) {
+    if (isClosed.get()) {
       return;
     }
-    if (endWork(hasFailed, ThreadTransactions.active())) {
-      releaseNow();
-    } else {
-      checkKept();
+    Json message = endBlock(hasFailed, ThreadTransactions.active());
+    if (message == null) {
+      return;
     }
-  }
-
-  /** Notes that the work under this guard has failed, possibly by the loss of an inner lock. */
-  void failed(Throwable error) {
-    Throwable cause = error instanceof CompletionException ? error.getCause() : error;
-    exceptionType = (cause == null ? error : cause).getClass().getName();
-    if (cause instanceof LostException loss) {
-      hold.widen(loss);
-    }
-  }
-
-  private void releaseNow() {
     RuntimeException failure = null;
-    for (long each : handles) {
-      try {
-        Calls.run(releaseMessage(each));
-      } catch (RuntimeException e) {
-        failure = e;
-      }
+    try {
+      Calls.run(message);
+    } catch (RuntimeException e) {
+      failure = e;
     }
-    ended(failure);
-    if (failure != null) {
+    if (keepers.released(failure) != null) {
       throw failure;
     }
   }
 
   CompletableFuture<@Nullable Void> releaseAsync(boolean hasFailed, List<Transaction> active) {
     var result = new CompletableFuture<@Nullable Void>();
-    if (isClosed()) {
+    Json message = endBlock(hasFailed, active);
+    if (message == null) {
       result.complete(null);
-    } else if (endWork(hasFailed, active)) {
-      CompletableFuture.allOf(
-              handles.stream()
-                  .map(each -> Calls.start(releaseMessage(each)))
-                  .toArray(CompletableFuture<?>[]::new))
-          .whenComplete(
-              (none, error) -> {
-                Throwable failure = error instanceof CompletionException ? error.getCause() : error;
-                ended(failure);
-                Block.complete(result, null, failure);
-              });
     } else {
-      try {
-        checkKept();
-        result.complete(null);
-      } catch (LostException e) {
-        result.completeExceptionally(e);
-      }
+      Calls.start(message)
+          .whenComplete((none, error) -> Block.complete(result, null, keepers.released(error)));
     }
     return result;
   }
 
-  /** Reports a loss at the block's end, as a release would. */
-  private void checkKept() {
-    Transaction transaction = keeper;
-    if (transaction != null && !isValid()) {
-      transaction.check(this);
-    }
-  }
-
-  @Override
-  void ended(@Nullable Throwable error) {
-    endUse();
-    stopWatchingEntities.run();
-    super.ended(error);
-  }
-
-  /**
-   * Notes how the work has ended, and returns whether to release now. {@code active} has the
-   * transactions of the closing thread, which may have written under the lock.
-   */
-  private boolean endWork(boolean hasFailed, List<Transaction> active) {
+  /** Returns the message for the release, or null if the guard was closed before. */
+  private @Nullable Json endBlock(boolean hasFailed, List<Transaction> active) {
     if (!beginClose()) {
-      return false;
-    }
-    if (hasFailed) {
-      isFailed = true;
-    }
-    if (Thread.currentThread().isInterrupted() || stopsAtShutdown && Client.isShuttingDown()) {
-      markStopRequested();
+      return null;
     }
     if (acquirer != Thread.currentThread()) {
       checks().closedElsewhere(this);
     }
-    if (request.end() == Request.End.WITH_WRITES && isExclusive()) {
-      around.forEach(this::offerTo);
-      active.forEach(this::offerTo);
+    Json message = work.release(this, hasFailed);
+    return keepers.endBlock(active) ? message.with("keepHandle", true) : message;
+  }
+
+  /** Notes that the work under this guard has failed, possibly by the loss of an inner lock. */
+  void failed(Throwable error) {
+    Throwable cause = error instanceof CompletionException ? error.getCause() : error;
+    work.exceptionType = (cause == null ? error : cause).getClass().getName();
+    if (cause instanceof LostException loss) {
+      hold.widen(loss);
     }
-    if (!isUntilCommit()) {
-      endUse();
-    }
-    return pending.decrementAndGet() == 0;
-  }
-
-  private void offerTo(Transaction transaction) {
-    if (transaction.keep(this)) {
-      keeper = transaction;
-    }
-  }
-
-  private void endUse() {
-    if (isUsed.getAndSet(false)) {
-      holds().forEach(Hold::endUse);
-    }
-  }
-
-  /**
-   * Returns the job's option {@code finishesOnStop}, or else the client's; null if neither is set.
-   */
-  private @Nullable Boolean finishesOnStop() {
-    return request
-        .spec()
-        .get("job")
-        .get("finishesOnStop")
-        .optional(Json::isTrue)
-        .orElse(request.client().finishesOnStop);
-  }
-
-  boolean watchesStops() {
-    return isJob() && !Boolean.TRUE.equals(finishesOnStop());
-  }
-
-  /**
-   * Returns whether to record the job's run as stopped. It warns if the work returned normally
-   * after a request to stop, and counts as stopped only because {@code finishesOnStop} is not set.
-   */
-  private boolean settleStop() {
-    if (!isStopRequested || isStopped || isFailed) {
-      return isStopped || isStopRequested;
-    }
-    if (finishesOnStop() == null) {
-      String key =
-          request
-              .spec()
-              .get("job")
-              .get("onceFor")
-              .optional(Json::text)
-              .or(() -> scheduled().map(Instant::toString))
-              .map(text -> " for `" + text + "`")
-              .orElse("");
-      Events.warn(
-          "the job `"
-              + name()
-              + "`"
-              + key
-              + " returned after a stop, so it counts as failed and may run again; if a return"
-              + " means finished, set LEASEHOLD_FINISHES_ON_STOP=1 or the option finishesOnStop; if"
-              + " the work gave up, throw an exception, or set that option to false");
-    }
-    return watchesStops();
-  }
-
-  /** Delays the release until the caller's transaction has ended. */
-  void joinTransaction() {
-    delayRelease();
-    Transactions view = TransactionViews.current();
-    ThreadHolds.Entry entry = ThreadHolds.add(this, ThreadHolds.Source.TRANSACTION);
-    view.current().orElseThrow().join(this);
-    view.runAfterEnd(
-        hasCommitted -> {
-          // A container's JTA transaction can still roll back after Spring has reported a commit.
-          if (!hasCommitted) {
-            markFailed();
-          }
-          ThreadHolds.remove(entry);
-          if (closesWithTransaction) {
-            close();
-          }
-          leave();
-        });
-  }
-
-  void delayRelease() {
-    pending.incrementAndGet();
-  }
-
-  /** Ends one {@linkplain #delayRelease delay}. */
-  void leave() {
-    try {
-      if (pending.decrementAndGet() == 0) {
-        releaseNow();
-      }
-    } catch (LeaseholdException expected) {
-      // A loss has been logged, and cannot change the transaction's result.
-    }
-  }
-
-  void markFailed() {
-    isFailed = true;
-  }
-
-  boolean isFailed() {
-    return isFailed;
-  }
-
-  boolean isClosed() {
-    return isClosed.get();
-  }
-
-  boolean isUntilCommit() {
-    return request.isUntilCommit();
   }
 
   /** Notes that a block or a future has this guard. */
@@ -379,68 +181,29 @@ public final class Guard extends Lease implements AutoCloseable {
    * Whether work or a transaction may continue under this lock after the caller closes its client.
    */
   boolean isNeeded() {
-    return !isOnlyCallers() || pending.get() > 1 || around.stream().anyMatch(Transaction::isOpen);
+    return !isOnlyCallers() || keepers.mayKeep();
   }
 
   /** Whether it is an open guard of no block, and of no other running thread. */
   boolean isOnlyCallers() {
     return isDelivered
         && !isPassedOn
-        && !isClosed()
+        && !isClosed.get()
         && (acquirer == Thread.currentThread() || !acquirer.isAlive());
-  }
-
-  /** Whether this guard's minimum hold lasts longer than the request would wait. */
-  boolean outlasts(Request other) {
-    return request.spec().get("atLeastMs").value() instanceof Duration minimum
-        && other.spec().get("timeoutMs").value() instanceof Duration timeout
-        && minimum.minusNanos(System.nanoTime() - acquiredNanos).compareTo(timeout) > 0;
-  }
-
-  /** The TTL. A configuration file may have set a longer one than the client's. */
-  long ttlNanos() {
-    return request.spec().get("ttlMs").value() instanceof Duration own
-        ? TimeUnit.NANOSECONDS.convert(own)
-        : Math.max(TimeUnit.NANOSECONDS.convert(client().ttl), remaining().toNanos());
-  }
-
-  Hold hold(String name) {
-    return reentered.getOrDefault(name, hold);
-  }
-
-  private Set<Hold> holds() {
-    if (reentered.isEmpty()) {
-      return Set.of(hold);
-    }
-    Set<Hold> all = new HashSet<>(reentered.values());
-    all.add(hold);
-    return all;
   }
 
   void closeWithTransaction() {
     closesWithTransaction = true;
   }
 
-  Checks checks() {
-    return request.client().checks;
+  void onTransactionEnd() {
+    if (closesWithTransaction) {
+      close();
+    }
   }
 
-  private Json releaseMessage(long part) {
-    return Json.of(
-        "op",
-        "release",
-        "hold",
-        part,
-        "failed",
-        isFailed,
-        "exception",
-        isJob() ? exceptionType : null,
-        "stopped",
-        isJob() && settleStop(),
-        "onlyLoss",
-        true,
-        "tokenUnread",
-        !isTokenRead());
+  Checks checks() {
+    return request.client().checks;
   }
 
   Guard deliver() {
@@ -450,23 +213,22 @@ public final class Guard extends Lease implements AutoCloseable {
 
   /** Undoes an acquisition that no caller has received. No minimum hold remains. */
   void discard() {
-    handles.forEach(Calls::drop);
-    pending.set(0);
-    ended(null);
+    Calls.drop(handle);
+    keepers.unpinAll(null);
     beginClose();
     ThreadHolds.first(entry -> entry.guard() == this).ifPresent(ThreadHolds::remove);
   }
 
   void abandon(Thread dead) {
-    if (pending.getAndSet(0) > 0) {
-      handles.forEach(each -> Calls.run(Json.of("op", "abandon", "hold", each)));
-      String message =
-          "the thread `"
-              + dead.getName()
-              + "` has ended while it held "
-              + names()
-              + ", which will now expire; unlock in a finally block";
-      ended(new LostException(message));
+    String message =
+        "the thread `"
+            + dead.getName()
+            + "` has ended while it held "
+            + names()
+            + ", which will now expire; unlock in a finally block";
+    isClosed.set(true);
+    Calls.run(Json.of("op", "abandon", "hold", handle));
+    if (keepers.unpinAll(new LostException(message))) {
       Events.LOG.log(Level.WARNING, message);
     }
   }
@@ -488,32 +250,6 @@ public final class Guard extends Lease implements AutoCloseable {
       binding = null;
       ThreadHolds.remove(entry);
     }
-  }
-
-  Client client() {
-    return request.client();
-  }
-
-  private boolean isExclusive() {
-    return !request.kind().equals("permits") && !isShared();
-  }
-
-  /** Whether it has only entered holds that other guards have acquired. */
-  boolean isReentry() {
-    return held.get("reentered").isTrue();
-  }
-
-  /** Whether it is a new grant of an exclusive lock that may protect a transaction's data. */
-  boolean isNewProtection() {
-    return isExclusive() && !isReentry() && request.end() != Request.End.WITH_BLOCK;
-  }
-
-  boolean guardsData() {
-    return request.guardsData();
-  }
-
-  boolean isJob() {
-    return request.isJob();
   }
 
   boolean isShared() {

@@ -1,19 +1,16 @@
 package leasehold;
 
 import java.util.List;
-import java.util.concurrent.atomic.AtomicInteger;
 import leasehold.LostException.Progress;
 import org.jspecify.annotations.Nullable;
 
-/** The state that the guards of one acquisition share: the first guard and its re-entries. */
+/**
+ * The commits under one acquisition, which give a loss its progress. The first guard shares it with
+ * its re-entries.
+ */
 final class Hold {
-  /** The number by which the native library recognizes a re-entry. */
-  final long owner;
-
   private final long acquiredNanos = System.nanoTime();
   private final List<Transaction> around;
-  private final AtomicInteger users = new AtomicInteger();
-  private volatile long usedNanos;
   private volatile ThreadTransactions worker = ThreadTransactions.current();
 
   /** The first transaction that a fence or {@code untilCommit} has allowed to commit. */
@@ -21,29 +18,12 @@ final class Hold {
 
   private boolean hasAdmittedSeveral;
 
+  /** The number of transactions whose check before the commit is in progress. */
+  private int checks;
+
   /** {@code around} has the writing transactions in which the lock was taken. */
-  Hold(long owner, List<Transaction> around) {
-    this.owner = owner;
+  Hold(List<Transaction> around) {
     this.around = around;
-  }
-
-  /** Notes that a guard is open, or is held until a commit at the application's request. */
-  void beginUse() {
-    users.incrementAndGet();
-  }
-
-  void endUse() {
-    usedNanos = System.nanoTime();
-    users.decrementAndGet();
-  }
-
-  boolean isInUse() {
-    return users.get() > 0;
-  }
-
-  /** When the latest use ended. */
-  long usedNanos() {
-    return usedNanos;
   }
 
   /** Notes that the work runs on this thread. */
@@ -58,6 +38,19 @@ final class Hold {
   synchronized void admit(Lease lease, Object transaction) {
     lease.checkFor(transaction);
     noteCommit(transaction);
+  }
+
+  /** Like {@link #admit}, around a check that covers several holds. */
+  synchronized void beginCheck() {
+    checks++;
+  }
+
+  /** The transaction is null if it has been refused. */
+  synchronized void endCheck(@Nullable Object transaction) {
+    checks--;
+    if (transaction != null) {
+      noteCommit(transaction);
+    }
   }
 
   synchronized void noteCommit(Object transaction) {
@@ -83,7 +76,8 @@ final class Hold {
 
   /** Whether no other known transaction under this hold has committed or may commit. */
   private synchronized boolean hasOnly(Object transaction) {
-    return !hasAdmittedSeveral
+    return checks == 0
+        && !hasAdmittedSeveral
         && (admitted == null || admitted == transaction)
         && around.stream().allMatch(other -> other == transaction || other.isRolledBack())
         && !worker.mayCommitBeside(transaction, acquiredNanos)

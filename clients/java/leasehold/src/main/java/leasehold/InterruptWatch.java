@@ -21,7 +21,7 @@ final class InterruptWatch extends AbstractInterruptibleChannel {
 
   static <T extends @Nullable Object, E extends Throwable> T call(Guard job, Work<Guard, T, E> work)
       throws E {
-    if (!job.watchesStops()) {
+    if (!job.work.watchesStops()) {
       return work.apply(job.deliver());
     }
     var watch = new InterruptWatch(job);

@@ -18,10 +18,6 @@ public abstract sealed class Lease permits Guard, Term {
   private static final Map<Long, Lease> OPEN = new ConcurrentHashMap<>();
 
   final long handle;
-
-  /** All its handles. There are several if it combines locks that a transaction has kept. */
-  final List<Long> handles;
-
   final Hold hold;
   private final List<Json> grants;
   private final List<String> names;
@@ -32,21 +28,19 @@ public abstract sealed class Lease permits Guard, Term {
   Lease(Json held, Hold hold) {
     this.hold = hold;
     handle = held.get("hold").integer();
-    handles = Calls.handles(held);
     grants = held.get("grants").list();
     names = held.get("grants").list(grant -> grant.get("name").text());
   }
 
   /** A constructor's last step, so that one that fails leaves nothing registered. */
   final void open() {
-    handles.forEach(each -> OPEN.put(each, this));
+    OPEN.put(handle, this);
   }
 
   static List<Guard> guardsOf(Client client) {
     return OPEN.values().stream()
         .flatMap(lease -> lease instanceof Guard guard ? Stream.of(guard) : Stream.empty())
         .filter(guard -> guard.isOn(client))
-        .distinct()
         .toList();
   }
 
@@ -113,16 +107,12 @@ public abstract sealed class Lease permits Guard, Term {
 
   /** Returns how long the lock is held without another renewal; zero once the hold is over. */
   public Duration remaining() {
-    long nanos = Long.MAX_VALUE;
-    for (long each : handles) {
-      nanos = Math.min(nanos, Native.remainingNanos(each));
-    }
-    return Duration.ofNanos(nanos);
+    return Duration.ofNanos(Native.remainingNanos(handle));
   }
 
   /** Throws {@link LostException}, with the reason, unless the lock is held now. */
   public void check() {
-    handles.forEach(each -> Calls.run(Json.of("op", "check", "hold", each)));
+    Calls.run(Json.of("op", "check", "hold", handle));
   }
 
   /**
@@ -135,7 +125,7 @@ public abstract sealed class Lease permits Guard, Term {
   public void extend(Duration time) {
     Arguments.required("the extension", time);
     check();
-    handles.forEach(each -> Calls.run(Json.of("op", "extend", "hold", each, "durationMs", time)));
+    Calls.run(Json.of("op", "extend", "hold", handle, "durationMs", time));
   }
 
   /** Like {@link #check}, for a transaction that cannot commit without the lock. */
@@ -156,7 +146,7 @@ public abstract sealed class Lease permits Guard, Term {
     if (!isWatched) {
       isWatched = true;
       try {
-        handles.forEach(each -> Calls.run(Json.of("op", "watch", "hold", each)));
+        Calls.run(Json.of("op", "watch", "hold", handle));
       } catch (LostException expected) {
         // The release has begun, and completes the future.
       }
@@ -170,7 +160,7 @@ public abstract sealed class Lease permits Guard, Term {
 
   /** Notes that the handle has been freed, with the release's error if there was one. */
   void ended(@Nullable Throwable error) {
-    handles.forEach(OPEN::remove);
+    OPEN.remove(handle);
     if (error instanceof LostException reason) {
       loss.complete(reason);
     } else {

@@ -21,8 +21,6 @@ import org.jspecify.annotations.Nullable;
  * }</pre>
  */
 public final class Leasehold {
-  private static final Duration DEFAULT_TTL = Duration.ofSeconds(30);
-
   private Leasehold() {}
 
   /**
@@ -161,8 +159,7 @@ public final class Leasehold {
       NativeLibrary.start();
       Boolean finishes =
           finishesOnStop != null ? finishesOnStop : flag("LEASEHOLD_FINISHES_ON_STOP");
-      Duration ttl = settings.get("ttlMs").value() instanceof Duration own ? own : DEFAULT_TTL;
-      return new Client(Calls.run(settings.with("url", joinedUrl())), ttl, credentials, finishes);
+      return new Client(Calls.run(settings.with("url", joinedUrl())), credentials, finishes);
     }
 
     private static @Nullable Boolean flag(String variable) {

@@ -1,9 +1,9 @@
 package leasehold;
 
 import java.time.Duration;
-import java.util.HashMap;
+import java.util.ArrayList;
 import java.util.List;
-import java.util.Map;
+import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import org.jspecify.annotations.Nullable;
@@ -31,6 +31,11 @@ record Request(Client client, Json spec, End end) {
 
   boolean isJob() {
     return kind().equals("job");
+  }
+
+  /** Whether it is an exclusive lock that may protect the data of a transaction. */
+  boolean protectsWrites() {
+    return end != End.WITH_BLOCK && !kind().equals("permits") && !kind().equals("read");
   }
 
   Request with(@Nullable Object... fields) {
@@ -93,14 +98,10 @@ record Request(Client client, Json spec, End end) {
               + " or a TransactionTemplate");
     }
     ThreadHolds.Entry holder = ThreadHolds.holder(this).orElse(null);
-    Reply retaken = Retake.attempt(this, active, holder != null, send);
-    if (retaken != null) {
-      return retaken;
-    }
     if (holder == null) {
-      // Nothing may fail between the grant and its reply, so the hold is created first.
-      var fresh = new Hold(ThreadHolds.newOwner(), active);
-      return new Reply(this, send.apply(message(fresh.owner)), fresh, Map.of(), active);
+      var reply = new Reply(this, ThreadHolds.newOwner(), null, active);
+      reply.result = ask(reply.owner, active, send);
+      return reply;
     }
     Guard held = holder.guard();
     boolean wantsReentry = spec.has("reentrant") && held.covers(this);
@@ -109,23 +110,59 @@ record Request(Client client, Json spec, End end) {
     if (obstacle.isPresent() && !spec.has("timeoutMs") && !held.isShared()) {
       throw new IllegalStateException("deadlock on " + names() + ": " + obstacle.get());
     }
-    if (wantsReentry && obstacle.isEmpty() && held.handles.size() > 1) {
-      Map<String, Hold> holds = new HashMap<>();
-      names().forEach(name -> holds.put(name, held.hold(name)));
-      return Retake.combine(this, active, holds, send);
-    }
-    Hold hold = held.hold(names().stream().filter(held::has).findFirst().orElseThrow());
-    long owner = obstacle.isPresent() ? ThreadHolds.newOwner() : hold.owner;
+    long owner = obstacle.isPresent() ? ThreadHolds.newOwner() : held.owner;
+    var reply = new Reply(this, owner, held.hold, active);
     // Ask for re-entry only if this thread's guard covers the request. The same owner number may
     // have another hold, which no longer belongs to this thread because its work returned a
     // CompletionStage.
-    Json result = send.apply((wantsReentry ? this : with("reentrant", null)).message(owner));
-    if (obstacle.isPresent() && !result.has("hold")) {
+    reply.result = (wantsReentry ? this : with("reentrant", null)).ask(owner, active, send);
+    if (obstacle.isPresent() && !reply.isHeld()) {
       client.checks.keptOut(holder, obstacle.get());
-      result = result.with("message", result.get("message").text() + "; " + obstacle.get());
+      String message = reply.result.get("message").text() + "; " + obstacle.get();
+      reply.result = reply.result.with("message", message);
     }
-    Hold granted = result.get("reentered").isTrue() ? hold : new Hold(owner, active);
-    return new Reply(this, result, granted, Map.of(), active);
+    return reply;
+  }
+
+  /**
+   * Sends the request together with this thread's transactions. A suspended one lends its kept
+   * locks if it has written nothing.
+   */
+  private <E extends Exception> Json ask(
+      long owner, List<Transaction> active, Work<Json, Json, E> send) throws E {
+    List<Transaction> open = ThreadTransactions.current().open;
+    if (open.isEmpty()) {
+      return send.apply(message(owner));
+    }
+    List<Transaction> within = new ArrayList<>(active);
+    List<Transaction> suspended = new ArrayList<>(open);
+    suspended.removeAll(active);
+    while (true) {
+      Json result =
+          send.apply(
+              message(owner).with("within", handles(within), "suspended", handles(suspended)));
+      if (!result.has("transaction")) {
+        return result;
+      }
+      long keeper = result.get("transaction").integer();
+      Optional<Transaction> lender =
+          suspended.stream()
+              .filter(each -> each.machine.handle() == keeper && each.writes().areNone())
+              .findFirst();
+      if (lender.isEmpty() && !spec.has("timeoutMs")) {
+        throw new IllegalStateException("deadlock: " + result.get("message").text());
+      }
+      if (lender.isEmpty()) {
+        return result;
+      }
+      lender.get().hasLent = true;
+      suspended.remove(lender.get());
+      within.add(lender.get());
+    }
+  }
+
+  private static List<Long> handles(List<Transaction> transactions) {
+    return transactions.stream().map(each -> each.machine.handle()).filter(id -> id != 0).toList();
   }
 
   /**
@@ -145,40 +182,34 @@ record Request(Client client, Json spec, End end) {
     return Calls.start(
         validated().message(owner),
         result -> {
-          var hold = new Hold(owner, List.of());
-          try (var reply = new Reply(this, result, hold, Map.of(), List.of())) {
-            return reply.guard().passOn().deliver();
+          try (var reply = new Reply(this, owner, null, List.of())) {
+            reply.result = result;
+            return reply.guard(false).passOn().deliver();
           }
         },
         Guard::discard);
   }
 
-  /** The result of an acquisition. Closing it undoes that, unless its guard has been delivered. */
+  /**
+   * The result of an acquisition. Closing it undoes that, unless its guard has been delivered. It
+   * is created before the grant, because nothing may fail between the two.
+   */
   static final class Reply implements AutoCloseable {
-    final Json result;
+    Json result = Json.of();
     private final Request request;
-    private final Hold hold;
-    private final Map<String, Hold> reentered;
+    private final long owner;
+
+    /** The hold that a re-entry would enter. */
+    private final @Nullable Hold outer;
+
     private final List<Transaction> around;
     private @Nullable Guard guard;
 
-    /** A lock belongs to {@code hold}, unless {@code reentered} has another hold for its name. */
-    Reply(
-        Request request,
-        Json result,
-        Hold hold,
-        Map<String, Hold> reentered,
-        List<Transaction> around) {
+    private Reply(Request request, long owner, @Nullable Hold outer, List<Transaction> around) {
       this.request = request;
-      this.result = result;
-      this.hold = hold;
-      this.reentered = reentered;
+      this.owner = owner;
+      this.outer = outer;
       this.around = around;
-    }
-
-    /** A reply without a lock. */
-    Reply(Request request, Json result) {
-      this(request, result, new Hold(0, List.of()), Map.of(), List.of());
     }
 
     boolean isHeld() {
@@ -187,19 +218,40 @@ record Request(Client client, Json spec, End end) {
 
     /** Creates the guard, so call this only once. */
     Guard guard() {
+      return guard(true);
+    }
+
+    private Guard guard(boolean isSynchronous) {
       if (!isHeld()) {
         throw new BusyException(result.get("message").text());
       }
-      guard = new Guard(request, result, hold, reentered, around);
+      boolean isNew = !result.get("reentered").isTrue();
+      List<String> borrowed =
+          result.has("borrowed") ? result.get("borrowed").list(Json::text) : List.of();
+      // After a loan, the transaction's entities can be older than the rows of a lock that it kept.
+      boolean followsOthers =
+          isNew || !borrowed.isEmpty() && around.stream().anyMatch(each -> each.hasLent);
+      Hold hold = followsOthers ? null : borrowed.isEmpty() ? outer : keptHold(borrowed.get(0));
+      guard = new Guard(request, result, owner, hold != null ? hold : new Hold(around), around);
       // The guard is registered first, so that a concurrent close() sees it or is seen here.
       request.client.requireOpen();
-      if (guard.isNewProtection()) {
-        TransactionViews.current().admit(guard.names());
+      if (followsOthers && request.protectsWrites()) {
+        Transactions view = TransactionViews.current();
+        guard.keepers.watchEntities(view);
+        if (isNew && isSynchronous) {
+          view.admit(guard.names());
+        }
       }
-      if (request.isUntilCommit()) {
-        guard.joinTransaction();
-      }
+      guard.keepers.beginBlock();
       return guard;
+    }
+
+    private static @Nullable Hold keptHold(String name) {
+      return ThreadTransactions.current().open.stream()
+          .map(transaction -> transaction.hold(name))
+          .filter(Objects::nonNull)
+          .findFirst()
+          .orElse(null);
     }
 
     @Override

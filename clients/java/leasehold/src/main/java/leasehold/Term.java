@@ -5,7 +5,7 @@ import java.util.List;
 /** One period in which a candidate leads. Its token is the term's number. */
 public final class Term extends Lease {
   Term(Json held) {
-    super(held, new Hold(0, List.of()));
+    super(held, new Hold(List.of()));
     open();
   }
 

@@ -170,7 +170,8 @@ final class ThreadHolds {
   }
 
   static Entry add(Guard guard, Source source) {
-    CallStack stack = source == Source.BLOCK || !guard.guardsData() ? null : CallStack.capture();
+    CallStack stack =
+        source == Source.BLOCK || !guard.request.guardsData() ? null : CallStack.capture();
     Entry entry =
         new Entry(Thread.currentThread(), guard, source, Block.depth(), stack, new HashMap<>());
     THREADS.compute(

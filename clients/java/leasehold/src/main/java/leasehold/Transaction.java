@@ -4,9 +4,6 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.Set;
-import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.BooleanSupplier;
 import org.jspecify.annotations.Nullable;
 
@@ -19,22 +16,19 @@ import org.jspecify.annotations.Nullable;
  * another caller for too long. The transaction then cannot commit.
  */
 public final class Transaction {
-  /** The transactions that have kept locks, and have not begun to commit. */
-  private static final Set<Transaction> KEEPING = ConcurrentHashMap.newKeySet();
-
   final BooleanSupplier isAttached;
   final long begunNanos = System.nanoTime();
+  final Machine machine = new Machine();
   private final Kind kind;
+  private final Writes writes;
   private final ThreadTransactions thread = ThreadTransactions.current();
-  private final List<Member> members = new ArrayList<>();
-  private final Map<Key, Guard> byName = new HashMap<>();
-
-  /** For each savepoint, the number of members that precede it. */
-  private final Map<Object, Integer> savepoints = new HashMap<>();
-
-  private final AtomicBoolean isPolling = new AtomicBoolean();
+  private final List<Guard> guards = new ArrayList<>();
+  private final Map<String, Hold> holds = new HashMap<>();
   private volatile State state = State.OPEN;
-  private @Nullable GivenUp givenUp;
+  private volatile boolean hasKept;
+
+  /** Whether an inner transaction may have written under one of its kept locks. */
+  volatile boolean hasLent;
 
   /**
    * Notes that the calling thread has begun a transaction. While it is not the {@linkplain
@@ -42,8 +36,14 @@ public final class Transaction {
    * in it, as it can inside a transaction on another database.
    */
   public Transaction(Kind kind, BooleanSupplier isAttached) {
+    this(kind, isAttached, Writes.UNKNOWN);
+  }
+
+  /** The same, for a framework that can tell when the transaction has written nothing. */
+  public Transaction(Kind kind, BooleanSupplier isAttached, Writes writes) {
     this.kind = kind;
     this.isAttached = isAttached;
+    this.writes = writes;
     if (kind != Kind.READ_ONLY) {
       thread.open.add(this);
     }
@@ -59,20 +59,41 @@ public final class Transaction {
     TEST
   }
 
+  /**
+   * What is certain about a transaction's writes, including those that wait for its commit. In any
+   * doubt the answer is false. It is asked only on the transaction's thread, and must not throw.
+   */
+  public interface Writes {
+    /** Nothing is certain. */
+    Writes UNKNOWN = new Writes() {};
+
+    /** Returns whether it has written nothing. An inner transaction may then borrow its locks. */
+    default boolean areNone() {
+      return false;
+    }
+
+    /**
+     * Called before a job's work. The result tells afterwards whether that work has written nothing
+     * here, so that the job does not depend on the commit.
+     */
+    default BooleanSupplier watch() {
+      return () -> false;
+    }
+  }
+
   /** Returns whether it has kept a lock beyond that lock's block. */
   public boolean hasKeptLocks() {
-    return KEEPING.contains(this);
+    return hasKept && isOpen();
   }
 
   /** Notes that a savepoint has been set. */
-  public synchronized void setSavepoint(Object savepoint) {
-    savepoints.put(savepoint, members.size());
+  public void setSavepoint(Object savepoint) {
+    machine.setSavepoint(savepoint);
   }
 
-  /** Notes a rollback to a savepoint, which fails the jobs that have run since. */
-  public synchronized void rollBackTo(Object savepoint) {
-    int first = Math.min(savepoints.getOrDefault(savepoint, 0), members.size());
-    members.subList(first, members.size()).forEach(member -> member.guard.markFailed());
+  /** Notes a rollback to a savepoint, which fails the jobs whose writes it undoes. */
+  public void rollBackTo(Object savepoint) {
+    machine.rollBackTo(savepoint);
   }
 
   /**
@@ -82,17 +103,32 @@ public final class Transaction {
    * @throws LostException if the transaction must roll back
    */
   public synchronized void prepareCommit() {
-    if (givenUp != null) {
-      throw givenUp.hold.refuse(new LostException(givenUp.message), this);
+    if (!isOpen()) {
+      return;
     }
-    for (Member member : members) {
-      if (member.guard.isDelivered && kind == Kind.READ_ONLY) {
-        member.guard.checkFor(this);
-      } else if (member.guard.isDelivered) {
-        member.guard.hold.admit(member.guard, this);
-      }
+    List<Guard> written = kind == Kind.READ_ONLY ? List.of() : guards;
+    written.forEach(guard -> guard.hold.beginCheck());
+    LostException loss = null;
+    try {
+      machine.prepare();
+      state = State.COMMITTING;
+    } catch (LostException e) {
+      loss = e;
+    } finally {
+      written.forEach(guard -> guard.hold.endCheck(state == State.COMMITTING ? this : null));
     }
-    state = State.COMMITTING;
+    if (loss != null) {
+      throw refuse(loss);
+    }
+  }
+
+  /** Gives the loss the progress of the work under all locks that have ended. */
+  private LostException refuse(LostException loss) {
+    List<Guard> ended = guards.stream().filter(guard -> !guard.isValid()).toList();
+    List<Guard> affected = ended.isEmpty() ? guards : ended;
+    affected.stream().findFirst().ifPresent(guard -> guard.hold.refuse(loss, this));
+    affected.forEach(guard -> guard.hold.widen(loss));
+    return loss;
   }
 
   /**
@@ -100,7 +136,7 @@ public final class Transaction {
    * committed. A second call does nothing.
    */
   public void end(boolean hasCommitted) {
-    List<Member> ended;
+    List<Guard> ended;
     synchronized (this) {
       if (!isOpen()) {
         return;
@@ -111,146 +147,66 @@ public final class Transaction {
       }
       state = mayHaveCommitted ? State.COMMIT_SENT : State.ROLLED_BACK;
       thread.open.remove(this);
-      if (members.isEmpty()) {
-        return;
-      }
-      ended = List.copyOf(members);
-      members.clear();
-      byName.clear();
-      KEEPING.remove(this);
+      ended = List.copyOf(guards);
+      guards.clear();
+      holds.clear();
     }
-    release(ended, hasCommitted);
-  }
-
-  private static void release(List<Member> ended, boolean hasCommitted) {
-    if (!hasCommitted) {
-      ended.forEach(member -> member.guard.markFailed());
+    try {
+      machine.end(hasCommitted);
+    } finally {
+      ended.forEach(guard -> guard.keepers.unpin(null));
     }
-    ended.stream().filter(member -> member.isKept).forEach(member -> member.guard.leave());
   }
 
   boolean isOpen() {
     return state == State.OPEN || state == State.COMMITTING;
   }
 
+  /** Whether a loss can still keep it from committing. */
+  boolean canRefuse() {
+    return state == State.OPEN;
+  }
+
   boolean isRolledBack() {
     return state == State.ROLLED_BACK;
   }
 
-  /** Makes the commit depend on a guard with {@code untilCommit}, which releases itself. */
-  synchronized void join(Guard guard) {
-    members.add(new Member(guard, false));
-    if (guard.isJob()) {
-      byName.put(new Key(guard.client(), guard.name()), guard);
-    }
+  /** Its connection may be asked only by its own thread, and only until the commit begins. */
+  Writes writes() {
+    boolean canAsk = kind == Kind.WRITING && canRefuse() && thread == ThreadTransactions.current();
+    return canAsk ? writes : Writes.UNKNOWN;
   }
 
-  /** Keeps a guard whose block is ending, and returns whether that delays its release. */
-  synchronized boolean keep(Guard guard) {
-    if (kind != Kind.WRITING
-        || !isOpen()
-        || guard.isReentry() && guard.names().stream().allMatch(name -> has(guard, name))) {
+  /** Makes the commit depend on a guard with {@code untilCommit}. */
+  synchronized void join(Guard guard) {
+    machine.report("untilEnd", guard);
+    add(guard);
+  }
+
+  /** Reports a guard whose block is ending, and returns whether it has pinned that guard. */
+  synchronized boolean keep(Guard guard, boolean isUnwritten) {
+    if (kind != Kind.WRITING || !isOpen()) {
       return false;
     }
-    if (givenUp != null) {
-      guard.markFailed();
+    machine.report(isUnwritten ? "mayHaveWritten" : "wrote", guard);
+    // A loop that takes one lock again and again must not collect its guards.
+    if (guard.names().stream().allMatch(name -> holds.get(name) == guard.hold)) {
       return false;
     }
-    guard.delayRelease();
-    members.add(new Member(guard, true));
-    guard.names().forEach(name -> byName.put(new Key(guard.client(), name), guard));
-    KEEPING.add(this);
+    hasKept = true;
+    add(guard);
     return true;
   }
 
-  /** Checks a kept guard, unless another thread has ended this transaction and so released it. */
-  synchronized void check(Guard guard) {
-    if (state == State.OPEN) {
-      guard.checkFor(this);
-    } else if (state == State.COMMITTING) {
-      guard.check();
-    }
+  private void add(Guard guard) {
+    guard.keepers.pin();
+    guards.add(guard);
+    guard.names().forEach(name -> holds.put(name, guard.hold));
   }
 
-  /** Whether the guard has only re-entered a lock that this transaction already has. */
-  private boolean has(Guard guard, String name) {
-    Guard earlier = kept(guard.client(), name);
-    return earlier != null && earlier.hold(name) == guard.hold(name);
-  }
-
-  /** The guard through which this transaction keeps a lock, or has run a job. */
-  synchronized @Nullable Guard kept(Client client, String name) {
-    return byName.isEmpty() ? null : byName.get(new Key(client, name));
-  }
-
-  /** Starts the checks for waiters that are due. */
-  static void pollAll() {
-    for (Transaction transaction : KEEPING) {
-      if (transaction.isPolling.compareAndSet(false, true)) {
-        Events.execute(transaction::poll);
-      }
-    }
-  }
-
-  private void poll() {
-    try {
-      for (Member member : keptMembers()) {
-        for (String name : member.takeDueNames()) {
-          String reason = findRival(member.guard.client(), name);
-          if (reason != null) {
-            giveUp(member.guard.hold(name), name, reason);
-          }
-        }
-      }
-    } finally {
-      isPolling.set(false);
-    }
-  }
-
-  private synchronized List<Member> keptMembers() {
-    return members.stream().filter(member -> member.isKept).toList();
-  }
-
-  /** Returns why the lock must be given up, or null if no caller waits for it. */
-  private @Nullable String findRival(Client client, String name) {
-    try {
-      Json answer = hasKeptLocks() ? client.query("what", "hasWaiters", "name", name) : null;
-      if (answer != null && answer.value() == null) {
-        return "its engine cannot list waiters";
-      }
-      return answer != null && answer.isTrue() ? "another caller was waiting for it" : null;
-    } catch (UnavailableException e) {
-      // The next check asks again, and a longer outage ends the lease.
-      return null;
-    } catch (LeaseholdException | IllegalStateException e) {
-      return "its waiters could not be listed (" + e.getMessage() + ")";
-    }
-  }
-
-  /** Releases all kept locks, because they protect nothing once the commit is ruled out. */
-  private void giveUp(Hold hold, String name, String reason) {
-    String message =
-        "the lock `"
-            + name
-            + "` was kept after its block for this thread's transaction, and was given up after"
-            + " its TTL because "
-            + reason
-            + ", so that transaction cannot commit; commit sooner, take all locks at once with"
-            + " all(), use untilCommit() to keep the lock without a limit, or use endsWithBlock()"
-            + " if it does not protect the transaction's data";
-    List<Member> kept;
-    synchronized (this) {
-      if (state != State.OPEN || givenUp != null || hold.isInUse()) {
-        return;
-      }
-      givenUp = new GivenUp(hold, message);
-      kept = keptMembers();
-      members.removeIf(member -> member.isKept);
-      byName.values().removeIf(guard -> !guard.isUntilCommit());
-      KEEPING.remove(this);
-    }
-    release(kept, false);
-    Events.warn(message);
+  /** The latest hold through which it has a lock of this name. */
+  synchronized @Nullable Hold hold(String name) {
+    return holds.get(name);
   }
 
   private enum State {
@@ -258,37 +214,5 @@ public final class Transaction {
     COMMITTING,
     COMMIT_SENT,
     ROLLED_BACK
-  }
-
-  private record Key(Client client, String name) {}
-
-  private record GivenUp(Hold hold, String message) {}
-
-  private static final class Member {
-    final Guard guard;
-    final boolean isKept;
-    private final long ttlNanos;
-    private long polledNanos = System.nanoTime();
-
-    Member(Guard guard, boolean isKept) {
-      this.guard = guard;
-      this.isKept = isKept;
-      ttlNanos = isKept ? guard.ttlNanos() : 0;
-    }
-
-    /** The locks that have been neither used nor checked for waiters for one TTL. */
-    List<String> takeDueNames() {
-      long now = System.nanoTime();
-      if (now - polledNanos < ttlNanos) {
-        return List.of();
-      }
-      List<String> due =
-          guard.names().stream()
-              .filter(name -> !guard.hold(name).isInUse())
-              .filter(name -> now - guard.hold(name).usedNanos() >= ttlNanos)
-              .toList();
-      polledNanos = due.isEmpty() ? polledNanos : now;
-      return due;
-    }
   }
 }

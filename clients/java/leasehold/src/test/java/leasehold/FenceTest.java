@@ -1,11 +1,13 @@
 package leasehold;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowable;
 
 import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.Proxy;
+import java.nio.file.Files;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.Statement;
@@ -342,6 +344,73 @@ class FenceTest extends WithEngine {
           .isInstanceOf(StaleException.class);
       assertThatThrownBy(() -> sell(connection)).hasMessageContaining("no fencing token");
     }
+  }
+
+  @Test
+  void theSharedStatementsAreRecognized() throws Exception {
+    byte[] table = Files.readAllBytes(Servers.CHECKOUT.resolve("clients/binding/statements.json"));
+    for (Json row : JsonParser.parse(table).list()) {
+      String sql = row.get("sql").text();
+      String dialect = row.get("dialect").text();
+      Object found =
+          row.has("ends")
+              ? Native.endsTransaction(
+                  sql.getBytes(UTF_8), dialect.getBytes(UTF_8), dialect.equals("mysql"))
+              : FencedWrites.effect(sql, dialect);
+      assertThat(found).as(sql).isEqualTo(row.get(row.has("ends") ? "ends" : "effect").value());
+    }
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"postgres", "mysql", "sqlite"})
+  void aJobDependsOnTheFenceOnlyIfItHasWrittenThere(String kind) throws Exception {
+    Database database = create(kind);
+    Fence fence = Fence.jdbc(database.source());
+    fence.createTable();
+    assertThat(survives(fence, connection -> {})).isTrue();
+    assertThat(survives(fence, query("SELECT count(*) FROM sales"))).isTrue();
+    assertThat(survives(fence, FenceTest::sell)).isFalse();
+    assertThat(survives(fence, query("DELETE FROM sales"))).isFalse();
+    if (kind.equals("postgres")) {
+      database.execute(
+          "CREATE FUNCTION sell() RETURNS void AS 'INSERT INTO sales VALUES (1)' LANGUAGE sql",
+          "CREATE FUNCTION total() RETURNS bigint AS 'SELECT count(*) FROM sales' LANGUAGE sql");
+      assertThat(survives(fence, query("SELECT total()"))).isTrue();
+      assertThat(survives(fence, query("SELECT sell()"))).isFalse();
+      assertThat(survives(fence, query("NOTIFY sales"))).isFalse();
+      assertThat(survives(fence, connection -> connection.unwrap(PGConnection.class))).isFalse();
+    }
+    Job undone = client.job("undone");
+    try (Guard guard = mutex.acquire()) {
+      fence.run(
+          guard,
+          connection -> {
+            var savepoint = connection.setSavepoint();
+            undone.run(job -> sell(connection));
+            connection.rollback(savepoint);
+          });
+    }
+    assertThat(undone.history()).map(Run::succeeded).containsExactly(false);
+  }
+
+  private static Action<Connection, SQLException> query(String sql) {
+    return connection -> connection.prepareStatement(sql).execute();
+  }
+
+  /** Whether a job with this work counts as done, although the fence around it rolls back. */
+  private boolean survives(Fence fence, Action<Connection, SQLException> work) throws Exception {
+    Job job = client.job(Servers.unique());
+    var failure = new IllegalStateException("sold out");
+    try (Guard guard = mutex.acquire()) {
+      Action<Connection, Exception> order =
+          connection -> {
+            sell(connection);
+            job.run(held -> work.accept(connection));
+            throw failure;
+          };
+      assertThatThrownBy(() -> fence.run(guard, order)).isSameAs(failure);
+    }
+    return job.history().get(0).succeeded();
   }
 
   @Test

@@ -7,6 +7,7 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
 import org.assertj.core.api.ThrowableAssert.ThrowingCallable;
 import org.junit.jupiter.api.AfterEach;
@@ -38,6 +39,11 @@ class UndoTest extends WithEngine {
           public Runnable watchEntities() {
             pass("watchEntities");
             return () -> {};
+          }
+
+          @Override
+          public void admit(List<String> names) {
+            pass("admit");
           }
 
           @Override
@@ -75,7 +81,7 @@ class UndoTest extends WithEngine {
   }
 
   @ParameterizedTest
-  @ValueSource(strings = {"watchEntities", "enlist", "enlisted"})
+  @ValueSource(strings = {"watchEntities", "admit", "enlist", "enlisted"})
   void noMinimumHoldRemainsAndTheTransactionCommits(String step) throws Exception {
     failing = step;
     Mutex lock = mutex.atLeast(DAY).untilCommit();
@@ -84,6 +90,19 @@ class UndoTest extends WithEngine {
     isUndone(() -> lock.run(Guard::check));
     isUndone(lock.asLock()::lock);
     isUndone(client.all(List.of("a", "b")).atLeast(DAY).untilCommit()::acquire);
+    commit();
+  }
+
+  @Test
+  void onlyANewLockThatMayProtectTheTransactionIsAdmitted() throws Exception {
+    mutex.run(Guard::check);
+    failing = "admit";
+    mutex.reentrant().run(guard -> mutex.reentrant().run(Guard::check));
+    client.mutex("b").endsWithBlock().run(Guard::check);
+    client.rwLock("b").read().run(Guard::check);
+    client.mutex("b").callAsync(guard -> CompletableFuture.completedFuture(1)).get();
+    assertThatThrownBy(client.all(List.of("a", "c"))::acquire).isSameAs(failure);
+    assertThat(other.inspect("")).map(LockState::name).containsExactly("a");
     commit();
   }
 
@@ -107,7 +126,7 @@ class UndoTest extends WithEngine {
   }
 
   @ParameterizedTest
-  @ValueSource(strings = {"watchEntities", "enlisted"})
+  @ValueSource(strings = {"watchEntities", "admit", "enlisted"})
   void aJobHasNotRun(String step) throws Exception {
     failing = step;
     Job job = client.job("a").onceFor("monday").atLeast(DAY);

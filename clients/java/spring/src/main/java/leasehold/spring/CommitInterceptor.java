@@ -19,7 +19,6 @@ import org.springframework.jdbc.datasource.ConnectionHolder;
 import org.springframework.jdbc.support.SQLExceptionSubclassTranslator;
 import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.interceptor.TransactionAspectSupport;
-import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 /**
@@ -109,7 +108,7 @@ record CommitInterceptor(LockedMethods methods) implements MethodInterceptor {
     }
   }
 
-  private static final class Completion implements TransactionSynchronization {
+  private static final class Completion implements SpringTransactions.Callback {
     private @Nullable FencedTransaction fence;
     private @Nullable TransactionStatus transaction;
 

@@ -25,6 +25,9 @@ final class SpringTransactions implements Transactions, TransactionExecutionList
       Stream.of("org.hibernate.Session", "org.springframework.orm.jpa.EntityManagerHolder")
           .allMatch(SpringTransactions::isPresent);
 
+  private static final boolean HAS_JDBC =
+      isPresent("org.springframework.jdbc.datasource.JdbcTransactionObjectSupport");
+
   /** The class of spring-test that begins the transaction around a test. */
   private static final String TEST_CONTEXT =
       "org.springframework.test.context.transaction.TransactionContext";
@@ -96,7 +99,7 @@ final class SpringTransactions implements Transactions, TransactionExecutionList
   @Override
   public void runAfterEnd(Consumer<Boolean> action) {
     TransactionSynchronizationManager.registerSynchronization(
-        new TransactionSynchronization() {
+        new Callback() {
           @Override
           public void afterCompletion(int status) {
             action.accept(status == STATUS_COMMITTED);
@@ -114,11 +117,14 @@ final class SpringTransactions implements Transactions, TransactionExecutionList
     Snapshots.admit(names);
   }
 
+  /** A callback of the starter, which has no writes of its own. */
+  interface Callback extends TransactionSynchronization {}
+
   /**
    * The state of one transaction. Its callbacks run before the application's, which may need a lock
    * that the transaction has kept.
    */
-  static final class State implements TransactionSynchronization {
+  static final class State implements Callback {
     /** False after the commit, and around a locked method that suspends the transaction. */
     boolean isOpen = true;
 
@@ -130,6 +136,9 @@ final class SpringTransactions implements Transactions, TransactionExecutionList
 
     /** Null if the transaction manager is not a bean, and so has no listener. */
     private final @Nullable TransactionExecution execution;
+
+    /** Its callbacks, while another transaction's have replaced them. */
+    private @Nullable List<TransactionSynchronization> suspended;
 
     private State(@Nullable TransactionExecution execution, boolean isTest) {
       this.execution = execution;
@@ -147,7 +156,30 @@ final class SpringTransactions implements Transactions, TransactionExecutionList
               TransactionSynchronizationManager.isCurrentTransactionReadOnly()
                   ? Transaction.Kind.READ_ONLY
                   : isTest ? Transaction.Kind.TEST : Transaction.Kind.WRITING,
-              this::isAttached);
+              this::isAttached,
+              execution != null && HAS_JDBC
+                  ? new SpringWrites(execution, this)
+                  : Transaction.Writes.UNKNOWN);
+    }
+
+    List<Object> holders() {
+      return resources.stream().map(Map.Entry::getValue).toList();
+    }
+
+    List<TransactionSynchronization> callbacks() {
+      return suspended != null
+          ? suspended
+          : TransactionSynchronizationManager.getSynchronizations();
+    }
+
+    @Override
+    public void suspend() {
+      suspended = TransactionSynchronizationManager.getSynchronizations();
+    }
+
+    @Override
+    public void resume() {
+      suspended = null;
     }
 
     /**

@@ -244,6 +244,32 @@ class KeptLocksTest {
   }
 
   @Test
+  void aTransactionInsideAJobDoesNotDecideItsResult() throws Throwable {
+    Job job = client.job("a").onceFor("monday");
+    job.run(
+        guard ->
+            shop.plain(
+                () -> {
+                  mutex.untilCommit().run(this::sell);
+                  rollBack();
+                }));
+    assertThat(job.history()).map(Run::succeeded).containsExactly(true);
+  }
+
+  @Test
+  void theLossOfAReenteredLockRefusesTheCommit() {
+    ThrowingCallable sale =
+        () -> {
+          mutex.reentrant().run(this::sell);
+          engine.makeLost("a");
+          engine.restore("a");
+        };
+    assertThatThrownBy(() -> mutex.run(guard -> shop.plain(sale)))
+        .isInstanceOf(LostException.class);
+    assertThat(sold()).isZero();
+  }
+
+  @Test
   void theTransactionAroundATestKeepsNothing() throws Throwable {
     var test = new Wrapped();
     var method = Wrapped.class.getDeclaredMethod("test");
@@ -286,10 +312,51 @@ class KeptLocksTest {
   }
 
   @Test
+  void aKeptLockThatIsTakenUntilTheCommitCanBeReentered() throws Throwable {
+    shop.plain(
+        () -> {
+          mutex.run(this::sell);
+          client.mutex("b").run(Guard::check);
+          var both = client.all(List.of("a", "b")).untilCommit();
+          both.run(this::sell);
+          both.run(Duration.ZERO, this::sell);
+          mutex.reentrant().run(Duration.ZERO, this::sell);
+        });
+    assertThat(sold()).isEqualTo(4);
+  }
+
+  @Test
+  void aClosedGuardShowsItsKeptLock() throws Throwable {
+    var closed = new CompletableFuture<Guard>();
+    shop.plain(
+        () -> {
+          mutex.run(closed::complete);
+          closed.get().check();
+          assertThat(closed.get().lost()).isNotDone();
+        });
+    assertThat(closed.get().isValid()).isFalse();
+    assertThat(closed.get().lost()).isCompletedExceptionally();
+  }
+
+  @Test
+  void aSecondClientTakesAKeptLockOnlyOnTheSameEngine() throws Throwable {
+    try (var foreign = new TestEngine();
+        Client elsewhere = foreign.connect();
+        Guard taken = elsewhere.mutex("a").acquireAsync().get()) {
+      shop.plain(
+          () -> {
+            long token = mutex.call(Guard::token);
+            assertThat(other.mutex("a").<Long, Exception>call(TTL, Guard::token)).isEqualTo(token);
+            assertThat(elsewhere.mutex(taken.name()).tryAcquire(Duration.ofMillis(50))).isEmpty();
+          });
+    }
+  }
+
+  @Test
   void aKeptLockStillHasOneUserAtATime() throws Throwable {
     shop.plain(
         () -> {
-          mutex.run(Guard::check);
+          mutex.run(this::sell);
           try (Guard again = mutex.acquire()) {
             again.check();
             assertThat(mutex.tryAcquire()).isEmpty();
@@ -416,17 +483,35 @@ class KeptLocksTest {
                       Stream.of("explicit", "outer")
                           .map(name -> other.mutex(name).acquireAsync())
                           .toList());
-                  // Another transaction's lock, with twice the TTL, shows that checks have run.
-                  var clock =
-                      inTransaction(
-                          () -> {
-                            client.mutex("clock").ttl(TTL.multipliedBy(2)).run(Guard::check);
-                            other.mutex("clock").acquireAsync().get().close();
-                          });
-                  until(clock::isDone);
+                  until(outlastChecks()::isDone);
                 }));
     assertThat(sold()).isOne();
     rivals.get().forEach(rival -> rival.join().close());
+  }
+
+  @Test
+  void aTransactionThatKeepsTakingLocksDoesNotGiveWay() throws Throwable {
+    var rival = new CompletableFuture<CompletableFuture<Guard>>();
+    shop.plain(
+        () -> {
+          mutex.ttl(TTL).run(this::sell);
+          rival.complete(other.mutex("a").acquireAsync());
+          Future<?> clock = outlastChecks();
+          for (int row = 0; !clock.isDone(); row++) {
+            client.mutex("row/" + row).run(guard -> Thread.sleep(100));
+          }
+        });
+    assertThat(sold()).isOne();
+    rival.get().join().close();
+  }
+
+  /** Ends when another transaction's lock, with twice the TTL, has given way. */
+  private Future<?> outlastChecks() {
+    return inTransaction(
+        () -> {
+          client.mutex("clock").ttl(TTL.multipliedBy(2)).run(Guard::check);
+          other.mutex("clock").acquireAsync().get().close();
+        });
   }
 
   @EnableTransactionManagement
