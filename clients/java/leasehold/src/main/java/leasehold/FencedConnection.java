@@ -126,6 +126,8 @@ final class FencedConnection implements AutoCloseable {
         locks.setSavepoint(savepoint);
       } else if (argument instanceof Savepoint savepoint && method.getName().equals("rollback")) {
         locks.rollBackTo(savepoint);
+      } else if (writes.isWatched && sql != null && method.getName().startsWith("execute")) {
+        locks.machine.ran(sql, dialect);
       }
       Class<?> type = method.getReturnType();
       boolean reachesConnection =

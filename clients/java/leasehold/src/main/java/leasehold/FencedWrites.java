@@ -16,7 +16,7 @@ final class FencedWrites implements Transaction.Writes {
   private @Nullable Source source;
 
   /** Statements are scanned only from the first job on. */
-  private boolean isWatched;
+  boolean isWatched;
 
   /** Whether the work has an object of the driver, which may write unseen, or be busy. */
   private boolean isBypassed;
@@ -72,10 +72,10 @@ final class FencedWrites implements Transaction.Writes {
   }
 
   private BooleanSupplier startWatch() {
+    isWatched = true;
     if (isBypassed) {
       return () -> false;
     }
-    isWatched = true;
     long before = writes;
     BooleanSupplier server =
         source.dialect.equals("sqlite") ? () -> true : new ServerWrites(source.connection).watch();

@@ -23,7 +23,7 @@ final class Keepers {
   /** One for the block, and one for each transaction. */
   private final AtomicInteger pins = new AtomicInteger(1);
 
-  private volatile Runnable stopWatchingEntities = () -> {};
+  private volatile @Nullable Runnable stopWatchingEntities;
   private volatile @Nullable Transaction latest;
   private volatile boolean keepsHandle;
 
@@ -35,6 +35,10 @@ final class Keepers {
   /** Tells the framework that other work may have changed the data of this lock. */
   void watchEntities(Transactions view) {
     stopWatchingEntities = view.watchEntities();
+  }
+
+  boolean isWatching() {
+    return stopWatchingEntities != null;
   }
 
   /** Prepares for the work, on the acquiring thread. */
@@ -128,7 +132,9 @@ final class Keepers {
   }
 
   private void finish(@Nullable Throwable error) {
-    stopWatchingEntities.run();
+    if (isWatching()) {
+      stopWatchingEntities.run();
+    }
     guard.ended(error);
   }
 

@@ -38,6 +38,14 @@ final class Machine {
     }
   }
 
+  /** Reports a statement, which may have set or ended a savepoint. */
+  void ran(String sql, String dialect) {
+    if (handle != 0) {
+      boolean hasEscapes = dialect.equals("mysql");
+      send(handle, "what", "ran", "sql", sql, "dialect", dialect, "hasEscapes", hasEscapes);
+    }
+  }
+
   void prepare() {
     if (handle != 0) {
       send(handle, "what", "prepare");

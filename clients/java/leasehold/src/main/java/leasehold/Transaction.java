@@ -190,7 +190,8 @@ public final class Transaction {
     }
     machine.report(isUnwritten ? "mayHaveWritten" : "wrote", guard);
     // A loop that takes one lock again and again must not collect its guards.
-    if (guard.names().stream().allMatch(name -> holds.get(name) == guard.hold)) {
+    if (!guard.keepers.isWatching()
+        && guard.names().stream().allMatch(name -> holds.get(name) == guard.hold)) {
       return false;
     }
     hasKept = true;
