@@ -170,10 +170,11 @@ impl World {
                 let log = self.log(transaction)?;
                 let later =
                     log.split_off(log.iter().rposition(|entry| *entry == Entry::Savepoint(name))? + 1);
-                // A guess and an explicit request outlast the savepoint.
-                let (undone, rest): (Vec<_>, _) =
-                    later.into_iter().partition(|entry| matches!(entry, Entry::Report(_, Reason::Wrote, _)));
-                log.extend(rest.into_iter().filter(|entry| matches!(entry, Entry::Report(..))));
+                // An explicit request outlasts the savepoint.
+                let (undone, rest): (Vec<_>, _) = later
+                    .into_iter()
+                    .partition(|entry| !matches!(entry, Entry::Report(_, Reason::UntilEnd, _)));
+                log.extend(rest);
                 let has_earlier = |lock| {
                     log.iter().any(|entry| matches!(entry, Entry::Report(own, Reason::Wrote | Reason::UntilEnd, _) if *own == lock))
                 };

@@ -80,8 +80,8 @@ struct Transaction {
     undo_releases: bool,
     phase: Phase,
     locks: BTreeSet<Id>,
-    /// The locks under which it has written, in the order of their first writes.
-    writes: Vec<Id>,
+    /// The first write and the first guess under each lock, in their order. The flag is true for a write.
+    writes: Vec<(Id, bool)>,
     /// Each open savepoint, with the length of `writes` when it was set.
     savepoints: Vec<(String, usize)>,
     /// The names of all locks that it has been granted, and when the last new one came.
@@ -148,7 +148,10 @@ impl Machine {
         };
         let tie = lock.ties.entry(transaction).or_default();
         if new.has_written && !tie.has_written {
-            own.writes.push(id);
+            own.writes.push((id, true));
+        }
+        if new.may_have_written && !tie.may_have_written {
+            own.writes.push((id, false));
         }
         tie.has_written |= new.has_written;
         tie.may_have_written |= new.may_have_written;
@@ -213,13 +216,13 @@ impl Machine {
             .truncate(own.savepoints.iter().rposition(|(each, _)| each == name).map_or(0, |at| at + 1));
         let (undone, releases) =
             (own.writes.split_off(own.savepoints.last().map_or(0, |last| last.1)), own.undo_releases);
-        for id in undone {
+        for (id, is_write) in undone {
             let Some(lock) = self.locks.get_mut(&id) else { continue };
             let Some(tie) = lock.ties.get_mut(&transaction) else { continue };
-            lock.is_undone |= tie.is_kept || tie.is_explicit;
-            tie.has_written = false;
-            tie.may_have_written |= !releases;
-            if !tie.may_have_written && !tie.is_explicit {
+            lock.is_undone |= is_write && (tie.is_kept || tie.is_explicit);
+            tie.has_written &= !is_write;
+            tie.may_have_written = !releases || tie.may_have_written && is_write;
+            if !tie.has_written && !tie.may_have_written && !tie.is_explicit {
                 self.untie(transaction, id, true);
             }
             self.review(id);
