@@ -32,7 +32,7 @@ class Holder:
     def _end_block(self) -> None:
         """Call this before the release, which leaves the lock to the transactions that still need it."""
         for transaction in self._work.transactions.copy():
-            transaction.end_block()
+            transaction.end_block(self._work)
 
     def _leave_block(self, loss: Lost) -> None:
         """Sets the final `progress` of a `Lost` error that propagates out of the lock's block.

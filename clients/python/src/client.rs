@@ -202,9 +202,12 @@ impl Client {
     fn __reduce__<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyTuple>> {
         let Self { url, ttl, owner, credentials, needs_correctness, token, is_copy, is_in_memory, .. } =
             slf.get();
-        if is_in_memory.load(Relaxed) && !is_copy {
+        let is_in_memory = is_in_memory.load(Relaxed);
+        if is_in_memory && !is_copy {
             token.iter().copied().for_each(sharing::note_pickled);
         }
+        // Without the random token, equal clients have equal pickles, which caches of tasks use as keys.
+        let token = token.filter(|_| is_in_memory || credentials.is_some());
         (slf.get_type(), (url, ttl, owner, credentials, needs_correctness, token)).into_pyobject(slf.py())
     }
 

@@ -147,7 +147,7 @@ def test_locks_work_beside_a_library_that_is_not_followed(
     *warnings, first, second = run(
         url, code, before=f"import sys, sqlalchemy; sys.stderr = sys.stdout; {change}"
     ).splitlines()
-    assert ["until sqlalchemy commits is switched off" in each for each in warnings] == [True] * is_too_old
+    assert ["sqlalchemy is not followed" in each for each in warnings] == [True] * is_too_old
     assert first == second == "locked"
 
 

@@ -33,7 +33,7 @@ def install() -> str | None:
         if is_new and _installed.setdefault(module, mine := [False]) is mine:
             mine[0] = _attempt(name.partition(".")[0], hook)
         if name == _DJANGO and _installed.get(module) == [True]:
-            _installed[module][0] = _attempt("django", django.watch_thread)
+            django.watch_thread()
     return _refusals[0] if _refusals else None
 
 
@@ -54,6 +54,8 @@ def _attempt(library: str, hook: Callable[[], None]) -> bool:
                 f"LEASEHOLD_HOOKS=no-{library} and commit inside each lock's block"
             )
         else:
-            _service.warn_once(f"keeping a lock until {library} commits is switched off: {error!r}", library)
+            _service.warn_once(
+                f"a lock can end before a commit, because {library} is not followed: {error!r}"
+            )
         return False
     return True

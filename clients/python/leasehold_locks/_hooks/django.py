@@ -103,8 +103,8 @@ class _Link(link.Link):
 
 def _execute(execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Any) -> Any:
     if is_idle(connection := context["connection"]):
-        if SNAPSHOT in connection.__dict__:
-            statements.prepare(_Link(connection, "mysql"), _hosts.sql_text(sql, None), [])
+        if SNAPSHOT in connection.__dict__ and not connection.autocommit:
+            vars(connection)[SNAPSHOT].note(connection, _hosts.sql_text(sql, None), False)
         return execute(sql, params, many, context)
     # A cursor with a name is on the server.
     is_streamed = many or bool(getattr(context["cursor"].cursor, "name", None))
@@ -137,7 +137,8 @@ def _connections() -> list[Any]:
     return [each for alias in handler if (each := getattr(handler._connections, alias, None))]
 
 
-def _watch(connection: Any, **_: object) -> None:
+def _watch(connection: Any, signal: object = None, **_: object) -> None:
+    """Follows a connection, which is new if Django's signal has announced it."""
     if _execute in connection.execute_wrappers:
         return
     # Django's `execute_wrapper` removes the last entry when its block ends, so this must be the first.
@@ -146,9 +147,8 @@ def _watch(connection: Any, **_: object) -> None:
         _watch_debug_cursors(sys.modules["django.db.backends.postgresql.base"].CursorDebugWrapper)
     level = connection.settings_dict["OPTIONS"].get("isolation_level", "read committed")
     if connection.vendor == "mysql" and (level or "repeatable read").lower() == "repeatable read":
-        vars(connection)[SNAPSHOT] = Snapshot(
-            has_missed_statements=not connection.autocommit and bool(connection.connection)
-        )
+        is_in_transaction = not signal and bool(connection.connection) and not connection.autocommit
+        vars(connection)[SNAPSHOT] = Snapshot(has_missed_statements=is_in_transaction)
         for name in "commit", "rollback", "connect":
             transaction.hook(connection, name, Snapshot.ending, SNAPSHOT)
 
@@ -171,6 +171,7 @@ def install() -> None:
     from django.db.backends.utils import CursorWrapper
 
     connection_created.connect(_watch)
+    watch_thread()
     # These calls do not pass through `execute_wrappers`.
     cursor_class: Any = CursorWrapper
     get = cursor_class.__getattr__

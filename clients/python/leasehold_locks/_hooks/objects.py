@@ -4,7 +4,7 @@ A session normally ignores the row of an object that it has. Notes on each objec
 attributes were loaded, read and changed. They are taken only in a context that has a lock.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Hashable, Iterable
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import wraps
@@ -15,14 +15,19 @@ from .._transactions import progress
 from .._transactions.progress import Work
 from .._transactions.transaction import SNAPSHOT
 
-# When each attribute was loaded and last read; the lock under which the object was changed; and the columns
-# that a query has changed after the block had read them.
+# When each attribute was loaded and last read; the lock under which the object was changed; and the lock
+# and the old value of each column that a query has changed after the block had read it.
 _LOADED, _READ, CHANGED, MISREAD = (
     f"_leasehold_{name}_{id(_hosts)}" for name in ("loaded", "read", "changed", "misread")
 )
 _EAGER = {"joined", False, "selectin", "subquery"}
 
 _is_refreshing = ContextVar("leasehold_locks.is_refreshing", default=False)
+
+
+def _protecting() -> list[Work]:
+    """The locks of the open blocks that protect data, in the order of their grants."""
+    return sorted((work for work in progress.current() if work.protects), key=lambda work: work.granted)
 
 
 def is_fresh(state: Any, key: str, work: Work) -> bool:
@@ -50,32 +55,33 @@ def _may_refresh(state: Any) -> bool:
     return not state.modified and state.mapper.version_id_col is None
 
 
-def _refresh(state: Any, values: dict[str, Any], work: Work, context: Any, eager: list[str]) -> list[str]:
+def _was_misread(state: Any, key: str, under: list[Work]) -> bool:
+    """Whether a block has read a value from before its lock."""
+    return any(_was_read(state, key, work) and not is_fresh(state, key, work) for work in under)
+
+
+def _refresh(
+    state: Any, values: dict[str, Any], under: list[Work], context: Any, eager: list[str]
+) -> list[str]:
     """Gives an earlier object the values of its row. Returns the references that must be loaded again."""
-    own, mapper, changed = state.dict, state.mapper, set()
+    own, mapper, work, changed = state.dict, state.mapper, under[-1], {}
     # The block may have changed a list or a dictionary in place, and call `flag_modified` later.
-    keys = [
-        key for key in values if not (isinstance(own.get(key), list | dict) and _was_read(state, key, work))
-    ]
+    keys = [key for key in values if isinstance(own.get(key), Hashable) or not _was_read(state, key, work)]
     for key in keys:
-        if (
-            key in own
-            and not is_fresh(state, key, work)
-            and not state.manager[key].impl.is_equal(own[key], values[key])
-        ):
-            own[key] = values[key]
-            changed.add(key)
-    misread = {key for key in changed if _was_read(state, key, work)}
+        is_earlier = key in own and not is_fresh(state, key, work)
+        if is_earlier and state.manager[key].impl.is_equal(own[key], values[key]) is not True:
+            changed[key], own[key] = own[key], values[key]
+    misread = {key for key in changed if _was_misread(state, key, under)}
     expired, references = [key for key in eager if key in own and not is_fresh(state, key, work)], []
     for reference in mapper.relationships if changed else ():
-        if columns := changed.intersection(foreign_keys(reference, mapper, "MANYTOONE")):
-            misread |= columns if _was_read(state, reference.key, work) else set()
+        if columns := changed.keys() & foreign_keys(reference, mapper, "MANYTOONE"):
+            misread |= columns if _was_misread(state, reference.key, under) else set()
             references += [reference.key] * (reference.key in own and reference.key not in eager)
-    if misread:
-        vars(state)[MISREAD] = work, misread
+    for key in misread:
+        vars(state).setdefault(MISREAD, {})[key] = work, changed[key]
     note_fresh(state, keys + eager)
     if changed:
-        state.manager.dispatch.refresh(state, context, changed)
+        state.manager.dispatch.refresh(state, context, set(changed))
     if expired or references:
         context.session.expire(state.obj(), expired + references)
     return references
@@ -109,7 +115,7 @@ def _eager(mapper: Any, context: Any, path: Any) -> list[str]:
 
 
 def _refreshing(
-    load: Callable[[Any], Any], work: Work, mapper: Any, context: Any, path: Any
+    load: Callable[[Any], Any], under: list[Work], mapper: Any, context: Any, path: Any
 ) -> Callable[[Any], Any]:
     """Wraps the function that turns a row of one query into an object."""
     from sqlalchemy.exc import InvalidRequestError
@@ -135,13 +141,14 @@ def _refreshing(
             and state.runid != context.runid
         ):
             references = _refresh(
-                state, {key: get(row) for key, get in columns.items()}, work, context, eager
+                state, {key: get(row) for key, get in columns.items()}, under, context, eager
             )
         instance = load(row)
         if known is None and instance is not None:
             notes = vars(instance_state(instance))
             notes[_LOADED] = notes[_LOADED] | loaded if _LOADED in notes else loaded
-            notes.pop(MISREAD, None)
+            for key in loaded.keys() & notes[MISREAD] if MISREAD in notes else ():
+                del notes[MISREAD][key]
         # They were loaded before, and async code could not load them when it follows them.
         for key in references:
             with session.no_autoflush, suppress(InvalidRequestError):
@@ -176,23 +183,18 @@ def install() -> None:
     from sqlalchemy.orm import Session, attributes, loading
 
     works, numbers = progress.works.get, progress.numbers
-    read, process, look_up = (
-        attributes.InstrumentedAttribute.__get__,
-        loading._instance_processor,
-        Session._identity_lookup,
-    )
+    read, look_up = attributes.InstrumentedAttribute.__get__, Session._identity_lookup
+    process = vars(loading)["_instance_processor"]
 
     def get(self: Any, instance: Any, owner: Any = None) -> Any:
         # The common case is repeated here, because a second call would slow each read of an attribute.
-        if instance is not None:
-            try:
-                values = instance.__dict__
+        try:
+            if instance is not None and self.impl.supports_population:
                 if works():
-                    values["_sa_instance_state"].__dict__.setdefault(_READ, {})[self.key] = next(numbers)
-            except (AttributeError, KeyError):
-                values = ()
-            if self.key in values and self.impl.supports_population:
-                return values[self.key]
+                    instance._sa_instance_state.__dict__.setdefault(_READ, {})[self.key] = next(numbers)
+                return instance.__dict__[self.key]
+        except (AttributeError, KeyError):
+            pass
         return read(self, instance, owner)
 
     @wraps(process)
@@ -200,10 +202,10 @@ def install() -> None:
         entity: Any, mapper: Any, context: Any, result: Any, path: Any, *args: Any, **kw: Any
     ) -> Any:
         load = process(entity, mapper, context, result, path, *args, **kw)
-        if not works() or not (work := progress.latest(progress.current())):
+        if not works() or not (under := _protecting()):
             return load
         snapshot = getattr(getattr(result.context, "root_connection", None), SNAPSHOT, None)
-        return load if snapshot and snapshot.is_outdated else _refreshing(load, work, mapper, context, path)
+        return load if snapshot and snapshot.is_outdated else _refreshing(load, under, mapper, context, path)
 
     @wraps(look_up)
     def identity_lookup(self: Any, mapper: Any, key: Any, *args: Any, **kw: Any) -> Any:
@@ -218,9 +220,9 @@ def install() -> None:
             return found
         if _is_refreshing.get():
             return None
-        work = progress.latest(progress.current())
-        return _get_again(self, found, kw.get("identity_token"), work) if work else found
+        under = _protecting()
+        return _get_again(self, found, kw.get("identity_token"), under[-1]) if under else found
 
     attributes.InstrumentedAttribute.__get__ = get  # type: ignore[method-assign]
-    loading._instance_processor = instance_processor
-    Session._identity_lookup = identity_lookup  # type: ignore[method-assign]
+    vars(loading)["_instance_processor"] = instance_processor
+    Session._identity_lookup = identity_lookup  # type: ignore[method-assign,assignment]

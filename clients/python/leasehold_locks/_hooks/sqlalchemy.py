@@ -53,6 +53,8 @@ class OfConnection(transaction.Transaction):
 
     wait = staticmethod(wait)
     may_be_abandoned = True
+    # The works in whose blocks the application has taken the driver's connection.
+    exposed: frozenset[Work] = frozenset()
 
     @staticmethod
     def hook(handle: Any) -> None:
@@ -63,6 +65,13 @@ class OfConnection(transaction.Transaction):
 
     def driver(self) -> Any:
         return _driver(self.handle())
+
+    def end_block(self, work: Work) -> None:
+        if work in self.exposed:
+            # It may have written through the driver after a rollback to a savepoint.
+            self.exposed -= {work}
+            self.write([work], is_certain=False)
+        super().end_block(work)
 
     def has_writes(self) -> bool:
         # The application may have committed through the driver.
@@ -135,34 +144,36 @@ class _Link(link.Link):
             snapshot = vars(connection)[SNAPSHOT] = Snapshot(
                 has_missed_statements=connection.in_transaction()
             )
-        elif snapshot.transaction is not connection._transaction or not snapshot.transaction:
+        elif connection._transaction is None:
             snapshot.restart()
+        snapshot.enter(connection._transaction)
         return snapshot
 
     def ask(self, query: str) -> list[Any]:
         return link.run(query, self.handle.connection)
 
 
-def _follow(connection: Any, sql: str, run: Callable[[], Any], options: Any, *, is_idle: bool) -> Any:
+def _is_streamed(connection: Any, options: Any) -> bool:
+    default = getattr(connection.dialect, "server_side_cursors", False)
+    return bool(options and (options.get("stream_results") or options.get("yield_per"))) or default
+
+
+def _follow(connection: Any, sql: str, run: Callable[[], Any], options: Any) -> Any:
     # A dialect runs its first queries on a connection that cannot begin a transaction.
     if not getattr(connection, "_allow_autobegin", True):
         return run()
     # In SQLAlchemy 1.4, `execution_options` returns a copy of the connection.
     connection = getattr(connection._transaction, "connection", connection)
     own, flush = _Link(connection, connection.dialect.name), flushing.get()
-    is_streamed = options.get("stream_results", getattr(connection.dialect, "server_side_cursors", False))
-    own.is_streamed, own.flushed = bool(is_streamed or options.get("yield_per")), flush and flush.works
+    own.is_streamed, own.flushed = _is_streamed(connection, options), flush and flush.works
     try:
-        if is_idle:
-            statements.prepare(own, sql, [])
-            return run()
         if flush and not sql.startswith("SELECT"):
             flush.connections.add(connection)
         with statements.following(own, sql):
             result = run()
     finally:
         if snapshot := vars(connection).get(SNAPSHOT):
-            snapshot.transaction = connection._transaction
+            snapshot.enter(connection._transaction)
         if (followed := vars(connection).get(STATE)) and not connection.in_transaction():
             followed.end(has_committed=False)
     # Only now can the driver tell whether it has committed the statement by itself.
@@ -177,7 +188,9 @@ def _note_exposure(connection: Any) -> None:
     if snapshot := vars(connection).get(SNAPSHOT):
         snapshot.is_exposed = True
     if (under := progress.current()) and connection.in_transaction() and will_commit_later(connection):
-        OfConnection.of(connection._transaction.connection).write(under, is_certain=False)
+        followed = OfConnection.of(connection._transaction.connection)
+        followed.write(under, is_certain=False)
+        followed.exposed |= {work for work in under if work.keeps}
 
 
 def begin(begin: Callable[..., Any], handle: Any, *args: Any, **kwargs: Any) -> Any:
@@ -208,7 +221,8 @@ def install() -> None:
 
     _hosts.require(Connection, "_commit_impl", "_rollback_impl", "_is_autocommit_isolation")
     create, execute = Connection.__init__, Connection._execute_context
-    get_driver, is_idle, works = vars(Connection)["connection"].fget, transaction.is_idle, progress.works.get
+    get_driver = vars(Connection)["connection"].fget
+    is_idle, is_flushing, works = transaction.is_idle, flushing.get, progress.works.get
 
     @wraps(create)
     def init(self: Any, *args: Any, **kwargs: Any) -> None:
@@ -220,16 +234,22 @@ def install() -> None:
     def execute_context(
         self: Any, dialect: Any, constructor: Any, statement: Any, *args: Any, **kw: Any
     ) -> Any:
-        if (idle := is_idle(self) and not flushing.get()) and SNAPSHOT not in self.__dict__:
+        if not is_idle(self) or is_flushing():
+            run = partial(execute, self, dialect, constructor, statement, *args, **kw)
+            return _follow(self, str(statement), run, args[1])
+        if SNAPSHOT not in self.__dict__:
             return execute(self, dialect, constructor, statement, *args, **kw)
-        run = partial(execute, self, dialect, constructor, statement, *args, **kw)
-        return _follow(self, str(statement), run, args[1] or {}, is_idle=idle)
+        try:
+            return execute(self, dialect, constructor, statement, *args, **kw)
+        finally:
+            (snapshot := self.__dict__[SNAPSHOT]).enter(self._transaction)
+            snapshot.note(self, str(statement), _is_streamed(self, args[1]))
 
     def connection(self: Any) -> Any:
         if works() or SNAPSHOT in self.__dict__:
             # An async connection reads the property from a greenlet that has no other frame.
             caller = sys._getframe().f_back
-            if not (caller and str(caller.f_globals.get("__name__")).startswith(_INSIDERS)):
+            if not (caller and caller.f_globals.get("__name__", "").startswith(_INSIDERS)):
                 _note_exposure(self)
         return get_driver(self)
 

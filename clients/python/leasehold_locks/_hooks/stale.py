@@ -22,23 +22,25 @@ def refuse_overwrites(session: Any) -> None:
     written: dict[Any, tuple[Work, set[str]]] = {}
     for changed in (*session._new, *session._dirty_states):
         work = vars(changed).get(objects.CHANGED)
-        for state, key in _writes(changed) if work and (work.is_current() or work.transactions) else ():
+        for state, key in _writes(changed) if work and work.is_open() else ():
             if state.key and state not in session._deleted:
                 written.setdefault(state, (work, set()))[1].add(key)
     # Lock the rows in the order of a flush, so that two sessions do not deadlock.
     for state in sorted(written, key=_order):
         work, keys = written[state]
-        reader, misread = vars(state).pop(objects.MISREAD, (None, ()))
-        misread = (
-            keys.intersection(misread) if reader and (reader.is_current() or reader.transactions) else ()
-        )
-        if key := min(misread, default=None) or _overwritten(session, state, keys, work):
+        if newer := _overwritten(session, state, keys, work):
+            vars(state).pop(objects.MISREAD, None)
             raise StaleDataError(
                 f"{state.class_.__name__} {state.identity} has values from before the lock `{work.name}`, "
-                f"and would overwrite a newer `{key}`; roll back, and query the object under the lock before "
-                "you read it, or call session.refresh() on it there"
+                f"and would overwrite a newer `{newer}`; roll back, and query the object under the lock "
+                "before you read it, or call session.refresh() on it there"
             )
         vars(state).pop(objects.CHANGED, None)
+
+
+def _misread(state: Any) -> dict[str, Any]:
+    """The old values that an open block has read before a query refreshed them."""
+    return {key: old for key, (work, old) in vars(state).get(objects.MISREAD, {}).items() if work.is_open()}
 
 
 def _writes(state: Any) -> Iterator[tuple[Any, str]]:
@@ -49,10 +51,8 @@ def _writes(state: Any) -> Iterator[tuple[Any, str]]:
     mapper = state.mapper
     for key in state.committed_state.keys() & mapper.column_attrs.keys():
         history = state.attrs[key].history
-        # A value from an old read may equal the newer one, as after two sales, and still lose an update.
-        added = history.added or (
-            history.unchanged if key in vars(state).get(objects.MISREAD, (None, ()))[1] else ()
-        )
+        # A result from an old value may equal the newer one, as after two sales, and still lose an update.
+        added = history.added or (history.unchanged if key in _misread(state) else ())
         # An expression such as `Stock.sold + 1` is computed from the newest row.
         if added and not isinstance(added[0], ClauseElement) and not hasattr(added[0], "__clause_element__"):
             yield state, key
@@ -75,11 +75,13 @@ def _loaded(state: Any, keys: set[str], work: Work) -> dict[Any, list[tuple[str,
     from sqlalchemy import Column
 
     found: dict[Any, list[tuple[str, Any, Any]]] = {}
-    for key in sorted(key for key in keys if not objects.is_fresh(state, key, work)):
+    misread = _misread(state)
+    for key in sorted(key for key in keys if key in misread or not objects.is_fresh(state, key, work)):
         _, unchanged, deleted = state.attrs[key].history
-        for column in state.mapper.column_attrs[key].columns if deleted or unchanged else ():
+        loaded = [misread[key]] if key in misread else deleted or unchanged
+        for column in state.mapper.column_attrs[key].columns if loaded else ():
             if isinstance(column, Column):
-                found.setdefault(column.table, []).append((key, column, (deleted or unchanged)[0]))
+                found.setdefault(column.table, []).append((key, column, loaded[0]))
     return found
 
 
@@ -115,6 +117,7 @@ def _overwritten(session: Any, state: Any, written: set[str], work: Work) -> str
             ):
                 return key
             objects.note_fresh(state, [key])
+            vars(state).get(objects.MISREAD, {}).pop(key, None)
     return None
 
 

@@ -56,7 +56,7 @@ def install() -> None:
             if after is not before:
                 works.set(after)
 
-    to_thread.run_sync = run_for_task
+    vars(to_thread)["run_sync"] = run_for_task
 
 
 def install_streams() -> None:

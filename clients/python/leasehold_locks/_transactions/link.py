@@ -1,7 +1,10 @@
 """What this package needs to know about one connection of a framework."""
 
 from contextlib import closing
+from functools import lru_cache
 from typing import Any
+
+from .. import _native
 
 # The dialect of each name that Django, SQLAlchemy or the `leasehold` command uses for a database.
 DIALECTS = {
@@ -12,6 +15,8 @@ DIALECTS = {
     "sqlite": "sqlite",
 }
 _NO_BACKSLASH_ESCAPES = 512
+_CACHED_LENGTH_MAX = 8192
+_scan_again = lru_cache(512)(_native.scan)
 
 
 def has_escapes(dialect: str, driver: object) -> bool:
@@ -37,6 +42,10 @@ class Link:
 
     def __init__(self, handle: Any, vendor: str) -> None:
         self.handle, self.dialect = handle, DIALECTS.get(vendor, vendor)
+
+    def scan(self, sql: str) -> list[_native.Statement]:
+        scan = _scan_again if len(sql) <= _CACHED_LENGTH_MAX else _native.scan
+        return scan(sql, self.dialect, "\\" in sql and has_escapes(self.dialect, self.driver()))
 
     def driver(self) -> Any:
         return self.handle

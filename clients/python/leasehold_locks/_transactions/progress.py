@@ -42,7 +42,14 @@ class Work:
         self.writers: set[Writer] = set()
 
     def is_current(self) -> bool:
-        return bool(self.transactions) if self.acquisition is None else self.acquisition.is_in_use
+        if self.acquisition:
+            return self.acquisition.is_in_use
+        # The tail of a session that has been flushed is replaced by that of its connection.
+        return any(each.tail is self for each in self.transactions.copy())
+
+    def is_open(self) -> bool:
+        """Whether its lock is still in use, or kept."""
+        return bool(self.transactions) or self.is_current()
 
     def __enter__(self) -> None:
         pass
@@ -91,17 +98,12 @@ def current() -> list[Work]:
     for work in (known := works.get()):
         if work.is_current():
             found.append(work)
-        else:
+        elif work.transactions:
             tails += (transaction.tail for transaction in work.transactions.copy())
     if len(found) < len(known):
-        found = list(dict.fromkeys(tails + found))
+        found = list(dict.fromkeys(tails + found)) if tails else found
         works.set(tuple(found))
     return found
-
-
-def latest(under: Iterable[Work]) -> Work | None:
-    """Returns the last lock to be granted that protects data. Whatever was read before it may be outdated."""
-    return max((work for work in under if work.protects), key=lambda work: work.granted, default=None)
 
 
 def enter(work: Work) -> None:

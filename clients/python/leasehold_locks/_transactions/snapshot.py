@@ -12,6 +12,7 @@ from . import progress
 from .link import Link
 from .progress import Work
 
+_UNREAD_MAX = 100
 _LEVEL = "SHOW SESSION VARIABLES WHERE Variable_name IN ('transaction_isolation', 'tx_isolation')"
 
 
@@ -21,7 +22,9 @@ class Snapshot:
     # Whether the application has had the driver's own connection, whose statements nobody sees.
     is_exposed = False
     # The framework's object for the current transaction, if it has one.
-    transaction: object = None
+    _transaction: object = None
+    # When the snapshot was taken, in `progress.numbers`.
+    _taken: int | None
 
     def __init__(self, *, has_missed_statements: bool) -> None:
         self.restart()
@@ -29,11 +32,12 @@ class Snapshot:
             self._taken, self._is_plain = 0, False
 
     def restart(self) -> None:
-        self._taken: int | None = None
+        self._taken = None
         # Whether the transaction has nothing that a commit would store or free.
         self._is_plain = True
         self._is_repeatable: bool | None = None
         self._savepoints: list[str] = []
+        self._unread: list[tuple[str, bool, int]] = []
         # The locks whose blocks have read from a snapshot that is older than they are.
         self._misled: set[Work] = set()
         # Whether the latest statement has done so.
@@ -44,14 +48,39 @@ class Snapshot:
         self.restart()
         return result
 
-    def before(self, link: Link, statement: Statement, sql: str, under: list[Work]) -> None:
-        """Follows a statement that is about to run, and may renew the snapshot or refuse a write."""
+    def enter(self, transaction: object) -> None:
+        """Notes the framework's current transaction. A listener's statements can precede it."""
+        if transaction is not self._transaction:
+            if self._transaction is not None:
+                self.restart()
+            self._transaction = transaction
+
+    def note(self, handle: Any, sql: str, is_streamed: bool) -> None:
+        """Notes a statement outside all locks. Most transactions end before anybody needs to scan those."""
+        self._unread.append((sql, is_streamed, next(progress.numbers)))
+        if len(self._unread) > _UNREAD_MAX:
+            self._catch_up(handle)
+
+    def _catch_up(self, handle: Any) -> None:
+        unread, self._unread, link = self._unread, [], Link(handle, "mysql")
+        for sql, link.is_streamed, time in unread:
+            for statement in link.scan(sql):
+                self._follow(link, statement, sql, [], time)
+
+    def before(self, link: Link, sql: str, under: list[Work]) -> None:
+        """Follows statements that are about to run, and may renew the snapshot or refuse a write."""
+        self._catch_up(link.handle)
         self.is_outdated = False
+        for statement in link.scan(sql):
+            self._follow(link, statement, sql, under, next(progress.numbers))
+
+    def _follow(self, link: Link, statement: Statement, sql: str, under: list[Work], time: int) -> None:
         match statement.verb:
             case "read" | "doubt" as verb:
                 # A flush reads back only the rows that it has written.
                 if (statement.reads_table or verb == "doubt") and not statement.is_current:
-                    self._read(link, under if link.flushed is None else [])
+                    self._taken = time if self._taken is None else self._taken
+                    self._read(link, self._taken, under if link.flushed is None else [])
                 self._is_plain &= verb == "read" and not (statement.is_current or link.is_streamed)
             case "write":
                 if self._misled and not statement.is_current:
@@ -71,10 +100,8 @@ class Snapshot:
             case "commit" | "rollback":
                 self.restart()
 
-    def _read(self, link: Link, under: list[Work]) -> None:
-        if self._taken is None:
-            self._taken = next(progress.numbers)
-        if not (later := [work for work in under if work.protects and work.granted > self._taken]):
+    def _read(self, link: Link, taken: int, under: list[Work]) -> None:
+        if not (later := [work for work in under if work.protects and work.granted > taken]):
             return
         if self._is_repeatable is None:
             self._is_repeatable = any(row[1] == "REPEATABLE-READ" for row in link.ask(_LEVEL) or ())

@@ -4,10 +4,10 @@ import re
 from collections.abc import Generator
 from contextlib import nullcontext
 
-from .. import _checks, _hosts, _native
+from .. import _checks, _hosts
 from .._native import Statement
 from . import doubt, progress
-from .link import Link, has_escapes
+from .link import Link
 from .progress import Work
 from .transaction import FENCE, STATE, Transaction
 
@@ -15,20 +15,13 @@ _MYSQL_DEADLOCK = 1213
 _PLAIN_INSERT = re.compile(r"\s*INSERT\b(?!.*\b(?:SELECT|UPDATE)\b)", re.I | re.S)
 
 
-def prepare(link: Link, sql: str, under: list[Work]) -> list[Statement]:
-    """Scans the text, and tells the connection's snapshot of it. Outside locks, nothing else is needed."""
-    statements = _native.scan(sql, link.dialect, "\\" in sql and has_escapes(link.dialect, link.driver()))
-    if link.dialect == "mysql" and (snapshot := link.snapshot()):
-        for statement in statements:
-            snapshot.before(link, statement, sql, under)
-    return statements
-
-
 @_hosts.block
 def following(link: Link, sql: str) -> Generator[None]:
     """Follows the statements of one text, which the block runs."""
     under = progress.current()
-    statements = prepare(link, sql, under)
+    statements = link.scan(sql)
+    if link.dialect == "mysql" and (snapshot := link.snapshot()):
+        snapshot.before(link, sql, under)
     for work in under:
         if work.lenders:
             _refuse_old_rows(link, sql, statements, work)

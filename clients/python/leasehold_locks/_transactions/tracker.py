@@ -20,8 +20,11 @@ streams: WeakKeyDictionary[object, object] = WeakKeyDictionary()
 
 def this_task() -> object:
     """Returns a weak reference to the task for which the caller works, if there is one."""
-    task = _hosts.current_task()
-    return streams.get(task) or ref(task) if task else sender.get()
+    if not (task := _hosts.current_task()):
+        return sender.get()
+    # A weak reference stays hashable after the task's end only if it has been hashed before.
+    hash(weak := ref(task))
+    return (streams and streams.get(task)) or weak
 
 
 def this_thread() -> object:
@@ -54,6 +57,8 @@ class Tracker:
             raise RuntimeError(self.refusal)
         self._callers = owner, this_task()
         self._own = self.until or keeping((*self._callers, this_thread()))
+        if not self._own:
+            return [], False
         natives = [each.native for each in self._own if each.native]
         # A failed run may have dropped its session.
         if self._kind == "job" and any(each.keeps_failed_job(self.name) for each in natives):

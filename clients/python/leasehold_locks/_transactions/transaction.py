@@ -133,7 +133,7 @@ class Transaction:
         self.held.update(serials := frozenset([each.serial for each, *_ in hold.acquisitions()]))
         return self.guards.setdefault((type(guard), serials, *map(hold.name, range(len(hold)))), guard)
 
-    def end_block(self) -> None:
+    def end_block(self, work: Work) -> None:
         """Notes that the block of a lock under which it has written is about to end."""
         if not self.has_writes():
             self._settle(has_committed=True)

@@ -189,7 +189,9 @@ def test_a_lost_lock_commits_nothing(
     assert (loss.value.progress, sql(database, f"SELECT n FROM {table}")) == ("rolled-back", [0])
 
 
-def test_a_job_succeeds_with_the_commit(begin: Any, database: str, table: str, locks: lh.Client) -> None:
+def test_a_job_succeeds_with_the_commit(
+    begin: Any, database: str, table: str, locks: lh.Client, caplog: pytest.LogCaptureFixture
+) -> None:
     @locks.exclusive("job", once_for="{key}", on_busy="raise")
     def job(key: str) -> bool:
         transaction.count(table)
@@ -212,6 +214,7 @@ def test_a_job_succeeds_with_the_commit(begin: Any, database: str, table: str, l
         assert (job("b"), job("a")) == (True, None)
     assert ends(locks) == ["failed", "failed", "succeeded", "succeeded"]
     assert sql(database, f"SELECT n FROM {table}") == [3]
+    assert "its work is not done" not in caplog.text
 
 
 @on_sqlite
@@ -354,6 +357,30 @@ def test_an_idle_process_frees_the_lock_of_an_abandoned_session(
     finally:
         gc.set_threshold(*thresholds)
     assert ends(locks) == ["failed", "succeeded", "failed"]
+
+
+@on_postgres
+def test_a_job_that_has_flushed_runs_again_after_its_savepoint(
+    database: str, row: Any, locks: lh.Client
+) -> None:
+    job = locks.exclusive("job", once_for="a")(lambda: session.add(row(n=1)) or session.flush())
+    with Session(engine(database)) as session, session.begin():
+        with suppress(KeyError), session.begin_nested():
+            job()
+            raise KeyError
+        job()
+    assert ends(locks) == ["failed", "succeeded"]
+
+
+@on_sqlite
+def test_a_context_does_not_grow_with_the_flushes_of_an_import(database: str, row: Any) -> None:
+    locks = lh.connect("memory:")
+    with Session(engine(database)) as session, session.begin():
+        for item in range(1, 50):
+            with locks.mutex(str(item)).lock():
+                session.query(row).count()
+                session.add(row(n=item))
+        assert (len(held(locks)), len(lh._transactions.progress.works.get()) < 5) == (49, True)
 
 
 @on_sqlite

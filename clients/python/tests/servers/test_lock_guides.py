@@ -1,4 +1,4 @@
-"""The examples of docs/lost-locks.md and docs/semaphores.md, and the statements around them."""
+"""The examples of lost-locks.md, semaphores.md and transactions.md, and the statements around them."""
 
 import os
 import re
@@ -141,3 +141,9 @@ def test_there_is_no_downgrade_or_upgrade(follow: Follow) -> None:
         assert page.catalog.acquire_read(timeout=0) is None
     with page.prices.read():
         assert page.prices.acquire_write(timeout=0) is None
+
+
+def test_the_page_about_transactions(follow: Follow) -> None:
+    page = follow("transactions")
+    with page.engine.connect() as db:
+        assert db.exec_driver_sql("SELECT quantity FROM stock").scalar() == 12
