@@ -48,6 +48,7 @@ nav:
   - Tasks:
       - docs/lost-locks.md
       - docs/fencing.md
+      - docs/transactions.md
       - docs/scheduled-jobs.md
       - docs/semaphores.md
       - docs/election.md

@@ -31,8 +31,9 @@ pub(crate) const GUIDES: &[(&str, &[&str])] = &[
     ("docs/reference/jobs.md", &["sh"]),
     ("docs/reference/json.md", &["sh"]),
     ("docs/reference/run.md", &["sh"]),
-    // clients/python/tests/servers/test_lock_guides.py, for these two
+    // clients/python/tests/servers/test_lock_guides.py, for these three
     ("docs/lost-locks.md", &["python"]),
+    ("docs/transactions.md", &["python"]),
     ("docs/semaphores.md", &["python", "sh"]),
     // clients/python/tests/servers/test_pipelines_guide.py
     ("docs/pipelines.md", &["python"]),

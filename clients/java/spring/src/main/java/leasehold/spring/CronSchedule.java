@@ -99,8 +99,8 @@ final class CronSchedule {
     }
 
     /**
-     * False if the weekday field has a step, as in {@code 1/2}. Instances that run leasehold 0.8
-     * record such a job by key, and all instances must identify its occurrences in the same way.
+     * False if the weekday field has a step, as in {@code 1/2}. Stored records identify such a
+     * job's runs by key, and all instances must do so in the same way.
      */
     boolean isPortable() {
       return !text.substring(text.lastIndexOf(' ') + 1).contains("/");

@@ -157,7 +157,7 @@ final class DataSourceEngine {
 
   /**
    * Turns a pool's schema, which is a case-sensitive name, into a search path. The lower-case form
-   * comes first, because leasehold 0.8 keeps its locks in that schema if it exists.
+   * comes first, because existing locks may be stored in that schema.
    */
   private static String searchPath(String schema) {
     return schema.matches("[^\"]*[A-Z][^\"]*")
