@@ -56,7 +56,7 @@ impl Undelivered {
             owner,
             grants: sorted,
             names,
-            owned: Mutex::new(Some(Owned {
+            owned: Mutex::new(Some(Box::new(Owned {
                 held,
                 connection: Arc::clone(connection),
                 entries: 1,
@@ -66,7 +66,7 @@ impl Undelivered {
                 is_stopped: false,
                 exception: None,
                 work,
-            })),
+            }))),
             is_delivered: false.into(),
             has_stalled: false.into(),
             must_read_token: (is_fenced && !grants.is_empty()).into(),
@@ -279,7 +279,7 @@ impl Hold {
     }
 
     /// Ends its block. Returns its first acquisition if that is now due to be released, and what else is.
-    fn leave(&self, end: End) -> (Option<Owned>, Releases) {
+    fn leave(&self, end: End) -> (Option<Box<Owned>>, Releases) {
         let (mut first, mut others) = (None, Releases::default());
         if self.has_left.swap(true, Relaxed) {
             return (first, others);
@@ -335,7 +335,7 @@ impl Hold {
         let (validity, recording) =
             if may_stay { (self.check(None), self.record_now(end)) } else { (Ok(()), None) };
         let ((mut first, mut others), state) = (self.leave(end), Arc::clone(&self.state));
-        Some(async move {
+        Some(Box::pin(async move {
             if let Some((record, block)) = recording {
                 record.await;
                 (first, others) = block.leave(end);
@@ -347,7 +347,7 @@ impl Hold {
                 Some(owned) => state.release(owned, only_loss).await.and(validity),
                 None => validity,
             }
-        })
+        }))
     }
 
     /// Releases the hold in the background. Returns whether this call has released a lock whose lease was still valid.
@@ -381,7 +381,7 @@ impl Hold {
         if self.is_reentry || matches!(owned.held, Held::Campaign(..) | Held::Term(_)) {
             return Some(Arc::clone(&self.state).release(owned, true).map(|_| Ok(())).left_future());
         }
-        let Owned { mut held, connection, work, .. } = owned;
+        let Owned { mut held, connection, work, .. } = *owned;
         let disown = |(lease, _): (&Lease, _)| {
             lease.disown();
             ClaimRef { name: lease.name().clone(), id: lease.id() }

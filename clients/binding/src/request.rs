@@ -5,8 +5,9 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesOrdered;
-use futures_util::{FutureExt, StreamExt};
 use leasehold::clock::BootClock;
 use leasehold::{Clock, Guard, IfFree, Name, Query};
 use leasehold_core::UndeliveredReservation;
@@ -139,12 +140,12 @@ impl Request {
         connection: Arc<Connection>,
         owner: Owner,
         within: Within,
-    ) -> Result<impl Future<Output = Result<Acquired>> + Send + use<>> {
+    ) -> Result<BoxFuture<'static, Result<Acquired>>> {
         let retake = Retake { request: self, connection, owner, within };
         if retake.is_needed() {
-            return Ok(Box::pin(retake.run()).left_future());
+            return Ok(Box::pin(retake.run()));
         }
-        retake.request.start_anew(retake.connection, owner, retake.within).map(FutureExt::right_future)
+        retake.request.start_anew(retake.connection, owner, retake.within)
     }
 
     /// Like [`start`](Self::start), for locks that the caller's transactions do not keep.
@@ -153,12 +154,13 @@ impl Request {
         connection: Arc<Connection>,
         owner: Owner,
         within: Within,
-    ) -> Result<impl Future<Output = Result<Acquired>> + Send + use<>> {
+    ) -> Result<BoxFuture<'static, Result<Acquired>>> {
         let holds = &connection.process.holds;
         let again = if self.spec.reentrant { holds.reenter(&self, &connection, owner)? } else { None };
         let may_deadlock =
             again.is_none() && self.timeout.is_none() && holds.refuse_deadlock(&self, &connection, owner)?;
-        Ok(async move {
+        // The future is large, and would otherwise be copied several times on its way to the runtime.
+        Ok(Box::pin(async move {
             if may_deadlock {
                 Box::pin(holds.refuse_deadlock_across(&self, &connection, owner)).await?;
             }
@@ -171,7 +173,7 @@ impl Request {
                 within.note_grant(held.state());
             }
             acquired
-        })
+        }))
     }
 
     /// Acquires the lock on a test engine. Applies the faults that the test has set, without the waits that real faults would

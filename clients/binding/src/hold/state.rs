@@ -96,7 +96,7 @@ impl Owned {
         Some(Box::pin(async move { job::finish(started, &lease, end, &connection.log).await }))
     }
 
-    async fn release(mut self) -> Result<(), Error> {
+    async fn release(mut self: Box<Self>) -> Result<(), Error> {
         let mut end = self.outcome();
         // A lock that is still followed has ended before its transaction.
         if end.is_success() && (self.is_undone || self.is_followed) {
@@ -175,7 +175,7 @@ pub(crate) struct State {
     /// it.
     pub(crate) names: Vec<Name>,
     /// `None` once it is released.
-    pub(super) owned: Mutex<Option<Owned>>,
+    pub(super) owned: Mutex<Option<Box<Owned>>>,
     pub(crate) is_delivered: AtomicBool,
     /// Whether a long wait for this hold has already been reported.
     pub(crate) has_stalled: AtomicBool,
@@ -185,26 +185,29 @@ pub(crate) struct State {
 impl State {
     /// Calls `work` with the held resources. Returns `None` after the release, and in a forked child.
     pub(crate) fn with<T>(&self, work: impl FnOnce(&mut Owned) -> Option<T>) -> Option<T> {
-        self.process.is_current().then(|| self.owned.lock().unpoisoned())?.as_mut().and_then(work)
+        self.process.is_current().then(|| self.owned.lock().unpoisoned())?.as_deref_mut().and_then(work)
     }
 
-    pub(crate) fn take_if(&self, condition: impl FnOnce(&mut Owned) -> bool) -> Option<Owned> {
-        let owned = self.process.is_current().then(|| self.owned.lock().unpoisoned())?.take_if(condition)?;
+    pub(crate) fn take_if(&self, condition: impl FnOnce(&mut Owned) -> bool) -> Option<Box<Owned>> {
+        let owned = self
+            .process
+            .is_current()
+            .then(|| self.owned.lock().unpoisoned())?
+            .take_if(|owned| condition(owned))?;
         self.process.holds.remove(self);
         Some(owned)
     }
 
     /// Releases the locks, however many holds share them, because the process or the session is ending.
     pub(crate) fn release_in_background(&self) {
-        if let Some(owned) = self.take_if(|_| true) {
-            self.process.spawn_cleanup(
-                Owned { is_stopped: owned.is_stopped || !owned.end.is_success(), ..owned }.release(),
-            );
+        if let Some(mut owned) = self.take_if(|_| true) {
+            owned.is_stopped |= !owned.end.is_success();
+            self.process.spawn_cleanup(owned.release());
         }
     }
 
     /// Releases what [`take_if`](Self::take_if) has returned. With `only_loss`, a release that is not confirmed is only logged.
-    pub(crate) async fn release(self: Arc<Self>, owned: Owned, only_loss: bool) -> Result<()> {
+    pub(crate) async fn release(self: Arc<Self>, owned: Box<Owned>, only_loss: bool) -> Result<()> {
         let connection = Arc::clone(&owned.connection);
         if self.must_read_token.load(Relaxed) {
             connection.report_unread_token(owned.held.leases()[0].0);

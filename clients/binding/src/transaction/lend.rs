@@ -161,15 +161,16 @@ impl Retake {
     }
 
     async fn acquire(&self, request: Arc<Request>) -> Result<Acquired> {
-        Box::pin(request.start_anew(Arc::clone(&self.connection), self.owner, self.within.clone())?).await
+        request.start_anew(Arc::clone(&self.connection), self.owner, self.within.clone())?.await
     }
 
     /// Only the engine knows whether this call is for the occurrence that has run under the kept lock `id`.
     async fn repeat_job(&self, id: Id) -> Result<Acquired> {
         let attempt = Request::new(Spec { timeout_ms: Some(0.0), skips: None, ..self.request.spec.clone() })?;
         // Without an owner, a skip is not taken for a call inside the job's own work.
-        let attempt = attempt.start_anew(Arc::clone(&self.connection), Owner::default(), Within::default())?;
-        let unfinished = match Box::pin(attempt).await? {
+        let attempt =
+            attempt.start_anew(Arc::clone(&self.connection), Owner::default(), Within::default())?;
+        let unfinished = match attempt.await? {
             Acquired::Skipped(Skip::Unfinished, run) => Some(run),
             Acquired::Busy => None,
             other => return Ok(other),

@@ -108,7 +108,7 @@ impl State {
     }
 
     /// See [`Machine::withdraw`]. Returns the acquisition if that has made it due to be released.
-    pub(crate) fn withdraw(&self) -> Option<Owned> {
+    pub(crate) fn withdraw(&self) -> Option<Box<Owned>> {
         self.with(|owned| owned.is_followed.then_some(()))?;
         self.process
             .decide(|registry| registry.machine.withdraw(self.serial))
@@ -144,7 +144,7 @@ impl Connection {
 
 /// Acquisitions that are due to be released. Dropping this releases them in the background.
 #[derive(Default)]
-pub struct Releases(pub(crate) Vec<(Arc<State>, Owned)>);
+pub struct Releases(pub(crate) Vec<(Arc<State>, Box<Owned>)>);
 
 impl Releases {
     /// The task that releases them, for [`Call::cleanup`](crate::Call::cleanup). It never fails, because the client logs a loss, and
