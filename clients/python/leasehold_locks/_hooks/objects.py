@@ -4,25 +4,38 @@ A session normally ignores the row of an object that it has. Notes on each objec
 attributes were loaded, read and changed. They are taken only in a context that has a lock.
 """
 
+import sys
 from collections.abc import Callable, Hashable, Iterable
-from contextlib import suppress
+from contextlib import ExitStack, closing
 from contextvars import ContextVar
+from copy import deepcopy
 from functools import wraps
-from typing import Any
+from math import inf
+from typing import Any, NamedTuple
 
 from .. import _hosts
 from .._transactions import progress
 from .._transactions.progress import Work
 from .._transactions.transaction import SNAPSHOT
 
-# When each attribute was loaded and last read; the lock under which the object was changed; and the lock
-# and the old value of each column that a query has changed after the block had read it.
-_LOADED, _READ, CHANGED, MISREAD = (
-    f"_leasehold_{name}_{id(_hosts)}" for name in ("loaded", "read", "changed", "misread")
+# When each attribute was loaded and last read, the lock under which the object was changed, and a `_Replaced`
+# for each column that a refresh has changed.
+_LOADED, _READ, CHANGED, REPLACED = (
+    f"_leasehold_{name}_{id(_hosts)}" for name in ("loaded", "read", "changed", "replaced")
 )
-_EAGER = {"joined", False, "selectin", "subquery"}
+_EAGER = {"joined", False, "selectin", "subquery", "immediate"}
 
-_is_refreshing = ContextVar("leasehold_locks.is_refreshing", default=False)
+# The object that `Session.get` must not find in the session.
+_hidden: ContextVar[object] = ContextVar("leasehold_locks.hidden", default=None)
+
+
+class _Replaced(NamedTuple):
+    old: object
+    under: list[Work]
+    # A read of the object after this time shows that the program works with the new values.
+    time: float
+    # A copy of the new value, if the old one can have been changed in place.
+    new: object
 
 
 def _protecting() -> list[Work]:
@@ -60,31 +73,86 @@ def _was_misread(state: Any, key: str, under: list[Work]) -> bool:
     return any(_was_read(state, key, work) and not is_fresh(state, key, work) for work in under)
 
 
-def _refresh(
-    state: Any, values: dict[str, Any], under: list[Work], context: Any, eager: list[str]
-) -> list[str]:
-    """Gives an earlier object the values of its row. Returns the references that must be loaded again."""
+def old_values(state: Any) -> dict[str, object]:
+    """The values that a refresh has replaced, but from which the program may still compute a write."""
+    if not (replaced := vars(state).get(REPLACED)):
+        return {}
+    read = max(vars(state).get(_READ, {}).values(), default=0)
+    return {
+        key: each.old
+        for key, each in replaced.items()
+        if read < each.time and any(map(Work.is_open, each.under))
+    }
+
+
+def _is_tracked(value: object) -> bool:
+    """Whether SQLAlchemy sees each change to a value. A plain list or dictionary needs `flag_modified`."""
+    return isinstance(value, Hashable) or hasattr(value, "_parents")
+
+
+def note_flag(state: Any, key: str) -> None:
+    """Brings back a value from before its refresh, if `flag_modified` cannot mean the new one."""
+    replaced = vars(state)[REPLACED].pop(key, None)
+    is_unread = (
+        replaced and not _is_tracked(replaced.old) and vars(state).get(_READ, {}).get(key, 0) < replaced.time
+    )
+    if is_unread and state.manager[key].impl.is_equal(replaced.new, state.dict[key]) is True:
+        state.dict[key] = replaced.old
+
+
+def _is_replaceable(state: Any, key: str, work: Work) -> bool:
+    is_expression = ("query_expression", True) in state.mapper._props[key].strategy_key
+    # The block may have changed the value in place already.
+    return not is_expression and (_is_tracked(state.dict.get(key)) or not _was_read(state, key, work))
+
+
+def _refresh(state: Any, values: dict[str, Any], under: list[Work], context: Any) -> list[Any]:
+    """Gives an earlier object the values of its row. Returns the references whose keys have changed."""
     own, mapper, work, changed = state.dict, state.mapper, under[-1], {}
-    # The block may have changed a list or a dictionary in place, and call `flag_modified` later.
-    keys = [key for key in values if isinstance(own.get(key), Hashable) or not _was_read(state, key, work)]
+    keys = [key for key in values if not is_fresh(state, key, work) and _is_replaceable(state, key, work)]
     for key in keys:
-        is_earlier = key in own and not is_fresh(state, key, work)
-        if is_earlier and state.manager[key].impl.is_equal(own[key], values[key]) is not True:
+        if key in own and state.manager[key].impl.is_equal(own[key], values[key]) is not True:
             changed[key], own[key] = own[key], values[key]
-    misread = {key for key in changed if _was_misread(state, key, under)}
-    expired, references = [key for key in eager if key in own and not is_fresh(state, key, work)], []
+    misread, references = {key for key in changed if _was_misread(state, key, under)}, []
     for reference in mapper.relationships if changed else ():
         if columns := changed.keys() & foreign_keys(reference, mapper, "MANYTOONE"):
             misread |= columns if _was_misread(state, reference.key, under) else set()
-            references += [reference.key] * (reference.key in own and reference.key not in eager)
-    for key in misread:
-        vars(state).setdefault(MISREAD, {})[key] = work, changed[key]
-    note_fresh(state, keys + eager)
+            references.append(reference)
+    for key, old in changed.items():
+        time = inf if key in misread else next(progress.numbers)
+        vars(state).setdefault(REPLACED, {})[key] = _Replaced(
+            old, under, time, None if _is_tracked(old) else deepcopy(own[key])
+        )
+    note_fresh(state, keys)
     if changed:
         state.manager.dispatch.refresh(state, context, set(changed))
-    if expired or references:
-        context.session.expire(state.obj(), expired + references)
     return references
+
+
+def _reload(state: Any, relationship: Any) -> None:
+    """Loads a relationship at once, because async code could not do so when it follows it."""
+    from sqlalchemy.orm import attributes, collections
+
+    note_fresh(state, [key := relationship.key])
+    old = state.dict.pop(key)
+    try:
+        loader = relationship._get_strategy((("lazy", "select"),))
+        value = loader._load_for_state(state, vars(attributes)["PASSIVE_OFF"])
+        # An eager load that leads back to the object may have set it.
+        if key in state.dict:
+            value = (
+                list(collections.collection_adapter(state.dict[key]))
+                if relationship.uselist
+                else state.dict[key]
+            )
+    finally:
+        state.dict[key] = old
+    if not relationship.uselist:
+        attributes.set_committed_value(state.obj(), key, value)
+    # The program may have a reference to the collection, so it must stay the same object.
+    elif set(map(id, collection := collections.collection_adapter(old))) != set(map(id, value)):
+        collection.clear_without_event()
+        collection.append_multiple_without_event(value)
 
 
 def foreign_keys(relationship: Any, mapper: Any, direction: str) -> list[str]:
@@ -93,96 +161,97 @@ def foreign_keys(relationship: Any, mapper: Any, direction: str) -> list[str]:
     return [mapper._columntoproperty[column].key for _, column in pairs if column in mapper._columntoproperty]
 
 
-def _eager(mapper: Any, context: Any, path: Any) -> list[str]:
-    """The relationships that a query certainly loads whole."""
-    keys = []
-    for each in mapper.relationships:
-        loader = each._get_context_loader(context, path)
-        if loader and loader.strategy:
-            is_whole = "eager_from_alias" not in loader.local_opts and not loader._extra_criteria
-            strategy = dict(loader.strategy).get("lazy")
-        else:
-            is_whole = (
-                len(path.path) == 1
-                and not context.compile_state.current_path.path
-                and not each._is_self_referential
-            )
-            strategy = each.lazy
-        keys += [each.key] * (
-            is_whole and strategy in _EAGER and context.compile_state.compile_options._enable_eagerloads
-        )
-    return keys
+def _is_eager(relationship: Any, context: Any, path: Any) -> bool:
+    """Whether a query would load all of this relationship for a new object."""
+    loader = relationship._get_context_loader(context, path)
+    if not (loader and loader.strategy):
+        return relationship.lazy in _EAGER
+    is_whole = "eager_from_alias" not in loader.local_opts and not loader._extra_criteria
+    return is_whole and dict(loader.strategy).get("lazy") in _EAGER
 
 
 def _refreshing(
     load: Callable[[Any], Any], under: list[Work], mapper: Any, context: Any, path: Any
 ) -> Callable[[Any], Any]:
     """Wraps the function that turns a row of one query into an object."""
-    from sqlalchemy.exc import InvalidRequestError
     from sqlalchemy.orm.attributes import instance_state
 
     getters = path.get(context.compile_state.attributes, ("getters", mapper))
     columns, get_key = dict(getters["cached_populators"]["quick"]), getters["primary_key_getter"]
-    session, eager = context.session, _eager(mapper, context, path)
-    loaded = dict.fromkeys([*columns, *eager], next(progress.numbers))
+    session, eager = (
+        context.session,
+        [each for each in mapper.relationships if _is_eager(each, context, path)],
+    )
+    loaded = dict.fromkeys([*columns, *(each.key for each in eager)], next(progress.numbers))
     # A refresh that the application has asked for is left to SQLAlchemy.
     is_explicit = context.refresh_state is not None or context.populate_existing or mapper.always_refresh
 
-    def load_row(row: Any) -> Any:
-        known = (
-            None
-            if is_explicit
-            else session.identity_map.get((mapper._identity_class, get_key(row), context.identity_token))
-        )
-        references: list[str] = []
-        if (
-            known is not None
-            and _may_refresh(state := instance_state(known))
-            and state.runid != context.runid
-        ):
-            references = _refresh(
-                state, {key: get(row) for key, get in columns.items()}, under, context, eager
-            )
-        instance = load(row)
-        if known is None and instance is not None:
+    def load_anew(row: Any) -> Any:
+        if (instance := load(row)) is not None:
             notes = vars(instance_state(instance))
             notes[_LOADED] = notes[_LOADED] | loaded if _LOADED in notes else loaded
-            for key in loaded.keys() & notes[MISREAD] if MISREAD in notes else ():
-                del notes[MISREAD][key]
-        # They were loaded before, and async code could not load them when it follows them.
-        for key in references:
-            with session.no_autoflush, suppress(InvalidRequestError):
-                getattr(instance, key)
+            for key in loaded.keys() & notes[REPLACED] if REPLACED in notes else ():
+                del notes[REPLACED][key]
         return instance
 
-    return load_row
+    def load_row(row: Any) -> Any:
+        known = session.identity_map.get((mapper._identity_class, get_key(row), context.identity_token))
+        if known is None:
+            return load_anew(row)
+        if not _may_refresh(state := instance_state(known)) or state.runid == context.runid:
+            return load(row)
+        outdated = _refresh(state, {key: get(row) for key, get in columns.items()}, under, context)
+        outdated += [
+            each
+            for each in eager
+            if each.direction.name != "MANYTOONE" and not is_fresh(state, each.key, under[-1])
+        ]
+        # MySQL allows no second query while it streams rows.
+        outdated = [
+            each for each in outdated if each.key in state.dict and not (context.yield_per and each.uselist)
+        ]
+        note_fresh(state, [each.key for each in eager])
+        instance = load(row)
+        with session.no_autoflush:
+            for relationship in outdated:
+                _reload(state, relationship)
+            # The row lacks the columns of a subclass.
+            if state.mapper is not mapper and not context.yield_per and _hidden.get() is not instance:
+                session.get(state.mapper, state.identity, identity_token=context.identity_token)
+        return instance
+
+    return load_anew if is_explicit else load_row
 
 
-def _get_again(session: Any, instance: Any, token: object, work: Work) -> Any:
-    """Returns what `Session.get` finds in the database, if the session's object may be outdated."""
+def _may_be_outdated(session: Any, instance: Any) -> bool:
     from sqlalchemy.orm.attributes import instance_state
 
-    state = instance_state(instance)
-    columns = (each.key for each in state.mapper.column_attrs if not each.deferred and each.key in state.dict)
-    if not _may_refresh(state) or all(is_fresh(state, key, work) for key in columns):
+    # A flush expects no query, and an async session can run none outside its own methods.
+    aio = sys.modules.get("sqlalchemy.ext.asyncio")
+    if session._flushing or (aio and aio.async_session(session) and not _hosts.in_async_session()):
+        return False
+    state, under = instance_state(instance), _protecting()
+    columns = [each.key for each in state.mapper.column_attrs if not each.deferred and each.key in state.dict]
+    return bool(under) and _may_refresh(state) and not all(is_fresh(state, key, under[-1]) for key in columns)
+
+
+def _get(get: Callable[..., Any], session: Any, *args: Any, **kwargs: Any) -> Any:
+    """Repeats `Session.get` with a query if it has found an earlier object in the session."""
+    instance = get(session, *args, **kwargs)
+    if instance is None or not progress.works.get() or not _may_be_outdated(session, instance):
         return instance
-    # An async session can run no query outside its own methods, and a flush expects none.
-    if session._flushing or (
-        session.get_bind(state.mapper).dialect.is_async and not _hosts.in_async_session()
-    ):
-        return instance
-    marked = _is_refreshing.set(True)
-    try:
-        with session.no_autoflush:
-            return session.get(state.mapper, state.identity, identity_token=token)
-    finally:
-        _is_refreshing.reset(marked)
+    # Like the first call, this one flushes nothing, and leaves no transaction open.
+    with session.no_autoflush, ExitStack() as stack:
+        if not session.in_transaction():
+            stack.enter_context(closing(session.begin()))
+        stack.callback(_hidden.reset, _hidden.set(instance))
+        return get(session, *args, **kwargs)
 
 
 def install() -> None:
     from sqlalchemy.orm import Session, attributes, loading
 
-    works, numbers = progress.works.get, progress.numbers
+    works, numbers, hidden = progress.works.get, progress.numbers, _hidden.get
     read, look_up = attributes.InstrumentedAttribute.__get__, Session._identity_lookup
     process = vars(loading)["_instance_processor"]
 
@@ -208,21 +277,11 @@ def install() -> None:
         return load if snapshot and snapshot.is_outdated else _refreshing(load, under, mapper, context, path)
 
     @wraps(look_up)
-    def identity_lookup(self: Any, mapper: Any, key: Any, *args: Any, **kw: Any) -> Any:
-        found = look_up(self, mapper, key, *args, **kw)
-        # Following a reference starts no query.
-        if (
-            not works()
-            or not isinstance(found, mapper.class_)
-            or kw.get("lazy_loaded_from")
-            or "passive" in kw
-        ):
-            return found
-        if _is_refreshing.get():
-            return None
-        under = _protecting()
-        return _get_again(self, found, kw.get("identity_token"), under[-1]) if under else found
+    def identity_lookup(*args: Any, **kw: Any) -> Any:
+        found = look_up(*args, **kw)
+        return None if found is hidden() and "lazy_loaded_from" not in kw else found
 
+    _hosts.wrap(Session, "_get_impl", _get)
     attributes.InstrumentedAttribute.__get__ = get  # type: ignore[method-assign]
     vars(loading)["_instance_processor"] = instance_processor
-    Session._identity_lookup = identity_lookup  # type: ignore[method-assign,assignment]
+    Session._identity_lookup = identity_lookup  # type: ignore[method-assign]

@@ -8,6 +8,7 @@ from weakref import ref
 from .. import _hosts
 from .._transactions import progress
 from .._transactions.link import Link
+from .._transactions.progress import Work
 from .._transactions.transaction import STATE, Transaction
 from . import objects, stale
 from .sqlalchemy import (
@@ -43,12 +44,22 @@ class OfSession(Transaction):
     def has_writes(self) -> bool:
         return (session := self.handle()) is not None and not (session._is_clean() or is_of_test(session))
 
+    def end_block(self, work: Work) -> None:
+        # Assigning equal values, as `merge` may, writes nothing.
+        if work.is_job and (session := self.handle()) is not None and not _has_net_changes(session):
+            self._settle(has_committed=True)
+            self.write([work], is_certain=False)
+        super().end_block(work)
+
     def unseen_by(self, link: Link) -> set[str]:
         if (session := self.handle()) is None or link.handle in _connections(session):
             return set()
         # A flush in the block may have passed the lock on.
         tables = {table for each in of_connections(session) for table in each.unseen_by(link)}
         for mapper in {state.mapper for state in (*session._new, *session._dirty_states, *session._deleted)}:
+            # A sharded session needs more than the mapper to choose its bind.
+            if session.connection_callable:
+                break
             bind = session.get_bind(mapper)
             if bind is not link.handle and database_of(bind) == link.database() is not None:
                 tables.update(table.name.lower() for table in mapper.tables)
@@ -75,6 +86,10 @@ class OfSession(Transaction):
             for bind in {session.bind, *binds.values(), *used}
             if isinstance(bind, Connection) and will_commit_later(bind) and bind.in_transaction()
         ]
+
+
+def _has_net_changes(session: Any) -> bool:
+    return bool(session._new or session._deleted) or any(map(session.is_modified, session.dirty))
 
 
 def _connections(session: Any) -> set[Any]:
@@ -147,17 +162,19 @@ def install() -> None:
     @wraps(modify)
     def modified_event(self: Any, dict_: Any, attr: Any, *args: Any, **kwargs: Any) -> None:
         modify(self, dict_, attr, *args, **kwargs)
-        # A flush itself sets keys, also on objects that were changed before the lock.
+        if kwargs.get("is_userland") and attr and objects.REPLACED in self.__dict__:
+            objects.note_flag(self, attr.key)
         if works() and (under := progress.current()):
             objects.note_change(self, getattr(attr, "key", None), under)
             if (session := self.session) is not None:
+                # A flush and its listeners also make changes for what the caller did before the lock.
                 OfSession.of(session).write(under, is_certain=not session._flushing)
 
     @wraps(attach)
     def before_attach(self: Any, state: Any, obj: object) -> bool:
         is_new = attach(self, state, obj)
         if works() and (under := progress.current()):
-            OfSession.of(self).write(under)
+            OfSession.of(self).write(under, is_certain=not self._flushing)
             if not state.key:
                 objects.note_fresh(state, state.mapper.column_attrs.keys())
         return is_new

@@ -227,7 +227,7 @@ def install() -> None:
     @wraps(create)
     def init(self: Any, *args: Any, **kwargs: Any) -> None:
         create(self, *args, **kwargs)
-        if self.dialect.name in _MYSQL and _may_have_snapshot(self):
+        if self.dialect.name in _MYSQL:
             vars(self)[SNAPSHOT] = Snapshot(has_missed_statements=False)
 
     @wraps(execute)

@@ -29,18 +29,13 @@ def refuse_overwrites(session: Any) -> None:
     for state in sorted(written, key=_order):
         work, keys = written[state]
         if newer := _overwritten(session, state, keys, work):
-            vars(state).pop(objects.MISREAD, None)
+            vars(state).pop(objects.REPLACED, None)
             raise StaleDataError(
                 f"{state.class_.__name__} {state.identity} has values from before the lock `{work.name}`, "
                 f"and would overwrite a newer `{newer}`; roll back, and query the object under the lock "
                 "before you read it, or call session.refresh() on it there"
             )
         vars(state).pop(objects.CHANGED, None)
-
-
-def _misread(state: Any) -> dict[str, Any]:
-    """The old values that an open block has read before a query refreshed them."""
-    return {key: old for key, (work, old) in vars(state).get(objects.MISREAD, {}).items() if work.is_open()}
 
 
 def _writes(state: Any) -> Iterator[tuple[Any, str]]:
@@ -52,7 +47,7 @@ def _writes(state: Any) -> Iterator[tuple[Any, str]]:
     for key in state.committed_state.keys() & mapper.column_attrs.keys():
         history = state.attrs[key].history
         # A result from an old value may equal the newer one, as after two sales, and still lose an update.
-        added = history.added or (history.unchanged if key in _misread(state) else ())
+        added = history.added or (history.unchanged if key in objects.old_values(state) else ())
         # An expression such as `Stock.sold + 1` is computed from the newest row.
         if added and not isinstance(added[0], ClauseElement) and not hasattr(added[0], "__clause_element__"):
             yield state, key
@@ -75,10 +70,10 @@ def _loaded(state: Any, keys: set[str], work: Work) -> dict[Any, list[tuple[str,
     from sqlalchemy import Column
 
     found: dict[Any, list[tuple[str, Any, Any]]] = {}
-    misread = _misread(state)
-    for key in sorted(key for key in keys if key in misread or not objects.is_fresh(state, key, work)):
+    old = objects.old_values(state)
+    for key in sorted(key for key in keys if key in old or not objects.is_fresh(state, key, work)):
         _, unchanged, deleted = state.attrs[key].history
-        loaded = [misread[key]] if key in misread else deleted or unchanged
+        loaded = [old[key]] if key in old else deleted or unchanged
         for column in state.mapper.column_attrs[key].columns if loaded else ():
             if isinstance(column, Column):
                 found.setdefault(column.table, []).append((key, column, loaded[0]))
@@ -117,7 +112,7 @@ def _overwritten(session: Any, state: Any, written: set[str], work: Work) -> str
             ):
                 return key
             objects.note_fresh(state, [key])
-            vars(state).get(objects.MISREAD, {}).pop(key, None)
+            vars(state).get(objects.REPLACED, {}).pop(key, None)
     return None
 
 

@@ -90,11 +90,16 @@ class Snapshot:
                 self._is_plain = False
             case "begin":
                 self._is_plain = False
+                if "SNAPSHOT" in sql.upper():
+                    self._taken = time
                 if statement.is_current:
                     self._is_repeatable = False
             case "savepoint":
                 self._savepoints.append(statement.name)
-            case "release":
+            # SQLAlchemy does not release a savepoint to which it has rolled back.
+            case "release" | "rollback to" as verb if verb == "release" or statement.name.startswith(
+                "sa_savepoint_"
+            ):
                 while self._savepoints and self._savepoints.pop() != statement.name:
                     pass
             case "commit" | "rollback":

@@ -1,5 +1,6 @@
 """A query in a lock's block returns each row as it is now, also if SQLAlchemy's session has its object."""
 
+from contextlib import nullcontext
 from types import SimpleNamespace
 from typing import Any
 
@@ -17,6 +18,7 @@ from sqlalchemy.orm import (
     relationship,
     selectinload,
 )
+from sqlalchemy.orm.attributes import flag_modified
 from sqlalchemy.orm.exc import StaleDataError
 from support import in_loop
 
@@ -38,6 +40,7 @@ def shop(database: str, name: str) -> Any:
         __tablename__ = name
         id, sold = sa.Column(sa.Integer, primary_key=True), sa.Column(sa.Integer, default=0)
         notes = sa.Column(MutableDict.as_mutable(sa.JSON), default=dict)
+        plain = sa.Column(sa.JSON, default=dict)
         holder_id = sa.Column(sa.ForeignKey(User.id))
         holder = relationship(User, overlaps="seats")
 
@@ -155,6 +158,61 @@ def test_what_is_not_refreshed_costs_no_query(database: str, shop: Any, name: st
         # It asks once, and flushes nothing.
         assert session.get(shop.Seat, 1) is session.get(shop.Seat, 1) is seat
         assert shop.statements == ["SELECT"]
+
+
+@pytest.mark.parametrize("reads_again", [False, True])
+def test_a_write_needs_a_read_after_the_refresh(
+    database: str, shop: Any, name: str, locks: lh.Client, reads_again: bool
+) -> None:
+    seat = shop.session.get(shop.Seat, 1)
+    sold = seat.sold
+    sql(database, f"UPDATE {name} SET sold = 5, holder_id = 1")
+    with locks.mutex("m").lock(), nullcontext() if reads_again else pytest.raises(StaleDataError):
+        shop.session.get(shop.Seat, 1)
+        seat.sold, seat.holder_id = (seat.sold if reads_again else sold) + 1, 2
+        shop.session.commit()
+    assert sql(database, f"SELECT sold FROM {name}") == [6 if reads_again else 5]
+
+
+def test_get_keeps_its_arguments_the_collection_and_the_idle_session(
+    database: str, shop: Any, name: str, locks: lh.Client
+) -> None:
+    with Session(engine(database), expire_on_commit=False) as session:
+        seats = (user := session.get(shop.User, 1)).seats
+        session.commit()
+        sql(database, f"UPDATE {name} SET holder_id = 1")
+        with locks.mutex("m").lock():
+            session.get(shop.User, 1, options=[selectinload(shop.User.seats)])
+            assert (user.seats is seats, len(seats)) == (True, 1)
+            with session.begin():
+                seats.append(shop.Seat(id=2))
+    assert sql(database, f"SELECT holder_id FROM {name}") == [1, 1]
+
+
+def test_a_job_that_changes_no_value_does_not_depend_on_its_session(shop: Any, locks: lh.Client) -> None:
+    locks.exclusive("job", record=True)(shop.session.merge)(shop.Seat(id=1, sold=0))
+    shop.session.rollback()
+    assert locks.history("job")[0].end == "succeeded"
+
+
+@pytest.mark.parametrize("when", ["before", "in the block", "after"])
+def test_a_change_in_place_survives_a_refresh(
+    database: str, shop: Any, name: str, locks: lh.Client, when: str
+) -> None:
+    seat = shop.session.get(shop.Seat, 1)
+    if when == "before":
+        seat.plain["a"] = 1
+    elif when == "after":
+        sql(database, f"""UPDATE {name} SET plain = '{{"a": 0}}'""")
+    with locks.mutex("m").lock():
+        if when == "in the block":
+            seat.plain["a"] = 1
+        shop.session.query(shop.Seat).one()
+    if when == "after":
+        seat.plain["a"] += 1
+    flag_modified(seat, "plain")
+    shop.session.commit()
+    assert seat.plain == {"a": 1}
 
 
 def test_a_row_that_is_gone_is_not_found(database: str, shop: Any, name: str, locks: lh.Client) -> None:

@@ -84,6 +84,13 @@ def test_the_nearest_correct_programs_pass(
     assert sql(database, f"SELECT n FROM {table}") == [way != "only read"]
 
 
+def test_a_snapshot_that_was_asked_for_is_not_renewed(begin: Any, table: str, locks: lh.Client) -> None:
+    with begin() as transaction:
+        transaction.execute("START TRANSACTION WITH CONSISTENT SNAPSHOT")
+        with refused(), locks.mutex("m").lock():
+            transaction.count(table)
+
+
 def test_the_writes_of_the_drivers_own_cursor_are_not_committed_early(
     database: str, table: str, log: str, locks: lh.Client
 ) -> None:

@@ -25,10 +25,12 @@ Color = enum.Enum("Color", "red green")
 def item(database: str, name: str) -> Any:
     class Base(declarative_base()):
         __tablename__ = f"{name}b"
-        id = sa.Column(sa.Integer, primary_key=True)
+        id, kind = sa.Column(sa.Integer, primary_key=True), sa.Column(sa.String(4))
+        __mapper_args__ = {"polymorphic_on": kind}  # noqa: RUF012
 
     class Item(Base):
         __tablename__ = name
+        __mapper_args__ = {"polymorphic_identity": "item"}  # noqa: RUF012
         id = sa.Column(sa.ForeignKey(Base.id), primary_key=True)
         sold, other = sa.Column(sa.Integer), sa.Column(sa.Integer)
         price, weight = sa.Column(sa.Numeric(10, 2)), sa.Column(sa.Float(precision=20))
@@ -36,7 +38,7 @@ def item(database: str, name: str) -> Any:
         color = sa.Column(sa.Enum(Color, native_enum=False))
 
     Base.metadata.create_all(engine(database))
-    sql(database, f"INSERT INTO {name}b VALUES (1)", f"INSERT INTO {name} (id, sold) VALUES (1, 0)")
+    sql(database, f"INSERT INTO {name}b VALUES (1, 'item')", f"INSERT INTO {name} (id, sold) VALUES (1, 0)")
     return Item
 
 
@@ -72,7 +74,7 @@ def test_an_overwrite_is_refused(database: str, item: Any, name: str, locks: lh.
 
 
 @pytest.mark.parametrize(
-    "way", ["unchanged", "other column", "expression", "refresh", "unrelated lock", "query", "get"]
+    "way", ["unchanged", "other column", "expression", "refresh", "unrelated lock", "query", "get", "base"]
 )
 def test_other_writes_pass(database: str, item: Any, name: str, locks: lh.Client, way: str) -> None:
     level = {"isolation_level": "READ COMMITTED"} if kind(database) == "mysql" else {}
@@ -83,14 +85,14 @@ def test_other_writes_pass(database: str, item: Any, name: str, locks: lh.Client
         with locks.mutex("m", ends_with_block=way == "unrelated lock").lock():
             if way == "refresh":
                 session.refresh(loaded)
-            elif way == "query":
-                session.query(item).one()
+            elif way in ("query", "base"):
+                session.query(item if way == "query" else item.__base__).one()
             elif way == "get":
                 session.get(item, loaded.id)
             loaded.sold = (item if way == "expression" else loaded).sold + 1
             session.commit()
     assert sql(database, f"SELECT sold FROM {name}") == [
-        2 if way in ("expression", "refresh", "query", "get") else 1
+        2 if way in ("expression", "refresh", "query", "get", "base") else 1
     ]
 
 
