@@ -33,7 +33,11 @@ def install() -> str | None:
         if is_new and _installed.setdefault(module, mine := [False]) is mine:
             mine[0] = _attempt(name.partition(".")[0], hook)
         if name == _DJANGO and _installed.get(module) == [True]:
-            django.watch_thread()
+            try:
+                django.watch_thread()
+            except Exception as error:
+                _note_failure("django", error, is_supported=True)
+                _installed[module][0] = False
     return _refusals[0] if _refusals else None
 
 
@@ -45,17 +49,19 @@ def _attempt(library: str, hook: Callable[[], None]) -> bool:
         is_supported = _hosts.require_supported(library)
         hook()
     except Exception as error:
-        if _hosts.is_from_signal_handler(error):
-            raise
-        if is_supported:
-            _refusals.append(
-                f"this lock could end before a commit, because leasehold cannot follow this version of "
-                f"{library} ({error!r}); upgrade leasehold-locks, pass ends_with_block=True, or set "
-                f"LEASEHOLD_HOOKS=no-{library} and commit inside each lock's block"
-            )
-        else:
-            _service.warn_once(
-                f"a lock can end before a commit, because {library} is not followed: {error!r}"
-            )
+        _note_failure(library, error, is_supported=is_supported)
         return False
     return True
+
+
+def _note_failure(library: str, error: Exception, *, is_supported: bool) -> None:
+    if _hosts.is_from_signal_handler(error):
+        raise error
+    if is_supported:
+        _refusals.append(
+            f"this lock could end before a commit, because leasehold cannot follow this version of "
+            f"{library} ({error!r}); upgrade leasehold-locks, pass ends_with_block=True, or set "
+            f"LEASEHOLD_HOOKS=no-{library} and commit inside each lock's block"
+        )
+    else:
+        _service.warn_once(f"a lock can end before a commit, because {library} is not followed: {error!r}")

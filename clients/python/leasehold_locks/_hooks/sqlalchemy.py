@@ -20,6 +20,8 @@ from .._transactions.snapshot import Snapshot
 from .._transactions.transaction import SNAPSHOT, STATE
 
 OF_TEST = "_leasehold_is_of_test"
+# On a pool's record of a connection, a weak reference to its latest `Connection`.
+_OWNER = "_leasehold_owner"
 # The functions from which unittest calls `setUp`, `setUpClass` and `setUpModule`.
 _SET_UP = {"_callSetUp", "_handleClassSetUp", "_handleModuleFixture"}
 _MYSQL = ("mysql", "mariadb")
@@ -183,6 +185,12 @@ def _follow(connection: Any, sql: str, run: Callable[[], Any], options: Any) -> 
     return result
 
 
+def _is_outsider() -> bool:
+    """Whether the application has called a hook. An async connection does so from an empty stack."""
+    caller = sys._getframe(1).f_back
+    return not (caller and caller.f_globals.get("__name__", "").startswith(_INSIDERS))
+
+
 def _note_exposure(connection: Any) -> None:
     """The application has the driver's connection now, and can write through it unseen."""
     if snapshot := vars(connection).get(SNAPSHOT):
@@ -221,12 +229,15 @@ def install() -> None:
 
     _hosts.require(Connection, "_commit_impl", "_rollback_impl", "_is_autocommit_isolation")
     create, execute = Connection.__init__, Connection._execute_context
-    get_driver = vars(Connection)["connection"].fget
+    pooled = vars(sys.modules["sqlalchemy.pool.base"])["_ConnectionFairy"]
+    get_driver, get_cursor = vars(Connection)["connection"].fget, pooled.cursor
     is_idle, is_flushing, works = transaction.is_idle, flushing.get, progress.works.get
 
     @wraps(create)
     def init(self: Any, *args: Any, **kwargs: Any) -> None:
         create(self, *args, **kwargs)
+        if record := getattr(self._dbapi_connection, "_connection_record", None):
+            setattr(record, _OWNER, ref(self))
         if self.dialect.name in _MYSQL:
             vars(self)[SNAPSHOT] = Snapshot(has_missed_statements=False)
 
@@ -246,13 +257,20 @@ def install() -> None:
             snapshot.note(self, str(statement), _is_streamed(self, args[1]))
 
     def connection(self: Any) -> Any:
-        if works() or SNAPSHOT in self.__dict__:
-            # An async connection reads the property from a greenlet that has no other frame.
-            caller = sys._getframe().f_back
-            if not (caller and caller.f_globals.get("__name__", "").startswith(_INSIDERS)):
-                _note_exposure(self)
+        if (works() or SNAPSHOT in self.__dict__) and _is_outsider():
+            _note_exposure(self)
         return get_driver(self)
 
+    @wraps(get_cursor)
+    def cursor(self: Any, *args: Any, **kwargs: Any) -> Any:
+        # The application may have taken the driver's connection before the block.
+        if works() and _is_outsider():
+            owner = getattr(self._connection_record, _OWNER, lambda: None)()
+            if owner is not None and owner._dbapi_connection is self:
+                _note_exposure(owner)
+        return get_cursor(self, *args, **kwargs)
+
+    pooled.cursor = cursor
     for name, wrapper in (
         ("__init__", init),
         ("_execute_context", execute_context),

@@ -124,6 +124,19 @@ def test_the_drivers_connection_keeps_the_lock_but_ties_no_job(
 
 
 @on_postgres
+def test_so_does_a_cursor_of_a_connection_that_was_taken_earlier(
+    database: str, table: str, locks: lh.Client
+) -> None:
+    with engine(database).begin() as connection:
+        driver = connection.connection
+        with locks.mutex("reads").lock():
+            connection.exec_driver_sql(f"SELECT n FROM {table}")
+        with locks.mutex("cursor").lock():
+            driver.cursor().execute(f"DELETE FROM {table}")
+        assert held(locks) == ["cursor"]
+
+
+@on_postgres
 @in_loop
 async def test_so_does_that_of_an_async_connection(
     database: str, table: str, function: str, locks: lh.Client
