@@ -495,14 +495,14 @@ class KeptLocksTest {
     shop.plain(
         () -> {
           mutex.ttl(TTL).run(this::sell);
-          rival.complete(other.mutex("a").acquireAsync());
+          rival.complete(other.mutex("a").callAsync(CompletableFuture::completedFuture));
           Future<?> clock = outlastChecks();
           for (int row = 0; !clock.isDone(); row++) {
             client.mutex("row/" + row).run(guard -> Thread.sleep(100));
           }
         });
     assertThat(sold()).isOne();
-    rival.get().join().close();
+    rival.get().join();
   }
 
   /** Ends when another transaction's lock, with twice the TTL, has given way. */
