@@ -7,6 +7,7 @@ use std::time::Duration;
 use leasehold::Name;
 
 use super::retake::{Plan, Wanted, Within, plan};
+use super::state::Reason::{MayHaveWritten, ReenteredUntilEnd, UntilEnd, Wrote};
 use super::state::{Effect, Id, Lock, Machine, Reason};
 use crate::Kind;
 
@@ -76,7 +77,7 @@ impl World {
 
     fn undo(&mut self, entries: Vec<Entry>) {
         for entry in entries {
-            if let Entry::Report(lock, Reason::Wrote, true) = entry {
+            if let Entry::Report(lock, Wrote, true) = entry {
                 self.must_fail[lock] = true;
             }
         }
@@ -93,7 +94,7 @@ impl World {
                     .all(|entry| !matches!(entry, Entry::Report(l, r, _) if (*l, *r) == (lock, reason)))
                     .then_some(())?;
                 log.push(Entry::Report(lock, reason, false));
-                self.may_fail[lock] |= reason != Reason::MayHaveWritten;
+                self.may_fail[lock] |= matches!(reason, Wrote | UntilEnd);
                 if !self.machine.locks.contains_key(&id(lock)) {
                     self.machine.follow(
                         id(lock),
@@ -139,7 +140,9 @@ impl World {
                         self.machine.lend(id(lock), &wanted);
                     }
                     Plan::Job(kept) if self.machine.let_go(kept, &within) => {
-                        self.log(transaction)?.retain(|entry| !matches!(entry, Entry::Report(own, Reason::MayHaveWritten, _) if *own == lock));
+                        self.log(transaction)?.retain(
+                            |entry| !matches!(entry, Entry::Report(own, MayHaveWritten, _) if *own == lock),
+                        );
                     }
                     _ => return None,
                 }
@@ -147,8 +150,7 @@ impl World {
             Event::Waiter(lock) => {
                 self.machine.now = self.machine.now + TTL;
                 let has_given_way = self.machine.give_way(id(lock), TTL, "waiter");
-                let is_explicit =
-                    |entry: &Entry| matches!(entry, Entry::Report(own, Reason::UntilEnd, _) if *own == lock);
+                let is_explicit = |entry: &Entry| matches!(entry, Entry::Report(own, UntilEnd | ReenteredUntilEnd, _) if *own == lock);
                 let is_needed =
                     self.is_in_block[lock] || self.logs.iter().flatten().flatten().any(is_explicit);
                 assert!(!(has_given_way && is_needed), "a lock has given way while it was in use");
@@ -173,10 +175,11 @@ impl World {
                 // An explicit request outlasts the savepoint.
                 let (undone, rest): (Vec<_>, _) = later
                     .into_iter()
-                    .partition(|entry| !matches!(entry, Entry::Report(_, Reason::UntilEnd, _)));
+                    .partition(|entry| !matches!(entry, Entry::Report(_, UntilEnd | ReenteredUntilEnd, _)));
                 log.extend(rest);
                 let has_earlier = |lock| {
-                    log.iter().any(|entry| matches!(entry, Entry::Report(own, Reason::Wrote | Reason::UntilEnd, _) if *own == lock))
+                    log.iter()
+                        .any(|entry| matches!(entry, Entry::Report(own, Wrote | UntilEnd, _) if *own == lock))
                 };
                 let undone = undone
                     .into_iter()
@@ -187,7 +190,7 @@ impl World {
             }
             Event::Flush => {
                 self.log(0)?;
-                let is_pending = |entry: &Entry| matches!(entry, Entry::Report(_, Reason::Wrote, _));
+                let is_pending = |entry: &Entry| matches!(entry, Entry::Report(_, Wrote, _));
                 let pending =
                     self.log(1).filter(|log| !log.is_empty() && log.iter().all(is_pending))?.clone();
                 self.log(0)?.extend(pending);
@@ -221,8 +224,7 @@ impl World {
             }
         }
         for lock in 0..2 {
-            let is_explicit =
-                |entry: &Entry| matches!(entry, Entry::Report(own, Reason::UntilEnd, _) if *own == lock);
+            let is_explicit = |entry: &Entry| matches!(entry, Entry::Report(own, UntilEnd | ReenteredUntilEnd, _) if *own == lock);
             let is_idle = !self.is_in_block[lock] && !self.logs.iter().flatten().flatten().any(is_explicit);
             self.has_ended[lock] = !self.is_in_block[lock] && !self.machine.locks.contains_key(&(lock as Id));
             for (transaction, log) in self.logs.iter_mut().enumerate() {
@@ -272,7 +274,7 @@ fn search(events: &[Event], depth: usize, undo_releases: bool) -> usize {
 }
 
 fn events(transactions: usize, locks: usize, savepoints: &[&'static str]) -> Vec<Event> {
-    let mut events = vec![Event::Flush];
+    let mut events = vec![Event::Flush, Event::Report(0, 0, ReenteredUntilEnd)];
     for lock in 0..locks {
         events.extend([Event::EndBlock(lock), Event::Waiter(lock)]);
     }
@@ -286,10 +288,7 @@ fn events(transactions: usize, locks: usize, savepoints: &[&'static str]) -> Vec
             ]);
         }
         for lock in 0..locks {
-            events.extend(
-                [Reason::Wrote, Reason::MayHaveWritten, Reason::UntilEnd]
-                    .map(|reason| Event::Report(at, lock, reason)),
-            );
+            events.extend([Wrote, MayHaveWritten, UntilEnd].map(|reason| Event::Report(at, lock, reason)));
             events.extend([Event::Retake(at, lock), Event::NextRun(at, lock)]);
         }
     }
@@ -313,7 +312,7 @@ fn nor_does_one_with_savepoints() {
 #[test]
 fn only_a_new_name_restarts_the_time_for_giving_way() {
     let mut world = World::new(true);
-    for event in [Event::Report(0, 0, Reason::Wrote), Event::EndBlock(0)] {
+    for event in [Event::Report(0, 0, Wrote), Event::EndBlock(0)] {
         world.apply(event).unwrap();
     }
     for patience in [TTL, TTL / 2, Duration::ZERO] {

@@ -307,12 +307,7 @@ impl Machine {
         if let Some(lock) = self.locks.get_mut(&id)
             && let Some(tie) = lock.ties.remove(&transaction)
         {
-            let is_decisive = if tie.has_written {
-                tie.is_explicit || tie.is_kept
-            } else {
-                tie.is_explicit && !tie.may_have_written
-            };
-            lock.is_undone |= !has_committed && is_decisive;
+            lock.is_undone |= !has_committed && tie.has_written && (tie.is_explicit || tie.is_kept);
         }
     }
 
