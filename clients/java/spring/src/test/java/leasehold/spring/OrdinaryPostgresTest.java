@@ -373,7 +373,7 @@ class OrdinaryPostgresTest extends OrdinaryTest {
   }
 
   @InBothModes
-  void costAJobMailsInATransactionThatHasWrittenAndRollsBack(Mode mode) {
+  void aJobMailsInATransactionThatHasWrittenAndRollsBack(Mode mode) {
     var mails = new ArrayList<String>();
     for (int call = 0; call < 2; call++) {
       transaction(
@@ -383,7 +383,7 @@ class OrdinaryPostgresTest extends OrdinaryTest {
             status.setRollbackOnly();
           });
     }
-    assertThat(mails).hasSize(mode == Mode.DEFAULT ? 2 : 1);
+    assertThat(mails).hasSize(1);
   }
 
   /** Calls a service that allows one call at a time, and logs the call. */
