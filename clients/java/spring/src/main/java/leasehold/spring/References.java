@@ -17,6 +17,7 @@ import java.util.function.Consumer;
 import java.util.function.Predicate;
 import org.hibernate.Hibernate;
 import org.hibernate.bytecode.enhance.spi.LazyPropertyInitializer;
+import org.hibernate.engine.FetchTiming;
 import org.hibernate.engine.spi.SessionImplementor;
 import org.hibernate.persister.entity.EntityPersister;
 import org.hibernate.type.CollectionType;
@@ -93,8 +94,9 @@ final class References {
   }
 
   /**
-   * Returns these entities, and those behind the associations whose names it {@code follows}. Each
-   * step's entities go to {@code before}, which may still change their associations.
+   * Returns these entities, and those behind eager references and behind the associations whose
+   * names it {@code follows}. Each step's entities go to {@code before}, which may still change
+   * their associations.
    */
   static Set<Object> walk(
       SessionImplementor session,
@@ -110,7 +112,9 @@ final class References {
       before.accept(step);
       for (Object entity : step) {
         EntityPersister type = session.getEntityPersister(null, entity);
-        walk.addAll(type.getPropertyNames(), type.getPropertyTypes(), type.getValues(entity));
+        Object[] values = type.getValues(entity);
+        walk.addAll(type.getPropertyNames(), type.getPropertyTypes(), values);
+        walk.addEager(type, values);
       }
     }
     return found;
@@ -119,6 +123,17 @@ final class References {
   private void addEntity(Object entity) {
     if (Hibernate.isInitialized(entity)) {
       next.add(Hibernate.unproxy(entity));
+    }
+  }
+
+  private void addEager(EntityPersister persister, Object[] values) {
+    Type[] types = persister.getPropertyTypes();
+    for (int i = 0; i < types.length; i++) {
+      if (types[i].isEntityType()
+          && persister.getAttributeMapping(i).getMappedFetchOptions().getTiming()
+              == FetchTiming.IMMEDIATE) {
+        add(types[i], values[i]);
+      }
     }
   }
 

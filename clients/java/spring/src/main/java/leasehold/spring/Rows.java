@@ -26,7 +26,8 @@ import org.springframework.core.NestedExceptionUtils;
 /**
  * Reads the rows of a session's entities. It uses the session's connection, but another session, so
  * that it flushes nothing, loads no entity, and asks no cache. It throws {@code
- * UnsupportedOperationException} if Hibernate cannot run the query for a mapping.
+ * UnsupportedOperationException} if Hibernate cannot run the query for a mapping, or at this
+ * moment.
  */
 final class Rows {
   private static final int IDS_MAX = 500;
@@ -130,10 +131,11 @@ final class Rows {
             EntityManager jpa = reader;
             return jpa.createQuery(query, Tuple.class).setParameter("key", key).getResultList();
           } catch (RuntimeException e) {
-            boolean isFromDatabase =
-                NestedExceptionUtils.getRootCause(e) instanceof SQLException
-                    || e instanceof JDBCException;
-            throw isFromDatabase ? e : new UnsupportedOperationException(e);
+            Throwable cause = NestedExceptionUtils.getMostSpecificCause(e);
+            boolean isFromDatabase = cause instanceof SQLException || e instanceof JDBCException;
+            // MySQL's driver sends no query while the application reads a streamed result.
+            boolean isUnsent = String.valueOf(cause.getMessage()).startsWith("Streaming result");
+            throw isFromDatabase && !isUnsent ? e : new UnsupportedOperationException(e);
           }
         });
   }

@@ -38,6 +38,9 @@ final class WatchedSession {
   private final Map<Object, EntityNote> notes = new IdentityHashMap<>();
   private final Set<Object> deleted = References.newSet();
 
+  /** The types whose refresh has failed since the last lock was taken. */
+  private final Set<Object> unreadable = References.newSet();
+
   /** The entities that have matched their rows since the last lock was taken. */
   private Set<Object> fresh = References.newSet();
 
@@ -64,6 +67,7 @@ final class WatchedSession {
       }
     }
     fresh = References.newSet();
+    unreadable.clear();
   }
 
   /** Notes that Hibernate has loaded, refreshed or inserted the entity. */
@@ -173,7 +177,7 @@ final class WatchedSession {
       }
       if (isModified(entity)) {
         note(entity).isRequested = true;
-      } else {
+      } else if (!unreadable.contains(entry.getPersister())) {
         byType
             .computeIfAbsent(entry.getPersister(), type -> new ArrayList<>())
             .add(new RowRefresh(rows, entity, entry));
@@ -193,6 +197,7 @@ final class WatchedSession {
               }
             }
           } catch (UnsupportedOperationException e) {
+            unreadable.add(type);
             warnUnchecked(type, e);
           }
         });
@@ -239,9 +244,15 @@ final class WatchedSession {
     if (entry.getVersion() != null || update.getOldState() == null) {
       return List.of();
     }
+    deleted.remove(entity);
     EntityNote note = notes.get(entity);
+    boolean hasRowLock = entry.getLockMode().greaterThan(LockMode.READ);
     List<String> found = List.of();
     if (note != null) {
+      // The application has asked for that row lock, unless an earlier update has taken it.
+      if (hasRowLock && entry.getLockMode() != LockMode.WRITE) {
+        note.refreshed.clear();
+      }
       note.noteCallbacks(state);
       found = note.findDoubtful(update.getOldState(), state);
     }
@@ -250,7 +261,7 @@ final class WatchedSession {
     // the columns that are written with them are, if the block reads them.
     if (found.isEmpty()
         && !fresh.contains(entity)
-        && !entry.getLockMode().greaterThan(LockMode.READ)
+        && !hasRowLock
         && (!isEarlierChange || note.isRequested || isQuerying)) {
       try {
         found = RowComparison.findOverwritten(rows, update, !isEarlierChange);

@@ -29,6 +29,7 @@ import jakarta.persistence.Tuple;
 import jakarta.persistence.TypedQuery;
 import jakarta.persistence.Version;
 import java.io.Serializable;
+import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.LinkedHashMap;
 import java.util.List;
@@ -42,9 +43,11 @@ import leasehold.support.Database;
 import leasehold.support.Warnings;
 import org.assertj.core.api.ThrowableAssert.ThrowingCallable;
 import org.hibernate.Hibernate;
+import org.hibernate.JDBCException;
 import org.hibernate.Session;
 import org.hibernate.annotations.NotFound;
 import org.hibernate.annotations.NotFoundAction;
+import org.hibernate.annotations.SQLRestriction;
 import org.hibernate.resource.jdbc.spi.StatementInspector;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.AfterEach;
@@ -78,6 +81,8 @@ import org.springframework.transaction.support.TransactionTemplate;
 class RefreshTest {
   private static final List<String> STATEMENTS = new ArrayList<>();
   private static final String FIRST = "select p from part p where p.id = 1";
+
+  private static SQLException refusal;
 
   private final AnnotationConfigApplicationContext context =
       new AnnotationConfigApplicationContext();
@@ -120,8 +125,9 @@ class RefreshTest {
 
   @BeforeEach
   void openView() {
+    refusal = null;
     rival(
-        "TRUNCATE part, tool, shelf, crate, slot;"
+        "TRUNCATE part, tool, shelf, crate, slot, bin, tag;"
             + "INSERT INTO part VALUES (1, 10, 0, 0, 1, 1, 1, 1), (2, 10, 0, 0, NULL, NULL, 2, 1);"
             + "INSERT INTO tool VALUES (2, 100); INSERT INTO shelf VALUES (1, 'a'), (2, 'b');"
             + "INSERT INTO crate VALUES (1, 1, 'a'); INSERT INTO slot VALUES (1, 1, 0), (1, 2, 0)");
@@ -276,6 +282,27 @@ class RefreshTest {
   }
 
   @Test
+  void anEagerReferenceIsRefreshedWithItsOwner() {
+    rival("INSERT INTO tag (id, uses, shelf_id) VALUES (1, 0, 1)");
+    entities.find(Shelf.class, 1);
+    rival("UPDATE shelf SET label = 'new'");
+    locked(() -> assertThat(entities.find(Tag.class, 1).shelf.getLabel()).isEqualTo("new"));
+  }
+
+  @Test
+  void aRowThatAnUpdateHasReachedIsFoundAgain() {
+    Shelf shelf = entities.find(Shelf.class, 1);
+    rival("UPDATE shelf SET label = 'hidden'");
+    locked(
+        () -> {
+          assertThat(entities.find(Shelf.class, 1)).isNull();
+          shelf.label = "restored";
+          entities.flush();
+          assertThat(entities.find(Shelf.class, 1)).isSameAs(shelf);
+        });
+  }
+
+  @Test
   void aDeletedRowIsNotFoundAndCanBeCreatedAgain() throws Exception {
     entities.find(Shelf.class, 1);
     rival("DELETE FROM shelf");
@@ -331,6 +358,23 @@ class RefreshTest {
   }
 
   @Test
+  void anEntityStaysAsItIsWhileTheDriverStreamsAResult() {
+    Part part = part(1);
+    sell();
+    locked(
+        () -> {
+          // The driver of these tests never refuses a query, so this imitates MySQL's.
+          refusal = new SQLException("Streaming result set 1 is still active.");
+          assertQueries(1, () -> assertThat(List.of(part(1), part(1))).containsOnly(part));
+          refusal = null;
+        });
+    assertThat(warnings.count("not checked")).isOne();
+    warnings.close();
+    warnings = new Warnings();
+    locked(() -> assertThat(part(1).quantity).isEqualTo(9));
+  }
+
+  @Test
   void aValueFromBeforeTheRefreshDoesNotOverwriteTheRow() {
     Part part = part(1);
     sell();
@@ -353,6 +397,19 @@ class RefreshTest {
     locked(
         () -> {
           entities.refresh(part(1));
+          part(1).quantity--;
+        });
+    assertThat(quantity()).isEqualTo(7);
+  }
+
+  @Test
+  void anEntityWithARowLockIsNotRefused() {
+    part(1);
+    sell();
+    locked(
+        () -> {
+          entities.find(Part.class, 1, LockModeType.PESSIMISTIC_WRITE).quantity--;
+          entities.flush();
           part(1).quantity--;
         });
     assertThat(quantity()).isEqualTo(7);
@@ -518,6 +575,7 @@ class RefreshTest {
   }
 
   @Entity(name = "shelf")
+  @SQLRestriction("label IS DISTINCT FROM 'hidden'")
   static class Shelf {
     @Id int id;
     String label;
@@ -638,6 +696,9 @@ class RefreshTest {
       StatementInspector counter =
           sql -> {
             STATEMENTS.add(sql);
+            if (refusal != null) {
+              throw new JDBCException(sql, refusal);
+            }
             return sql;
           };
       var factory = new LocalContainerEntityManagerFactoryBean();
