@@ -5,6 +5,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.BooleanSupplier;
+import org.hibernate.LockMode;
 import org.hibernate.collection.spi.PersistentCollection;
 import org.hibernate.engine.spi.CollectionEntry;
 import org.hibernate.engine.spi.EntityEntry;
@@ -56,7 +57,9 @@ record PendingChanges(SessionImplementor session) {
     for (var each : session.getPersistenceContext().reentrantSafeEntityEntries()) {
       EntityEntry entry = each.getValue();
       Object[] expected = changed.getOrDefault(each.getKey(), entry.getLoadedState());
-      if (differs(each.getKey(), entry, expected)) {
+      // With this mode, the commit raises the version.
+      if (entry.getLockMode() == LockMode.OPTIMISTIC_FORCE_INCREMENT
+          || differs(each.getKey(), entry, expected)) {
         return false;
       }
     }

@@ -10,7 +10,9 @@ import jakarta.persistence.Entity;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
 import jakarta.persistence.Id;
+import jakarta.persistence.LockModeType;
 import jakarta.persistence.PreUpdate;
+import jakarta.persistence.Version;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
@@ -74,7 +76,7 @@ class WritesTest {
             ? "CREATE FUNCTION sell() RETURNS int AS 'INSERT INTO sales VALUES (1) RETURNING 1'"
                 + " LANGUAGE sql"
             : "CREATE FUNCTION sell() RETURNS int BEGIN INSERT INTO sales VALUES (1); RETURN 1;"
-                  + " END");
+                + " END");
     pool.setJdbcUrl(database.url());
     pool.setUsername(database.user());
     pool.setTransactionIsolation("TRANSACTION_READ_COMMITTED");
@@ -108,11 +110,12 @@ class WritesTest {
     bean.setDataSource(pool);
     bean.setJpaVendorAdapter(new HibernateJpaVendorAdapter());
     bean.setJpaPropertyMap(Map.of("hibernate.hbm2ddl.auto", "create-only"));
-    bean.setManagedTypes(PersistenceManagedTypes.of(Cart.class.getName()));
+    bean.setManagedTypes(PersistenceManagedTypes.of(Cart.class.getName(), Ledger.class.getName()));
     bean.afterPropertiesSet();
     EntityManagerFactory factory = bean.getObject();
     entities = SharedEntityManagerCreator.createSharedEntityManager(factory);
     jdbc.update("INSERT INTO cart (id, sold) VALUES (1, 0)");
+    jdbc.update("INSERT INTO ledger (id, version) VALUES (1, 0)");
     run(() -> new JpaTransactionManager(factory), test);
   }
 
@@ -223,6 +226,7 @@ class WritesTest {
                   () -> cart().tags.add("gift"),
                   () -> cart().tags = new ArrayList<>(List.of("gift")),
                   () -> entities.persist(new Cart()),
+                  () -> entities.find(Ledger.class, 1, LockModeType.OPTIMISTIC_FORCE_INCREMENT),
                   () -> entities.remove(entities.getReference(Cart.class, 1)));
           for (ThrowingCallable change : changes) {
             assertThat(survives(NOTHING, change)).isFalse();
@@ -319,6 +323,12 @@ class WritesTest {
   static class Mailer {
     @TransactionalEventListener
     public void send(String event) {}
+  }
+
+  @Entity(name = "ledger")
+  static class Ledger {
+    @Id int id;
+    @Version int version;
   }
 
   @Entity(name = "cart")
