@@ -178,10 +178,8 @@ def _refreshing(
 
     getters = path.get(context.compile_state.attributes, ("getters", mapper))
     columns, get_key = dict(getters["cached_populators"]["quick"]), getters["primary_key_getter"]
-    session, eager = (
-        context.session,
-        [each for each in mapper.relationships if _is_eager(each, context, path)],
-    )
+    session = context.session
+    eager = [each for each in mapper.relationships if _is_eager(each, context, path)]
     loaded = dict.fromkeys([*columns, *(each.key for each in eager)], next(progress.numbers))
     # A refresh that the application has asked for is left to SQLAlchemy.
     is_explicit = context.refresh_state is not None or context.populate_existing or mapper.always_refresh

@@ -52,7 +52,8 @@ class OfSession(Transaction):
         super().end_block(work)
 
     def unseen_by(self, link: Link) -> set[str]:
-        if (session := self.handle()) is None or link.handle in _connections(session):
+        session = self.handle()
+        if session is None or vars(session).get(STATE) is not self or link.handle in _connections(session):
             return set()
         # A flush in the block may have passed the lock on.
         tables = {table for each in of_connections(session) for table in each.unseen_by(link)}

@@ -12,8 +12,6 @@ from .transaction import Transaction, keeping
 
 # In a call that a task has sent to AnyIO's thread pool, a weak reference to that task.
 sender: ContextVar[object] = ContextVar("leasehold_locks.sender", default=None)
-
-
 # The tasks that stream a response, each with a weak reference to the task of its request.
 streams: WeakKeyDictionary[object, object] = WeakKeyDictionary()
 
