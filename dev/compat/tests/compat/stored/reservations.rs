@@ -1,7 +1,7 @@
 //! The reservations that the releases stored. Those of 0.9 can be extended, and some have a worker or a pool's waiter.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use leasehold::sqlite::{Config, Sqlite};
 use leasehold::{ClaimRef, Client, Engine, Env, ErrorKind, IfFree, Manner, Query, Token};
@@ -120,7 +120,7 @@ async fn check_server(directory: &str, server: &Server, url: &str) {
 async fn check_records(directory: &str, (file, field): (&str, &str), url: &str, store: impl Fn(&str)) {
     let dumped = expected(directory)["dumped_s"].as_u64().unwrap();
     check(directory, stopped(UPTIME), async |age| {
-        let then = (SystemTime::now() - age).duration_since(UNIX_EPOCH).unwrap().as_secs();
+        let then = (Duration::from_micros(Env::system().clock.wall_micros()) - age).as_secs();
         for line in read(&format!("{directory}/{file}")).lines() {
             let mut parts = line.split(field);
             let mut moved = parts.next().unwrap().to_owned();
