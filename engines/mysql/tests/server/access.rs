@@ -18,7 +18,7 @@ async fn a_user_without_privileges_is_told_to_install_the_schema() {
     insta::assert_snapshot!(mask_port(&server, &refused(&url).await));
     server.run(&SCHEMA).unwrap();
     let grants = grants("guest");
-    assert_eq!(grants.len(), 11);
+    assert_eq!(grants.len(), 10);
     let (work, tables): (Vec<_>, Vec<_>) = grants.into_iter().partition(|grant| grant.contains("PROCEDURE"));
     server.run(&tables.join("\n")).unwrap();
     insta::assert_snapshot!(mask_port(&server, &refused(&url).await));
