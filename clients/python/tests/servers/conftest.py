@@ -59,4 +59,6 @@ def begin(request: pytest.FixtureRequest, database: str) -> Any:
 
     if request.param == "django":
         return partial(in_django, django_alias(database))
-    return partial(in_sqlalchemy, engine(database))
+    # Django uses this level too. test_snapshots.py has MySQL's own default.
+    level = {"isolation_level": "READ COMMITTED"} if database.startswith("mysql") else {}
+    return partial(in_sqlalchemy, engine(database, **level))
