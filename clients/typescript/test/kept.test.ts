@@ -243,26 +243,23 @@ test("kept locks", async (t) => {
 
   const endsOf = async (name: string) => (await observer.history(name)).map(({ end }) => end).join();
 
-  await t.test(
-    "a job depends on its own writes and on those of unknown origin, but not on others",
-    async () => {
-      const run = (name: string, work: () => unknown) => observer.runOnce(name, { key: "1" }, work);
-      const rolledBack = transaction(async (tx) => {
-        const beside = AsyncResource.bind(() => tx.query(WRITE));
-        await run("beside", beside);
-        await run("unknown", () => outside(() => tx.query(WRITE)));
-        await run("unknown function", () => outside(() => tx.query("SELECT writes()")));
-        await Promise.all(["one", "two"].map((name) => run(name, () => tx.query("SELECT reads()"))));
-        await run("then", () => tx.query("SELECT reads()").then(() => tx.query("SELECT writes()")));
-        await run("nested", () => run("inner", () => tx.query("SELECT writes()")));
-        await fail();
-      });
-      await assert.rejects(rolledBack, SOLD_OUT);
-      for (const name of ["beside", "one", "two"]) assert.equal(await endsOf(name), "succeeded", name);
-      for (const name of ["unknown", "unknown function", "then", "nested", "inner"])
-        assert.equal(await endsOf(name), "failed", name);
-    },
-  );
+  await t.test("a job depends on each write of the transaction while it runs", async () => {
+    const run = (name: string, work: () => unknown) => observer.runOnce(name, { key: "1" }, work);
+    const rolledBack = transaction(async (tx) => {
+      const batcher = AsyncResource.bind(() => tx.query(WRITE));
+      await run("batched", batcher);
+      await run("unknown", () => outside(() => tx.query(WRITE)));
+      await run("unknown function", () => outside(() => tx.query("SELECT writes()")));
+      await Promise.all(["one", "two"].map((name) => run(name, () => tx.query("SELECT reads()"))));
+      await run("then", () => tx.query("SELECT reads()").then(() => tx.query("SELECT writes()")));
+      await run("nested", () => run("inner", () => tx.query("SELECT writes()")));
+      await fail();
+    });
+    await assert.rejects(rolledBack, SOLD_OUT);
+    for (const name of ["one", "two"]) assert.equal(await endsOf(name), "succeeded", name);
+    for (const name of ["batched", "unknown", "unknown function", "then", "nested", "inner"])
+      assert.equal(await endsOf(name), "failed", name);
+  });
 
   await t.test("a rollback to a savepoint after a job's last write does not fail it", async () => {
     await transaction(async (tx) => {

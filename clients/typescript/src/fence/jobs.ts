@@ -42,16 +42,14 @@ export class Jobs {
     this.#running.set(held, { wroteAt: 0, doubtAt: 0 });
   }
 
-  /** Call it before the statement is sent. Without the `holds` under which it runs, it counts for every running job. */
-  note({ verb, savepoint }: Statement, holds: Held[] | undefined): void {
+  /** Call it before the statement is sent. It counts for every running job, because a stream or a batcher may write for any. */
+  note({ verb, savepoint }: Statement): void {
     this.#position += 1;
     if (savepoint !== undefined) {
       this.#noteSavepoint(verb, savepoint);
       return;
     }
-    for (const held of holds ?? this.#running.keys()) {
-      const work = this.#running.get(held);
-      if (!work) continue;
+    for (const work of this.#running.values()) {
       if (verb === "write" || work.wroteAt > 0 || canTell.get(this.connection) !== true) {
         work.wroteAt = this.#position;
       } else {

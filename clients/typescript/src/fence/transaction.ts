@@ -4,7 +4,6 @@ import { connect } from "node:net";
 
 import type { Block } from "../block.js";
 import { stamp } from "../clock.js";
-import { enclosing } from "../enclosing.js";
 import { LeaseholdError } from "../errors.js";
 import { identifyAcrossCopies } from "../global.js";
 import type { Held } from "../held.js";
@@ -249,12 +248,10 @@ export class Transaction {
       typeof text === "string" ? statementsOf(text, this.hasStandardStrings) : [{ verb: "doubt" }];
     for (const statement of statements) {
       if (statement.verb === "read") continue;
-      const holds = holdsOf(this.locks);
-      // A callback of a socket or of an emitter runs outside the transaction's context, so its origin is unknown.
-      this.jobs.note(statement, enclosing(Transaction).includes(this) ? holds : undefined);
+      this.jobs.note(statement);
       if (statement.savepoint !== undefined) continue;
       this.wroteAt = stamp();
-      for (const held of holds) {
+      for (const held of holdsOf(this.locks)) {
         held.writers.add(this);
         this.#written.add(held);
       }
