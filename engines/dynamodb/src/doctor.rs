@@ -70,7 +70,7 @@ pub(crate) async fn all(http: &Http, config: &Config, table: &Table) -> Result<V
     let before = http.env.clock.wall_micros();
     let description = schema::check_or_probe(http, config).await?;
     let mut findings = at_open(http, config, &description);
-    let clock = http.client.clock_finding(before, "takeovers by a try, `forget` and the tokens of new items");
+    let clock = http.client.clock_finding(before, "takeovers by a try, `forget` and tokens");
     findings.extend([clock, capacity(&description)]);
     findings.extend([time_to_live(http, table).await?, listing(http, table).await?]);
     Ok(findings)

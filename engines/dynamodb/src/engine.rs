@@ -12,7 +12,7 @@ use leasehold_core::kit::record::{self, Options, RecordEngine, TakeoverMargin};
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{Env, Result};
 
-use crate::config::{Config, Layout};
+use crate::config::Config;
 use crate::connection::Http;
 use crate::jobs::Jobs;
 use crate::schema::{Description, Replication};
@@ -33,9 +33,7 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     // Long enough that one slow request does not lose a lock.
     info.ttl_min = Duration::from_millis(500);
     info.ttl_max = TTL_MAX;
-    // Only a new item starts at the clock. A restored item repeats its tokens, and an old one may be far behind the clock, which
-    // the offset of a moved route must allow for.
-    info.tokens_rise = TokensRise::WithData;
+    info.tokens_rise = TokensRise::ClockAhead;
     info.keeps_records = true;
     info.scans_are_billed = true;
     info
@@ -47,13 +45,10 @@ pub fn info() -> &'static EngineInfo {
 }
 
 /// The engine's features and guarantees for one table.
-fn info_of(config: &Config, replication: &Replication) -> EngineInfo {
+fn info_of(replication: &Replication) -> EngineInfo {
     let mut info = INFO.clone();
     if !matches!(replication, Replication::Consistent) {
         info.durability = Durability::AsyncReplicated;
-    }
-    if config.layout == Layout::Aws {
-        info.tokens_rise = TokensRise::ClockAhead;
     }
     info
 }
@@ -91,7 +86,7 @@ impl DynamoDb {
         if matches!(config.takeover_margin, TakeoverMargin::Any(_)) {
             http.client.require_server_clock()?;
         }
-        let mut info = info_of(&config, &table.replication);
+        let mut info = info_of(&table.replication);
         info.warn(doctor::at_open(&http, &config, &table));
         let Description { hash, range, .. } = table;
         let name = config.table_name(http.client.endpoint());

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `lock_name` | S | the key |
 //! | `revision` | S | a random value that every change replaces; the next change is conditional on it |
-//! | `token` | N | the last token issued, which starts at the clock; it stays while the lock is free |
+//! | `token` | N | no issued token is above it; it follows the clock, and stays while the lock is free |
 //! | `capacity` | N | the lock's capacity; absent when the queue is empty |
 //! | `claims` | L | the queue, with one map for each claim; absent when it is empty |
 //! | `forget_after` | N | only with the option `forget`: when DynamoDB may delete the item, in seconds since 1970 |
@@ -19,10 +19,9 @@ use leasehold_core::kit::record::{Record, StoredClaim, Versioned};
 use leasehold_core::{Meta, Token};
 use serde_json::{Map, Value, json};
 
-/// A placeholder for a claim's token, which stands for the item's `token` attribute. A claim that enters an empty queue
-/// without reading the item stores it, because DynamoDB computes the token in that same write. The next change of the item
-/// replaces the placeholder with the number.
-pub(crate) const LAST: &str = "last";
+/// A placeholder for a claim's token, which stands for the item's `token` attribute. Clients of 0.9 store it when they enter
+/// an empty queue. The next change of the item replaces it with the number.
+const LAST: &str = "last";
 
 /// A lock's item. Its `version` is set if a foreign client (see [`aws`](crate::aws)) holds the lock or held it last.
 pub(crate) type Item = Versioned<Option<ForeignVersion>>;
@@ -99,8 +98,7 @@ fn decode_claim(value: &Value, last: u64) -> Result<StoredClaim, String> {
     })
 }
 
-/// Encodes a claim. If `token` is given, it is stored instead of the claim's own token.
-pub(crate) fn encode_claim(claim: &StoredClaim, token: Option<Value>) -> Value {
+pub(crate) fn encode_claim(claim: &StoredClaim) -> Value {
     let mut map = Map::new();
     let number = |n: u64| json!({ "N": n.to_string() });
     map.insert("id".into(), json!({ "S": claim.id.to_string() }));
@@ -112,8 +110,8 @@ pub(crate) fn encode_claim(claim: &StoredClaim, token: Option<Value>) -> Value {
     if !claim.at_least.is_zero() {
         map.insert("at_least_ms".into(), number(millis(claim.at_least)));
     }
-    if let Some(token) = token.or_else(|| Some(number(claim.token?.get()))) {
-        map.insert("token".into(), token);
+    if let Some(token) = claim.token {
+        map.insert("token".into(), number(token.get()));
     }
     if let Some(seen) = claim.seen {
         map.insert("seen_s".into(), number(seen));

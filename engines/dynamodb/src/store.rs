@@ -5,7 +5,7 @@ use std::time::Duration;
 use leasehold_core::engine::Swap;
 use leasehold_core::examine::Finding;
 use leasehold_core::kit::record::{Read, Record, ServerClock, Store, StoredClaim, Write, Written};
-use leasehold_core::{Claim, Error, Meta, Name, Query, Result};
+use leasehold_core::{Claim, Error, Meta, Name, Query, Result, Token};
 use serde_json::Value;
 
 use crate::config::{Config, Layout};
@@ -54,15 +54,15 @@ impl TableStore {
         }
     }
 
-    /// Sends an `UpdateItem`. If it succeeds, `stored` builds the new item from the response.
+    /// Sends an `UpdateItem`. If it succeeds, the item is `to`.
     async fn update(
         &self,
         write: Write<'_>,
         request: &Value,
-        stored: impl FnOnce(&Value) -> Result<Item>,
+        to: Item,
     ) -> Result<Written<Option<ForeignVersion>>> {
         match self.http.send_if(write.attempts, "UpdateItem", request).await? {
-            Reply::Done(response) => stored(&response).map(Written::Done),
+            Reply::Done(_) => Ok(Written::Done(to)),
             Reply::ConditionFailed(current) => {
                 let current = current.map(|item| self.decode(write.operation, write.name, &item));
                 current.transpose().map(Written::Conflict)
@@ -85,17 +85,14 @@ impl Store for TableStore {
         let version = from.version.clone().filter(|_| to.claims.first().is_some_and(StoredClaim::is_foreign));
         let to = Item { record: to, version };
         let request = self.table.change(write.name, from, &to, self.wall());
-        self.update(write, &request, |_| Ok(to)).await
+        self.update(write, &request, to).await
     }
 
     async fn enter(&self, write: Write<'_>, mut to: Record) -> Result<Option<Written<Self::Version>>> {
-        let request = self.table.enter(write.name, &to, self.token_floor(0), self.wall());
-        let stored = |response: &Value| {
-            let token = Table::new_token(response).map_err(|why| error::malformed(write.operation, why))?;
-            (to.token, to.claims[0].token) = (token.get(), Some(token));
-            Ok(Item { record: to, version: None })
-        };
-        self.update(write, &request, stored).await.map(Some)
+        let Some(token) = Token::new(self.token_floor(0).saturating_add(1)) else { return Ok(None) };
+        (to.token, to.claims[0].token) = (token.get(), Some(token));
+        let request = self.table.enter(write.name, &to, self.wall());
+        self.update(write, &request, Item { record: to, version: None }).await.map(Some)
     }
 
     /// Scans the whole table, because it has neither an order nor an index by which to find a prefix.
@@ -121,16 +118,13 @@ impl Store for TableStore {
         error::too_large(claim.meta.owner.len())
     }
 
-    /// An item without a token starts at the clock, and so above the tokens of a deleted item.
+    /// Tokens follow the clock, so they keep rising after an item is deleted or restored.
     fn token_floor(&self, last: u64) -> u64 {
-        if last > 0 {
-            return last;
-        }
         let (env, wall) = (&self.http.env, self.http.env.clock.wall_micros());
         // With `layout=aws`, a foreign client removes the token at each of its holds. Those can be shorter than the whole seconds
         // of the server's clock, so only the local clock can order the tokens around them.
         let clock = self.server_clock().filter(|_| self.table.layout == Layout::Own);
-        clock.map_or(wall, |clock| clock.token_floor(wall, env.now()))
+        last.max(clock.map_or(wall, |clock| clock.token_floor(wall, env.now())))
     }
 
     fn server_clock(&self) -> Option<ServerClock> {

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use leasehold_core::Name;
 use leasehold_core::kit::record::Record;
-use leasehold_core::{Name, Token};
 use serde_json::{Value, json};
 
 use crate::aws;
 use crate::config::Layout;
-use crate::item::{Item, LAST, Update, decode, encode_claim, number, text};
+use crate::item::{Item, Update, decode, encode_claim, text};
 
 /// The partition key of a table with leasehold's own layout.
 pub(crate) const KEY: &str = "lock_name";
@@ -59,29 +59,23 @@ impl Table {
         json!({ "TableName": self.name, "Key": self.key(key), "ConsistentRead": true })
     }
 
-    /// The request that adds the first claim to an empty queue, without reading the item first. DynamoDB increments the
-    /// last token, or `floor` if the item has none, and returns the new one.
-    pub(crate) fn enter(&self, name: &Name, to: &Record, floor: u64, wall: Duration) -> Value {
+    /// The request that adds the first claim to an empty queue, without reading the item first. Its condition also fails
+    /// unless the claim's token is above the item's, because an update expression cannot compute a maximum.
+    pub(crate) fn enter(&self, name: &Name, to: &Record, wall: Duration) -> Value {
         let (revision, claim) = (&to.revision, &to.claims[0]);
         let mut update = Update::default();
         update.only_if("attribute_not_exists(#claims)".into());
-        update.set("token", "if_not_exists(#token, :last) + :one");
-        update.value("last", json!({ "N": floor.to_string() }));
-        update.value("one", json!({ "N": "1" }));
+        update.only_if("(attribute_not_exists(#token) OR #token < :token)".into());
+        update.put("token", json!({ "N": to.token.to_string() }));
         update.put("revision", json!({ "S": revision }));
         update.put("capacity", json!({ "N": to.capacity.to_string() }));
-        update.put("claims", json!({ "L": [encode_claim(claim, Some(json!({ "S": LAST })))] }));
+        update.put("claims", json!({ "L": [encode_claim(claim)] }));
         if self.layout == Layout::Aws {
             aws::require_free(&mut update, &self.hash);
             aws::set_holder(&mut update, revision, Some((&claim.meta, claim.life)));
         }
         self.set_forget(&mut update, wall);
-        update.request(&self.name, self.key(name.as_str()), "UPDATED_NEW")
-    }
-
-    /// Reads the new token from the response to [`enter`](Self::enter).
-    pub(crate) fn new_token(answer: &Value) -> Result<Token, String> {
-        Token::new(number(&answer["Attributes"], "token")?).ok_or_else(|| "its token is too large".into())
+        update.request(&self.name, self.key(name.as_str()), "NONE")
     }
 
     /// The request that changes the item from `from` to `to`. Its condition fails if the item has changed since `from` was
@@ -106,11 +100,11 @@ impl Table {
         let to = &to.record;
         update.put("revision", json!({ "S": to.revision }));
         update.put("token", json!({ "N": to.token.to_string() }));
-        // Never lower the token. The revision alone does not ensure that: a delayed `enter` can bring back an old revision,
-        // and a delayed change that expects this revision would then write its old token.
+        // Never lower the token. The revision alone does not ensure that: an earlier release's delayed `enter` can bring
+        // back an old revision, and a delayed change that expects this revision would then write its old token.
         update.only_if("(attribute_not_exists(#token) OR #token <= :token)".into());
         let ours = to.claims.iter().filter(|claim| !claim.is_foreign());
-        let claims: Vec<Value> = ours.map(|claim| encode_claim(claim, None)).collect();
+        let claims: Vec<Value> = ours.map(encode_claim).collect();
         if claims.is_empty() {
             update.remove("claims");
             update.remove("capacity");
@@ -159,7 +153,7 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use leasehold_core::kit::record::StoredClaim;
-    use leasehold_core::{ClaimId, Meta};
+    use leasehold_core::{ClaimId, Meta, Token};
 
     use super::*;
 

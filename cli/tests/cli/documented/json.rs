@@ -164,7 +164,7 @@ fn engines() {
         engine             purpose      reach    durability        clock        wakeups  validity   tokens_rise
         memory             efficiency   process  volatile          server-boot  push     proven     clock-ahead
         consul             correctness  network  consensus         session      push     estimated  consensus
-        dynamodb           correctness  network  consensus         observed     poll     estimated  with-data
+        dynamodb           correctness  network  consensus         observed     poll     estimated  clock-ahead
         etcd               correctness  network  consensus         session      push     estimated  consensus
         kubernetes         correctness  network  consensus         observed     push     estimated  clock-ahead
         leasehold          efficiency   network  volatile          observed     poll     estimated  with-data

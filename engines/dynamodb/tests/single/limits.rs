@@ -82,16 +82,41 @@ async fn a_new_client_observes_a_dead_holder_for_a_whole_ttl() {
 }
 
 #[tokio::test]
-async fn the_token_outlives_the_queue() {
-    let server = Server::start().unwrap();
-    // A counter that is far behind the clock continues, as it must for the offset of a moved route.
-    let item = json!({ "lock_name": { "S": "m" }, "revision": { "S": "r" }, "token": { "N": "1" } });
+async fn a_token_that_is_ahead_of_the_clock_outlives_the_queue() {
+    let (server, ahead) = (Server::start().unwrap(), 1 << 52);
+    let item =
+        json!({ "lock_name": { "S": "m" }, "revision": { "S": "r" }, "token": { "N": ahead.to_string() } });
     server.ask("PutItem", &json!({ "TableName": server.table(), "Item": item })).unwrap();
-    for turn in 2..=4 {
+    for turn in 1..=3 {
         let (engine, claim) = (open(&server.url()).await, claim("m", turn));
-        assert_eq!(u128::from(token(&engine.join_one(&claim).await).get()), turn);
+        assert_eq!(u128::from(token(&engine.join_one(&claim).await).get()), ahead + turn);
         engine.release(&claim).await;
         assert_eq!(queue_len(&engine, &claim).await, 0);
+    }
+}
+
+#[tokio::test]
+async fn tokens_rise_after_an_item_is_restored() {
+    let server = Server::start().unwrap();
+    let key = json!({ "TableName": server.table(), "Key": { "lock_name": { "S": "m" } } });
+    let mut last = None;
+    for layout in ["", "&layout=aws"] {
+        let engine = open(&format!("{}{layout}", server.url())).await;
+        // One claim takes the fast path, and two are written after a read.
+        for claims in [&[claim("m", 1)][..], &[claim("m", 1), claim("m", 2)]] {
+            let mut lock = async || {
+                let granted = token(&engine.join(claims).await.remove(0).unwrap());
+                assert!(last.replace(granted) < Some(granted), "{layout} {}", claims.len());
+                for claim in claims.iter().rev() {
+                    engine.release(claim).await;
+                }
+            };
+            lock().await;
+            let backup = server.ask("GetItem", &key).unwrap()["Item"].take();
+            lock().await;
+            server.ask("PutItem", &json!({ "TableName": server.table(), "Item": backup })).unwrap();
+            lock().await;
+        }
     }
 }
 

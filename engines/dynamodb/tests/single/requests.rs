@@ -5,6 +5,7 @@ use leasehold_core::engine::Refusal;
 use leasehold_core::{Engine, Standing};
 use leasehold_dynamodb::DynamoDb;
 use leasehold_testkit::dynamodb::{DynamoDb as Server, Kind};
+use serde_json::json;
 
 use crate::relay::Relay;
 use crate::support::*;
@@ -63,8 +64,7 @@ async fn a_lock_last_seen_held_is_acquired_in_one_request() {
     }
 }
 
-/// A delayed copy of a join finds the queue empty and restores its old revision. That is the revision which the delayed
-/// copy of its release expects.
+/// A delayed copy of a join finds the queue empty, and carries an old token. So does the delayed copy of its release.
 #[tokio::test]
 #[ignore = "long: needs moto"]
 async fn delayed_requests_never_lower_the_token() {
@@ -79,8 +79,6 @@ async fn delayed_requests_never_lower_the_token() {
         let last = token(&other.join_one(&claim("m", 3)).await);
         other.release(&claim("m", 3)).await;
         relay.repeat().await;
-        // The delayed join has queued the first claim again. No client knows of it, so it would stay until it expires.
-        engine.release(&claim("m", 1)).await;
         assert!(token(&other.join_one(&claim("m", 4)).await) > last, "{kind:?}");
     }
 }
@@ -123,7 +121,11 @@ async fn engine_join(engine: &impl One, claims: &[leasehold_core::Claim]) -> Vec
 #[ignore = "long: needs moto"]
 async fn a_retried_request_that_had_succeeded_is_applied_once() {
     for kind in [Kind::Dynalite, Kind::Moto] {
-        let (_server, relay, engine) = open_with_relay(kind, open).await;
+        let (server, relay, engine) = open_with_relay(kind, open).await;
+        // Tokens that are ahead of the clock are consecutive, so they count the grants.
+        let token_item = json!({ "N": (1u64 << 52).to_string() });
+        let item = json!({ "lock_name": { "S": "m" }, "revision": { "S": "r" }, "token": token_item });
+        server.ask("PutItem", &json!({ "TableName": server.table(), "Item": item })).unwrap();
         let (holder, next) = (claim("m", 1), claim("m", 2));
         let before = token(&engine.join_one(claim("m", 3)).await).get();
         engine.release(&claim("m", 3)).await;
@@ -139,5 +141,10 @@ async fn a_retried_request_that_had_succeeded_is_applied_once() {
         engine.release(&holder).await;
         let second = token(&engine.look(&next).await);
         assert_eq!(second.get(), before + 2, "{kind:?}: it was handed over once");
+
+        let fast = claim("fast path", 4);
+        relay.lose_answer_to("UpdateItem");
+        assert_eq!(token(&engine.join_one(&fast).await), token(&engine.look(&fast).await), "{kind:?}");
+        assert_eq!(queue_len(&engine, &fast).await, 1, "{kind:?}");
     }
 }

@@ -35,6 +35,24 @@ async fn tokens_keep_rising_after_a_lease_or_its_namespace_is_deleted() {
 
 #[tokio::test]
 #[ignore = "long: needs kube-apiserver"]
+async fn tokens_keep_rising_after_a_lease_is_restored() {
+    let cluster = Kubernetes::start().unwrap();
+    let engine = open(&cluster.url()).await;
+    let lock = async |id| {
+        let granted = token(&engine.join_one(&claim("a", id)).await);
+        engine.release(&claim("a", id)).await;
+        granted
+    };
+    lock(1).await;
+    let annotations = cluster.ctl(["get", "lease", "a", "-o", "jsonpath={.metadata.annotations}"]).unwrap();
+    let last = lock(2).await;
+    let restore = format!(r#"{{"metadata": {{"annotations": {annotations}}}}}"#);
+    cluster.ctl(["patch", "lease", "a", "--type", "merge", "-p", &restore]).unwrap();
+    assert!(lock(3).await > last);
+}
+
+#[tokio::test]
+#[ignore = "long: needs kube-apiserver"]
 async fn names_and_namespaces_are_separate() {
     let cluster = Kubernetes::start().unwrap();
     let engine = open(&cluster.url()).await;

@@ -72,6 +72,23 @@ async fn a_deleted_record_ends_the_hold_and_tokens_keep_rising() {
 
 #[tokio::test]
 #[ignore = "long: needs MinIO"]
+async fn tokens_keep_rising_after_a_record_is_restored() {
+    let store = minio();
+    let engine = open_at(&store, "app").await;
+    let lock = async |id| {
+        let granted = token(&engine.join_one(&claim("a", id)).await);
+        engine.release(&claim("a", id)).await;
+        granted
+    };
+    lock(1).await;
+    let backup = store.ask("GET", "/app/locks/a", &[], "").unwrap().ok().unwrap();
+    let last = lock(2).await;
+    store.ask("PUT", "/app/locks/a", &[], &backup).unwrap().ok().unwrap();
+    assert!(lock(3).await > last);
+}
+
+#[tokio::test]
+#[ignore = "long: needs MinIO"]
 async fn nested_and_escaped_prefixes_are_separate_lock_spaces() {
     let store = minio();
     for (outer, inner) in [("", "locks"), ("a%20b+%C3%BC&%25=%3C", "a%20b+%C3%BC&%25=%3C/jobs")] {
