@@ -9,6 +9,8 @@
 pub mod fast_paths;
 #[doc(hidden)]
 pub mod loss;
+#[doc(hidden)]
+pub mod monitor;
 mod stall;
 mod sweep;
 

@@ -122,6 +122,7 @@ pub mod requests;
 pub mod s3;
 mod server;
 pub mod setting;
+pub mod sql_failover;
 mod template;
 pub mod time;
 mod tools;

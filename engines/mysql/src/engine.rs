@@ -8,8 +8,8 @@ use std::time::Duration;
 use leasehold_core::ListingHandle;
 use leasehold_core::claim::{Leave, Refresh};
 use leasehold_core::engine::{
-    ClockKind, Durability, Engine, EngineInfo, Hints, Left, Page, Query, Reach, Reply, Standing, Swap,
-    TokensRise, Validity, Wakeups,
+    Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Left, Page, Query, Reach, Reply, Standing,
+    Swap, TokensRise, Validity, Wakeups,
 };
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
@@ -19,6 +19,7 @@ use leasehold_core::kit::contended::Contended;
 use leasehold_core::kit::detach::DetachOnDrop;
 use leasehold_core::kit::inbox::Inbox;
 use leasehold_core::kit::sql_table::fast_paths::FastPaths;
+use leasehold_core::kit::sql_table::monitor::{self, Monitor};
 use leasehold_core::kit::sql_table::{Answer, Renewals, Request, Stalls, Sweeper, Waiting, left};
 use leasehold_core::warnings::Reporter;
 use leasehold_core::{Batch, Claim, ClaimRef, Env, Name, Result};
@@ -68,7 +69,7 @@ pub struct MySql {
     inner: Arc<Inner>,
     batcher: Batcher<Request, Answer>,
     /// Retries requests whose rows are locked by another transaction, without delaying the others.
-    waiting: Waiting,
+    waiting: Arc<Waiting>,
     /// Repeats an overdue renewal on a new connection, in case the main connection is dead.
     renewals: Arc<Renewals>,
     sweeper: Sweeper,
@@ -106,6 +107,7 @@ impl MySql {
             servers: Endpoint::all(&config)?,
             inbox: Inbox::default(),
             stalls: Stalls::new(env.clone(), config.timeout),
+            monitor: Monitor::new(env.clone(), Handle::current()),
             runtime: Handle::current(),
             instance_id: env.rng.next(),
             loss_report: OnceLock::new(),
@@ -157,13 +159,35 @@ impl MySql {
         let renewals = Renewals::new(move || batcher(Role::Second), reconnect, context.env.clone());
         let jobs = Arc::new(Jobs::new(inner.clone()));
         let single_reads = listing::single_reads(inner.clone());
-        Ok(Self { batcher: main, waiting, renewals, sweeper, single_reads, jobs, inner, info })
+        Ok(Self {
+            batcher: main,
+            waiting: Arc::new(waiting),
+            renewals,
+            sweeper,
+            single_reads,
+            jobs,
+            inner,
+            info,
+        })
     }
 
     fn submit(&self, request: Request) -> DetachOnDrop<Batch<Result<Standing>>> {
         let size = self.inner.size_in_batch(&request);
         self.sweeper.record_use();
         self.waiting.for_all_of(self.batcher.submit(request, size))
+    }
+
+    /// Submits the join or try of `claims`, but not before a pause that is due.
+    fn submit_join(&self, claims: &[Claim], request: Request) -> Reply<Standing> {
+        let Some(checked) = monitor::before_join(&self.inner) else {
+            return monitor::join(&self.inner, claims, self.submit(request));
+        };
+        let (batcher, waiting, size) =
+            (self.batcher.clone(), self.waiting.clone(), self.inner.size_in_batch(&request));
+        monitor::join(&self.inner, claims, async move {
+            checked.await;
+            waiting.for_all_of(batcher.submit(request, size)).await
+        })
     }
 }
 
@@ -173,18 +197,20 @@ impl Engine for MySql {
     }
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
-        Reply::later(self.submit(Request::Join(claims.into())))
+        self.submit_join(claims, Request::Join(claims.into()))
     }
 
     fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
-        Reply::later(self.submit(Request::Try(claims.into())))
+        self.submit_join(claims, Request::Try(claims.into()))
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        self.renewals.reply(claims, self.submit(Request::Refresh(claims.into())))
+        let send = || self.renewals.reply(claims, self.submit(Request::Refresh(claims.into())));
+        monitor::refresh(&self.inner, claims, send)
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<Left> {
+        self.inner.context.monitor.leaving(claims);
         let answer = self.submit(Request::Leave(claims.into()));
         Reply::later(async move { left(answer.await) })
     }
@@ -215,7 +241,11 @@ impl Engine for MySql {
         Box::pin(async move { doctor::examine(&inner).await })
     }
 
+    fn alarms(&self) -> Alarms {
+        self.inner.context.monitor.alarms()
+    }
+
     leasehold_core::without! {
-        times_left, alarms, lifeline, gone_reason, explain_busy, name_warning, router, close_files
+        times_left, lifeline, gone_reason, explain_busy, name_warning, router, close_files
     }
 }

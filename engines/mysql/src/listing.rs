@@ -194,7 +194,7 @@ async fn on_idle_main(
     inner: &Arc<Inner>,
     sql: impl FnOnce(&Connection) -> String,
 ) -> Result<Option<Vec<Row>>> {
-    let Some(mut session) = inner.pool.idle_main() else { return Ok(None) };
+    let Some(mut session) = inner.pool.idle_main().await else { return Ok(None) };
     let (sql, engine) = (sql(&session.conn), Arc::clone(inner));
     let task = inner.context.runtime.spawn(async move {
         let rows = engine.context.timed("inspect", pin!(sql::read(&mut session.conn, &sql))).await?;

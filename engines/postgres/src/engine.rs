@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
-use futures_util::future::try_join3;
+use futures_util::future::{OptionFuture, try_join3};
 use leasehold_core::claim::{Leave, Manner, Refresh, WAITING_TTL_MAX};
 use leasehold_core::engine::{
-    ClockKind, Durability, Engine, EngineInfo, Hints, Left, ListingHandle, Page, Query, Reach, Reply,
+    Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Left, ListingHandle, Page, Query, Reach, Reply,
     Standing, Swap, TokensRise, Validity, Wakeups,
 };
 use leasehold_core::examine::Finding;
@@ -19,7 +19,7 @@ use leasehold_core::kit::detach::DetachOnDrop;
 use leasehold_core::kit::hedge::shortest_ttl;
 use leasehold_core::kit::releases::Releases;
 use leasehold_core::kit::sql_table::fast_paths::FastPaths;
-use leasehold_core::kit::sql_table::{Answer, Renewals, Request, Sweeper, Waiting, left};
+use leasehold_core::kit::sql_table::{Answer, Renewals, Request, Sweeper, Waiting, left, monitor};
 use leasehold_core::{Batch, Claim, ClaimRef, Env, Moment, Name, Result};
 use tokio::sync::{mpsc, watch};
 
@@ -195,18 +195,45 @@ impl Postgres {
         self.waiting.for_all_of(self.batcher(&request).submit(request, size))
     }
 
-    /// Submits the join or try of `claims`, after this engine's earlier releases of the lock.
+    /// Submits the join or try of `claims`, after this engine's earlier releases of the lock, and not before a pause that is due.
     fn submit_join(&self, claims: &[Claim], request: Request) -> Reply<Standing> {
-        if let [claim] = claims
-            && let Some(released) = self.releases.before(claim, &self.inner.context.env)
-        {
-            let (batcher, waiting) = (self.batcher(&request).clone(), self.waiting.clone());
-            return Reply::later(async move {
-                released.await;
-                waiting.for_all_of(batcher.submit(request, 1)).await
-            });
+        let released = match claims {
+            [claim] => self.releases.before(claim, &self.inner.context.env),
+            _ => None,
+        };
+        let checked = monitor::before_join(&self.inner);
+        if released.is_none() && checked.is_none() {
+            return monitor::join(&self.inner, claims, self.submit(request));
         }
-        Reply::later(self.submit(request))
+        let (batcher, waiting, size) = (self.batcher(&request).clone(), self.waiting.clone(), request.size());
+        monitor::join(&self.inner, claims, async move {
+            OptionFuture::from(released).await;
+            OptionFuture::from(checked).await;
+            waiting.for_all_of(batcher.submit(request, size)).await
+        })
+    }
+
+    fn submit_refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
+        let mut first = self.submit(Request::Refresh(claims.into()));
+        if claims.iter().any(|one| self.inner.waiters().joined_at(&one.claim.name, one.claim.id).is_none()) {
+            return self.renewals.reply(claims, first);
+        }
+        // All these claims are waiters, so postpone the hedge for as long as the server keeps replying. Under high
+        // contention every waiter's renewal is slow, and hedges would make that worse, because each new session plans its
+        // statements while it has the row locked.
+        let (inner, renewals, claims) = (self.inner.clone(), self.renewals.clone(), claims.to_vec());
+        Reply::later(async move {
+            let (env, silence) =
+                (&inner.context.env, shortest_ttl(&claims).min(WAITING_TTL_MAX) / SILENCE_DIVISOR);
+            let mut until = env.now() + silence;
+            while env.now() < until {
+                if let Some(standings) = env.clock.in_time(until, &mut first).await {
+                    return standings;
+                }
+                until = Moment::from_nanos(inner.skipped_at.load(Ordering::Relaxed)) + silence;
+            }
+            renewals.reply(&claims, first).await
+        })
     }
 }
 
@@ -230,29 +257,11 @@ impl Engine for Postgres {
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        let mut first = self.submit(Request::Refresh(claims.into()));
-        if claims.iter().any(|one| self.inner.waiters().joined_at(&one.claim.name, one.claim.id).is_none()) {
-            return self.renewals.reply(claims, first);
-        }
-        // All these claims are waiters, so postpone the hedge for as long as the server keeps replying. Under high
-        // contention every waiter's renewal is slow, and hedges would make that worse, because each new session plans its
-        // statements while it has the row locked.
-        let (inner, renewals, claims) = (self.inner.clone(), self.renewals.clone(), claims.to_vec());
-        Reply::later(async move {
-            let (env, silence) =
-                (&inner.context.env, shortest_ttl(&claims).min(WAITING_TTL_MAX) / SILENCE_DIVISOR);
-            let mut until = env.now() + silence;
-            while env.now() < until {
-                if let Some(standings) = env.clock.in_time(until, &mut first).await {
-                    return standings;
-                }
-                until = Moment::from_nanos(inner.skipped_at.load(Ordering::Relaxed)) + silence;
-            }
-            renewals.reply(&claims, first).await
-        })
+        monitor::refresh(&self.inner, claims, || self.submit_refresh(claims))
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<Left> {
+        self.inner.context.monitor.leaving(claims);
         let (before, answer) = (self.inner.last_notify().clone(), self.submit(Request::Leave(claims.into())));
         let mut releases = Batch::new();
         for Leave { claim, manner } in claims {
@@ -299,7 +308,11 @@ impl Engine for Postgres {
         Box::pin(async move { doctor::tables(&inner).await })
     }
 
+    fn alarms(&self) -> Alarms {
+        self.inner.context.monitor.alarms()
+    }
+
     leasehold_core::without! {
-        times_left, alarms, lifeline, gone_reason, explain_busy, name_warning, router, close_files
+        times_left, lifeline, gone_reason, explain_busy, name_warning, router, close_files
     }
 }

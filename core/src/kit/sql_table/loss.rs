@@ -1,9 +1,23 @@
-//! The messages of the SQL engines about lock tables that have been dropped, or are at risk of being dropped.
+//! The messages of the SQL engines about lock tables that have been dropped or have lost rows, or are at risk of being dropped.
 
 use crate::examine::{Finding, Severity};
 
 /// The start of every message about dropped lock tables.
 pub const LOST: &str = "the lock tables were lost, so a lock may have a second holder, and without its job record a finished job may run again";
+
+/// The warning during a pause, which does not record its cause. `end` says when it ends, and `remedy` how to protect the tables.
+pub fn paused(end: &str, remedy: &str) -> Finding {
+    let message = format!(
+        "the lock tables were lost, or a failover lost some of their rows, so a lock may have a second holder, and without its job \
+         record a finished job may run again. Locks are paused {end}"
+    );
+    Finding::new(
+        "lock-space",
+        Severity::Warning,
+        message,
+        format!("promote only a replica that has every commit, and {remedy}"),
+    )
+}
 
 /// The tables in which migration tools keep their history.
 const HISTORY_TABLES: &str = "alembic_version flyway_schema_history _prisma_migrations django_migrations databasechangelog \

@@ -9,6 +9,7 @@ use futures_util::TryFutureExt;
 use leasehold_core::clock::InTime;
 use leasehold_core::examine::Finding;
 use leasehold_core::kit::inbox::Inbox;
+use leasehold_core::kit::sql_table::monitor::Monitor;
 use leasehold_core::kit::sql_table::{Stall, Stalls};
 use leasehold_core::warnings::Reporter;
 use leasehold_core::{ClaimId, Env, Error, ErrorKind, Outcome, Result};
@@ -31,10 +32,11 @@ pub(crate) struct Context {
     /// Delivers notifications to the tasks that wait for this engine's claims.
     pub(crate) inbox: Inbox,
     pub(crate) stalls: Stalls,
+    pub(crate) monitor: Monitor,
     pub(crate) runtime: Handle,
     /// A random number that identifies this engine instance to other instances. See [`peer`](Self::peer).
     pub(crate) instance_id: u128,
-    /// The reporter that warns of lost tables, and the pause that was in effect when the engine was opened. That pause is
+    /// The reporter that warns of a pause, and the pause that was in effect when the engine was opened. That pause is
     /// not reported again, because `EngineInfo::warnings` already has it. The field is set once the engine has found its
     /// tables.
     pub(crate) loss_report: OnceLock<(Reporter, Option<Finding>)>,
@@ -80,6 +82,8 @@ impl Context {
         let cause = OnceLock::new();
         let attempt = |nth, conn| self.accept(conn, &standbys[..nth], &standbys[nth], &cause);
         let ready = first_server(&self.env, self.config.timeout, servers, attempt).await;
+        // `TRUNCATE` resets MySQL's token counter, so a low counter does not show that the server has changed.
+        let ready = ready.inspect(|(_, found)| self.monitor.found_server(&found.topology.identity(), false));
         let ready = ready.map_err(|why| match cause.get().filter(|_| why.is_transient()) {
             Some(cause) => Stall { cause: Some(Box::new(cause.clone())) }.error("connect", &self.address),
             None => why,
@@ -128,12 +132,17 @@ impl Context {
             never = Box::pin(diagnosis) => never,
         };
         conn.fast_path = schema.fast_path;
-        if let (Some((reporter, first)), Some(pause)) = (self.loss_report.get(), &schema.pause)
-            && *first != schema.pause
+        self.warn_of(schema.pause.as_ref());
+        Ok((conn, ServerInfo { schema, topology }))
+    }
+
+    /// Warns of a pause that has begun after the engine was opened.
+    pub(crate) fn warn_of(&self, pause: Option<&Finding>) {
+        if let (Some((reporter, first)), Some(pause)) = (self.loss_report.get(), pause)
+            && first.as_ref() != Some(pause)
         {
             reporter.warn(pause.clone());
         }
-        Ok((conn, ServerInfo { schema, topology }))
     }
 }
 

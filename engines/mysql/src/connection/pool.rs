@@ -3,12 +3,14 @@
 //! The second connection is opened on demand and closed when it is idle. If the URL or the server allows only one, that one serves
 //! all requests.
 
+use std::pin::pin;
 use std::sync::{Arc, RwLock, Weak};
 use std::time::Duration;
 
 use leasehold_core::sync::Unpoisoned;
 use leasehold_core::warnings::Reporter;
 use leasehold_core::{Error, ErrorKind, Moment, Result};
+use mysql_async::prelude::Queryable;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use crate::connection::context::Context;
@@ -40,6 +42,8 @@ pub(crate) struct Pool {
     /// [`reconnect`](Self::reconnect) replaces the whole slot, because a request that hangs on a dead connection keeps the
     /// old slot's mutex locked.
     second: RwLock<Arc<Mutex<Slot>>>,
+    /// Locked while the main connection is checked, which does not make it busy for [`idle_main`](Self::idle_main).
+    checking: Mutex<()>,
     /// Warns once that the server's connection limit is reached.
     at_limit: Reporter,
 }
@@ -51,6 +55,8 @@ struct Slot {
     failed: Option<(Moment, Error)>,
     /// The time at which the second connection is closed, unless it is used again.
     idle_at: Moment,
+    /// Whether the connection has been used since the last [check](Pool::keep_main_open).
+    was_used: bool,
 }
 
 impl Pool {
@@ -60,6 +66,7 @@ impl Pool {
             context,
             main: Arc::new(Mutex::new(main)),
             second: RwLock::default(),
+            checking: Mutex::default(),
             at_limit: Reporter::default(),
         }
     }
@@ -76,7 +83,10 @@ impl Pool {
         let (conn, prepared) = match slot.conn.take() {
             Some(open) => open,
             None => match Box::pin(self.connect(&mut slot, RETRY_DELAY)).await {
-                Ok(conn) => (conn, None),
+                Ok(conn) => {
+                    self.context.monitor.reconnected();
+                    (conn, None)
+                }
                 Err(why) if is_refusal(&why) => self.take_idle_second().ok_or(why)?,
                 Err(why) => return Err(why),
             },
@@ -84,10 +94,30 @@ impl Pool {
         Ok(Session { slot, role: Role::Main, conn, prepared })
     }
 
+    /// Reopens the main connection if it has closed. The driver reads only while it awaits a response, so a connection that has
+    /// not been used since the last call is pinged.
+    pub(crate) async fn keep_main_open(&self) -> Result<()> {
+        let mut session = self.session(Role::Main).await?;
+        if !std::mem::take(&mut session.slot.was_used) {
+            let checking = self.checking.lock().await;
+            // A proxy may refuse the ping, which also shows that the connection is open.
+            let answer = self.context.in_time(pin!(session.conn.ping())).await;
+            if answer.is_none_or(|answer| answer.as_ref().is_err_and(error::is_connection_broken)) {
+                drop((session, checking));
+                return self.session(Role::Main).await.map(Session::put_back);
+            }
+            session.put_back();
+        } else {
+            session.slot.conn = Some((session.conn, session.prepared));
+        }
+        Ok(())
+    }
+
     /// Takes the main connection if it is idle and the second one is closed, which saves opening the second. The caller's
     /// request must not wait for a row lock. On a cluster node this always returns `None`, because the request would wait
     /// for the other nodes.
-    pub(crate) fn idle_main(&self) -> Option<Session> {
+    pub(crate) async fn idle_main(&self) -> Option<Session> {
+        drop(self.checking.lock().await);
         let mut slot = Arc::clone(&self.main).try_lock_owned().ok()?;
         let (conn, prepared) = slot.conn.take_if(|(conn, _)| !conn.in_cluster && !self.has_second())?;
         Some(Session { slot, role: Role::Main, conn, prepared })
@@ -126,7 +156,8 @@ impl Pool {
         // Close the old second connection first, to keep the number of connections down.
         drop(self.take_idle_second());
         let (conn, _) = self.context.connect().await.inspect_err(|why| self.report(why))?;
-        let slot = Slot { conn: Some((conn, None)), failed: None, idle_at: self.context.env.now() + IDLE };
+        let slot =
+            Slot { conn: Some((conn, None)), idle_at: self.context.env.now() + IDLE, ..Slot::default() };
         let shared = Arc::new(Mutex::new(slot));
         self.close_when_idle(Arc::downgrade(&shared));
         *self.second.write().unpoisoned() = shared;
@@ -192,6 +223,7 @@ pub(crate) struct Session {
 impl Session {
     /// Returns the connection to the pool, for the next request.
     pub(crate) fn put_back(mut self) {
+        self.slot.was_used = true;
         self.slot.conn = Some((self.conn, self.prepared));
     }
 }

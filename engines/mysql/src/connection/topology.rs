@@ -17,7 +17,7 @@ const SHOW: &str = "
         'rpl_semi_sync_master_enabled', 'rpl_semi_sync_source_enabled',
         'auto_increment_increment', 'innodb_flush_log_at_trx_commit', 'innodb_flush_method', 'log_bin',
         'log_bin_basename', 'sync_binlog', 'wsrep_on', 'group_replication_group_name', 'group_replication_single_primary_mode',
-        'gtid_mode', 'server_uuid');
+        'gtid_mode', 'server_uuid', 'server_id');
     SHOW GLOBAL STATUS WHERE Variable_name IN (
         'Slaves_running', 'Slaves_connected', 'Slave_heartbeat_period', 'Com_reset', 'wsrep_cluster_size', 'wsrep_ready',
         'Rpl_semi_sync_master_status', 'Rpl_semi_sync_source_status')";
@@ -137,6 +137,11 @@ impl Topology {
         }
         let list = if self.has_replica_syntax() { "SHOW REPLICAS" } else { "SHOW SLAVE HOSTS" };
         Ok(if_permitted(conn, list).await?.map(|replicas| !replicas.is_empty()))
+    }
+
+    /// What tells this server from its replicas, and survives its restart. MariaDB has no `server_uuid`.
+    pub(crate) fn identity(&self) -> String {
+        format!("{} {}", self.value("server_id"), self.value("server_uuid"))
     }
 
     pub(crate) fn version(&self) -> &str {

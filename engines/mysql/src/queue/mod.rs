@@ -1,6 +1,7 @@
 //! Joins, renews and releases claims, and notifies waiters. Each file uses only those that are listed after it.
 //!
 //! - [`sweep`] deletes rows that expired long ago.
+//! - [`failover`] reconnects while there are claims, and starts the pause.
 //! - [`batch`] validates and sorts a batch of requests.
 //! - [`routes`] lists the ways to apply a request, from the cheapest to the most general.
 //! - [`transaction`] runs requests through the general procedure, `leasehold_work`, and retries when a row is locked.
@@ -15,6 +16,7 @@ mod answer;
 pub(crate) mod batch;
 mod crowd;
 mod entry;
+mod failover;
 mod notify;
 mod routes;
 pub(crate) mod state;

@@ -81,7 +81,7 @@ pub(super) async fn request<T: FromRow>(
     // lock or for other nodes. If the main connection is idle, a write first tries it without waiting.
     let role = if access != Access::Read || inner.is_clustered { Role::Second } else { Role::Main };
     let (mut idle, mut reconnected) =
-        ((role == Role::Second).then(|| inner.pool.idle_main()).flatten(), false);
+        (if role == Role::Second { inner.pool.idle_main().await } else { None }, false);
     loop {
         let (mut session, may_wait) = match idle.take() {
             Some(main) => (main, false),

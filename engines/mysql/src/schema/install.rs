@@ -70,7 +70,7 @@ pub(crate) struct Installed {
     pub(crate) name_max: usize,
     /// Whether `leasehold_work` can serve a waiter under a shared row lock.
     pub(crate) has_shared_mode: bool,
-    /// The warning that locks are paused because the tables were recently lost, if they are.
+    /// The warning that locks are paused, if they are.
     pub(crate) pause: Option<Finding>,
     /// Whether a claim may be waiting for any lock in the database. This decides which statement the fast path tries first.
     pub(crate) has_waiters: bool,

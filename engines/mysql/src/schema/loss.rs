@@ -1,21 +1,26 @@
 //! Detects that another tool has dropped the lock tables, and recreates them. The new tables grant no lock during a pause
-//! of one default TTL, because the holders of the lost locks may still be running. See ADR 60.
+//! of one default TTL, because the holders of the lost locks may still be running. A client stores the same pause if a
+//! failover has lost its claim. See ADR 60.
 
-use leasehold_core::client::TTL_DEFAULT;
-use leasehold_core::examine::{Finding, Severity};
-use leasehold_core::kit::sql_table::loss::{LOST, check_neighbours};
+use leasehold_core::Name;
+use leasehold_core::examine::Finding;
+use leasehold_core::kit::sql_table::loss::{check_neighbours, paused};
+use leasehold_core::kit::sql_table::monitor;
 use mysql_async::{Result, Row};
 
 use crate::error;
 use crate::schema::{CLOCK, statements};
 use crate::session::Connection;
-use crate::session::sql::{first_column, get, if_permitted, one_row, read, rows};
+use crate::session::sql::{first_column, get, hex, if_permitted, micros, one_row, read, rows};
 
 const REMEDY: &str =
     "keep the tables in a database of their own; docs/engines/mysql.md shows how to move them";
 
 /// The reserved `peer` of the row in `leasehold_note` whose `token` column holds the time at which the pause ends.
 const PAUSE: &str = "_binary 'leasehold: pause'";
+
+/// How far beyond the end of a pause `leasehold_wait` is set, in microseconds. A waiter sets it at most 10 s ahead of the clock.
+const WAIT_AHEAD: i64 = 15_000_000;
 
 /// The schema's objects, in the order in which the script creates them. An unfinished installation has only the first few,
 /// whereas a gap in the list means that an object was dropped.
@@ -84,7 +89,7 @@ pub(crate) async fn repair(conn: &mut Connection, loss: Loss) -> Result<()> {
         one_row(conn, &format!("SELECT {CLOCK}, CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS SIGNED)"))
             .await?;
     let (token, now): (u64, u64) = (get(&clock, 0)?, get(&clock, 1)?);
-    let end = now + TTL_DEFAULT.as_secs() * 1_000_000;
+    let end = now + monitor::PAUSE.as_secs() * 1_000_000;
     let with = |words| statements().filter(move |statement| statement.contains::<&str>(words));
     let mut steps: Vec<String> = with("CREATE SEQUENCE")
         .map(|create| create.replace("MAXVALUE", &format!("START WITH {token} MAXVALUE")))
@@ -123,7 +128,39 @@ pub(crate) async fn repair(conn: &mut Connection, loss: Loss) -> Result<()> {
     Ok(())
 }
 
-/// Returns a warning if locks are currently paused because the tables were lost.
+/// Statements that start a pause unless one is running, and return the rows of [`pause_query`].
+///
+/// MariaDB's fast path does not read the pause, so `has_sequences` also stores it where [`may_be_paused`] looks. The fast path of
+/// earlier releases does not look there either, so the `lost` locks get their rows at once.
+pub(crate) fn start_pause(lost: &[Name], has_sequences: bool) -> String {
+    let row = |name: &Name| {
+        let end = "FROM_UNIXTIME(@leasehold_end * 0.000001)";
+        format!("(x'{}', 'leasehold pause (lost tables)', {end}, SYSDATE(6))", hex(name.as_str()))
+    };
+    let raise = format!(
+        "EXECUTE IMMEDIATE CONCAT('DO SETVAL(leasehold_wait, ', @leasehold_end + {WAIT_AHEAD}, ')');"
+    );
+    format!(
+        "SET @leasehold_now = CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS SIGNED);
+         SELECT COALESCE(MAX(token), @leasehold_now + {}) INTO @leasehold_end FROM leasehold_note
+          WHERE peer = {PAUSE} AND token > @leasehold_now;
+         INSERT IGNORE INTO leasehold_note (peer, token, id, written) VALUES ({PAUSE}, @leasehold_end, '', @leasehold_end);
+         INSERT IGNORE INTO distributed_locks (lock_name, owner_id, expires_at, created_at) VALUES {};
+         {} {}",
+        micros(monitor::PAUSE),
+        lost.iter().map(row).collect::<Vec<_>>().join(","),
+        if has_sequences { raise.as_str() } else { "" },
+        pause_query()
+    )
+}
+
+/// An SQL condition for MariaDB that is true during a pause which [`start_pause`] has stored. It costs less than reading
+/// `leasehold_note`. It is also true for a while after the clock was set back.
+pub(crate) fn may_be_paused() -> String {
+    format!("NEXTVAL(leasehold_wait) > UNIX_TIMESTAMP() * 1000000 + {WAIT_AHEAD}")
+}
+
+/// Returns a warning if locks are paused.
 pub(crate) async fn pause(conn: &mut Connection) -> Result<Option<Finding>> {
     pause_in(&if_permitted(conn, &pause_query()).await?.unwrap_or_default())
 }
@@ -138,9 +175,7 @@ pub(crate) fn pause_query() -> String {
 /// The warning for the result of [`pause_query`].
 pub(crate) fn pause_in(rows: &[Row]) -> Result<Option<Finding>> {
     let Some(row) = rows.last() else { return Ok(None) };
-    let message =
-        format!("{LOST}. They were recreated, and locks are paused until {} UTC", get::<String>(row, 0)?);
-    Ok(Some(Finding::new("lock-space", Severity::Warning, message, REMEDY)))
+    Ok(Some(paused(&format!("until {} UTC", get::<String>(row, 0)?), REMEDY)))
 }
 
 /// Warns if the database has the history table of a migration tool, because such a tool may drop tables that it does not

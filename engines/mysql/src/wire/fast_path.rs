@@ -21,6 +21,7 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Error, Params, Row, Statement};
 
 use crate::error;
+use crate::schema::loss::may_be_paused;
 use crate::schema::owner_id::{CAPACITY_DIGITS, ID, ID_END, OWNER_MAX, TOKEN, TOKEN_DIGITS, TTL_DIGITS};
 use crate::session::sql::{
     check_size, collect, first_column, get, hex, micros, missing_result, read, rows, send,
@@ -60,15 +61,17 @@ fn insert_alone(rows: &str, session_check: &str) -> String {
 ///
 /// `rows` has an [expired placeholder](with_placeholder) before each claim's row. So the claim's row always meets a
 /// duplicate key, and the server evaluates it while the existing row is locked. It draws its token then, and takes the
-/// existing row over if that has expired and the lock has no queue. `@leasehold_free` records whether the last row was
-/// taken over. If the existing row belongs to the same claim, it is renewed, but never shortened.
+/// existing row over if that has expired, the lock has no queue and there is no pause. `@leasehold_free` records whether the
+/// last row was taken over. If the existing row belongs to the same claim, it is renewed, but never shortened.
 fn upsert(rows: &str) -> String {
     let is_same_claim = format!("LEFT(owner_id, {ID_END}) = LEFT(VALUES(owner_id), {ID_END})");
+    let may_be_paused = may_be_paused();
     format!(
         "INSERT INTO distributed_locks (lock_name, owner_id, expires_at, created_at) VALUES {rows}
              ON DUPLICATE KEY UPDATE
                 owner_id = IF(@leasehold_free := expires_at <= SYSDATE(6) AND VALUES(owner_id) <> '' AND NOT {is_same_claim}
-                                                 AND NOT EXISTS (SELECT 1 FROM leasehold_claim FORCE INDEX (PRIMARY) WHERE name = lock_name),
+                                                 AND NOT EXISTS (SELECT 1 FROM leasehold_claim FORCE INDEX (PRIMARY) WHERE name = lock_name)
+                                                 AND NOT ({may_be_paused}),
                               VALUES(owner_id), owner_id),
                 created_at = IF(@leasehold_free, VALUES(created_at), created_at),
                 expires_at = IF(@leasehold_free OR expires_at > SYSDATE(6) AND VALUES(expires_at) > expires_at AND {is_same_claim},

@@ -6,6 +6,7 @@ mod connections;
 mod crash;
 mod crowd;
 mod examine;
+mod failover;
 mod fast_paths;
 mod getlock;
 mod hosted;

@@ -6,6 +6,7 @@ use leasehold_core::clock::InTime;
 use leasehold_core::kit::handoff::Handoff;
 use leasehold_core::kit::inbox::Inbox;
 use leasehold_core::kit::sql_table::Stalls;
+use leasehold_core::kit::sql_table::monitor::Monitor;
 use leasehold_core::sync::Unpoisoned;
 use leasehold_core::warnings::Reporter;
 use leasehold_core::{ClaimId, Env, Error, Hint, Moment, Result, Token};
@@ -27,6 +28,7 @@ pub(crate) struct Context {
     /// Delivers hints to the claims that are being watched.
     pub(crate) inbox: Inbox,
     pub(crate) stalls: Stalls,
+    pub(crate) monitor: Monitor,
     /// The known successors of this engine's claims, for local handoffs.
     pub(crate) handoff: Handoff,
     grants: Mutex<Grants>,
@@ -51,6 +53,7 @@ impl Context {
             connector: Connector::new(&config)?,
             inbox: Inbox::default(),
             stalls: Stalls::new(env.clone(), config.timeout),
+            monitor: Monitor::new(env.clone(), Handle::current()),
             handoff: Handoff::default(),
             grants: Mutex::default(),
             runtime: Handle::current(),

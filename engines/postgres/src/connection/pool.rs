@@ -159,6 +159,11 @@ impl Pool {
         }
     }
 
+    /// Reopens the main session if it was lost. Otherwise it sends nothing.
+    pub(crate) async fn keep_main_open(&self) -> Result<()> {
+        self.main.session().await.map(drop)
+    }
+
     /// Whether this is the main session, and still open.
     pub(crate) fn is_main(&self, session: &Weak<Session>) -> bool {
         self.main.open().is_some_and(|main| Arc::as_ptr(&main) == session.as_ptr())
@@ -313,6 +318,7 @@ impl ConnectionSlot {
         match Box::pin(self.reconnect(None)).await {
             Ok(session) => {
                 *failed = None;
+                self.context.monitor.reconnected();
                 Ok(session)
             }
             Err(why) => {

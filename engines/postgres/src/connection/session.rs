@@ -72,6 +72,7 @@ impl Session {
                     let (Installed { location, has_procedure, has_single }, limits) =
                         install::prepare(&context.db, client, survey).await?;
                     let baseline = Baseline::raise(&context.db, client, location).await.map_err(fail)?;
+                    context.monitor.found_server(&baseline.server, baseline.was_behind);
                     let locks = location.locks.clone();
                     let claims = location.qualified("leasehold_claim");
                     let has_fast_paths = has_procedure && has_single;

@@ -4,9 +4,11 @@
 //! - [`notify`] notifies the claims that a request has granted the lock to.
 //! - [`waiters`] tracks this engine's waiting claims, and plans when to listen and when to poll. [`watcher`] is the task that
 //!   follows that plan.
+//! - [`failover`] reconnects while there are claims, and starts the pause.
 //! - [`sweep`] deletes rows that expired long ago.
 
 pub(crate) mod batch;
+mod failover;
 mod notify;
 mod sweep;
 pub(crate) mod waiters;

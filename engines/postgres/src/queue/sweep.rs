@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use leasehold_core::kit::sql_table::Request;
 use leasehold_core::kit::sql_table::Tables;
-use leasehold_core::{Batch, Leave};
+use leasehold_core::{Batch, Leave, Manner};
 
 use crate::queue::Inner;
 use crate::queue::batch::{self, RowWait};
@@ -39,7 +39,9 @@ impl Tables for Inner {
             .collect()
     }
 
-    async fn leave(self: Arc<Self>, leaves: Batch<Leave>) {
+    async fn leave(self: Arc<Self>, mut leaves: Batch<Leave>) {
+        // The claims do not exist, so a release does the same as an eviction, and waits for neither the disk nor a standby.
+        leaves.iter_mut().for_each(|leave| leave.manner = Manner::Release);
         batch::run(&self, RowWait::Once(0), vec![Request::Leave(leaves)]).await;
     }
 }

@@ -1,8 +1,10 @@
 //! Reports lock tables that were lost, for example because a migration tool dropped them. When the schema script recreates
-//! them, it stores a pause during which no lock is granted, because earlier holders may still be working. See ADR 60.
+//! them, it stores a pause during which no lock is granted, because earlier holders may still be working. A client stores the
+//! same pause if a failover has lost its claim. See ADR 60.
 
 use leasehold_core::examine::{Finding, Severity};
-use leasehold_core::kit::sql_table::loss::LOST;
+use leasehold_core::kit::sql_table::loss::{LOST, paused};
+use leasehold_core::kit::sql_table::monitor::PAUSE;
 use tokio_postgres::Client;
 
 use crate::error::{self, PgResult};
@@ -15,7 +17,7 @@ pub(crate) fn replaced() -> Finding {
     Finding::new("lock-space", Severity::Warning, LOST, REMEDY)
 }
 
-/// Returns a warning if locks are still paused after a loss of the tables.
+/// Returns a warning if locks are paused.
 pub(crate) async fn pause(db: &Database, client: &Client) -> PgResult<Option<Finding>> {
     let sql = "SET LOCAL lock_timeout = '20ms';
                SELECT ceil(extract(epoch FROM keep_until - now())) AS seconds FROM leasehold_claim WHERE name = chr(1) || 'pause'";
@@ -24,6 +26,18 @@ pub(crate) async fn pause(db: &Database, client: &Client) -> PgResult<Option<Fin
         Err(e) if error::is_denied(&e) || error::is_conflict(&e) => 0,
         row => row?.number("seconds"),
     };
-    let message = format!("{LOST}. They were recreated, and locks are paused for another {seconds} s");
-    Ok((seconds > 0).then(|| Finding::new("lock-space", Severity::Warning, message, REMEDY)))
+    Ok((seconds > 0).then(|| paused(&format!("for another {seconds} s"), REMEDY)))
+}
+
+/// The statement that starts a pause in the table `claims`, unless one is running. It writes the same row as `end.sql`.
+pub(crate) fn start_pause(claims: &str) -> String {
+    format!(
+        "INSERT INTO {claims} AS c (name, seq, id, peer, capacity, weight, ttl, at_least, joined, deadline, keep_until, token,
+                                    revoked, owner)
+         VALUES (chr(1) || 'pause', 1, '', '', 1, 1, '0', '0', now(), 'infinity', now() + interval '{} seconds', 1, false,
+                 'leasehold: pause')
+             ON CONFLICT (name, seq) DO UPDATE SET joined = excluded.joined, keep_until = excluded.keep_until
+          WHERE c.keep_until <= now()",
+        PAUSE.as_secs()
+    )
 }

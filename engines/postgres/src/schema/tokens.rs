@@ -1,8 +1,9 @@
 //! Keeps the sequence of fencing tokens above earlier tokens when the server or the sequence is replaced. See ADR 13.
 
 use tokio_postgres::Client;
+use tokio_postgres::error::SqlState;
 
-use crate::error::PgResult;
+use crate::error::{self, PgResult};
 use crate::schema::database::{Database, Location};
 use crate::schema::sql::literal;
 
@@ -16,6 +17,11 @@ const CLOCK: &str = "least((extract(epoch FROM clock_timestamp()) * 1000000)::bi
 /// The server's start time, which identifies one run of one server. It also reveals a demotion, because a primary cannot
 /// become a standby without a restart.
 pub(crate) const SERVER_START: &str = "(date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint";
+
+/// Identifies the server by its cluster and its timeline. A promotion starts a new timeline, and a restart does not.
+/// `pg_control_checkpoint` would show the old timeline until the first checkpoint after the promotion has ended.
+const TIMELINE: &str =
+    "(pg_control_system()).system_identifier || ' ' || left(pg_walfile_name(pg_current_wal_lsn()), 8)";
 
 /// When the advisory engine draws a token, it first raises the sequence if that is more than this many microseconds behind
 /// the clock.
@@ -49,6 +55,10 @@ pub(crate) struct Baseline {
     /// The fingerprint, as an SQL constant.
     pub(crate) found: String,
     sequence: String,
+    /// The server's [`TIMELINE`], or its start time if it hides that.
+    pub(crate) server: String,
+    /// Whether the sequence was below a token that this engine had seen.
+    pub(crate) was_behind: bool,
 }
 
 impl Baseline {
@@ -57,12 +67,29 @@ impl Baseline {
         let fingerprint = fingerprint(location);
         // Do not wait for a flush, because all joins are blocked until this transaction ends. The flush of the next grant
         // makes this change durable too.
-        let raise = raise(location, db.highest_token());
-        let raise = format!("SET LOCAL synchronous_commit = off; {raise}, {fingerprint} AS fingerprint");
-        let row = db.query_one(client, &raise).await?;
+        let (highest, sequence) = (db.highest_token(), location.sequence());
+        let raise = async |server: &str| {
+            let sql = format!(
+                "SET LOCAL synchronous_commit = off; SELECT {server} AS server, pg_sequence_last_value({sequence}) AS last;
+                 {}, {fingerprint} AS fingerprint",
+                raise(location, highest)
+            );
+            db.query(client, &sql).await
+        };
+        let mut rows = match raise(TIMELINE).await {
+            Err(e)
+                if error::is_final(&e) || e.code() == Some(&SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE) =>
+            {
+                raise(SERVER_START).await?
+            }
+            rows => rows?,
+        };
+        let server = rows.first().and_then(|row| row.text("server")).unwrap_or_default().to_owned();
+        let was_behind = rows.first().is_some_and(|row| row.number("last") < highest);
+        let row = rows.pop().unwrap_or_default();
         db.saw_token(row.number("token"));
         let found = literal(row.text("fingerprint").unwrap_or_default());
-        Ok(Self { unchanged: format!("{fingerprint} = {found}"), found, sequence: location.sequence() })
+        Ok(Self { unchanged: format!("{fingerprint} = {found}"), found, sequence, server, was_behind })
     }
 
     /// An SQL condition that is true while it is safe to draw tokens: the fingerprint is unchanged, and the sequence has not

@@ -50,6 +50,11 @@ impl Item<'_> {
         matches!(self, Self::Leave(_))
     }
 
+    /// Whether it is a revocation or an eviction. These end reservations, which would not soon expire if a crash undid that.
+    fn is_forced_leave(&self) -> bool {
+        matches!(self, Self::Leave(leave) if leave.manner != Manner::Release)
+    }
+
     /// The kind of statement that carries this item if the batch has no other item for its lock. A join or try can take the
     /// fast path only if its whole record fits into the column `owner_id`, which has room for `owner_max` characters.
     pub(crate) fn fast_path_kind(&self, owner_max: usize) -> RequestKind {
@@ -111,13 +116,15 @@ impl Query {
     }
 }
 
-/// A session's statements: two for a single lock, one for each [`RequestKind`], and the poll.
+/// A session's statements: two for a single lock, one for each [`RequestKind`], one for forced leaves, and the poll.
 pub(crate) struct Statements {
     acquire: Query,
     release: Query,
     lock: Query,
     unlock: Query,
     any: Query,
+    /// Like `any`, but it always waits for the disk. It is never prepared, because it is rare and needs no setting of the session.
+    flushed: Query,
     poll: Query,
     is_pooled: bool,
 }
@@ -137,17 +144,20 @@ impl Statements {
                 "CALL {schema}leasehold_request({unchanged}, {path}, {arguments}, NULL, NULL, NULL, NULL, NULL)"
             )
         };
-        let any = if checked.has_procedure {
-            call(format!("false, $2, {ANY}"))
-        } else {
-            // The first argument evaluates to false, and exists for its side effect on `client_min_messages`. A pooled
-            // session may otherwise hide the warning that a commit has not reached the synchronous standby.
-            format!(
-                "WITH unchanged AS MATERIALIZED (SELECT {unchanged})
-                 SELECT * FROM {schema}leasehold_work(set_config('client_min_messages', 'warning', true) IS NULL, {ANY})
-                  WHERE (TABLE unchanged) UNION ALL SELECT 'changed', NULL, NULL, NULL, NULL WHERE NOT (TABLE unchanged)"
-            )
-        };
+        // The first argument evaluates to false, and exists for its side effect on `client_min_messages`. A pooled session may
+        // otherwise hide the warning that a commit has not reached the synchronous standby.
+        let work = format!(
+            "WITH before AS MATERIALIZED (SELECT {unchanged} AS unchanged, current_setting('synchronous_commit') AS durable)
+             SELECT * FROM {schema}leasehold_work(set_config('client_min_messages', 'warning', true) IS NULL, {ANY})
+              WHERE (SELECT unchanged FROM before)
+             UNION ALL SELECT 'changed', NULL, NULL, NULL, NULL FROM before WHERE NOT unchanged"
+        );
+        // The last branch returns no row. It runs after `leasehold_work`, which turns the flush off if it only ends claims.
+        let flushed = format!(
+            "{work} UNION ALL SELECT NULL, NULL, NULL, NULL, NULL FROM before
+              WHERE set_config('synchronous_commit', coalesce(nullif(durable, 'off'), 'on'), true) IS NULL"
+        );
+        let any = if checked.has_procedure { call(format!("false, $2, {ANY}")) } else { work };
         let query = |text, types| Query { text, types, prepared: OnceLock::new() };
         let found = &checked.baseline.found;
         let acquire = format!(
@@ -159,6 +169,7 @@ impl Statements {
             lock: query(call(format!("true, $2, {me}, {LOCK}")), FIRST_TYPES),
             unlock: query(format!("SELECT * FROM {schema}leasehold_unlock({me}, $2, $3)"), &[]),
             any: query(any, FIRST_TYPES),
+            flushed: query(flushed, &[]),
             poll: query(poll_statement(&checked.claims), &[]),
             is_pooled: pooled.is_some(),
         }
@@ -297,6 +308,7 @@ pub(crate) async fn send(
     let (query, parameters) = match kind {
         RequestKind::Lock => (&statements.lock, &all[..9]),
         RequestKind::Unlock => (&statements.unlock, &unlock[..]),
+        RequestKind::Any if items.iter().any(Item::is_forced_leave) => (&statements.flushed, &all[..]),
         RequestKind::Any => (&statements.any, &all[..]),
     };
     Reply::of(&query.run(client, parameters).await?)

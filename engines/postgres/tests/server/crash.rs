@@ -7,7 +7,7 @@ use futures_util::StreamExt;
 use leasehold_core::claim::{Leave, Manner};
 use leasehold_core::clock::BootClock;
 use leasehold_core::{Client, Clock, Engine, Hint, Mutex, Refresh, Result};
-use leasehold_testkit::crash::{a_lost_hold_is_fenced, failover_keeps_holder_and_waiter, holds_survive};
+use leasehold_testkit::crash::{failover_keeps_holder_and_waiter, holds_survive};
 use leasehold_testkit::postgres::Postgres as Server;
 use leasehold_testkit::time::{self, SkewedClock};
 use tokio::task::JoinSet;
@@ -195,33 +195,4 @@ async fn holders_and_waiters_continue_after_a_failover() {
     let (_, _next) = failover_keeps_holder_and_waiter(&locks, |query| standby.sql(query), fail_over).await;
     // The release may still be in flight, because a local handoff does not wait for it.
     until_query(&standby, "SELECT count(*) FROM leasehold_claim", "1").await;
-}
-
-#[tokio::test]
-#[ignore = "long: needs a cluster"]
-async fn a_fence_rejects_a_holder_lost_in_a_failover() {
-    let primary = Server::start().unwrap();
-    let standby = Server::builder().start_standby_of(&primary).unwrap();
-    let both = primary.url().replace('@', &format!("@{},", standby.addr()));
-    // The first client renews only after 200 s, and considers its lease valid until then.
-    let (first, second) = (client(&both, 600 * SECOND).await, client(&both, 600 * SECOND).await);
-    let seen = "SELECT count(*) FROM distributed_locks";
-    let at_standby = async |query: &str, answer: &str| {
-        until("the standby is so far", async || standby.sql(query).is_ok_and(|output| output == answer))
-            .await;
-    };
-    at_standby(seen, "0").await;
-    standby.sql("ALTER SYSTEM SET primary_conninfo = ''").unwrap();
-    standby.sql("SELECT pg_reload_conf()").unwrap();
-    at_standby("SELECT count(*) FROM pg_stat_wal_receiver", "0").await;
-
-    // PostgreSQL logs a sequence some values in advance. Skip past those, so that the holder's token is above the standby's
-    // copy of the sequence.
-    primary.sql("SELECT nextval('leasehold_token') FROM generate_series(1, 100)").unwrap();
-    let lose = || {
-        primary.kill().unwrap();
-        assert_eq!(standby.sql("SELECT pg_promote()").unwrap(), "t");
-        assert_eq!(standby.sql(seen).unwrap(), "0", "the hold is lost");
-    };
-    a_lost_hold_is_fenced(&first, &second, lose).await;
 }

@@ -23,6 +23,7 @@ mod plain;
 mod pooler;
 mod queue;
 mod refusals;
+mod replicas;
 mod requests;
 mod schemas;
 mod setting;

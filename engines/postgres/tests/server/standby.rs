@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 
+use leasehold_core::claim::Manner;
 use leasehold_core::engine::Swap;
 use leasehold_core::examine::Severity::Warning;
 use leasehold_core::{Engine, Name, Outcome, Result};
@@ -39,6 +40,11 @@ async fn assert_local_commits_are_unknown(is_pooled: bool, setup: &str) {
     let (jobs, name) = (engine.jobs().unwrap(), Name::new("job").unwrap());
     assert_unknown(&server, jobs.swap(&name, None, Some("started"))).await;
     assert_unknown(&server, jobs.read(&name)).await;
+    // The last eviction finds no claim, but the standby still lacks its removal.
+    for manner in [Manner::Revoke, Manner::Evict, Manner::Evict] {
+        assert_unknown(&server, engine.try_leave(&key("t", 3), manner)).await;
+    }
+    engine.release(&key("m", 2)).await;
     stall_commits(&server, false);
     token(&engine.join_one(claim("m", 1)).await);
     assert_eq!(jobs.read(&name).await.unwrap().unwrap(), "started");
@@ -67,9 +73,15 @@ async fn a_local_commit_is_an_unknown_outcome_without_the_procedure() {
 #[tokio::test]
 async fn a_timeout_names_the_standby_and_leaves_no_server_process() {
     let server = Server::start().unwrap();
-    let engine = open(&server.url()).await;
+    server.sql(leasehold_postgres::SCHEMA).unwrap();
+    server
+        .sql("INSERT INTO distributed_locks VALUES ('old', 'leasehold:shared', now() - interval '2 days')")
+        .unwrap();
     stall_commits(&server, true);
     until_commits_stall(&server).await;
+    // The sweep that opening starts does not wait for the standby.
+    let engine = open(&server.url()).await;
+    assert_eq!(server.sql("SELECT count(*) FROM distributed_locks").unwrap(), "0");
     Findings::of(&engine).await.has("replication", Warning, "synchronous standby that does not confirm");
     let error = engine.try_join(claim("m", 1)).await.unwrap_err();
     assert_says(&error.to_string(), "`synchronous_standby_names = 'missing'`");
