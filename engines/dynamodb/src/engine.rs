@@ -134,14 +134,11 @@ mod tests {
             ),
             (json!({ "Replicas": others, "MultiRegionConsistency": "STRONG" }), Durability::Consensus),
         ] {
-            let info = info_of(&Config::new("locks"), &schema::replication(&table));
+            let info = info_of(&schema::replication(&table));
             assert_eq!(info.durability, durability, "{table}");
         }
         let denied =
             leasehold_core::Error::new(leasehold_core::ErrorKind::Denied, "connect", "no DescribeTable");
-        assert_eq!(
-            info_of(&Config::new("locks"), &Replication::Unknown(denied)).durability,
-            Durability::AsyncReplicated
-        );
+        assert_eq!(info_of(&Replication::Unknown(denied)).durability, Durability::AsyncReplicated);
     }
 }
