@@ -1,10 +1,13 @@
 //! `inspect`: reads the holders and waiters of locks in one read transaction.
 
-use leasehold_core::engine::{Page, Query, QueueView};
+use std::time::Duration;
+
+use leasehold_core::engine::{ClaimView, Page, Query, QueueView};
 use leasehold_core::{Name, Result};
 
 use crate::connection::boot;
 use crate::connection::context::Context;
+use crate::connection::pause::{self, Gaps};
 use crate::connection::store::Store;
 use crate::error;
 use crate::queue::stored::StoredQueue;
@@ -19,11 +22,26 @@ pub(crate) fn page(store: &Store, context: &Context, query: &Query) -> Result<Pa
     let sql = &store.sql;
     sql.begin_read().map_err(fail)?;
     let page = match sql.meta().map_err(fail) {
-        Ok(meta) if meta.boot == context.boot => read(sql, context, query),
+        Ok(meta) if meta.boot == context.boot => read(sql, context, query).and_then(|page| {
+            let paused = Gaps::read(sql, context).map_err(fail)?.pause(context);
+            Ok(with_pause(page, query, paused))
+        }),
         Ok(_) => Err(boot::superseded(context)),
         Err(e) => Err(e),
     };
     sql.roll_back();
+    page
+}
+
+/// During a pause, shows it as the holder of each listed lock that has no other, and of a free lock that is asked for by name.
+fn with_pause(mut page: Page, query: &Query, paused: Option<Duration>) -> Page {
+    let Some(left) = paused else { return page };
+    if page.queues.is_empty() {
+        page.queues.extend(query.first().map(|name| QueueView { name, capacity: 1, claims: Vec::new() }));
+    }
+    for queue in page.queues.iter_mut().filter(|queue| !queue.claims.iter().any(ClaimView::is_held)) {
+        queue.claims.insert(0, pause::view(queue.capacity, left));
+    }
     page
 }
 

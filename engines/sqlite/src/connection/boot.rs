@@ -62,14 +62,19 @@ pub(crate) fn check_offset(context: &Context) -> Result<()> {
 /// Converts the stored claims and `meta` from the clock of an earlier boot to that of this boot. The caller has begun a
 /// write transaction, and must write `meta` back.
 pub(crate) fn take_over(sql: &Sql, context: &Context, meta: &mut MetaRow) -> rusqlite::Result<()> {
-    if context.service {
-        // Restart each claim's remaining time from now, because remote holders may still be alive. Counting from zero
-        // on the new clock, as direct clients do, could shorten the claims: in a new container or on another machine,
-        // that clock may have started before they were written.
-        sql.rebase(sql.clock()?, context.env.now())?;
-    } else {
-        sql.rebase(Moment::BOOT, Moment::BOOT)?;
+    let (wall, now) = (context.env.clock.wall_micros(), context.env.now());
+    // A service restarts each claim's remaining time from now, because remote holders may still be alive. Counting from
+    // zero on the new clock, as direct clients do, could shorten the claims: in a new container or on another machine,
+    // that clock may have started before they were written.
+    let (old, new) = if context.service { (sql.clock()?, now) } else { (Moment::BOOT, Moment::BOOT) };
+    // Reservations and minimum holds can be long and have no renewals, so the wall clock says how much of them has passed.
+    // A row that is newer than the stored reading is left out, because the wall clock may have been set in between.
+    if let Some((at, wall_then)) = sql.wall_clock(&meta.boot)?
+        && let Some(elapsed) = wall.checked_sub(wall_then)
+    {
+        sql.age_holds(at, at + Duration::from_micros(elapsed) - now.since(new), context.service)?;
     }
+    sql.rebase(old, new)?;
     let mut boots: Vec<&str> = meta.boots.split(' ').filter(|boot| !boot.is_empty()).collect();
     boots.push(&meta.boot);
     meta.boots = boots[boots.len().saturating_sub(BOOTS_MAX)..].join(" ");

@@ -6,6 +6,7 @@
 //! - `sweep` is the part of maintenance that deletes expired claims.
 //! - `boot` recovers from a restart of the machine, and refuses clients that read different clocks.
 //! - `service` keeps the lock service from starting again with a lost database.
+//! - `pause` holds grants back after the lock service has started with a lost database all the same.
 //! - `peers` detects that another process has died.
 //! - `clock` identifies this process's boot-time clock.
 //! - `context` is what all connections of an engine share.
@@ -16,6 +17,7 @@ mod clock;
 pub(crate) mod context;
 pub(crate) mod maintenance;
 pub(crate) mod paths;
+pub(crate) mod pause;
 pub(crate) mod peers;
 pub(crate) mod service;
 mod space;

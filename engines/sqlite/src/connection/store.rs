@@ -14,6 +14,7 @@ use leasehold_core::{Error, ErrorKind, Result};
 
 use crate::connection::context::Context;
 use crate::connection::paths::{Identity, Paths, identity, identity_and_size};
+use crate::connection::pause::Gaps;
 use crate::connection::space::Space;
 use crate::connection::{boot, service};
 use crate::schema::{FileKind, MetaRow, Sql, VERSION};
@@ -148,6 +149,7 @@ impl Store {
         if opening {
             boot::check_offset(context)?;
         }
+        self.sql.create_restart_tables(context.service).map_err(fail)?;
         let stored = self.sql.meta().map_err(fail)?;
         let mut meta = stored.clone();
         if meta.boot != context.boot {
@@ -168,14 +170,19 @@ impl Store {
         } else if opening && !system::HAS_BOOT_ID {
             boot::infer_restart(&self.sql, context, &mut meta).map_err(fail)?;
         }
+        let (now, floor) = (context.env.now(), context.token_floor());
         if context.service {
-            self.sql.set_clock(context.env.now()).map_err(fail)?;
+            self.sql.set_clock(now).map_err(fail)?;
+        }
+        if opening && context.service {
+            Gaps::add(&self.sql, context, stored.token, floor).map_err(fail)?;
         }
         if opening {
+            self.sql.set_wall_clock(&context.boot, now, context.env.clock.wall_micros()).map_err(fail)?;
             // Delete the expired claims of all locks, because a short-lived process never runs a sweep.
-            self.sql.delete_expired(context.env.now()).map_err(fail)?;
+            self.sql.delete_expired(now).map_err(fail)?;
         }
-        meta.token = meta.token.max(context.token_floor());
+        meta.token = meta.token.max(floor);
         let used = meta.token.max(wanted);
         if meta.ceiling < used + TOKEN_RESERVATION / 2 {
             meta.ceiling = used + TOKEN_RESERVATION;
@@ -333,9 +340,8 @@ fn create(context: &Context) -> Result<()> {
         }
     };
     remove_leftovers();
-    let token = context.token_floor();
-    let ceiling = token + TOKEN_RESERVATION;
-    let meta = MetaRow { boot: context.boot.clone(), boots: String::new(), token, ceiling };
+    // The first transaction raises the counter and the ceiling to the wall clock.
+    let meta = MetaRow { boot: context.boot.clone(), boots: String::new(), token: 0, ceiling: 0 };
     let created = Sql::create(&new, &meta, context.service).map_err(|e| error::sqlite("open", &new, e));
     created.inspect_err(|_| remove_leftovers())?;
     paths.share(&new).map_err(io)?;

@@ -4,17 +4,18 @@
 //! SQLite allows one write transaction at a time. The cache is validated and the clock is read inside that transaction,
 //! so each grant takes all earlier grants and renewals into account. Responses and notifications are returned only
 //! after the commit. A transaction is rolled back if it would issue a token above the *ceiling*, the highest token that
-//! has been reserved on the disk.
+//! has been reserved on the disk. So is one that answers for a reservation, unless its commit would be flushed.
 
 use hashbrown::HashMap;
 use leasehold_core::claim::{Leave, Manner, Refresh};
 use leasehold_core::engine::Left;
-use leasehold_core::ledger::HandOver;
-use leasehold_core::{Batch, Claim, Error, Mint, Moment, Name, Outcome, Result, Standing};
+use leasehold_core::ledger::{Entry, HandOver, Queue};
+use leasehold_core::{Batch, Claim, ClaimId, Error, Mint, Moment, Name, Outcome, Result, Standing};
 use std::time::Duration;
 
 use crate::connection::boot;
 use crate::connection::context::Context;
+use crate::connection::pause::{self, Gaps};
 use crate::connection::peers::LivenessCache;
 use crate::connection::store::{Store, TOKEN_RESERVATION};
 use crate::error;
@@ -76,6 +77,9 @@ pub(crate) enum BatchError {
     /// The transaction needed tokens up to this value, more than are reserved, and was rolled back. The caller must
     /// reserve them and retry.
     OutOfTokens(u64),
+    /// The transaction concerns a reservation, and was rolled back. The caller must turn on the flushing of commits, which
+    /// SQLite does not allow within a transaction, and retry.
+    NeedsFlush,
     Failed(Error),
 }
 
@@ -84,10 +88,11 @@ pub(crate) enum BatchError {
 pub(crate) struct Database {
     pub store: Store,
     queues: HashMap<Name, StoredQueue>,
-    /// The `PRAGMA data_version` for which `queues`, `last_token` and `ceiling` are valid. `None` invalidates them.
+    /// The `PRAGMA data_version` for which `queues`, `last_token`, `ceiling` and `gaps` are valid. `None` invalidates them.
     version: Option<i64>,
     last_token: u64,
     ceiling: u64,
+    gaps: Gaps,
     pub liveness: LivenessCache,
     /// This engine's peer id. It is 0 in service mode, where claims outlive the process.
     own_id: i64,
@@ -97,6 +102,7 @@ pub(crate) struct Database {
 struct Transaction<'a> {
     store: &'a Store,
     queues: &'a mut HashMap<Name, StoredQueue>,
+    gaps: &'a mut Gaps,
     liveness: &'a mut LivenessCache,
     context: &'a Context,
     own_id: i64,
@@ -105,6 +111,8 @@ struct Transaction<'a> {
     handoffs: Vec<HandOver>,
     /// The locks whose queues may have changed.
     touched: Vec<Name>,
+    /// Whether a request was for a reservation that holds its lock, or has held it until now.
+    must_flush: bool,
 }
 
 impl Database {
@@ -115,6 +123,7 @@ impl Database {
             version: None,
             last_token: 0,
             ceiling: 0,
+            gaps: Gaps::default(),
             liveness: LivenessCache::default(),
             own_id,
         }
@@ -202,6 +211,7 @@ impl Database {
                 return Err(boot::superseded(context));
             }
             (self.last_token, self.ceiling) = (meta.token, meta.ceiling);
+            self.gaps = Gaps::read(sql, context).map_err(fail)?;
         }
         Ok(version)
     }
@@ -210,6 +220,7 @@ impl Database {
         Transaction {
             store: &self.store,
             queues: &mut self.queues,
+            gaps: &mut self.gaps,
             liveness: &mut self.liveness,
             context,
             own_id: self.own_id,
@@ -219,6 +230,7 @@ impl Database {
             mint: Mint::above(self.last_token),
             handoffs: Vec::new(),
             touched: Vec::new(),
+            must_flush: false,
         }
     }
 
@@ -232,6 +244,9 @@ impl Database {
         let version = self.validate_cache(context).map_err(BatchError::Failed)?;
         let mut transaction = self.transaction(context);
         let responses = work(&mut transaction).map_err(BatchError::Failed)?;
+        if transaction.must_flush && !transaction.store.sql.flushes_commits() {
+            return Err(BatchError::NeedsFlush);
+        }
         let grants = transaction.write().map_err(fail)?;
         let (last_token, now) = (transaction.mint.last(), transaction.now);
         let sql = &self.store.sql;
@@ -277,46 +292,70 @@ impl Transaction<'_> {
 
     fn join(&mut self, claim: &Claim) -> Result<Standing> {
         let now = self.now;
-        self.with_queue(&claim.name, |stored, mint, handoffs| stored.queue.join(now, claim, mint, handoffs))
+        self.with_queue(&claim.name, claim.id, claim.capacity, |queue, mint, handoffs| {
+            queue.join(now, claim, mint, handoffs)
+        })
     }
 
     fn try_claim(&mut self, claim: &Claim) -> Result<Standing> {
         let now = self.now;
-        self.with_queue(&claim.name, |stored, mint, handoffs| {
-            stored.queue.try_claim(now, claim, mint, handoffs)
+        self.with_queue(&claim.name, claim.id, claim.capacity, |queue, mint, handoffs| {
+            queue.try_claim(now, claim, mint, handoffs)
         })
     }
 
-    fn refresh(&mut self, request: &Refresh) -> Result<Standing> {
+    fn refresh(&mut self, Refresh { claim, ttl, raise }: &Refresh) -> Result<Standing> {
         let now = self.now;
-        self.with_queue(&request.claim.name, |stored, mint, handoffs| {
-            stored.queue.refresh(now, request.claim.id, (request.ttl, request.raise), mint, handoffs)
-        })
+        let standing = self.with_queue(&claim.name, claim.id, 1, |queue, mint, handoffs| {
+            queue.refresh(now, claim.id, (*ttl, *raise), mint, handoffs)
+        })?;
+        // For a claim that is gone, the service proposes the token that the claim's holder has shown.
+        if let (Standing::Gone, Some(token)) = (&standing, raise) {
+            let fail = |e| error::sqlite("request", &self.context.paths.path, e);
+            self.gaps.report(&self.store.sql, *token).map_err(fail)?;
+        }
+        Ok(standing)
     }
 
-    fn leave(&mut self, request: &Leave) -> Result<Left> {
+    fn leave(&mut self, Leave { claim, manner }: &Leave) -> Result<Left> {
+        if claim.id == pause::ID && self.gaps.pause(self.context).is_some() {
+            return Ok(Left::Done);
+        }
         let (now, mut found) = (self.now, false);
-        self.with_queue(&request.claim.name, |stored, mint, handoffs| {
-            found = stored.queue.leave(now, request.claim.id, request.manner, mint, handoffs);
+        self.with_queue(&claim.name, claim.id, 1, |queue, mint, handoffs| {
+            found = queue.leave(now, claim.id, *manner, mint, handoffs);
             Standing::Gone
         })?;
         Ok(Left::missing_if(!found))
     }
 
-    /// Releases the claims of dead peers in the queue of `name`, and then applies `work` to it.
+    /// Releases the claims of dead peers in the queue of `name`, and then applies `work` to it, which is a request for the
+    /// claim `id`. During a pause, an empty queue has this `capacity`.
     fn with_queue(
         &mut self,
         name: &Name,
-        work: impl FnOnce(&mut StoredQueue, &mut Mint, &mut Vec<HandOver>) -> Standing,
+        id: ClaimId,
+        capacity: u32,
+        work: impl FnOnce(&mut Queue, &mut Mint, &mut Vec<HandOver>) -> Standing,
     ) -> Result<Standing> {
-        let own_id = self.own_id;
+        let (own_id, paused) = (self.own_id, self.gaps.pause(self.context));
         let has_others = self.load_queue(name)?.has_other_peers(own_id);
         if has_others {
             self.release_dead_peers(name)?;
         }
         let Self { queues, mint, handoffs, .. } = self;
         let stored = queues.get_mut(name.as_str()).expect("it has just been loaded");
-        let mut standing = work(stored, mint, handoffs);
+        let is_reserved =
+            |queue: &Queue| holders(queue).any(|entry| entry.id == id && entry.meta.is_reservation());
+        self.must_flush |= is_reserved(&stored.queue);
+        if let Some(left) = paused {
+            pause::block(&mut stored.queue, capacity, self.now, left);
+        }
+        let mut standing = work(&mut stored.queue, mint, handoffs);
+        if paused.is_some() {
+            pause::unblock(&mut stored.queue);
+        }
+        self.must_flush |= is_reserved(&stored.queue);
         if let Standing::Queued { ahead, look_again, .. } = &mut standing
             && has_others
             && stored.waits_for_others(own_id, *ahead)
@@ -366,11 +405,68 @@ impl Transaction<'_> {
             self.touched.sort_unstable();
             self.touched.dedup();
         }
-        let mut grants = Vec::new();
+        let (mut grants, mut outlasts_a_reboot) = (Vec::new(), false);
         for name in &self.touched {
             let stored = self.queues.get_mut(name.as_str()).expect("what was touched is there");
             stored.store(&self.store.sql, name, self.now, self.own_id, &self.handoffs, &mut grants)?;
+            outlasts_a_reboot |= holders(&stored.queue)
+                .any(|entry| entry.keep_until > self.now || entry.meta.is_reservation());
+        }
+        if outlasts_a_reboot {
+            self.store.sql.set_wall_clock(
+                &self.context.boot,
+                self.now,
+                self.context.env.clock.wall_micros(),
+            )?;
         }
         Ok(grants)
+    }
+}
+
+fn holders(queue: &Queue) -> impl Iterator<Item = &Entry> {
+    queue.entries().take_while(|entry| entry.token.is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use leasehold_core::claim::RESERVATION_MARK;
+    use leasehold_core::{Env, Meta};
+    use leasehold_testkit::requests::{claim, key};
+
+    use super::*;
+    use crate::Config;
+    use crate::connection::paths::Paths;
+
+    #[test]
+    fn only_the_requests_for_a_held_reservation_need_a_flush() {
+        let directory = tempfile::tempdir().unwrap();
+        let paths = Arc::new(Paths::prepare(&Config::new(directory.path().join("locks.db"))).unwrap());
+        let context = Context { paths, env: Env::system(), boot: "boot".into(), service: false };
+        let mut database = Database::new(Store::open(&context, None).unwrap(), 0);
+        let mut needs_flush = |op: Op| {
+            let mut apply = |flush| {
+                database.store.sql.flush_commits(flush).unwrap();
+                database.store.begin_write().unwrap();
+                database.apply(&context, std::slice::from_ref(&op))
+            };
+            let Err(why) = apply(false) else { return false };
+            assert!(matches!(why, BatchError::NeedsFlush), "{why:?}");
+            apply(true).is_ok()
+        };
+        let ttl = Duration::from_secs(3600);
+        let reservation = Meta { payload: Some(RESERVATION_MARK.into()), ..Meta::default() };
+        for (meta, flushes) in [(Meta::default(), false), (reservation, true)] {
+            let join = |id| Op::Join([Claim { meta: meta.clone(), ttl, ..claim("r", id) }].into());
+            let leave = |id, manner| Op::Leave([Leave { claim: key("r", id), manner }].into());
+            let refresh = Op::Refresh([Refresh { claim: key("r", 1), ttl, raise: None }].into());
+            assert_eq!([join(1), refresh].map(&mut needs_flush), [flushes; 2]);
+            assert_eq!([join(2), leave(2, Manner::Release)].map(&mut needs_flush), [false; 2], "a waiter");
+            assert_eq!(
+                [leave(1, Manner::Revoke), leave(1, Manner::Evict)].map(&mut needs_flush),
+                [flushes; 2]
+            );
+        }
     }
 }

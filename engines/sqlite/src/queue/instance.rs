@@ -23,7 +23,8 @@ use crate::queue::batch::{BatchError, Commit, Database, Op, Response};
 use crate::queue::notify::Notifier;
 use crate::queue::stored::Notification;
 
-/// The most attempts of one request. It is retried if the file is busy or was replaced, or if the reserved tokens ran out.
+/// The most attempts of one request. It is retried if the file is busy or was replaced, if the reserved tokens ran out, or
+/// if it must be flushed.
 const TRIES_MAX: usize = 8;
 
 pub(crate) struct Inner {
@@ -139,7 +140,7 @@ impl Inner {
                 drop(guard);
                 Ok(self.finish(done, identity))
             }
-            Err(BatchError::OutOfTokens(_)) => Err(ops),
+            Err(BatchError::OutOfTokens(_) | BatchError::NeedsFlush) => Err(ops),
             Err(BatchError::Failed(why)) if database.store.note_if_full(&why) => Err(ops),
             Err(BatchError::Failed(why)) => Ok(ops.iter().map(|op| op.fail(&why)).collect()),
         }
@@ -164,13 +165,29 @@ impl Inner {
     }
 
     /// Begins a write transaction for `work`, which must commit it or roll it back. Retries after reserving more tokens,
-    /// after opening a file that has replaced the database, and once after a lack of space.
+    /// after opening a file that has replaced the database, with a flush, and once after a lack of space.
     fn transact<T>(
         &self,
         mut work: impl FnMut(&mut Database) -> std::result::Result<T, BatchError>,
     ) -> Result<T> {
         let mut database = self.database();
         let database = database.as_mut().ok_or_else(|| self.closed())?;
+        let mut is_flushing = false;
+        let done = self.retry(database, |database| {
+            work(database).inspect_err(|why| is_flushing |= matches!(why, BatchError::NeedsFlush))
+        });
+        if is_flushing {
+            // If this fails, later commits are only slower.
+            let _ = database.store.sql.flush_commits(false);
+        }
+        done
+    }
+
+    fn retry<T>(
+        &self,
+        database: &mut Database,
+        mut work: impl FnMut(&mut Database) -> std::result::Result<T, BatchError>,
+    ) -> Result<T> {
         let mut was_full = false;
         for _ in 0..TRIES_MAX {
             if self.is_lost() {
@@ -181,6 +198,10 @@ impl Inner {
                     Ok(done) => return Ok(done),
                     Err(BatchError::OutOfTokens(wanted)) => {
                         database.store.reserve_tokens(&self.context, wanted)?
+                    }
+                    Err(BatchError::NeedsFlush) => {
+                        let fail = |e| error::sqlite("request", &self.context.paths.path, e);
+                        database.store.sql.flush_commits(true).map_err(fail)?
                     }
                     Err(BatchError::Failed(why)) if !was_full && database.store.note_if_full(&why) => {
                         was_full = true

@@ -1,5 +1,7 @@
-//! What is stored, and how. `schema.sql` creates the tables of the locks. This file has all other SQL statements, and
-//! converts rows.
+//! What is stored, and how. `schema.sql` creates the tables of the locks. This file has the other SQL statements, and
+//! converts rows. `restarts` has those of two further tables.
+
+mod restarts;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -12,6 +14,7 @@ use rusqlite::types::{FromSqlError, Type, Value};
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension, Result, Row, params};
 
 use crate::system;
+pub(crate) use restarts::Gap;
 
 /// Identifies a leasehold database: "lshd" in ASCII.
 const APPLICATION_ID: i64 = 0x6c73_6864;
@@ -211,9 +214,8 @@ impl Sql {
         self.run(if flush { "PRAGMA synchronous = FULL" } else { "PRAGMA synchronous = NORMAL" })
     }
 
-    #[cfg(test)]
     pub(crate) fn flushes_commits(&self) -> bool {
-        self.db.pragma_query_value(None, "synchronous", |row| row.get::<_, i64>(0)).unwrap() == 2
+        self.db.pragma_query_value(None, "synchronous", |row| row.get::<_, i64>(0)) == Ok(2)
     }
 
     /// A number that changes when another connection has committed.

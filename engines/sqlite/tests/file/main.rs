@@ -6,6 +6,7 @@ mod common;
 mod examine;
 mod expired;
 mod jobs;
+mod pause;
 mod recovery;
 mod reservations;
 mod service;

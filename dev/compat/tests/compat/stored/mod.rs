@@ -7,6 +7,7 @@ mod jobs;
 mod pause;
 mod pools;
 mod reservations;
+mod restarts;
 mod routes;
 mod service;
 
