@@ -4,7 +4,7 @@ use std::fmt;
 use std::future::ready;
 use std::sync::Arc;
 
-use leasehold_core::engine::{Left, Lifeline};
+use leasehold_core::engine::{Alarms, Left, Lifeline};
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
@@ -80,6 +80,10 @@ impl Engine for Remote {
         Box::pin(async move { service.inspect(&query, &handle).await })
     }
 
+    fn alarms(&self) -> Alarms {
+        self.0.monitor.alarms()
+    }
+
     fn router(&self) -> Option<&dyn Router> {
         (!self.0.routes.is_empty()).then_some(self)
     }
@@ -94,7 +98,7 @@ impl Engine for Remote {
     }
 
     leasehold_core::without! {
-        times_left, alarms, lifeline, gone_reason, explain_busy, name_warning, setting, close_files
+        times_left, lifeline, gone_reason, explain_busy, name_warning, setting, close_files
     }
 }
 

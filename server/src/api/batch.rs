@@ -98,12 +98,34 @@ pub(super) async fn join(
     Ok(merge(refusals, states))
 }
 
+/// Options of a `refresh`.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+pub(super) struct RefreshOptions {
+    /// The fencing tokens of the claims, in their order and separated by commas, with 0 for a claim that has none. A service on
+    /// SQLite learns from them that it has lost its file.
+    #[cfg_attr(test, param(pattern = "^[0-9]{1,16}(,[0-9]{1,16})*$"))]
+    tokens: Option<String>,
+}
+
+impl RefreshOptions {
+    /// Pairs each request with its token, or with 0.
+    fn pair<T>(&self, batch: Batch<T>) -> Result<Batch<(T, u64)>, Problem> {
+        let tokens: Result<Vec<_>, _> =
+            self.tokens.iter().flat_map(|all| all.split(',')).map(str::parse).collect();
+        let tokens =
+            tokens.map_err(|_| invalid("`tokens` is not a list of numbers; separate them by commas"))?;
+        let tokens = tokens.into_iter().chain(std::iter::repeat(0));
+        Ok(Batch { claims: batch.claims.into_iter().zip(tokens).collect() })
+    }
+}
+
 /// Renew held and waiting claims
 ///
 /// Needs the right `lock`. For a reservation, `key` may also be its public id, and `ttl_ms` may be up to `max_reservation_ms`.
 /// Another principal's reservation needs the right `admin` too.
 #[cfg_attr(test, utoipa::path(
-    post, path = "/v1/batch/refresh", tag = "engine", request_body = Batch<wire::Refresh>,
+    post, path = "/v1/batch/refresh", tag = "engine", params(RefreshOptions), request_body = Batch<wire::Refresh>,
     responses(
         (status = 200, description = "One result for each claim, also for an invalid one.", body = Results),
     ),
@@ -111,13 +133,14 @@ pub(super) async fn join(
 pub(super) async fn refresh(
     State(service): State<Arc<Service>>,
     Caller(principal): Caller,
+    Params(options): Params<RefreshOptions>,
     Body(batch): Body<Batch<wire::Refresh>>,
 ) -> Result<Json<Results>, Failure> {
-    let checked = check_each(batch, |item| {
+    let checked = check_each(options.pair(batch)?, |(item, token)| {
         let own = service.own_claim(&principal, &item.name, &item.key, &item.home)?;
         let ttl = service.check_ttl(&principal, &own.target, item.ttl_ms);
         let may_be_id = !own.is_home_given && !service.claims.knows(own.claim.id);
-        Ok((own, (ttl, may_be_id, item)))
+        Ok((own, (ttl, may_be_id, item, token)))
     })?;
     let (valid, refusals) = check_homes(&service, checked).await;
     let names = valid.iter().map(|(own, _)| &own.claim.name).collect();
@@ -129,9 +152,14 @@ pub(super) async fn refresh(
         Some(Refresh { claim: own.claim.clone(), ttl: *ttl.as_ref().ok()?, raise: None })
     });
     let ordinary: Vec<_> = ordinary.collect();
-    let mut answers = service.refresh(&principal.name, &ordinary).await.results.into_iter();
+    let answers = service.refresh(&principal.name, &ordinary).await.results;
+    let answered = valid.iter().filter(|(_, (ttl, ..))| ttl.is_ok()).zip(&answers);
+    let gone = answered.filter(|(_, answer)| matches!(answer, Ok(Standing::Gone)));
+    let gone: Vec<_> = gone.map(|((own, (.., token)), _)| (own, *token)).collect();
+    service.report_gone(&gone).await;
+    let mut answers = answers.into_iter();
     let mut states = Vec::with_capacity(valid.len());
-    for (own, (ttl, may_be_id, item)) in valid {
+    for (own, (ttl, may_be_id, item, _)) in valid {
         let result = ttl.map(|ttl| {
             let answer =
                 promise(&service, &own, None, answers.next().unwrap_or_else(|| Err(unanswered("refresh"))));

@@ -104,7 +104,11 @@ async fn extend(
     // Verifies the token before renewing, by asking the engine if this replica does not know the token. The engine renews by id
     // alone, and a request with a wrong token must not extend the hold.
     if service.claims.token(own.claim.id).map(Token::get) != Some(token) {
-        held_for(service.probe(&own.claim).await?, token)?;
+        let standing = service.probe(&own.claim).await?;
+        if standing == Standing::Gone {
+            service.report_gone(&[(own, token)]).await;
+        }
+        held_for(standing, token)?;
     }
     let refresh = [Refresh { claim: own.claim.clone(), ttl: asked, raise: None }];
     let ttl = held_for(service.refresh(principal, &refresh).await.only()?.1, token)?;

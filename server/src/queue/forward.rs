@@ -5,14 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold::remote::wire::Problem;
-use leasehold::{ClaimRef, Error, ErrorKind, Manner, Moment, Name, Outcome, Result};
+use leasehold::{ClaimRef, Error, ErrorKind, Manner, Moment, Name, Outcome, Reach, Result, Token};
 use leasehold_core::claim::WAITING_TTL_MAX;
 use leasehold_core::engine::{Left, Refusal};
 use leasehold_core::kit::forward::Pass;
 use leasehold_core::{Batch, Claim, Leave, Refresh, Reply, Standing};
 
+use super::key::OwnClaim;
 use crate::service::{ENGINE_TIMEOUT, Service, Verb, unanswered};
 use crate::state::claims::Ending;
+
+/// A refresh for this long changes nothing, because a refresh never shortens a lease.
+const PROBE_TTL: Duration = Duration::from_millis(1);
 
 /// The engine's replies to one request, one for each claim.
 pub(crate) struct Replies<T> {
@@ -80,14 +84,28 @@ impl Service {
         replies
     }
 
-    /// Asks the engine for a claim's [`Standing`], by refreshing the claim for one millisecond. That changes nothing, because a
-    /// refresh never shortens a lease.
+    /// Asks the engine for a claim's [`Standing`], without changing the claim.
     pub(crate) async fn probe(&self, claim: &ClaimRef) -> Result<Standing, Problem> {
-        let item = Refresh { claim: claim.clone(), ttl: Duration::from_millis(1), raise: None };
+        let item = Refresh { claim: claim.clone(), ttl: PROBE_TTL, raise: None };
         let send = || self.engine.refresh(slice::from_ref(&item));
         let replies = self.call(Verb::Refresh, [&claim.name].into_iter(), send).await;
         // If the probe fails, the request that needed it has had no effect.
         Ok(replies.only().map_err(|error| error.with_outcome(Outcome::NotApplied))?.1)
+    }
+
+    /// Shows the service's SQLite file the tokens of holds that it has reported as gone. If one is older than the file, the
+    /// engine starts its pause. The token travels as the proposal of a refresh, which changes no claim that is gone.
+    pub(crate) async fn report_gone(&self, holds: &[(&OwnClaim<'_>, u64)]) {
+        // A caller that joins again at this moment could get its proposal accepted, so none may be ahead of the clock.
+        let wall = self.env.clock.wall_micros();
+        let items =
+            holds.iter().filter(|(own, token)| own.target.info().reach == Reach::Host && *token <= wall);
+        let items = items.filter_map(|(own, token)| {
+            Some(Refresh { claim: own.claim.clone(), ttl: PROBE_TTL, raise: Some(Token::new(*token)?) })
+        });
+        let items: Vec<_> = items.collect();
+        self.call(Verb::Refresh, items.iter().map(|item| &item.claim.name), || self.engine.refresh(&items))
+            .await;
     }
 
     /// Ends claims at their owners' request.

@@ -4,6 +4,7 @@ mod abandoned;
 mod failover;
 mod losses;
 mod refusals;
+mod restarts;
 mod routes;
 
 use std::fmt::Display;

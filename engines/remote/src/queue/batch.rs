@@ -97,7 +97,7 @@ impl Service {
             match batch[0] {
                 Request::Join(_) | Request::Try(_) => replica.joins.acquire().await.ok(),
                 Request::Leave(_) => replica.leaves.acquire().await.ok(),
-                Request::Refresh(_) => None,
+                Request::Refresh { .. } => None,
             }
         };
         match self.env().clock.in_time(until, permit).await {

@@ -125,9 +125,11 @@ impl Service {
     pub(crate) fn refresh(self: &Arc<Self>, leases: &[Refresh]) -> Reply<Standing> {
         let now = self.env().now();
         let item = |Refresh { claim, ttl, .. }: &Refresh| {
-            let replica = self.claims.refreshing(claim, *ttl, now).unwrap_or_else(|| Arc::clone(&self.any));
+            let known = self.claims.refreshing(claim, *ttl, now);
+            let (replica, token) = known.unwrap_or_else(|| (Arc::clone(&self.any), None));
             let (name, key, home) = (claim.name.to_string(), claim.id.to_string(), replica.home.clone());
-            Ok((replica, Request::Refresh(wire::Refresh { name, key, home, ttl_ms: millis_up(*ttl) })))
+            let body = wire::Refresh { name, key, home, ttl_ms: millis_up(*ttl) };
+            Ok((replica, Request::Refresh { body, token }))
         };
         let items: Vec<Item> = leases.iter().map(item).collect();
         let (service, leases) = (Arc::clone(self), leases.to_vec());
@@ -145,6 +147,7 @@ impl Service {
             State::Held { id, token, ttl_ms } => {
                 let token = Token::new(token)
                     .ok_or_else(|| error::malformed(operation, "an invalid fencing token"))?;
+                self.claims.set_token(claim, Some(token));
                 (id, Standing::Held { token, ttl: Duration::from_millis(ttl_ms) })
             }
             State::Queued { id, ahead, ttl_ms, look_again_ms } => {
@@ -153,7 +156,10 @@ impl Service {
             }
             State::Capacity { current } => return Ok(Standing::Refused(Refusal::Capacity { current })),
             State::QueueFull { max } => return Ok(Standing::Refused(Refusal::QueueFull { max })),
-            State::Gone => return Ok(Standing::Gone),
+            State::Gone => {
+                self.claims.set_token(claim, None);
+                return Ok(Standing::Gone);
+            }
             State::Error { error } if error.code == Code::Busy => {
                 self.claims.left(claim, self.env().now());
                 return Ok(Standing::Refused(Refusal::Busy));

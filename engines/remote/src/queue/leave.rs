@@ -28,6 +28,9 @@ impl Service {
         // Joins do not wait for a repeated eviction, because its replica may have stopped answering long ago.
         let is_repeated =
             |leave: &Leave| leave.manner == Manner::Evict && self.claims.keep(&leave.claim, self.env().now());
+        for leave in leaves.iter().filter(|leave| leave.manner != Manner::Revoke) {
+            self.claims.set_token(&leave.claim, None);
+        }
         let items: Vec<Option<Item>> = leaves.iter().map(item).collect();
         let releases: Vec<_> = leaves
             .iter()

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::Result;
 use leasehold_core::client::TTL_DEFAULT;
+use leasehold_core::{Result, Token};
 use serde::Serialize;
 
 use crate::connection::call::Call;
@@ -26,7 +26,13 @@ pub(crate) fn is_long(ttl: Duration) -> bool {
 pub(crate) enum Request {
     Join(wire::Join),
     Try(wire::Join),
-    Refresh(wire::Refresh),
+    Refresh {
+        #[serde(flatten)]
+        body: wire::Refresh,
+        /// A holder's token. It goes into the query, because a service of an earlier release refuses unknown fields.
+        #[serde(skip)]
+        token: Option<Token>,
+    },
     Leave(wire::Leave),
 }
 
@@ -40,7 +46,14 @@ pub(crate) type ClaimResult = Result<State>;
 impl Request {
     pub(crate) fn renewal_ttl(&self) -> Option<Duration> {
         match self {
-            Self::Refresh(refresh) => Some(Duration::from_millis(refresh.ttl_ms)),
+            Self::Refresh { body, .. } => Some(Duration::from_millis(body.ttl_ms)),
+            _ => None,
+        }
+    }
+
+    fn token(&self) -> Option<Token> {
+        match self {
+            Self::Refresh { token, .. } => *token,
             _ => None,
         }
     }
@@ -48,7 +61,7 @@ impl Request {
     pub(crate) fn operation(&self) -> &'static str {
         match self {
             Self::Join(_) | Self::Try(_) => "join",
-            Self::Refresh(_) => "refresh",
+            Self::Refresh { .. } => "refresh",
             Self::Leave(_) => "leave",
         }
     }
@@ -56,7 +69,10 @@ impl Request {
     pub(crate) fn call(batch: &[&Self]) -> Call {
         let operation = batch[0].operation();
         let is_long = |request: &&Self| matches!(request, Self::Join(join) | Self::Try(join) if is_long(Duration::from_millis(join.ttl_ms)));
+        let tokens = batch.iter().map(|request| request.token().map_or(0, Token::get).to_string());
+        let has_tokens = batch.iter().any(|request| request.token().is_some());
         let options = [
+            has_tokens.then(|| format!("tokens={}", tokens.collect::<Vec<_>>().join(","))),
             batch.iter().any(is_long).then(|| format!("first_ttl_ms={}", wire::millis(FIRST_TTL))),
             matches!(batch[0], Self::Try(_)).then(|| "try=true".to_owned()),
         ];

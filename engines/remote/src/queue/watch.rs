@@ -22,6 +22,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 struct Watcher {
     service: Arc<Service>,
+    claim: ClaimRef,
     replica: Arc<Replica>,
     /// The address for the next poll. Whenever the renewals switch to another address, the polls follow them. After a failed
     /// poll, `Replica::instead_of` chooses the address.
@@ -42,8 +43,15 @@ impl Service {
             wait_ms: wire::millis(WAIT_MAX),
         };
         let call = Call::post("watch", "/v1/watch", &watch);
-        let watcher =
-            Watcher { service: Arc::clone(self), replica, address, preferred, call, next_poll: Moment::BOOT };
+        let watcher = Watcher {
+            service: Arc::clone(self),
+            claim: claim.clone(),
+            replica,
+            address,
+            preferred,
+            call,
+            next_poll: Moment::BOOT,
+        };
         Box::pin(stream::unfold(watcher, |mut watcher| async move { Some((watcher.next().await, watcher)) }))
     }
 }
@@ -78,7 +86,10 @@ impl Watcher {
                 }
             };
             self.next_poll = match hint {
-                Some(Hint::Held(_)) => Moment::NEVER,
+                Some(Hint::Held(token)) => {
+                    self.service.claims.set_token(&self.claim, Some(token));
+                    Moment::NEVER
+                }
                 Some(Hint::Look) => began + INTERVAL_MIN,
                 None => began + backoff.next_delay(),
             };

@@ -9,7 +9,8 @@ use std::time::Duration;
 use hashbrown::HashMap;
 use leasehold_core::kit::forward::LATE_MAX;
 use leasehold_core::sync::Unpoisoned;
-use leasehold_core::{Claim, ClaimId, ClaimRef, Moment};
+use leasehold_core::{Claim, ClaimId, ClaimRef, Moment, Token};
+use tokio::sync::Notify;
 
 use crate::connection::replica::Replica;
 
@@ -24,6 +25,8 @@ pub(crate) struct Claims {
     timeout: Duration,
     dead_ttls: u32,
     table: Mutex<Table>,
+    /// Signals that a claim has become a hold.
+    pub(super) granted: Notify,
 }
 
 #[derive(Default)]
@@ -38,6 +41,10 @@ struct Table {
 struct Record {
     replica: Arc<Replica>,
     public_id: Option<ClaimId>,
+    /// The token, for as long as this client holds the lock.
+    token: Option<Token>,
+    /// A reservation is no hold of this client, because the client does not renew it.
+    is_reservation: bool,
     /// How many joins are in flight or may have been applied. While this is not zero, the claim is pinned to its replica, because
     /// it would be two separate contenders if it joined through two replicas.
     joins: u32,
@@ -77,7 +84,7 @@ impl Table {
 
 impl Claims {
     pub(crate) fn new(timeout: Duration, dead_ttls: u32) -> Self {
-        Self { timeout, dead_ttls, table: Mutex::default() }
+        Self { timeout, dead_ttls, table: Mutex::default(), granted: Notify::new() }
     }
 
     fn extend(&self, record: &mut Record, ttl: Duration, now: Moment) {
@@ -95,6 +102,8 @@ impl Claims {
         let record = table.records.entry(claim.key()).or_insert_with(|| Record {
             replica: Arc::clone(&current),
             public_id: None,
+            token: None,
+            is_reservation: claim.meta.is_reservation(),
             joins: 0,
             joining_until: now,
             at_least: claim.at_least,
@@ -124,13 +133,36 @@ impl Claims {
         record.map(|record| record.replica = Arc::clone(replica)).is_some()
     }
 
-    /// Records a `refresh` that is about to be sent. Returns the claim's replica, or `None` if this client has no record of the
-    /// claim.
-    pub(crate) fn refreshing(&self, claim: &ClaimRef, ttl: Duration, now: Moment) -> Option<Arc<Replica>> {
+    /// Records a `refresh` that is about to be sent. Returns the claim's replica and its token, or `None` if this client has no
+    /// record of the claim.
+    pub(crate) fn refreshing(
+        &self,
+        claim: &ClaimRef,
+        ttl: Duration,
+        now: Moment,
+    ) -> Option<(Arc<Replica>, Option<Token>)> {
         let mut table = self.table.lock().unpoisoned();
         let record = table.records.get_mut(claim)?;
         self.extend(record, ttl, now);
-        Some(Arc::clone(&record.replica))
+        Some((Arc::clone(&record.replica), record.token))
+    }
+
+    /// Records that the claim holds its lock with this token, or that it does not hold it.
+    pub(crate) fn set_token(&self, claim: &ClaimRef, token: Option<Token>) {
+        if let Some(record) = self.table.lock().unpoisoned().records.get_mut(claim)
+            && !record.is_reservation
+            && replace(&mut record.token, token).is_none()
+            && token.is_some()
+        {
+            self.granted.notify_one();
+        }
+    }
+
+    /// The address that serves one of this client's holds, or `None` if it has none.
+    pub(super) fn address_of_a_hold(&self, now: Moment) -> Option<usize> {
+        let table = self.table.lock().unpoisoned();
+        let hold = table.records.values().find(|record| record.token.is_some() && now < record.until)?;
+        Some(hold.replica.preferred())
     }
 
     /// Records the public id that the service has reported for the claim. Returns `false` if the service reported another id

@@ -1,5 +1,6 @@
 //! The state that all requests share, and connecting to the service.
 //!
+//! - [`monitor`]: notices a closed connection while this client holds a lock.
 //! - [`claims`]: this client's claims, each with its replica and its public id.
 //! - [`routes`]: the service's routes.
 //! - [`paging`]: the pages of a listing.
@@ -8,6 +9,7 @@
 
 mod claims;
 pub(crate) mod info;
+mod monitor;
 mod paging;
 mod replicas;
 mod routes;
@@ -30,6 +32,7 @@ use crate::connection::transport::Transport;
 use crate::wire;
 use claims::Claims;
 use info::info_of;
+use monitor::Monitor;
 use replicas::Comparison;
 use routes::Routes;
 
@@ -48,7 +51,8 @@ pub(crate) struct Service {
     pub(crate) any: Arc<Replica>,
     /// The destination for new claims: one entry for each route, or a single entry if the service has no routes.
     pub(crate) lanes: Vec<Mutex<Arc<Replica>>>,
-    pub(crate) claims: Claims,
+    pub(crate) claims: Arc<Claims>,
+    pub(crate) monitor: Monitor,
     pub(crate) releases: Releases,
 
     pub(crate) polls: Semaphore,
@@ -76,8 +80,10 @@ impl Service {
         } else {
             routes.iter().map(|route| lane(&route.info)).collect()
         };
+        let claims = Arc::new(Claims::new(config.timeout, info.dead_ttls));
         Ok(Self {
-            claims: Claims::new(config.timeout, info.dead_ttls),
+            monitor: Monitor::start(Arc::clone(&transport), Arc::clone(&claims), &runtime),
+            claims,
             transport,
             info,
             routes,
