@@ -143,6 +143,7 @@ export function startRenewing(service: Service, task: Renewal): Renewing {
   const { hold, deadline } = task;
   let timer: Timer;
   let running: LinkedController | undefined;
+  let isScheduled = false;
   /**
    * Set while no renewal is needed, because the lease reaches the end of the maximum hold: when to renew if `extend` moves that
    * end.
@@ -150,15 +151,25 @@ export function startRenewing(service: Service, task: Renewal): Renewing {
   let resumeAt: number | undefined;
   const start = () => {
     if (deadline.remainingMs <= 0) return;
-    [running, resumeAt] = [new LinkedController(), undefined];
+    [running, resumeAt, isScheduled] = [new LinkedController(), undefined, false];
     // `renew` rejects only if it was stopped, or if the hold has ended, which `onResult` has already reported.
     renew(service, task, running.signal, schedule).catch(() => undefined);
   };
   const schedule = (renewAt: number) => {
+    isScheduled = true;
     resumeAt = renewAt === Infinity ? now() + deadline.remainingMs / 3 : undefined;
     if (!running?.signal.aborted) timer = new Timer(Math.min(renewAt - now(), PAUSE_MAX_MS), start);
   };
+  const monitored = {
+    address: () => (deadline.remainingMs > 0 ? hold.claim.address : undefined),
+    renewNow() {
+      if (!isScheduled) return;
+      timer.clear();
+      start();
+    },
+  };
   schedule(task.renewAt);
+  service.monitor.add(monitored);
   return {
     extend(endsAt) {
       hold.endsAt = endsAt - deadline.leadMs;
@@ -167,6 +178,7 @@ export function startRenewing(service: Service, task: Renewal): Renewing {
       schedule(resumeAt);
     },
     stop() {
+      service.monitor.delete(monitored);
       timer.clear();
       running?.abort();
     },

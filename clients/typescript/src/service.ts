@@ -3,6 +3,7 @@ import type { Batch } from "./batch.js";
 import { now } from "./clock.js";
 import { LeaseholdError, messageOf } from "./errors.js";
 import { Connections, type HttpRequest } from "./http.js";
+import { Monitor } from "./monitor.js";
 import { connectionError, isOutcomeUnknown, problemOf, type Request, responseError } from "./protocol.js";
 import { parseBearerToken, type Settings } from "./settings.js";
 import { LIMITS, type Purpose, REQUESTS_MAX, Slots } from "./slots.js";
@@ -35,6 +36,7 @@ export class Service {
   /** The latest error that was retried, unless a request has succeeded since. */
   failure: LeaseholdError | undefined;
   readonly unsentBatches = new Map<string, Batch>();
+  readonly monitor: Monitor;
   readonly #addresses: Connections[];
   readonly #slots = new Map<string, Slots>();
 
@@ -43,6 +45,7 @@ export class Service {
     readonly warn: Warn,
     private readonly bearerTokenCallback?: () => string | undefined | Promise<string>,
   ) {
+    this.monitor = new Monitor(settings.urls);
     this.#addresses = settings.urls.map((url) => new Connections(url, settings.tls));
     this.#slots.set("request", new Slots(Math.max(LIMITS.request, settings.minInFlight), REQUESTS_MAX));
   }
@@ -117,5 +120,6 @@ export class Service {
 
   closeIdleConnections(): void {
     for (const connections of this.#addresses) connections.closeIdle();
+    this.monitor.closeIfIdle();
   }
 }
