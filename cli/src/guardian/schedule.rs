@@ -69,9 +69,10 @@ impl Schedule {
         self.cut_off = self.cut_off.min(now + LOST_GRACE);
     }
 
-    /// Restores the grace period that [`lose`](Self::lose) has shortened, unless that has ended.
-    pub(crate) fn restore_grace(&mut self) {
-        self.cut_off = Moment::NEVER;
+    /// Restores the grace period that [`lose`](Self::lose) has shortened, unless that has ended. No other claim can get the
+    /// lock before `until`, so the grace period ends in time for that.
+    pub(crate) fn protect(&mut self, until: Moment) {
+        self.cut_off = until - self.margin;
     }
 
     /// Whether an [`Order`] has been given.
@@ -192,10 +193,21 @@ mod tests {
         let mut schedule = Schedule::new(at(30.0), GRACE, MARGIN);
         schedule.lose(at(10.0));
         assert_eq!((schedule.due(at(10.0)), schedule.next()), (Some(Order::Terminate), Some(at(10.5))));
-        schedule.restore_grace();
+        schedule.protect(Moment::NEVER);
         assert_eq!((schedule.due(at(11.0)), schedule.next()), (None, Some(at(15.0))));
         schedule.lose(at(12.0));
         assert_eq!(schedule.due(at(12.5)), Some(Order::Kill), "also in a grace period that has begun");
+    }
+
+    #[test]
+    fn a_pause_restores_the_grace_until_just_before_its_end() {
+        for (pause_end, kill_at) in [(40.0, 15.0), (13.0, 12.5)] {
+            let mut schedule = Schedule::new(at(30.0), GRACE, MARGIN);
+            schedule.lose(at(10.0));
+            assert_eq!(schedule.due(at(10.0)), Some(Order::Terminate));
+            schedule.protect(at(pause_end));
+            assert_eq!(schedule.next(), Some(at(kill_at)));
+        }
     }
 
     #[test]

@@ -377,7 +377,7 @@ impl Guardian {
             News::Deadline(deadline) => self.schedule.renew(deadline),
             News::Signal(came) => self.relay.hold(came, BootClock.now()),
             News::Stop => self.schedule.stop(),
-            News::Revoked => self.schedule.restore_grace(),
+            News::Protected(until) => self.schedule.protect(until),
             News::Lost => {
                 self.schedule.lose(BootClock.now());
                 self.spare_nothing()?;

@@ -23,8 +23,8 @@ pub(crate) enum News {
     Stop,
     /// The hold is lost: end the command, with a short grace period.
     Lost,
-    /// The lost hold is only revoked, and still excludes others: the command keeps its whole grace period.
-    Revoked,
+    /// No other claim can get the lost lock before this time: the command keeps its grace period until then.
+    Protected(Moment),
     /// The hold is lost: kill the command without a grace period.
     Kill,
 }
@@ -95,7 +95,7 @@ impl Message for News {
             Self::Deadline(moment) => (b'd', moment.as_nanos()),
             Self::Signal(came) => (if came.from_terminal { b't' } else { b's' }, came.number.into()),
             Self::Lost => (b'l', 0),
-            Self::Revoked => (b'r', 0),
+            Self::Protected(until) => (b'p', until.as_nanos()),
             Self::Stop => (b'x', 0),
             Self::Kill => (b'k', 0),
         }
@@ -108,7 +108,7 @@ impl Message for News {
                 Some(Self::Signal(Came { number: number.try_into().ok()?, from_terminal: tag == b't' }))
             }
             b'l' => Some(Self::Lost),
-            b'r' => Some(Self::Revoked),
+            b'p' => Some(Self::Protected(Moment::from_nanos(number))),
             b'x' => Some(Self::Stop),
             b'k' => Some(Self::Kill),
             _ => None,
@@ -206,7 +206,7 @@ mod tests {
             News::Signal(Came { number: 15, from_terminal: false }),
             News::Signal(Came { number: 2, from_terminal: true }),
             News::Lost,
-            News::Revoked,
+            News::Protected(Moment::NEVER),
             News::Stop,
             News::Kill,
         ]);

@@ -4,7 +4,6 @@
 //! The guardian ends the command without help from this process. This process steps in only if the guardian itself is killed
 //! or suspended, and then kills the command itself.
 
-use std::future::ready;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::pin::pin;
@@ -13,7 +12,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use futures_util::{FutureExt, Stream, StreamExt, stream};
+use futures_util::{FutureExt, Stream, StreamExt};
 use leasehold::{Clock, Lease, Moment};
 use leasehold_core::mark::{Mark, Marks};
 use nix::sys::signal::Signal;
@@ -21,6 +20,7 @@ use rustix::process::Pid;
 use tokio::net::unix::pipe::{Receiver, Sender};
 
 use super::launch::{Launch, Launched, NoWait};
+use super::loss::Protection;
 use super::plan::{JobPlan, Plan};
 use super::session::Session;
 use super::timing::Timing;
@@ -135,15 +135,15 @@ impl<'a> Guarded<'a> {
         stop: impl Future<Output = ()>,
     ) -> Result<End, Failure> {
         let lease = self.lease;
-        // Ask the engine about a revocation while the command is being stopped, because a revoked claim may expire during
-        // the grace period.
-        let is_revoked = lease.lost().then(|()| loss::is_revoked(session, lease)).shared();
-        let revocation =
-            stream::once(is_revoked.clone()).filter(|&is_revoked| ready(is_revoked)).flat_map(|_| {
-                let removal = loss::revoked_is_removed(session, lease).map(|()| News::Lost);
-                stream::iter([News::Revoked]).chain(stream::once(removal))
+        // Ask the engine while the command is being stopped, because a revoked claim may expire during the grace period.
+        let first = lease.lost().then(|()| loss::protection(session, lease)).shared();
+        let protection =
+            loss::follow_protection(session, lease, first.clone()).map(|protection| match protection {
+                Protection::Revoked => News::Protected(Moment::NEVER),
+                Protection::Paused(until) => News::Protected(until),
+                Protection::Nothing => News::Lost,
             });
-        let outcome = self.watch(&session.signals, stop, revocation).await?;
+        let outcome = self.watch(&session.signals, stop, protection).await?;
         let when = match outcome {
             Outcome::NotStarted(errno) => {
                 return Err(program::not_started(&self.plan.command, &io::Error::from_raw_os_error(errno)));
@@ -163,7 +163,7 @@ impl<'a> Guarded<'a> {
             Outcome::Ended(_) | Outcome::TakenOver => "and the command was killed",
         };
         let when = if self.is_denied { DENIED } else { when };
-        let is_revoked = !lease.is_valid() && is_revoked.await;
+        let is_revoked = !lease.is_valid() && first.await == Some(Protection::Revoked);
         if self.at_most_is_over() && !is_revoked {
             let message = format!("`{}` reached its `--at-most` limit {when}", self.plan.name);
             return Err(Failure {
@@ -176,15 +176,15 @@ impl<'a> Guarded<'a> {
         Err(loss::lost(lease, when, is_revoked.then_some(revoked).or(cleared)))
     }
 
-    /// Passes deadlines and signals on to the guardian until all of the command's processes have exited. `revocation`
-    /// yields what the engine shows of a claim after its loss.
+    /// Passes deadlines and signals on to the guardian until all of the command's processes have exited. `protection`
+    /// yields what the engine shows of a lock after its loss.
     async fn watch(
         &mut self,
         signals: &Signals,
         stop: impl Future<Output = ()>,
-        revocation: impl Stream<Item = News>,
+        protection: impl Stream<Item = News>,
     ) -> Result<Outcome, Failure> {
-        let (mut stop, mut revocation) = (pin!(stop), pin!(revocation.fuse()));
+        let (mut stop, mut protection) = (pin!(stop), pin!(protection.fuse()));
         loop {
             self.bystanders.update(Pid::from_child(&self.guardian));
             tokio::select! {
@@ -208,7 +208,7 @@ impl<'a> Guarded<'a> {
                     }
                 }
                 () = self.lease.lost(), if !self.lost => self.lose(),
-                Some(news) = revocation.next(), if self.lost => self.tell(news),
+                Some(news) = protection.next(), if self.lost => self.tell(news),
                 () = self.lease.renewed(self.told), if !self.lost => {
                     self.knows_more();
                     self.told = self.lease.deadline();
@@ -289,7 +289,7 @@ impl<'a> Guarded<'a> {
         };
         let grace = self.plan.timing.grace;
         let within = if self.lost && grace > LOST_GRACE {
-            format!("{}, or within {} if the lock is only revoked", span(LOST_GRACE), span(grace))
+            format!("{}, or within {} if the lock is only revoked or paused", span(LOST_GRACE), span(grace))
         } else {
             span(grace).to_string()
         };

@@ -1,19 +1,25 @@
 //! Finds out whether a lock was lost, and why.
 
+use std::future::ready;
 use std::time::Duration;
 
-use leasehold::{ErrorKind, Lease, Query};
+use futures_util::{Stream, StreamExt, stream};
+use leasehold::{ErrorKind, Lease, Moment, Query};
 use leasehold_core::engine::ClaimView;
 
 use super::session::Session;
 use crate::engine::LEAVE_PATIENCE;
 use crate::exit::{Failure, LOST};
+use crate::guardian::{LOST_GRACE, MARGIN};
 
-/// How long the engine gets to say whether a lost claim was revoked.
-const REVOKED_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the engine gets to say what protects a lost lock.
+const PROTECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often a revoked claim is looked up during the grace period.
-const REVOKED_POLL: Duration = Duration::from_millis(500);
+/// How often a lost lock is looked up during the grace period, while something protects it.
+const PROTECTED_POLL: Duration = Duration::from_millis(500);
+
+/// The start of the owner under which every engine lists its pause.
+const PAUSE_OWNER: &str = "leasehold pause";
 
 /// The cause of a loss if the engine lists the claim as revoked.
 pub(super) const REVOKED: &str = "an operator revoked it with `unlock`";
@@ -39,28 +45,61 @@ pub(super) fn lost(lease: &Lease, when: &str, cause: Option<&str>) -> Failure {
 pub(super) async fn is_removed(session: &Session, lease: &Lease) -> bool {
     // Use at most half of the remaining lease for this check, so that the release can still be sent in time.
     let timeout = LEAVE_PATIENCE.min(lease.remaining() / 2);
-    matches!(own_claim(session, lease, timeout).await, Some(None)) && lease.is_valid()
+    let claims = claims(session, lease, timeout).await;
+    claims.is_some_and(|claims| !claims.iter().any(|claim| is_own(session, lease, claim))) && lease.is_valid()
 }
 
-/// Whether the engine has refused a renewal because the claim was revoked. It lists such a claim only until its TTL ends.
-pub(super) async fn is_revoked(session: &Session, lease: &Lease) -> bool {
-    lease.renewal_error().is_some_and(|error| error.kind() == ErrorKind::Lost)
-        && own_claim(session, lease, REVOKED_TIMEOUT).await.flatten().is_some_and(|claim| claim.revoked)
+/// What still keeps others from getting a lock whose renewal the engine has refused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Protection {
+    /// The claim is only revoked. The engine lists it until its TTL ends.
+    Revoked,
+    /// Only the engine's pause holds the lock, at least until this time.
+    Paused(Moment),
+    /// Another command may be running.
+    Nothing,
 }
 
-/// Resolves when the engine no longer lists a revoked claim, as after `unlock --force`. No renewal would show that.
-pub(super) async fn revoked_is_removed(session: &Session, lease: &Lease) {
-    let clock = session.client.clock();
-    loop {
-        clock.sleep_until(clock.now() + REVOKED_POLL).await;
-        if matches!(own_claim(session, lease, REVOKED_TIMEOUT).await, Some(None)) {
-            return;
-        }
+/// Reads the protection of a lost lock. Returns `None` if it is unknown.
+pub(super) async fn protection(session: &Session, lease: &Lease) -> Option<Protection> {
+    lease.renewal_error().filter(|error| error.kind() == ErrorKind::Lost)?;
+    let asked = session.client.clock().now();
+    let claims = claims(session, lease, PROTECTION_TIMEOUT).await?;
+    if claims.iter().any(|claim| claim.revoked && is_own(session, lease, claim)) {
+        return Some(Protection::Revoked);
     }
+    // A pause that is about to end must not leave the command less time than no pause would.
+    let left = pause_left(&claims).filter(|left| *left > LOST_GRACE + MARGIN);
+    Some(left.map_or(Protection::Nothing, |left| Protection::Paused(asked + left)))
 }
 
-/// The lease's claim, if the engine lists it. The outer `None` means that this is unknown.
-async fn own_claim(session: &Session, lease: &Lease, timeout: Duration) -> Option<Option<ClaimView>> {
+/// Yields `first`, and then keeps reading the protection, because no renewal would show that `unlock --force` has ended it.
+/// Another client may also start a pause just after the loss.
+pub(super) fn follow_protection(
+    session: &Session,
+    lease: &Lease,
+    first: impl Future<Output = Option<Protection>>,
+) -> impl Stream<Item = Protection> {
+    let clock = session.client.clock();
+    let read_again = move |last: Option<Protection>| async move {
+        let is_protected = last.is_some_and(|last| last != Protection::Nothing);
+        clock.sleep_until(clock.now() + if is_protected { PROTECTED_POLL } else { LOST_GRACE / 5 }).await;
+        let read = protection(session, lease).await;
+        Some((read, read.or(last)))
+    };
+    let from = move |first| stream::iter([first]).chain(stream::unfold(first, read_again));
+    stream::once(first).flat_map(from).filter_map(ready)
+}
+
+/// The rest of the pause, if it is the only holder among these claims.
+fn pause_left(claims: &[ClaimView]) -> Option<Duration> {
+    let mut holders = claims.iter().filter(|claim| claim.is_held());
+    let holder = holders.next().filter(|_| holders.next().is_none())?;
+    (holder.is_foreign() && holder.meta.owner.starts_with(PAUSE_OWNER)).then_some(holder.ttl_left)
+}
+
+/// The claims that the engine lists for the lease's lock. `None` means that they are unknown.
+async fn claims(session: &Session, lease: &Lease, timeout: Duration) -> Option<Vec<ClaimView>> {
     let Session { client, info, .. } = session;
     // With session locks, the server does not track claims, and the release itself reports a lost session.
     if info.own_queues {
@@ -68,9 +107,40 @@ async fn own_claim(session: &Session, lease: &Lease, timeout: Duration) -> Optio
     }
     let (name, clock) = (lease.name(), client.clock());
     let page = clock.in_time(clock.now() + timeout, client.inspect(Query::exactly(name))).await?.ok()?;
+    Some(page.queue(name).map(|queue| queue.claims).unwrap_or_default())
+}
+
+fn is_own(Session { info, .. }: &Session, lease: &Lease, claim: &ClaimView) -> bool {
     // Match by token if the id may differ: a quorum gives each attempt of a claim its own id, and a lock service may run on
     // a quorum.
-    let by_token = info.majority || info.is_service;
-    let is_own = |claim: &ClaimView| claim.id == lease.id() || by_token && claim.token == Some(lease.token());
-    Some(page.queue(name).and_then(|queue| queue.claims.into_iter().find(is_own)))
+    claim.id == lease.id() || (info.majority || info.is_service) && claim.token == Some(lease.token())
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold::{ClaimId, Meta, Token};
+
+    use super::*;
+
+    #[test]
+    fn a_pause_protects_only_as_the_sole_holder() {
+        let left = Duration::from_secs(7);
+        let claim = |id, token, owner: &str| ClaimView {
+            id: ClaimId(id),
+            weight: 1,
+            token: Token::new(token),
+            age: Duration::ZERO,
+            ttl_left: left,
+            revoked: false,
+            minimum_hold: false,
+            is_overdue: false,
+            meta: Meta { owner: owner.into(), payload: None },
+        };
+        let pause = || claim(0, 0, "leasehold pause (lost tables)");
+        assert_eq!(pause_left(&[pause(), claim(1, 0, "a waiter")]), Some(left));
+        assert_eq!(pause_left(&[pause(), claim(1, 5, "a holder")]), None);
+        assert_eq!(pause_left(&[claim(0, 0, "another client")]), None);
+        assert_eq!(pause_left(&[claim(1, 5, "leasehold pause")]), None);
+        assert_eq!(pause_left(&[]), None);
+    }
 }

@@ -7,6 +7,7 @@ mod http;
 mod outages;
 mod overload;
 mod refusals;
+mod replaced;
 mod replicas;
 mod stopping;
 mod tokens;
