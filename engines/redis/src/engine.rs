@@ -20,6 +20,7 @@ use tokio::sync::Semaphore;
 
 use crate::config::{Config, Target};
 use crate::connection::reconnect::SharedConnection;
+use crate::connection::replicas::Replicas;
 use crate::listing::{self, sweep};
 use crate::schema::slot_set::SlotSet;
 use crate::state::{FastPathClaims, INSPECT_PERMITS, Inner};
@@ -115,6 +116,7 @@ impl Redis {
         info.durability = report.durability;
         let inner = Inner {
             connection,
+            replicas: Replicas::default(),
             info,
             run_id,
             keyspace_events: report.keyspace_events,
@@ -166,7 +168,7 @@ impl Engine for Redis {
                 }
             }
         })
-        .passive(self.inner.is_passive())
+        .passive(true)
     }
 
     fn watch(&self, claim: &ClaimRef) -> Hints {

@@ -2,24 +2,25 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use leasehold_core::ListingHandle;
 use leasehold_core::claim::{self, ClaimId};
 use leasehold_core::engine::EngineInfo;
 use leasehold_core::sync::Unpoisoned;
-use leasehold_core::{Error, ErrorKind};
-use redis::{Cmd, RedisError, RedisResult, Value};
+use leasehold_core::{Error, ErrorKind, Result};
+use redis::{RedisError, Value};
 use tokio::sync::Semaphore;
 
 use crate::config::Config;
 use crate::connection::reconnect::SharedConnection;
+use crate::connection::replicas::{Replicas, Written};
 use crate::connection::session::Session;
 use crate::connection::setup::acl;
 use crate::error;
 use crate::error::acl::{Denial, Missing};
 use crate::schema::keys::LockKey;
-use crate::schema::script::{Script, Scripts};
+use crate::schema::script::Scripts;
 use crate::schema::slot_set::SlotSet;
 
 /// The number of permits in [`Inner::inspections`], and so the number of small queues that are read concurrently.
@@ -31,6 +32,7 @@ pub(crate) const READS_MAX: usize = 3;
 #[derive(Debug)]
 pub(crate) struct Inner {
     pub(crate) connection: SharedConnection,
+    pub(crate) replicas: Replicas,
     pub(crate) info: EngineInfo,
     /// The server's `run_id`.
     pub(crate) run_id: Option<String>,
@@ -62,20 +64,13 @@ impl Inner {
         LockKey::new(&self.config().prefix, name)
     }
 
-    /// Runs a script whose writes must reach `wait_replicas` replicas. Returns the script's reply, and how many of the
-    /// required replicas have not acknowledged the writes.
-    pub(crate) async fn run_with_replicas(
-        &self,
-        session: &Session,
-        script: &Script,
-        cmd: &Cmd,
-    ) -> RedisResult<(Value, u32)> {
-        let replicas = self.config().wait_replicas;
-        if replicas == 0 {
-            return Ok((session.run(script, cmd).await?, 0));
+    /// Waits until the replicas have a request that has run, if its master has any that count.
+    pub(crate) async fn replicate(&self, session: &Arc<Session>, written: Written<'_>) -> Result<()> {
+        let shared = &self.connection.shared;
+        if !shared.waits_for_replicas(written.origin) {
+            return Ok(());
         }
-        let (value, have) = session.run_replicated(script, cmd).await?;
-        Ok((value, replicas.saturating_sub(have)))
+        Box::pin(self.replicas.confirm(shared, session, written)).await.map(drop)
     }
 
     /// Converts the error of a request. If the lock's key has the wrong type, an ACL denies a command without naming
@@ -106,13 +101,6 @@ impl Inner {
             return lacks.with_outcome(failed.outcome()).with("server", &config.target).with_source(error);
         }
         failed
-    }
-
-    /// Whether the replies to joins and leaves are passive (see `Reply::passive`), which means that the poll in which
-    /// they succeed wakes no task that other requests need. Normally that poll only reads a channel. With
-    /// `wait_replicas`, it may also start the next batch.
-    pub(crate) fn is_passive(&self) -> bool {
-        self.config().wait_replicas == 0
     }
 }
 
@@ -148,6 +136,6 @@ impl Inner {
 
     /// Why the listing may be incomplete.
     pub(crate) fn incomplete(&self, handle: &ListingHandle) -> Option<&'static str> {
-        handle.recall(&self.connection.shared).map(|kept: std::sync::Arc<Incomplete>| kept.0)
+        handle.recall(&self.connection.shared).map(|kept: Arc<Incomplete>| kept.0)
     }
 }

@@ -220,7 +220,7 @@ fn redis_options() {
     let c = parse(&format!("rediss://me:p%40ss@a:1/2?prefix=&timeout=7s&wait_replicas=3&{FILES}"));
     assert_eq!(
         (c.target, &*c.prefix, c.timeout, c.wait_replicas),
-        (Target::Server(at("a", 1)), "", SEVEN, 3)
+        (Target::Server(at("a", 1)), "", SEVEN, Some(3))
     );
     assert_eq!((c.access.user.zip(c.access.password), c.access.db, c.access.tls), (login(), 2, files()));
     let c = parse("redis+unix:/s?db=2&user=me&password=p%40ss");
@@ -233,7 +233,7 @@ fn redis_options() {
         Target::Sentinel { sentinels: vec![at("a", 26379), at("b", 1)], master: "main".into() }
     );
     assert_eq!(c.access.sentinel, Some((some("s"), "p".to_owned())));
-    assert_eq!((c.access.db, c.wait_replicas, c.access.tls), (2, 3, files()));
+    assert_eq!((c.access.db, c.wait_replicas, c.access.tls), (2, Some(3), files()));
     let c = parse(&format!("redis+cluster://a,b:1?tls=true&{FILES}"));
     assert_eq!((c.target, c.access.tls), (Target::Cluster(vec![at("a", 6379), at("b", 1)]), files()));
 

@@ -35,8 +35,8 @@ pub struct Config {
     pub prefix: String,
     /// How long a reply may take. After that the outcome is unknown, and the engine reconnects.
     pub timeout: Duration,
-    /// How many replicas must have a grant or a renewal before it counts; 0 for none.
-    pub wait_replicas: u32,
+    /// How many replicas must have a grant or a renewal before it counts. `None` means all that are live.
+    pub wait_replicas: Option<u32>,
     /// Whether to connect to a server that evicts keys by an `allkeys-*` policy, where a lock can have two holders.
     pub allow_eviction: bool,
     /// Whether a release may grant the lock to a waiter of this engine before the server knows of it. It has no effect in a process
@@ -148,6 +148,13 @@ impl fmt::Display for Address {
     }
 }
 
+impl Target {
+    /// Whether this is one server, so that nobody is known who could replace it.
+    pub(crate) fn is_plain(&self) -> bool {
+        matches!(self, Self::Server(_) | Self::Socket(_))
+    }
+}
+
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -171,7 +178,7 @@ impl Config {
             access: Access::default(),
             prefix: PREFIX_DEFAULT.to_owned(),
             timeout: TIMEOUT_DEFAULT,
-            wait_replicas: 0,
+            wait_replicas: None,
             allow_eviction: false,
             local_handoff: true,
             warnings: Vec::new(),

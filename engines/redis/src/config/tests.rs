@@ -34,7 +34,7 @@ fn summary(config: &Config) -> String {
         ("cert", files.identity.map(|(cert, key)| format!("{},{}", cert.display(), key.display()))),
         ("prefix", (config.prefix != PREFIX_DEFAULT).then(|| config.prefix.clone())),
         ("timeout", (config.timeout != TIMEOUT_DEFAULT).then(|| format!("{:?}", config.timeout))),
-        ("replicas", (config.wait_replicas != 0).then(|| config.wait_replicas.to_string())),
+        ("replicas", config.wait_replicas.map(|count| count.to_string())),
         ("warnings", (!config.warnings.is_empty()).then(|| config.warnings.len().to_string())),
     ];
     let mut text = config.target.to_string();
@@ -128,7 +128,8 @@ const FORMS: &[(&str, std::result::Result<&str, &str>)] = &[
     ("redis+cluster://a?tls=true&skip_verify=true", Ok("a:6379 tls=NoVerify warnings=1")),
     ("redis+cluster://a/3", Err("only database 0")),
     ("redis+cluster://a?db=3", Err("only database 0")),
-    ("redis+cluster://a?wait_replicas=1", Err("no option `wait_replicas`")),
+    ("redis+cluster://a?wait_replicas=1", Err("only `wait_replicas=0`")),
+    ("redis+cluster://a?wait_replicas=0", Ok("a:6379 replicas=0")),
     ("redis+cluster://a:6380,password=hunter2,ssl=True", Err("list of hosts")),
 
     ("redlock://a,b,c:1/2/?password=hunter2&family=0", Ok("c:1 password=hunter2 db=2")),

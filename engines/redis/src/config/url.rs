@@ -33,11 +33,15 @@ impl Config {
             Some("cluster") => cluster(&mut url)?,
             _ => server(&mut url)?,
         };
-        if matches!(config.target, Target::Server(_) | Target::Sentinel { .. })
-            && let Some(count) = url.take("wait_replicas")
-        {
-            config.wait_replicas =
-                count.parse().map_err(|_| refuse(format!("`wait_replicas={count}` is not a number")))?;
+        if let Some(text) = url.take("wait_replicas") {
+            let count =
+                text.parse().map_err(|_| refuse(format!("`wait_replicas={text}` is not a number")))?;
+            if count > 0 && matches!(config.target, Target::Cluster(_)) {
+                return Err(refuse(
+                    "a cluster takes only `wait_replicas=0`; without it, grants wait for all live replicas",
+                ));
+            }
+            config.wait_replicas = Some(count);
         }
         config.warnings = url.finish()?;
         let access = &mut config.access;

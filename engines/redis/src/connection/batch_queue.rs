@@ -6,10 +6,11 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::{Mutex, MutexGuard};
 
 use leasehold_core::sync::Unpoisoned;
-use redis::{Cmd, RedisError, RedisResult, Value};
+use redis::{Cmd, RedisError, RedisResult};
 use tokio::sync::oneshot;
 
 use crate::schema::script::{Script, Scripts};
+use crate::wire::origin::Ran;
 use crate::wire::{Join, Leave};
 
 /// The maximum number of joins in a batch, and also of leaves. That takes the server a fraction of a millisecond.
@@ -36,9 +37,9 @@ impl Batchable for Leave {
     }
 }
 
-pub(crate) type ReplySender = oneshot::Sender<RedisResult<Value>>;
+pub(crate) type ReplySender = oneshot::Sender<RedisResult<Ran>>;
 
-type ReplyReceiver = oneshot::Receiver<RedisResult<Value>>;
+type ReplyReceiver = oneshot::Receiver<RedisResult<Ran>>;
 
 /// A request in a batch.
 pub(crate) enum Request {

@@ -92,7 +92,10 @@ impl Connect for Connection {
                 }
             })?;
             connection.failures = Some(Arc::clone(&connector.failures));
-            connection.host = Some(host.as_str().into());
+            connection.node = Some(Arc::new(Address { host: host.clone(), port: *port }));
+            // Nothing waits for the reply, which would cost each node a round trip.
+            let mut watching = connection.clone();
+            tokio::spawn(async move { watching.watch_flushes().await });
             Ok(connection)
         })
     }

@@ -68,12 +68,8 @@ fn by_sentinels(reports: &Reports, master: &Address, listed: usize) -> Option<Mo
 async fn by_replicas(now: Moment, session: &Session, known: usize) -> Option<Moment> {
     let last = known.checked_sub(1)?;
     let facts = Facts::from(session.send(cmd("INFO").arg("replication")).await).ok()?;
-    let lag = |nth| {
-        let replica =
-            Some(facts.get(&format!("slave{nth}"))).filter(|replica| replica.contains("state=online"))?;
-        replica.split(',').find_map(|fact| fact.strip_prefix("lag="))?.parse::<u64>().ok()
-    };
-    let mut lags: Vec<u64> = (0..facts.replicas()).filter_map(lag).collect();
+    let following = facts.promotable().into_iter().filter(|replica| !replica.is_loading);
+    let mut lags: Vec<u64> = following.map(|replica| replica.lag.as_secs()).collect();
     lags.sort_unstable();
     // The server rounds the lag down to whole seconds, so one second is added.
     let age = lags.get(last)?.saturating_add(1).saturating_mul(1_000_000_000);
@@ -113,10 +109,7 @@ mod tests {
         let address = |port| Address { host: "h".to_owned(), port };
         let report = |(&(port, asked, usable), nth)| {
             let master = Master { generation: 0, epoch: 0, address: address(port) };
-            (
-                address(nth),
-                Report { master, asked: Moment::from_nanos(asked), sentinels: 3, usable, replicas: 0 },
-            )
+            (address(nth), Report { asked: Moment::from_nanos(asked), usable, ..Report::example(master) })
         };
         by_sentinels(&reports.iter().zip(100..).map(report).collect(), &address(1), listed)
             .map(Moment::as_nanos)

@@ -23,6 +23,7 @@ use tokio_rustls::TlsConnector;
 use crate::config::{Address, Config};
 use crate::connection::login;
 use crate::error;
+use crate::wire::origin;
 
 /// Receives the server's push messages.
 pub(crate) type PushHandler = Arc<dyn AsyncPushSender>;
@@ -33,15 +34,33 @@ pub(crate) struct Connection {
     inner: MultiplexedConnection,
     /// In a cluster, counts the commands that get no reply.
     pub(crate) failures: Option<Arc<AtomicU64>>,
-    /// In a cluster, the host that this connection was opened to.
-    pub(crate) host: Option<Arc<str>>,
+    /// In a cluster, the address that this connection was opened to.
+    pub(crate) node: Option<Arc<Address>>,
     _driver: Arc<AbortOnDrop>,
 }
 
 impl Connection {
+    /// Sends the requests together. An error of the server stays in its reply.
+    pub(crate) async fn send_all(
+        &mut self,
+        requests: impl IntoIterator<Item = Cmd>,
+    ) -> RedisResult<Vec<Value>> {
+        let mut pipeline = Pipeline::new();
+        requests.into_iter().for_each(|request| _ = pipeline.add_command(request));
+        self.inner.send_packed_commands(&pipeline, 0, pipeline.len()).await
+    }
+
+    /// Asks the server to announce each `FLUSHDB` and `FLUSHALL`. With `OPTIN` it tracks no key. Many hosted servers refuse.
+    pub(crate) async fn watch_flushes(&mut self) {
+        let _ = self.inner.send_packed_command(redis::cmd("CLIENT").arg(&["TRACKING", "ON", "OPTIN"])).await;
+    }
+
     /// Completes a redirection to `:PORT`, which means this connection's host. redis-rs would not follow it.
-    fn with_host(&self, reply: Value) -> Value {
-        if let (Value::ServerError(error), Some(host)) = (&reply, &self.host)
+    /// Also adds this node to a script's report about its master.
+    fn with_node(&self, mut reply: Value) -> Value {
+        let Some(node @ Address { host, .. }) = self.node.as_deref() else { return reply };
+        origin::add_node(&mut reply, node);
+        if let Value::ServerError(error) = &reply
             && let code @ ("ASK" | "MOVED") = error.code()
             && let Some((slot, port)) = error.details().and_then(|details| details.split_once(" :"))
             && port.parse::<u16>().is_ok()
@@ -82,7 +101,7 @@ impl ConnectionLike for Connection {
             if let (Err(_), Some(failures)) = (&reply, &self.failures) {
                 failures.fetch_add(1, Ordering::SeqCst);
             }
-            reply.map(|reply| self.with_host(reply))
+            reply.map(|reply| self.with_node(reply))
         })
     }
 
@@ -139,7 +158,7 @@ impl Endpoint<'_> {
             Ok(Connection {
                 inner,
                 failures: None,
-                host: None,
+                node: None,
                 _driver: Arc::new(AbortOnDrop(tokio::spawn(driver).abort_handle())),
             })
         };

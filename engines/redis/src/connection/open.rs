@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use futures_util::future::join3;
+use futures_util::future::join4;
 use leasehold_core::Result;
 use redis::{Cmd, RedisResult, cmd};
 use tokio::sync::{Notify, watch};
 
 use crate::config::{Address, Target};
 use crate::connection::dial::{self, Connection, Endpoint, Location, PushHandler};
-use crate::connection::session::{self, Session, SessionParts, Transport};
+use crate::connection::session::{Session, SessionParts, Transport};
 use crate::connection::shared::Shared;
 use crate::connection::{cluster, sentinel, setup};
 use crate::error;
@@ -48,7 +48,7 @@ async fn to_target(shared: &Shared, announced: Option<Master>, hook: PushHandler
         Target::Cluster(seeds) => {
             let (connection, registration) = cluster::connect((config, env), seeds, hook).await?;
             let (transport, registration) = (Transport::Cluster(connection), Some(registration));
-            Ok(SessionParts { transport, replicated: None, master: None, unsubscribed: false, registration })
+            Ok(SessionParts { transport, location: None, master: None, unsubscribed: false, registration })
         }
         Target::Server(address) => to_host(shared, address, &hook).await,
         Target::Socket(path) => {
@@ -106,16 +106,17 @@ async fn candidate<'a>(shared: &Shared, endpoint: Endpoint<'a>, hook: &PushHandl
     let opened = endpoint.open(Some(hook)).await;
     let mut connection =
         opened.map_err(|error| error::request("connect", &config.target.to_string(), error))?;
-    let (is_master, kill, subscribed) = join3(
+    let (is_master, kill, (), subscribed) = join4(
         setup::check_master(config, &mut connection.clone()),
         kill_command(&mut connection.clone()),
+        connection.clone().watch_flushes(),
         connection.subscribe(shared.inbox_channel()),
     )
     .await;
     is_master.map(|()| Candidate { endpoint, connection, chosen, kill, subscribed })
 }
 
-/// Kills the previous connections, and opens the connection for `WAIT`.
+/// Kills the previous connections.
 async fn prepare(shared: &Shared, candidate: Candidate<'_>) -> Result<SessionParts> {
     let Candidate { endpoint, mut connection, chosen, kill, subscribed } = candidate;
     let config = &shared.config;
@@ -136,16 +137,8 @@ async fn prepare(shared: &Shared, candidate: Candidate<'_>) -> Result<SessionPar
         Err(error) if error::has_code(&error, "OOM") => true,
         Err(error) => return Err(failed(error)),
     };
-    let replicated = match config.wait_replicas {
-        0 => None,
-        replicas => {
-            let mut connection = endpoint.open(None).await.map_err(failed)?;
-            shared.add_kill(kill_command(&mut connection).await);
-            Some(session::replica_batcher(connection, shared.runtime.clone(), replicas, config.timeout / 2))
-        }
-    };
-    let transport = Transport::Single(connection);
-    Ok(SessionParts { transport, replicated, master: None, unsubscribed, registration: None })
+    let (transport, location) = (Transport::Single(connection), Some(endpoint.location));
+    Ok(SessionParts { transport, location, master: None, unsubscribed, registration: None })
 }
 
 /// Builds the command with which a later connection can kill this one. Returns `None` if `CLIENT INFO` is unavailable,

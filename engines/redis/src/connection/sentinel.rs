@@ -8,6 +8,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::kit::backoff::Backoff;
+use leasehold_core::url::format_address;
 use leasehold_core::{Error, ErrorKind, Result};
 use redis::{PushInfo, Value};
 use tokio::sync::Notify;
@@ -90,7 +91,7 @@ async fn connection(
         let hook = hook.clone();
         async move {
             let mut connection = endpoint.open(hook).await.map_err(failed)?;
-            let master = query(shared, &mut connection, sentinel, name).await?;
+            let master = query(shared, &mut connection, sentinel, name, false).await?;
             Ok((connection, master))
         }
     })
@@ -102,12 +103,13 @@ pub(crate) async fn ask(shared: &Shared, sentinel: &Address, name: &str) -> Resu
     Ok(connection(shared, sentinel, name, None).await?.1)
 }
 
-/// Asks for the master, and records the [`Report`].
+/// Asks for the master, optionally also for its replicas, and records the [`Report`].
 async fn query(
     shared: &Shared,
     connection: &mut Connection,
     sentinel: &Address,
     name: &str,
+    lists_replicas: bool,
 ) -> Result<Master> {
     let unknown = || {
         Error::new(
@@ -118,13 +120,13 @@ async fn query(
     };
     // The address comes from the first subcommand, because during a failover that already returns the new master, while
     // `MASTER` still describes the old one.
-    let mut all = redis::Pipeline::with_capacity(3);
-    for subcommand in ["GET-MASTER-ADDR-BY-NAME", "MASTER", "CKQUORUM"] {
-        all.cmd("SENTINEL").arg(subcommand).arg(name);
-    }
+    let subcommands = ["GET-MASTER-ADDR-BY-NAME", "MASTER", "CKQUORUM"].into_iter();
+    let subcommands = subcommands.chain(lists_replicas.then_some("REPLICAS"));
+    let requests = subcommands.map(|subcommand| redis::cmd("SENTINEL").arg(subcommand).arg(name).take());
     let failed = |error| error::request("connect", &format!("Sentinel {sentinel}"), error);
     let asked = shared.env.now();
-    let mut answers = connection.send_packed_commands(&all, 0, 3).await.map_err(failed)?;
+    let mut answers = connection.send_all(requests).await.map_err(failed)?;
+    let listed = answers.pop_if(|_| lists_replicas).and_then(listed);
     let usable = answers.pop().as_ref().and_then(usable);
     let mut answers = answers.into_iter().map(|answer| answer.extract_error().map_err(failed));
     let text = |value: Value| match value {
@@ -142,9 +144,37 @@ async fn query(
     let count = |key| facts.get(key).and_then(|count| count.parse::<u16>().ok()).map_or(0, usize::from);
     let master = Master { generation: 0, epoch, address: Address { host: text(host), port } };
     let (sentinels, replicas) = (count("num-other-sentinels") + 1, count("num-slaves"));
-    let report = Report { master: master.clone(), asked, sentinels, usable, replicas };
+    let report = Report {
+        master: master.clone(),
+        asked,
+        sentinels,
+        usable,
+        replicas,
+        listed,
+        silence: span(&facts, "last-ok-ping-reply"),
+        is_failing_over: facts.get("flags").is_some_and(|flags| flags.contains("failover_in_progress")),
+        is_connected: true,
+    };
     shared.reports.send_modify(|reports| drop(reports.insert(sentinel.clone(), report)));
     Ok(master)
+}
+
+/// A field that counts milliseconds, or zero.
+fn span(facts: &BTreeMap<String, String>, key: &str) -> Duration {
+    Duration::from_millis(facts.get(key).and_then(|millis| millis.parse().ok()).unwrap_or(0))
+}
+
+/// Parses the reply to `SENTINEL REPLICAS` for [`Report::listed`].
+fn listed(answer: Value) -> Option<Vec<(String, Duration)>> {
+    let replicas: Vec<BTreeMap<String, String>> =
+        redis::from_redis_value(answer.extract_error().ok()?).ok()?;
+    let listed = |facts: &BTreeMap<String, String>| {
+        let address = format_address(facts.get("ip")?, facts.get("port")?.parse().ok()?);
+        let absence = span(facts, "last-ok-ping-reply").max(span(facts, "master-link-down-time"));
+        // The Sentinel has never seen it follow any master. After a failover, the old master is listed in this way.
+        Some((address, if facts.get("master-host")? == "?" { Duration::MAX } else { absence }))
+    };
+    replicas.iter().map(listed).collect()
 }
 
 /// The number in `OK 3 usable Sentinels…` or `NOQUORUM 1 usable Sentinels…`.
@@ -165,11 +195,11 @@ async fn all_agree_on(shared: &Shared, sentinels: &[Address], name: &str, master
 }
 
 /// Follows one Sentinel until the task is aborted, and records each master that it names. The Sentinel is queried after
-/// each reconnect, after each of its announcements, and every [`ASK_EVERY`].
+/// each reconnect, after each of its announcements, for each inquiry, and every [`ASK_EVERY`].
 pub(crate) async fn listen(shared: Arc<Shared>, sentinel: Address) {
     let Target::Sentinel { sentinels, master: name } = &shared.config.target else { return };
     let clock = &shared.env.clock;
-    let mut backoff = BACKOFF;
+    let (mut backoff, mut inquiry, mut is_inquiry) = (BACKOFF, shared.inquiry.subscribe(), false);
     // The master that this Sentinel named last.
     let mut previous: Option<Master> = None;
     // Each pause counts from the start of the request before it, so that a slow reply, which is stale when it arrives,
@@ -187,9 +217,11 @@ pub(crate) async fn listen(shared: Arc<Shared>, sentinel: Address) {
                 // A user without the right to subscribe can still poll.
                 let _ = connection.subscribe(channel).await;
             }
-            while let (asked, generation, Ok(said)) =
-                (clock.now(), shared.generation(), query(&shared, &mut connection, &sentinel, name).await)
-            {
+            while let (asked, generation, Ok(said)) = (
+                clock.now(),
+                shared.generation(),
+                query(&shared, &mut connection, &sentinel, name, is_inquiry).await,
+            ) {
                 backoff.reset();
                 let mut master = Master { generation, ..said };
                 // If this Sentinel repeats its previous answer, it may not know that an operator has replaced the
@@ -213,12 +245,17 @@ pub(crate) async fn listen(shared: Arc<Shared>, sentinel: Address) {
                     previous = Some(master.clone());
                 }
                 shared.announce(master);
-                tokio::select! {
-                    () = announced.notified() => {}
-                    () = clock.sleep_until(asked + ASK_EVERY) => {}
-                }
+                is_inquiry = tokio::select! {
+                    biased;
+                    _ = inquiry.changed() => true,
+                    () = announced.notified() => false,
+                    () = clock.sleep_until(asked + ASK_EVERY) => false,
+                };
             }
         }
+        shared.reports.send_modify(|reports| {
+            reports.entry(sentinel.clone()).and_modify(|report| report.is_connected = false);
+        });
         clock.sleep_until(began + backoff.next_delay()).await;
     }
 }

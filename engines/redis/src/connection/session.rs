@@ -3,31 +3,23 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use leasehold_core::Moment;
-use leasehold_core::kit::Work;
-use leasehold_core::kit::batcher::Batcher;
 use redis::aio::ConnectionLike;
 use redis::cluster_routing::{RoutingInfo, SingleNodeRoutingInfo};
 use redis::{Cmd, RedisError, RedisResult, ServerErrorKind, Value, cmd};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
-use crate::connection::batch_queue::{self, Batchable, ScriptBatcher};
+use crate::connection::batch_queue::{Batchable, ScriptBatcher};
 use crate::connection::cluster::{ClusterConnection, Registration};
-use crate::connection::dial::Connection;
+use crate::connection::dial::{Connection, Location};
 use crate::schema::encoding::{MARK, MARK_AT};
 use crate::schema::script::{Script, Scripts};
 use crate::schema::slot_set::SlotSet;
+use crate::wire::origin::Ran;
 use crate::wire::sentinel::Master;
 use crate::{error, wire};
-
-/// The maximum number of requests that share one `WAIT`.
-const REPLICATED_MAX: usize = 100;
-
-/// Batches the requests that wait for replicas, and sends them over a separate connection.
-pub(crate) type ReplicaBatcher = Batcher<Cmd, RedisResult<(Value, u32)>>;
 
 /// What the server's refusals have shown about the keys that a script may use. It outlives each session.
 #[derive(Debug)]
@@ -42,8 +34,8 @@ pub(crate) struct KeyRules {
 pub(crate) struct Session {
     pub(crate) transport: Transport,
     pub(crate) runtime: Handle,
-    /// For requests that wait for replicas.
-    pub(crate) replicated: Option<ReplicaBatcher>,
+    /// Where the server listens; `None` in a cluster.
+    pub(crate) location: Option<Location>,
     /// The master that this session is connected to, if Sentinels named it.
     pub(crate) master: Option<Master>,
     /// Until when that master counts as [confirmed](crate::connection::confirm).
@@ -67,8 +59,7 @@ pub(crate) struct Session {
 /// The parts of a newly opened connection, from which a [`Session`] is built.
 pub(crate) struct SessionParts {
     pub(crate) transport: Transport,
-    /// A second connection to the same server, for `WAIT`, which blocks its connection.
-    pub(crate) replicated: Option<ReplicaBatcher>,
+    pub(crate) location: Option<Location>,
     pub(crate) master: Option<Master>,
     /// Whether the server refused the subscription to the inbox because it was out of memory.
     pub(crate) unsubscribed: bool,
@@ -124,12 +115,12 @@ impl Session {
         replaced: watch::Sender<bool>,
         key_rules: Arc<KeyRules>,
     ) -> Self {
-        let SessionParts { transport, replicated, master, unsubscribed, registration } = parts;
+        let SessionParts { transport, location, master, unsubscribed, registration } = parts;
         let (unresponsive, raised) = (AtomicBool::new(false), SlotSet::default());
         Self {
             transport,
             runtime,
-            replicated,
+            location,
             master,
             confirmed_until: watch::Sender::new(Moment::BOOT),
             unsubscribed,
@@ -184,10 +175,7 @@ impl Session {
             None => transport.send(cmd).await,
             Some(_) => Box::pin(self.unless_replaced(transport.send(cmd))).await,
         };
-        answer
-            .and_then(into_result)
-            .inspect(|answer| self.note_errors_within(answer))
-            .inspect_err(|error| self.note_error(error))
+        answer.and_then(into_result).inspect_err(|error| self.note_error(error))
     }
 
     /// Sends a command to this node of a cluster, or else to the server.
@@ -270,12 +258,21 @@ impl Session {
         }
     }
 
-    /// Runs a script by its hash, and repeats the request if it can be [corrected](Self::corrected).
+    /// Like [`run_at`](Self::run_at), but returns only the script's answer.
     pub(crate) async fn run(&self, script: &Script, cmd: &Cmd) -> RedisResult<Value> {
+        Ok(self.run_at(script, cmd).await?.value)
+    }
+
+    /// Runs a script by its hash, and repeats the request if it can be [corrected](Self::corrected).
+    pub(crate) async fn run_at(&self, script: &Script, cmd: &Cmd) -> RedisResult<Ran> {
         let mut cmd = self.key_rules.apply(cmd);
         loop {
-            let answer = self.send(&cmd).await;
-            let Some(corrected) = self.corrected(script, &cmd, answer.as_ref()) else { return answer };
+            let answer = self.send(&cmd).await.and_then(Ran::parse);
+            if let Ok(ran) = &answer {
+                self.note_errors_within(&ran.value);
+            }
+            let value = answer.as_ref().map(|ran| &ran.value);
+            let Some(corrected) = self.corrected(script, &cmd, value) else { return answer };
             cmd = Cow::Owned(corrected);
         }
     }
@@ -303,64 +300,10 @@ impl Session {
         &self,
         scripts: &'static Scripts,
         request: &T,
-    ) -> RedisResult<Value> {
+    ) -> RedisResult<Ran> {
         let (script, cmd) = T::request(scripts, std::slice::from_ref(request));
-        self.run(script, &cmd).await
+        self.run_at(script, &cmd).await
     }
-
-    /// Runs a script and then waits for replicas. Returns the script's reply, and the number of replicas that have
-    /// acknowledged its writes.
-    pub(crate) async fn run_replicated(&self, script: &Script, cmd: &Cmd) -> RedisResult<(Value, u32)> {
-        let Some(replicated) = &self.replicated else { return Ok((self.run(script, cmd).await?, 0)) };
-        let mut cmd = self.key_rules.apply(cmd);
-        let answer = loop {
-            let answer = self.unless_replaced(replicated.submit(Cmd::clone(&cmd), 1)).await;
-            let reply = answer.as_ref().map(|(reply, _)| reply);
-            let Some(corrected) = self.corrected(script, &cmd, reply) else { break answer };
-            cmd = Cow::Owned(corrected);
-        };
-        answer
-            .inspect(|(answer, _)| self.note_errors_within(answer))
-            .inspect_err(|error| self.note_error(error))
-    }
-}
-
-/// Creates the batcher for requests that wait up to `timeout` for replicas. One `WAIT` covers all earlier writes of its
-/// connection, and blocks that connection, so the requests that arrive meanwhile form the next batch.
-pub(crate) fn replica_batcher(
-    connection: Connection,
-    runtime: Handle,
-    replicas: u32,
-    timeout: Duration,
-) -> ReplicaBatcher {
-    let mut wait = redis::cmd("WAIT");
-    wait.arg(replicas).arg(u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
-    let home = runtime.clone();
-    let run = move |cmds: Vec<Cmd>| -> Work<Vec<RedisResult<(Value, u32)>>> {
-        let (mut connection, wait, count) = (connection.clone(), wait.clone(), cmds.len());
-        // Runs on the connection's runtime, because redis-rs's response timer stops with the runtime that started it,
-        // and a caller's runtime may shut down first.
-        let batch = home.spawn(async move {
-            let mut batch = redis::Pipeline::with_capacity(count + 1);
-            cmds.into_iter().chain([wait]).for_each(|cmd| {
-                batch.add_command(cmd);
-            });
-            match connection.send_packed_commands(&batch, 0, count + 1).await {
-                Ok(mut answers) => {
-                    let acks = match answers.pop().map(into_result) {
-                        Some(Ok(Value::Int(acks))) => Ok(acks.try_into().unwrap_or(0)),
-                        Some(Err(error)) if error::has_code(&error, "NOPERM") => Err(error),
-                        _ => Ok(0),
-                    };
-                    let with_acks = |answer: Value| Ok((into_result(answer)?, acks.clone()?));
-                    answers.into_iter().map(with_acks).collect()
-                }
-                Err(error) => vec![Err(error); count],
-            }
-        });
-        Box::pin(async move { batch.await.unwrap_or_else(|_| vec![Err(batch_queue::runtime_gone()); count]) })
-    };
-    Batcher::new(REPLICATED_MAX, run, move |rest| drop(runtime.spawn(rest)))
 }
 
 /// Turns an error reply into `Err`. An error inside an array stays there, because it concerns only one claim.

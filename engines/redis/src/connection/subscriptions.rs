@@ -108,14 +108,16 @@ impl Shared {
                 } else if channel == pause::CHANNEL.as_bytes() {
                     self.suspect_pause();
                 } else if let Some((id, token)) = wire::parse_grant(payload) {
-                    // With `wait_replicas`, the waiter is only told to poll, because its grant counts only after a
-                    // request that waits for the replicas.
-                    let hint = if self.config.wait_replicas > 0 { Hint::Look } else { Hint::Held(token) };
                     if self.handoff_enabled() {
                         self.handoff.holds(id, token, self.env.now());
                     }
-                    self.inbox.deliver(id, hint);
+                    self.inbox.deliver(id, Hint::Held(token));
                 }
+            }
+            // No key is tracked, so this announces a flush.
+            PushKind::Invalidate => {
+                self.handoff.forget();
+                self.alarm.send_replace(());
             }
             // A cluster node sends `SUnsubscribe` when a slot has moved to another node.
             PushKind::Disconnection | PushKind::SUnsubscribe => broken.notify_one(),

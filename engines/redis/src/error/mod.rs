@@ -81,6 +81,15 @@ pub(crate) fn lacks_scripting(error: &RedisError) -> bool {
         && says(error, &["eval", "scripting", "unknown command"])
 }
 
+/// Whether the server does not offer a command, or denies it to this user.
+pub(crate) fn is_withheld(error: &RedisError) -> bool {
+    let is_of_replica = says(error, &["with replica instances"]);
+    let kind = by_code("connect", error).kind();
+    error.code().is_some_and(|code| !["MOVED", "ASK"].contains(&code))
+        && !is_of_replica
+        && matches!(kind, ErrorKind::Denied | ErrorKind::Unexpected)
+}
+
 /// Converts an error of redis-rs. `server` names the server in the result.
 pub(crate) fn request(operation: &'static str, server: &str, cause: RedisError) -> Error {
     use redis::ErrorKind as K;
@@ -257,14 +266,42 @@ pub(crate) fn wrong_type(operation: &'static str, server: &str, key: &str, kind:
     Error::new(ErrorKind::Refused, operation, message).with("server", server)
 }
 
-/// The error when the master has stored a lock, setting or job record (`what`), but `unacked` of the required replicas
-/// have not acknowledged it, so a failover could lose it. A retry is safe, and the replicas may have caught up by then.
-pub(crate) fn too_few_replicas(operation: &'static str, what: &str, config: &Config, unacked: u32) -> Error {
-    let wanted = config.wait_replicas;
+/// The error when the master has stored a lock, setting or job record (`what`), but only `count` of the required replicas
+/// have acknowledged it.
+pub(crate) fn too_few_replicas(operation: &'static str, what: &str, config: &Config, count: u32) -> Error {
+    let wanted = config.wait_replicas.unwrap_or(0);
     let message = format!(
-        "only {} of the {wanted} replicas that `wait_replicas` requires have acknowledged the {what}",
-        wanted - unacked
+        "only {count} of the {wanted} replicas that `wait_replicas` requires have acknowledged the {what}"
     );
+    may_be_lost(operation, config, message)
+}
+
+/// The same for a replica that may be promoted. `laggard` is its name, and whether only the Sentinels or the cluster keep the
+/// request from going on without it.
+pub(crate) fn unreplicated(
+    operation: &'static str,
+    what: &str,
+    config: &Config,
+    laggard: Option<(&str, bool)>,
+) -> Error {
+    let monitors =
+        if matches!(config.target, Target::Cluster(_)) { "cluster's masters" } else { "Sentinels" };
+    let message = match laggard {
+        None => format!("the replicas have not acknowledged the {what} in time; retry later"),
+        Some((name, false)) => format!(
+            "the replica {name} has not acknowledged the {what}, so a failover could lose it; retry later, because a \
+             replica is waited for only until it has been failing for 8 s"
+        ),
+        Some((name, true)) => format!(
+            "the replica {name} has not acknowledged the {what}, and the {monitors} do not confirm that the server is \
+             still the master; retry after the failover, or restore the connections to them"
+        ),
+    };
+    may_be_lost(operation, config, message)
+}
+
+/// The error for a write that a failover could lose. A retry is safe, and the replicas may have caught up by then.
+fn may_be_lost(operation: &'static str, config: &Config, message: String) -> Error {
     Error::new(ErrorKind::Unavailable, operation, message)
         .with_outcome(Outcome::Unknown)
         .with("server", &config.target)

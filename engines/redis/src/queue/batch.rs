@@ -24,6 +24,7 @@ use crate::connection::batch_queue::{Batchable, PendingBatch, ReplySender, runti
 use crate::connection::session::Session;
 use crate::error;
 use crate::schema::script::Scripts;
+use crate::wire::origin::Ran;
 
 /// Batching starts when this many requests are in flight.
 const BATCH_FROM: usize = 4;
@@ -43,7 +44,7 @@ impl Session {
         self: &Arc<Self>,
         scripts: &'static Scripts,
         request: &impl Batchable,
-    ) -> RedisResult<Value> {
+    ) -> RedisResult<Ran> {
         let others = self.batcher.in_flight.fetch_add(1, Ordering::Relaxed);
         let _in_flight = InFlight(&self.batcher.in_flight);
         let busy = others >= BATCH_FROM && self.key_rules.allow_batches();
@@ -89,7 +90,7 @@ impl Session {
         let mut answers = Vec::new().into_iter();
         if requests.len() > 1 && self.key_rules.allow_batches() {
             let (script, cmd) = T::request(scripts, &requests);
-            answers = split(self.run(script, &cmd).await, requests.len()).into_iter();
+            answers = split(self.run_at(script, &cmd).await, requests.len()).into_iter();
         }
         let mut singles = Vec::new();
         for (request, sender) in requests.iter().zip(senders) {
@@ -123,12 +124,13 @@ impl Drop for ClearOnDrop {
 }
 
 /// Each request's part of the reply to a batch of `count` requests, or the error of the whole batch.
-fn split(answer: RedisResult<Value>, count: usize) -> Vec<RedisResult<Value>> {
+pub(super) fn split(answer: RedisResult<Ran>, count: usize) -> Vec<RedisResult<Ran>> {
     match answer {
-        Ok(Value::Array(answers)) if answers.len() == count => {
-            answers.into_iter().map(Value::extract_error).collect()
+        Ok(Ran { value: Value::Array(answers), origin }) if answers.len() == count => {
+            let part = |answer: Value| Ok(Ran { value: answer.extract_error()?, origin: origin.clone() });
+            answers.into_iter().map(part).collect()
         }
-        Ok(odd) => {
+        Ok(Ran { value: odd, .. }) => {
             let odd =
                 (ErrorKind::UnexpectedReturnType, "expected one reply for each request", format!("{odd:?}"));
             vec![Err(odd.into()); count]

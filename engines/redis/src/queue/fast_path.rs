@@ -10,6 +10,7 @@ use redis::{RedisResult, Value};
 use crate::connection::session::Session;
 use crate::schema::keys::LockKey;
 use crate::state::Inner;
+use crate::wire::origin::Ran;
 use crate::wire::{self, Leave};
 
 impl Inner {
@@ -20,14 +21,17 @@ impl Inner {
         session: &Session,
         lock_key: &LockKey,
         refresh: &Refresh,
-    ) -> Option<RedisResult<Value>> {
+    ) -> Option<RedisResult<Ran>> {
         let (claims, id) = (self.fast_path.as_ref()?, refresh.claim.id);
         if self.connection.shared.is_persistent() || !claims.lock().contains(&id) {
             return None;
         }
         let script = &self.scripts().refresh_fast;
-        match session.run(script, &wire::refresh(script, std::iter::once((lock_key, refresh, false)))).await {
-            Ok(Value::Nil) => {
+        match session
+            .run_at(script, &wire::refresh(script, std::iter::once((lock_key, refresh, false))))
+            .await
+        {
+            Ok(Ran { value: Value::Nil, .. }) => {
                 // The claim is no longer uncontended, and a claim never returns to that form.
                 claims.lock().remove(&id);
                 None
@@ -38,17 +42,17 @@ impl Inner {
 
     /// Ends a claim if it is uncontended. Otherwise changes nothing and returns `None`, and the caller must use the
     /// full script.
-    pub(crate) async fn leave_fast(&self, session: &Session, leave: &Leave) -> Option<RedisResult<Value>> {
+    pub(crate) async fn leave_fast(&self, session: &Session, leave: &Leave) -> Option<RedisResult<Ran>> {
         let claims = self.fast_path.as_ref()?;
         if !claims.lock().contains(&leave.id) {
             return None;
         }
         let script = &self.scripts().leave_fast;
-        let answer = session.run(script, &Leave::cmd(script, std::slice::from_ref(leave))).await;
+        let answer = session.run_at(script, &Leave::cmd(script, std::slice::from_ref(leave))).await;
         // After an error the claim stays on the fast path, because the leave may be retried.
         if answer.is_ok() {
             claims.lock().remove(&leave.id);
         }
-        Some(answer).filter(|answer| !matches!(answer, Ok(Value::Nil)))
+        Some(answer).filter(|answer| !matches!(answer, Ok(Ran { value: Value::Nil, .. })))
     }
 }

@@ -6,9 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use futures_util::future::join_all;
 use leasehold_core::engine::Answers;
 use leasehold_core::engine::{Batch, Reply, Standing};
-use leasehold_core::{Claim, Name, Result};
+use leasehold_core::{Claim, Moment, Name, Result};
 use redis::Value;
 
+use crate::connection::replicas::Written;
 use crate::state::Inner;
 use crate::{error, wire};
 
@@ -35,7 +36,7 @@ impl Inner {
             };
             Answers { results, resent: resent.into_inner() }
         })
-        .passive(self.is_passive())
+        .passive(true)
     }
 
     async fn enforce_pause(&self, names: Vec<Name>) -> Result<()> {
@@ -73,28 +74,26 @@ impl Inner {
         // The batch script raises the counter to the server's clock only for claims that propose no token. So a claim
         // with a proposal is batched only if this connection has already raised the counter.
         let may_batch = fast_path && (raised || claim.raise.is_none());
-        let answer = if may_batch && session.replicated.is_none() {
-            session.run_batched(self.scripts(), &join).await.map(|value| (value, 0))
+        let answer = if may_batch {
+            session.run_batched(self.scripts(), &join).await
         } else {
             let script = if fast_path { &self.scripts().join_exclusive } else { &self.scripts().join };
             let cmd = wire::Join::cmd(script, std::slice::from_ref(&join));
-            Box::pin(self.run_with_replicas(&session, script, &cmd)).await
+            Box::pin(session.run_at(script, &cmd)).await
         };
         if session.possible_resends() != resends {
             resent.store(true, Relaxed);
         }
-        let (value, unacked) = match answer {
-            Ok(answer) => answer,
+        let ran = match answer {
+            Ok(ran) => ran,
             Err(error) => return Err(Box::pin(self.explain("lock", &session, lock_key, error)).await),
         };
         if !is_try {
             // Uses the server's raw reply, in which an array means that the claim was not granted. The final standing
             // would hide contention, because a local handoff may have granted the claim meanwhile.
-            self.contended_slots.set(lock_key.slot, matches!(value, Value::Array(_)));
+            self.contended_slots.set(lock_key.slot, matches!(ran.value, Value::Array(_)));
         }
-        let standing =
-            self.apply_reply("lock", &session, (lock_key, claim.id), &value, (claim.ttl, sent, unacked))?;
-        self.connection.shared.claims.joined(claim, &standing, sent);
+        let standing = self.apply_reply("lock", &session, (lock_key, claim.id), &ran, (claim.ttl, sent))?;
         if matches!(standing, Standing::Held { .. }) {
             session.set_raised(lock_key.slot);
             if exclusive
@@ -103,7 +102,12 @@ impl Inner {
             {
                 claims.lock().insert(claim.id);
             }
+            let (slots, origin) = (&[lock_key.slot], ran.origin.as_ref());
+            let written =
+                Written { operation: "lock", what: "lock", slots, origin, urgent_from: Moment::NEVER };
+            self.replicate(&session, written).await?;
         }
+        self.connection.shared.claims.joined(claim, &standing, (sent, ran.position()));
         Ok(standing)
     }
 }

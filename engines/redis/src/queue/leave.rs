@@ -5,11 +5,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
-use leasehold_core::Result;
 use leasehold_core::claim::{Leave, Manner};
 use leasehold_core::engine::{Hint, Left};
+use leasehold_core::{Moment, Result};
 use redis::Value;
 
+use crate::connection::replicas::Written;
 use crate::state::Inner;
 use crate::wire;
 
@@ -19,6 +20,10 @@ impl Inner {
     pub(crate) async fn leave_one(self: &Arc<Self>, request: &Leave, single: bool) -> Result<Left> {
         let lock_key = self.lock_key(request.claim.name.as_str());
         let session = self.connection.session().await?;
+        if self.connection.shared.may_be_paused() {
+            // During a pause, the next waiter must not get the lock.
+            Box::pin(self.connection.shared.pause_left(&session)).await;
+        }
         let (id, manner) = (request.claim.id, request.manner);
         if manner == Manner::Evict {
             // A release may follow, and a late `join` may have queued the claim again by then.
@@ -53,15 +58,23 @@ impl Inner {
                 if let Poll::Ready(answer) = answer { answer } else { leaving.await }
             }
         };
-        match answer {
-            Ok(Value::Int(0)) => {
-                // The server did not have the claim. If it has lost its data, the waiters are gone too, so their
-                // recorded positions must not be used for a local handoff.
-                self.connection.shared.handoff.forget();
-                Ok(Left::missing_if(session.possible_resends() == resends))
-            }
-            Ok(_) => Ok(Left::Done),
-            Err(error) => Err(Box::pin(self.explain("release", &session, lock_key, error)).await),
+        let ran = match answer {
+            Ok(ran) => ran,
+            Err(error) => return Err(Box::pin(self.explain("release", &session, lock_key, error)).await),
+        };
+        let is_missing = ran.value == Value::Int(0);
+        if is_missing {
+            // If the server has lost its data, the waiters are gone too, so their recorded positions must not be used for a
+            // local handoff.
+            self.connection.shared.handoff.forget();
         }
+        // A release that is lost only keeps the lock taken until its lease ends. But an ended reservation must not come back.
+        if manner != Manner::Release {
+            let (operation, slots, origin) = ("release", &[lock_key.slot], ran.origin.as_ref());
+            let written =
+                Written { operation, what: "lock's end", slots, origin, urgent_from: Moment::NEVER };
+            self.replicate(&session, written).await?;
+        }
+        Ok(Left::missing_if(is_missing && session.possible_resends() == resends))
     }
 }

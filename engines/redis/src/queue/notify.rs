@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::StreamExt;
 use leasehold_core::kit::forward::is_forwarding;
 use leasehold_core::{ClaimRef, Hint, Hints};
 use redis::Value;
@@ -16,7 +17,9 @@ impl Inner {
     /// instance of the service, so its notification must be redirected to this engine's inbox.
     pub(crate) fn watch(self: &Arc<Self>, claim: &ClaimRef) -> Hints {
         let shared = &self.connection.shared;
-        let hints = shared.inbox.watch(claim.id);
+        let state = Arc::clone(shared);
+        let checked = move |hint| if state.grants_at_once() { hint } else { Hint::Look };
+        let hints = Box::pin(shared.inbox.watch(claim.id).map(checked));
         let subscribes = matches!(self.config().target, Target::Cluster(_));
         let redirects = is_forwarding() && !shared.as_node;
         if !subscribes && !redirects {

@@ -3,20 +3,37 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use leasehold_core::kit::hedge::shortest_ttl;
-use leasehold_core::{Batch, Refresh, Result, Standing};
+use leasehold_core::kit::hedge::{Answer, shortest_ttl};
+use leasehold_core::{Batch, Moment, Refresh, Result, Standing};
 use redis::Value;
 
 use crate::config::Target;
 use crate::connection::dial;
+use crate::connection::replicas::{Confirmed, Written};
 use crate::connection::session::Session;
 use crate::connection::shared::Shared;
+use crate::queue::batch::split;
 use crate::schema::keys::LockKey;
 use crate::state::Inner;
+use crate::wire::origin::{Origin, Ran};
 use crate::{error, wire};
 
 /// The maximum number of claims that one script renews. That takes the server about a millisecond.
 const REFRESH_MAX: usize = 200;
+
+/// The master's answers to one script call, and what is needed to wait for its replicas.
+struct Renewed {
+    standings: Batch<Result<Standing>>,
+    session: Arc<Session>,
+    sent: Moment,
+    origin: Option<Arc<Origin>>,
+}
+
+impl Answer for Renewed {
+    fn is_success(&self) -> bool {
+        self.standings.is_success()
+    }
+}
 
 impl Inner {
     /// Renews claims in batches if the server allows that, and otherwise with one script call each.
@@ -46,25 +63,66 @@ impl Inner {
     /// Renews claims with one script call, so the caller must pass no more than one script can take. If the reply is
     /// overdue, the renewal is repeated on a new connection.
     async fn renew(&self, claims: &[Refresh]) -> Batch<Result<Standing>> {
-        let failed = |error| Batch::from_elem(Err(error), claims.len());
         let session = match self.connection.confirmed_session().await {
             Ok(session) => session,
-            Err(error) => return failed(error),
+            Err(error) => return Batch::from_elem(Err(error), claims.len()),
         };
-        let reconnect = async { Box::pin(self.reconnect(&session)).await };
+        let shared = &self.connection.shared;
+        let reconnect = async {
+            Box::pin(accepts_connections(shared, &session)).await && self.connection.replace(&session).await
+        };
         let second = async {
             match self.connection.confirmed_session().await {
                 Ok(session) => Box::pin(self.refresh_on(session, claims)).await,
-                Err(error) => failed(error),
+                Err(error) => {
+                    let standings = Batch::from_elem(Err(error), claims.len());
+                    Renewed { standings, session: Arc::clone(&session), sent: Moment::BOOT, origin: None }
+                }
             }
         };
-        let (shared, first) = (&self.connection.shared, self.refresh_on(Arc::clone(&session), claims));
-        shared.hedge.run(&shared.env, shortest_ttl(claims), first, reconnect, second).await
+        let first = self.refresh_on(Arc::clone(&session), claims);
+        let renewed = shared.hedge.run(&shared.env, shortest_ttl(claims), first, reconnect, second).await;
+        self.confirm(claims, renewed).await
+    }
+
+    /// Waits for the replicas if any of the claims is held, and records the result.
+    async fn confirm(&self, claims: &[Refresh], renewed: Renewed) -> Batch<Result<Standing>> {
+        let (Renewed { mut standings, session, sent, origin }, shared) = (renewed, &self.connection.shared);
+        let is_held = |standing: &Result<Standing>| matches!(standing, Ok(Standing::Held { .. }));
+        if shared.waits_for_replicas(origin.as_ref()) && standings.iter().any(is_held) {
+            let held =
+                || claims.iter().zip(&standings).filter(|(_, it)| is_held(it)).map(|(it, _)| &it.claim);
+            let slots: Vec<usize> = held().map(|claim| self.lock_key(claim.name.as_str()).slot).collect();
+            let urgent_from =
+                held().map(|claim| shared.claims.urgent_from(claim.id)).min().unwrap_or(Moment::NEVER);
+            let (slots, origin) = (&slots[..], origin.as_ref());
+            let written = Written { operation: "refresh", what: "lock", slots, origin, urgent_from };
+            let (confirmed, now) = (self.replicas.confirm(shared, &session, written).await, shared.env.now());
+            for (refresh, standing) in claims.iter().zip(&mut standings).filter(|(_, it)| is_held(it)) {
+                match &confirmed {
+                    Ok(Confirmed::Fully) => {}
+                    // Another claim's urgency does not extend to a grant, or to a lease that still has time.
+                    Ok(Confirmed::IfUrgent(_)) if now >= shared.claims.urgent_from(refresh.claim.id) => {}
+                    Ok(Confirmed::IfUrgent(error)) | Err(error) => *standing = Err(error.clone()),
+                }
+            }
+        }
+        let (mut gone, position) = (Vec::new(), origin.map(|origin| origin.position));
+        for (refresh, standing) in claims.iter().zip(&standings) {
+            match standing {
+                Ok(Standing::Gone) => gone.push(refresh.claim.id),
+                Ok(standing) => shared.claims.renewed(refresh, standing, (sent, position)),
+                Err(_) => {}
+            }
+        }
+        if !gone.is_empty() {
+            Box::pin(shared.check_gone(session, gone)).await;
+        }
+        standings
     }
 
     /// Makes one attempt to renew these claims over `session`.
-    async fn refresh_on(&self, session: Arc<Session>, claims: &[Refresh]) -> Batch<Result<Standing>> {
-        let fail_all = |error: leasehold_core::Error| claims.iter().map(|_| Err(error.clone())).collect();
+    async fn refresh_on(&self, session: Arc<Session>, claims: &[Refresh]) -> Renewed {
         let shared = &self.connection.shared;
         if shared.may_be_paused() && !shared.as_node {
             // A waiter must not inherit the lock from an outdated holder that a snapshot has brought back.
@@ -86,70 +144,39 @@ impl Inner {
             _ => None,
         };
         let answer = match fast {
-            Some(answer) => answer.map(|answer| (Value::Array(vec![answer]), 0)),
+            Some(answer) => answer.map(|ran| Ran { value: Value::Array(vec![ran.value]), ..ran }),
             None => {
                 let script = &self.scripts().refresh;
-                self.run_with_replicas(&session, script, &wire::refresh(script, items)).await
+                session.run_at(script, &wire::refresh(script, items)).await
             }
         };
-        let (answers, unacked) = match answer {
-            Ok((Value::Array(answers), unacked)) if answers.len() == claims.len() => (answers, unacked),
-            Ok((other, _)) => return fail_all(wire::unexpected("refresh", &other)),
-            Err(error) => {
-                let mut out = Batch::new();
-                for lock_key in &lock_keys {
-                    out.push(Err(self.explain("refresh", &session, lock_key, error.clone()).await));
+        let (mut standings, origin) = (Batch::new(), answer.as_ref().ok().and_then(|ran| ran.origin.clone()));
+        for ((lock_key, refresh), answer) in lock_keys.iter().zip(claims).zip(split(answer, claims.len())) {
+            let ran = match answer {
+                Ok(ran) => ran,
+                Err(error) => {
+                    standings.push(Err(self.explain("refresh", &session, lock_key, error).await));
+                    continue;
                 }
-                return out;
+            };
+            let standing = self.apply_reply(
+                "refresh",
+                &session,
+                (lock_key, refresh.claim.id),
+                &ran,
+                (refresh.ttl, sent),
+            );
+            // The server has rejected the proposed token, and has raised the counter to its clock. Recording that makes the
+            // server compare later proposals only with the counter. If it compared them with its running clock, they might
+            // never catch up.
+            if let (Ok(Standing::Held { token, .. }), Some(proposed)) = (&standing, refresh.raise)
+                && *token != proposed
+            {
+                session.set_raised(lock_key.slot);
             }
-        };
-        let (mut out, mut gone) = (Batch::new(), Vec::new());
-        for ((lock_key, refresh), value) in lock_keys.iter().zip(claims).zip(answers) {
-            out.push(match value.extract_error() {
-                Ok(value) => {
-                    let standing = self.apply_reply(
-                        "refresh",
-                        &session,
-                        (lock_key, refresh.claim.id),
-                        &value,
-                        (refresh.ttl, sent, unacked),
-                    );
-                    // The server has rejected the proposed token, and has raised the counter to its clock. Recording
-                    // that makes the server compare later proposals only with the counter. If it compared them with its
-                    // running clock, they might never catch up.
-                    if let (Ok(Standing::Held { token, .. }), Some(proposed)) = (&standing, refresh.raise)
-                        && *token != proposed
-                    {
-                        session.set_raised(lock_key.slot);
-                    }
-                    match &standing {
-                        Ok(Standing::Gone) => gone.push(refresh.claim.id),
-                        Ok(standing) => shared.claims.renewed(refresh, standing, sent),
-                        Err(_) => {}
-                    }
-                    standing
-                }
-                Err(error) => Err(self.explain("refresh", &session, lock_key, error).await),
-            });
+            standings.push(standing);
         }
-        if !gone.is_empty() {
-            Box::pin(shared.check_gone(session, gone)).await;
-        }
-        out
-    }
-
-    /// Replaces the `stale` session after an overdue renewal, if its connection seems dead. Returns whether there is a
-    /// new session.
-    async fn reconnect(&self, stale: &Arc<Session>) -> bool {
-        // With `wait_replicas`, a renewal may be overdue only because the replicas are slow. The main connection then
-        // still answers a `PING`, and is kept.
-        let ping = redis::cmd("PING");
-        let is_dead = tokio::select! {
-            biased;
-            _ = stale.send(&ping), if stale.replicated.is_some() => false,
-            accepts = accepts_connections(&self.connection.shared, stale) => accepts,
-        };
-        is_dead && self.connection.replace(stale).await
+        Renewed { standings, session, sent, origin }
     }
 }
 

@@ -7,42 +7,39 @@ use leasehold_core::claim::ClaimId;
 use leasehold_core::engine::{Hint, Refusal, Standing};
 use leasehold_core::kit::handoff::WaitRequest;
 use leasehold_core::{Moment, Result};
-use redis::Value;
 
 use crate::connection::session::Session;
-use crate::error;
 use crate::schema::keys::LockKey;
 use crate::state::Inner;
+use crate::wire::origin::Ran;
 use crate::wire::{self, StandingReply};
 
 impl Inner {
-    /// Parses a claim's standing, and updates the keyspace subscriptions and the records for local handoff. `unacked`
-    /// is the number of required replicas that have not acknowledged the request. If there are any, a grant is reported
-    /// as an error. `operation` is `lock` for a join, and `sent` is a time before the request was sent.
+    /// Parses a claim's standing, and updates the keyspace subscriptions and the records for local handoff. `operation` is
+    /// `lock` for a join, and `sent` is a time before the request was sent.
     pub(super) fn apply_reply(
         &self,
         operation: &'static str,
         session: &Arc<Session>,
         (lock_key, id): (&LockKey, ClaimId),
-        value: &Value,
-        (ttl, sent, unacked): (Duration, Moment, u32),
+        Ran { value, origin }: &Ran,
+        (ttl, sent): (Duration, Moment),
     ) -> Result<Standing> {
         let StandingReply { mut standing, foreign, behind } = wire::standing(operation, value, ttl)?;
-        if unacked > 0 && matches!(standing, Standing::Held { .. }) {
-            return Err(error::too_few_replicas(operation, "lock", self.config(), unacked));
-        }
+        let shared = &self.connection.shared;
+        shared.note_origin(origin.as_ref());
         if self.keyspace_events {
             self.watch_foreign(session, lock_key, id, foreign);
         }
         match standing {
-            Standing::Queued { .. } if foreign => self.connection.shared.handoff.cut_off(id),
+            Standing::Queued { .. } if foreign => shared.handoff.cut_off(id),
             Standing::Queued { ttl, .. } => {
                 let request = WaitRequest { is_join: operation == "lock", sent, ttl };
-                if let Some(token) = self.connection.shared.record_waiting(request, id, behind) {
+                if let Some(token) = shared.record_waiting(request, id, behind) {
                     standing = Standing::Held { token, ttl };
                 }
             }
-            Standing::Gone | Standing::Refused(Refusal::Busy) => self.connection.shared.handoff.gone(id),
+            Standing::Gone | Standing::Refused(Refusal::Busy) => shared.handoff.gone(id),
             _ => {}
         }
         Ok(standing)

@@ -1,9 +1,12 @@
 //! Reads and swaps the fields of the hashes that store settings and job records.
 
-use leasehold_core::{Error, ErrorKind, Result};
+use leasehold_core::{Error, ErrorKind, Moment, Result};
 use redis::{RedisError, Value, cmd};
 
+use crate::connection::replicas::Written;
+use crate::schema::slots;
 use crate::state::Inner;
+use crate::wire::origin::Ran;
 use crate::{error, wire};
 
 /// One of the hashes that never expire.
@@ -30,24 +33,28 @@ impl Inner {
         field: &str,
         change: Option<[Option<&str>; 2]>,
     ) -> Result<Option<String>> {
-        let (config, script) = (self.config(), &self.scripts().setting);
+        let script = &self.scripts().setting;
         let mut request = cmd("EVALSHA");
-        request.arg(&script.sha).arg(1).arg(hash.key).arg(field).arg(u8::from(config.wait_replicas > 0));
+        request.arg(&script.sha).arg(1).arg(hash.key).arg(field);
         for value in change.into_iter().flatten() {
             request.arg(value.unwrap_or_default());
         }
         let session = self.connection.confirmed_session().await?;
-        match self.run_with_replicas(&session, script, &request).await {
-            // A missing setting needs no acknowledgement from the replicas: a setting is never deleted, so they cannot
-            // have one either.
-            Ok((Value::Nil, _)) if hash == SETTINGS && change.is_none() => Ok(None),
-            Ok((_, unacked @ 1..)) => Err(error::too_few_replicas(operation, hash.what, config, unacked)),
-            Ok((Value::Nil, _)) => Ok(None),
-            Ok((Value::BulkString(value), _)) => {
+        let ran = session.run_at(script, &request).await;
+        let Ran { value, origin } = ran.map_err(|cause| self.hash_failed(operation, hash, cause))?;
+        // A read waits too, so that it returns no value that a failover could lose. But a setting is never deleted, so the
+        // replicas cannot have one that the master lacks.
+        if hash != SETTINGS || change.is_some() || value != Value::Nil {
+            let (slots, origin) = (&[slots::of(hash.key.as_bytes())], origin.as_ref());
+            let written = Written { operation, what: hash.what, slots, origin, urgent_from: Moment::NEVER };
+            self.replicate(&session, written).await?;
+        }
+        match value {
+            Value::Nil => Ok(None),
+            Value::BulkString(value) => {
                 String::from_utf8(value).map(Some).map_err(|_| self.corrupt(operation, hash))
             }
-            Ok((other, _)) => Err(wire::unexpected(operation, &other)),
-            Err(cause) => Err(self.hash_failed(operation, hash, cause)),
+            other => Err(wire::unexpected(operation, &other)),
         }
     }
 

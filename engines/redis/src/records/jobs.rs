@@ -7,8 +7,10 @@ use leasehold_core::job::{Call, JobStore, Records};
 use leasehold_core::{ErrorKind, ListingHandle, Name, Query, Result};
 use redis::{FromRedisValue, ToRedisArgs, cmd};
 
-use crate::config::{Config, Target};
+use crate::config::Config;
 use crate::connection::session::Session;
+use crate::connection::setup::Server;
+use crate::connection::setup::checks::{Eviction, Waiting};
 use crate::records::hash::JOBS;
 use crate::schema::script::Script;
 use crate::state::{INSPECT_PERMITS, Inner, READS_MAX};
@@ -56,7 +58,9 @@ impl JobStore for Inner {
                 Err(_) => Facts::from(session.send_to_any_master(&cmd("INFO")).await)
                     .unwrap_or(Facts(String::new())),
             };
-            Ok(warning(&facts, self.config()))
+            let server = Server::without_node(facts);
+            let waiting = server.waiting(self.config(), &session, self.connection.shared.as_node).await;
+            Ok(warning(&server.facts, self.config(), waiting))
         })
     }
 }
@@ -139,26 +143,22 @@ impl Inner {
 
 /// A warning that lists the ways in which this server can lose a job record, each with its remedy. `None` if there are
 /// none.
-fn warning(facts: &Facts, config: &Config) -> Option<String> {
+fn warning(facts: &Facts, config: &Config, waiting: Waiting) -> Option<String> {
     let (policy, replicas) = (facts.get("maxmemory_policy"), facts.replicas());
-    // With Sentinels, waiting for one replica is enough, because they promote the most up-to-date one.
-    let is_replicated = replicas <= config.wait_replicas
-        || config.wait_replicas > 0 && matches!(config.target, Target::Sentinel { .. });
+    let is_partial = config.wait_replicas.is_some_and(|count| (1..replicas).contains(&count));
+    let remedy = waiting.err().or(is_partial.then(|| "remove `wait_replicas`".to_owned()));
     let risks = [
         match facts.get("aof_enabled") {
             "1" => None,
             "0" => Some("in a restart (set `appendonly yes`)".to_owned()),
             _ => Some("in a restart, unless it has `appendonly yes`, which it does not report".to_owned()),
         },
-        (policy.starts_with("allkeys-") && facts.number("maxmemory") != Some(0)).then(|| {
+        (Eviction::of(facts) == Eviction::AllKeys).then(|| {
             format!("when its memory is full (replace `maxmemory-policy {policy}` by `noeviction`)")
         }),
-        (!is_replicated).then(|| match config.target {
-            Target::Cluster(_) => {
-                "in a failover (a cluster replicates asynchronously; use another engine)".to_owned()
-            }
-            _ => format!("in a failover to an asynchronous replica (set `wait_replicas={replicas}`)"),
-        }),
+        remedy
+            .filter(|_| replicas > 0)
+            .map(|remedy| format!("in a failover to an asynchronous replica ({remedy})")),
     ];
     let risks: Vec<_> = risks.into_iter().flatten().collect();
     (!risks.is_empty())
@@ -179,17 +179,18 @@ mod tests {
             ("redis://h", "aof_enabled:1 maxmemory:9 maxmemory_policy:allkeys-lfu", Some("allkeys-lfu")),
             ("redis://h", "", Some("does not report")),
             ("redis://h?wait_replicas=1", "aof_enabled:1 connected_slaves:1", None),
-            ("redis://h?wait_replicas=1", "aof_enabled:1 connected_slaves:2", Some("wait_replicas=2")),
-            ("redis+sentinel://h/m", "aof_enabled:1 connected_slaves:2", Some("failover")),
-            ("redis+sentinel://h/m?wait_replicas=1", "aof_enabled:1 connected_slaves:2", None),
+            ("redis://h?wait_replicas=1", "aof_enabled:1 connected_slaves:2", Some("remove `wait_replicas`")),
+            ("redis+sentinel://h/m", "aof_enabled:1 connected_slaves:2", None),
+            ("redis://h?wait_replicas=0", "aof_enabled:1 connected_slaves:0", None),
             (
-                "redis+cluster://h",
+                "redis+cluster://h?wait_replicas=0",
                 "aof_enabled:0 connected_slaves:1",
-                Some("yes`) or in a failover (a cluster"),
+                Some("yes`) or in a failover"),
             ),
         ] {
             let config = Config::from_url(EngineUrl::parse(url).unwrap()).unwrap();
-            let found = warning(&Facts(fields.replace(' ', "\r\n")), &config);
+            let waiting = if config.wait_replicas == Some(0) { Err("wait".to_owned()) } else { Ok(()) };
+            let found = warning(&Facts(fields.replace(' ', "\r\n")), &config, waiting);
             assert_eq!(found.is_some(), expected.is_some(), "{url} {fields}: {found:?}");
             assert!(found.unwrap_or_default().contains(expected.unwrap_or_default()), "{url} {fields}");
         }

@@ -42,3 +42,8 @@ impl LockKey {
         key
     }
 }
+
+/// The key of a master's list of slow replicas, in one of its slots.
+pub(crate) fn slow_replicas(slot: usize) -> Vec<u8> {
+    [b"leasehold:{", &slots::tag(slot)[..], b"}.replicas"].concat()
+}

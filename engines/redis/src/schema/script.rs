@@ -38,6 +38,8 @@ pub(crate) struct Scripts {
     pub(crate) sweep: Script,
     pub(crate) find: Script,
     pub(crate) block: Script,
+    /// The write that precedes `WAIT`.
+    pub(crate) replicas: Script,
 }
 
 const PRIMARY: &str = include_str!("lua/primary.lua");
@@ -81,35 +83,52 @@ const SCAN_FIELDS: &str = include_str!("lua/scan_fields.lua");
 const SWEEP: &str = include_str!("lua/sweep.lua");
 const FIND: &str = include_str!("lua/find.lua");
 const BLOCK: &str = include_str!("lua/block.lua");
+const REPLICAS: &str = include_str!("lua/replicas.lua");
+/// The source of the script that reads or starts the pause.
+pub(crate) const PAUSE: &str = include_str!("lua/pause.lua");
 
 /// The call with which a script notifies a waiter. In a cluster it is replaced by `SHARD_PUBLISH`, because the channel
 /// must be in the lock's slot.
 const PUBLISH: &str = "redis.call('PUBLISH', 'leasehold:inbox:' .. inbox,";
 const SHARD_PUBLISH: &str = "redis.call('SPUBLISH', base .. ':inbox:' .. inbox,";
 
+/// When a script in a cluster reads `INFO replication`: never, for a revocation or an eviction, or always. A replica there
+/// redirects every script to its master, so only those read it whose callers may wait for replicas.
+const NEVER: &str = "false";
+const IF_ENDING: &str = "ARGV[2]";
+const ALWAYS: &str = "true";
+
 impl Script {
-    fn new(parts: &[&str], cluster: bool) -> Self {
-        let source = parts.concat();
-        // A cluster's scripts need no check of the server's role, because a replica there redirects every script to its
-        // master.
-        let source =
-            if cluster { source.replace(PUBLISH, SHARD_PUBLISH) } else { [PRIMARY, &source].concat() };
+    fn new(parts: &[&str], cluster: bool, paused: bool, reads_replication: &str) -> Self {
+        let (mut body, reads) = (parts.concat(), if cluster { reads_replication } else { ALWAYS });
+        if cluster {
+            body = body.replace(PUBLISH, SHARD_PUBLISH);
+        }
+        if paused {
+            body = body.replace("local PAUSED = false", "local PAUSED = true");
+        }
+        let source = format!(
+            "local function run()\n{body}end\nlocal replication = {reads} and redis.pcall('INFO', 'replication')\n{PRIMARY}"
+        );
         let sha = redis::Script::new(&source).get_hash().to_owned();
         Self { source, sha, declares_all_keys: cluster }
     }
 }
 
 impl Scripts {
-    /// The scripts for a cluster or for one server. With `persistent`, they store every claim in a hash without a TTL.
-    pub(crate) fn of(cluster: bool, persistent: bool) -> &'static Self {
-        static ALL: [[OnceLock<Scripts>; 2]; 2] = [const { [const { OnceLock::new() }; 2] }; 2];
-        ALL[usize::from(cluster)][usize::from(persistent)].get_or_init(|| Self::new(cluster, persistent))
+    /// The scripts for a cluster or for one server. With `persistent`, they store every claim in a hash without a TTL. With
+    /// `paused`, they grant no lock.
+    pub(crate) fn of(cluster: bool, persistent: bool, paused: bool) -> &'static Self {
+        static ALL: [OnceLock<Scripts>; 8] = [const { OnceLock::new() }; 8];
+        let nth = 4 * usize::from(cluster) + 2 * usize::from(persistent) + usize::from(paused);
+        ALL[nth].get_or_init(|| Self::new(cluster, persistent, paused))
     }
 
-    fn new(cluster: bool, persistent: bool) -> Self {
+    fn new(cluster: bool, persistent: bool, paused: bool) -> Self {
         // The fast paths keep a claim only in the plain key, which has a TTL.
-        let [join_free, each_free, refresh_fast, persist] =
-            if persistent { ["", "", "", PERSIST] } else { [JOIN_FREE, JOIN_EACH_FREE, REFRESH_FAST, ""] };
+        let [refresh_fast, persist] = if persistent { ["", PERSIST] } else { [REFRESH_FAST, ""] };
+        let [join_free, each_free] =
+            if persistent || paused { ["", ""] } else { [JOIN_FREE, JOIN_EACH_FREE] };
         let store = &*[persist, STORE].concat();
         // For a try, `SETTLE` first grants the lock to the waiters that fit, so that the try is decided on the current
         // state.
@@ -129,36 +148,35 @@ impl Scripts {
             EACH_END,
         ];
         let leave = [LEAVE_GONE, ALLOW_FULL, LOAD, LEAVE, SETTLE, store];
-        let script = |parts: &[&str]| Script::new(parts, cluster);
-        let single_key = |parts: &[&str]| Script { declares_all_keys: false, ..script(parts) };
+        let script = |reads, parts: &[&str]| Script::new(parts, cluster, paused, reads);
+        let single_key = |reads, parts: &[&str]| Script { declares_all_keys: false, ..script(reads, parts) };
         Self {
             join_exclusive: script(
+                ALWAYS,
                 &[&[JOIN_ARGS, JOIN_KEYS, join_free, CONSTANTS], &join[..], &[END]].concat(),
             ),
-            join: script(&[&[JOIN_ARGS, JOIN_KEYS, CONSTANTS], &join[..], &[END]].concat()),
-            join_each: script(&[&join_each[..], &join[..], &[EACH_END]].concat()),
-            refresh: script(&refresh),
-            leave: script(&[&[LEAVE_ARGS, LEAVE_FAST, CONSTANTS], &leave[..], &[END]].concat()),
-            leave_each: script(&[&[CONSTANTS, LEAVE_EACH, LEAVE_FAST], &leave[..], &[EACH_END]].concat()),
-            refresh_fast: single_key(&[
-                CONSTANTS,
-                REFRESH_EACH,
-                KEYS,
-                IF_ALONE,
-                LOAD,
-                IF_OTHER,
-                REFRESH_FAST,
-                END_ALONE,
-            ]),
-            leave_fast: single_key(&[LEAVE_ARGS, LEAVE_FAST, END_NOTHING]),
-            redirect: script(&[CONSTANTS, REDIRECT]),
-            view: single_key(&[INSPECT]),
-            setting: single_key(&[SETTING]),
-            on_master: single_key(&[ON_MASTER]),
-            scan_fields: single_key(&[SCAN_FIELDS]),
-            sweep: single_key(&[SWEEP]),
-            find: script(&[FIND]),
-            block: script(&[CONSTANTS, BLOCK]),
+            join: script(ALWAYS, &[&[JOIN_ARGS, JOIN_KEYS, CONSTANTS], &join[..], &[END]].concat()),
+            join_each: script(ALWAYS, &[&join_each[..], &join[..], &[EACH_END]].concat()),
+            refresh: script(ALWAYS, &refresh),
+            leave: script(IF_ENDING, &[&[LEAVE_ARGS, LEAVE_FAST, CONSTANTS], &leave[..], &[END]].concat()),
+            leave_each: script(
+                ALWAYS,
+                &[&[CONSTANTS, LEAVE_EACH, LEAVE_FAST], &leave[..], &[EACH_END]].concat(),
+            ),
+            refresh_fast: single_key(
+                ALWAYS,
+                &[CONSTANTS, REFRESH_EACH, KEYS, IF_ALONE, LOAD, IF_OTHER, REFRESH_FAST, END_ALONE],
+            ),
+            leave_fast: single_key(IF_ENDING, &[LEAVE_ARGS, LEAVE_FAST, END_NOTHING]),
+            redirect: script(NEVER, &[CONSTANTS, REDIRECT]),
+            view: single_key(NEVER, &[INSPECT]),
+            setting: single_key(ALWAYS, &[SETTING]),
+            on_master: single_key(NEVER, &[ON_MASTER]),
+            scan_fields: single_key(NEVER, &[SCAN_FIELDS]),
+            sweep: single_key(NEVER, &[SWEEP]),
+            find: script(NEVER, &[FIND]),
+            block: script(NEVER, &[CONSTANTS, BLOCK]),
+            replicas: single_key(ALWAYS, &[REPLICAS]),
         }
     }
 }

@@ -1,9 +1,11 @@
 //! Requests and replies as plain data.
 //!
-//! This file builds the arguments of the scripts and parses their replies. `info` parses the reply to `INFO`, and
-//! `sentinel` has the types for the Sentinels' replies.
+//! This file builds the arguments of the scripts and parses their answers, and `origin` parses what a script adds about its
+//! master. `info`, `nodes` and `sentinel` have the replies to `INFO`, to `CLUSTER NODES` and of the Sentinels.
 
 pub(crate) mod info;
+pub(crate) mod nodes;
+pub(crate) mod origin;
 pub(crate) mod sentinel;
 
 use std::time::Duration;

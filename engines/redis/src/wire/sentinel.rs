@@ -1,6 +1,7 @@
 //! What the Sentinels report about the master.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use leasehold_core::Moment;
 
@@ -30,6 +31,33 @@ pub(crate) struct Report {
     pub(crate) usable: Option<usize>,
     /// How many replicas of the master this Sentinel knows.
     pub(crate) replicas: usize,
+    /// Their addresses, and for how long each has not been following the master. `None` unless the Sentinel was asked for
+    /// them, and the user may run `SENTINEL REPLICAS`.
+    pub(crate) listed: Option<Vec<(String, Duration)>>,
+    /// The time since this Sentinel last heard from the master.
+    pub(crate) silence: Duration,
+    /// Whether this Sentinel is running a failover.
+    pub(crate) is_failing_over: bool,
+    /// Whether the connection to this Sentinel is still open.
+    pub(crate) is_connected: bool,
+}
+
+#[cfg(test)]
+impl Report {
+    /// The report of one of three Sentinels.
+    pub(crate) fn example(master: Master) -> Self {
+        Self {
+            master,
+            asked: Moment::BOOT,
+            sentinels: 3,
+            usable: None,
+            replicas: 0,
+            listed: None,
+            silence: Duration::ZERO,
+            is_failing_over: false,
+            is_connected: true,
+        }
+    }
 }
 
 /// The latest report of each Sentinel of the URL.

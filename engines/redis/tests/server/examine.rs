@@ -48,7 +48,8 @@ async fn each_bad_setting_is_found_on_an_open_connection() {
 async fn a_clock_offset_and_a_replica_are_found() {
     let master = Server::builder().fake_clock().start().unwrap();
     let _replica = Server::builder().replica_of(&master).start().unwrap();
-    examine(&master, "").await.has("replication", Warning, "asynchronous replica");
+    examine(&master, "").await.passes(&["replication"]);
+    examine(&master, "&wait_replicas=0").await.has("replication", Warning, "asynchronous replica");
     examine(&master, "&wait_replicas=1").await.passes(&["replication"]);
     examine(&master, "&wait_replicas=2").await.has("replication", Warning, "lower `wait_replicas`");
     master.shift_clock(-3600.0).unwrap();

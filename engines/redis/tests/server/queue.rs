@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::{join, join_all};
+use futures_util::future::{join, join_all, select};
 use leasehold_core::claim::{Manner, Refresh};
 use leasehold_core::{Claim, Engine, ErrorKind, Hint, Name, Query, Standing};
 use leasehold_testkit::redis::Redis as Server;
@@ -263,27 +263,26 @@ async fn a_batch_outlives_the_runtime_of_its_first_caller() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_replica_wait_outlives_the_runtime_of_its_first_caller() {
     let server = Server::start().unwrap();
     let engine = open(&format!("{}?wait_replicas=1", server.url())).await;
-    let mut other = engine.join(&[claim("s", 2)]);
-    poll_in_temporary_runtime(join(engine.join(&[claim("r", 1)]), &mut other));
-    let error = within("the other is answered", other).await.remove(0).unwrap_err();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            let waits = async || server.ask("CLIENT LIST").text().contains("cmd=wait");
+            runtime.block_on(async {
+                let joining = async {
+                    loop {
+                        engine.try_join(claim("r", 1)).await.unwrap_err();
+                    }
+                };
+                select(pin!(joining), pin!(until("its round has begun", waits))).await;
+            });
+        });
+    });
+    let error = engine.try_join(claim("s", 2)).await.unwrap_err();
     assert!(error.to_string().contains("of the 1 replicas"), "{error}");
-}
-
-/// The caller is dropped outside any runtime, and no other caller is there to finish its batch.
-#[tokio::test]
-async fn a_replica_wait_can_be_dropped_outside_a_runtime() {
-    let server = Server::start().unwrap();
-    // Loads the script first, because a cancelled caller would not resend its request after `NOSCRIPT`.
-    token(&open(&server.url()).await.join_one(claim("other", 2)).await);
-    let engine = open(&format!("{}?wait_replicas=1", server.url())).await;
-    let mut joining = Box::pin(engine.join(&[claim("r", 1)]));
-    assert!(futures_util::poll!(&mut joining).is_pending());
-    std::thread::spawn(move || drop(joining)).join().unwrap();
-    until("it is done all the same", async || server.get("lock:r").is_some()).await;
 }
 
 /// An engine can outlive the runtime in which it was opened, as an engine in a `static` does between tests.

@@ -191,3 +191,67 @@ async fn a_loss_without_a_restart_causes_no_pause() {
     assert_eq!(engine.look(&key("r", 1)).await, Standing::Gone);
     assert!(!is_busy(&engine, "r").await);
 }
+
+#[tokio::test]
+async fn a_flush_is_reported_at_once_and_starts_no_pause() {
+    let server = Server::start().unwrap();
+    let holder = client(&server.url(), LONG).await;
+    for flush in ["FLUSHDB", "FLUSHALL ASYNC"] {
+        let guard = holder.mutex("r").unwrap().lock().await.unwrap();
+        server.ask(flush);
+        within("the holder learns of its loss", guard.lost()).await;
+        assert!(!is_busy(&open(&server.url()).await, "r").await);
+    }
+    let (guard, mut elsewhere) =
+        (holder.mutex("r").unwrap().lock().await.unwrap(), server.connect().unwrap());
+    let deadline = guard.deadline();
+    elsewhere.command(["SELECT", "1"]).unwrap();
+    elsewhere.command(["FLUSHDB"]).unwrap();
+    within("the holder renews", guard.renewed(deadline)).await;
+    assert!(guard.is_valid());
+}
+
+/// Each of the holders may be an outdated copy, whose real successor the server has lost.
+#[tokio::test]
+async fn a_pause_holds_back_the_waiters_of_holders_that_expire_or_release() {
+    let server = Server::start().unwrap();
+    let engine = open(&server.url()).await;
+    token(&engine.join_one(Claim { ttl: 2 * SECOND, ..claim("expires", 1) }).await);
+    token(&engine.join_one(claim("releases", 3)).await);
+    token(&engine.join_one(share("permits", 5, (1, 2))).await);
+    for (name, id) in [("expires", 2), ("releases", 4)] {
+        ahead(&engine.join_one(claim(name, id)).await);
+    }
+    server.ask(&format!("SET {PAUSE} 1 PX 3600000"));
+    server.ask("PUBLISH leasehold:pause now");
+    let mut names = (0..).map(|nth| format!("free/{nth}"));
+    until("it knows of the pause", async || is_busy(&engine, &names.next().unwrap()).await).await;
+    engine.release(&key("releases", 3)).await;
+    ahead(&engine.join_one(share("permits", 6, (1, 2))).await);
+    until("the pause has the lock", async || {
+        ahead(&engine.look(&key("releases", 4)).await);
+        ahead(&engine.look(&key("expires", 2)).await);
+        server.get("lock:expires").is_some_and(|value| value == "leasehold pause")
+    })
+    .await;
+    server.ask(&format!("DEL {PAUSE} lock:expires lock:releases"));
+    for (name, id) in [("expires", 2), ("releases", 4), ("permits", 6)] {
+        let weight = if name == "permits" { (1, 2) } else { (1, 1) };
+        token(&engine.join_one(share(name, id, weight)).await);
+    }
+}
+
+#[tokio::test]
+async fn a_pause_outlasts_the_eviction_of_its_key() {
+    let server = Server::builder().option("maxmemory", "100mb").option("maxmemory-policy", "volatile-lru");
+    let server = server.start().unwrap();
+    a_loss_is_reported_and_starts_a_pause(&server.url(), || server.restart().unwrap()).await;
+    server.ask(&format!("DEL {PAUSE} lock:r"));
+    assert!(is_busy(&open(&server.url()).await, "r").await);
+    assert!(server.pttl(PAUSE) > 0, "the key that 0.9 reads is back");
+
+    server.ask(&format!("DEL {PAUSE} lock:r"));
+    server.ask("HSET leasehold:{off} lock: 1700000000000");
+    assert!(!is_busy(&open(&server.url()).await, "r").await);
+    assert_eq!(server.pttl("leasehold:{off}"), -2);
+}

@@ -39,10 +39,12 @@ async fn a_setting_that_cannot_be_read_gets_a_warning() {
 }
 
 #[tokio::test]
-async fn an_asynchronous_replica_gets_a_warning() {
+async fn only_a_replica_that_is_not_waited_for_gets_a_warning() {
     let master = Server::start().unwrap();
     let _replica = Server::builder().replica_of(&master).start().unwrap();
-    reports(&master.url(), Durability::AsyncReplicated, &["asynchronous replica"]).await;
+    reports(&master.url(), Durability::AsyncReplicated, &[]).await;
+    let unconfirmed = format!("{}?wait_replicas=0", master.url());
+    reports(&unconfirmed, Durability::AsyncReplicated, &["asynchronous replica"]).await;
     reports(&format!("{}?wait_replicas=1", master.url()), Durability::AsyncReplicated, &[]).await;
 }
 

@@ -61,7 +61,7 @@ impl SharedConnection {
             *letter = b'a' + byte % 26;
         }
         let cluster = matches!(config.target, Target::Cluster(_));
-        let handoff_enabled = config.local_handoff && !cluster && config.wait_replicas == 0;
+        let handoff_enabled = config.local_handoff && !cluster;
         let shared = Arc::new(Shared {
             config,
             env,
@@ -71,6 +71,8 @@ impl SharedConnection {
             claims: Claims::default(),
             runs: tokio::sync::Mutex::default(),
             pause_signs: AtomicU64::new(0),
+            pause_end: AtomicU64::new(0),
+            is_replicated: AtomicBool::new(false),
             alarm: watch::Sender::new(()),
             inbox: Inbox::default(),
             inbox_name,
@@ -81,6 +83,7 @@ impl SharedConnection {
             handoff_enabled: AtomicBool::new(handoff_enabled),
             master: watch::Sender::new(None),
             reports: watch::Sender::default(),
+            inquiry: watch::Sender::new(()),
             subscribed: Mutex::default(),
             last_error: Mutex::default(),
             pending_kills: Mutex::default(),

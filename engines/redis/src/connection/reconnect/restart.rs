@@ -1,5 +1,4 @@
-//! Finds out whether the server has restarted and lost claims of this engine, and starts the pause if
-//! it has.
+//! Finds out whether a restart or a failover has lost claims of this engine, and starts the pause if one has.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::{join, try_join_all};
 use leasehold_core::kit::detach::detach_on_drop;
-use leasehold_core::{ClaimId, Moment, Result, Token};
+use leasehold_core::{ClaimId, Result, Token};
 use redis::{RedisError, RedisResult};
 
 use crate::connection::session::Session;
@@ -17,6 +16,7 @@ use crate::connection::shared::claims::Known;
 use crate::connection::shared::pause::PAUSE;
 use crate::connection::shared::{Runs, Shared};
 use crate::schema::keys::LockKey;
+use crate::wire::origin::{History, Position};
 use crate::{error, wire};
 
 /// How long the check may delay the reply that a claim is gone.
@@ -40,7 +40,7 @@ impl Shared {
             .map_or(Ok(()), |cause| Err(error::failed(&self.config, "connect", cause)))
     }
 
-    /// Checks whether a restart explains why the server has reported these claims gone. It may have restarted behind a proxy
+    /// Checks whether a restart or a failover explains why the server has reported these claims gone. That may have happened behind a proxy
     /// that keeps the connection open, and in a cluster a renewal can precede the check after a reconnect.
     pub(crate) async fn check_gone(self: &Arc<Self>, session: Arc<Session>, gone: Vec<ClaimId>) {
         let shared = Arc::clone(self);
@@ -78,28 +78,36 @@ impl Shared {
             runs.restarted = runs.restarted.max(started);
         }
         self.adopt(runs, &servers);
-        let Some(restarted) = runs.restarted.filter(|restarted| now < *restarted + PAUSE) else {
-            return Ok(());
-        };
-        let claims = self.claims.unconfirmed_since(restarted, now);
+        let restarted = runs.restarted.filter(|restarted| now < *restarted + PAUSE);
+        let precedes_restart = |known: &Known| restarted.is_some_and(|restarted| known.confirmed < restarted);
+        let claims =
+            self.claims.expected(now, |known| precedes_restart(known) || replaced(known, &servers).is_some());
         let counters =
             try_join_all(claims.iter().map(|(id, known)| self.counter_if_missing(session, *id, known)))
                 .await?;
         let has_only_snapshots = servers.iter().any(|server| server.facts.get("aof_enabled") == "0");
         let (mut ids, mut names) = (Vec::new(), Vec::new());
+        let began = restarted.unwrap_or(now);
         for ((id, known), counter) in claims.into_iter().zip(counters) {
-            match counter {
-                None => self.claims.found(id, now),
-                Some(counter) if is_lost(&known, counter, has_only_snapshots, now) => {
-                    ids.push(id);
-                    names.push(known.name);
-                }
-                Some(_) => {}
+            let Some(counter) = counter else {
+                self.claims.found(id, now);
+                continue;
+            };
+            let is_behind = counter < known.token.map_or(1, Token::get);
+            // A snapshot can have the counter and lack the claim's renewals, which leaves no trace.
+            let may_lack_renewals = has_only_snapshots && known.renewed && now < known.live_until;
+            // Without such evidence the claim may have expired, have been ended by an operator, or have left through another
+            // instance of the lock service.
+            if precedes_restart(&known) && (is_behind || may_lack_renewals)
+                || replaced(&known, &servers).is_some_and(|at| is_cut_off(at, &servers).unwrap_or(is_behind))
+            {
+                ids.push(id);
+                names.push(known.name);
             }
         }
         if !ids.is_empty() {
             self.handoff.forget();
-            self.start_pause(session, (restarted + PAUSE).since(now), &names).await?;
+            self.start_pause(session, (began + PAUSE).since(now), &names).await?;
             ids.into_iter().for_each(|id| self.claims.forget(id));
             // Behind a proxy, nothing else tells the other holders.
             self.alarm.send_replace(());
@@ -122,12 +130,18 @@ impl Shared {
     }
 }
 
-/// Whether the restart is why a claim is missing. The claim may also have expired, have been ended by an operator, or have
-/// left through another instance of the lock service.
-///
-/// A counter below the claim's token proves a loss. A snapshot can also have the counter and lack the claim's renewals, which
-/// leaves no trace, so there a live claim counts as lost if its owner has asked to renew it.
-fn is_lost(known: &Known, counter: u64, has_only_snapshots: bool, now: Moment) -> bool {
-    counter < known.token.map_or(1, Token::get)
-        || has_only_snapshots && known.renewed && now < known.live_until
+/// The position at which a holder's claim was last confirmed, if none of these servers is the master that confirmed it.
+fn replaced(known: &Known, servers: &[Server]) -> Option<Position> {
+    let differs = |at: &Position, id: &str| !id.is_empty() && History::of(id) != at.history;
+    let is_replaced =
+        |at: &Position| servers.iter().all(|server| differs(at, server.facts.get("master_replid")));
+    known.token.and(known.position).filter(is_replaced)
+}
+
+/// Whether the promoted replica lacks the write that followed this position. `None` if none of these servers continues that
+/// master's history.
+fn is_cut_off(at: Position, servers: &[Server]) -> Option<bool> {
+    let heir = servers.iter().find(|server| History::of(server.facts.get("master_replid2")) == at.history)?;
+    // This field is the number of the first byte that the replica has not received.
+    Some(heir.facts.number("second_repl_offset")? <= at.offset + 1)
 }

@@ -2,15 +2,16 @@
 //! the server.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use leasehold_core::engine::Durability;
 use leasehold_core::examine::{Finding, Severity};
 use redis::{Cmd, RedisError, RedisResult, Value, cmd};
 
-use crate::config::{Config, Target};
+use crate::config::Config;
 use crate::error;
 use crate::error::acl::Denial;
-use crate::wire::info::{Facts, why};
+use crate::wire::info::{Facts, Replica, why};
 
 /// The share of a limit, in percent, from which it counts as nearly reached.
 const NEARLY_FULL: u64 = 90;
@@ -135,7 +136,7 @@ pub(crate) enum Eviction {
     Volatile,
     /// Any key.
     AllKeys,
-    /// The server hides its policy, or the memory limit of an `allkeys-*` policy.
+    /// The server hides its policy, or has one that is not known here.
     Unknown,
 }
 
@@ -144,7 +145,9 @@ impl Eviction {
         match (facts.get("maxmemory_policy"), facts.number("maxmemory")) {
             ("noeviction", _) | (_, Some(0)) => Self::None,
             (policy, _) if policy.starts_with("volatile-") => Self::Volatile,
-            (policy, Some(_)) if policy.starts_with("allkeys-") => Self::AllKeys,
+            // Providers hide their memory limit. The last two are the policies of Upstash and of Dragonfly's cache mode.
+            (policy, _) if policy.starts_with("allkeys-") => Self::AllKeys,
+            ("optimistic-volatile" | "eviction", _) => Self::AllKeys,
             _ => Self::Unknown,
         }
     }
@@ -170,7 +173,8 @@ pub(crate) fn eviction(facts: &Facts, label: &str) -> Finding {
             unreported(CHECK, label, "maxmemory_policy", "it may evict locks")
         }
         Eviction::Unknown => {
-            unreported(CHECK, label, "maxmemory", &format!("its policy {policy} may evict locks"))
+            let message = format!("{label} has the unknown eviction policy {policy}, which may evict locks");
+            Finding::new(CHECK, Severity::Unknown, message, "check that on the server, or with its provider")
         }
         Eviction::AllKeys => {
             let message = format!(
@@ -186,55 +190,58 @@ pub(crate) fn eviction(facts: &Facts, label: &str) -> Finding {
     }
 }
 
-/// Checks the replication of a server that is not in a cluster. `as_node` is whether the server is a node of a quorum.
-pub(crate) fn replication(facts: &Facts, config: &Config, as_node: bool) -> Finding {
+/// Whether grants wait for a master's live replicas, and otherwise what would make them.
+pub(crate) type Waiting = Result<(), String>;
+
+/// Checks the replication of a master.
+pub(crate) fn replication(facts: &Facts, label: &str, config: &Config, waiting: &Waiting) -> Finding {
     const CHECK: &str = "replication";
-    if let Some(unknown) = unreported_replication(facts, "the server") {
+    if let Some(unknown) = unreported_replication(facts, label) {
         return unknown;
     }
-    let (replicas, wanted) = (facts.replicas(), config.wait_replicas);
-    if replicas < wanted {
-        let message = format!(
-            "`wait_replicas={wanted}` exceeds the server's {replicas} replicas, so no lock is granted until more connect"
-        );
-        return Finding::new(CHECK, Severity::Warning, message, "add replicas, or lower `wait_replicas`");
-    }
-    let has_sentinels = matches!(config.target, Target::Sentinel { .. });
-    if wanted > 0 {
-        let found = format!("each grant waits for {wanted} of the server's {replicas} replicas");
-        if wanted == replicas {
-            return Finding::fine(CHECK, found);
+    let warning = |message: String, remedy: &str| Finding::new(CHECK, Severity::Warning, message, remedy);
+    match (facts.replicas(), config.wait_replicas.unwrap_or(0), waiting) {
+        (replicas, wanted, _) if replicas < wanted => warning(
+            format!(
+                "`wait_replicas={wanted}` exceeds the server's {replicas} replicas, so no lock is granted until more connect"
+            ),
+            "add replicas, or lower `wait_replicas`",
+        ),
+        (replicas, wanted @ 1.., _) => {
+            let found = format!("each grant waits for {wanted} of the server's {replicas} replicas");
+            if wanted == replicas {
+                return Finding::fine(CHECK, found);
+            }
+            let message = format!("{found}, so a failover to another one may lose the latest grants");
+            warning(message, "remove `wait_replicas`, so that grants wait for all live replicas")
         }
-        let message = format!("{found}, so a failover to another one may lose the latest grants");
-        if has_sentinels {
-            return Finding::fine(
-                CHECK,
-                format!(
-                    "{message}; at equal priority, Sentinels promote the most advanced one that they reach"
+        (0, ..) if config.target.is_plain() => {
+            Finding::fine(CHECK, "the server has no replica, so no failover can lose a lock")
+        }
+        (0, ..) => warning(
+            format!("{label} has no replica, so its locks are unavailable while it is down"),
+            "add a replica, or reconnect one",
+        ),
+        (.., Err(remedy)) => warning(
+            format!(
+                "{label} has an asynchronous replica: a failover to it can lose locks and allow two holders"
+            ),
+            remedy,
+        ),
+        (replicas, ..) => {
+            let is_behind = |replica: &Replica| replica.is_loading || replica.lag > Duration::from_secs(2);
+            match facts.promotable().into_iter().find(is_behind) {
+                Some(Replica { name, .. }) => warning(
+                    format!("the replica {name} of {label} is behind, so a failover to it can lose locks"),
+                    "restore it, or let it catch up",
                 ),
-            );
+                None => Finding::fine(
+                    CHECK,
+                    format!("each grant waits for the live replicas of {label}, which has {replicas}"),
+                ),
+            }
         }
-        let remedy =
-            format!("promote only the most advanced of all replicas, or set `wait_replicas={replicas}`");
-        return Finding::new(CHECK, Severity::Warning, message, remedy);
     }
-    // A URL with Sentinels asks for failover, so asynchronous replicas are expected and cause no warning.
-    if has_sentinels {
-        return failover(facts, "the master");
-    }
-    if replicas == 0 {
-        return Finding::fine(CHECK, "the server has no replica, so no failover can lose a lock");
-    }
-    Finding::new(
-        CHECK,
-        Severity::Warning,
-        "the server has an asynchronous replica: a failover to it can lose locks and allow two holders",
-        if as_node {
-            "give Redlock nodes no replicas"
-        } else {
-            "set `wait_replicas`, or check tokens with a fence"
-        },
-    )
 }
 
 fn unreported_replication(facts: &Facts, label: &str) -> Option<Finding> {
@@ -244,25 +251,6 @@ fn unreported_replication(facts: &Facts, label: &str) -> Option<Finding> {
     ];
     let (field, consequence) = fields.into_iter().find(|(field, _)| facts.get(field).is_empty())?;
     Some(unreported("replication", label, field, consequence))
-}
-
-/// Checks that a master which is meant to fail over has a replica.
-pub(crate) fn failover(facts: &Facts, label: &str) -> Finding {
-    if let Some(unknown) = unreported_replication(facts, label) {
-        return unknown;
-    }
-    match facts.replicas() {
-        0 => {
-            let message = format!("{label} has no replica, so its locks are unavailable while it is down");
-            Finding::new("replication", Severity::Warning, message, "add a replica, or reconnect one")
-        }
-        count => {
-            let message = format!(
-                "{label} can fail over (asynchronous replicas: {count}), which may lose the latest grants"
-            );
-            Finding::fine("replication", message)
-        }
-    }
 }
 
 /// Checks how close the server is to its limits on memory and on connections.
@@ -311,14 +299,11 @@ mod tests {
     #[test]
     fn a_field_that_info_leaves_out_is_unknown() {
         for fields in
-            ["", "role:master maxmemory:100", "connected_slaves:0 maxmemory_policy:allkeys-lru used_memory:1"]
+            ["", "role:master maxmemory:100", "connected_slaves:0 maxmemory_policy:novel used_memory:1"]
         {
             let facts = facts(fields);
-            let replication = replication(&facts, &config("redis://cache"), false);
-            for finding in [eviction(&facts, "it"), failover(&facts, "it"), replication]
-                .into_iter()
-                .chain(limits(&facts, "it"))
-            {
+            let replication = replication(&facts, "it", &config("redis://cache"), &Ok(()));
+            for finding in [eviction(&facts, "it"), replication].into_iter().chain(limits(&facts, "it")) {
                 assert_eq!(finding.severity, Severity::Unknown, "{fields}: {finding}");
             }
         }
@@ -344,8 +329,18 @@ mod tests {
 
     #[test]
     fn waiting_for_only_some_replicas_is_a_warning() {
-        let of = |url| replication(&facts("role:master connected_slaves:2"), &config(url), false).warning();
-        assert!(of("redis://cache?wait_replicas=1").unwrap().contains("most advanced"));
+        let facts = facts("role:master connected_slaves:2");
+        let of = |url| replication(&facts, "it", &config(url), &Ok(())).warning();
+        assert!(of("redis://cache?wait_replicas=1").unwrap().contains("remove `wait_replicas`"));
         assert_eq!(of("redis://cache?wait_replicas=2"), None);
+    }
+
+    #[test]
+    fn a_policy_that_evicts_any_key_is_safe_only_with_a_known_lack_of_a_limit() {
+        for policy in ["allkeys-lru", "optimistic-volatile", "eviction"] {
+            let of = |limit| Eviction::of(&facts(&format!("maxmemory_policy:{policy} {limit}")));
+            let found = ["", "maxmemory:9", "maxmemory:0"].map(of);
+            assert_eq!(found, [Eviction::AllKeys, Eviction::AllKeys, Eviction::None], "{policy}");
+        }
     }
 }

@@ -9,7 +9,7 @@ pub(crate) mod checks;
 
 use std::collections::BTreeMap;
 
-use futures_util::future::join5;
+use futures_util::future::{join, join_all, join5};
 use leasehold_core::engine::Durability;
 use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::{Error, ErrorKind, Result};
@@ -20,7 +20,7 @@ use redis::{Cmd, FromRedisValue, RedisError, RedisResult, Value, cmd};
 use crate::config::{Config, Target};
 use crate::connection::dial::Connection;
 use crate::connection::session::{Session, Transport};
-use crate::connection::setup::checks::{Eviction, Flush};
+use crate::connection::setup::checks::{Eviction, Flush, Waiting};
 use crate::error;
 use crate::wire::info::{Facts, why};
 
@@ -67,7 +67,7 @@ impl Server {
         Ok(answers.into_iter().map(node).collect())
     }
 
-    fn without_node(facts: Facts) -> Self {
+    pub(crate) fn without_node(facts: Facts) -> Self {
         Self { label: "the server".to_owned(), node: None, facts }
     }
 
@@ -81,7 +81,12 @@ impl Server {
         if failure.as_ref().is_some_and(|error| error.code().is_none()) {
             return (servers, failure);
         }
-        for server in servers.iter_mut().filter(|server| Eviction::of(&server.facts) == Eviction::Unknown) {
+        // `CONFIG GET` may show what `INFO` leaves out.
+        let is_unsettled = |facts: &Facts| match Eviction::of(facts) {
+            Eviction::AllKeys => facts.number("maxmemory").is_none(),
+            eviction => eviction == Eviction::Unknown,
+        };
+        for server in servers.iter_mut().filter(|server| is_unsettled(&server.facts)) {
             let settings = server.query(session, cmd("CONFIG").arg("GET").arg("maxmemory*")).await;
             let settings: BTreeMap<String, String> = settings.unwrap_or_default();
             for (name, value) in settings {
@@ -89,6 +94,31 @@ impl Server {
             }
         }
         (servers, failure)
+    }
+
+    /// Finds out whether grants wait for this master's replicas. It sends nothing if there are none.
+    pub(crate) async fn waiting(&self, config: &Config, session: &Session, as_node: bool) -> Waiting {
+        if as_node {
+            return Err("give Redlock nodes no replicas".to_owned());
+        }
+        if config.wait_replicas == Some(0) {
+            return Err("remove `wait_replicas=0`, or check tokens with a fence".to_owned());
+        }
+        if config.wait_replicas.is_some() || self.facts.replicas() == 0 {
+            return Ok(());
+        }
+        let (wait, info) = join(
+            self.query::<u32>(session, cmd("WAIT").arg(0).arg(1)),
+            self.query::<String>(session, cmd("EVAL").arg("return redis.call('INFO', 'replication')").arg(0)),
+        )
+        .await;
+        match (wait, info) {
+            (Err(error), _) if error::is_withheld(&error) => {
+                Err(format!("allow `WAIT` ({}), or check tokens with a fence", why(&error)))
+            }
+            (_, Ok(info)) if info.contains("repl_backlog_active:1") => Ok(()),
+            _ => Err("set `wait_replicas`, because the server hides its replicas from scripts".to_owned()),
+        }
     }
 
     pub(crate) async fn query<T: FromRedisValue>(&self, session: &Session, cmd: &Cmd) -> RedisResult<T> {
@@ -130,6 +160,18 @@ impl SetupReport {
         self.add(checks::eviction(facts, label), true);
         self.add(flush.finding(label), as_node || !flush.is_default());
         self.durability = self.durability.min(flush.durability(facts));
+    }
+
+    /// Checks replication. Connecting does not warn of a missing or lagging replica, which is usual after a failover.
+    fn add_replication(&mut self, config: &Config, Server { label, facts, .. }: &Server, waiting: &Waiting) {
+        let finding = checks::replication(facts, label, config, waiting);
+        let warns = match config.wait_replicas {
+            Some(count) if finding.severity != Severity::Unknown => {
+                count > facts.replicas() || config.target.is_plain()
+            }
+            _ => config.target.is_plain() && finding.severity == Severity::Unknown || waiting.is_err(),
+        };
+        self.add(finding, warns);
     }
 
     /// The `run_id` of a server that is not in a cluster.
@@ -207,7 +249,7 @@ pub(crate) fn refuse_eviction(config: &Config, servers: &[Server]) -> Result<()>
 /// work is an error, and a risky one is a warning.
 pub(crate) async fn check(config: &Config, session: &Session, as_node: bool) -> Result<SetupReport> {
     if matches!(session.transport, Transport::Cluster(_)) {
-        return Ok(check_cluster(session).await);
+        return Ok(check_cluster(config, session).await);
     }
     let ((servers, failure), settings, keyspace_events, kill, missing) = join5(
         Server::read_all(session),
@@ -222,7 +264,8 @@ pub(crate) async fn check(config: &Config, session: &Session, as_node: bool) -> 
     let mut report = match failure {
         None => {
             let flush = Flush::of(&servers[0].facts, async { settings }).await;
-            SetupReport { keyspace_events, ..check_one(config, &servers[0], &flush, as_node)? }
+            let waiting = servers[0].waiting(config, session, as_node).await;
+            SetupReport { keyspace_events, ..check_one(config, &servers[0], &flush, &waiting, as_node)? }
         }
         Some(error) => {
             let message = format!(
@@ -244,7 +287,13 @@ pub(crate) async fn check(config: &Config, session: &Session, as_node: bool) -> 
     Ok(SetupReport { servers, ..report })
 }
 
-fn check_one(config: &Config, server: &Server, flush: &Flush, as_node: bool) -> Result<SetupReport> {
+fn check_one(
+    config: &Config,
+    server: &Server,
+    flush: &Flush,
+    waiting: &Waiting,
+    as_node: bool,
+) -> Result<SetupReport> {
     if server.facts.get("cluster_enabled") == "1" {
         let message = "the server is a cluster node; use `redis+cluster://`";
         return Err(Error::new(ErrorKind::InvalidInput, "connect", message)
@@ -253,15 +302,12 @@ fn check_one(config: &Config, server: &Server, flush: &Flush, as_node: bool) -> 
     }
     let mut report = SetupReport::new(Durability::AsyncReplicated);
     report.add_storage(server, flush, as_node);
-    // With Sentinels there is no warning unless `wait_replicas` is set, because the master briefly has no replica after
-    // each failover.
-    let warns = config.wait_replicas > 0 || !matches!(config.target, Target::Sentinel { .. });
-    report.add(checks::replication(&server.facts, config, as_node), warns);
+    report.add_replication(config, server, waiting);
     Ok(report)
 }
 
 /// Checks each master of a cluster. The cluster's durability is that of its weakest master.
-async fn check_cluster(session: &Session) -> SetupReport {
+async fn check_cluster(config: &Config, session: &Session) -> SetupReport {
     let (servers, failure) = Server::read_all(session).await;
     if let Some(error) = failure {
         let message =
@@ -273,10 +319,11 @@ async fn check_cluster(session: &Session) -> SetupReport {
         return SetupReport { servers, ..SetupReport::unchecked(finding) };
     }
     let mut report = SetupReport::new(Durability::AsyncReplicated);
-    for server in &servers {
+    let waiting = join_all(servers.iter().map(|server| server.waiting(config, session, false))).await;
+    for (server, waiting) in servers.iter().zip(waiting) {
         let flush = Flush::of(&server.facts, server.query(session, &Flush::settings())).await;
         report.add_storage(server, &flush, false);
-        report.add(checks::failover(&server.facts, &server.label), false);
+        report.add_replication(config, server, &waiting);
     }
     SetupReport { servers, ..report }
 }

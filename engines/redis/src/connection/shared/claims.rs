@@ -9,9 +9,14 @@ use leasehold_core::client::TTL_DEFAULT;
 use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Claim, Moment, Name, Standing, Token};
 
+use crate::wire::origin::Position;
+
 /// The most claims that are remembered. A limit is needed because a claim may expire, or leave through another instance of
 /// the lock service. A sample is enough, because one lost claim starts the pause for all locks.
 const CLAIMS_MAX: usize = 10_000;
+
+/// A time before a request was sent, and the master's position when it ran the request.
+pub(crate) type Sent = (Moment, Option<Position>);
 
 /// What the server has last said about a claim.
 #[derive(Clone, Debug)]
@@ -28,6 +33,8 @@ pub(crate) struct Known {
     pub(crate) ttl_end: Moment,
     /// Whether the claim's owner has asked to renew it.
     pub(crate) renewed: bool,
+    /// Where the master's replication stream was before its latest confirmation, if it had one.
+    pub(crate) position: Option<Position>,
     is_reservation: bool,
 }
 
@@ -41,17 +48,18 @@ impl Known {
             live_until: never,
             ttl_end: never,
             renewed: false,
+            position: None,
             is_reservation: false,
         }
     }
 
-    fn confirm(&mut self, standing: &Standing, sent: Moment, whole_ttl: Duration) {
+    fn confirm(&mut self, standing: &Standing, (sent, position): Sent, whole_ttl: Duration) {
         let (token, ttl) = match *standing {
             Standing::Held { token, ttl } => (Some(token), ttl),
             Standing::Queued { ttl, .. } => (None, ttl),
             Standing::Refused(_) | Standing::Gone => return,
         };
-        (self.token, self.confirmed) = (token, sent);
+        (self.token, self.confirmed, self.position) = (token, sent, position);
         self.live_until = self.live_until.max(sent + ttl);
         self.ttl_end = self.ttl_end.max(sent + whole_ttl);
     }
@@ -77,8 +85,8 @@ impl Claims {
         change(all.entry(id).or_insert_with(|| Known::new(name)));
     }
 
-    /// Records the reply to a join that was sent after `sent`.
-    pub(crate) fn joined(&self, claim: &Claim, standing: &Standing, sent: Moment) {
+    /// Records the reply to a join.
+    pub(crate) fn joined(&self, claim: &Claim, standing: &Standing, sent: Sent) {
         match standing {
             Standing::Refused(_) | Standing::Gone => self.forget(claim.id),
             _ => self.update(claim.id, &claim.name, |known| {
@@ -95,9 +103,9 @@ impl Claims {
         }
     }
 
-    /// Records the reply to a renewal that was sent after `sent`. A claim that is gone stays until it is
+    /// Records the reply to a renewal. A claim that is gone stays until it is
     /// [forgotten](Self::forget).
-    pub(crate) fn renewed(&self, refresh: &Refresh, standing: &Standing, sent: Moment) {
+    pub(crate) fn renewed(&self, refresh: &Refresh, standing: &Standing, sent: Sent) {
         let mut all = self.lock();
         let Some(known) = all.get_mut(&refresh.claim.id) else { return };
         known.confirm(standing, sent, refresh.ttl);
@@ -132,10 +140,18 @@ impl Claims {
         self.lock().values().any(|known| now < known.ttl_end)
     }
 
-    /// The claims whose TTL has not ended, and that the server has not confirmed since `time`.
-    pub(crate) fn unconfirmed_since(&self, time: Moment, now: Moment) -> Vec<(ClaimId, Known)> {
+    /// The claims whose TTL has not ended, and that meet the condition.
+    pub(crate) fn expected(&self, now: Moment, condition: impl Fn(&Known) -> bool) -> Vec<(ClaimId, Known)> {
         let all = self.lock();
-        let unconfirmed = all.iter().filter(|(_, known)| known.confirmed < time && now < known.ttl_end);
-        unconfirmed.map(|(id, known)| (*id, known.clone())).collect()
+        let expected = all.iter().filter(|(_, known)| now < known.ttl_end && condition(known));
+        expected.map(|(id, known)| (*id, known.clone())).collect()
+    }
+
+    /// From when this claim's renewal must go on without a replica, because its holder would otherwise begin to stop. With the
+    /// longest grace period it does so when half of its lease is left. A waiter's grant is never urgent.
+    pub(crate) fn urgent_from(&self, id: ClaimId) -> Moment {
+        let all = self.lock();
+        let held = all.get(&id).filter(|known| known.token.is_some());
+        held.map_or(Moment::NEVER, |known| known.confirmed + known.live_until.since(known.confirmed) * 7 / 16)
     }
 }

@@ -1,6 +1,6 @@
 //! The state that outlives each session. The requests and the background tasks share it.
 //!
-//! `claims` remembers the claims that the server should have, and `pause` keeps locks busy after a restart that has lost some.
+//! `claims` remembers the claims that the server should have, and `pause` keeps locks busy after a restart or a failover that has lost some.
 
 pub(crate) mod claims;
 pub(crate) mod pause;
@@ -24,6 +24,7 @@ use crate::connection::session::KeyRules;
 use crate::connection::shared::claims::Claims;
 use crate::schema::keys::InboxName;
 use crate::schema::script::Scripts;
+use crate::wire::origin::Origin;
 use crate::wire::sentinel::{Master, Reports};
 
 /// The state that the requests share with the tasks that reconnect and that listen to Sentinels.
@@ -43,6 +44,10 @@ pub(crate) struct Shared {
     pub(super) runs: tokio::sync::Mutex<Runs>,
     /// How many signs of a pause have arrived since the server last had none.
     pub(super) pause_signs: AtomicU64,
+    /// When the pause ends, as last read, in nanoseconds on the engine's clock. It is 0 if there was none.
+    pub(super) pause_end: AtomicU64,
+    /// Whether the master of the latest join or renewal had replicas that a grant must wait for.
+    pub(super) is_replicated: AtomicBool,
     /// Makes the engine's clients renew all their claims.
     pub(crate) alarm: watch::Sender<()>,
     /// Passes notifications to this client's waiters.
@@ -55,13 +60,15 @@ pub(crate) struct Shared {
     pub(crate) key_rules: Arc<KeyRules>,
     /// The order of this client's claims in each queue.
     pub(crate) handoff: Handoff,
-    /// Whether local handoff is allowed. It is off in a cluster and with `wait_replicas`. It is also turned off by the
+    /// Whether local handoff is allowed. It is off in a cluster. It is also turned off by the
     /// first request that proposes a token, because that shows that this engine is a node of a quorum.
     pub(super) handoff_enabled: AtomicBool,
     /// The newest master that a Sentinel has named.
     pub(crate) master: watch::Sender<Option<Master>>,
     /// The latest report of each Sentinel.
     pub(crate) reports: watch::Sender<Reports>,
+    /// Makes each Sentinel report at once, and list the replicas.
+    pub(super) inquiry: watch::Sender<()>,
     /// In a cluster, the slots in which the inbox must be subscribed.
     pub(super) subscribed: Mutex<BTreeSet<usize>>,
     /// The error of the last attempt to connect, if that failed.
@@ -88,7 +95,7 @@ impl Shared {
 
     /// The scripts for this server.
     pub(crate) fn scripts(&self) -> &'static Scripts {
-        Scripts::of(matches!(self.config.target, Target::Cluster(_)), self.is_persistent())
+        Scripts::of(matches!(self.config.target, Target::Cluster(_)), self.is_persistent(), self.is_paused())
     }
 
     pub(super) fn last_error(&self) -> Option<Error> {
@@ -139,6 +146,32 @@ impl Shared {
         self.handoff_enabled.load(Ordering::Relaxed)
     }
 
+    /// Whether a request must wait for replicas, if its script has reported this about its master.
+    pub(crate) fn waits_for_replicas(&self, origin: Option<&Arc<Origin>>) -> bool {
+        match (self.config.wait_replicas, origin) {
+            (Some(count), _) => count > 0,
+            // A node of a quorum never fails over.
+            (None, Some(origin)) if !self.as_node => {
+                !self.config.target.is_plain() || origin.facts.replicas() > 0
+            }
+            (None, _) => false,
+        }
+    }
+
+    /// Records what a join or a renewal has reported about its master.
+    pub(crate) fn note_origin(&self, origin: Option<&Arc<Origin>>) {
+        let waits = self.waits_for_replicas(origin);
+        // A cluster's other masters may still have replicas.
+        if waits == self.grants_at_once() && (waits || !matches!(self.config.target, Target::Cluster(_))) {
+            self.is_replicated.store(waits, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether a waiter may start as soon as it is notified. Otherwise it polls, and that request waits for the replicas.
+    pub(crate) fn grants_at_once(&self) -> bool {
+        !self.is_replicated.load(Ordering::Relaxed)
+    }
+
     /// Turns local handoff off if a request proposes a token.
     pub(crate) fn note_proposal(&self, raise: Option<Token>) {
         if raise.is_some() && self.handoff_enabled() {
@@ -160,6 +193,10 @@ impl Shared {
     /// Records that a claim is being released. If its successor belongs to this client and can get the lock by local
     /// handoff, returns the successor and its token.
     pub(crate) fn record_release(&self, id: ClaimId) -> Option<(ClaimId, Token)> {
+        if self.handoff_enabled() && (!self.grants_at_once() || self.may_be_paused()) {
+            self.handoff.gone(id);
+            return None;
+        }
         self.handoff_enabled().then(|| self.handoff.goes(id, self.env.now()))?
     }
 }

@@ -1,5 +1,5 @@
-//! The pause after a restart that has lost claims. While it lasts, no lock is granted anew, because its holder may not know
-//! of its loss yet.
+//! The pause after a restart or a failover that has lost claims. While it lasts, no lock is granted anew, because its holder
+//! may not know of its loss yet.
 //!
 //! The pause is a key with a TTL. A client reads it when it connects and after a notification, and before each request
 //! only while the key exists. So locks cost nothing more outside a pause.
@@ -9,22 +9,31 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use leasehold_core::{Error, ErrorKind, Name, Result};
-use redis::{RedisResult, cmd};
+use redis::{Cmd, RedisResult, cmd};
 
 use crate::connection::session::{Session, Transport};
 use crate::connection::shared::Shared;
 use crate::schema::keys::LockKey;
+use crate::schema::script;
 use crate::wire;
 
-/// How long after the restart the pause ends. It is the default TTL, by whose end a holder that cannot reconnect has stopped.
+/// How long after the restart or the failover the pause ends. It is the default TTL, by whose end a holder that cannot reconnect has stopped.
 pub(crate) const PAUSE: Duration = Duration::from_secs(30);
 /// The channel on which a client announces a pause, in any lock space of the server.
 pub(crate) const CHANNEL: &str = "leasehold:pause";
 
 impl Shared {
-    /// The pause's key. Its tag is not the tag of any slot.
-    fn pause_key(&self) -> String {
-        format!("leasehold:{{off}}:{}", self.config.prefix)
+    /// The request that reads the pause. The tag of its keys is not the tag of any slot.
+    fn pause_request(&self) -> Cmd {
+        let prefix = &self.config.prefix;
+        let keys = [format!("leasehold:{{off}}:{prefix}"), "leasehold:{off}".to_owned()];
+        cmd("EVAL").arg(script::PAUSE).arg(2).arg(&keys).arg(prefix).take()
+    }
+
+    /// Whether the pause that was last read still lasts. A node of a quorum refuses joins instead.
+    pub(super) fn is_paused(&self) -> bool {
+        let end = self.pause_end.load(Ordering::Relaxed);
+        end > 0 && !self.as_node && self.env.now().as_nanos() < end
     }
 
     /// Makes the next request read the pause's key.
@@ -53,11 +62,13 @@ impl Shared {
 
     /// The rest of the pause in milliseconds. `None` if there is no pause, or if its key cannot be read: the key may be on
     /// a node that is down, and the locks of the other nodes must keep working.
-    async fn pause_left(&self, session: &Session) -> Option<u64> {
+    pub(crate) async fn pause_left(&self, session: &Session) -> Option<u64> {
         let signs = self.pause_signs.load(Ordering::SeqCst);
-        let left = session.send(cmd("PTTL").arg(self.pause_key())).await.ok();
+        let left = session.send(&self.pause_request()).await.ok();
         let left = left.and_then(|left| redis::from_redis_value(left).ok());
         let left = left.and_then(|left: i64| u64::try_from(left).ok()).filter(|left| *left > 0);
+        let end = left.map_or(0, |left| (self.env.now() + Duration::from_millis(left)).as_nanos());
+        self.pause_end.store(end, Ordering::Relaxed);
         if left.is_none() {
             // This fails if an announcement has arrived meanwhile.
             let _ = self.pause_signs.compare_exchange(signs, 0, Ordering::SeqCst, Ordering::SeqCst);
@@ -74,8 +85,7 @@ impl Shared {
         lost: &[Name],
     ) -> RedisResult<()> {
         let millis = wire::millis(length);
-        let mut set = cmd("SET");
-        set.arg(self.pause_key()).arg(1).arg("PX").arg(millis);
+        let set = self.pause_request().arg(millis).arg(self.is_persistent()).take();
         let (set, ()) = join(session.send(&set), self.block(session, lost, millis)).await;
         set?;
         self.suspect_pause();

@@ -22,6 +22,8 @@ local SPAN_MAX = 100000000000000
 local NOBODY, SHARED = '--------------------------------', 'leasehold:shared'
 local TOKENS_FROM_CLOCK, TOKEN_END = 1500000000000000, 9007199254740992
 local CLAIMS_MAX, WAITING_MAX, SLACK = 10000, 5001000, 1000000
+-- During a pause, the engine runs scripts in which this is true, and which grant nothing.
+local PAUSED = false
 -- The reply to a refused try.
 local BUSY = -1
 -- The poll interval of the first waiter behind another library's lock, because other libraries do not announce a release.

@@ -9,7 +9,7 @@ if mine then
   end
 elseif claims > 0 and capacity ~= wanted then
   answer = { 1, capacity }
-elseif tries and (foreign or claims > held or taken + weight > wanted) then
+elseif tries and (foreign or PAUSED or claims > held or taken + weight > wanted) then
   answer = BUSY
 elseif claims >= CLAIMS_MAX then
   answer = { 2, CLAIMS_MAX }

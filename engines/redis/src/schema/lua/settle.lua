@@ -1,7 +1,7 @@
 -- Grants the lock, in queue order, to the waiters that fit the capacity. The requesting claim (`id`) learns of its grant from the
 -- reply, and store.lua notifies the others.
 local gaps, occupied = 0
-while next_ <= last and taken < capacity and not foreign do
+while next_ <= last and taken < capacity and not (foreign or PAUSED) do
   local number = string.format('%d', next_)
   local first, entry = id, mine
   if not joins or next_ < last then
