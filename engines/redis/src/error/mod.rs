@@ -81,13 +81,15 @@ pub(crate) fn lacks_scripting(error: &RedisError) -> bool {
         && says(error, &["eval", "scripting", "unknown command"])
 }
 
-/// Whether the server does not offer a command, or denies it to this user.
+/// Whether the user lacks a right.
+pub(crate) fn is_denied(error: &RedisError) -> bool {
+    reason(error).is_some_and(|reason| Denial::of(&reason).is_some())
+}
+
+/// Whether the server does not offer a command, or denies it to this user. `WAIT` fails in the same way on a replica.
 pub(crate) fn is_withheld(error: &RedisError) -> bool {
-    let is_of_replica = says(error, &["with replica instances"]);
-    let kind = by_code("connect", error).kind();
-    error.code().is_some_and(|code| !["MOVED", "ASK"].contains(&code))
-        && !is_of_replica
-        && matches!(kind, ErrorKind::Denied | ErrorKind::Unexpected)
+    let is_general = error.code().is_some() && by_code("connect", error).kind() == ErrorKind::Unexpected;
+    is_denied(error) || is_general && !says(error, &["with replica instances"])
 }
 
 /// Converts an error of redis-rs. `server` names the server in the result.

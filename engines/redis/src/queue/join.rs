@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use futures_util::future::join_all;
+use futures_util::future::{self, join_all};
 use leasehold_core::engine::Answers;
 use leasehold_core::engine::{Batch, Reply, Standing};
-use leasehold_core::{Claim, Moment, Name, Result};
+use leasehold_core::{Claim, Name, Result};
 use redis::Value;
 
-use crate::connection::replicas::Written;
+use crate::connection::replicas::{Patience, Written};
 use crate::state::Inner;
 use crate::{error, wire};
 
@@ -74,7 +74,18 @@ impl Inner {
         // The batch script raises the counter to the server's clock only for claims that propose no token. So a claim
         // with a proposal is batched only if this connection has already raised the counter.
         let may_batch = fast_path && (raised || claim.raise.is_none());
-        let answer = if may_batch {
+        let shared = &self.connection.shared;
+        // A try or a contended join would often begin a round in vain. In a cluster, the master is not known yet.
+        let may_anticipate = !shared.grants_at_once()
+            && !is_try
+            && self.fast_path.is_none()
+            && shared.config.wait_replicas.is_none()
+            && session.batcher.in_flight.load(Relaxed) == 0;
+        let mut early = None;
+        let answer = if may_batch && may_anticipate {
+            let anticipate = async { early = self.replicas.anticipate(shared, &session, lock_key.slot) };
+            Box::pin(future::join(session.run_batched(self.scripts(), &join), anticipate)).await.0
+        } else if may_batch {
             session.run_batched(self.scripts(), &join).await
         } else {
             let script = if fast_path { &self.scripts().join_exclusive } else { &self.scripts().join };
@@ -104,7 +115,7 @@ impl Inner {
             }
             let (slots, origin) = (&[lock_key.slot], ran.origin.as_ref());
             let written =
-                Written { operation: "lock", what: "lock", slots, origin, urgent_from: Moment::NEVER };
+                Written { operation: "lock", what: "lock", slots, origin, patience: Patience::Short(early) };
             self.replicate(&session, written).await?;
         }
         self.connection.shared.claims.joined(claim, &standing, (sent, ran.position()));

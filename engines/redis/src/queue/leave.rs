@@ -5,12 +5,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
+use leasehold_core::Result;
 use leasehold_core::claim::{Leave, Manner};
 use leasehold_core::engine::{Hint, Left};
-use leasehold_core::{Moment, Result};
 use redis::Value;
 
-use crate::connection::replicas::Written;
+use crate::connection::replicas::{Patience, Written};
 use crate::state::Inner;
 use crate::wire;
 
@@ -71,8 +71,7 @@ impl Inner {
         // A release that is lost only keeps the lock taken until its lease ends. But an ended reservation must not come back.
         if manner != Manner::Release {
             let (operation, slots, origin) = ("release", &[lock_key.slot], ran.origin.as_ref());
-            let written =
-                Written { operation, what: "lock's end", slots, origin, urgent_from: Moment::NEVER };
+            let written = Written { operation, what: "lock's end", slots, origin, patience: Patience::Long };
             self.replicate(&session, written).await?;
         }
         Ok(Left::missing_if(is_missing && session.possible_resends() == resends))

@@ -9,7 +9,7 @@ use redis::Value;
 
 use crate::config::Target;
 use crate::connection::dial;
-use crate::connection::replicas::{Confirmed, Written};
+use crate::connection::replicas::{ACK_WITHIN, Confirmed, Patience, Written};
 use crate::connection::session::Session;
 use crate::connection::shared::Shared;
 use crate::queue::batch::split;
@@ -96,7 +96,10 @@ impl Inner {
             let urgent_from =
                 held().map(|claim| shared.claims.urgent_from(claim.id)).min().unwrap_or(Moment::NEVER);
             let (slots, origin) = (&slots[..], origin.as_ref());
-            let written = Written { operation: "refresh", what: "lock", slots, origin, urgent_from };
+            // Even a late renewal gives a live replica its time.
+            let earliest = shared.env.now() + ACK_WITHIN.min(shortest_ttl(claims) / 8);
+            let patience = Patience::Renewal(urgent_from.max(earliest));
+            let written = Written { operation: "refresh", what: "lock", slots, origin, patience };
             let (confirmed, now) = (self.replicas.confirm(shared, &session, written).await, shared.env.now());
             for (refresh, standing) in claims.iter().zip(&mut standings).filter(|(_, it)| is_held(it)) {
                 match &confirmed {

@@ -1,9 +1,9 @@
 //! Reads and swaps the fields of the hashes that store settings and job records.
 
-use leasehold_core::{Error, ErrorKind, Moment, Result};
+use leasehold_core::{Error, ErrorKind, Result};
 use redis::{RedisError, Value, cmd};
 
-use crate::connection::replicas::Written;
+use crate::connection::replicas::{Patience, Written};
 use crate::schema::slots;
 use crate::state::Inner;
 use crate::wire::origin::Ran;
@@ -46,7 +46,8 @@ impl Inner {
         // replicas cannot have one that the master lacks.
         if hash != SETTINGS || change.is_some() || value != Value::Nil {
             let (slots, origin) = (&[slots::of(hash.key.as_bytes())], origin.as_ref());
-            let written = Written { operation, what: hash.what, slots, origin, urgent_from: Moment::NEVER };
+            let patience = if hash == JOBS { Patience::Short(None) } else { Patience::Long };
+            let written = Written { operation, what: hash.what, slots, origin, patience };
             self.replicate(&session, written).await?;
         }
         match value {

@@ -1,5 +1,6 @@
 //! A master with replicas, behind a plain URL: what waits for them, and what happens if one is silent, slow, dead or false.
 
+use std::cell::Cell;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
@@ -90,37 +91,56 @@ async fn only_what_a_failover_could_lose_waits(kind: &Builder) {
         (Follower::of_kind(kind, &master).await, Follower::of_kind(kind, &master).await);
     let (engine, name) = (engine(&master).await, Name::new("job").unwrap());
     let long = |name, id| Claim { ttl: LONG, ..claim(name, id) };
-    for claim in [long("renewed", 1), long("released", 2), long("revoked", 3), long("evicted", 4)] {
+    for claim in [long("renewed", 1), long("released", 2)] {
         token(&engine.join_one(claim).await);
     }
-    assert_eq!(master.keys().len(), 4, "a round leaves no key");
+    assert_eq!(master.keys().len(), 2, "a round leaves no key");
     follower.link.hold_way(Way::ToClient);
-    let jobs = engine.jobs().unwrap();
-    let (errors, ()) = join(
-        async {
-            let [renewed, revoked, evicted] = [key("renewed", 1), key("revoked", 3), key("evicted", 4)];
-            let errors = tokio::join!(
-                engine.try_join(claim("new", 5)),
-                engine.try_refresh(&renewed, LONG),
-                engine.try_leave(&revoked, Manner::Revoke),
-                engine.try_leave(&evicted, Manner::Evict),
-                jobs.swap(&name, None, Some("ran")),
-            );
-            [errors.0.err(), errors.1.err(), errors.2.err(), errors.3.err(), errors.4.err()]
-        },
-        async {
-            engine.release(&key("released", 2)).await;
-            assert_eq!(ahead(&engine.try_join(claim("renewed", 6)).await.unwrap()), 1);
-            let tried = engine.try_claim(&[claim("renewed", 7)]).await.remove(0);
-            assert_eq!(tried.unwrap(), Standing::Refused(Refusal::Busy));
-        },
-    )
-    .await;
-    errors.iter().for_each(|error| follower.is_named_by(error.as_ref().unwrap()));
+    let (jobs, renewed) = (engine.jobs().unwrap(), key("renewed", 1));
+    let others = async {
+        engine.release(&key("released", 2)).await;
+        assert_eq!(ahead(&engine.join_one(claim("renewed", 6)).await), 1);
+        let tried = engine.try_claim(&[claim("renewed", 7)]).await.remove(0);
+        assert_eq!(tried.unwrap(), Standing::Refused(Refusal::Busy));
+    };
+    let (grant, renewal, record, ()) = tokio::join!(
+        engine.try_join(claim("new", 5)),
+        engine.try_refresh(&renewed, LONG),
+        jobs.swap(&name, None, Some("ran")),
+        others,
+    );
+    for error in [grant.unwrap_err(), renewal.unwrap_err(), record.unwrap_err()] {
+        follower.is_named_by(&error);
+    }
+}
+
+/// Nobody repeats the end of a reservation, so it waits until the replica has it, or has been dropped.
+#[tokio::test]
+async fn a_revocation_and_an_eviction_outlast_a_late_replica() {
+    let master = Server::start().unwrap();
+    let (follower, engine) = (Follower::of(&master).await, engine(&master).await);
+    for (id, manner) in [(1, Manner::Evict), (2, Manner::Revoke)] {
+        let (name, is_ended) = (&format!("r{id}"), Cell::new(false));
+        token(&engine.join_one(claim(name, id)).await);
+        follower.link.hold_way(Way::ToClient);
+        let ending = async {
+            engine.try_leave(&key(name, id), manner).await.unwrap();
+            is_ended.set(true);
+        };
+        let recovering = async {
+            follower.is_named_by(&engine.try_join(claim("other", 9)).await.unwrap_err());
+            assert!(!is_ended.get());
+            follower.link.heal().unwrap();
+        };
+        join(ending, recovering).await;
+    }
+    assert_eq!(follower.server.get("lock:r1"), None);
+    follower.server.pause().unwrap();
+    engine.try_leave(&key("r2", 2), Manner::Evict).await.unwrap();
 }
 
 #[tokio::test]
-async fn grants_renewals_ends_and_records_wait_but_releases_and_refusals_do_not() {
+async fn grants_renewals_and_records_wait_but_releases_and_refusals_do_not() {
     only_what_a_failover_could_lose_waits(&Server::builder()).await;
 }
 
@@ -272,4 +292,15 @@ async fn a_failover_starts_a_pause_only_if_it_has_lost_a_hold() {
         let tried = ask(async || holder.try_claim(&[claim("r", 3)]).await.remove(0)).await;
         assert_eq!(tried == Standing::Refused(Refusal::Busy), is_lossy);
     }
+}
+
+/// Clients of different releases share this list.
+#[tokio::test]
+async fn the_stored_list_of_slow_replicas_is_read() {
+    let master = Server::start().unwrap();
+    let follower = Follower::of(&master).await;
+    follower.link.hold_way(Way::ToClient);
+    let list = format!("0 {}\n", follower.server.addr());
+    master.command(["HSET", "leasehold:{06S}.replicas", "slow", &list]).unwrap();
+    assert!(grants_at_once(&master, 2).await);
 }

@@ -32,6 +32,7 @@ impl Shared {
 
     /// Checks the server after a connection was lost. After an error, the check must be repeated.
     pub(super) async fn check_reconnected(&self, session: &Session) -> Result<()> {
+        self.cannot_wait.store(false, Ordering::Relaxed);
         let restart = async { self.check_restart(session, &mut *self.runs.lock().await, true).await };
         let (watched, checked) = join(self.watch_pause(session), restart).await;
         let mut causes = [watched, checked].into_iter().filter_map(RedisResult::err);

@@ -12,7 +12,7 @@ use leasehold_core::Moment;
 use crate::wire::info::Replica;
 
 /// A live replica acknowledges a write within this time.
-pub(super) const ACK_WITHIN: Duration = Duration::from_millis(250);
+pub(crate) const ACK_WITHIN: Duration = Duration::from_millis(250);
 /// A replica that has not been live for this long is dropped, which means that no request waits for it.
 const PATIENCE: Duration = Duration::from_secs(7);
 /// A replica acknowledges once in this time even without a write. The master also counts its silence in these units.

@@ -22,14 +22,18 @@ use redis::{ErrorKind, RedisError, RedisResult};
 use tokio::sync::watch;
 
 use crate::config::Address;
+pub(crate) use crate::connection::replicas::liveness::ACK_WITHIN;
 use crate::connection::replicas::round::{Demand, Finding, Rounds};
 use crate::connection::session::Session;
 use crate::connection::shared::Shared;
 use crate::error;
-use crate::wire::origin::{Origin, Position};
+use crate::wire::origin::{History, Origin, Position};
 
 /// The delay before the next round, if the last one has confirmed nothing although it did not wait.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
+
+/// Longer than it takes to drop a replica.
+const LONG_PATIENCE: Duration = Duration::from_secs(10);
 
 /// A request that has run on a master.
 #[derive(Clone, Copy)]
@@ -39,8 +43,18 @@ pub(crate) struct Written<'a> {
     pub(crate) what: &'static str,
     pub(crate) slots: &'a [usize],
     pub(crate) origin: Option<&'a Arc<Origin>>,
-    /// From when a lease would run out, so that its renewal waits for no replica.
-    pub(crate) urgent_from: Moment,
+    pub(crate) patience: Patience,
+}
+
+/// How long a request waits for a replica that is late.
+#[derive(Clone, Copy)]
+pub(crate) enum Patience {
+    /// Half of the timeout, because its caller repeats it. The number is that of a round which [began early](Replicas::anticipate).
+    Short(Option<u64>),
+    /// The same for a renewal. From this time its lease would run out, so it goes on without the replica.
+    Renewal(Moment),
+    /// Until the replica has been dropped, because nobody repeats the request.
+    Long,
 }
 
 /// How a wait for the replicas has ended.
@@ -52,7 +66,11 @@ pub(crate) enum Confirmed {
 
 /// The rounds of the server, or of each node of a cluster.
 #[derive(Default)]
-pub(crate) struct Replicas(Mutex<BTreeMap<Option<Address>, Arc<Barrier>>>);
+pub(crate) struct Replicas {
+    barriers: Mutex<BTreeMap<Option<Address>, Arc<Barrier>>>,
+    /// The last master that has answered a round in place of the request's.
+    stranger: Mutex<Option<History>>,
+}
 
 /// The rounds of one master, as one session has reached it.
 struct Barrier {
@@ -87,22 +105,30 @@ impl Replicas {
     /// Returns when a failover can no longer lose the request, or when no replica is left to wait for.
     ///
     /// # Errors
-    /// `Unavailable` with an unknown outcome, if that takes more than half of the timeout. The request may be repeated.
+    /// `Unavailable` with an unknown outcome, if that exceeds its [`Patience`]. The request may be repeated.
     pub(crate) async fn confirm(
         &self,
         shared: &Arc<Shared>,
         session: &Arc<Session>,
         written: Written<'_>,
     ) -> Result<Confirmed> {
-        let Written { operation, what, slots, origin, urgent_from } = written;
+        let Written { operation, what, slots, origin, patience } = written;
         let (config, barrier) = (&shared.config, self.barrier(shared, session, origin));
         let mut verdicts = barrier.latest.subscribe();
-        let begun = barrier.ask(shared, session, slots, origin);
-        let is_plain = config.target.is_plain();
-        let (urgent_from, until) = match config.wait_replicas {
+        let (is_plain, now) = (config.target.is_plain(), shared.env.now());
+        let ask = || barrier.ask(shared, session, slots, origin) + 1;
+        // The first round that may cover the request, and whether it certainly does.
+        let (mut first, mut is_asked) = match patience {
+            Patience::Short(Some(early)) => (early, false),
+            _ => (ask(), true),
+        };
+        verdicts.mark_changed();
+        let (urgent_from, until) = match (config.wait_replicas, patience) {
             // The round in flight and the next one each end in time.
-            Some(_) => (Moment::NEVER, shared.env.now() + config.timeout * 2),
-            None => (urgent_from, shared.env.now() + config.timeout / 2),
+            (Some(_), _) => (Moment::NEVER, now + config.timeout * 2),
+            (None, Patience::Short(_)) => (Moment::NEVER, now + config.timeout / 2),
+            (None, Patience::Renewal(urgent_from)) => (urgent_from, now + config.timeout / 2),
+            (None, Patience::Long) => (Moment::NEVER, now + LONG_PATIENCE),
         };
         let until = if is_plain { until.min(urgent_from) } else { until };
         let failed =
@@ -119,9 +145,16 @@ impl Replicas {
                     return if is_urgent { Ok(Confirmed::IfUrgent(failure)) } else { Err(failure) };
                 }
             }
-            let Some(Verdict { round, found }) = verdicts.borrow_and_update().clone() else { continue };
+            let verdict = verdicts.borrow_and_update().clone().filter(|verdict| verdict.round >= first);
+            let Some(Verdict { found, .. }) = verdict else { continue };
+            if !std::mem::replace(&mut is_asked, true) {
+                if origin.is_some_and(|origin| is_complete_after(&found, origin.position)) {
+                    return Ok(Confirmed::Fully);
+                }
+                first = ask();
+                continue;
+            }
             let (position, finding) = match found {
-                _ if round <= begun => continue,
                 Ok(found) => found,
                 // An idle connection may have been closed, and the next round opens a new one.
                 Err(cause) if cause.code().is_none() || config.wait_replicas.is_none() => {
@@ -130,13 +163,21 @@ impl Replicas {
                 }
                 Err(cause) => return Err(failed(cause)),
             };
-            if position.zip(origin).is_some_and(|(at, origin)| at.history != origin.position.history) {
+            if let Some((at, _)) = position.zip(origin).filter(|(at, it)| at.history != it.position.history) {
+                // If that happens again after a reconnect, the address leads to several shards, and one round cannot cover them.
+                if is_plain && self.stranger.lock().unpoisoned().replace(at.history) == Some(at.history) {
+                    shared.stop_waiting();
+                    return Ok(Confirmed::Fully);
+                }
                 session.set_broken();
                 return Err(failed((ErrorKind::Io, "another server answers in place of the master").into()));
             }
             let needed = Some(*needed.get_or_insert(position.map_or(0, |at| at.offset)));
             match finding {
-                Finding::Unsupported => return Ok(Confirmed::Fully),
+                Finding::Unsupported => {
+                    shared.stop_waiting();
+                    return Ok(Confirmed::Fully);
+                }
                 Finding::Count(count) if Some(count) >= config.wait_replicas => return Ok(Confirmed::Fully),
                 Finding::Count(count) => return Err(error::too_few_replicas(operation, what, config, count)),
                 Finding::Replicas { progress, is_vouched } => {
@@ -155,8 +196,22 @@ impl Replicas {
         }
     }
 
+    /// Begins a round for a join that has just been sent, unless one is running. If the join reaches the master first, as it
+    /// usually does, that saves a round trip. Returns the round's number.
+    pub(crate) fn anticipate(
+        &self,
+        shared: &Arc<Shared>,
+        session: &Arc<Session>,
+        slot: usize,
+    ) -> Option<u64> {
+        let barrier = self.barrier(shared, session, None);
+        let is_idle = barrier.state().idle.is_some();
+        is_idle.then(|| barrier.ask(shared, session, &[slot], None) + 1)
+    }
+
     fn barrier(&self, shared: &Shared, session: &Arc<Session>, origin: Option<&Arc<Origin>>) -> Arc<Barrier> {
-        let (mut all, node) = (self.0.lock().unpoisoned(), origin.and_then(|origin| origin.node.clone()));
+        let (mut all, node) =
+            (self.barriers.lock().unpoisoned(), origin.and_then(|origin| origin.node.clone()));
         if let Some(barrier) = all.get(&node).filter(|it| it.session.as_ptr() == Arc::as_ptr(session)) {
             return Arc::clone(barrier);
         }
@@ -169,6 +224,13 @@ impl Replicas {
         };
         Arc::clone(all.entry(node).insert_entry(Arc::new(barrier)).get())
     }
+}
+
+/// Whether a round has run after the script that began at `request`, and all replicas have that. Scripts are atomic, so the
+/// master's offset can have risen only by the script or after it.
+fn is_complete_after(found: &RedisResult<(Option<Position>, Finding)>, request: Position) -> bool {
+    let Ok((Some(at), Finding::Replicas { progress, .. })) = found else { return false };
+    at.history == request.history && at.offset > request.offset && progress.all >= Some(at.offset)
 }
 
 impl Barrier {
@@ -187,7 +249,7 @@ impl Barrier {
         let mut state = self.state();
         let demand = state.demand.get_or_insert_default();
         demand.slots.extend(slots);
-        demand.origin = origin.cloned();
+        demand.origin = origin.cloned().or(demand.origin.take());
         if let Some(rounds) = state.idle.take() {
             shared.runtime.spawn(Arc::clone(self).run(Arc::clone(shared), Arc::clone(session), rounds));
         }

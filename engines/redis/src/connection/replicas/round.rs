@@ -154,7 +154,8 @@ impl Rounds {
         let mut replies = send(shared, connection, [&asking[..], &requests].concat()).await?.into_iter();
         let mut last = || replies.next_back().unwrap_or(Value::Nil).extract_error();
         let (facts, acks, written) = (last(), last(), last());
-        if [&facts, &acks, &written].into_iter().any(|reply| reply.as_ref().is_err_and(error::is_withheld)) {
+        let is_withheld = |reply: &RedisResult<Value>| reply.as_ref().is_err_and(error::is_withheld);
+        if is_withheld(&facts) || is_withheld(&acks) || written.as_ref().is_err_and(error::is_denied) {
             return Ok((None, Finding::Unsupported));
         }
         let (written, acks): (_, usize) = (Ran::parse(written?)?, redis::from_redis_value(acks?)?);

@@ -10,7 +10,6 @@ use redis::{Cmd, RedisError, RedisResult, Value, cmd};
 
 use crate::config::Config;
 use crate::error;
-use crate::error::acl::Denial;
 use crate::wire::info::{Facts, Replica, why};
 
 /// The share of a limit, in percent, from which it counts as nearly reached.
@@ -18,8 +17,8 @@ const NEARLY_FULL: u64 = 90;
 
 /// The finding for a check whose request has failed. `rule` is the ACL rule that the request needs.
 pub(crate) fn unknown(check: &'static str, what: &str, error: &RedisError, rule: &str) -> Finding {
-    let denied = error::reason(error).is_some_and(|reason| Denial::of(&reason).is_some());
-    let remedy = if denied { format!("grant `{rule}`") } else { "check it on the server".to_owned() };
+    let remedy =
+        if error::is_denied(error) { format!("grant `{rule}`") } else { "check it on the server".to_owned() };
     Finding::new(check, Severity::Unknown, format!("cannot check {what} ({})", why(error)), remedy)
 }
 

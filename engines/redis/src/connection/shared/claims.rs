@@ -148,10 +148,10 @@ impl Claims {
     }
 
     /// From when this claim's renewal must go on without a replica, because its holder would otherwise begin to stop. With the
-    /// longest grace period it does so when half of its lease is left. A waiter's grant is never urgent.
+    /// longest grace period it does so when half of its lease is left. A grant or a reservation is never urgent.
     pub(crate) fn urgent_from(&self, id: ClaimId) -> Moment {
         let all = self.lock();
-        let held = all.get(&id).filter(|known| known.token.is_some());
+        let held = all.get(&id).filter(|known| known.token.is_some() && !known.is_reservation);
         held.map_or(Moment::NEVER, |known| known.confirmed + known.live_until.since(known.confirmed) * 7 / 16)
     }
 }

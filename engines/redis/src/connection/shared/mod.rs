@@ -48,6 +48,8 @@ pub(crate) struct Shared {
     pub(super) pause_end: AtomicU64,
     /// Whether the master of the latest join or renewal had replicas that a grant must wait for.
     pub(super) is_replicated: AtomicBool,
+    /// Whether the server has shown since the last reconnect that this client cannot wait for its replicas.
+    pub(super) cannot_wait: AtomicBool,
     /// Makes the engine's clients renew all their claims.
     pub(crate) alarm: watch::Sender<()>,
     /// Passes notifications to this client's waiters.
@@ -151,11 +153,15 @@ impl Shared {
         match (self.config.wait_replicas, origin) {
             (Some(count), _) => count > 0,
             // A node of a quorum never fails over.
-            (None, Some(origin)) if !self.as_node => {
+            (None, Some(origin)) if !self.as_node && !self.cannot_wait.load(Ordering::Relaxed) => {
                 !self.config.target.is_plain() || origin.facts.replicas() > 0
             }
             (None, _) => false,
         }
+    }
+
+    pub(crate) fn stop_waiting(&self) {
+        self.cannot_wait.store(true, Ordering::Relaxed);
     }
 
     /// Records what a join or a renewal has reported about its master.
