@@ -41,7 +41,7 @@ pub(crate) fn replication(server: &Topology, url_servers: usize) -> Vec<Finding>
         findings.push(Finding::new(
             "replication",
             Severity::Warning,
-            format!("{evidence}; {mode}, so a failover can lose held locks"),
+            format!("{evidence}; {mode}, so a failover can lose held locks, reservations and job records"),
             "wait for the longest TTL before promoting a replica, and fence the storage",
         ));
     }

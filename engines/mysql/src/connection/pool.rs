@@ -3,7 +3,6 @@
 //! The second connection is opened on demand and closed when it is idle. If the URL or the server allows only one, that one serves
 //! all requests.
 
-use std::pin::pin;
 use std::sync::{Arc, RwLock, Weak};
 use std::time::Duration;
 
@@ -42,7 +41,7 @@ pub(crate) struct Pool {
     /// [`reconnect`](Self::reconnect) replaces the whole slot, because a request that hangs on a dead connection keeps the
     /// old slot's mutex locked.
     second: RwLock<Arc<Mutex<Slot>>>,
-    /// Locked while the main connection is checked, which does not make it busy for [`idle_main`](Self::idle_main).
+    /// Locked while the main connection is checked, so that [`idle_main`](Self::idle_main) does not take it for busy.
     checking: Mutex<()>,
     /// Warns once that the server's connection limit is reached.
     at_limit: Reporter,
@@ -97,19 +96,19 @@ impl Pool {
     /// Reopens the main connection if it has closed. The driver reads only while it awaits a response, so a connection that has
     /// not been used since the last call is pinged.
     pub(crate) async fn keep_main_open(&self) -> Result<()> {
+        let _checking = self.checking.lock().await;
         let mut session = self.session(Role::Main).await?;
-        if !std::mem::take(&mut session.slot.was_used) {
-            let checking = self.checking.lock().await;
-            // A proxy may refuse the ping, which also shows that the connection is open.
-            let answer = self.context.in_time(pin!(session.conn.ping())).await;
-            if answer.is_none_or(|answer| answer.as_ref().is_err_and(error::is_connection_broken)) {
-                drop((session, checking));
-                return self.session(Role::Main).await.map(Session::put_back);
-            }
-            session.put_back();
-        } else {
+        if std::mem::take(&mut session.slot.was_used) {
             session.slot.conn = Some((session.conn, session.prepared));
+            return Ok(());
         }
+        // A proxy may refuse the ping, which also shows that the connection is open.
+        let answer = self.context.in_time(session.conn.ping()).await;
+        if answer.is_none_or(|answer| answer.as_ref().is_err_and(error::is_connection_broken)) {
+            drop(session);
+            session = self.session(Role::Main).await?;
+        }
+        session.put_back();
         Ok(())
     }
 

@@ -118,7 +118,8 @@ pub(crate) async fn of_tables(
         findings.push(Finding::new(
             "replication",
             Severity::Warning,
-            "the URL names several servers, but the primary does not wait for a standby, so a failover may lose locks that are held",
+            "the URL names several servers, but the primary does not wait for a standby, so a failover may lose locks that are held, \
+             reservations and job records",
             "set `synchronous_standby_names`",
         ));
     } else {
@@ -217,7 +218,7 @@ fn standbys(server: &Row, standbys: PgResult<Vec<Row>>) -> PgResult<Finding> {
         .collect();
     Ok(if !lagging.is_empty() {
         let message = format!(
-            "the server has an asynchronous standby ({}), and a failover to it may lose locks that are held",
+            "the server has an asynchronous standby ({}), and a failover to it may lose locks that are held, reservations and job records",
             lagging.join(", ")
         );
         let remedy =
@@ -226,7 +227,7 @@ fn standbys(server: &Row, standbys: PgResult<Vec<Row>>) -> PgResult<Finding> {
     } else if waits && named.max(standbys.len()) > required {
         let message = format!(
             "a commit waits for a quorum of only {required} of the standbys (`synchronous_standby_names = '{names}'`), so a \
-             failover to another one may lose locks that are held"
+             failover to another one may lose locks that are held, reservations and job records"
         );
         let remedy = "promote only the most advanced of all standbys, or let commits wait for each of them";
         Finding::new("replication", Severity::Warning, message, remedy)

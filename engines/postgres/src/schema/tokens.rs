@@ -1,7 +1,6 @@
 //! Keeps the sequence of fencing tokens above earlier tokens when the server or the sequence is replaced. See ADR 13.
 
 use tokio_postgres::Client;
-use tokio_postgres::error::SqlState;
 
 use crate::error::{self, PgResult};
 use crate::schema::database::{Database, Location};
@@ -77,11 +76,7 @@ impl Baseline {
             db.query(client, &sql).await
         };
         let mut rows = match raise(TIMELINE).await {
-            Err(e)
-                if error::is_final(&e) || e.code() == Some(&SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE) =>
-            {
-                raise(SERVER_START).await?
-            }
+            Err(e) if error::is_final(&e) => raise(SERVER_START).await?,
             rows => rows?,
         };
         let server = rows.first().and_then(|row| row.text("server")).unwrap_or_default().to_owned();
