@@ -101,16 +101,18 @@ impl Connect for Connection {
     }
 }
 
-/// Connects to the cluster of these seeds. `hook` receives the push messages of all nodes.
+/// Connects to the cluster of these seeds. `hook` receives the push messages of all nodes. If this `replaces` a connection, it
+/// skips the seeds that report the cluster as down, because they may not know of a failover.
 pub(crate) async fn connect(
     (config, env): (&Config, &Env),
     seeds: &[Address],
     hook: PushHandler,
+    replaces: bool,
 ) -> Result<(ClusterConnection, Registration)> {
     let failed = |error| error::request("connect", &config.target.to_string(), error);
     // redis-rs would wait for every seed, including unreachable ones, so it is given only one seed that is known to
     // work.
-    let (seed, location) = first_seed((config, env), seeds).await?;
+    let (seed, location) = first_seed((config, env), seeds, replaces).await?;
     let callback_failure = Arc::default();
     let registration = Registration::new(
         Connector {
@@ -137,11 +139,15 @@ pub(crate) async fn connect(
 }
 
 /// Finds the first seed that knows the cluster's slots. Also returns the location at which that seed answered.
-async fn first_seed((config, env): (&Config, &Env), seeds: &[Address]) -> Result<(Address, Location)> {
+async fn first_seed(
+    (config, env): (&Config, &Env),
+    seeds: &[Address],
+    must_serve: bool,
+) -> Result<(Address, Location)> {
     let attempt = |seed: Address| async move {
         let server = &seed.to_string();
         let (location, _) =
-            dial::first_ready((config, env), &seed, server, |at| check_seed(at, server)).await?;
+            dial::first_ready((config, env), &seed, server, |at| check_seed(at, server, must_serve)).await?;
         Ok((seed, location))
     };
     let ready = failover::first_ready(env, env.now() + config.timeout, seeds.to_vec(), attempt).await;
@@ -151,15 +157,26 @@ async fn first_seed((config, env): (&Config, &Env), seeds: &[Address]) -> Result
 /// The ids of the nodes that serve slots, as this seed knows them.
 pub(crate) async fn node_ids(context: (&Config, &Env), seed: &Address) -> Result<BTreeSet<Vec<u8>>> {
     let server = &seed.to_string();
-    let (_, slots) = dial::first_ready(context, seed, server, |at| check_seed(at, server)).await?;
+    let (_, slots) = dial::first_ready(context, seed, server, |at| check_seed(at, server, false)).await?;
     let nodes = slots.iter().filter_map(Value::as_sequence).flatten().filter_map(Value::as_sequence);
     Ok(nodes.filter_map(|node| redis::from_redis_value_ref(node.get(2)?).ok()).collect())
 }
 
 /// Checks that a seed knows the cluster's slots. Returns its location and its reply to `CLUSTER SLOTS`.
-async fn check_seed(endpoint: Endpoint<'_>, server: &str) -> Result<(Location, Vec<Value>)> {
+async fn check_seed(
+    endpoint: Endpoint<'_>,
+    server: &str,
+    must_serve: bool,
+) -> Result<(Location, Vec<Value>)> {
     let failed = |error| error::request("connect", server, error);
     let mut connection = endpoint.open(None).await.map_err(failed)?;
+    // Any command with a key shows that, and needs no further right.
+    if must_serve
+        && let Err(error) = cmd("EXISTS").arg("leasehold:{set}").exec_async(&mut connection).await
+        && error::has_code(&error, "CLUSTERDOWN")
+    {
+        return Err(failed(error));
+    }
     let slots: Vec<Value> = cmd("CLUSTER").arg("SLOTS").query_async(&mut connection).await.map_err(failed)?;
     if slots.is_empty() {
         let message = "the node knows no slots; wait until it has joined the cluster";

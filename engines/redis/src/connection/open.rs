@@ -46,7 +46,8 @@ async fn to_target(shared: &Shared, announced: Option<Master>, hook: PushHandler
     let Shared { config, env, .. } = shared;
     match &config.target {
         Target::Cluster(seeds) => {
-            let (connection, registration) = cluster::connect((config, env), seeds, hook).await?;
+            let replaces = !shared.runs.lock().await.ids.is_empty();
+            let (connection, registration) = cluster::connect((config, env), seeds, hook, replaces).await?;
             let (transport, registration) = (Transport::Cluster(connection), Some(registration));
             Ok(SessionParts { transport, location: None, master: None, unsubscribed: false, registration })
         }

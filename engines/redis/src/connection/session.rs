@@ -231,9 +231,11 @@ impl Session {
     pub(crate) fn note_error(&self, error: &RedisError) {
         let fatal = match self.transport {
             Transport::Single(_) => is_fatal(error),
-            // redis-rs was given only one seed, so a new session may reach nodes that this one cannot.
+            // redis-rs was given only one seed, so a new session may reach nodes that this one cannot. A master that is cut
+            // off from its cluster never redirects to its successor.
             Transport::Cluster(_) => {
                 matches!(error.kind(), redis::ErrorKind::Io | redis::ErrorKind::ClusterConnectionNotFound)
+                    || error::has_code(error, "CLUSTERDOWN")
             }
         };
         if fatal {

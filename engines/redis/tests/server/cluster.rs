@@ -47,7 +47,9 @@ async fn notified_token(hints: &mut leasehold_core::engine::Hints) -> Token {
 #[ignore = "long: needs a cluster"]
 async fn handoff_notifications_follow_a_migrated_slot() {
     let cluster = Cluster::start().unwrap();
-    let (holder, waiter) = (open(&cluster.url()).await, open(&cluster.url()).await);
+    // Otherwise a notification would only tell the waiter to poll.
+    let url = format!("{}?wait_replicas=0", cluster.url());
+    let (holder, waiter) = (open(&url).await, open(&url).await);
     let all = (0..20).flat_map(|n| (1..5).map(move |k| key(&format!("r{n}"), 10 * n + k))).collect();
     let alive = tokio::spawn(keep_alive(holder.clone(), all));
     // The locks cover several slots of each node, and the inbox must be subscribed in all of them.
@@ -402,7 +404,8 @@ async fn locks_work_in_an_encrypted_cluster() {
         let mut hints = waiter.watch(&key(&resource, 100 + id));
         assert_eq!(within("it is subscribed", hints.next()).await, Some(Hint::Look));
         holder.release(&key(&resource, id)).await;
-        assert!(notified_token(&mut hints).await > before);
+        assert_eq!(within("it is told", hints.next()).await, Some(Hint::Look));
+        assert!(token(&waiter.look(&key(&resource, 100 + id)).await) > before);
     }
     let error = try_open(&format!("{}?tls=true", cluster.url())).await.unwrap_err();
     assert!(error.to_string().contains("`ca=FILE`"), "{error}");

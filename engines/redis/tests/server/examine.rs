@@ -48,6 +48,7 @@ async fn each_bad_setting_is_found_on_an_open_connection() {
 async fn a_clock_offset_and_a_replica_are_found() {
     let master = Server::builder().fake_clock().start().unwrap();
     let _replica = Server::builder().replica_of(&master).start().unwrap();
+    until("it is online", async || master.ask("INFO replication").text().contains("state=online")).await;
     examine(&master, "").await.passes(&["replication"]);
     examine(&master, "&wait_replicas=0").await.has("replication", Warning, "asynchronous replica");
     examine(&master, "&wait_replicas=1").await.passes(&["replication"]);

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use futures_util::future::{join, join_all};
 use leasehold_core::engine::Refusal;
 use leasehold_core::job::Ran;
-use leasehold_core::{Client, Engine, ErrorKind, Guard, Standing, Token};
+use leasehold_core::{Client, Engine, ErrorKind, Guard, Name, Query, Standing, Token};
 use leasehold_testkit::proxy::{Fate, Proxy, Way};
 use leasehold_testkit::redis::{Cluster, Network, Redis as Server, Sentinels};
 
@@ -49,10 +49,10 @@ impl History {
                 self.holder.borrow_mut().take_if(|holder| Rc::ptr_eq(holder, &guard));
                 self.turns.set(self.turns.get() + 1);
             }
-            if let Ok(Some(_)) = client.mutex(name("kept")).unwrap().reserve(LONG).await {
+            if let Ok(Some(_)) = client.mutex(&name("kept")).unwrap().reserve(LONG).await {
                 self.reserved.borrow_mut().push(name("kept"));
             }
-            let ending = client.mutex(name("ended")).unwrap();
+            let ending = client.mutex(&name("ended")).unwrap();
             if let Ok(Some(token)) = ending.reserve(LONG).await
                 && let Ok(true) = ending.end_reservation(token).await
             {
@@ -91,15 +91,22 @@ async fn loses_nothing<'a>(url: &str, failover: impl FnOnce() -> &'a Server + Se
         tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(both)).1
     });
     let checker = client(url, LONG).await;
-    let names = checker.engine().names("", 10_000).await;
+    let is_taken = async |name: &str| {
+        let name = Name::new(name).unwrap();
+        !ask(async || checker.inspect(Query::exactly(&name)).await).await.queues.is_empty()
+    };
     let (reserved, ended, done) = (history.reserved.take(), history.ended.take(), history.done.take());
     assert!(![&reserved, &ended, &done].iter().any(|names| names.is_empty()));
-    assert_eq!(Vec::from_iter(reserved.iter().filter(|name| !names.contains(name))), [""; 0], "lost");
-    assert_eq!(Vec::from_iter(ended.iter().filter(|name| names.contains(name))), [""; 0], "back");
+    for name in reserved {
+        assert!(is_taken(&name).await, "{name} is lost");
+    }
+    for name in ended {
+        assert!(!is_taken(&name).await, "{name} is back");
+    }
     for name in done {
         assert!(!ask(async || runs_job(&checker, &name).await).await, "{name} has run again");
     }
-    assert!(guard.is_valid() && names.contains(&"held".to_owned()));
+    assert!(guard.is_valid() && is_taken("held").await);
     assert!(new.command(["PTTL", PAUSE]).unwrap().int() < 0, "a pause has begun");
 }
 

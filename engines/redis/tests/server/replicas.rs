@@ -34,6 +34,7 @@ impl Follower {
         let server = kind.clone().option("replicaof", &address).start().unwrap();
         master.ask("SET probe 1");
         server.await_in_sync().unwrap();
+        until("it has the probe", async || server.get("probe").is_some()).await;
         master.ask("DEL probe");
         until("the replica follows", async || server.get("probe").is_none()).await;
         Self { server, link }

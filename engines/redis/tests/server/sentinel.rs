@@ -32,6 +32,11 @@ async fn open_replicated(set: &Sentinels) -> leasehold_redis::Redis {
     open(&format!("{}?wait_replicas=2&timeout=5m", set.url())).await
 }
 
+/// A URL whose grants do not wait for the replicas, so that a failover can lose them.
+fn unconfirmed(set: &Sentinels) -> String {
+    format!("{}?wait_replicas=0", set.url())
+}
+
 /// Disconnects the replicas from the master, so that they miss its later writes. The Sentinels repair this, but only
 /// after a while.
 fn leave_replicas_behind(set: &Sentinels) {
@@ -191,7 +196,7 @@ async fn check_stale_master_is_left(set: &Sentinels, engine: &leasehold_redis::R
 async fn an_announced_failover_is_followed_while_the_old_master_answers() {
     let set = Sentinels::start_divisible(&Server::builder(), 1).unwrap();
     // This engine does not poll the Sentinels, so only their announcement can make it switch.
-    check_stale_master_is_left(&set, &open_without_timers(&set, "").await).await;
+    check_stale_master_is_left(&set, &open_without_timers(&set, "&wait_replicas=0").await).await;
 }
 
 /// Waits until this many engines have queried each Sentinel. Engines with stopped clocks do not poll them again.
@@ -208,7 +213,7 @@ async fn until_queried_by(set: &Sentinels, engines: usize) {
 async fn a_master_replaced_by_an_operator_is_followed() {
     let set = Sentinels::start().unwrap();
     let old = set.fail_over().unwrap();
-    let engine = open_without_timers(&set, "").await;
+    let engine = open_without_timers(&set, "&wait_replicas=0").await;
     let before = granted_by(old, &engine, "r", 1).await;
     engine.release(&key("r", 1)).await;
     until_queried_by(&set, 1).await;
@@ -286,7 +291,7 @@ async fn lose_tokens<'a>(
 #[ignore = "long: needs a cluster"]
 async fn tokens_rise_after_failover_to_an_older_counter() {
     let set = Sentinels::start().unwrap();
-    let engine = open(&set.url()).await;
+    let engine = open(&unconfirmed(&set)).await;
     let older = next_token(&open_replicated(&set).await, "r", 1).await;
     let replicas = set.replicas().unwrap();
     until("the replicas know that it is free", async || replicas.iter().all(|r| r.keys().is_empty())).await;
@@ -301,7 +306,7 @@ async fn tokens_rise_after_failover_to_an_older_counter() {
 #[ignore = "long: needs a cluster"]
 async fn tokens_fall_after_failover_to_an_older_counter_and_clock() {
     let set = Sentinels::start_with(&Server::builder().fake_clock()).unwrap();
-    let engine = open(&set.url()).await;
+    let engine = open(&unconfirmed(&set)).await;
     let older = next_token(&open_replicated(&set).await, "r", 1).await;
     let replicas = set.replicas().unwrap();
     until("the replicas know that it is free", async || replicas.iter().all(|r| r.keys().is_empty())).await;
@@ -318,7 +323,7 @@ async fn tokens_fall_after_failover_to_an_older_counter_and_clock() {
 #[ignore = "long: needs a cluster"]
 async fn tokens_rise_after_a_failover_loses_a_release() {
     let set = Sentinels::start().unwrap();
-    let engine = open(&set.url()).await;
+    let engine = open(&unconfirmed(&set)).await;
     let first = Claim { ttl: LONG, ..claim("r", 1) };
     let older = token(&open_replicated(&set).await.join_one(first).await).get();
     let (_, last) = lose_tokens(&set, &engine, older).await;
@@ -334,18 +339,16 @@ async fn tokens_rise_after_a_failover_loses_a_release() {
 #[ignore = "long: needs a cluster"]
 async fn a_lock_lost_in_a_failover_is_reported_and_fenced() {
     let set = Sentinels::start().unwrap();
-    let (first, second) = (client(&set.url(), LONG).await, client(&set.url(), LONG).await);
+    let (first, second) = (client(&unconfirmed(&set), LONG).await, client(&set.url(), LONG).await);
     leave_replicas_behind(&set);
     let forgotten = first.mutex("r").unwrap().lock().await.unwrap();
     let old = set.kill_master().unwrap();
     set.await_new_master(old).unwrap();
-    let held = within("the second has it", second.mutex("r").unwrap().lock()).await.unwrap();
-    // Asynchronous replication allows this failure: the lock has two holders until the first has reconnected.
-    assert!(held.token() > forgotten.token(), "{:?} after {:?}", held.token(), forgotten.token());
-    // The token guards against it: a store that has seen the second holder's token refuses the first holder.
-    fence_refuses(forgotten.token().get(), held.token().get()).await;
     // The first holder learns of the loss when it reconnects, long before a renewal is due.
     within("the first knows that it is lost", forgotten.lost()).await;
+    let held = within("the second has it", second.mutex("r").unwrap().lock()).await.unwrap();
+    // A store that has seen the second holder's token refuses the first holder.
+    fence_refuses(forgotten.token().get(), held.token().get()).await;
     assert!(held.is_valid());
     held.release().await.unwrap();
 }
@@ -552,7 +555,7 @@ async fn a_holder_partitioned_with_its_master_loses_the_lock() {
     let set = Sentinels::start_divisible(&Server::builder(), 1).unwrap();
     let proxies: Vec<_> = set.sentinels().iter().map(|one| Proxy::before(one.addr(), 1).unwrap()).collect();
     let addresses: Vec<_> = proxies.iter().map(|proxy| proxy.addr().to_string()).collect();
-    let url = format!("redis+sentinel://{}/{}", addresses.join(","), set.master_name());
+    let url = format!("redis+sentinel://{}/{}?wait_replicas=0", addresses.join(","), set.master_name());
     let (holder, engine) = (client(&url, 3 * SECOND).await, open(&url).await);
     let guard = holder.mutex("r").unwrap().lock().await.unwrap();
     proxies.iter().for_each(Proxy::black_hole);
@@ -641,7 +644,7 @@ async fn examine_reports_dead_and_disagreeing_sentinels() {
     let engine = open(&format!("{}?timeout=60s", set.url())).await;
     Findings::of_new(&engine)
         .await
-        .has("replication", Severity::Fine, "can fail over")
+        .has("replication", Severity::Fine, "waits for the live replicas")
         .passes(&["lock-space"]);
     let (down, astray, name) = (&set.sentinels()[1], &set.sentinels()[2], set.master_name());
     down.kill().unwrap();

@@ -17,7 +17,7 @@ pub(crate) const ACK_WITHIN: Duration = Duration::from_millis(250);
 const PATIENCE: Duration = Duration::from_secs(7);
 /// A replica acknowledges once in this time even without a write. The master also counts its silence in these units.
 const TICK: Duration = Duration::from_secs(1);
-/// How often a round waits for a replica that was dropped as slow, to find out whether it has recovered.
+/// How often a round waits for a replica that is loading or was dropped as slow, to find out whether it is live now.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 /// In the list of slow replicas, this time marks one that is dropped.
 const DROPPED: u64 = 0;
@@ -57,7 +57,7 @@ pub(super) struct Liveness {
     late: BTreeMap<String, (Moment, Option<u64>)>,
     /// The master's list of slow replicas.
     slow: BTreeMap<String, u64>,
-    /// When the slow ones were last waited for.
+    /// When such replicas were last waited for.
     probed: Option<Moment>,
 }
 
@@ -68,12 +68,15 @@ impl Liveness {
 
     /// How many of these replicas the next round waits for.
     pub(super) fn awaited(&mut self, replicas: &[Replica], now: Moment) -> usize {
-        let probes = self.probed.is_none_or(|at| now.since(at) >= PROBE_EVERY);
-        if probes {
-            self.probed = Some(now);
+        let (dropped, live): (Vec<&Replica>, Vec<_>) = replicas.iter().partition(|it| self.is_dropped(it));
+        // A replica can have loaded its copy shortly before its master shows that.
+        let may_be_live = |it: &&Replica| it.is_loading || it.offset.is_some() && it.lag <= TICK;
+        let doubtful = dropped.into_iter().filter(may_be_live).count();
+        if doubtful == 0 || self.probed.is_some_and(|at| now.since(at) < PROBE_EVERY) {
+            return live.len();
         }
-        let answers = |replica: &Replica| replica.offset.is_some() && replica.lag <= TICK;
-        replicas.iter().filter(|&replica| !self.is_dropped(replica) || probes && answers(replica)).count()
+        self.probed = Some(now);
+        live.len() + doubtful
     }
 
     /// Forgets what is valid only while one round follows another.
@@ -94,7 +97,7 @@ impl Liveness {
         };
         let behind: Vec<&Replica> = replicas.iter().filter(|it| it.offset <= Some(reading.offset)).collect();
         let earlier = std::mem::take(&mut self.late);
-        self.slow.clear();
+        let dropped = std::mem::take(&mut self.slow).into_values().filter(|since| *since == DROPPED).count();
         for Replica { name, offset, lag, .. } in &behind {
             let mut slow_since = listed(name);
             if let Some(&(since, before)) = earlier.get(name) {
@@ -109,6 +112,9 @@ impl Liveness {
                 self.late.insert(name.clone(), (now, *offset));
             }
             self.slow.extend(slow_since.map(|since| (name.clone(), since)));
+        }
+        if self.slow.values().filter(|since| **since == DROPPED).count() > dropped && reading.timed_out {
+            self.probed = Some(now);
         }
         let failing_for = |replica: &&Replica| {
             let late = self.late.get(&replica.name).map_or(Duration::ZERO, |(since, _)| now.since(*since));
