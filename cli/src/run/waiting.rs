@@ -73,6 +73,10 @@ fn described(view: &View, id: Option<ClaimId>, owner: &str, dead_ttls: u32) -> S
     // quorum engine that lists the claim under another id.
     let by_owner = || view.waiting.iter().rposition(|claim| &*claim.meta.owner == owner);
     let position = view.waiting.iter().position(|claim| Some(claim.id) == id).or_else(by_owner);
+    // The server has granted the lock to this process, but a replica does not have that yet.
+    if position.is_none() && view.holders.iter().any(|claim| &*claim.meta.owner == owner) {
+        return format!("waiting for the engine to confirm `{name}`");
+    }
     let ahead = position.unwrap_or(view.waiting.len());
     let holders = describe_holders(&view.holders, BootClock.wall_micros());
     let held = if holders.is_empty() { String::new() } else { format!(", held by {holders}") };

@@ -10,7 +10,7 @@ use futures_util::future::{join, join_all};
 use leasehold_core::claim::Manner;
 use leasehold_core::engine::Refusal;
 use leasehold_core::job::Ran;
-use leasehold_core::{Claim, Client, Engine, Env, Guard, Standing, Token};
+use leasehold_core::{Claim, Client, Engine, Env, Guard, Query, Standing, Token};
 use leasehold_fence::Memory as Fence;
 
 use crate::events::{SECOND, ask, until, within};
@@ -167,6 +167,7 @@ pub async fn a_crash_with_a_lagging_replica_starts_the_pause<D: Database>() {
     D::catch_up(&replica, &primary).await;
     D::stall(&replica).await;
     let (first, fence) = (lock(&holder, "m").await, Fence::new());
+    let alone = lock(&holder, "it's alone").await;
     let may_start = Cell::new(false);
     let waiting = async {
         let second = lock(&waiter, "m").await;
@@ -181,6 +182,13 @@ pub async fn a_crash_with_a_lagging_replica_starts_the_pause<D: Database>() {
         D::promote(&replica);
         within("the holder learns of its loss", first.lost()).await;
         until("the pause has begun", async || is_paused::<D>(&replica)).await;
+        // A command keeps its grace period if the pause is listed as the holder.
+        within("the other loss is known", alone.lost()).await;
+        until("the pause is listed", async || {
+            let page = ask(async || holder.inspect(Query::exactly(alone.name())).await).await;
+            page.queues.iter().any(|queue| queue.claims[0].meta.owner.starts_with("leasehold pause"))
+        })
+        .await;
         within("the surviving lock is renewed", survivor.renewed(deadline)).await;
         until("the waiter has joined again", async || D::sql(&replica, claims) != "0").await;
         // The fast path of 0.9 on MariaDB observes the pause only through this row.

@@ -18,12 +18,15 @@ impl Monitored for Inner {
         self.pool.keep_main_open().await
     }
 
-    /// Every routine that grants a lock reads the pause, so the lost locks need no rows of their own.
-    async fn start_pause(&self, _: &[Name]) -> Result<()> {
+    async fn start_pause(&self, lost: &[Name]) -> Result<()> {
         let (session, db) = (self.pool.main().await?, &self.context.db);
         let client = &session.connection.client;
         let start = pin!(async {
             db.query(client, &loss::start_pause(&session.checked.claims)).await?;
+            // These rows only make a listing show the pause, so a failure does no harm.
+            let _ = db
+                .query(client, &loss::show_pause(&session.checked.locks, &session.checked.claims, lost))
+                .await;
             loss::pause(db, client).await
         });
         let started = self.pool.await_reply("pause", &session, start).await?;

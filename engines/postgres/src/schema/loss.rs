@@ -2,6 +2,7 @@
 //! them, it stores a pause during which no lock is granted, because earlier holders may still be working. A client stores the
 //! same pause if a failover has lost its claim. See ADR 60.
 
+use leasehold_core::Name;
 use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::kit::sql_table::loss::{LOST, paused};
 use leasehold_core::kit::sql_table::monitor::PAUSE;
@@ -9,6 +10,7 @@ use tokio_postgres::Client;
 
 use crate::error::{self, PgResult};
 use crate::schema::database::Database;
+use crate::schema::sql::literal;
 
 pub(crate) const REMEDY: &str = "keep the tables in a schema of their own (`schema=leasehold`); docs/engines/postgres.md shows how to move them";
 
@@ -39,5 +41,18 @@ pub(crate) fn start_pause(claims: &str) -> String {
              ON CONFLICT (name, seq) DO UPDATE SET joined = excluded.joined, keep_until = excluded.keep_until
           WHERE c.keep_until <= now()",
         PAUSE.as_secs()
+    )
+}
+
+/// The statement that gives the `lost` locks to the pause in the table `locks`, as the next request for each of them would.
+pub(crate) fn show_pause(locks: &str, claims: &str, lost: &[Name]) -> String {
+    let names: Vec<String> = lost.iter().map(|name| literal(name.as_str())).collect();
+    format!(
+        "SET LOCAL lock_timeout = '20ms';
+         INSERT INTO {locks} (lock_name, owner_id, expires_at, created_at)
+         SELECT lost, 'leasehold pause (lost tables)', keep_until, now() FROM {claims}, unnest(ARRAY[{}]) lost
+          WHERE name = chr(1) || 'pause' AND NOT EXISTS (SELECT FROM {claims} WHERE name = lost AND token IS NOT NULL)
+             ON CONFLICT DO NOTHING",
+        names.join(", ")
     )
 }

@@ -8,7 +8,6 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::kit::backoff::Backoff;
-use leasehold_core::url::format_address;
 use leasehold_core::{Error, ErrorKind, Result};
 use redis::{PushInfo, Value};
 use tokio::sync::Notify;
@@ -126,7 +125,8 @@ async fn query(
     let failed = |error| error::request("connect", &format!("Sentinel {sentinel}"), error);
     let asked = shared.env.now();
     let mut answers = connection.send_all(requests).await.map_err(failed)?;
-    let listed = answers.pop_if(|_| lists_replicas).and_then(listed);
+    let mut known: Option<Vec<Fields>> = (answers.pop_if(|_| lists_replicas))
+        .and_then(|answer| redis::from_redis_value(answer.extract_error().ok()?).ok());
     let usable = answers.pop().as_ref().and_then(usable);
     let mut answers = answers.into_iter().map(|answer| answer.extract_error().map_err(failed));
     let text = |value: Value| match value {
@@ -139,42 +139,53 @@ async fn query(
     let port = text(port).parse().map_err(|_| unknown())?;
     let facts =
         answers.next().transpose()?.and_then(|facts| facts.into_map_iter().ok()).ok_or_else(unknown)?;
-    let facts: BTreeMap<String, String> = facts.map(|(key, value)| (text(key), text(value))).collect();
+    let facts: Fields = facts.map(|(key, value)| (text(key), text(value))).collect();
     let epoch = facts.get("config-epoch").and_then(|epoch| epoch.parse().ok()).unwrap_or(0);
     let count = |key| facts.get(key).and_then(|count| count.parse::<u16>().ok()).map_or(0, usize::from);
     let master = Master { generation: 0, epoch, address: Address { host: text(host), port } };
-    let (sentinels, replicas) = (count("num-other-sentinels") + 1, count("num-slaves"));
+    // From the promotion until the other replicas follow, the Sentinel that runs a failover names the new master, but still
+    // lists it as a replica of the old one.
+    let is_named = |fields: &Fields| address_in(fields).is_none_or(|address| address == master.address);
+    let is_promoted = !is_named(&facts);
+    let own = match &mut known {
+        Some(known) if is_promoted => known.extract_if(.., |replica| is_named(replica)).next(),
+        _ => Some(facts.clone()).filter(|_| !is_promoted),
+    };
     let report = Report {
         master: master.clone(),
         asked,
-        sentinels,
+        sentinels: count("num-other-sentinels") + 1,
         usable,
-        replicas,
-        listed,
-        silence: span(&facts, "last-ok-ping-reply"),
-        is_failing_over: facts.get("flags").is_some_and(|flags| flags.contains("failover_in_progress")),
+        replicas: count("num-slaves").saturating_sub(is_promoted.into()),
+        listed: known.and_then(|known| known.iter().map(listed).collect()),
+        silence: own.map_or(Duration::MAX, |own| span(&own, "last-ok-ping-reply")),
+        down_after: span(&facts, "down-after-milliseconds"),
+        is_failing_over: !is_promoted
+            && facts.get("flags").is_some_and(|it| it.contains("failover_in_progress")),
         is_connected: true,
     };
     shared.reports.send_modify(|reports| drop(reports.insert(sentinel.clone(), report)));
     Ok(master)
 }
 
+/// What a Sentinel reports about one server.
+type Fields = BTreeMap<String, String>;
+
 /// A field that counts milliseconds, or zero.
-fn span(facts: &BTreeMap<String, String>, key: &str) -> Duration {
-    Duration::from_millis(facts.get(key).and_then(|millis| millis.parse().ok()).unwrap_or(0))
+fn span(fields: &Fields, key: &str) -> Duration {
+    Duration::from_millis(fields.get(key).and_then(|millis| millis.parse().ok()).unwrap_or(0))
 }
 
-/// Parses the reply to `SENTINEL REPLICAS` for [`Report::listed`].
-fn listed(answer: Value) -> Option<Vec<(String, Duration)>> {
-    let replicas: Vec<BTreeMap<String, String>> =
-        redis::from_redis_value(answer.extract_error().ok()?).ok()?;
-    let listed = |facts: &BTreeMap<String, String>| {
-        let address = format_address(facts.get("ip")?, facts.get("port")?.parse().ok()?);
-        let absence = span(facts, "last-ok-ping-reply").max(span(facts, "master-link-down-time"));
-        // The Sentinel has never seen it follow any master. After a failover, the old master is listed in this way.
-        Some((address, if facts.get("master-host")? == "?" { Duration::MAX } else { absence }))
-    };
-    replicas.iter().map(listed).collect()
+fn address_in(fields: &Fields) -> Option<Address> {
+    Some(Address { host: fields.get("ip")?.clone(), port: fields.get("port")?.parse().ok()? })
+}
+
+/// A replica's entry for [`Report::listed`].
+fn listed(replica: &Fields) -> Option<(String, Duration)> {
+    let absence = span(replica, "last-ok-ping-reply").max(span(replica, "master-link-down-time"));
+    // The Sentinel has never seen it follow any master. After a failover, the old master is listed in this way.
+    let absence = if replica.get("master-host")? == "?" { Duration::MAX } else { absence };
+    Some((address_in(replica)?.to_string(), absence))
 }
 
 /// The number in `OK 3 usable Sentinels…` or `NOQUORUM 1 usable Sentinels…`.

@@ -1,6 +1,7 @@
 //! `refresh`: renews claims, and repeats an overdue renewal on a new connection.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use leasehold_core::kit::hedge::{Answer, shortest_ttl};
@@ -90,22 +91,21 @@ impl Inner {
         let (Renewed { mut standings, session, sent, origin }, shared) = (renewed, &self.connection.shared);
         let is_held = |standing: &Result<Standing>| matches!(standing, Ok(Standing::Held { .. }));
         if shared.waits_for_replicas(origin.as_ref()) && standings.iter().any(is_held) {
-            let held =
-                || claims.iter().zip(&standings).filter(|(_, it)| is_held(it)).map(|(it, _)| &it.claim);
-            let slots: Vec<usize> = held().map(|claim| self.lock_key(claim.name.as_str()).slot).collect();
-            let urgent_from =
-                held().map(|claim| shared.claims.urgent_from(claim.id)).min().unwrap_or(Moment::NEVER);
+            let held = || claims.iter().zip(&standings).filter(|(_, it)| is_held(it)).map(|(it, _)| it);
+            let slots: Vec<usize> = held().map(|it| self.lock_key(it.claim.name.as_str()).slot).collect();
+            let urgency = |refresh: &Refresh| (shared.claims.urgent_from(refresh.claim.id), refresh.ttl);
+            let (urgent_from, ttl) = held().map(urgency).min().unwrap_or((Moment::NEVER, Duration::ZERO));
             let (slots, origin) = (&slots[..], origin.as_ref());
             // Even a late renewal gives a live replica its time.
-            let earliest = shared.env.now() + ACK_WITHIN.min(shortest_ttl(claims) / 8);
-            let patience = Patience::Renewal(urgent_from.max(earliest));
+            let urgent_from = urgent_from.max(shared.env.now() + ACK_WITHIN.min(ttl / 8));
+            let patience = Patience::Renewal { urgent_from, ttl };
             let written = Written { operation: "refresh", what: "lock", slots, origin, patience };
             let (confirmed, now) = (self.replicas.confirm(shared, &session, written).await, shared.env.now());
             for (refresh, standing) in claims.iter().zip(&mut standings).filter(|(_, it)| is_held(it)) {
                 match &confirmed {
                     Ok(Confirmed::Fully) => {}
-                    // Another claim's urgency does not extend to a grant, or to a lease that still has time.
-                    Ok(Confirmed::IfUrgent(_)) if now >= shared.claims.urgent_from(refresh.claim.id) => {}
+                    // Another claim's urgency does not extend to a grant, or to a lease that is longer or still has time.
+                    Ok(Confirmed::IfUrgent(_)) if now >= urgency(refresh).0 && refresh.ttl <= ttl => {}
                     Ok(Confirmed::IfUrgent(error)) | Err(error) => *standing = Err(error.clone()),
                 }
             }

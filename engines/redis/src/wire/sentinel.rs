@@ -36,7 +36,9 @@ pub(crate) struct Report {
     pub(crate) listed: Option<Vec<(String, Duration)>>,
     /// The time since this Sentinel last heard from the master.
     pub(crate) silence: Duration,
-    /// Whether this Sentinel is running a failover.
+    /// After how much silence it considers the master down.
+    pub(crate) down_after: Duration,
+    /// Whether this Sentinel is about to replace that master.
     pub(crate) is_failing_over: bool,
     /// Whether the connection to this Sentinel is still open.
     pub(crate) is_connected: bool,
@@ -54,6 +56,7 @@ impl Report {
             replicas: 0,
             listed: None,
             silence: Duration::ZERO,
+            down_after: Duration::from_secs(5),
             is_failing_over: false,
             is_connected: true,
         }

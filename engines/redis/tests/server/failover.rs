@@ -2,9 +2,10 @@
 
 use std::cell::{Cell, RefCell};
 use std::net::Ipv4Addr;
+use std::pin::pin;
 use std::rc::Rc;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join, join_all, select};
 use leasehold_core::engine::Refusal;
 use leasehold_core::job::Ran;
 use leasehold_core::{Client, Engine, ErrorKind, Guard, Name, Query, Standing, Token};
@@ -149,6 +150,40 @@ async fn a_planned_switch_to_the_only_live_replica_loses_nothing() {
     let set = Sentinels::start().unwrap();
     remove_second_replica(&set);
     loses_nothing(&set.url(), || set.fail_over().unwrap()).await;
+}
+
+/// The Sentinel that runs the failover reports it as in progress until the other replica follows.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs Sentinels"]
+async fn locks_go_on_while_a_planned_switch_waits_for_the_other_replica() {
+    let set = Sentinels::start().unwrap();
+    for sentinel in set.sentinels() {
+        sentinel.ask(&format!("SENTINEL SET {} failover-timeout 3600000", set.master_name()));
+    }
+    set.servers()[1].ask("CONFIG SET replica-priority 1");
+    set.servers()[2].ask("CONFIG SET replica-priority 0 masterauth wrong masteruser nobody");
+    loses_nothing(&set.url(), || set.fail_over().unwrap()).await;
+    let state = set.sentinels()[0].ask(&format!("SENTINEL MASTER {}", set.master_name()));
+    assert!(state.to_string().contains("failover_in_progress"), "{state}");
+}
+
+/// The lease ends before the Sentinels could consider the master down, so its renewal need not wait for their next ping.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs Sentinels"]
+async fn a_short_lease_outlasts_a_silent_replica() {
+    let set = Sentinels::start().unwrap();
+    for sentinel in set.sentinels() {
+        sentinel.ask(&format!("SENTINEL SET {} down-after-milliseconds 30000", set.master_name()));
+        // They then ping too seldom for this lease.
+        sentinel.ask("SENTINEL DEBUG ping-period 4000");
+    }
+    let guard = client(&set.url(), 3 * SECOND).await.mutex("r").unwrap().lock().await.unwrap();
+    set.servers()[1].pause().unwrap();
+    for _ in 0..5 {
+        within("it renews or is lost", select(pin!(guard.renewed(guard.deadline())), pin!(guard.lost())))
+            .await;
+        assert!(guard.is_valid());
+    }
 }
 
 /// The Sentinels prefer the replica that lags.

@@ -105,8 +105,9 @@ impl Liveness {
                 // It is slow, and not silent, if it has answered since it became late.
                 if *offset > before || lag.saturating_add(TICK) <= now.since(since) {
                     let began = slow_since.unwrap_or(reading.time.saturating_sub(millis(now.since(since))));
-                    slow_since =
-                        Some(if reading.time.abs_diff(began) >= millis(PATIENCE) { DROPPED } else { began });
+                    // One that has acknowledged nothing at all is still loading its copy, and has never been live.
+                    let is_over = reading.time.abs_diff(began) >= millis(PATIENCE) || *offset == Some(0);
+                    slow_since = Some(if is_over { DROPPED } else { began });
                 }
             } else if reading.timed_out || offset.is_none() {
                 self.late.insert(name.clone(), (now, *offset));
@@ -186,7 +187,8 @@ mod tests {
 
     #[test]
     fn a_slow_or_absent_replica_stays_dropped_until_it_acknowledges_in_time() {
-        let kinds: [fn(u64) -> Option<u64>; 3] = [|now| Some(now.saturating_sub(400)), |_| Some(0), |_| None];
+        let kinds: [fn(u64) -> Option<u64>; 3] =
+            [|now| Some(now.saturating_sub(400) + 1), |_| Some(1), |_| None];
         for offset in kinds {
             let mut master = Master::default();
             assert_eq!(master.dropped_at(|now| (offset(now), 0)), 7250);
@@ -194,6 +196,11 @@ mod tests {
             master.round(&mut Liveness::default(), 250, Some(u64::MAX), 0);
             assert_eq!(master.slow, "");
         }
+    }
+
+    #[test]
+    fn a_replica_that_answers_but_has_acknowledged_nothing_is_dropped_at_once() {
+        assert_eq!(Master::default().dropped_at(|_| (Some(0), 0)), 1250);
     }
 
     #[test]

@@ -51,8 +51,8 @@ pub(crate) struct Written<'a> {
 pub(crate) enum Patience {
     /// Half of the timeout, because its caller repeats it. The number is that of a round which [began early](Replicas::anticipate).
     Short(Option<u64>),
-    /// The same for a renewal. From this time its lease would run out, so it goes on without the replica.
-    Renewal(Moment),
+    /// The same for renewals of at most `ttl`. From `urgent_from` a lease would run out, so it goes on without the replica.
+    Renewal { urgent_from: Moment, ttl: Duration },
     /// Until the replica has been dropped, because nobody repeats the request.
     Long,
 }
@@ -127,7 +127,7 @@ impl Replicas {
             // The round in flight and the next one each end in time.
             (Some(_), _) => (Moment::NEVER, now + config.timeout * 2),
             (None, Patience::Short(_)) => (Moment::NEVER, now + config.timeout / 2),
-            (None, Patience::Renewal(urgent_from)) => (urgent_from, now + config.timeout / 2),
+            (None, Patience::Renewal { urgent_from, .. }) => (urgent_from, now + config.timeout / 2),
             (None, Patience::Long) => (Moment::NEVER, now + LONG_PATIENCE),
         };
         let until = if is_plain { until.min(urgent_from) } else { until };
@@ -180,14 +180,17 @@ impl Replicas {
                 }
                 Finding::Count(count) if Some(count) >= config.wait_replicas => return Ok(Confirmed::Fully),
                 Finding::Count(count) => return Err(error::too_few_replicas(operation, what, config, count)),
-                Finding::Replicas { progress, is_vouched } => {
+                Finding::Replicas { progress, vouch } => {
                     let live_have_it = progress.live >= needed;
-                    if progress.all >= needed || live_have_it && is_vouched {
+                    if progress.all >= needed || live_have_it && vouch.is_heard {
                         return Ok(Confirmed::Fully);
                     }
                     let laggard = progress.laggard.as_deref().map(|name| (name, live_have_it));
                     let error = error::unreplicated(operation, what, config, laggard);
-                    if is_vouched && shared.env.now() >= urgent_from {
+                    // A short lease cannot wait until the monitors hear from the master again. But it may end before they could
+                    // replace it.
+                    let is_safe = matches!(patience, Patience::Renewal { ttl, .. } if ttl < vouch.safe_for);
+                    if (vouch.is_heard || is_safe) && shared.env.now() >= urgent_from {
                         return Ok(Confirmed::IfUrgent(error));
                     }
                     failure = Some(error);
@@ -273,7 +276,7 @@ impl Barrier {
             let began = shared.env.now();
             let found = rounds.run(&shared, &session, demand).await;
             let (is_pending, is_blocked) = match &found {
-                Ok((_, Finding::Replicas { progress, is_vouched })) => (progress.is_pending, !is_vouched),
+                Ok((_, Finding::Replicas { progress, vouch })) => (progress.is_pending, !vouch.is_heard),
                 Ok(_) => (false, false),
                 Err(_) => (false, true),
             };

@@ -9,7 +9,7 @@ use redis::{Cmd, ErrorKind, RedisResult, Value, cmd};
 use crate::config::Address;
 use crate::connection::dial::{Connection, Endpoint, Location};
 use crate::connection::replicas::liveness::{ACK_WITHIN, Liveness, Progress, Reading};
-use crate::connection::replicas::monitors::Monitors;
+use crate::connection::replicas::monitors::{Monitors, Vouch};
 use crate::connection::session::{Session, Transport};
 use crate::connection::shared::Shared;
 use crate::schema::keys;
@@ -26,8 +26,7 @@ pub(super) enum Finding {
     Unsupported,
     Replicas {
         progress: Progress,
-        /// Whether requests may go on without those that are behind, as far as the [`Monitors`] are concerned.
-        is_vouched: bool,
+        vouch: Vouch,
     },
 }
 
@@ -177,9 +176,11 @@ impl Rounds {
         if slow != reading.slow {
             send(shared, connection, [asking, vec![write(shared, slot, Some(&slow))]].concat()).await?;
         }
-        let is_vouched =
-            progress.laggard.is_none() || self.monitors.vouch(shared, progress.failing_for).await;
-        Ok((Some(position), Finding::Replicas { progress, is_vouched }))
+        let vouch = match progress.laggard {
+            Some(_) => self.monitors.vouch(shared, progress.failing_for).await,
+            None => Vouch::FULL,
+        };
+        Ok((Some(position), Finding::Replicas { progress, vouch }))
     }
 }
 
