@@ -31,9 +31,8 @@ struct History {
     stops: Cell<bool>,
 }
 
-async fn runs_job(client: &Client, name: &str) -> leasehold_core::Result<bool> {
-    let ran = client.job(name).unwrap().once_for(name).run(|_| async { Ok::<_, std::io::Error>(()) }).await?;
-    Ok(matches!(ran, Ran::Here { .. }))
+async fn run_job(client: &Client, name: &str) -> leasehold_core::Result<Ran<std::io::Result<()>>> {
+    client.job(name).unwrap().once_for(name).run(|_| async { Ok(()) }).await
 }
 
 impl History {
@@ -59,7 +58,7 @@ impl History {
             {
                 self.ended.borrow_mut().push(name("ended"));
             }
-            if let Ok(true) = runs_job(&client, &name("job")).await {
+            if let Ok(Ran::Here { unrecorded: None, .. }) = run_job(&client, &name("job")).await {
                 self.done.borrow_mut().push(name("job"));
             }
         }
@@ -105,7 +104,8 @@ async fn loses_nothing<'a>(url: &str, failover: impl FnOnce() -> &'a Server + Se
         assert!(!is_taken(&name).await, "{name} is back");
     }
     for name in done {
-        assert!(!ask(async || runs_job(&checker, &name).await).await, "{name} has run again");
+        let ran = ask(async || run_job(&checker, &name).await).await;
+        assert!(matches!(ran, Ran::Elsewhere(_)), "{name}: {ran:?}");
     }
     assert!(guard.is_valid() && is_taken("held").await);
     assert!(new.command(["PTTL", PAUSE]).unwrap().int() < 0, "a pause has begun");
