@@ -75,6 +75,9 @@ impl Inner {
         // with a proposal is batched only if this connection has already raised the counter.
         let may_batch = fast_path && (raised || claim.raise.is_none());
         let shared = &self.connection.shared;
+        if self.fast_path.is_some() {
+            self.replicas.absence.count_join(shared, &session);
+        }
         // A try or a contended join would often begin a round in vain. In a cluster, the master is not known yet.
         let may_anticipate = !shared.grants_at_once()
             && !is_try

@@ -12,6 +12,15 @@ pub(crate) struct Script {
     pub(crate) declares_all_keys: bool,
 }
 
+/// The servers that scripts are made for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Topology {
+    Server,
+    Cluster,
+    /// Joins and renewals do not look for replicas.
+    ClusterWithoutReplicas,
+}
+
 /// The scripts of all operations. Those that end in `_each` take a batch.
 #[derive(Debug)]
 pub(crate) struct Scripts {
@@ -116,15 +125,17 @@ impl Script {
 }
 
 impl Scripts {
-    /// The scripts for a cluster or for one server. With `persistent`, they store every claim in a hash without a TTL. With
+    /// The scripts for these servers. With `persistent`, they store every claim in a hash without a TTL. With
     /// `paused`, they grant no lock.
-    pub(crate) fn of(cluster: bool, persistent: bool, paused: bool) -> &'static Self {
-        static ALL: [OnceLock<Scripts>; 8] = [const { OnceLock::new() }; 8];
-        let nth = 4 * usize::from(cluster) + 2 * usize::from(persistent) + usize::from(paused);
-        ALL[nth].get_or_init(|| Self::new(cluster, persistent, paused))
+    pub(crate) fn of(topology: Topology, persistent: bool, paused: bool) -> &'static Self {
+        static ALL: [OnceLock<Scripts>; 12] = [const { OnceLock::new() }; 12];
+        let nth = 4 * topology as usize + 2 * usize::from(persistent) + usize::from(paused);
+        ALL[nth].get_or_init(|| Self::new(topology, persistent, paused))
     }
 
-    fn new(cluster: bool, persistent: bool, paused: bool) -> Self {
+    fn new(topology: Topology, persistent: bool, paused: bool) -> Self {
+        let cluster = topology != Topology::Server;
+        let granting = if topology == Topology::ClusterWithoutReplicas { NEVER } else { ALWAYS };
         // The fast paths keep a claim only in the plain key, which has a TTL.
         let [refresh_fast, persist] = if persistent { ["", PERSIST] } else { [REFRESH_FAST, ""] };
         let [join_free, each_free] =
@@ -152,19 +163,19 @@ impl Scripts {
         let single_key = |reads, parts: &[&str]| Script { declares_all_keys: false, ..script(reads, parts) };
         Self {
             join_exclusive: script(
-                ALWAYS,
+                granting,
                 &[&[JOIN_ARGS, JOIN_KEYS, join_free, CONSTANTS], &join[..], &[END]].concat(),
             ),
-            join: script(ALWAYS, &[&[JOIN_ARGS, JOIN_KEYS, CONSTANTS], &join[..], &[END]].concat()),
+            join: script(granting, &[&[JOIN_ARGS, JOIN_KEYS, CONSTANTS], &join[..], &[END]].concat()),
             join_each: script(ALWAYS, &[&join_each[..], &join[..], &[EACH_END]].concat()),
-            refresh: script(ALWAYS, &refresh),
+            refresh: script(granting, &refresh),
             leave: script(IF_ENDING, &[&[LEAVE_ARGS, LEAVE_FAST, CONSTANTS], &leave[..], &[END]].concat()),
             leave_each: script(
                 ALWAYS,
                 &[&[CONSTANTS, LEAVE_EACH, LEAVE_FAST], &leave[..], &[EACH_END]].concat(),
             ),
             refresh_fast: single_key(
-                ALWAYS,
+                granting,
                 &[CONSTANTS, REFRESH_EACH, KEYS, IF_ALONE, LOAD, IF_OTHER, REFRESH_FAST, END_ALONE],
             ),
             leave_fast: single_key(IF_ENDING, &[LEAVE_ARGS, LEAVE_FAST, END_NOTHING]),

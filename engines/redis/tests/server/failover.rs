@@ -378,3 +378,30 @@ async fn a_silent_replica_holds_up_only_its_own_shard() {
     assert!(error.to_string().contains(&cluster.nodes()[replica].addr().to_string()), "{error}");
     token(&other.unwrap());
 }
+
+/// A busy client stops reading `INFO` in its scripts, and still notices a new replica.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn a_busy_cluster_without_replicas_is_only_checked_now_and_then() {
+    let kind = Server::builder().option("cluster-enabled", "yes");
+    let (master, replica) = (kind.start().unwrap(), kind.start().unwrap());
+    master.ask("CLUSTER ADDSLOTSRANGE 0 16383");
+    master.ask(&format!("CLUSTER MEET 127.0.0.1 {}", replica.port()));
+    until("the cluster is up", async || replica.ask("CLUSTER INFO").text().contains("state:ok")).await;
+    let engine = open(&format!("redis+cluster://{}", master.addr())).await;
+    until("most joins read no `INFO`", async || {
+        master.ask("CONFIG RESETSTAT");
+        for id in 1..=99 {
+            ask(async || engine.try_join(claim("r", id)).await).await;
+            engine.release(&key("r", id)).await;
+        }
+        let stats = master.ask("INFO commandstats");
+        let calls = stats.text().split_once("cmdstat_info:calls=").and_then(|(_, rest)| rest.split_once(','));
+        calls.is_none_or(|(calls, _)| calls.len() == 1)
+    })
+    .await;
+    replica.ask(&format!("CLUSTER REPLICATE {}", master.ask("CLUSTER MYID").text()));
+    until("it is online", async || master.ask("INFO replication").text().contains("state=online")).await;
+    replica.pause().unwrap();
+    until("a grant waits for it", async || engine.try_join(claim("s", 100)).await.is_err()).await;
+}

@@ -72,6 +72,7 @@ impl SharedConnection {
             runs: tokio::sync::Mutex::default(),
             pause_signs: AtomicU64::new(0),
             pause_end: AtomicU64::new(0),
+            alone_until: AtomicU64::new(0),
             cannot_wait: AtomicBool::new(false),
             is_replicated: AtomicBool::new(false),
             alarm: watch::Sender::new(()),

@@ -4,10 +4,12 @@
 //! that write. Replicas apply writes in order, so one round confirms all requests that ran before it. Each master has its own
 //! rounds, one at a time. ADR 87 has the reasons.
 //!
+//! - `absence`: notices that a cluster has no replicas.
 //! - `round`: runs one round.
 //! - `monitors`: asks the Sentinels or the cluster whether requests may go on without a replica.
 //! - `liveness`: decides which replicas are waited for.
 
+mod absence;
 mod liveness;
 mod monitors;
 mod round;
@@ -22,6 +24,7 @@ use redis::{ErrorKind, RedisError, RedisResult};
 use tokio::sync::watch;
 
 use crate::config::Address;
+use crate::connection::replicas::absence::Absence;
 pub(crate) use crate::connection::replicas::liveness::ACK_WITHIN;
 use crate::connection::replicas::round::{Demand, Finding, Rounds};
 use crate::connection::session::Session;
@@ -68,6 +71,7 @@ pub(crate) enum Confirmed {
 #[derive(Default)]
 pub(crate) struct Replicas {
     barriers: Mutex<BTreeMap<Option<Address>, Arc<Barrier>>>,
+    pub(crate) absence: Arc<Absence>,
     /// The last master that has answered a round in place of the request's.
     stranger: Mutex<Option<History>>,
 }

@@ -23,7 +23,7 @@ use crate::connection::foreign::ForeignWaiters;
 use crate::connection::session::KeyRules;
 use crate::connection::shared::claims::Claims;
 use crate::schema::keys::InboxName;
-use crate::schema::script::Scripts;
+use crate::schema::script::{Scripts, Topology};
 use crate::wire::origin::Origin;
 use crate::wire::sentinel::{Master, Reports};
 
@@ -48,6 +48,8 @@ pub(crate) struct Shared {
     pub(super) pause_end: AtomicU64,
     /// Whether the master of the latest join or renewal had replicas that a grant must wait for.
     pub(super) is_replicated: AtomicBool,
+    /// Until when no master of a cluster counts as having a replica, in nanoseconds on the engine's clock.
+    pub(super) alone_until: AtomicU64,
     /// Whether the server has shown since the last reconnect that this client cannot wait for its replicas.
     pub(super) cannot_wait: AtomicBool,
     /// Makes the engine's clients renew all their claims.
@@ -97,7 +99,14 @@ impl Shared {
 
     /// The scripts for this server.
     pub(crate) fn scripts(&self) -> &'static Scripts {
-        Scripts::of(matches!(self.config.target, Target::Cluster(_)), self.is_persistent(), self.is_paused())
+        let topology = match self.config.target {
+            Target::Cluster(_) if self.env.now().as_nanos() < self.alone_until.load(Ordering::Relaxed) => {
+                Topology::ClusterWithoutReplicas
+            }
+            Target::Cluster(_) => Topology::Cluster,
+            _ => Topology::Server,
+        };
+        Scripts::of(topology, self.is_persistent(), self.is_paused())
     }
 
     pub(super) fn last_error(&self) -> Option<Error> {
