@@ -305,3 +305,21 @@ async fn the_stored_list_of_slow_replicas_is_read() {
     master.command(["HSET", "leasehold:{06S}.replicas", "slow", &list]).unwrap();
     assert!(grants_at_once(&master, 2).await);
 }
+
+/// A new replication id stands for another server, to which a proxy has switched.
+#[tokio::test]
+async fn a_round_that_another_master_answers_confirms_nothing() {
+    let master = Server::builder().option("enable-debug-command", "yes").start().unwrap();
+    let follower = Follower::of(&master).await;
+    let engine = open(&format!("{}?timeout=12s", master.url())).await;
+    follower.link.hold_way(Way::ToClient);
+    let switching = async {
+        until("both are stored", async || master.get("lock:r").and(master.get("lock:s")).is_some()).await;
+        master.ask("DEBUG CHANGE-REPL-ID");
+    };
+    let (first, second, ()) =
+        tokio::join!(engine.try_join(claim("r", 1)), engine.try_join(claim("s", 2)), switching);
+    for error in [first.unwrap_err(), second.unwrap_err()] {
+        assert!(error.to_string().contains("another server"), "{error}");
+    }
+}

@@ -72,8 +72,8 @@ pub(crate) enum Confirmed {
 pub(crate) struct Replicas {
     barriers: Mutex<BTreeMap<Option<Address>, Arc<Barrier>>>,
     pub(crate) absence: Arc<Absence>,
-    /// The last master that has answered a round in place of the request's.
-    stranger: Mutex<Option<History>>,
+    /// The last master that has answered a round in place of the request's, and the session of that request.
+    stranger: Mutex<Option<(History, Weak<Session>)>>,
 }
 
 /// The rounds of one master, as one session has reached it.
@@ -168,8 +168,7 @@ impl Replicas {
                 Err(cause) => return Err(failed(cause)),
             };
             if let Some((at, _)) = position.zip(origin).filter(|(at, it)| at.history != it.position.history) {
-                // If that happens again after a reconnect, the address leads to several shards, and one round cannot cover them.
-                if is_plain && self.stranger.lock().unpoisoned().replace(at.history) == Some(at.history) {
+                if is_plain && config.wait_replicas.is_none() && self.is_sharded(at.history, session) {
                     shared.stop_waiting();
                     return Ok(Confirmed::Fully);
                 }
@@ -214,6 +213,14 @@ impl Replicas {
         let barrier = self.barrier(shared, session, None);
         let is_idle = barrier.state().idle.is_some();
         is_idle.then(|| barrier.ask(shared, session, &[slot], None) + 1)
+    }
+
+    /// Records that the master with this history has answered a round in place of a request's. If it has done so before a
+    /// reconnect too, the address leads to several shards, and one round cannot cover them.
+    fn is_sharded(&self, history: History, session: &Arc<Session>) -> bool {
+        let session = Arc::downgrade(session);
+        let earlier = self.stranger.lock().unpoisoned().replace((history, session.clone()));
+        earlier.is_some_and(|(earlier, used)| earlier == history && !used.ptr_eq(&session))
     }
 
     fn barrier(&self, shared: &Shared, session: &Arc<Session>, origin: Option<&Arc<Origin>>) -> Arc<Barrier> {

@@ -132,7 +132,9 @@ impl Rounds {
         let acks = redis::from_redis_value(replies.pop().unwrap_or(Value::Nil).extract_error()?)?;
         let writes: RedisResult<Vec<Ran>> =
             replies.into_iter().map(|it| Ran::parse(it.extract_error()?)).collect();
-        Ok((writes?.first().and_then(Ran::position), Finding::Count(acks)))
+        // Several slots may be on several shards, whose positions differ.
+        let position = if let [only] = &writes?[..] { only.position() } else { None };
+        Ok((position, Finding::Count(acks)))
     }
 
     /// Waits for the live replicas, and asks the monitors if any replica is behind.
