@@ -28,10 +28,12 @@ async function balancer(t: TestContext, service: Service) {
 
 for (const renewInWorker of [false, true]) {
   test(`a holder notices a new file, and the service pauses (renewInWorker: ${renewInWorker})`, async (t) => {
-    const [old, replacement] = await Promise.all([Service.start(t), Service.start(t)]);
+    const old = await Service.start(t);
     const front = await balancer(t, old);
     const { signal } = await client(t, { url: front.url, renewInWorker }).acquire("a", LONG);
     await eventually(() => front.silent > 0);
+    // Only a token that is older than the new file shows the loss.
+    const replacement = await Service.start(t);
     front.service = replacement;
     await old.process.kill("SIGKILL");
     await eventually(() => signal.aborted);
