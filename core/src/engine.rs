@@ -188,6 +188,13 @@ pub fn no_alarms() -> Alarms {
     Box::pin(futures_util::stream::pending())
 }
 
+/// An alarm for each later value of this channel. Values that arrive together yield one.
+pub fn alarms_of(channel: &tokio::sync::watch::Sender<()>) -> Alarms {
+    Box::pin(futures_util::stream::unfold(channel.subscribe(), |mut alarm| async {
+        alarm.changed().await.ok().map(|()| ((), alarm))
+    }))
+}
+
 /// Stores the queues of locks. Every engine, every layer and the simulator implement this trait. See the [module](self) for
 /// its contract.
 ///

@@ -5,11 +5,10 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use futures_util::stream;
 use leasehold_core::claim::{ClaimRef, Leave, Refresh};
 use leasehold_core::engine::{
     Alarms, Batch, ClockKind, Durability, Engine, EngineInfo, Hints, Left, ListingHandle, Page, Query, Reach,
-    Reply, Standing, Swap, TokensRise, Validity, Wakeups,
+    Reply, Standing, Swap, TokensRise, Validity, Wakeups, alarms_of,
 };
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
@@ -181,10 +180,7 @@ impl Engine for Redis {
     }
 
     fn alarms(&self) -> Alarms {
-        let alarm = self.inner.connection.shared.alarm.subscribe();
-        Box::pin(stream::unfold(alarm, |mut alarm| async {
-            alarm.changed().await.ok().map(|()| ((), alarm))
-        }))
+        alarms_of(&self.inner.connection.shared.alarm)
     }
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {

@@ -37,7 +37,6 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use futures_util::stream;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
@@ -47,6 +46,7 @@ use crate::clock::{Env, Moment};
 use crate::engine::Swap;
 use crate::engine::{
     Alarms, Engine, EngineInfo, Hints, Left, ListingHandle, Page, Query, Reply, Standing, TimesLeft,
+    alarms_of,
 };
 use crate::error::{Error, Result};
 use crate::examine::Finding;
@@ -204,10 +204,7 @@ impl<S: Store> Engine for Ordered<S> {
     }
 
     fn alarms(&self) -> Alarms {
-        let alarm = self.handle.inner.alarm.subscribe();
-        let alarms =
-            stream::unfold(alarm, |mut alarm| async { alarm.changed().await.ok().map(|()| ((), alarm)) });
-        Box::pin(alarms)
+        alarms_of(&self.handle.inner.alarm)
     }
 
     fn gone_reason(&self, claim: &ClaimRef) -> Option<Error> {

@@ -40,7 +40,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-use futures_util::stream;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
@@ -48,7 +47,7 @@ use tokio::task::AbortHandle;
 use crate::claim::{ClaimRef, Leave, Refresh};
 use crate::clock::InTime;
 use crate::engine::Left;
-use crate::engine::{Alarms, Batch, Hints, QueueView, Reply, Standing};
+use crate::engine::{Alarms, Batch, Hints, QueueView, Reply, Standing, alarms_of};
 use crate::kit::detach::detach_on_drop;
 use crate::kit::inbox::Inbox;
 use crate::sync::Unpoisoned;
@@ -335,10 +334,7 @@ impl<S: Server> SessionDriver<S> {
 
     /// [`Engine::alarms`](crate::Engine::alarms)
     pub fn alarms(&self) -> Alarms {
-        let alarm = self.sessions.alarm.subscribe();
-        Box::pin(stream::unfold(alarm, |mut alarm| async {
-            alarm.changed().await.ok().map(|()| ((), alarm))
-        }))
+        alarms_of(&self.sessions.alarm)
     }
 
     /// [`Engine::gone_reason`](crate::Engine::gone_reason)

@@ -9,7 +9,6 @@ mod claims;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-use futures_util::stream;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -17,7 +16,7 @@ use self::claims::{Claims, Joining};
 use crate::claim::{Claim, Leave, Refresh, WAITING_TTL_MAX};
 use crate::client::TTL_DEFAULT;
 use crate::clock::{Env, Moment};
-use crate::engine::{Alarms, Batch, Reply, Standing};
+use crate::engine::{Alarms, Batch, Reply, Standing, alarms_of};
 use crate::error::Result;
 use crate::name::Name;
 use crate::sync::Unpoisoned;
@@ -82,9 +81,7 @@ impl Monitor {
 
     /// [`Engine::alarms`](crate::Engine::alarms)
     pub fn alarms(&self) -> Alarms {
-        Box::pin(stream::unfold(self.alarm.subscribe(), |mut alarm| async {
-            alarm.changed().await.ok().map(|()| ((), alarm))
-        }))
+        alarms_of(&self.alarm)
     }
 
     /// Records which server a new connection has reached, before any request uses it. A restart must not change the `identity`.

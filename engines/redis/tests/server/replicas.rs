@@ -12,6 +12,7 @@ use leasehold_core::examine::Severity::Warning;
 use leasehold_core::{Claim, Engine, Error, ErrorKind, Hint, Manner, Name, Outcome, Standing};
 use leasehold_redis::Redis;
 use leasehold_testkit::findings::Findings;
+use leasehold_testkit::proxy::redis::{CROSS_SLOT, DYNAMIC_KEY, NOT_ALLOWED_KEY, Relay, Rule};
 use leasehold_testkit::proxy::{Proxy, Way};
 use leasehold_testkit::redis::{Builder, Redis as Server};
 
@@ -321,5 +322,23 @@ async fn a_round_that_another_master_answers_confirms_nothing() {
         tokio::join!(engine.try_join(claim("r", 1)), engine.try_join(claim("s", 2)), switching);
     for error in [first.unwrap_err(), second.unwrap_err()] {
         assert!(error.to_string().contains("another server"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn grants_wait_behind_each_hosted_rule_that_shows_scripts_the_replicas() {
+    let sharded = [Rule::OneSlot(CROSS_SLOT), Rule::DeclaredKeys(DYNAMIC_KEY), Rule::LastHashTag];
+    let hidden = [Rule::NotInScripts("INFO")];
+    for (rules, waits) in
+        [(&sharded[..], true), (&[Rule::DeclaredWrites(NOT_ALLOWED_KEY)], true), (&hidden, false)]
+    {
+        let master = Server::start().unwrap();
+        let (follower, relay) = (Follower::of(&master).await, Relay::before(master.addr()).await.unwrap());
+        rules.iter().for_each(|rule| relay.play(*rule));
+        let engine = open(&format!("redis://{}?timeout=4s", relay.addr())).await;
+        assert_eq!(engine.info().warnings.concat().contains("hides its replicas"), !waits, "{rules:?}");
+        next_token(&engine, "r", 1).await;
+        follower.link.hold_way(Way::ToClient);
+        assert_eq!(engine.try_join(claim("r", 2)).await.is_err(), waits, "{rules:?}");
     }
 }

@@ -69,6 +69,16 @@ async fn a_sharded_server_pauses_too() {
 }
 
 #[tokio::test]
+async fn a_server_that_shards_by_the_last_tag_pauses_a_tagged_prefix() {
+    let server = Server::start().unwrap();
+    let relay = Relay::before(server.addr()).await.unwrap();
+    relay.play(Rule::OneSlot(CROSS_SLOT));
+    relay.play(Rule::LastHashTag);
+    let url = format!("redis://{}?prefix={{lock}}:", relay.addr());
+    a_loss_is_reported_and_starts_a_pause(&url, || server.restart().unwrap()).await;
+}
+
+#[tokio::test]
 #[ignore = "long: needs other versions of Redis"]
 async fn other_versions_pause_too() {
     for builder in Builder::other_versions() {
@@ -251,7 +261,7 @@ async fn a_pause_outlasts_the_eviction_of_its_key() {
     assert!(server.pttl(PAUSE) > 0, "the key that 0.9 reads is back");
 
     server.ask(&format!("DEL {PAUSE} lock:r"));
-    server.ask("HSET leasehold:{off} lock: 1700000000000");
+    server.ask("SET leasehold:{off}.end:lock: 1700000000000");
     assert!(!is_busy(&open(&server.url()).await, "r").await);
-    assert_eq!(server.pttl("leasehold:{off}"), -2);
+    assert_eq!(server.pttl("leasehold:{off}.end:lock:"), -2);
 }

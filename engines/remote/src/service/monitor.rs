@@ -6,9 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{FutureExt, stream};
+use futures_util::FutureExt;
 use hyper::Uri;
-use leasehold_core::engine::Alarms;
+use leasehold_core::engine::{Alarms, alarms_of};
 use leasehold_core::kit::backoff::Backoff;
 use leasehold_core::kit::failover::{first_ready, first_resolved};
 use leasehold_core::{Error, ErrorKind};
@@ -52,9 +52,7 @@ impl Monitor {
     }
 
     pub(crate) fn alarms(&self) -> Alarms {
-        Box::pin(stream::unfold(self.alarm.subscribe(), |mut alarms| async move {
-            alarms.changed().await.ok().map(|()| ((), alarms))
-        }))
+        alarms_of(&self.alarm)
     }
 }
 

@@ -41,8 +41,8 @@ impl Shared {
             .map_or(Ok(()), |cause| Err(error::failed(&self.config, "connect", cause)))
     }
 
-    /// Checks whether a restart or a failover explains why the server has reported these claims gone. That may have happened behind a proxy
-    /// that keeps the connection open, and in a cluster a renewal can precede the check after a reconnect.
+    /// Checks whether a restart or a failover explains why the server has reported these claims gone. Either may have
+    /// happened behind a proxy that keeps the connection open. In a cluster, a renewal can also precede the check after a reconnect.
     pub(crate) async fn check_gone(self: &Arc<Self>, session: Arc<Session>, gone: Vec<ClaimId>) {
         let shared = Arc::clone(self);
         let check = async move {
@@ -88,7 +88,8 @@ impl Shared {
                 .await?;
         let has_only_snapshots = servers.iter().any(|server| server.facts.get("aof_enabled") == "0");
         let (mut ids, mut names) = (Vec::new(), Vec::new());
-        let began = restarted.unwrap_or(now);
+        // The time of a failover is not known, so its pause counts from now.
+        let mut began = restarted.unwrap_or(now);
         for ((id, known), counter) in claims.into_iter().zip(counters) {
             let Some(counter) = counter else {
                 self.claims.found(id, now);
@@ -99,9 +100,13 @@ impl Shared {
             let may_lack_renewals = has_only_snapshots && known.renewed && now < known.live_until;
             // Without such evidence the claim may have expired, have been ended by an operator, or have left through another
             // instance of the lock service.
-            if precedes_restart(&known) && (is_behind || may_lack_renewals)
-                || replaced(&known, &servers).is_some_and(|at| is_cut_off(at, &servers).unwrap_or(is_behind))
-            {
+            let is_lost_in_restart = precedes_restart(&known) && (is_behind || may_lack_renewals);
+            let is_lost_in_failover = !is_lost_in_restart
+                && replaced(&known, &servers).is_some_and(|at| is_cut_off(at, &servers).unwrap_or(is_behind));
+            if is_lost_in_failover {
+                began = now;
+            }
+            if is_lost_in_restart || is_lost_in_failover {
                 ids.push(id);
                 names.push(known.name);
             }

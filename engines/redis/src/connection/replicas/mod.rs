@@ -19,7 +19,8 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use leasehold_core::sync::Unpoisoned;
-use leasehold_core::{Error, Moment, Outcome, Result};
+use leasehold_core::warnings::Reporter;
+use leasehold_core::{Error, Moment, Outcome, Result, examine};
 use redis::{ErrorKind, RedisError, RedisResult};
 use tokio::sync::watch;
 
@@ -169,6 +170,15 @@ impl Replicas {
             };
             if let Some((at, _)) = position.zip(origin).filter(|(at, it)| at.history != it.position.history) {
                 if is_plain && config.wait_replicas.is_none() && self.is_sharded(at.history, session) {
+                    let message = "several masters answer at this address, so grants do not wait for replicas, and a failover \
+                                   can lose locks";
+                    let remedy = "set `wait_replicas`, or use `redis+cluster://`";
+                    Reporter::default().warn(examine::Finding::new(
+                        "replication",
+                        examine::Severity::Warning,
+                        message,
+                        remedy,
+                    ));
                     shared.stop_waiting();
                     return Ok(Confirmed::Fully);
                 }

@@ -162,14 +162,13 @@ impl SetupReport {
         self.durability = self.durability.min(flush.durability(facts));
     }
 
-    /// Checks replication. Connecting does not warn of a missing or lagging replica, which is usual after a failover.
+    /// Checks replication. With Sentinels or in a cluster, connecting warns only of what the URL has not chosen: that the server
+    /// keeps grants from waiting, or has too few replicas for `wait_replicas`. A missing or lagging replica is usual there.
     fn add_replication(&mut self, config: &Config, Server { label, facts, .. }: &Server, waiting: &Waiting) {
         let finding = checks::replication(facts, label, config, waiting);
         let warns = match config.wait_replicas {
-            Some(count) if finding.severity != Severity::Unknown => {
-                count > facts.replicas() || config.target.is_plain()
-            }
-            _ => config.target.is_plain() && finding.severity == Severity::Unknown || waiting.is_err(),
+            Some(count) => config.target.is_plain() || count > facts.replicas(),
+            None => waiting.is_err() || config.target.is_plain() && finding.severity == Severity::Unknown,
         };
         self.add(finding, warns);
     }

@@ -23,11 +23,12 @@ pub(crate) const PAUSE: Duration = Duration::from_secs(30);
 pub(crate) const CHANNEL: &str = "leasehold:pause";
 
 impl Shared {
-    /// The request that reads the pause. The tag of its keys is not the tag of any slot.
+    /// The request that reads the pause. The tag of its keys is not the tag of any slot. Both end with the prefix, because some
+    /// servers choose the slot by a key's last tag.
     fn pause_request(&self) -> Cmd {
         let prefix = &self.config.prefix;
-        let keys = [format!("leasehold:{{off}}:{prefix}"), "leasehold:{off}".to_owned()];
-        cmd("EVAL").arg(script::PAUSE).arg(2).arg(&keys).arg(prefix).take()
+        let keys = [format!("leasehold:{{off}}:{prefix}"), format!("leasehold:{{off}}.end:{prefix}")];
+        cmd("EVAL").arg(script::PAUSE).arg(2).arg(&keys).take()
     }
 
     /// Whether the pause that was last read still lasts. A node of a quorum refuses joins instead.
