@@ -35,7 +35,6 @@ const RUN_OPTIONS: &[(&[&str], &str)] = &[
     (&["--once", "--every"], "to run CMD on one host only, use '--once-per PERIOD' or '--once-for KEY'"),
     (&["-verbose"], "use '--verbose'"),
     (&["-u", "--unlock"], "the lock is released when CMD exits; 'leasehold unlock NAME' revokes it earlier"),
-    (&["-o", "--close"], "omit it: a daemon that CMD starts never keeps the lock"),
     (&["-F", "--no-fork"], "omit it: leasehold must keep running to renew the lock"),
 ];
 
@@ -101,7 +100,7 @@ mod tests {
             ("run -timeout=10s job true", "--wait"),
             ("run -shell=false job true", "-c STRING"),
             ("run job --kill-after 5s true", "--grace"),
-            ("run -o job true", "omit it"),
+            ("run -F job true", "omit it"),
             ("run --shred job true", "--shared"),
             ("--url redis://h ls", "--engine URL"),
             ("ls --region eu", "LEASEHOLD_REGION"),

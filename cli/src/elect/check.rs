@@ -133,7 +133,7 @@ async fn run(script: &str, session: &Session, term: &Lease, deadline: Moment) ->
         grace: Duration::ZERO,
         margin: Duration::ZERO,
         group: 0,
-        stop_leftovers: true,
+        leftovers: crate::guardian::Leftovers::Stop,
         next_run: None,
     };
     let launched = launch.spawn(&session.plan, term, |guardian| {

@@ -1,5 +1,5 @@
 //! Tells background work from *helpers*: processes that only serve another process through a pipe, as ssh's proxy command and a
-//! shell's process substitution do. Without `/proc`, no process is a helper.
+//! shell's process substitution do, and other harmless leftovers. Without `/proc`, no process is a helper.
 
 use std::collections::HashSet;
 use std::fs;
@@ -37,6 +37,27 @@ pub(super) fn of_command(leftovers: &[Pid]) -> HashSet<Pid> {
             && (!ignores_interrupt(process) || ignores_interrupt(getpid()))
     };
     with_their_helpers(leftovers.iter().copied().filter(is_helper).collect(), leftovers)
+}
+
+/// Whether the process has chosen to ignore only SIGINT, as Python's resource tracker does. A shell's `&` makes it ignore SIGQUIT too.
+/// A handler for SIGQUIT, which Go and Java install, hides whether that has happened.
+pub(super) fn shuns_interrupt(process: Pid) -> bool {
+    let has_default = |field| {
+        listed(process.as_raw_pid(), field, &[Signal::SIGQUIT])
+            .is_ok_and(|set| !set.contains(Signal::SIGQUIT))
+    };
+    ignores_interrupt(process)
+        && !ignores_interrupt(getpid())
+        && ["SigIgn:", "SigCgt:"].into_iter().all(has_default)
+}
+
+/// Whether the process is a `sleep` whose parent has exited, so that no script can go on after it. It is then a child of this process.
+pub(super) fn is_orphaned_sleep(process: Pid) -> bool {
+    let read =
+        |file| String::from_utf8_lossy(&fs::read(path(process, file)).unwrap_or_default()).into_owned();
+    // The process's name would also match a script that is called `sleep`.
+    read("cmdline").split('\0').next().is_some_and(|program| Path::new(program).ends_with("sleep"))
+        && read("status").contains(&format!("\nPPid:\t{}\n", getpid().as_raw_pid()))
 }
 
 /// Adds those of `all` whose input one of `served` writes, directly or through others.

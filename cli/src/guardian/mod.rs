@@ -59,6 +59,18 @@ use watch::Guardian;
 /// How often to rescan for surviving processes while killing. The exit of a direct child wakes the guardian at once.
 pub(crate) const RESCAN: Duration = Duration::from_millis(10);
 
+/// What happens to the processes that outlive a successful command.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+#[value(rename_all = "verbatim")]
+pub(crate) enum Leftovers {
+    /// They are part of the work, unless they have detached.
+    Await,
+    /// All of them are stopped.
+    Stop,
+    /// All of them keep running without the lock.
+    Leave,
+}
+
 /// What `leasehold run` tells its guardian when it starts it.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Task {
@@ -85,9 +97,9 @@ pub(crate) struct Task {
     /// How long before the deadline the grace period ends.
     #[arg(long)]
     pub(crate) margin_ms: u64,
-    /// Stop all processes that the command leaves running.
+    /// What happens to the processes that the command leaves running.
     #[arg(long)]
-    pub(crate) stop_leftovers: bool,
+    pub(crate) leftovers: Leftovers,
     /// When the job's next occurrence is due, in nanoseconds since boot.
     #[arg(long)]
     pub(crate) next_run: Option<u64>,

@@ -1,21 +1,27 @@
 //! Finds out which processes have received a signal that `leasehold` has received, so that none gets it twice.
 //!
 //! A signal does not show whether it was sent to one process or to many. So the command has a sibling in its process group, the
-//! *witness*, which blocks all signals. A signal that is pending there was sent to the group, or to every process of a service.
+//! *witness*. A signal that is pending there was sent to the group, or to every process of a service. The witness blocks all signals
+//! but SIGTERM, because a CI runner that signals one process after the other waits for each to exit. SIGTERM stays pending until the
+//! witness is reaped.
+//!
 //! The witness runs `cat` and not this program, so that a signal to all processes called `leasehold` misses it, as it misses the
 //! command. Without a witness, as on macOS, a signal counts as sent to `leasehold` alone, unless a terminal sent it.
 
 use std::collections::VecDeque;
-use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
+use std::ffi::CStr;
+use std::fs::File;
+use std::io::{self, PipeWriter};
+use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 use leasehold_core::Moment;
+use nix::spawn::{PosixSpawnAttr, PosixSpawnFileActions, PosixSpawnFlags, posix_spawnp};
 use nix::sys::signal::{SigSet, Signal};
-use rustix::process::{Pid, getpid};
+use rustix::process::{Pid, WaitOptions, getpid, kill_process, waitpid};
 
 use super::process;
-use crate::signals::{Came, FORWARDED, listed};
+use crate::signals::{Came, FORWARDED, STOPS, listed};
 
 /// How long a signal is held back. systemd and `timeout` first signal `leasehold`, and only then the other processes. Copies of a
 /// signal that arrive within this time count as one.
@@ -35,7 +41,8 @@ pub(super) enum Reach {
 pub(super) struct Relay {
     /// See [`Task::group`](super::Task::group).
     group: i32,
-    witness: Option<Child>,
+    /// The witness, and the pipe whose closing ends it.
+    witness: Option<(Pid, PipeWriter)>,
     /// The signals that earlier witnesses have received, and that `leasehold` has yet to report.
     witnessed: SigSet,
     held: VecDeque<(Came, Moment)>,
@@ -48,10 +55,10 @@ impl Relay {
     }
 
     pub(super) fn witness(&self) -> Option<Pid> {
-        self.witness.as_ref().map(Pid::from_child)
+        self.witness.as_ref().map(|(pid, _)| *pid)
     }
 
-    /// Forgets a witness that the caller has reaped.
+    /// Forgets a witness that the caller has reaped without reading its signals.
     pub(super) fn forget_witness(&mut self) {
         self.witness = None;
     }
@@ -61,10 +68,11 @@ impl Relay {
         self.replace_witness(None);
     }
 
-    fn replace_witness(&mut self, new: Option<Child>) {
+    fn replace_witness(&mut self, new: Option<(Pid, PipeWriter)>) {
         self.witnessed = self.witnessed | self.pending();
-        if let Some(mut old) = std::mem::replace(&mut self.witness, new) {
-            let _ = old.kill().and_then(|()| old.wait());
+        if let Some((old, _input)) = std::mem::replace(&mut self.witness, new) {
+            let _ = kill_process(old, rustix::process::Signal::KILL)
+                .and_then(|()| waitpid(Some(old), WaitOptions::empty()));
         }
     }
 
@@ -89,7 +97,7 @@ impl Relay {
         let (came, _) = if self.next() <= now { self.held.pop_front()? } else { return None };
         let signal = came.signal()?;
         // Another process cannot clear a pending signal, so the next signal needs a new witness.
-        if self.pending().contains(signal) {
+        if self.witness.is_none() || self.pending().contains(signal) {
             self.replace_witness(start_witness(self.group));
         }
         let reach = if came.from_terminal { Reach::Group } else { self.reach(signal) };
@@ -111,6 +119,12 @@ impl Relay {
         }
     }
 
+    /// A stop signal that has reached the witness or the guardian, and that `leasehold` has not reported.
+    pub(super) fn unreported_stop(&self) -> Option<Signal> {
+        let seen = self.witnessed | self.pending() | pending(getpid());
+        STOPS.into_iter().find(|&signal| seen.contains(signal))
+    }
+
     /// Whether a signal of this reach was sent to the process.
     pub(super) fn includes(&self, reach: Reach, process: Pid) -> bool {
         reach == Reach::All || reach == Reach::Group && process::group(process) == Some(self.group)
@@ -123,16 +137,24 @@ impl Drop for Relay {
     }
 }
 
-/// The witness inherits the guardian's signal mask, and exits when the guardian's end of its input closes.
-fn start_witness(group: i32) -> Option<Child> {
-    let programs: &[&str] = if cfg!(target_os = "linux") { &["/bin/cat", "cat"] } else { &[] };
-    programs.iter().find_map(|program| {
-        let mut cat = Command::new(program);
-        if group != 0 {
-            cat.process_group(group);
-        }
-        cat.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok()
-    })
+/// The witness exits when the guardian's end of its input closes.
+fn start_witness(group: i32) -> Option<(Pid, PipeWriter)> {
+    let programs: &[&CStr] = if cfg!(target_os = "linux") { &[c"/bin/cat", c"cat"] } else { &[] };
+    let ((input, pipe), null) = (io::pipe().ok()?, File::options().write(true).open("/dev/null").ok()?);
+    let mut files = PosixSpawnFileActions::init().ok()?;
+    for (from, to) in [(input.as_raw_fd(), 0), (null.as_raw_fd(), 1), (null.as_raw_fd(), 2)] {
+        files.add_dup2(from, to).ok()?;
+    }
+    // `Command` would pass on the guardian's own mask, which must keep blocking SIGTERM.
+    let (mut options, mut mask) = (PosixSpawnAttr::init().ok()?, SigSet::all());
+    mask.remove(Signal::SIGTERM);
+    let mut flags = PosixSpawnFlags::POSIX_SPAWN_SETSIGMASK;
+    flags.set(PosixSpawnFlags::POSIX_SPAWN_SETPGROUP, group != 0);
+    options.set_flags(flags).ok()?;
+    options.set_sigmask(&mask).ok()?;
+    options.set_pgroup(nix::unistd::Pid::from_raw(group)).ok()?;
+    let spawn = |&program: &&CStr| posix_spawnp::<_, &CStr>(program, &files, &options, &[program], &[]).ok();
+    Some((Pid::from_raw(programs.iter().find_map(spawn)?.as_raw())?, pipe))
 }
 
 /// A blocked signal is pending even if it is ignored, but `leasehold` never reports such a signal.

@@ -15,7 +15,7 @@ use super::events::Events;
 use super::process::{Denied, Session, named};
 use super::relay::{Reach, Relay};
 use super::schedule::{Order, Schedule};
-use super::{Ending, Incoming, Message, News, RESCAN, Reaped, Report, Task, helpers, reap, tree};
+use super::{Ending, Incoming, Leftovers, Message, News, RESCAN, Reaped, Report, Task, helpers, reap, tree};
 use crate::exit::LOST;
 use crate::output::{error, warning_even_if_quiet};
 use crate::signals::{STOPS, listed};
@@ -40,6 +40,8 @@ enum Stage {
     Lingering { until: Moment },
     /// The leftovers are being stopped.
     Stopping,
+    /// The command has succeeded, and its leftovers keep running without the lock.
+    Leaving,
 }
 
 /// The state of the supervision of one command.
@@ -51,6 +53,7 @@ pub(super) struct Guardian {
     exited_at: Moment,
     /// The leftovers that have only served the command, and so cannot fail the run.
     helpers: HashSet<Pid>,
+    leftovers: Leftovers,
     /// Whether detached processes are left running. That ends as soon as anything stops the command.
     spares_detached: bool,
     /// See [`Task::next_run`].
@@ -80,7 +83,8 @@ impl Guardian {
             ending: KILLED,
             exited_at: Moment::NEVER,
             helpers: HashSet::new(),
-            spares_detached: !task.stop_leftovers,
+            leftovers: task.leftovers,
+            spares_detached: task.leftovers != Leftovers::Stop,
             next_run: task.next_run.map_or(Moment::NEVER, Moment::from_nanos),
             schedule,
             relay: Relay::start(task.group),
@@ -101,6 +105,9 @@ impl Guardian {
             self.follow_schedule()?;
             self.wait()?;
         }
+        if let Some(signal) = self.relay.unreported_stop() {
+            self.report(Report::Signalled(signal as u8));
+        }
         self.report(Report::Ended(self.ending));
         Ok(())
     }
@@ -109,11 +116,16 @@ impl Guardian {
     fn reap(&mut self) -> io::Result<bool> {
         let (first, mut has_zombies) = (self.events.first_exited()?, false);
         loop {
-            // The session and the name of a process can be read only until it is reaped.
+            // The session, the name and the signals of a process can be read only until it is reaped.
             let exited = tree::exited_child();
+            if exited.is_ok_and(|pid| pid.is_some() && pid == self.relay.witness()) {
+                self.relay.end_witness();
+                continue;
+            }
             let is_awaited = matches!(self.stage, Stage::Awaiting { .. });
-            let leftover =
-                exited.ok().flatten().filter(|&pid| is_awaited && Session::of(pid) != Session::Led);
+            let leftover = exited.ok().flatten().filter(|&pid| {
+                is_awaited && Session::of(pid) != Session::Led && !helpers::shuns_interrupt(pid)
+            });
             let leftover = leftover.map(|pid| named(&[pid]));
             let reaped = if exited == Ok(None) { Reaped::Nothing } else { reap(exited.ok().flatten())? };
             match reaped {
@@ -138,6 +150,9 @@ impl Guardian {
 
     /// Whether nothing is left to wait for, although this process has children.
     fn is_over(&mut self) -> io::Result<bool> {
+        if self.stage == Stage::Leaving {
+            return Ok(true);
+        }
         if matches!(self.stage, Stage::Running(_)) || !self.remaining()?.is_empty() {
             return Ok(false);
         }
@@ -177,6 +192,7 @@ impl Guardian {
         self.stage = match ending {
             _ if self.schedule.is_stopping() => Stage::Stopping,
             _ if !self.spares_detached => Stage::Lingering { until: now + LINGER },
+            Ending::Exited(0) if self.leftovers == Leftovers::Leave => Stage::Leaving,
             Ending::Exited(0) => Stage::Awaiting { name_at: Some(now + SETTLE) },
             _ => Stage::Lingering { until: now + SETTLE },
         };
@@ -258,6 +274,9 @@ impl Guardian {
     }
 
     fn attend_to_leftovers(&mut self) -> io::Result<()> {
+        if matches!(self.stage, Stage::Awaiting { .. }) && self.end_orphaned_sleeps()? {
+            return Ok(());
+        }
         let now = BootClock.now();
         match self.stage {
             Stage::Awaiting { name_at: Some(time) } if now >= time => {
@@ -265,8 +284,8 @@ impl Guardian {
                 if !remaining.is_empty() {
                     self.stage = Stage::Awaiting { name_at: None };
                     warning_even_if_quiet(format_args!(
-                        "the command has exited and left {} running; waiting under the lock. To stop such processes \
-                         instead, pass `--stop-leftovers`",
+                        "the command has exited and left {} running; waiting under the lock. To let such processes \
+                         run on without the lock, pass `--close`; to stop them, pass `--stop-leftovers`",
                         named(&remaining)
                     ));
                 }
@@ -289,6 +308,14 @@ impl Guardian {
         self.stage = Stage::Stopping;
         self.schedule.stop();
         Ok(())
+    }
+
+    /// Kills each `sleep` that a watchdog or a timer has left, because it does no work. Returns whether there was one.
+    fn end_orphaned_sleeps(&mut self) -> io::Result<bool> {
+        let mut sleeps = self.remaining()?;
+        sleeps.retain(|&pid| helpers::is_orphaned_sleep(pid) && kill_process(pid, Signal::KILL).is_ok());
+        self.helpers.extend(&sleeps);
+        Ok(!sleeps.is_empty())
     }
 
     /// Sends the signals that the schedule requires now.

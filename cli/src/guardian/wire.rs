@@ -46,6 +46,8 @@ pub(crate) enum Report {
     LeftBehind,
     /// The guardian was not permitted to signal a process, and has named it in a warning.
     Denied,
+    /// This stop signal has reached the guardian or the witness. It is reported just before the end.
+    Signalled(u8),
     /// The command and all that it started are gone, apart from detached processes that may stay. This is the run's result.
     Ended(Ending),
 }
@@ -126,6 +128,7 @@ impl Message for Report {
             Self::Stopping => (b's', 0),
             Self::LeftBehind => (b'l', 0),
             Self::Denied => (b'd', 0),
+            Self::Signalled(signal) => (b'i', signal.into()),
             Self::Ended(Ending::Exited(code)) => (b'e', code.into()),
             Self::Ended(Ending::Killed(signal)) => (b'k', signal.into()),
         }
@@ -140,6 +143,7 @@ impl Message for Report {
             b's' => Self::Stopping,
             b'l' => Self::LeftBehind,
             b'd' => Self::Denied,
+            b'i' => Self::Signalled(u8::try_from(number).ok()?),
             b'e' => Self::Ended(Ending::Exited(u8::try_from(number).ok()?)),
             b'k' => Self::Ended(Ending::Killed(u8::try_from(number).ok()?)),
             _ => return None,
@@ -218,6 +222,7 @@ mod tests {
             Report::Stopping,
             Report::LeftBehind,
             Report::Denied,
+            Report::Signalled(15),
             Report::Ended(Ending::Exited(255)),
             Report::Ended(Ending::Killed(9)),
         ]);

@@ -118,6 +118,13 @@ pub(crate) struct RunArgs {
     #[arg(long)]
     pub(crate) stop_leftovers: bool,
 
+    /// Release the lock as soon as CMD exits with 0, and let the processes that it leaves keep running
+    ///
+    /// Use it for a script that starts a server or a cache on purpose. Those processes then run without the lock, and their exit
+    /// codes do not count. If CMD fails or is stopped, this option has no effect.
+    #[arg(short = 'o', long, conflicts_with_all = ["stop_leftovers", "daemon"])]
+    pub(crate) close: bool,
+
     #[command(flatten)]
     pub(crate) command: CommandArgs,
 
@@ -194,6 +201,7 @@ mod tests {
             ("-w 10 job x", "--wait 10s job -- x"),
             ("-w0.5 job x", "--wait 500ms job -- x"),
             ("--timeout=10 job x", "--wait 10s job -- x"),
+            ("-o job x", "--close job -- x"),
             ("-s job x", "--shared job -- x"),
             ("-x job x", "job -- x"),
             ("-e job x", "job -- x"),

@@ -69,6 +69,8 @@ pub(super) struct Guarded<'a> {
     /// The renewal error at the time when the command was told to stop. It is saved because a renewal that succeeds during the
     /// grace period clears the lease's own error.
     stop_cause: Option<String>,
+    /// A stop signal that the guardian has seen, and that this process may not have received.
+    signalled: Option<u8>,
     /// Whether a warning has named a process that could not be signalled.
     is_denied: bool,
     /// Whether a failure to kill the command has been reported.
@@ -95,8 +97,8 @@ impl<'a> Guarded<'a> {
         let next_run = plan.job.as_ref().and_then(JobPlan::next_run);
         let next_run =
             next_run.map(|time| client.clock().now() + time.duration_since(now()).unwrap_or_default());
-        let (words, stop_leftovers) = (&plan.command, plan.stop_leftovers);
-        let launch = Launch { words, deadline: told, grace, margin, group, stop_leftovers, next_run };
+        let (words, leftovers) = (&plan.command, plan.leftovers);
+        let launch = Launch { words, deadline: told, grace, margin, group, leftovers, next_run };
         let Launched { guardian, news, news_end, reports } = launch.spawn(plan, lease, |guardian| {
             if group != 0 {
                 guardian.process_group(0);
@@ -120,6 +122,7 @@ impl<'a> Guarded<'a> {
             running: &session.running,
             stopped: false,
             stop_cause: None,
+            signalled: None,
             is_denied: false,
             kill_failed: false,
             ran: true,
@@ -144,6 +147,9 @@ impl<'a> Guarded<'a> {
                 Protection::Nothing => News::Lost,
             });
         let outcome = self.watch(&session.signals, stop, protection).await?;
+        if let Some(number) = self.signalled.filter(|_| self.plan.job.is_some()) {
+            session.signals.note(number);
+        }
         let when = match outcome {
             Outcome::NotStarted(errno) => {
                 return Err(program::not_started(&self.plan.command, &io::Error::from_raw_os_error(errno)));
@@ -255,6 +261,10 @@ impl<'a> Guarded<'a> {
                 Report::Stopping if self.dismissed && !self.lost => continue,
                 Report::Stopping => {
                     self.stopping();
+                    continue;
+                }
+                Report::Signalled(number) => {
+                    self.signalled = Some(number);
                     continue;
                 }
                 Report::Denied => {

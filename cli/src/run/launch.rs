@@ -13,7 +13,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::plan::{JobPlan, Plan};
 use crate::exit::Failure;
-use crate::guardian::{Ending, Incoming, LeftOpen, Report};
+use crate::guardian::{Ending, Incoming, LeftOpen, Leftovers, Report};
 use crate::history::timestamp;
 
 /// The arguments with which a guardian is started; see its [task](crate::guardian::Task).
@@ -24,7 +24,7 @@ pub(crate) struct Launch<'a> {
     pub(crate) margin: Duration,
     /// The process group that the command joins. With 0, the command stays in the guardian's group.
     pub(crate) group: i32,
-    pub(crate) stop_leftovers: bool,
+    pub(crate) leftovers: Leftovers,
     pub(crate) next_run: Option<Moment>,
 }
 
@@ -83,7 +83,7 @@ impl Launch<'_> {
             .args(["--group", &self.group.to_string()])
             .args(["--grace-ms", &self.grace.as_millis().to_string()])
             .args(["--margin-ms", &self.margin.as_millis().to_string()])
-            .args(self.stop_leftovers.then_some("--stop-leftovers"))
+            .arg(format!("--leftovers={:?}", self.leftovers))
             .args(self.next_run.map(|time| format!("--next-run={}", time.as_nanos())))
             .arg("--")
             .args(self.words)

@@ -13,6 +13,7 @@ use super::timing::Timing;
 use crate::engine::Source;
 use crate::engine::url::{abbreviated, is_engine_url};
 use crate::exit::{BUSY, Failure, USAGE};
+use crate::guardian::Leftovers;
 use crate::output::{printable, span, warning};
 use crate::verbose;
 
@@ -53,8 +54,7 @@ pub(crate) struct Plan {
     pub(crate) fenced: bool,
     /// Whether the command gets no grace period once the lock is known to be lost.
     pub(super) kill_on_loss: bool,
-    /// Whether all processes that the command leaves running are stopped.
-    pub(super) stop_leftovers: bool,
+    pub(super) leftovers: Leftovers,
     /// See [`Signals::survives_reload`](crate::signals::Signals::survives_reload).
     pub(crate) survives_reload: bool,
     /// How long to wait for the lock; zero for not at all, `Duration::MAX` for no limit.
@@ -96,7 +96,7 @@ impl Plan {
             timing,
             fenced: command.fenced,
             kill_on_loss: command.kill_on_loss,
-            stop_leftovers: true,
+            leftovers: Leftovers::Stop,
             survives_reload: false,
             wait: Duration::MAX,
             reach: Duration::MAX,
@@ -150,7 +150,11 @@ impl Plan {
             members,
             mode,
             token: args.token,
-            stop_leftovers: args.stop_leftovers || args.daemon,
+            leftovers: match (args.stop_leftovers || args.daemon, args.close) {
+                (true, _) => Leftovers::Stop,
+                (_, true) => Leftovers::Leave,
+                _ => Leftovers::Await,
+            },
             at_least: args.at_least,
             conflict_exit_code: args.conflict_exit_code,
             payload: args.payload,

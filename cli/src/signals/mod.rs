@@ -111,10 +111,15 @@ impl Signals {
     /// Waits for the next signal. This method is cancel safe.
     pub(crate) async fn next(&self) -> io::Result<Came> {
         let came = self.source.next().await?;
-        if let Some(signal) = self.fatal(came.number) {
+        self.note(came.number);
+        Ok(came)
+    }
+
+    /// Counts the signal with this number as [received](Self::received).
+    pub(crate) fn note(&self, number: u8) {
+        if let Some(signal) = self.fatal(number) {
             self.received.set(self.received.get() | signal);
         }
-        Ok(came)
     }
 
     /// Returns the signal with this number if it is fatal, which means that it ends this process when no command is running.

@@ -9,7 +9,10 @@ use nix::unistd::Pid;
 use crate::jobs::{assert_ends, ran};
 use crate::support::{Fifo, Running, World};
 
-const WAITING: &str = "pass `--stop-leftovers`";
+const WAITING: &str = "pass `--close`; to stop them, pass `--stop-leftovers`";
+
+/// Starts work that never ends by itself.
+const WORK: &str = "head -n 1 gate & echo $! > work";
 
 /// Starts a daemon that answers a line on `ask` with `alive`, and waits until it has detached.
 const DAEMON: &str = "mkfifo up
@@ -143,6 +146,80 @@ fn a_helper_of_the_command_is_awaited_but_cannot_fail_the_run() {
     }
 }
 
+#[test]
+fn only_a_process_that_has_chosen_to_ignore_sigint_cannot_fail_the_run() {
+    for (inherited, traps, code) in [
+        ("--default-signal", "trap \"\" INT", 0),
+        ("--default-signal", "trap \"\" INT QUIT", 3),
+        ("--default-signal", "trap \"\" INT; trap : QUIT", 3),
+        ("--ignore-signal=INT", "trap \"\" INT", 3),
+    ] {
+        let scene = Scene::new();
+        let script = format!("env --default-signal sh -c '{traps}; read go < gate; exit 3' &");
+        let mut command = Command::new("env");
+        scene.world.at_home(command.args([
+            inherited,
+            env!("CARGO_BIN_EXE_leasehold"),
+            "run",
+            "demo",
+            "-c",
+            &script,
+        ]));
+        let mut running = Running::start(command);
+        running.says(WAITING);
+        scene.gate.say("go");
+        assert_eq!(running.end().code(), code, "{inherited}: {traps}");
+    }
+}
+
+#[test]
+fn the_orphaned_sleep_of_a_watchdog_is_killed_and_the_job_is_done() {
+    let mut scene = Scene::new();
+    let script =
+        "(trap '' TERM; sleep 600 & echo $! > work; echo > up; wait; kill $$) & read line < up; kill -9 $!";
+    assert_eq!(scene.run("--once-for k demo", script).end().code(), 0);
+    assert!(scene.is_gone("work"));
+    assert_ends(ran(&scene.world, "run --once-for k demo false"), 0, "was already run");
+    scene.assert_daemon_runs();
+}
+
+#[test]
+fn a_sleep_before_more_work_and_a_script_of_that_name_are_awaited() {
+    for script in [
+        "(sleep 2 && read go < gate && exit 3) &",
+        "echo '#!/bin/sh\nread go < gate; exit 3' > sleep; chmod +x sleep; ./sleep &",
+    ] {
+        let scene = Scene::new();
+        let mut running = scene.world.run(&["demo"], script);
+        running.says(WAITING);
+        scene.gate.say("go");
+        assert_ends(running.end(), 3, "exited with code 3");
+    }
+}
+
+#[test]
+fn close_ends_the_lock_after_a_success_and_stops_work_after_a_failure() {
+    let server = "sh -c 'read line < ask && echo alive > steps' > /dev/null 2>&1 & echo $! > daemon";
+    let mut scene = Scene::new();
+    assert_eq!(
+        scene.world.run(&["-o", "--once-for", "k", "demo"], server).end().all(),
+        "exit code 0\n--- stdout\n--- stderr\n"
+    );
+    assert!(scene.is_free());
+    assert_ends(ran(&scene.world, "run --once-for k demo false"), 0, "was already run");
+    scene.assert_daemon_runs();
+
+    assert_ends(
+        scene.world.run(&["--close", "demo"], &format!("{server}; exit 3")).end(),
+        3,
+        "left processes running",
+    );
+    assert!(scene.is_gone("daemon"));
+    for flag in ["--daemon", "--stop-leftovers"] {
+        assert_ends(ran(&scene.world, &format!("run -o {flag} demo true")), 64, "cannot be used with");
+    }
+}
+
 /// A shared ssh connection through a jump host has this shape.
 #[test]
 fn the_helper_of_a_daemon_keeps_running() {
@@ -237,7 +314,7 @@ fn a_daemon_that_forks_twice_keeps_running() {
 fn the_flag_and_a_daemons_run_stop_everything() {
     for flag in ["--stop-leftovers", "--daemon"] {
         let scene = Scene::new();
-        let running = scene.run(&format!("{flag} demo"), "sleep 600 & echo $! > work");
+        let running = scene.run(&format!("{flag} demo"), WORK);
         assert_ends(running.end(), 0, "left processes running");
         assert!(scene.is_gone("work") && scene.is_gone("daemon"));
     }
@@ -261,7 +338,7 @@ fn a_stop_signal_to_the_command_stops_everything() {
 fn a_stop_signal_during_the_wait_stops_everything_and_is_no_success() {
     for send in [kill::<Signal>, killpg::<Signal>] {
         let scene = Scene::new();
-        let mut running = scene.run("--once-for k --finishes-on-stop demo", "sleep 600 & echo $! > work");
+        let mut running = scene.run("--once-for k --finishes-on-stop demo", WORK);
         running.says(WAITING);
         send(running.pid(), Signal::SIGTERM).unwrap();
         assert_eq!(running.end().code(), 143);
@@ -278,7 +355,7 @@ fn a_loss_or_the_time_limit_during_the_wait_stops_everything() {
         ("--ttl 6s --kill-on-loss demo", "was lost and the command was killed"),
     ] {
         let scene = Scene::new();
-        let mut running = scene.run(options, "sleep 600 & echo $! > work");
+        let mut running = scene.run(options, WORK);
         if options.starts_with("--ttl") {
             running.says(WAITING);
             assert_eq!(ran(&scene.world, "unlock --force demo").code(), 0);
@@ -292,7 +369,7 @@ fn a_loss_or_the_time_limit_during_the_wait_stops_everything() {
 fn the_next_occurrence_of_a_job_ends_the_wait() {
     for job in [&["--once-per", "1s"][..], &["--schedule", "* * * * * *", "--timezone", "UTC"]] {
         let mut scene = Scene::new();
-        let script = format!("{DAEMON}\nsleep 600 & echo $! > work");
+        let script = format!("{DAEMON}\n{WORK}");
         let ended = scene.world.run(&[job, &["-q", "demo"]].concat(), &script).end();
         assert_ends(ended, 76, "the job's next occurrence is due");
         assert!(scene.is_gone("work") && scene.is_free());
