@@ -8,7 +8,7 @@ use leasehold::{Election, Leader, Name, Token};
 use crate::engine::{LEAVE_PATIENCE, Source, connect_for, leave, runtime};
 use crate::exit::{End, Failure};
 use crate::outage::{Outages, reach};
-use crate::output::{json_line, line, note, printable, stdout_ready};
+use crate::output::{field, json_line, line, note, stdout_ready};
 use crate::signals::{Blocked, Either};
 
 /// The exit code if there is no leader. `systemctl status` uses it for a service that is not running.
@@ -114,5 +114,5 @@ fn print(leader: Option<&Leader>, args: &LeaderArgs) -> Result<ControlFlow<()>, 
         note(format_args!("`{}` has no leader", args.name));
         return Ok(ControlFlow::Continue(()));
     };
-    line(format_args!("{}\t{token}\t{}", printable(address), printable(owner)))
+    line(format_args!("{}\t{token}\t{}", field(address), field(owner)))
 }

@@ -9,7 +9,7 @@ use leasehold::url::EngineUrl;
 use crate::duration::parse_long_duration;
 use crate::engine::{Source, runtime};
 use crate::exit::{End, Failure, USAGE};
-use crate::output::{data, note, printable, span};
+use crate::output::{field, line, note, span};
 
 /// Delete the Kubernetes Leases of locks that have long been free
 ///
@@ -45,7 +45,7 @@ pub(crate) fn prune(source: &Source, args: &PruneArgs) -> Result<End, Failure> {
                 if lease.name.as_str().starts_with(&args.prefix)
                     && (args.dry_run || pruner.delete(&lease).await?)
                 {
-                    data(printable(lease.name.as_str()))?;
+                    line(field(lease.name.as_str())).map(drop)?;
                     count += 1;
                 }
             }

@@ -15,7 +15,7 @@ use leasehold_core::engine::ClaimView;
 
 use crate::engine::{Source, connect, describe, runtime};
 use crate::exit::{End, Failure, USAGE};
-use crate::output::{json_line, line, note, printable, warning};
+use crate::output::{harmless, json_line, line, note, printable, warning};
 use crate::view::{Kind, View, look_tier, not_listed, nothing_found, owner_of, tiers};
 
 /// Print changes of holders and waiters until interrupted
@@ -159,7 +159,7 @@ fn tell(change: &Change<'_>, json: bool) -> Result<ControlFlow<()>, Failure> {
         What::Ended => format!("no longer holds{}", token(claim.token)),
         What::Left => "no longer waits".to_owned(),
     };
-    line(format_args!("{name}  {tier}{owner} {said}"))
+    line(harmless(format_args!("{name}  {tier}{owner} {said}")))
 }
 
 /// The differences, lock by lock: first the claims that have left, then the current claims in queue order.

@@ -4,6 +4,7 @@ use std::any::Any;
 use std::error::Error as StdError;
 use std::fmt;
 
+use crate::escape;
 use crate::mark::{Mark, Marked, Marks};
 
 /// The category of an [`Error`].
@@ -162,7 +163,7 @@ impl Error {
         let mut said = self.to_string();
         let mut source = self.source();
         while let Some(cause) = source {
-            let words = cause.to_string();
+            let words = escape::message(&cause.to_string()).into_owned();
             if !said.contains(&words) {
                 said.push_str("\n  caused by: ");
                 said.push_str(&words);
@@ -221,9 +222,9 @@ impl Marked for Error {
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.message)?;
+        f.write_str(&escape::message(&self.0.message))?;
         for (i, (what, value)) in self.context().enumerate() {
-            write!(f, "{}{what}: {value}", if i == 0 { " (" } else { ", " })?;
+            write!(f, "{}{what}: {}", if i == 0 { " (" } else { ", " }, escape::printable(value))?;
         }
         if !self.0.context.is_empty() {
             f.write_str(")")?;

@@ -9,6 +9,8 @@ pub mod clock;
 pub mod credentials;
 pub mod engine;
 mod error;
+#[doc(hidden)]
+pub mod escape;
 pub mod examine;
 mod info;
 pub mod kit;

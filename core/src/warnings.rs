@@ -47,7 +47,7 @@ fn emit_finding(finding: &Finding) {
 pub(crate) fn emit(warning: &impl ToString) {
     let handler = *HANDLER.read().unpoisoned();
     if let Some(handler) = handler {
-        handler(&warning.to_string());
+        handler(&crate::escape::message(&warning.to_string()));
     }
 }
 

@@ -11,7 +11,7 @@ use super::{HistoryArgs, failure, timestamp};
 use crate::duration::parse_long_duration;
 use crate::engine::{Source, connect, describe};
 use crate::exit::{Failure, UNAVAILABLE, USAGE};
-use crate::output::{data, error, json, note, printable, span};
+use crate::output::{error, field, json, line, note, printable, span};
 
 /// How many jobs are removed at a time.
 const AT_ONCE: usize = 8;
@@ -61,7 +61,7 @@ pub(super) async fn forget(
             }
         }
     }
-    let print = |job: &OldJob| if args.json { Ok(()) } else { data(printable(job.name.as_str())) };
+    let print = |job: &OldJob| if args.json { Ok(()) } else { line(field(job.name.as_str())).map(drop) };
     let (reports, failed) = if args.yes {
         remove(&client, &jobs, print).await
     } else {

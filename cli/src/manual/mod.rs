@@ -10,7 +10,7 @@ use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
 
 use crate::exit::{CANNOT_CREATE, End, Failure, USAGE};
-use crate::output::data;
+use crate::output::line;
 
 /// Print a completion script for a shell
 ///
@@ -96,6 +96,6 @@ fn page(command: &Command) -> io::Result<Vec<u8>> {
 }
 
 fn print(text: &[u8]) -> Result<End, Failure> {
-    data(String::from_utf8_lossy(text).trim_end())?;
+    line(String::from_utf8_lossy(text).trim_end()).map(drop)?;
     Ok(End::Code(0))
 }

@@ -2,12 +2,12 @@
 //!
 //! The streams of `anstream` use colour only on a terminal, and honour NO_COLOR and CLICOLOR.
 //!
-//! Messages and data are made [`harmless`] here. That keeps their line breaks and tabs, so a caller must still pass an owner or a
-//! payload through [`printable`]. A lock's name has no control characters.
+//! Messages and [`data`] for people are made [`harmless`] here. That keeps their line breaks and tabs, so a caller must still pass an
+//! owner or a payload through [`printable`]. A lock's name has no control characters. What scripts read goes through [`line()`] or
+//! [`json`].
 
 pub(crate) mod stderr;
 
-use std::borrow::Cow;
 use std::fmt::Display;
 use std::io::{ErrorKind, Write};
 use std::ops::ControlFlow;
@@ -20,8 +20,10 @@ use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 use leasehold::Clock;
 use leasehold::clock::BootClock;
 use leasehold::examine::Finding;
+use leasehold_core::escape::{self, is_special};
 use nix::poll::PollTimeout;
 
+pub(crate) use leasehold_core::escape::{field, printable};
 pub(crate) use leasehold_core::url::describe_duration as span;
 
 use crate::exit::Failure;
@@ -49,14 +51,17 @@ pub(crate) fn redact(secret: &str, replacement: String) {
 pub(crate) fn redacted(text: impl Display) -> String {
     let text = text.to_string();
     match REDACTED.get() {
-        Some((secret, replacement)) => text.replace(secret, replacement),
+        // The library's errors are escaped already.
+        Some((secret, replacement)) => {
+            text.replace(secret, replacement).replace(&*printable(secret), replacement)
+        }
         None => text,
     }
 }
 
-/// The text without secrets, and with the characters that a terminal would interpret escaped, except for line breaks and tabs.
+/// The text without secrets, and with all that a terminal or a CI system would interpret escaped, except for line breaks and tabs.
 pub(crate) fn harmless(text: impl Display) -> String {
-    escaped(&redacted(text), |c| is_special(c) && !matches!(c, '\n' | '\t')).into_owned()
+    escape::message(&redacted(text)).into_owned()
 }
 
 /// From now on, only errors are printed.
@@ -118,19 +123,20 @@ pub(crate) async fn stdout_ready() {
     }
 }
 
-/// Writes data to stdout. A closed pipe is not an error, because it means that the reader needs no more.
+/// Writes text for people to stdout. A closed pipe is not an error, because it means that the reader needs no more.
 pub(crate) fn data(text: impl Display) -> Result<(), Failure> {
-    line(text).map(drop)
+    write(&harmless(text)).map(drop)
 }
 
-/// Writes one line of a stream to stdout. Returns `Break` if the reader has closed the pipe.
+/// Writes text for a program to stdout. The caller must have passed each value from a server through [`field`]. Returns `Break` if
+/// the reader has closed the pipe.
 pub(crate) fn line(line: impl Display) -> Result<ControlFlow<()>, Failure> {
-    write(&harmless(line))
+    write(&redacted(line))
 }
 
 /// Like [`data`], for text with styles. The caller must have escaped all text from users and servers.
 pub(crate) fn styled(text: impl Display) -> Result<(), Failure> {
-    write(&redacted(text)).map(drop)
+    line(text).map(drop)
 }
 
 fn write(line: &str) -> Result<ControlFlow<()>, Failure> {
@@ -188,26 +194,6 @@ pub(crate) fn table<const N: usize>(
     data(lines.collect::<Vec<_>>().join("\n"))
 }
 
-/// Whether a terminal would interpret the character: a control, a line separator or a change of direction.
-fn is_special(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
-
-/// Escapes the characters that a terminal would interpret.
-pub(crate) fn printable(text: &str) -> Cow<'_, str> {
-    escaped(text, is_special)
-}
-
-fn escaped(text: &str, is_escaped: fn(char) -> bool) -> Cow<'_, str> {
-    if text.chars().any(is_escaped) {
-        text.chars()
-            .flat_map(|c| if is_escaped(c) { c.escape_default().collect() } else { vec![c] })
-            .collect()
-    } else {
-        text.into()
-    }
-}
-
 /// Joins the lines of a message, such as an error with its causes.
 pub(crate) fn one_line(message: &str) -> String {
     message.lines().map(str::trim).collect::<Vec<_>>().join("; ")
@@ -243,12 +229,5 @@ mod tests {
         let said = [250, 1_001, 9_999, 29_001, 30_000, 3_600_001]
             .map(|ms| span_rounded_up(Duration::from_millis(ms)));
         assert_eq!(said, ["250 ms", "1.1 s", "10 s", "30 s", "30 s", "1 h 1 min"]);
-    }
-
-    #[test]
-    fn a_terminal_obeys_nobody_else() {
-        assert_eq!(printable("plain é"), "plain é");
-        assert_eq!(printable("\u{1b}[31mred\n"), "\\u{1b}[31mred\\n");
-        assert_eq!(printable("a\u{202e}b"), "a\\u{202e}b");
     }
 }

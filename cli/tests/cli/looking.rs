@@ -158,3 +158,22 @@ fn engines() {
     insta::assert_snapshot!("engines", tables);
     insta::assert_snapshot!("engines_json", world.ran(&["engines", "--json"]).out);
 }
+
+#[test]
+fn another_callers_text_forms_no_command_of_a_ci_system() {
+    let (world, name, text) =
+        (World::new(), "::error::x", "##vso[a] ##[b] ##teamcity[c]\n::error::d\u{202e}");
+    assert_eq!(world.ran(&["reserve", name, "--for", "1h", "--payload", text]).code(), 0);
+    assert_eq!(world.ran(&["run", "##[job]", "--once-for", "##[key]", "true"]).code(), 0);
+    for words in [&["ls"][..], &["show", name], &["run", "-n", name, "true"], &["history"]] {
+        let all = world.ran(words).all();
+        assert!(all.contains("\\[") || all.contains("\\::error"), "{all}");
+        assert!(
+            !["##vso[", "##[", "##teamcity[", "\n::", "\u{202e}"].iter().any(|it| all.contains(it)),
+            "{all}"
+        );
+    }
+    let shown = world.ran(&["show", name, "--json"]).out;
+    assert!(shown.contains(r#""::error::x""#) && shown.contains("##vso[a] ##[b] ##teamcity[c]"), "{shown}");
+    assert!(world.ran(&["reserve", "pool", "--one-of", "##[a]", "--for", "1h"]).out.starts_with("##[a] "));
+}

@@ -40,7 +40,7 @@ pub struct Failure {
 impl Failure {
     /// A failure that has changed nothing.
     pub fn new(kind: &'static str, message: impl Into<String>) -> Self {
-        let message = message.into();
+        let message = leasehold_core::escape::message(&message.into()).into_owned();
         Self { kind, message, outcome: "not-applied", token: None, seen: None }
     }
 

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use leasehold::observe::{Event, Observer, What};
+use leasehold_core::escape;
 use serde::Serialize;
 
 /// The severity of a message.
@@ -31,7 +32,7 @@ pub struct Log(Arc<dyn Fn(Level, Option<Code>, String) + Send + Sync>);
 impl Log {
     /// `push` is called from any thread, and must only queue the message.
     pub fn new(push: impl Fn(Level, Option<Code>, String) + Send + Sync + 'static) -> Self {
-        Self(Arc::new(push))
+        Self(Arc::new(move |level, code, text| push(level, code, escape::message(&text).into_owned())))
     }
 
     pub(crate) fn info(&self, message: String) {

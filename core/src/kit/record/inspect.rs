@@ -33,5 +33,6 @@ pub(super) async fn explain_busy<S: Store>(shared: &Shared<S>, name: &Name) -> O
         Some(margin) => format!(", or try again after that TTL and another {}", format_duration(margin)),
         None => ", or put `takeover_margin=5s` into the engine URL so that a later try takes over".into(),
     };
-    Some(format!("the claim of {} looks dead; wait for longer than its TTL{try_again}", dead.meta.owner))
+    let owner = crate::escape::printable(&dead.meta.owner);
+    Some(format!("the claim of {owner} looks dead; wait for longer than its TTL{try_again}"))
 }

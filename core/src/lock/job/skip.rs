@@ -8,6 +8,7 @@ use super::schedule::Schedule;
 use crate::client::ancestors::is_ancestor;
 use crate::engine::Query;
 use crate::error::Result;
+use crate::escape::printable;
 use crate::{Lease, Name, Token};
 
 pub(super) const LIKELY_CAUSE: &str = "the scheduler probably has another time zone (TZ, CRON_TZ, /etc/localtime) or reads the days \
@@ -126,7 +127,8 @@ impl Attempt {
                     return Ok(Some(format!("its lock was kept by {what} ({}); {RETRY}", run.owner())));
                 }
                 if let Some(claim) = holder {
-                    cause = format!("its lock was held for another purpose by {}", claim.meta.owner);
+                    cause =
+                        format!("its lock was held for another purpose by {}", printable(&claim.meta.owner));
                 }
                 // For a scheduled job, `taken_by` has already waited for the holder to record its start. For any other job,
                 // keep polling for that here.
