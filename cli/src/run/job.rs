@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use leasehold::job::{self, Attempt, Begin, Run, Started};
 use leasehold::{ErrorKind, Job, Lease};
 use leasehold_core::mark::Mark;
+use nix::sys::signal::Signal;
 
 use super::hold::{self, Hold};
 use super::plan::JobPlan;
@@ -55,7 +56,10 @@ pub(super) async fn run(session: &Session, plan: &JobPlan) -> Result<End, Failur
     };
     let was_cut_short = end.as_ref().is_err_and(|failure| failure.marks.has(Mark::TimeLimit));
     let limit = if was_cut_short { session.plan.at_most } else { lease.reached_limit() };
-    call.record_end(started.time_limit(limit), &end).await;
+    let stop = call.record_end(started.time_limit(limit), &end).await;
+    // For a key, exit code 0 promises that the work is done.
+    let end =
+        stop.filter(|_| plan.args.once_for.is_some()).map_or(end, |signal| Ok(End::Signal(signal as u8)));
     if let Some(time) = next_success(plan, session.client.clock().now().since(began)) {
         crate::metrics::expect_next_success(time);
     }
@@ -84,7 +88,7 @@ impl<'a> Call<'a> {
         let JobPlan { args, calendar, called } = plan;
         let job = session.client.job(session.plan.name.as_str())?;
         let job = match (calendar, args.once_per, &args.once_for) {
-            (Some(calendar), ..) => job.schedule(calendar.clone()),
+            (Some(calendar), ..) => job.schedule(calendar.clone().called_by_cron()),
             (_, Some(period), _) => job.once_per(period),
             (.., Some(key)) => job.once_for(key),
             _ => job,
@@ -92,23 +96,33 @@ impl<'a> Call<'a> {
         let job = if let Some(limit) = args.attempts { job.attempts(limit) } else { job };
         let job = if args.at_most_once { job.at_most_once() } else { job };
         let job = if args.polling { job.polling() } else { job };
-        let attempt = job.attempt()?.called_at(*called);
+        let attempt = job.attempt()?.called_at(*called).needing_success();
         Ok(Self { session, job, attempt, plan })
     }
 
     /// Acquires the lock, unless the occurrence is settled first or the lock stays busy.
     async fn acquire(&self) -> Result<ControlFlow<End, Hold>, Failure> {
         let on_busy = async |busy| {
-            Ok(match self.attempt.taken_by().await.map_err(failure)? {
-                Some(run) => self.skip(&run).await,
-                None => {
-                    // Warn only with `--conflict-exit-code 0`. With any other code, a busy lock is reported as an error anyway.
-                    if self.session.plan.conflict_exit_code == 0 {
-                        self.warn_of_skip(None).await;
+            // The caller of a job with a key may depend on its work, so a run in progress counts only if it asks to skip.
+            let may_skip = self.plan.args.once_for.is_none() || self.session.plan.conflict_exit_code == 0;
+            Ok(
+                match self
+                    .attempt
+                    .taken_by()
+                    .await
+                    .map_err(failure)?
+                    .filter(|run| may_skip || run.is_success())
+                {
+                    Some(run) => self.skip(&run).await,
+                    None => {
+                        // Warn only with `--conflict-exit-code 0`. With any other code, a busy lock is reported as an error anyway.
+                        if self.session.plan.conflict_exit_code == 0 {
+                            self.warn_of_skip(None).await;
+                        }
+                        refused::busy(self.session, busy).await
                     }
-                    refused::busy(self.session, busy).await
-                }
-            })
+                },
+            )
         };
         match self.attempt.unless_settled(hold::acquire(self.session, on_busy)).await.map_err(failure)? {
             Continue(acquired) => acquired,
@@ -162,9 +176,10 @@ impl<'a> Call<'a> {
             return self.attempt.settled_by().await.ok().flatten().map(Begin::Skipped).ok_or(not_started);
         }
         self.attempt.begin(lease).await.map_err(|error| {
-            // The job can refuse a call for its attempts or its schedule before the lock is acquired too. Add no prefix to such
-            // a refusal, so that it has the same message in both cases.
-            if error.kind() == ErrorKind::Refused && (args.attempts.is_some() || args.schedule.is_some()) {
+            // The job can refuse a call for its attempts, its schedule or its key before the lock is acquired too. Add no prefix
+            // to such a refusal, so that it has the same message in both cases.
+            let can_refuse = args.attempts.is_some() || args.schedule.is_some() || args.once_for.is_some();
+            if error.kind() == ErrorKind::Refused && can_refuse {
                 return failure(error);
             }
             let Failure { code, message, .. } = failure(error);
@@ -184,8 +199,8 @@ impl<'a> Call<'a> {
     }
 
     /// Records how the run ended, and warns if that fails. At this point, neither such a failure nor a signal changes the exit
-    /// code.
-    async fn record_end(&self, started: Started, end: &Result<End, Failure>) {
+    /// code. Returns the stop signal because of which exit code 0 did not count.
+    async fn record_end(&self, started: Started, end: &Result<End, Failure>) -> Option<Signal> {
         let end = match end {
             Ok(End::Signal(signal)) => job::End::Signal((*signal).into()),
             Err(Failure { code: LOST, .. }) => job::End::LockLost,
@@ -195,8 +210,9 @@ impl<'a> Call<'a> {
             }
         };
         let stop = STOPS.into_iter().find(|signal| self.session.signals.received().contains(*signal));
+        let stop = stop.filter(|_| end.is_success() && !self.plan.args.finishes_on_stop);
         let end = match stop {
-            Some(signal) if end.is_success() && !self.plan.args.finishes_on_stop => {
+            Some(signal) => {
                 warning_even_if_quiet(format_args!(
                     "`{}` was stopped by {signal}, so this run counts as a failed attempt; if the command exits with 0 only when its \
                      work is finished, pass `--finishes-on-stop` or set LEASEHOLD_FINISHES_ON_STOP=1",
@@ -205,11 +221,11 @@ impl<'a> Call<'a> {
                 crate::metrics::note_stop();
                 job::End::Stopped
             }
-            _ => end,
+            None => end,
         };
         let finish = async { started.finish(end).await.map_err(failure) };
         let (Err(Failure { message: cause, .. }), _) = despite_signal(self.session, finish).await else {
-            return;
+            return stop;
         };
         let text = format!("the end of this run of `{}` ({end}) was not recorded", self.session.plan.name);
         if end.is_success() && !self.plan.args.at_most_once {
@@ -217,6 +233,7 @@ impl<'a> Call<'a> {
         } else {
             warning(format_args!("{text}: {}", one_line(&cause)));
         }
+        stop
     }
 }
 

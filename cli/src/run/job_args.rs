@@ -52,6 +52,9 @@ pub(crate) struct JobArgs {
     ///
     /// Once CMD has succeeded, later calls with the same NAME and key skip it. A key is remembered until
     /// `leasehold history` removes it, with --forget or --forget-older-than. A key has at most 100 bytes.
+    ///
+    /// The exit code is 0 only if a run for this key has succeeded. If another run is unfinished when the wait ends, the exit code
+    /// is 75, or that of --conflict-exit-code.
     #[arg(long, value_name = "KEY", value_parser = parse_key, help_heading = HEADING)]
     pub(crate) once_for: Option<String>,
 
@@ -64,7 +67,8 @@ pub(crate) struct JobArgs {
 
     /// Never repeat a run of CMD, even if it failed or its host died
     ///
-    /// CMD is started at most once for each time of --schedule, period of --once-per or key of --once-for.
+    /// CMD is started at most once for each time of --schedule, period of --once-per or key of --once-for. If the run for a key
+    /// has not succeeded, later callers exit with 64.
     #[arg(long, help_heading = HEADING)]
     pub(crate) at_most_once: bool,
 

@@ -85,12 +85,12 @@ fn a_skipped_start_changes_nothing_in_the_textfile_of_a_real_run() {
     let job = |options: &[&str], script| {
         world.run(&[&["job", "--metrics-file", "job.prom"], options].concat(), script)
     };
-    assert_eq!(job(&["--once-for", "a", "--at-most-once", "--at-least", "1h"], "exit 3").end().code(), 3);
+    assert_eq!(job(&["--once-per", "1d", "--at-most-once", "--at-least", "1h"], "exit 3").end().code(), 3);
     let real = world.read("job.prom");
     assert_eq!([value(&real, &[EXIT_CODE]), waits(&real, "acquired")], [Some(3), Some(1)]);
     // The last one waits past an update of the file.
     for (options, code) in
-        [(&["-n", "-E", "0"][..], 0), (&["--once-for", "a"], 0), (&["--wait", "700ms"], 75)]
+        [(&["-n", "-E", "0"][..], 0), (&["--once-per", "1d"], 0), (&["--wait", "700ms"], 75)]
     {
         assert_eq!((job(options, "true").end().code(), world.read("job.prom")), (code, real.clone()));
     }

@@ -35,6 +35,9 @@ pub struct JobSpec {
     pub polling: bool,
     /// Work that returns normally counts as finished, even if it was asked to stop.
     pub finishes_on_stop: bool,
+    /// The language returns no status for a skip, so a job with a key is refused after a failed at-most-once run, and waits for one
+    /// that is in progress.
+    pub needs_success: bool,
 }
 
 /// Why a call skipped its occurrence: the state of the earlier run.
@@ -60,6 +63,7 @@ pub(crate) struct Schedule {
     at_most_once: bool,
     attempts: Option<u32>,
     polling: bool,
+    needs_success: bool,
     /// The time of the call. It is read before the client connects, so that a slow connection does not change the
     /// occurrence.
     called: SystemTime,
@@ -69,7 +73,15 @@ impl Schedule {
     pub(crate) fn new(spec: &JobSpec) -> Result<Self> {
         let called = SystemTime::UNIX_EPOCH + Duration::from_micros(BootClock.wall_micros());
         let JobSpec {
-            schedule, timezone, once_per_ms, once_for: key, at_most_once, attempts, polling, ..
+            schedule,
+            timezone,
+            once_per_ms,
+            once_for: key,
+            at_most_once,
+            attempts,
+            polling,
+            needs_success,
+            ..
         } = spec.clone();
         let calendar = schedule.map(|cron| Calendar::new(&cron, timezone.as_deref())).transpose()?;
         let calendar =
@@ -97,7 +109,18 @@ impl Schedule {
             _ if period.is_some_and(|period| !(PERIOD_MIN..=PERIOD_MAX).contains(&period)) => {
                 "a job's period is 1 s to 31 days; for a longer one, use a key"
             }
-            _ => return Ok(Self { calendar, period, key, at_most_once, attempts, polling, called }),
+            _ => {
+                return Ok(Self {
+                    calendar,
+                    period,
+                    key,
+                    at_most_once,
+                    attempts,
+                    polling,
+                    needs_success,
+                    called,
+                });
+            }
         };
         Err(Failure::invalid(problem))
     }
@@ -133,6 +156,7 @@ impl Schedule {
     ) -> Result<Acquired> {
         let job = self.apply(client.job(name)?);
         let attempt = job.attempt()?.called_at(self.called);
+        let attempt = if self.needs_success { attempt.needing_success() } else { attempt };
         let warn = |warning: Option<String>| warning.into_iter().for_each(|text| connection.log.warn(text));
         let (run, is_final) = match attempt.unless_settled(lock).await? {
             ControlFlow::Break(run) => (run, true),

@@ -173,19 +173,21 @@ class BaseClient:
             timeout: How long a call waits for the lock. By default it waits without a limit, and with
                 `on_busy="skip"` not at all.
             on_busy: Whether a call raises `Busy` or is skipped when the timeout ends. By default it raises,
-                but it is skipped if another run of the same occurrence (the same scheduled time, period or
-                key) has the lock. That run may have died, so pass `"raise"` explicitly for a task that must
-                not be dropped. Calls then raise until the occurrence is finished.
+                but it is skipped if another run for the same scheduled time or period has the lock. That run
+                may have died, so pass `"raise"` explicitly for a task that must not be dropped. Calls then
+                raise until the occurrence is finished, as they do by default with `once_for`.
             schedule: Skips a call if any host has run the function for the latest time of this cron
                 expression, such as `"0 20 * * 1-5"`. `current_guard().scheduled` is that time.
             timezone: The zone of `schedule`, such as `"Europe/Berlin"`; by default this host's.
             once_per: Skips a call if any host has run the function for this occurrence of a schedule with
                 this period, from 1 second to 31 days. Something else, such as cron, must make the calls.
-            once_for: Skips a call if any host has run the function for this key. It is a template too.
+            once_for: Skips a call if any host has run the function for this key. It is a template too. A
+                call raises `TypeError` if all its fields are `None`, or if one is an array.
             attempts: Starts an occurrence at most this often. If no attempt succeeds, later calls for that
                 occurrence raise `Refused`.
             at_most_once: Never starts an occurrence twice. By default the next call retries a run that
-                raised an exception, was stopped, or whose host died.
+                raised an exception, was stopped, or whose host died. With `once_for`, later calls then raise
+                `Refused`.
             polling: Declares that the function is also called between the times of `schedule`. A call that is
                 skipped long after the scheduled time then logs no warning.
             record: Records the runs for `history`. With `schedule`, `once_per` or `once_for`, they are always

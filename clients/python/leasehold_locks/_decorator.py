@@ -36,7 +36,8 @@ _guard: ContextVar[Lease] = ContextVar("leasehold_locks.guard")
 class _Omitted(str):
     """The type of the default value of `on_busy`, which tells it apart from an explicit "raise".
 
-    The default equals "raise", but a call is skipped if another run has started the same occurrence.
+    The default equals "raise", but a call is skipped if another run has started the same scheduled time or
+    period.
     """
 
 
@@ -131,7 +132,7 @@ class Exclusive:
         self._client = client
         self._name = _arguments.name(name)
         self._timeout = _arguments.seconds("timeout", 0 if timeout is None and on_busy == "skip" else timeout)
-        insists = on_busy == "raise" and on_busy is not RAISE_BY_DEFAULT
+        insists = on_busy == "raise" and (on_busy is not RAISE_BY_DEFAULT or schedule.key is not None)
         self._on_busy: _request.OnBusy = "raise-unless-finished" if insists else on_busy
         self._schedule = schedule
         self._terms = _arguments.terms(options)
@@ -180,7 +181,7 @@ class _Locked:
     def __init__(self, options: Exclusive, function: Callable[..., Any]) -> None:
         import inspect
 
-        from ._template import NameTemplate, Template
+        from ._template import KeyTemplate, NameTemplate
 
         self._options, self._function, self._place = options, function, f"@exclusive({options._name!r})"
         _checks.decorator_order(function, self._place)
@@ -192,7 +193,7 @@ class _Locked:
             signature = inspect.signature(function)
         client, schedule = options._client._native, options._schedule
         self._name = NameTemplate(options._name, signature)
-        self._key = None if schedule.key is None else Template(schedule.key, signature)
+        self._key = None if schedule.key is None else KeyTemplate(schedule.key, signature)
         self.description = _describe(function)
         if schedule.is_scheduled:
             engine = client if callable(client.url) or client.url.startswith("memory") else client.url

@@ -89,10 +89,44 @@ class NameTemplate(Template):
     """The template of a lock's name, which also checks for collections among its values.
 
     A name that contains a collection looks as if it locked each item, but it is one lock. A job's key cannot
-    be misread in that way, so `Template` has no such check.
+    be misread in that way, so `KeyTemplate` has no such check.
     """
 
     def _check(self, value: object, text: str) -> str:
         text = super()._check(value, text)
         _checks.collection_in_name(value, self._text)
         return text
+
+
+class KeyTemplate(Template):
+    """The template of a job's key. It refuses values that would give different work the same key."""
+
+    def vformat(self, format_string: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
+        fields = [field for _, field, _, _ in self.parse(format_string) if field is not None]
+        values = [self.get_field(field, args, kwargs)[0] for field in fields]
+        parts = [part for value in values for part in _parts(value)]
+        if parts and all(part is None for part in parts):
+            raise TypeError(
+                f"every field of the key {self._text!r} is None, so all such calls would count as the same "
+                "work; pass a value that identifies the work"
+            )
+        if arrays := [type(part).__name__ for part in parts if _is_array(part)]:
+            raise TypeError(
+                f"a {arrays[0]} in the key {self._text!r} may be abbreviated in its text, so different work "
+                "could get the same key; pass a hash of its content"
+            )
+        return super().vformat(format_string, args, kwargs)
+
+
+def _parts(value: object) -> Iterator[object]:
+    """Yields the value, or the values in it if it is a built-in container."""
+    if isinstance(value, tuple | list | dict):
+        for item in value.items() if isinstance(value, dict) else value:
+            yield from _parts(item)
+    else:
+        yield value
+
+
+def _is_array(value: object) -> bool:
+    """Recognizes the arrays and tables of NumPy, pandas, Polars and the like, but not their scalars."""
+    return any(hasattr(type(value), name) for name in ("ndim", "__array__")) and getattr(value, "ndim", 1) != 0

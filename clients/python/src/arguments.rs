@@ -60,6 +60,7 @@ pub(crate) fn spec(
                 attempts,
                 finishes_on_stop,
                 polling,
+                needs_success: true,
             };
             Spec { kind: Kind::Job, job, ..spec }
         }

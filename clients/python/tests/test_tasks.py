@@ -1,6 +1,7 @@
 """What task queues need: no dropped task, the same name in each worker, and green threads."""
 
 from functools import partial
+from typing import Any
 from unittest.mock import Mock
 from uuid import UUID
 
@@ -11,23 +12,75 @@ import leasehold_locks as lh
 
 
 @pytest.mark.parametrize("at_most_once", [False, True])
-def test_only_an_explicit_raise_reports_an_unfinished_run(
-    locks: lh.Client, url: str, at_most_once: bool
+@pytest.mark.parametrize("occurrence", [{"once_for": "k"}, {"once_per": 86400}])
+def test_an_unfinished_run_is_reported_for_a_key_or_on_request(
+    locks: lh.Client, url: str, at_most_once: bool, occurrence: dict[str, Any]
 ) -> None:
-    job = partial(locks.exclusive, "j", once_for="k", timeout=0, at_most_once=at_most_once)
-    insist = job(on_busy="raise")(lambda: "ran")
-    code = f'locks.exclusive("j", once_for="k", ttl=3, {at_most_once=})(lambda: input("started\\n"))()'
+    options = occurrence | {"at_most_once": at_most_once}
+    job = partial(locks.exclusive, "j", timeout=0, **options)
+    by_default, insist = job()(lambda: "ran"), job(on_busy="raise")(lambda: "ran")
+    code = f'locks.exclusive("j", ttl=3, **{options})(lambda: input("started\\n"))()'
     with script(url, code) as process:
         read_line(process)
-        assert job()(pytest.fail)() is job(on_busy="skip")(pytest.fail)() is None
+        assert job(on_busy="skip")(pytest.fail)() is None
         with pytest.raises(lh.Busy, match="has not finished"):
             insist()
+        if "once_for" in occurrence:
+            with pytest.raises(lh.Busy, match="has not finished"):
+                by_default()
+        else:
+            assert by_default() is None
     eventually(lambda: not locks.mutex("j").locked())
     if at_most_once:
         with pytest.raises(lh.Refused, match="no second start"):
             insist()
     else:
-        assert [insist(), insist()] == ["ran", None]
+        assert [insist(), by_default()] == ["ran", None]
+
+
+@pytest.mark.parametrize("options", [{}, {"on_busy": "raise"}, {"on_busy": "skip"}])
+def test_a_failed_only_run_of_a_key_is_a_refusal(locks: lh.Client, options: dict[str, Any]) -> None:
+    divide = locks.exclusive("j", once_for="{n}", at_most_once=True, **options)(lambda n: 1 / n)
+    with pytest.raises(ZeroDivisionError):
+        divide(0)
+    assert [divide(1), divide(1)] == [1, None]
+    with locks.mutex("j").lock(), pytest.raises(lh.Refused, match="no second start"):
+        divide(0)
+
+
+class Array:
+    def __init__(self, ndim: int) -> None:
+        self.size = ndim
+
+    @property
+    def ndim(self) -> int:
+        return self.size
+
+    def __repr__(self) -> str:
+        return "[0 ... 9]" if self.ndim else "7"
+
+
+def test_a_key_needs_a_value_that_identifies_the_work(locks: lh.Client) -> None:
+    def call(template: str, a: object, b: object = None) -> object:
+        return locks.exclusive("j", once_for=template)(lambda a, b: "ran")(a, b)
+
+    for template, a in ("{a}", None), ("v/{a!r}/{b}", None), ("{a[id]}", {"id": None}), ("{a}", (None, None)):
+        with pytest.raises(TypeError, match="is None"):
+            call(template, a)
+    for template, a in ("{a}", Array(1)), ("{a!s}/{b}", Array(2)), ("{a}", (1, {"rows": [Array(1)]})):
+        with pytest.raises(TypeError, match="may be abbreviated"):
+            call(template, a)
+    for a in "None", "[0 ... 9]", Array(0), 0, False, (), (None, 1), [1, 2]:
+        assert call("{a}", a) == "ran"
+    assert call("{a}/{b}", 1) == call("constant", None) == call("{a.ndim}", Array(1)) == "ran"
+
+
+def test_a_holders_text_forms_no_command_of_a_ci_system(locks: lh.Client, url: str) -> None:
+    with lh.connect(url, owner="a\n::error::b") as other, other.mutex("m", payload="##vso[c]").lock():
+        with pytest.raises(lh.Busy) as busy:
+            locks.mutex("m").acquire(timeout=0.01)
+        assert "##vso\\[c]" in str(busy.value)
+        assert "\n::" not in str(busy.value)
 
 
 class Task:

@@ -58,7 +58,7 @@ fn the_command_gets_its_scheduled_time_in_utc() {
     ] {
         let mut command = world.leasehold(&words(&format!("run {options}")));
         command
-            .args(["--schedule", expression, "printenv", "LEASEHOLD_SCHEDULED_TIME"])
+            .args(["--schedule", expression, "--polling", "printenv", "LEASEHOLD_SCHEDULED_TIME"])
             .env("TZ", "Asia/Tokyo");
         let out = succeed(command).out;
         assert!(out.ends_with(time), "{expression}: {out}");

@@ -258,8 +258,8 @@ fn run_skips_a_job_that_is_done() {
         assert_eq!(stdout(&world, &format!("run {options} echo ran")), "ran\n", "{options}");
         assert_eq!(stdout(&world, &format!("run {options} echo ran")), second_output, "{options}");
     }
-    assert_eq!(world.ran(&words("run d --once-for v1 --at-most-once false")).code(), 1);
-    assert_eq!(stdout(&world, "run d --once-for v1 --at-most-once echo ran"), "");
+    assert_eq!(world.ran(&words("run d --once-per 1d --at-most-once false")).code(), 1);
+    assert_eq!(stdout(&world, "run d --once-per 1d --at-most-once echo ran"), "");
 }
 
 /// Callers that expand a list differently would lock different names.

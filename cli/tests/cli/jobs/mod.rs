@@ -110,7 +110,7 @@ fn each_key_runs_once_and_a_command_that_cannot_start_does_not_use_it_up() {
         ("v1", "/", 126, "cannot be executed"),
         ("v1", "false", 1, ""),
         ("v2", "true", 0, ""),
-        ("v1", "true", 0, "(exit 1), and runs at most once"),
+        ("v1", "true", 64, "(exit 1), and at-most-once allows no second start"),
         ("v2", "no-such-program", 0, "`job` for `v2` was already run"),
     ] {
         assert_ends(
@@ -120,6 +120,27 @@ fn each_key_runs_once_and_a_command_that_cannot_start_does_not_use_it_up() {
         );
     }
     assert_eq!(results(&world), ["exit 1", "exit 0"]);
+}
+
+#[test]
+fn a_call_for_a_key_succeeds_only_once_a_run_has() {
+    for (flag, end, code) in [("", "0", 0), (" --at-most-once", "0", 0), (" --at-most-once", "3", 64)] {
+        let (mut gated, job) = (Gated::new(), format!("job --once-for k{flag}"));
+        let holder = gated.start(&job);
+        let waiter = gated.wait(&job);
+        for (options, code, message) in [
+            ("-n", 75, "is busy"),
+            ("-w 10ms", 75, "is busy"),
+            ("-n -E 9", 9, "is busy"),
+            ("-n -E 0", 0, "skipping"),
+        ] {
+            assert_ends(ran(&gated.world, &format!("run {job} {options} false")), code, message);
+        }
+        gated.gate.say(end);
+        holder.end();
+        assert_eq!((waiter.end().code(), &*gated.world.read("ran")), (code, ""));
+        assert_ends(ran(&gated.world, "run job --once-for k -n -E 0 false"), code, "");
+    }
 }
 
 #[test]
@@ -146,7 +167,7 @@ fn a_dead_run_is_not_repeated_at_most_once_and_does_not_excuse_a_busy_lock() {
         holder.end();
     }
     let _holder = gated.start("job --once-for c");
-    assert_ends(ran(&gated.world, "run job --once-for a false"), 0, "was already started by");
+    assert_ends(ran(&gated.world, "run job --once-for a false"), 64, "(no end recorded)");
     let busy = ["b", "d"].map(|key| gated.world.run(&["job", "-n", "--once-for", key], "false"));
     busy.into_iter().for_each(|caller| assert_ends(caller.end(), 75, "is busy"));
 }

@@ -53,6 +53,7 @@ fn the_default_zone_is_the_hosts() {
             "job",
             "--schedule",
             "0 12 * * *",
+            "--polling",
             "printenv",
             "LEASEHOLD_SCHEDULED_TIME",
         ]);
@@ -119,7 +120,7 @@ fn a_zone_variable_that_changes_the_times_warns_at_the_first_run() {
         ("TZ", "CRON_TZ=UTC 0 3 * * *", false),
     ] {
         let world = World::new();
-        let mut command = world.leasehold(&["run", "-q", "job", "--schedule", schedule, "true"]);
+        let mut command = world.leasehold(&["run", "-q", "job", "--schedule", schedule, "--polling", "true"]);
         command.env(variable, "Pacific/Chatham");
         let ended = Running::start(command).end();
         assert_eq!(
@@ -149,18 +150,47 @@ fn a_call_that_is_on_time_only_in_cron_tz_needs_a_zone() {
     let refused = ran_with(&World::new(), &late, &["--schedule", &schedule]);
     assert_eq!(refused.out, "");
     assert_ends(refused, 64, "on time in UTC, the zone of the variable CRON_TZ");
-    let wildcard = format!("* {}", schedule.split_once(' ').unwrap().1);
     for (variables, options) in [
         (late, &[&schedule, "--timezone", "UTC"][..]),
         (late, &[&schedule, "--timezone", "Asia/Tokyo"]),
         (late, &[&schedule, "--polling"]),
-        (late, &[&wildcard]),
-        // A cron that ignores the variable, and a call that is late in both zones.
+        // A cron that ignores the variable.
         ([("TZ", "UTC"), ("CRON_TZ", "Asia/Tokyo")], &[&schedule]),
-        ([("TZ", "Asia/Tokyo"), ("CRON_TZ", "Asia/Dubai")], &[&schedule]),
     ] {
         let ended = ran_with(&World::new(), &variables, &[&["--schedule"], options].concat());
         assert_eq!((ended.code(), &*ended.out), (0, "ran\n"), "{variables:?} {options:?}: {ended:?}");
+    }
+}
+
+#[test]
+fn a_call_that_is_late_in_tz_and_on_time_on_the_host_needs_a_zone() {
+    let date = |zone: Option<&str>, format: &str| {
+        let mut date = std::process::Command::new("date");
+        let out =
+            date.env_remove("TZ").envs(zone.map(|zone| ("TZ", zone))).arg(format).output().unwrap().stdout;
+        String::from_utf8(out).unwrap()
+    };
+    // This zone is several hours away from that of the host.
+    let zone = if date(None, "+%z").starts_with('-') { "Etc/GMT-5" } else { "Etc/GMT+5" };
+    let (on_host, in_zone) = (date(None, "+%-M %-H * * *"), date(Some(zone), "+%-M %-H * * *"));
+    let wildcard = format!("*/60 {on_host}");
+    let late_in_both = format!("0 {} * * *", (date(None, "+%-H").trim().parse::<u8>().unwrap() + 22) % 24);
+    for (variables, options, code) in [
+        (&[("TZ", zone)][..], &[&*on_host][..], 64),
+        (&[("TZ", zone)], &[&wildcard], 64),
+        (&[("TZ", zone), ("CRON_TZ", zone)], &[&on_host], 64),
+        (&[("TZ", zone)], &[&on_host, "--polling"], 0),
+        (&[("TZ", zone)], &[&on_host, "--timezone", zone], 0),
+        (&[("TZ", zone)], &[&in_zone], 0),
+        (&[("TZ", zone)], &[&late_in_both], 0),
+    ] {
+        let ended = ran_with(&World::new(), variables, &[&["--schedule"], options].concat());
+        assert_eq!(ended.out.is_empty(), code == 64, "{options:?}: {ended:?}");
+        assert_ends(
+            ended,
+            code,
+            if code == 64 { "which cron follows instead of the variable TZ" } else { "" },
+        );
     }
 }
 

@@ -19,7 +19,7 @@ fn one_of_several_late_callers_warns_unless_they_poll() {
 fn a_busy_lock_is_quiet_only_for_the_same_work() {
     let mut gated = Gated::new();
     assert_ends(ran(&gated.world, "run failed --once-for k --at-least 1h false"), 1, "");
-    let dead = gated.start("dead --once-for k --at-most-once");
+    let dead = gated.start("dead --once-per 1d --at-most-once");
     dead.signal(Signal::SIGKILL);
     dead.end();
     let _holders =
@@ -32,7 +32,7 @@ fn a_busy_lock_is_quiet_only_for_the_same_work() {
         ("plain --once-per 1d", "another purpose"),
         ("plain --record", "another purpose"),
         ("failed --once-for k", "minimum hold of a failed attempt"),
-        ("dead --once-for k", "(no end recorded)"),
+        ("dead --once-per 1d", "(no end recorded)"),
     ]
     .map(|(options, text)| {
         let options: Vec<_> = options.split(' ').chain(["-q", "-n", "-E", "0"]).collect();

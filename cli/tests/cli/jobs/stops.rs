@@ -1,6 +1,11 @@
 //! Commands that exit with 0 after a signal.
 
-use nix::sys::signal::{Signal, killpg};
+use std::fs;
+use std::os::unix::process::ExitStatusExt;
+
+use leasehold_testkit::events::until;
+use nix::sys::signal::{Signal, kill, killpg};
+use nix::unistd::Pid;
 
 use super::{Gated, assert_ends, ran, runs_in};
 use crate::support::Running;
@@ -19,7 +24,7 @@ fn start(gated: &mut Gated, options: &[&str]) -> Running {
 
 #[test]
 #[cfg_attr(not(feature = "default"), ignore = "without the default features")]
-fn a_stopped_run_is_a_failed_attempt_and_keeps_its_exit_code() {
+fn a_stopped_run_for_a_key_is_a_failed_attempt_and_exits_as_stopped() {
     let mut gated = Gated::new();
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGQUIT] {
         for is_for_group in [false, true] {
@@ -29,7 +34,9 @@ fn a_stopped_run_is_a_failed_attempt_and_keeps_its_exit_code() {
             } else {
                 running.signal(signal);
             }
-            assert_ends(running.end(), 0, &format!("was stopped by {signal}"));
+            let ended = running.end();
+            assert_eq!(ended.status.signal().unwrap_or_else(|| ended.code() - 128), signal as i32);
+            assert!(ended.err.contains(&format!("was stopped by {signal}")), "{ended:?}");
         }
     }
     let world = &gated.world;
@@ -39,7 +46,47 @@ fn a_stopped_run_is_a_failed_attempt_and_keeps_its_exit_code() {
     let is_success = |line: &str| line.starts_with("leasehold_run_last_success") && !line.ends_with(" 0");
     assert!(!world.read("job.prom").lines().any(is_success));
     assert_ends(ran(world, "run job --once-for k --attempts 6 true"), 64, "(stopped)");
-    assert_ends(ran(world, "run -q job --once-for k --at-most-once false"), 0, "has not succeeded (stopped)");
+    assert_ends(
+        ran(world, "run -q job --once-for k --at-most-once false"),
+        64,
+        "has not succeeded (stopped)",
+    );
+}
+
+#[test]
+fn a_stopped_run_for_a_period_keeps_its_exit_code() {
+    let mut gated = Gated::new();
+    let running = gated.world.run(&["job", "--once-per", "1d"], SCRIPT);
+    assert_eq!(gated.steps.line(), "in");
+    running.signal(Signal::SIGTERM);
+    assert_ends(running.end(), 0, "was stopped by SIGTERM");
+}
+
+fn children(parent: Pid) -> Vec<Pid> {
+    let list = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")).unwrap();
+    list.split_whitespace().map(|child| Pid::from_raw(child.parse().unwrap())).collect()
+}
+
+/// GitLab signals the newest process first, and waits for each to exit. Other tools begin with the parents.
+#[tokio::test]
+async fn a_stop_counts_although_the_command_exits_before_leasehold_gets_the_signal() {
+    for begins_with_witness in [true, false] {
+        let mut gated = Gated::new();
+        let running = gated.world.run(&["job", "--once-for", "k"], SCRIPT);
+        assert_eq!(gated.steps.line(), "in");
+        let guardian = children(running.pid())[0];
+        until("the witness runs", async || children(guardian).len() == 2).await;
+        let [command, witness] = children(guardian).try_into().unwrap();
+        if begins_with_witness {
+            kill(witness, Signal::SIGTERM).unwrap();
+            until("the witness is gone", async || kill(witness, None).is_err()).await;
+        } else {
+            kill(guardian, Signal::SIGTERM).unwrap();
+        }
+        kill(command, Signal::SIGTERM).unwrap();
+        assert_ends(running.end(), 143, "was stopped by SIGTERM");
+        assert_eq!(ran(&gated.world, "run job --once-for k echo again").out, "again\n");
+    }
 }
 
 #[test]

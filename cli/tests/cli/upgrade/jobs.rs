@@ -49,7 +49,11 @@ fn continues_record(fleet: &Fleet, (first, second): (Version, Version)) {
     for (options, code, next) in [
         (&["--once-for", "done"][..], 0, 0),
         (&["--once-for", "failed"], 3, 9),
-        (&["--once-for", "final", "--at-most-once"], 4, 0),
+        (
+            &["--once-for", "final", "--at-most-once"],
+            4,
+            if matches!(second, Version::Current) { 64 } else { 0 },
+        ),
         (&["--once-per", "1w"], 0, 0),
     ] {
         assert_eq!(exits(first, options, code), code, "{first:?} {options:?}");

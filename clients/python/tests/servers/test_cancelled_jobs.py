@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 
 from support import in_loop
 
@@ -27,5 +28,7 @@ async def test_a_job_runs_once_wherever_its_first_call_is_cancelled(
             await asyncio.wait([call])
             while await locks.mutex(f"{name}/{delay}").locked():
                 pass
-            await job(delay)
+            # A cancellation just after the work makes the only run a failed one.
+            with suppress(lh.Refused):
+                await job(delay)
         assert runs == list(range(100))

@@ -166,15 +166,6 @@ def test_a_celery_task_is_queued_once_also_across_a_redelivery(
         assert worker.AsyncResult(request()).get() == f"report of {name}"
 
 
-def test_the_wrong_celery_task_is_dropped_after_a_kill(worker: Any, server: Server, name: str) -> None:
-    with redis.Redis.from_url(server("redis")) as client:
-        task = worker.send_task("manual.export", [name])
-        eventually(lambda: client.exists(f"started/{name}"))
-        os.kill(int(client.lpop(f"started/{name}")), signal.SIGKILL)
-        assert task.get() is None
-        assert not client.exists(f"started/{name}")
-
-
 def test_celerys_soft_time_limit_ends_a_hold_and_a_wait(worker: Any, server: Server, name: str) -> None:
     from celery.exceptions import SoftTimeLimitExceeded
 

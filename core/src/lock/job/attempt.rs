@@ -34,6 +34,8 @@ const DELAY_SPREAD_MS: u64 = 5 * 60_000;
 pub struct Attempt {
     pub(super) job: Job,
     pub(super) called_ms: u64,
+    /// See [`Attempt::needing_success`].
+    needs_success: bool,
 }
 
 /// The result of [`Attempt::begin`].
@@ -64,7 +66,7 @@ pub struct Started {
 
 impl Attempt {
     pub(super) fn new(job: Job) -> Self {
-        Self { called_ms: job.now_ms(), job }
+        Self { called_ms: job.now_ms(), job, needs_success: false }
     }
 
     /// Sets when the call was made, such as the start of a process that had to connect first.
@@ -72,6 +74,46 @@ impl Attempt {
     pub fn called_at(mut self, time: SystemTime) -> Self {
         self.called_ms = to_millis(time);
         self
+    }
+
+    /// Declares that the caller cannot tell one skip from another. If the job has a key, only a success then settles it: the call
+    /// waits for an at-most-once run that is in progress, and is refused after one that has failed. Not part of the stable API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needing_success(mut self) -> Self {
+        self.needs_success = self.job.schedule.key().is_some();
+        self
+    }
+
+    /// Returns a final run that is over, unless the caller needs a success and it is none.
+    fn accept(&self, run: Run) -> Result<Run> {
+        if run.is_success() || !self.needs_success {
+            return Ok(run);
+        }
+        let message = format!(
+            "the run for `{}` by {} has not succeeded ({}), and at-most-once allows no second start; check what it has left undone, \
+             and complete that by hand or under a new key",
+            run.key().unwrap_or_default(),
+            run.owner(),
+            run.result(false)
+        );
+        Err(Error::new(ErrorKind::Refused, "job", message).with("job", &self.job.name))
+    }
+
+    /// [Accepts](Self::accept) a final run. Returns `None` if the caller needs a success, and that run may still bring it.
+    async fn conclude(&self, run: Run, deadline: Moment) -> Result<Option<Run>> {
+        if !self.needs_success || run.end().is_some() {
+            return self.accept(run).map(Some);
+        }
+        if !matches!(
+            self.job.client.clock().in_time(deadline, self.job.is_running(&run)).await,
+            Some(Ok(false))
+        ) {
+            return Ok(None);
+        }
+        // Read the record again, because the run may have recorded its end just before it released the lock.
+        let same = self.peek(deadline).await?.filter(|later| later.token() == run.token());
+        same.map(|run| self.accept(run)).transpose()
     }
 
     /// Whether no other run of the same occurrence may follow this one.
@@ -163,8 +205,11 @@ impl Attempt {
     /// # Cancel safety
     /// This method only reads, so it is safe to cancel.
     pub async fn settled_by(&self) -> Result<Option<Run>> {
-        let run = self.peek(self.job.client.clock().now() + CHECK_TIMEOUT).await?;
-        Ok(run.filter(|run| self.is_final(run)))
+        let deadline = self.job.client.clock().now() + CHECK_TIMEOUT;
+        match self.peek(deadline).await?.filter(|run| self.is_final(run)) {
+            Some(run) => Box::pin(self.conclude(run, deadline)).await,
+            None => Ok(None),
+        }
     }
 
     /// Awaits `acquire`, which takes the job's lock, unless a run [settles](Self::settled_by) this occurrence first. It
@@ -213,7 +258,7 @@ impl Attempt {
         while clock.now() < deadline && self.job.is_scheduled() {
             if let Some(run) = self.peek(deadline).await? {
                 if self.is_final(&run) {
-                    return Ok(Some(run));
+                    return Ok(Box::pin(self.conclude(run.clone(), deadline)).await?.or(Some(run)));
                 }
                 // Listing the lock can fail, and the deadline often cuts the last listing off. A run without an end then
                 // counts as running, unless an earlier listing has shown that it is not.
@@ -265,7 +310,7 @@ impl Attempt {
             }
             let occurrence = self.occurrence(&history)?;
             if let Some(run) = occurrence.run.as_ref().filter(|run| self.is_final(run)) {
-                return Ok(Change::Keep(Begin::Skipped(run.clone())));
+                return Ok(Change::Keep(Begin::Skipped(self.accept(run.clone())?)));
             }
             if let Some(later) = last.filter(|run| run.token() > lease.peek_token()) {
                 return Err(fenced_out(lease, later.token().get(), later.owner()));

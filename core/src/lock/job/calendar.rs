@@ -33,6 +33,8 @@ pub struct Calendar {
     pub(super) source: Source,
     /// Whether the time of day has no wildcard.
     pub(super) has_fixed_times: bool,
+    /// See [`Calendar::called_by_cron`].
+    pub(super) suspects_tz: bool,
 }
 
 /// A scheduled time and the one after it, in milliseconds since 1970.
@@ -111,6 +113,7 @@ impl Calendar {
             zone,
             source,
             has_fixed_times: dialect::has_fixed_times(fields),
+            suspects_tz: false,
         };
         match calendar.after(REFERENCE_MS) {
             Some(_) => Ok(calendar),
@@ -125,6 +128,14 @@ impl Calendar {
     #[must_use]
     pub fn with_assumed_zone(self) -> Self {
         Self { source: Source::Runtime, ..self }
+    }
+
+    /// Declares that the caller may be started by cron, which passes the variable `TZ` on but follows `/etc/localtime`. Not part of
+    /// the stable API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn called_by_cron(self) -> Self {
+        Self { suspects_tz: true, ..self }
     }
 
     /// The same expression in another zone.

@@ -62,18 +62,24 @@ impl Calendar {
         })
     }
 
-    /// If the caller gave no zone, and a late call at `ms` is on time in the zone of the variable `CRON_TZ`, explains why the
-    /// call must fail.
+    /// If the caller gave no zone, and a late call at `ms` is on time in a zone that cron may follow, explains why the call must
+    /// fail.
     pub(super) fn crontab_conflict(&self, ms: u64) -> Option<String> {
-        let zone = zone::of_crontab().filter(|_| self.has_fixed_times && self.source != Source::Given)?;
-        let crontab = self.in_zone(zone);
-        (ms < crontab.slot(ms)?.latest_start()).then(|| {
-            format!(
-                "this call is late for the schedule {self}, but on time in {zone}, the zone of the variable CRON_TZ; give the schedule \
-                 its scheduler's zone, as with `--timezone {zone}`",
-                zone = crontab.zone()
-            )
-        })
+        let of_crontab = zone::of_crontab().filter(|_| self.has_fixed_times).map(|zone| {
+            let name = zone.iana_name().unwrap_or("UTC").to_owned();
+            (zone, name, "the zone of the variable CRON_TZ")
+        });
+        let of_host = self.suspects_tz.then(zone::behind_variable).flatten().map(|(zone, name)| {
+            (zone, name, "the zone of /etc/localtime, which cron follows instead of the variable TZ")
+        });
+        let (_, name, origin) = [of_crontab, of_host].into_iter().flatten().find(|(zone, ..)| {
+            self.source != Source::Given
+                && self.in_zone(zone.clone()).slot(ms).is_some_and(|slot| ms < slot.latest_start())
+        })?;
+        Some(format!(
+            "this call is late for the schedule {self}, but on time in {name}, {origin}; give the schedule its scheduler's zone, as \
+             with `--timezone {name}`"
+        ))
     }
 }
 

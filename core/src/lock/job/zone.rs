@@ -55,6 +55,20 @@ pub(super) fn of_crontab() -> Option<TimeZone> {
     named(&std::env::var("CRON_TZ").ok()?).ok()
 }
 
+/// If the variable `TZ` is set, the zone that this host has without it, and that zone's name or a placeholder.
+pub(super) fn behind_variable() -> Option<(TimeZone, String)> {
+    std::env::var_os("TZ")?;
+    let file = match std::fs::read("/etc/localtime") {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound && crate::system::DEFAULTS_TO_UTC => {
+            return Some((TimeZone::UTC, "UTC".to_owned()));
+        }
+        file => file.ok()?,
+    };
+    let link = std::fs::read_link("/etc/localtime").unwrap_or_default();
+    let name = link.to_str().and_then(|path| path.split_once("zoneinfo/")).map_or("ZONE", |(_, name)| name);
+    Some((TimeZone::tzif("localtime", &file).ok()?, name.to_owned()))
+}
+
 /// The zones that a scheduler may be using instead of `zone`, each with a text that gives the cause and the remedy. They may
 /// have the same rules as `zone`.
 pub(super) fn alternatives(
@@ -69,11 +83,8 @@ pub(super) fn alternatives(
         let text = format!("some crons follow the variable CRON_TZ, which is {other}; {}", remedy(other));
         (zone, text)
     });
-    let of_system = std::env::var("TZ").ok().filter(|_| source == Source::Host).and_then(|_| {
-        let zone = TimeZone::tzif("localtime", &std::fs::read("/etc/localtime").ok()?).ok()?;
-        let link = std::fs::read_link("/etc/localtime").unwrap_or_default();
-        let other = link.to_str().and_then(|path| path.split_once("zoneinfo/")).map_or("ZONE", |(_, other)| other);
-        Some((zone, format!("its zone comes from the variable TZ, but cron follows /etc/localtime; {} or `--timezone {name}`", remedy(other))))
+    let of_system = behind_variable().filter(|_| source == Source::Host).map(|(zone, other)| {
+        (zone, format!("its zone comes from the variable TZ, but cron follows /etc/localtime; {} or `--timezone {name}`", remedy(&other)))
     });
     let bundled = TimeZoneDatabase::bundled().get(name).ok().map(|zone| {
         (zone, format!("this host's file for {name} has unexpected rules, as under a mounted /etc/localtime; update or unmount that file, or {}", remedy("UTC")))
