@@ -129,4 +129,5 @@ def _parts(value: object) -> Iterator[object]:
 
 def _is_array(value: object) -> bool:
     """Recognizes the arrays and tables of NumPy, pandas, Polars and the like, but not their scalars."""
-    return any(hasattr(type(value), name) for name in ("ndim", "__array__")) and getattr(value, "ndim", 1) != 0
+    cls = type(value)
+    return (hasattr(cls, "ndim") or hasattr(cls, "__array__")) and getattr(value, "ndim", 1) != 0

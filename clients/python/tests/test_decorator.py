@@ -171,12 +171,12 @@ def test_a_record_has_every_end(jobs: lh.Client) -> None:
     assert [run.end for run in jobs.history("job")] == ["succeeded", "failed", "lock lost"]
 
 
-def test_a_job_that_cannot_get_its_lock_is_busy_unless_its_occurrence_is_running(jobs: lh.Client) -> None:
+def test_a_job_that_cannot_get_its_lock_is_busy_even_if_its_key_is_running(jobs: lh.Client) -> None:
     @jobs.exclusive("job", once_for="{key}", timeout=0)
     def job(key: str) -> str:
-        assert job("a") is None
-        with pytest.raises(lh.Busy):
-            job("b")
+        for other in "ab":
+            with pytest.raises(lh.Busy):
+                job(other)
         return key
 
     assert job("a") == "a"

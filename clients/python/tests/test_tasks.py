@@ -40,7 +40,7 @@ def test_an_unfinished_run_is_reported_for_a_key_or_on_request(
 
 @pytest.mark.parametrize("options", [{}, {"on_busy": "raise"}, {"on_busy": "skip"}])
 def test_a_failed_only_run_of_a_key_is_a_refusal(locks: lh.Client, options: dict[str, Any]) -> None:
-    divide = locks.exclusive("j", once_for="{n}", at_most_once=True, **options)(lambda n: 1 / n)
+    divide = locks.exclusive("j", once_for="{n}", at_most_once=True, timeout=0, **options)(lambda n: 1 / n)
     with pytest.raises(ZeroDivisionError):
         divide(0)
     assert [divide(1), divide(1)] == [1, None]
@@ -77,8 +77,8 @@ def test_a_key_needs_a_value_that_identifies_the_work(locks: lh.Client) -> None:
 
 def test_a_holders_text_forms_no_command_of_a_ci_system(locks: lh.Client, url: str) -> None:
     with lh.connect(url, owner="a\n::error::b") as other, other.mutex("m", payload="##vso[c]").lock():
-        with pytest.raises(lh.Busy) as busy:
-            locks.mutex("m").acquire(timeout=0.01)
+        with pytest.raises(lh.Busy) as busy, locks.mutex("m").lock(timeout=1):
+            pass
         assert "##vso\\[c]" in str(busy.value)
         assert "\n::" not in str(busy.value)
 
