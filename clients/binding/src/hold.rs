@@ -56,6 +56,7 @@ impl Undelivered {
             owner,
             grants: sorted,
             names,
+            reservation: work.reservation,
             owned: Mutex::new(Some(Box::new(Owned {
                 held,
                 connection: Arc::clone(connection),
@@ -378,7 +379,9 @@ impl Hold {
         let is_unused =
             !self.is_reentry && (!self.has_left.load(Relaxed) || self.is_handed_over.load(Relaxed));
         let owned = self.leave(End::Failed).0.or_else(|| is_unused.then(|| self.state.withdraw())?)?;
-        if self.is_reentry || matches!(owned.held, Held::Campaign(..) | Held::Term(_)) {
+        // The claim of work under a reservation is the reservation itself, which must stay.
+        let must_keep_claims = self.is_reentry || self.state.reservation.is_some();
+        if must_keep_claims || matches!(owned.held, Held::Campaign(..) | Held::Term(_)) {
             return Some(Arc::clone(&self.state).release(owned, true).map(|_| Ok(())).left_future());
         }
         let Owned { mut held, connection, work, .. } = *owned;

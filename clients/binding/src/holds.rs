@@ -55,8 +55,9 @@ impl State {
         self.names.iter().map(|name| (name.clone(), self.owner.id, self.serial))
     }
 
-    fn is_on(&self, is_connection: impl Fn(&Connection) -> bool) -> bool {
-        self.with(|owned| Some(is_connection(&owned.connection))) == Some(true)
+    /// Whether it was acquired through this connection, and has not been released.
+    pub(crate) fn is_through(&self, connection: &Connection) -> bool {
+        self.with(|owned| Some(std::ptr::eq(&*owned.connection, connection))) == Some(true)
     }
 
     /// This acquisition's lease on the lock `name`, if it is still valid. For a campaign, that is the lease of its current
@@ -72,8 +73,13 @@ impl State {
     /// How much of `request`'s capacity this hold occupies on the lock `name`.
     fn weight_against(&self, request: &Request, name: &Name) -> Option<u64> {
         self.lease(name)?;
+        // Work under a reservation waits only for other work under the same one.
+        if let Some(token) = request.reservation() {
+            return (self.reservation == Some(token)).then_some(request.capacity.into());
+        }
         self.with(|owned| match (&owned.held, request.spec.kind) {
             (Held::Permit(_, weight), Kind::Permits) => Some(u64::from(*weight)),
+            (Held::ReservedPermits(_), Kind::Permits) => Some(1),
             (_, Kind::Permits | Kind::Campaign) => None,
             (Held::Guards(guards, _), kind) => {
                 (kind != Kind::Read || guards[0].mode() == Mode::Exclusive).then_some(1)
@@ -113,6 +119,11 @@ impl Holds {
         self.states.lock().unpoisoned().range(keys).map(|(_, state)| Arc::clone(state)).collect()
     }
 
+    /// The holds that work under a reservation of this lock, even if they are lost.
+    pub(crate) fn workers(&self, name: &Name) -> Vec<Arc<State>> {
+        self.on(name, ANY_OWNER).into_iter().filter(|state| state.reservation.is_some()).collect()
+    }
+
     /// The holds on this lock that cannot be released while `owner` waits.
     pub(crate) fn own(&self, name: &Name, owner: Owner) -> Vec<Arc<State>> {
         if owner.id == 0 {
@@ -130,7 +141,7 @@ impl Holds {
     /// Whether this connection holds the lock `name` for any purpose other than the work that is called `work`.
     pub(crate) fn has_other_work(&self, name: &Name, connection: &Connection, work: &str) -> bool {
         self.on(name, ANY_OWNER).iter().any(|state| {
-            state.is_on(|other| std::ptr::eq(other, connection))
+            state.is_through(connection)
                 && state.lease(name).is_some()
                 && state.with(|owned| Some(owned.work.name.as_deref() != Some(work))) == Some(true)
         })
@@ -171,7 +182,8 @@ impl Holds {
         let own = self.own(&request.locks[0], Owner { blocks_thread: false, ..owner });
         own.iter()
             .rev()
-            .filter(|state| state.is_on(|other| std::ptr::eq(other, connection)))
+            .filter(|state| state.is_through(connection))
+            .filter(|state| request.reservation().is_none_or(|token| state.reservation == Some(token)))
             .find_map(reenter)
             .transpose()
     }
@@ -205,12 +217,15 @@ impl Holds {
         if self.own_blocker(request, owner, |_| true).is_none() {
             return Ok(false);
         }
-        let is_here = |state: &State| state.is_on(|other| std::ptr::eq(other, connection));
+        let is_here = |state: &State| state.is_through(connection);
         let Some(name) = self.own_blocker(request, owner, is_here) else { return Ok(true) };
         let remedy = match request.spec.kind {
             _ if owner.blocks_thread => {
                 "this call blocks the event loop or scheduler of its holder, and a task or a copied context cannot re-enter; pass \
                  the guard on, use the asynchronous API or another thread"
+            }
+            _ if request.found.is_some() => {
+                "guards under one reservation exclude each other, so pass the guard on"
             }
             Kind::Mutex if !request.spec.reentrant => {
                 &format!("it is not reentrant, so {} or release it first", make_reentrant())

@@ -5,12 +5,13 @@ use std::time::{Duration, SystemTime};
 
 use leasehold::{ClaimView, ErrorKind, Name, Query, QueueView, Reach, Token};
 use leasehold_core::UndeliveredReservation;
+use leasehold_core::kit::forward::work_companion;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::runtime::within;
-use crate::spec::{self, duration};
-use crate::{Connection, Failure, Request, Result, Spec};
+use crate::spec::duration;
+use crate::{Connection, Failure, Request, Result, Spec, reservation};
 
 /// How many queues one request of `inspect` asks for.
 const PAGE_SIZE: usize = 500;
@@ -27,11 +28,13 @@ pub(crate) enum Question {
     History { name: String },
     Forget { name: String },
     Reserve { lock: Box<Spec>, duration_ms: f64 },
-    ExtendReservation { name: String, token: i64, duration_ms: f64 },
-    EndReservation { name: String, token: i64 },
+    ExtendReservation { lock: Box<Spec>, duration_ms: f64 },
+    EndReservation { lock: Box<Spec> },
+    Reservations { lock: Box<Spec> },
 }
 
-/// The result of a query, until its caller takes it. If the caller is cancelled first, dropping this withdraws a reservation.
+/// The result of a query, until its caller takes it. If the caller is cancelled first, dropping this withdraws a reservation
+/// that has no owner id.
 pub struct QueryResult {
     value: Value,
     /// The reservation, if the query made one, and its connection, which must stay open so that it can be withdrawn.
@@ -42,17 +45,16 @@ impl QueryResult {
     /// Returns the result as JSON. If the query made a reservation, it is no longer withdrawn.
     pub fn deliver(self) -> Value {
         self.reservation.map_or(self.value, |(reservation, _)| {
-            let member = reservation.member().map(str::to_owned);
-            json!({ "member": member, "token": reservation.deliver().get() })
+            let reserved = reservation.deliver();
+            json!({ "member": reserved.member, "token": reserved.token.get() })
         })
     }
 
-    /// The query that ends the reservation which this query has made.
+    /// The query that ends the reservation which this query has made. One with an owner id is never undone.
     pub fn undo(&self) -> Option<String> {
-        let (made, _) = self.reservation.as_ref()?;
-        Some(
-            json!({ "what": "endReservation", "name": made.name(), "token": made.token().get() }).to_string(),
-        )
+        let made = self.reservation.as_ref().filter(|(made, _)| made.is_withdrawable())?.0.reserved();
+        let lock = json!({ "names": [made.name], "reservation": { "token": made.token.get() } });
+        Some(json!({ "what": "endReservation", "lock": lock }).to_string())
     }
 }
 
@@ -66,6 +68,7 @@ pub async fn answer(connection: Arc<Connection>, query: String) -> Result<QueryR
 impl Question {
     pub(crate) async fn answer(self, connection: Arc<Connection>) -> Result<QueryResult> {
         let client = |name| connection.client(name, None);
+        let request = |lock: &Spec| Request::new(lock.clone());
         let value = match &self {
             Self::Ping {} => {
                 let client = client("").await?;
@@ -82,7 +85,9 @@ impl Question {
                 json!({ "engine": info.engine, "owner": client.owner(), "local": is_local, "jobs": has_jobs })
             }
             Self::Inspect { prefix } => inspect(&client(prefix).await?, prefix).await?,
-            Self::HasWaiters { name } => has_waiters(&client(name).await?, &Name::new(name)?).await?.into(),
+            Self::HasWaiters { name } => {
+                has_waiters(&client(name).await?, &contended(&connection, Name::new(name)?)).await?.into()
+            }
             Self::Leader { name } => leader(client(name).await?.election(name)?.leader().await?),
             Self::NextLeader { name, after, timeout_ms } => {
                 let (after, timeout) = (after.and_then(Token::new), duration("the timeout", *timeout_ms)?);
@@ -100,19 +105,21 @@ impl Question {
             Self::Forget { name } => client(name).await?.job(name)?.forget().await?.into(),
             Self::Reserve { lock, duration_ms } => {
                 let span = duration("the reservation", Some(*duration_ms))?.unwrap_or_default();
-                let reserved = Request::new(Spec::clone(lock))?.reserve(&connection, span).await?;
+                let reserved = request(lock)?.reserve(&connection, span).await?;
                 let reservation = reserved.map(|reservation| (reservation, connection));
                 return Ok(QueryResult { value: Value::Null, reservation });
             }
-            Self::ExtendReservation { name, token, duration_ms } => {
-                let token = spec::token(*token)?;
+            Self::ExtendReservation { lock, duration_ms } => {
                 let span = duration("the reservation", Some(*duration_ms))?.unwrap_or_default();
-                millis(client(name).await?.mutex(name)?.extend_reservation(token, span).await?).into()
+                millis(request(lock)?.extend_reservation(&connection, span).await?).into()
             }
-            Self::EndReservation { name, token } => {
-                let token = spec::token(*token)?;
-                client(name).await?.mutex(name)?.end_reservation(token).await?.into()
-            }
+            Self::EndReservation { lock } => request(lock)?.end_reservation(&connection).await?.into(),
+            Self::Reservations { lock } => request(lock)?
+                .read_reservations(&connection)
+                .await?
+                .iter()
+                .map(reservation::to_json)
+                .collect(),
         };
         Ok(QueryResult { value, reservation: None })
     }
@@ -130,6 +137,14 @@ async fn inspect(client: &leasehold::Client, prefix: &str) -> Result<Value> {
             return Ok(queues.into());
         }
     }
+}
+
+/// The lock whose waiters this connection's exclusive hold on `name` blocks. Work under a reservation blocks only other such work,
+/// because the waiters of the lock itself must wait for the reservation's end anyway.
+fn contended(connection: &Connection, name: Name) -> Name {
+    let workers = connection.process.holds.workers(&name);
+    let worker = workers.iter().find(|state| state.is_through(connection) && state.lease(&name).is_some());
+    worker.and_then(|state| work_companion(&name, state.reservation?, true)).unwrap_or(name)
 }
 
 /// Whether a caller waits for this lock; `None` if the engine does not list the waiters of other clients.

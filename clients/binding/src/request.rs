@@ -9,8 +9,8 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesOrdered;
 use leasehold::clock::BootClock;
-use leasehold::{Clock, Guard, IfFree, Name, Query};
-use leasehold_core::UndeliveredReservation;
+use leasehold::{Clock, Guard, IfFree, Name, Query, ReservationState};
+use leasehold_core::FoundReservation;
 use leasehold_core::sync::Unpoisoned;
 
 use crate::election::Campaign;
@@ -31,7 +31,7 @@ const QUIET_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// The most locks that [`Request::locked`] reads at once.
 const READS_MAX: usize = 100;
 /// The same for the engines that serve reads one after the other, because the timeouts of a group start together.
-const SERIAL_READS_MAX: usize = 12;
+pub(crate) const SERIAL_READS_MAX: usize = 12;
 
 /// A request whose arguments are valid. A job's request belongs to the occurrence in which the request was created.
 pub struct Request {
@@ -46,6 +46,8 @@ pub struct Request {
     pub(crate) at_most: Option<Duration>,
     pub(crate) grace: Option<Duration>,
     schedule: Option<Schedule>,
+    /// The reservation under which it works, once that has been [found](Self::resolve).
+    pub(crate) found: Option<Box<FoundReservation>>,
     /// Whether a warning has already reported that this request was skipped, so that the host language need not log it.
     pub has_warned: AtomicBool,
     /// Who held the lock during its latest long wait.
@@ -85,10 +87,15 @@ macro_rules! with_terms {
         if $request.spec.fenced { lock.fenced() } else { lock }
     }};
 }
+pub(crate) use with_terms;
 
 impl Request {
     /// Validates the arguments. Nothing is sent.
     pub fn new(spec: Spec) -> Result<Arc<Self>> {
+        Self::under(spec, None)
+    }
+
+    pub(crate) fn under(spec: Spec, found: Option<Box<FoundReservation>>) -> Result<Arc<Self>> {
         let (capacity, weight) = spec.permits()?;
         Ok(Arc::new(Self {
             locks: spec.locks()?,
@@ -100,6 +107,7 @@ impl Request {
             at_most: positive_duration("the maximum hold", spec.at_most_ms)?,
             grace: duration("the grace period", spec.grace_ms)?,
             schedule: (spec.kind == Kind::Job).then(|| Schedule::new(&spec.job)).transpose()?,
+            found,
             has_warned: false.into(),
             holders: Mutex::default(),
             spec,
@@ -141,6 +149,14 @@ impl Request {
         owner: Owner,
         within: Within,
     ) -> Result<BoxFuture<'static, Result<Acquired>>> {
+        if self.spec.reservation.is_some() && self.found.is_none() {
+            return Ok(Box::pin(async move {
+                let acquired = self.resolve(&connection).await?.start(connection, owner, within)?.await;
+                *self.holders.lock().unpoisoned() =
+                    Some("other work is running under its reservation".into());
+                acquired
+            }));
+        }
         let retake = Retake { request: self, connection, owner, within };
         if retake.is_needed() {
             return Ok(Box::pin(retake.run()));
@@ -247,6 +263,12 @@ impl Request {
         let name = self.spec.names[0].as_str();
         let client = connection.client(name, self.timeout).await?;
         self.refuse_nested(&client).await?;
+        if let Some(found) = &self.found {
+            return Ok(Box::pin(self.work_under(found))
+                .await?
+                .map(keep)
+                .map_or(Acquired::Busy, Acquired::Held));
+        }
         let single = |guard: Guard| Held::Guards(vec![guard], None);
         let lock = async |mutex: leasehold::Mutex| Ok(acquire!(mutex, lock / lock_within()));
         if let Some(schedule) = &self.schedule {
@@ -276,42 +298,6 @@ impl Request {
         Ok(acquired)
     }
 
-    /// Reserves the mutex, the permits or a member of the pool with a new claim, never as a re-entry.
-    pub(crate) async fn reserve(
-        &self,
-        connection: &Connection,
-        span: Duration,
-    ) -> Result<Option<UndeliveredReservation>> {
-        let (name, wait) = (self.spec.names[0].as_str(), self.timeout.unwrap_or(Duration::MAX));
-        let pool = (self.spec.kind == Kind::Pool).then_some(name);
-        if let Some(engine) = &connection.test_engine
-            && !engine.0.target(&self.locks, pool).admit(self.timeout.is_some()).await?
-        {
-            return Ok(None);
-        }
-        let client = connection.client(name, self.timeout).await?;
-        let reserve = Box::pin(async {
-            Ok(match self.spec.kind {
-                Kind::Mutex => with_terms!(self, client.mutex(name)?).reserve_undelivered(span, wait).await?,
-                Kind::Permits => {
-                    let semaphore = with_terms!(self, client.semaphore(name, self.capacity)?);
-                    semaphore.reserve_undelivered(self.weight, span, wait).await?
-                }
-                Kind::Pool => {
-                    let pool = with_terms!(self, client.pool(name, &self.spec.members)?);
-                    pool.reserve_undelivered(span, wait).await?
-                }
-                _ => {
-                    return Err(Failure::invalid("only a mutex, permits or a pool's member can be reserved"));
-                }
-            })
-        });
-        self.refuse_nested(&client).await?;
-        let reservation = self.naming_holders(connection, reserve).await?;
-        connection.warn_of_route(&client, &self.locks[0]);
-        Ok(reservation)
-    }
-
     /// The work under a hold that begins now.
     fn work(&self) -> Work {
         Work {
@@ -322,6 +308,7 @@ impl Request {
             is_fenced: self.spec.fenced,
             finishes_on_stop: self.spec.job.finishes_on_stop,
             has_limited_starts: false,
+            reservation: self.reservation(),
         }
     }
 
@@ -336,6 +323,10 @@ impl Request {
 
     /// Asks the engine whether a new owner would have to wait now. It takes no lock.
     pub async fn locked(self: Arc<Self>, connection: Arc<Connection>) -> Result<bool> {
+        if self.spec.reservation.is_some() {
+            let views = Box::pin(self.read_reservations(&connection)).await?;
+            return Ok(views.iter().any(|view| view.state == ReservationState::InUse));
+        }
         let needs_all = self.spec.kind != Kind::Pool;
         let (mut rest, mut size) = (&self.locks[..], 1);
         let client = connection.client(rest[0].as_str(), None).await?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use leasehold::{CAPACITY_MAX, Name, Pool, Token};
 use serde::Deserialize;
 
-use crate::{Failure, JobSpec, Result};
+use crate::{Failure, JobSpec, ReservationKey, Result};
 
 const MILLIS_MAX: f64 = 100.0 * 365.0 * 24.0 * 3600.0 * 1000.0;
 
@@ -64,6 +64,8 @@ pub struct Spec {
     pub weight: Option<i64>,
     /// The members of the pool.
     pub members: Vec<String>,
+    /// Names a reservation of the lock. An acquisition then works under it.
+    pub reservation: Option<ReservationKey>,
     /// The schedule of the job.
     pub job: JobSpec,
     /// How long before the end of its lease a leader steps down.

@@ -35,7 +35,7 @@ from ._errors import (
 from ._lease import Lease
 from ._lock import Lock
 from ._native import VERSION
-from ._records import Claim, Leader, Queue, Run
+from ._records import Claim, Leader, Queue, Reservation, Run
 from ._sync import (
     All,
     Campaign,
@@ -78,6 +78,7 @@ __all__ = [
     "Queue",
     "QueueFull",
     "Refused",
+    "Reservation",
     "Run",
     "RwLock",
     "Semaphore",

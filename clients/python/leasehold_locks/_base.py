@@ -25,6 +25,17 @@ def _token(token: int) -> int:
     return _arguments.count("the reservation's token", token, _TOKEN_MAX)
 
 
+def _key(token: int | None, owner_id: str | None) -> int | str:
+    """Checks the arguments that name a reservation. A number is its token, and text is its owner id."""
+    if isinstance(token, str):
+        raise TypeError("the reservation's token must be an int, not str; pass an id as `owner_id=`")
+    if token is not None and owner_id is None:
+        return _token(token)
+    if token is None and owner_id is not None:
+        return _arguments.text("owner_id", owner_id)
+    raise TypeError("a reservation is named by its token or by `owner_id=`; pass exactly one of them")
+
+
 def _with_absolute_path(url: str) -> str:
     """Makes a relative path in a `sqlite:` or `config:` URL absolute.
 
@@ -242,10 +253,11 @@ class Handle:
         timeout: Seconds | None,
         on_busy: Literal["raise", "none"],
         guard_class: type,
+        reservation: int | str | None = None,
     ) -> _native.Request:
         seconds = _arguments.seconds("timeout", timeout)
         terms = self._terms, seconds, on_busy, guard_class, self._ends_with_block
-        return _request.create(self._client, kind, self._names, *terms)
+        return _request.create(self._client, kind, self._names, *terms, reservation=reservation)
 
     def _locked(self, kind: tuple[Any, ...]) -> _native.Call:
         return _native.Request(self._client, kind, self._names, self._terms, None, "none", object).locked()
@@ -270,20 +282,51 @@ class Handle:
 class Reservable(Handle):
     """A handle that can be reserved."""
 
-    def _reserve(self, duration: Seconds, timeout: Seconds | None, **kind: object) -> _native.Call:
+    def _reserved_kind(self) -> tuple[Any, ...]:
+        return ("mutex",)
+
+    def _describe(self, key: int | str | None, kind: tuple[Any, ...] | None = None) -> dict[str, object]:
+        """Returns the `lock` of a query about reservations."""
+        name, *parameters = kind or self._reserved_kind()
+        fields = {"mutex": [], "permits": ["capacity", "weight"], "pool": ["members"]}[name]
+        reservation = None if key is None else {"ownerId" if isinstance(key, str) else "token": key}
+        lock = {"kind": name, "names": self._names, "reservation": reservation}
+        return lock | dict(zip(fields, parameters, strict=True))
+
+    def _reserve(
+        self,
+        duration: Seconds,
+        timeout: Seconds | None,
+        owner_id: str | None,
+        kind: tuple[Any, ...] | None = None,
+    ) -> _native.Call:
         ttl, _, _, payload, fenced, _ = self._terms
         seconds = _arguments.seconds("timeout", timeout)
         times = {"ttlMs": ttl and ttl * 1000, "timeoutMs": seconds and seconds * 1000}
-        lock = {"names": self._names, "payload": payload, "fenced": fenced, **times, **kind}
+        key = None if owner_id is None else _key(None, owner_id)
+        lock = {**self._describe(key, kind), "payload": payload, "fenced": fenced, **times}
         question = {"what": "reserve", "lock": lock, "durationMs": _arguments.duration(duration) * 1000}
         return self._client.reserve(json.dumps(question))
 
-    def _ask_reservation(self, what: str, token: int, **fields: object) -> _native.Call:
-        return _records.ask(self._client, what, name=self._names[0], token=_token(token), **fields)
+    def _extend_reservation(
+        self, token: int | None, duration: Seconds | None, owner_id: str | None
+    ) -> _native.Call:
+        if token is not None and owner_id is not None and duration is None:
+            raise TypeError("the first argument is a token; with `owner_id=`, pass the time as `duration=`")
+        lock, millis = self._describe(_key(token, owner_id)), _arguments.duration(duration) * 1000
+        return _records.ask(self._client, "extendReservation", lock=lock, durationMs=millis)
 
-    def _extend_reservation(self, token: int, duration: Seconds) -> _native.Call:
-        millis = _arguments.duration(duration) * 1000
-        return self._ask_reservation("extendReservation", token, durationMs=millis)
+    def _end_reservation(self, token: int | None, owner_id: str | None) -> _native.Call:
+        return _records.ask(self._client, "endReservation", lock=self._describe(_key(token, owner_id)))
+
+    def _reservations(self, owner_id: str | None) -> _native.Call:
+        key = None if owner_id is None else _key(None, owner_id)
+        return _records.ask(self._client, "reservations", lock=self._describe(key))
+
+    def _work_under(
+        self, token: int | None, owner_id: str | None, timeout: Seconds | None, guard_class: type
+    ) -> _native.Request:
+        return self._request(self._reserved_kind(), timeout, "raise", guard_class, _key(token, owner_id))
 
 
 class BaseMutex(Reservable):
@@ -305,9 +348,8 @@ class BaseSemaphore(Reservable):
     def _kind(self, permits: int) -> tuple[str, int, int]:
         return ("permits", self._permits, _arguments.count("permits", permits, self._permits))
 
-    def _reserve_permits(self, duration: Seconds, timeout: Seconds | None, permits: int) -> _native.Call:
-        kind, capacity, weight = self._kind(permits)
-        return self._reserve(duration, timeout, kind=kind, capacity=capacity, weight=weight)
+    def _reserved_kind(self) -> tuple[Any, ...]:
+        return self._kind(1)
 
 
 class BasePool(Reservable):
@@ -320,8 +362,8 @@ class BasePool(Reservable):
         _arguments.refuse_reentrant("a pool", options)
         self._kind = ("pool", _arguments.members(name, members))
 
-    def _reserve_member(self, duration: Seconds, timeout: Seconds | None) -> _native.Call:
-        return self._reserve(duration, timeout, kind="pool", members=self._kind[1])
+    def _reserved_kind(self) -> tuple[Any, ...]:
+        return self._kind
 
 
 class BaseElection(Handle):

@@ -1,8 +1,8 @@
-"""The queries of `inspect`, `leader` and `history`, and their plain results."""
+"""The queries of `inspect`, `leader`, `history` and `reservations`, and their plain results."""
 
 import json
 from datetime import UTC, datetime
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from . import _native
 
@@ -67,6 +67,24 @@ class Leader(NamedTuple):
     token: int
 
 
+class Reservation(NamedTuple):
+    """A reservation as the engine lists it."""
+
+    name: str
+    """The lock's name, which is `POOL/MEMBER` for a pool."""
+    token: int
+    state: Literal["idle", "in-use", "ending"]
+    """An `ending` reservation has been ended, and keeps the lock until the work under it has stopped."""
+    until: datetime
+    """When it expires, in UTC and by this host's clock. Work under it can move that time."""
+    owner: str
+    """The label of the client that has made it."""
+    owner_id: str | None
+    payload: str | None
+    worker: str | None
+    """The label of the client that works under it."""
+
+
 class Run(NamedTuple):
     """One run of a job."""
 
@@ -112,15 +130,23 @@ def flag(answer: str) -> bool:
     return bool(json.loads(answer))
 
 
-def reserved_token(made: tuple[str, str] | None) -> int | None:
-    return None if made is None else int(json.loads(made[0])["token"])
-
-
-def reserved_member(made: tuple[str, str] | None) -> tuple[str, int] | None:
-    if made is None:
-        return None
+def reserved_token(made: tuple[str, str | None]) -> int | None:
     row = json.loads(made[0])
-    return row["member"], row["token"]
+    return None if row is None else int(row["token"])
+
+
+def reserved_member(made: tuple[str, str | None]) -> tuple[str, int] | None:
+    row = json.loads(made[0])
+    return None if row is None else (row["member"], row["token"])
+
+
+def reservations(answer: str) -> list[Reservation]:
+    return [_reservation(row) for row in json.loads(answer)]
+
+
+def _reservation(row: dict[str, Any]) -> Reservation:
+    until, owner_id = datetime.fromtimestamp(row.pop("untilMs") / 1000, UTC), row.pop("ownerId")
+    return Reservation(until=until, owner_id=owner_id, **row)
 
 
 def queues(answer: str) -> list[Queue]:

@@ -20,10 +20,13 @@ def create(
     ends_with_block: bool,
     place: str | None = None,
     skips: str | None = None,
+    reservation: int | str | None = None,
 ) -> _native.Request:
     _green.refuse_eventlet(waits=timeout != 0)
     tracker = Tracker(client, kind[0], names[0], protects=not ends_with_block, is_for_block=on_busy != "none")
     tracker.refusal = _hooks.install()
     if terms[5]:
         tracker.check_generators(place)
-    return _native.Request(client, kind, names, terms, timeout, on_busy, guard_class, tracker, skips)
+    return _native.Request(
+        client, kind, names, terms, timeout, on_busy, guard_class, tracker, skips, reservation
+    )

@@ -19,7 +19,7 @@ from ._base import (
 )
 from ._lease import BaseCampaign, BaseTerm, Lease, Leases, MemberLease
 from ._lock import Lock
-from ._records import Leader, Queue, Run
+from ._records import Leader, Queue, Reservation, Run
 
 if TYPE_CHECKING:
     from . import aio
@@ -113,26 +113,49 @@ class Guards(Leases):
             _wait(self._hold.release())
 
 
-class _ByToken(Reservable):
-    def extend_reservation(self, token: int, duration: Seconds) -> float:
-        """Makes the reservation with this token last at least this long from now, from any process.
+class _Reservations(Reservable):
+    """The calls that name a reservation by its `token` or its `owner_id`. A pool takes only the id."""
+
+    def extend_reservation(
+        self, token: int | None = None, duration: Seconds | None = None, *, owner_id: str | None = None
+    ) -> float:
+        """Makes the reservation with this token or id last at least `duration` from now, from any process.
 
         It never shortens a reservation, and returns about how many seconds are left.
 
         Raises:
             Lost: The reservation has expired or was ended.
         """
-        return int(self._extend_reservation(token, duration).wait()) / 1000
+        return int(self._extend_reservation(token, duration, owner_id).wait()) / 1000
 
-    def end_reservation(self, token: int) -> bool:
-        """Ends the reservation with this token, from any process. Returns whether it was found.
+    def end_reservation(self, token: int | None = None, *, owner_id: str | None = None) -> bool:
+        """Ends the reservation with this token or id, from any process. Returns whether it was found.
 
-        It ends no other hold, so a late or repeated call is harmless.
+        A guard that works under it is lost, and keeps the lock taken until its block ends. The call waits for
+        that, unless the guard belongs to this process.
         """
-        return _records.flag(self._ask_reservation("endReservation", token).wait())
+        return _records.flag(self._end_reservation(token, owner_id).wait())
+
+    def reservations(self, *, owner_id: str | None = None) -> list[Reservation]:
+        """Reads the lock's reservations, or only that of this id. They can change at any time."""
+        return _records.reservations(self._reservations(owner_id).wait())
+
+    def work_under(
+        self, token: int | None = None, *, owner_id: str | None = None, timeout: Seconds | None = None
+    ) -> AbstractContextManager[Guard, None]:
+        """Returns a context manager that holds a guard under the reservation with this token or id.
+
+        The guard has the reservation's token, and keeps it from expiring. Leaving the block does not end the
+        reservation. Blocks under one reservation take turns, and `timeout` is the wait for the previous one.
+
+        Raises:
+            Lost: The reservation had expired or was ended, on entry or during the block.
+            Busy: On entry, if other work is still running under it when the timeout ends.
+        """
+        return self._work_under(token, owner_id, timeout, Guard)
 
 
-class Mutex(BaseMutex, _ByToken):
+class Mutex(BaseMutex, _Reservations):
     """A lock with one holder at a time. It is reentrant only with `reentrant=True`."""
 
     def lock(self, timeout: Seconds | None = None) -> AbstractContextManager[Guard, None]:
@@ -166,7 +189,9 @@ class Mutex(BaseMutex, _ByToken):
         """Returns this mutex as a picklable object with the methods of `threading.Lock`, as for Dask."""
         return Lock(self)
 
-    def reserve(self, duration: Seconds, *, timeout: Seconds | None = 0) -> int | None:
+    def reserve(
+        self, duration: Seconds, *, timeout: Seconds | None = 0, owner_id: str | None = None
+    ) -> int | None:
         """Takes the lock for this long without a guard. Returns its fencing token, or `None` if it is busy.
 
         Nothing renews a reservation, and it outlasts this process. The engine must have minimum holds.
@@ -174,8 +199,11 @@ class Mutex(BaseMutex, _ByToken):
         Args:
             duration: How long the reservation lasts, from the grant.
             timeout: How long to wait in the queue: by default not at all, and with `None` without a limit.
+            owner_id: An id of 1 to 200 bytes, with which any process can name the reservation. If the id has
+                one already, that is extended and keeps its token. An interrupted or failed call never
+                withdraws a grant that has an id, so repeat the call or end the reservation.
         """
-        return _receive(_records.reserved_token, self._reserve, duration, timeout)
+        return _receive(_records.reserved_token, self._reserve, duration, timeout, owner_id)
 
 
 class RwLock(Handle):
@@ -208,7 +236,7 @@ class RwLock(Handle):
         return bool(self._locked(("write",)).wait())
 
 
-class Semaphore(BaseSemaphore, _ByToken):
+class Semaphore(BaseSemaphore, _Reservations):
     """A lock with a fixed number of permits. A fence cannot check their tokens."""
 
     def lock(
@@ -226,12 +254,16 @@ class Semaphore(BaseSemaphore, _ByToken):
         """Asks the engine whether no permit is free. That can change at any time."""
         return bool(self._locked(self._kind(1)).wait())
 
-    def reserve(self, duration: Seconds, *, timeout: Seconds | None = 0, permits: int = 1) -> int | None:
+    def reserve(
+        self, duration: Seconds, *, timeout: Seconds | None = 0, permits: int = 1, owner_id: str | None = None
+    ) -> int | None:
         """Reserves this many permits under one token; see `Mutex.reserve`."""
-        return _receive(_records.reserved_token, self._reserve_permits, duration, timeout, permits)
+        return _receive(
+            _records.reserved_token, self._reserve, duration, timeout, owner_id, self._kind(permits)
+        )
 
 
-class Pool(BasePool):
+class Pool(BasePool, _Reservations):
     """Any free one of several mutexes. Waiters with the same members are served in order."""
 
     def lock(self, timeout: Seconds | None = None) -> AbstractContextManager[PoolGuard, None]:
@@ -247,12 +279,20 @@ class Pool(BasePool):
         """Asks the engine whether no member is free. That can change at any time."""
         return bool(self._locked(self._kind).wait())
 
-    def reserve(self, duration: Seconds, *, timeout: Seconds | None = 0) -> tuple[str, int] | None:
+    def reserve(
+        self, duration: Seconds, *, timeout: Seconds | None = 0, owner_id: str | None = None
+    ) -> tuple[str, int] | None:
         """Reserves a member, and returns it with its token; see `Mutex.reserve`.
 
-        Extend or end the reservation through the mutex `POOL/MEMBER`.
+        Use its owner id on this pool, or its token on the mutex `POOL/MEMBER`.
         """
-        return _receive(_records.reserved_member, self._reserve_member, duration, timeout)
+        return _receive(_records.reserved_member, self._reserve, duration, timeout, owner_id)
+
+    def work_under(
+        self, token: int | None = None, *, owner_id: str | None = None, timeout: Seconds | None = None
+    ) -> AbstractContextManager[PoolGuard, None]:
+        """Returns a context manager for work on the member of this id; see `Mutex.work_under`."""
+        return self._work_under(token, owner_id, timeout, PoolGuard)
 
 
 class All(Handle):

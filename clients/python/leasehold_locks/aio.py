@@ -28,7 +28,7 @@ from ._base import (
     Reservable,
 )
 from ._lease import BaseCampaign, BaseTerm, Lease, Leases, MemberLease
-from ._records import Leader, Queue, Run
+from ._records import Leader, Queue, Reservation, Run
 from ._service import OnLoop
 
 __all__ = [
@@ -104,17 +104,29 @@ class Guards(Leases):
             await wait(self._hold.release())
 
 
-class _ByToken(Reservable):
-    async def extend_reservation(self, token: int, duration: Seconds) -> float:
-        """Extends the reservation with this token; see `leasehold_locks.Mutex.extend_reservation`."""
-        return int(await wait(self._extend_reservation(token, duration))) / 1000
+class _Reservations(Reservable):
+    async def extend_reservation(
+        self, token: int | None = None, duration: Seconds | None = None, *, owner_id: str | None = None
+    ) -> float:
+        """Extends the reservation with this token or id; see `leasehold_locks.Mutex.extend_reservation`."""
+        return int(await wait(self._extend_reservation(token, duration, owner_id))) / 1000
 
-    async def end_reservation(self, token: int) -> bool:
-        """Ends the reservation with this token, from any process. Returns whether it was found."""
-        return _records.flag(await wait(self._ask_reservation("endReservation", token)))
+    async def end_reservation(self, token: int | None = None, *, owner_id: str | None = None) -> bool:
+        """Ends the reservation with this token or id; see `leasehold_locks.Mutex.end_reservation`."""
+        return _records.flag(await wait(self._end_reservation(token, owner_id)))
+
+    async def reservations(self, *, owner_id: str | None = None) -> list[Reservation]:
+        """Reads the lock's reservations, or only that of this id. They can change at any time."""
+        return _records.reservations(await wait(self._reservations(owner_id)))
+
+    def work_under(
+        self, token: int | None = None, *, owner_id: str | None = None, timeout: Seconds | None = None
+    ) -> AbstractAsyncContextManager[Guard, None]:
+        """See `leasehold_locks.Mutex.work_under`. The end of the reservation cancels the body."""
+        return Scope(self._work_under(token, owner_id, timeout, Guard))
 
 
-class Mutex(BaseMutex, _ByToken):
+class Mutex(BaseMutex, _Reservations):
     """A lock with one holder at a time. It is reentrant only with `reentrant=True`."""
 
     def lock(self, timeout: Seconds | None = None) -> AbstractAsyncContextManager[Guard, None]:
@@ -144,9 +156,11 @@ class Mutex(BaseMutex, _ByToken):
         """Asks the engine whether any client holds the lock. That can change at any time."""
         return bool(await wait(self._locked(("mutex",))))
 
-    async def reserve(self, duration: Seconds, *, timeout: Seconds | None = 0) -> int | None:
+    async def reserve(
+        self, duration: Seconds, *, timeout: Seconds | None = 0, owner_id: str | None = None
+    ) -> int | None:
         """Takes the lock for this long without a guard; see `leasehold_locks.Mutex.reserve`."""
-        return await receive(_records.reserved_token, self._reserve, duration, timeout)
+        return await receive(_records.reserved_token, self._reserve, duration, timeout, owner_id)
 
 
 class RwLock(Handle):
@@ -179,7 +193,7 @@ class RwLock(Handle):
         return bool(await wait(self._locked(("write",))))
 
 
-class Semaphore(BaseSemaphore, _ByToken):
+class Semaphore(BaseSemaphore, _Reservations):
     """A lock with a fixed number of permits. A fence cannot check their tokens."""
 
     def lock(
@@ -198,13 +212,15 @@ class Semaphore(BaseSemaphore, _ByToken):
         return bool(await wait(self._locked(self._kind(1))))
 
     async def reserve(
-        self, duration: Seconds, *, timeout: Seconds | None = 0, permits: int = 1
+        self, duration: Seconds, *, timeout: Seconds | None = 0, permits: int = 1, owner_id: str | None = None
     ) -> int | None:
         """Reserves this many permits under one token; see `leasehold_locks.Mutex.reserve`."""
-        return await receive(_records.reserved_token, self._reserve_permits, duration, timeout, permits)
+        return await receive(
+            _records.reserved_token, self._reserve, duration, timeout, owner_id, self._kind(permits)
+        )
 
 
-class Pool(BasePool):
+class Pool(BasePool, _Reservations):
     """Any free one of several mutexes. Waiters with the same members are served in order."""
 
     def lock(self, timeout: Seconds | None = None) -> AbstractAsyncContextManager[PoolGuard, None]:
@@ -220,9 +236,17 @@ class Pool(BasePool):
         """Asks the engine whether no member is free. That can change at any time."""
         return bool(await wait(self._locked(self._kind)))
 
-    async def reserve(self, duration: Seconds, *, timeout: Seconds | None = 0) -> tuple[str, int] | None:
+    async def reserve(
+        self, duration: Seconds, *, timeout: Seconds | None = 0, owner_id: str | None = None
+    ) -> tuple[str, int] | None:
         """Reserves a member, and returns it with its token; see `leasehold_locks.Pool.reserve`."""
-        return await receive(_records.reserved_member, self._reserve_member, duration, timeout)
+        return await receive(_records.reserved_member, self._reserve, duration, timeout, owner_id)
+
+    def work_under(
+        self, token: int | None = None, *, owner_id: str | None = None, timeout: Seconds | None = None
+    ) -> AbstractAsyncContextManager[PoolGuard, None]:
+        """Returns a context manager for work on the member of this id; see `Mutex.work_under`."""
+        return Scope(self._work_under(token, owner_id, timeout, PoolGuard))
 
 
 class All(Handle):

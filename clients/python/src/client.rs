@@ -289,15 +289,16 @@ impl Client {
         )
     }
 
-    /// Starts a query that makes a reservation. Its result is the answer, and the query that undoes it.
+    /// Starts a query that makes a reservation. Its result is the answer, and the query that undoes it, if there is one.
     fn reserve(&self, py: Python<'_>, question: String) -> PyResult<Call> {
         let connection = self.connection(py)?;
         let reserve = self.until_closed(query::answer(Arc::clone(&connection), question));
         let call = Call::start_with(py, reserve, |py, result| {
-            result.undo().map(|undo| (result.deliver().to_string(), undo)).into_py_any(py)
+            let undo = result.undo();
+            (result.deliver().to_string(), undo).into_py_any(py)
         })?;
         Ok(call.with_undo(Box::new(move |made| {
-            let Some((_, undo)) = made.extract::<Option<(String, String)>>()? else { return Ok(()) };
+            let (_, Some(undo)) = made.extract::<(String, Option<String>)>()? else { return Ok(()) };
             let end = query::answer(Arc::clone(&connection), undo);
             Call::cleanup(made.py(), async { end.await.map(drop) }).map(drop)
         })))

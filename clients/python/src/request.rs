@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use leasehold_binding::Unpoisoned;
-use leasehold_binding::{Acquired, Failure, Kind, Level, Owner, Skip, Spec, Within};
+use leasehold_binding::{Acquired, Failure, Kind, Level, Owner, ReservationKey, Skip, Spec, Within};
 use pyo3::exceptions::{PyRuntimeError, PyTypeError};
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
@@ -82,7 +82,7 @@ pub(crate) struct Request {
 #[pymethods]
 impl Request {
     #[new]
-    #[pyo3(signature = (client, kind, names, terms, timeout, on_busy, result_class, tracker=None, skips=None))]
+    #[pyo3(signature = (client, kind, names, terms, timeout, on_busy, result_class, tracker=None, skips=None, reservation=None))]
     #[expect(
         clippy::too_many_arguments,
         reason = "a second call could be interrupted, and leave the request unused"
@@ -97,8 +97,13 @@ impl Request {
         result_class: Py<PyAny>,
         tracker: Option<Py<PyAny>>,
         skips: Option<String>,
+        reservation: Option<Bound<'_, PyAny>>,
     ) -> PyResult<Self> {
-        let spec = Spec { skips, ..arguments::spec(kind, names, terms, timeout)? };
+        let key = |key: Bound<'_, PyAny>| {
+            key.extract().map(ReservationKey::OwnerId).or_else(|_| key.extract().map(ReservationKey::Token))
+        };
+        let reservation = reservation.map(key).transpose()?;
+        let spec = Spec { skips, reservation, ..arguments::spec(kind, names, terms, timeout)? };
         let wanted = leasehold_binding::Request::new(spec).map_err(raise)?;
         let on_busy = match on_busy {
             "raise" => OnBusy::Raise,

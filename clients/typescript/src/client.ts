@@ -17,6 +17,7 @@ import type {
   LockInfo,
   Locks,
   PoolLease,
+  ReservationInfo,
   Run,
 } from "./lease.js";
 import { Native, testBackends } from "./native/backend.js";
@@ -25,7 +26,6 @@ import {
   checkDuration,
   checkName,
   checkOptions,
-  checkToken,
   checkWork,
   DURATION_MAX_MS,
   invalid,
@@ -39,12 +39,15 @@ import type {
   MutexOptions,
   PoolOptions,
   PoolReserveOptions,
+  ReservationOwner,
   ReserveOptions,
   Terms,
+  WorkUnderOptions,
 } from "./options.js";
 import { rejectedIn, withUnhandled } from "./promises.js";
 import { Reentry } from "./reentry.js";
 import { Remote } from "./remote.js";
+import { describeLock, describeReservation, ownedBy } from "./reservations.js";
 import { engineUrl } from "./settings.js";
 import { signals } from "./signals.js";
 import { afterPoll, keepAlive, within } from "./time.js";
@@ -54,6 +57,7 @@ const CLOSE_TIMEOUT_DEFAULT_MS = 5000;
 
 type Names = string | readonly string[];
 type AnyOptions = LockOptions & Partial<PoolOptions>;
+type PoolOwner = ReservationOwner & Pick<PoolOptions, "members">;
 type AnyWork<T> = (lease: never) => T;
 
 /**
@@ -173,7 +177,7 @@ export class Client implements AsyncDisposable {
     }
   }
 
-  /** Reserves any free member of a pool. Extend or end the reservation under the name `NAME/MEMBER`. */
+  /** Reserves any free member of a pool. Use its owner id with the pool, or its token with the name `NAME/MEMBER`. */
   reserve(
     name: string,
     durationMs: number,
@@ -196,10 +200,11 @@ export class Client implements AsyncDisposable {
         options,
         (Object(options) as typeof options).members ? RULES.reserveMember : RULES.reserve,
       );
-      const { signal, of, permits, timeoutMs = 0, ...terms } = options;
+      const { signal, of, permits, timeoutMs = 0, ttlMs, payload, fenced, members } = options;
       if (permits && !of) throw invalid("`of` is missing; give the semaphore's number of permits");
-      const kind = terms.members ? "pool" : of ? "permits" : "mutex";
+      const kind = members ? "pool" : of ? "permits" : "mutex";
       const limit = timeoutMs <= DURATION_MAX_MS ? timeoutMs : undefined;
+      const terms = { ttlMs, payload, fenced, members, reservation: ownedBy(options) };
       const lock = { ...terms, kind, names: [name], capacity: of, weight: permits, timeoutMs: limit };
       const query = { what: "reserve", lock, durationMs };
       const made = await this.#native("a reservation").query<{ token: number } | null>(
@@ -207,29 +212,70 @@ export class Client implements AsyncDisposable {
         undefined,
         signal,
       );
-      return made && (terms.members ? made : made.token);
+      return made && (members ? made : made.token);
     });
   }
 
   /**
-   * Makes the reservation with this token last at least this long from now, from any process, and returns about how many milliseconds
-   * are left. It never shortens a reservation, and rejects with `lost` if that has expired or was ended.
+   * Makes the reservation with this token or owner id last at least this long from now, from any process, and returns about how many
+   * milliseconds are left. It never shortens a reservation, and rejects with `lost` if that has expired or was ended.
    */
-  extendReservation(name: string, token: number, durationMs: number): Promise<number> {
+  extendReservation(name: string, key: number | ReservationOwner, durationMs: number): Promise<number> {
     return this.#run(async () => {
-      checkName(name);
-      checkToken(token);
+      const lock = describeReservation(name, key);
       checkDuration(durationMs);
-      return this.#native("a reservation").query({ what: "extendReservation", name, token, durationMs });
+      return this.#native("a reservation").query({ what: "extendReservation", lock, durationMs });
     });
   }
 
-  /** Ends the reservation with this token, from any process, and returns whether it was found. It ends no other hold. */
-  endReservation(name: string, token: number): Promise<boolean> {
+  /**
+   * Ends the reservation with this token or owner id, from any process, and returns whether it was found. Work under it loses its
+   * lease, and keeps the lock taken until it has ended. The call waits for that, unless the work runs in this process.
+   */
+  endReservation(name: string, key: number | ReservationOwner): Promise<boolean> {
     return this.#run(async () => {
-      checkName(name);
-      checkToken(token);
-      return this.#native("a reservation").query({ what: "endReservation", name, token });
+      const lock = describeReservation(name, key);
+      return this.#native("a reservation").query({ what: "endReservation", lock });
+    });
+  }
+
+  /** Reads the reservations of a lock, or with `members` those of a pool. With `ownerId`, it returns at most one. */
+  reservations(name: string, options: Partial<ReservationOwner> = {}): Promise<ReservationInfo[]> {
+    return this.#run(async () => this.#native("a reservation").reservations(describeLock(name, options)));
+  }
+
+  workUnder<T>(name: string, key: PoolOwner, work: (lease: PoolLease) => T): Promise<Awaited<T>>;
+  workUnder<T>(
+    name: string,
+    key: PoolOwner,
+    options: WorkUnderOptions,
+    work: (lease: PoolLease) => T,
+  ): Promise<Awaited<T>>;
+  /**
+   * Like `withLock`, but under the reservation with this token or owner id. The lease has the reservation's token, and keeps it from
+   * expiring. The end of the work does not end the reservation, and the end of the reservation is a loss of the lease.
+   *
+   * Calls under one reservation take turns. If the reservation has expired or was ended, the call rejects with `lost`.
+   */
+  workUnder<T>(name: string, key: number | ReservationOwner, work: (lease: Lease) => T): Promise<Awaited<T>>;
+  workUnder<T>(
+    name: string,
+    key: number | ReservationOwner,
+    options: WorkUnderOptions,
+    work: (lease: Lease) => T,
+  ): Promise<Awaited<T>>;
+  workUnder<T>(
+    name: string,
+    key: number | ReservationOwner,
+    ...rest: [AnyWork<T>] | [WorkUnderOptions, AnyWork<T>]
+  ): Promise<T> {
+    const [options, work] = rest.length === 1 ? [{}, rest[0]] : rest;
+    return this.#run(async () => {
+      this.#checkWork(work);
+      checkOptions(options, RULES.workUnder);
+      const lock = describeReservation(name, key);
+      const block = await this.#watch([name], options, this.#acquireUnder(name, lock, options));
+      return this.#runUnder(block, () => block.held.lease() as never, work);
     });
   }
 
@@ -461,6 +507,18 @@ export class Client implements AsyncDisposable {
       ? reentry.any(list.join(), (terms) => request(list, terms), hold)
       : reentry.all(request, hold);
     return this.#watch(mutexes, options, call);
+  }
+
+  async #acquireUnder(name: string, lock: object, options: Terms): Promise<Block> {
+    const native = this.#native("a reservation");
+    const request = async (terms: Terms) => this.#hold(await native.lock(lock, terms), options);
+    // Only the token tells whether the transaction keeps earlier work under the same reservation.
+    const [found] = enclosing(Transaction).length > 0 ? await native.reservations(lock, options.signal) : [];
+    const reentry = found && this.#reentry([found.name], { ...options, reservation: found.token });
+    if (!reentry) return request(options);
+    const details = found.name === name ? {} : { member: found.name.slice(name.length + 1) };
+    const hold = (grant: Grant) => this.#hold({ ...grant, details }, options, reentry.transaction);
+    return reentry.all((_, terms) => request(terms), hold);
   }
 
   /** Returns `undefined` outside of `fence.pg`. */

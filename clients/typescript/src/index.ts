@@ -11,6 +11,7 @@ export type {
   LockInfo,
   Locks,
   PoolLease,
+  ReservationInfo,
   Run,
 } from "./lease.js";
 export { TestEngine } from "./native/testing.js";
@@ -21,5 +22,7 @@ export type {
   MutexOptions,
   PoolOptions,
   PoolReserveOptions,
+  ReservationOwner,
   ReserveOptions,
+  WorkUnderOptions,
 } from "./options.js";

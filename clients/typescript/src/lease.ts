@@ -90,6 +90,23 @@ export interface LockInfo {
   }[];
 }
 
+/** A reservation as the engine lists it. */
+export interface ReservationInfo {
+  /** The lock's name, which is `POOL/MEMBER` for a pool. */
+  name: string;
+  token: number;
+  /** An `ending` reservation has been ended, and keeps the lock until the work under it has stopped. */
+  state: "idle" | "in-use" | "ending";
+  /** When it expires, by this host's clock. Work under it can move that time. */
+  until: Date;
+  /** The label of the client that has made it. */
+  owner: string;
+  ownerId: string | null;
+  payload: string | null;
+  /** The label of the client that works under it. */
+  worker: string | null;
+}
+
 /** The holder of an election's lock. */
 export interface Leader {
   /** The fencing token of the leader's term. */

@@ -92,18 +92,34 @@ export type Terms = Omit<LockOptions, "signal"> & {
   signal?: Signal | undefined;
   /** Whether the lock is a campaign's term. A term's grace period starts after `atMostMs`, instead of being part of it. */
   isTerm?: boolean;
+  /** The token of the reservation under which the caller wants to work. */
+  reservation?: number;
 };
 
 export interface ReserveOptions extends Pick<
   TryOptions,
   "ttlMs" | "payload" | "fenced" | "permits" | "of" | "signal"
 > {
+  /**
+   * An id of 1 to 200 bytes, with which any process can name the reservation. If the id has one already, that is extended and keeps
+   * its token. An aborted or failed call never withdraws a grant that has an id, so repeat the call or end the reservation.
+   */
+  ownerId?: string;
   /** How long to wait in the queue. The default is 0, which tries once. */
   timeoutMs?: number | undefined;
 }
 
 /** The options of a reservation of any free one of the mutexes `NAME/MEMBER`. */
 export type PoolReserveOptions = Omit<ReserveOptions, "permits" | "of"> & Pick<PoolOptions, "members">;
+
+/** Names a reservation by its owner id. With `members`, the lock is a pool, and the id finds the member. */
+export interface ReservationOwner {
+  ownerId: string;
+  members?: readonly string[] | undefined;
+}
+
+/** The options of work under a reservation. `timeoutMs` is the wait for other work under it. */
+export type WorkUnderOptions = Omit<MutexOptions, "atLeastMs" | "payload">;
 
 /** The options of the calls that take only mutexes. */
 export type MutexOptions = Omit<LockOptions, "mode" | "permits" | "of">;
@@ -186,7 +202,7 @@ const terms = {
 };
 const mutex: Rules<MutexOptions> = { ...terms, timeoutMs };
 const tryLock = { ...terms, mode: text, permits: count, of: count, members };
-const reserve = { ttlMs: lease.ttlMs, payload: text, fenced: flag, timeoutMs, signal };
+const reserve = { ownerId: text, ttlMs: lease.ttlMs, payload: text, fenced: flag, timeoutMs, signal };
 
 export const RULES = {
   client: {
@@ -225,6 +241,14 @@ export const RULES = {
   campaign: { ...lease, address: text, atMostMs: terms.atMostMs, signal } satisfies Rules<CampaignOptions>,
   reserve: { ...reserve, permits: count, of: count } satisfies Rules<ReserveOptions>,
   reserveMember: { ...reserve, members } satisfies Rules<PoolReserveOptions>,
+  owner: { ownerId: text, members } satisfies Rules<ReservationOwner>,
+  workUnder: {
+    ...lease,
+    atMostMs: terms.atMostMs,
+    endsWithBlock: flag,
+    timeoutMs,
+    signal,
+  } satisfies Rules<WorkUnderOptions>,
   follow: { signal } satisfies Rules<FollowOptions>,
 };
 

@@ -91,6 +91,7 @@ export class Reentry {
         const kept: Kept = new Map();
         for (const name of transaction.isOpen ? this.names : []) {
           for (const block of transaction.keptByKey.get(keyOf(backend, name)) ?? []) {
+            if (options.reservation && options.reservation !== block.held.locks[0].token) continue;
             if (!block.isKnownTo(backend)) await abortable(block.compareEngines(backend, name), signal);
             if (block.isKnownTo(backend)) kept.set(name, block);
           }

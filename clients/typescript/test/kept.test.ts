@@ -317,6 +317,27 @@ test("kept locks", async (t) => {
     assert.deepEqual([ends, await takeWrites()], [["failed", "failed", "succeeded"], 1]);
   });
 
+  await t.test("work under a reservation is kept, and gives way only to other such work", async (t) => {
+    const locks = client(t, { url: addonUrl });
+    const key = { ownerId: "job 7", members: ["a"] };
+    const state = async () => (await locks.reservations("gpu", key))[0]?.state;
+    const write = (tx: Tx) =>
+      locks.workUnder("gpu", key, SHORT, (lease) => tx.query(WRITE).then(() => lease));
+    await locks.reserve("gpu", 600_000, key);
+    await transaction(async (tx) => {
+      assert.deepEqual(
+        [(await write(tx)).member, (await write(tx)).member, await state()],
+        ["a", "a", "in-use"],
+      );
+    });
+    assert.deepEqual([await state(), await takeWrites()], ["idle", 2]);
+    const blocked = transaction((tx) =>
+      write(tx).then(() => outside(() => locks.workUnder("gpu", key, state))),
+    );
+    await assert.rejects(blocked, { code: "lost", message: /another caller waits/ });
+    assert.deepEqual([await takeWrites(), await locks.endReservation("gpu", key)], [0, true]);
+  });
+
   await t.test("an engine that does not list waiters keeps a lock for one TTL", async (t) => {
     const locks = client(t, { url: advisoryUrl });
     const sale = transaction(async (tx) => {

@@ -20,6 +20,8 @@ pub(crate) enum Held {
     Guards(Vec<Guard>, Option<Started>),
     /// A permit, and its weight.
     Permit(Permit, u32),
+    /// Work under reserved permits.
+    ReservedPermits(Guard),
     Campaign(Campaign, Name),
     Term(Term),
 }
@@ -30,6 +32,7 @@ impl Held {
         match (self, position) {
             (Self::Guards(guards, _), _) => guards.get(position).map(|guard| (&**guard, Some(guard.mode()))),
             (Self::Permit(permit, _), 0) => Some((permit, None)),
+            (Self::ReservedPermits(guard), 0) => Some((guard, None)),
             (Self::Term(term), 0) => Some((term, Some(Mode::Exclusive))),
             _ => None,
         }
@@ -55,6 +58,8 @@ pub(crate) struct Work {
     pub(crate) finishes_on_stop: bool,
     /// Whether this is a started job that has `attempts` or is at-most-once.
     pub(crate) has_limited_starts: bool,
+    /// The token of the reservation under which it runs.
+    pub(crate) reservation: Option<Token>,
 }
 
 /// The resources that a [`State`] gives up when it is released.
@@ -126,6 +131,7 @@ impl Owned {
                 errors.min_by_key(|error| error.kind() != ErrorKind::Lost).map_or(Ok(()), Err)
             }
             Held::Permit(permit, _) => permit.release().await,
+            Held::ReservedPermits(guard) => guard.release().await,
             // Ignore errors: it is normal for a term to end, and a failed campaign has already returned its error from
             // `elected`.
             Held::Campaign(campaign, _) => campaign.resign().await.or(Ok(())),
@@ -174,6 +180,8 @@ pub(crate) struct State {
     /// The names under which this acquisition is in the registry of holds. A term has none, because its campaign releases
     /// it.
     pub(crate) names: Vec<Name>,
+    /// See [`Work::reservation`].
+    pub(crate) reservation: Option<Token>,
     /// `None` once it is released.
     pub(super) owned: Mutex<Option<Box<Owned>>>,
     pub(crate) is_delivered: AtomicBool,

@@ -40,6 +40,7 @@ impl Retake {
         Wanted {
             kind: self.request.spec.kind,
             names: &self.request.locks,
+            reservation: self.request.reservation(),
             timeout: self.request.timeout,
             at_least: self.request.at_least,
             is_reentrant: self.request.spec.reentrant,

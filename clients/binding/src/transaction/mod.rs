@@ -51,6 +51,7 @@ impl Registry {
                         .grants
                         .first()
                         .is_some_and(|grant| grant.mode == Some(Mode::Exclusive)),
+                    reservation: state.reservation,
                     is_in_block: owned.entries > 0,
                     held_until: owned.work.held_until.unwrap_or_default(),
                     ..Lock::default()

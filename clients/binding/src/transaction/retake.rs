@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold::Name;
+use leasehold::{Name, Token};
 
 use super::state::{Id, Lock, Machine, Tie};
 use crate::Kind;
@@ -21,6 +21,8 @@ pub struct Within {
 pub(super) struct Wanted<'a> {
     pub(super) kind: Kind,
     pub(super) names: &'a [Name],
+    /// The token of the reservation under which the caller wants to work.
+    pub(super) reservation: Option<Token>,
     pub(super) timeout: Option<Duration>,
     pub(super) at_least: Duration,
     pub(super) is_reentrant: bool,
@@ -73,6 +75,7 @@ impl Machine {
         let is_named = matches!(wanted.kind, Kind::Mutex | Kind::Read | Kind::Write | Kind::All);
         if matches!(wanted.kind, Kind::Permits | Kind::Campaign)
             || !lock.is_exclusive && wanted.kind != Kind::Read
+            || wanted.reservation.is_some() && wanted.reservation != lock.reservation
         {
             return None;
         }

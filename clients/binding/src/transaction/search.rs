@@ -119,6 +119,7 @@ impl World {
                 let wanted = Wanted {
                     kind,
                     names: &names,
+                    reservation: None,
                     timeout,
                     at_least,
                     is_reentrant,

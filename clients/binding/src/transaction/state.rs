@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use leasehold::{Moment, Name};
+use leasehold::{Moment, Name, Token};
 
 /// Identifies a transaction, or an acquisition by its serial number.
 pub(crate) type Id = u64;
@@ -40,6 +40,8 @@ pub(super) struct Lock {
     /// Identifies the client that has acquired it.
     pub(super) client: usize,
     pub(super) is_exclusive: bool,
+    /// The token of the reservation under which it works.
+    pub(super) reservation: Option<Token>,
     pub(super) is_in_block: bool,
     /// When its minimum hold ends.
     pub(super) held_until: Moment,

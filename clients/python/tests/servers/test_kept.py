@@ -306,6 +306,29 @@ def test_a_lock_is_given_up_if_waiters_cannot_be_listed(begin: Any, table: str, 
             eventually(lambda: not locks.mutex(table).locked())
 
 
+@on_postgres
+def test_work_under_a_reservation_is_kept(begin: Any, table: str, locks: lh.Client, other: lh.Client) -> None:
+    def work() -> None:
+        with other.mutex("m").work_under(token):
+            pass
+
+    mutex = locks.mutex("m", ttl=3)
+    token = mutex.reserve(600, owner_id="a")
+    with begin() as transaction:
+        for block in mutex.work_under(token), mutex.work_under(owner_id="a"):
+            with block:
+                transaction.count(table)
+            assert mutex.reservations()[0].state == "in-use"
+        with pytest.raises(lh.Lost), mutex.work_under(owner_id="b"):
+            pass
+    assert mutex.reservations()[0].state == "idle"
+    with ThreadPoolExecutor() as pool, pytest.raises(lh.Lost, match="given up"), begin() as transaction:  # noqa: PT012
+        with mutex.work_under(token):
+            transaction.count(table)
+        pool.submit(work).result()
+    assert mutex.end_reservation(token)
+
+
 @on_sqlite
 @pytest.mark.parametrize("change", ["add", "set", "delete"])
 @pytest.mark.parametrize("end", ["commit", "flush and commit", "rollback", "close", "savepoint", "discard"])

@@ -15,7 +15,7 @@ import redis
 from databases import for_sqlalchemy, sql
 from programs import APPS, examples, python, running
 from sqlalchemy import event
-from support import claims, eventually
+from support import claims, eventually, run
 
 import leasehold_locks as lh
 
@@ -89,7 +89,7 @@ def test_celery(load: Load, postgres: str, server: Server, locks: lh.Client) -> 
 
 def test_every_recipe_has_a_test() -> None:
     tested = "Recipes", "Migrations at start-up", "APScheduler", "A cache stampede"
-    tested += ("Carrying on during an outage",)
+    tested += ("An application's own lock module", "Carrying on during an outage")
     assert examples(*tested, page="recipes") == examples(page="recipes")
 
 
@@ -145,6 +145,19 @@ def test_a_cache_stampede(load: Load, server: Server, locks: lh.Client, name: st
         cache.delete(name)
         with lh.testing.isolated() as faults:
             assert page.cached(cache, name, lambda: faults.lost(f"cache/{name}") and b"late") == b"late"
+
+
+def test_an_applications_own_lock_module(load: Load, url: str) -> None:
+    headings = "Recipes", "An application's own lock module"
+    page = load("recipes", *headings)
+    token = page.acquire("cart/1", "order-7")
+    assert (page.acquire("cart/1", "order-7"), page.acquire("cart/1", "order-8")) == (token, None)
+    assert [page.is_held("cart/1", each) for each in (None, "order-7", "order-8")] == [True, True, False]
+    assert not page.release("cart/1", "order-8")
+    source = "".join(examples(*headings, page="recipes"))
+    assert run(url, f"{source}\nprint(release('cart/1', 'order-7'))") == "True"
+    assert not page.is_held("cart/1")
+    assert page.acquire("cart/1", "order-8") > token
 
 
 def test_carrying_on_during_an_outage(load: Load) -> None:

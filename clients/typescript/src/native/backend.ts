@@ -7,7 +7,7 @@ import type { Backend, Grant, Host } from "../backend.js";
 import { LeaseholdError, messageOf } from "../errors.js";
 import { FOLLOW_MS } from "../follow.js";
 import { sharedByCopies } from "../global.js";
-import type { JobResult, Leader, LockInfo } from "../lease.js";
+import type { JobResult, Leader, LockInfo, ReservationInfo } from "../lease.js";
 import {
   type ClientOptions,
   DURATION_MAX_MS,
@@ -147,6 +147,12 @@ export class Native implements Backend, Listener {
         await new Sleeper().sleep(FOLLOW_MS, signal);
       }
     }
+  }
+
+  async reservations(lock: object, signal?: Signal): Promise<ReservationInfo[]> {
+    type Row = Omit<ReservationInfo, "until"> & { untilMs: number };
+    const rows = await this.query<Row[]>({ what: "reservations", lock }, undefined, signal);
+    return rows.map(({ untilMs, ...row }) => ({ ...row, until: new Date(untilMs) }));
   }
 
   hasWaiters(name: string): Promise<boolean | null> {

@@ -18,7 +18,7 @@ import org.jspecify.annotations.Nullable;
  * @param <S> the kind of lock
  */
 public abstract sealed class Lockable<S> extends Options<S>
-    permits Mutex, MultiLock, RwLock.Access, Semaphore, Pool {
+    permits Reservable, ReservedWork, MultiLock, RwLock.Access {
   Lockable(Request request, Function<Request, S> copy) {
     super(request, copy);
   }

@@ -4,7 +4,7 @@ import java.time.Duration;
 import java.util.OptionalLong;
 
 /** A lock with one holder at a time; see {@link Client#mutex}. */
-public final class Mutex extends Lockable<Mutex> {
+public final class Mutex extends Reservable<Mutex> {
   Mutex(Request request) {
     super(request, Mutex::new);
   }
@@ -27,13 +27,32 @@ public final class Mutex extends Lockable<Mutex> {
   }
 
   /**
+   * Like {@link #reserve(Duration)}, for an owner id with which any process can extend the
+   * reservation, work under it and end it. If the id has a reservation already, that is extended
+   * and keeps its token. After an exception the reservation may exist, so repeat the call or end
+   * it.
+   */
+  public OptionalLong reserve(String ownerId, Duration time) {
+    return Reservations.token(Reservations.of(request, ownerId).reserve(time));
+  }
+
+  /**
+   * Like {@link #reserve(String, Duration)}, but waits in the queue for at most {@code timeout}. An
+   * interrupt leaves the queue, but never withdraws a grant, because another call may be using it.
+   */
+  public OptionalLong reserve(String ownerId, Duration time, Duration timeout)
+      throws InterruptedException {
+    return Reservations.token(Reservations.of(request, ownerId).reserve(time, timeout));
+  }
+
+  /**
    * Makes the reservation with this token last at least this long from now, from any process, and
    * returns about how long it lasts. It never shortens a reservation.
    *
    * @throws LostException if the reservation has expired or was ended
    */
   public Duration extendReservation(long token, Duration time) {
-    return new Reservations(request).extend(token, time);
+    return Reservations.of(request, token).extend(time);
   }
 
   /**
@@ -41,7 +60,12 @@ public final class Mutex extends Lockable<Mutex> {
    * ends no other hold, so a late or repeated call is harmless.
    */
   public boolean endReservation(long token) {
-    return new Reservations(request).end(token);
+    return Reservations.of(request, token).end();
+  }
+
+  /** Like {@link #workUnder(String)}, for the reservation with this token. */
+  public ReservedWork workUnder(long token) {
+    return Reservations.of(request, token).work();
   }
 
   /**

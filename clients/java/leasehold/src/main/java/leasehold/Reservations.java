@@ -2,10 +2,20 @@ package leasehold;
 
 import java.lang.ref.Reference;
 import java.time.Duration;
+import java.util.List;
 import java.util.OptionalLong;
 
-/** The messages that make, extend and end the reservations of one lock. */
+/** The messages that make, read, extend and end the reservations of one lock. */
 record Reservations(Request request) {
+  static Reservations of(Request request, long token) {
+    return new Reservations(request.with("reservation", Json.of("token", token)));
+  }
+
+  static Reservations of(Request request, String ownerId) {
+    Json key = Json.of("ownerId", Arguments.text("the owner id", ownerId));
+    return new Reservations(request.with("reservation", key));
+  }
+
   Json reserve(Duration time) {
     return send(time, Duration.ZERO, Calls::run);
   }
@@ -36,23 +46,26 @@ record Reservations(Request request) {
         .orElse(OptionalLong.empty());
   }
 
-  Duration extend(long token, Duration time) {
+  Duration extend(Duration time) {
     Arguments.required("the reservation", time);
-    Json left =
-        request
-            .client()
-            .query("what", "extendReservation", "name", name(), "token", token, "durationMs", time);
-    return Duration.ofMillis(left.integer());
-  }
-
-  boolean end(long token) {
     return request
         .client()
-        .query("what", "endReservation", "name", name(), "token", token)
-        .isTrue();
+        .query("what", "extendReservation", "lock", request.spec(), "durationMs", time)
+        .duration();
   }
 
-  private String name() {
-    return request.names().get(0);
+  boolean end() {
+    return request.client().query("what", "endReservation", "lock", request.spec()).isTrue();
+  }
+
+  List<ReservationView> read() {
+    return request
+        .client()
+        .query("what", "reservations", "lock", request.spec())
+        .list(ReservationView::new);
+  }
+
+  ReservedWork work() {
+    return new ReservedWork(request);
   }
 }

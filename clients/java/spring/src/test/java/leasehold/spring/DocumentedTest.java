@@ -16,6 +16,7 @@ import java.util.stream.Stream;
 import leasehold.LeaseholdException;
 import org.assertj.core.api.SoftAssertions;
 import org.junit.jupiter.api.Test;
+import org.springframework.core.ResolvableType;
 import org.springframework.core.io.ClassPathResource;
 
 /**
@@ -129,6 +130,8 @@ class DocumentedTest {
     for (Class<?> base = type; base != null; base = base.getSuperclass()) {
       if (base.getSuperclass() != null) {
         lines.add("extends " + base.getGenericSuperclass().getTypeName());
+        // With its type arguments resolved, a superclass reads the same if a class is put between.
+        lines.add("extends " + ResolvableType.forClass(type).as(base.getSuperclass()));
       }
       for (Type implemented : base.getGenericInterfaces()) {
         lines.add("implements " + implemented.getTypeName());
