@@ -19,9 +19,14 @@
 //! A process that is paused in the middle of an access keeps the advisory lock, because its write may still happen. Other
 //! accesses then fail after a [timeout](Fence::timeout).
 //!
+//! A library that needs a path writes into a [`Draft`], which is in the directory `.report.json.stage`. A holder that enters
+//! removes the drafts of stale holders, so a killed writer leaves nothing for good.
+//!
 //! Several users can share a file in a directory that all of them may write to. The marks and the lock file get the
 //! directory's permissions without the execute bits, whatever the umask. The file itself is created with its first
-//! writer's umask. For a group, set the directory's mode to `2770`, so that the files belong to the group.
+//! writer's umask, and then keeps its permissions. As far as the writer may set them, it also keeps its owner and group, and
+//! the fence's own files get those of the directory. For a group, set the directory's mode to `2770`, so that the files
+//! belong to the group.
 //!
 //! # Cost
 //! A write calls `fsync` twice, for the file and its directory, as every atomic write does. A holder's first access
@@ -33,14 +38,18 @@
 //! * A file that is restored from a backup without its marks: restore both.
 //! * An earlier holder that enters after the marks were deleted. A holder that had already entered gets an error.
 
+mod draft;
+pub(crate) mod sharing;
+
 use std::borrow::Cow;
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use leasehold_core::system;
 
+pub use self::draft::Draft;
 use crate::error::MARK_MISSING;
 use crate::{Error, Marks, Sequencer, flock};
 
@@ -48,11 +57,12 @@ use crate::{Error, Marks, Sequencer, flock};
 #[derive(Clone, Debug)]
 pub struct Fence {
     file: PathBuf,
-    folder: PathBuf,
     marks: PathBuf,
     lock: PathBuf,
     /// The temporary file that is renamed into position. One is enough, because it is only written under the lock.
     draft: PathBuf,
+    /// The directory of the [`Draft`]s. It exists only while there are any.
+    stage: PathBuf,
     timeout: Duration,
 }
 
@@ -94,7 +104,7 @@ impl Fence {
                 return Err(io::Error::new(io::ErrorKind::NotFound, why));
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => std::path::absolute(path)?,
-            Err(error) => return Err(error),
+            Err(error) => return Err(at(path.as_ref())(error)),
         };
         let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
             let why = format!("{} has no file name; give the path of a file", path.display());
@@ -114,7 +124,7 @@ impl Fence {
             marks: beside(".marks"),
             lock: beside(".lock"),
             draft: beside(".draft"),
-            folder: folder.to_owned(),
+            stage: beside(".stage"),
             file: path,
             timeout: flock::TIMEOUT,
         })
@@ -127,19 +137,22 @@ impl Fence {
         self
     }
 
-    /// Raises the mark, and returns a handle for fenced reads and writes.
+    /// Raises the mark, removes the [drafts](Draft) of stale holders, and returns a handle for fenced reads and writes.
     ///
     /// # Errors
     /// [`Error::Stale`] if a later holder has entered; otherwise the file system's error.
     pub fn enter(&self, who: impl Into<Sequencer>) -> Result<Entered<'_>, Error<io::Error>> {
         let entered = Entered { fence: Cow::Borrowed(self), who: who.into() };
-        let (turn, raised) = entered.check()?;
+        let (turn, raised) = entered.turn()?;
         for (path, marks) in raised {
             let text = format!("{} {}\n", marks.exclusive(), marks.shared());
             // Every user that can take the lock must be able to read the marks.
-            let permissions = turn.0.metadata().map_err(Error::Storage)?.permissions();
-            self.replace(&path, text.as_bytes(), Some(permissions)).map_err(Error::Storage)?;
+            let lock = turn.0.metadata().map_err(at(&self.lock)).map_err(Error::Storage)?;
+            self.replace(&path, text.as_bytes(), Some(&lock)).map_err(Error::Storage)?;
         }
+        // Large drafts take long to remove, so other accesses do not wait for that.
+        drop(turn);
+        self.remove_stale_drafts();
         Ok(entered)
     }
 
@@ -160,21 +173,29 @@ impl Fence {
         path
     }
 
-    /// Atomically replaces the file at `path` with `content`.
-    fn replace(&self, path: &Path, content: &[u8], permissions: Option<Permissions>) -> io::Result<()> {
+    /// Atomically replaces the file at `path` with `content`, and gives it the permissions and the owner of `model`.
+    fn replace(&self, path: &Path, content: &[u8], model: Option<&Metadata>) -> io::Result<()> {
         // A killed process may have left a temporary file, which can be read-only.
         match fs::remove_file(&self.draft) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(at(&self.draft)(error)),
             _ => {}
         }
-        let mut draft = File::create(&self.draft)?;
-        if let Some(permissions) = permissions {
-            draft.set_permissions(permissions)?;
-        }
-        draft.write_all(content)?;
-        draft.sync_all()?;
-        fs::rename(&self.draft, path)?;
-        system::sync_entry(path)
+        let mut draft = File::create_new(&self.draft).map_err(at(&self.draft))?;
+        let mut publish = || {
+            model.map_or(Ok(()), |model| sharing::imitate(&draft, &self.draft, model))?;
+            draft.write_all(content)?;
+            draft.sync_all()?;
+            fs::rename(&self.draft, path)
+        };
+        let published = publish().inspect_err(|_| drop(fs::remove_file(&self.draft)));
+        published.and_then(|()| system::sync_entry(path)).map_err(at(path))
+    }
+
+    /// Takes the advisory lock.
+    fn turn(&self, timeout: Duration) -> io::Result<Turn> {
+        let turn = sharing::open_for_all(&self.lock, &self.file).map_err(at(&self.lock))?;
+        flock::acquire(&turn, File::try_lock, &self.lock, timeout)?;
+        Ok(Turn(turn))
     }
 }
 
@@ -188,7 +209,7 @@ impl Entered<'_> {
         match fs::read(&self.fence.file) {
             Ok(content) => Ok(Some(content)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(Error::Storage(error)),
+            Err(error) => Err(Error::Storage(at(&self.fence.file)(error))),
         }
     }
 
@@ -199,26 +220,45 @@ impl Entered<'_> {
     /// either its old or its new content.
     pub fn write(&self, content: &[u8]) -> Result<(), Error<io::Error>> {
         let _turn = self.admitted()?;
-        let old = fs::metadata(&self.fence.file).ok().map(|old| old.permissions());
-        self.fence.replace(&self.fence.file, content, old).map_err(Error::Storage)
+        let old = fs::metadata(&self.fence.file).ok();
+        self.fence.replace(&self.fence.file, content, old.as_ref()).map_err(Error::Storage)
     }
 
-    /// Like [`write`](Self::write), but renames `draft`, a finished file on the same file system. The draft stays after a refusal.
+    /// Returns a temporary path for [`replace_with`](Self::replace_with), at which a library can create the new file.
     ///
     /// # Errors
-    /// As `write`.
-    pub fn replace_with(&self, draft: impl AsRef<Path>) -> Result<(), Error<io::Error>> {
-        let file = &self.fence.file;
-        // A large file takes long to flush, so that happens before the advisory lock is taken.
-        let prepared = OpenOptions::new().write(true).open(&draft).and_then(|draft| {
-            if let Ok(old) = fs::metadata(file) {
-                draft.set_permissions(old.permissions())?;
-            }
-            draft.sync_all()
-        });
-        prepared.map_err(Error::Storage)?;
+    /// [`Error::Stale`] if a later holder has entered; otherwise the file system's error.
+    pub fn draft(&self) -> Result<Draft, Error<io::Error>> {
         let _turn = self.admitted()?;
-        fs::rename(draft, file).and_then(|()| system::sync_entry(file)).map_err(Error::Storage)
+        Draft::create(&self.fence, &self.who).map_err(Error::Storage)
+    }
+
+    /// Like [`write`](Self::write), but renames `draft`: a [`Draft`], or another finished file on the same file system. The draft
+    /// stays after a refusal.
+    ///
+    /// # Errors
+    /// As `write`. Also if other files were created beside a `Draft`, because they cannot be published with it.
+    pub fn replace_with(&self, draft: impl AsRef<Path>) -> Result<(), Error<io::Error>> {
+        let (draft, file) = (draft.as_ref(), &self.fence.file);
+        // A large file takes long to flush, so that happens before the advisory lock is taken.
+        let flush = || {
+            let opened = OpenOptions::new().write(true).open(draft)?;
+            fs::metadata(file).map_or(Ok(()), |old| sharing::imitate(&opened, draft, &old))?;
+            opened.sync_all()
+        };
+        let prepared = self.fence.check_companions(draft).and_then(|()| flush().map_err(at(draft)));
+        // A refusal comes first, because a later holder may have removed the draft.
+        let _turn = self.admitted()?;
+        let publish = || fs::rename(draft, file).and_then(|()| system::sync_entry(file)).map_err(at(file));
+        prepared.and_then(|()| publish()).map_err(Error::Storage)
+    }
+
+    /// Checks the token without an access, for example to learn why a [`Draft`] has disappeared. It does not wait.
+    ///
+    /// # Errors
+    /// [`Error::Stale`] if a later holder has entered; otherwise the file system's error.
+    pub fn check(&self) -> Result<(), Error<io::Error>> {
+        self.raised().map(drop)
     }
 
     /// Makes this handle independent of its `Fence`.
@@ -229,36 +269,39 @@ impl Entered<'_> {
     /// Takes the advisory lock for an access. Fails if the token is stale, or if the mark that this holder raised on entering has
     /// been lost.
     fn admitted(&self) -> Result<Turn, Error<io::Error>> {
-        match self.check()? {
+        match self.turn()? {
             (turn, raised) if raised.is_empty() => Ok(turn),
             _ => Err(Error::Storage(io::Error::new(io::ErrorKind::InvalidData, MARK_MISSING))),
         }
     }
 
     /// Takes the advisory lock and checks the token. Also returns the marks that the token raises.
-    fn check(&self) -> Result<(Turn, Raised), Error<io::Error>> {
-        let turn = self.turn().map_err(Error::Storage)?;
+    fn turn(&self) -> Result<(Turn, Raised), Error<io::Error>> {
+        let turn = self.fence.turn(self.fence.timeout).map_err(Error::Storage)?;
+        Ok((turn, self.raised()?))
+    }
+
+    fn raised(&self) -> Result<Raised, Error<io::Error>> {
         let paths: Vec<_> =
             (0..=self.who.ancestors().len()).map(|level| self.fence.marks_at(level)).collect();
         let before = paths.iter().map(|path| read_marks(path)).collect::<io::Result<Vec<_>>>();
         let before = before.map_err(Error::Storage)?;
         let after = paths.into_iter().zip(self.who.admit(&before)?);
         let raised = after.zip(before).filter(|((_, after), before)| after != before);
-        Ok((turn, raised.map(|(raised, _)| raised).collect()))
+        Ok(raised.map(|(raised, _)| raised).collect())
     }
+}
 
-    fn turn(&self) -> io::Result<Turn> {
-        let turn = open_for_all(&self.fence.lock, &self.fence.folder)?;
-        flock::acquire(&turn, File::try_lock, &self.fence.lock, self.fence.timeout)?;
-        Ok(Turn(turn))
-    }
+/// Adds the path to an error of the file system, and keeps its kind.
+pub(crate) fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
 fn read_marks(path: &Path) -> io::Result<Marks> {
     let text = match fs::read_to_string(path) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Marks::default()),
-        Err(error) => return Err(error),
+        Err(error) => return Err(at(path)(error)),
     };
     let numbers = text.trim_end().split_once(' ');
     let marks = numbers
@@ -269,121 +312,5 @@ fn read_marks(path: &Path) -> io::Result<Marks> {
     })
 }
 
-/// Opens or creates a lock file that every user with write access to its directory can lock.
-pub(crate) fn open_for_all(path: &Path, folder: &Path) -> io::Result<File> {
-    let mut options = OpenOptions::new();
-    options.read(true).write(true);
-    match options.clone().create_new(true).open(path) {
-        Ok(made) => {
-            let mode = system::mode(&fs::metadata(folder)?);
-            if let Some(permissions) = mode.and_then(|mode| system::permissions(mode & 0o666)) {
-                made.set_permissions(permissions)?;
-            }
-            Ok(made)
-        }
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => options.open(path),
-        Err(error) => Err(error),
-    }
-}
-
 #[cfg(test)]
-mod tests {
-    use std::os::unix::fs::PermissionsExt;
-
-    use super::*;
-
-    fn who(token: u64) -> Sequencer {
-        format!("exclusive:{token}:x").parse().unwrap()
-    }
-
-    #[test]
-    fn the_old_holder_is_refused_and_the_file_is_the_new_ones() {
-        let folder = leasehold_testkit::scratch().unwrap();
-        let fence = Fence::beside(folder.path().join("value")).unwrap();
-        let old = fence.enter(who(1)).unwrap();
-        assert_eq!(old.read().unwrap(), None);
-        let new = fence.enter(who(2)).unwrap();
-        assert_eq!(old.write(b"late").unwrap_err().stale().unwrap().seen, 2);
-        new.write(b"new").unwrap();
-        assert_eq!(new.read().unwrap().unwrap(), b"new");
-        assert!(fence.enter(who(1)).is_err());
-    }
-
-    #[test]
-    fn a_copy_of_the_lock_files_descriptor_does_not_keep_the_turn() {
-        let folder = leasehold_testkit::scratch().unwrap();
-        let fence = Fence::beside(folder.path().join("value")).unwrap().timeout(Duration::ZERO);
-        let entered = fence.enter(who(1)).unwrap();
-        let _inherited = entered.turn().unwrap().0.try_clone().unwrap();
-        entered.write(b"new").unwrap();
-    }
-
-    #[test]
-    fn what_is_not_ours_is_not_touched() {
-        let folder = leasehold_testkit::scratch().unwrap();
-        let fence = Fence::beside(folder.path().join("value")).unwrap();
-        fs::write(folder.path().join(".value.marks"), "something").unwrap();
-        let error = fence.enter(who(1)).unwrap_err();
-        assert!(error.to_string().contains("does not hold the marks of a fence"), "{error}");
-        assert_eq!(fs::read(folder.path().join(".value.marks")).unwrap(), b"something");
-    }
-
-    #[test]
-    fn permissions_and_links_stay() {
-        use std::os::unix::fs::symlink;
-        let folder = leasehold_testkit::scratch().unwrap();
-        let (file, link) = (folder.path().join("value"), folder.path().join("link"));
-        fs::write(&file, "old").unwrap();
-        fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).unwrap();
-        symlink(&file, &link).unwrap();
-        let fence = Fence::beside(&link).unwrap();
-        fence.enter(who(1)).unwrap().write(b"new").unwrap();
-        assert_eq!(fs::read(&file).unwrap(), b"new");
-        assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
-        assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o640);
-    }
-
-    #[test]
-    fn a_read_only_draft_that_somebody_left_is_in_nobodys_way() {
-        let folder = leasehold_testkit::scratch().unwrap();
-        fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o777)).unwrap();
-        let fence = Fence::beside(folder.path().join("value")).unwrap();
-        let later = std::thread::spawn(move || {
-            // The superuser can write read-only files, so this thread acts as another user.
-            #[cfg(target_os = "linux")]
-            nix::unistd::setfsuid(nix::unistd::Uid::from_raw(65_534));
-            fs::write(&fence.draft, "half").unwrap();
-            fs::set_permissions(&fence.draft, fs::Permissions::from_mode(0o444)).unwrap();
-            fence.enter(who(1)).unwrap().write(b"new").unwrap();
-        });
-        later.join().unwrap();
-        assert_eq!(fs::read(folder.path().join("value")).unwrap(), b"new");
-    }
-
-    #[test]
-    fn whoever_comes_first_locks_out_no_other_user() {
-        let folder = leasehold_testkit::scratch().unwrap();
-        fs::set_permissions(folder.path(), Permissions::from_mode(0o777)).unwrap();
-        let fence = Fence::beside(folder.path().join("value")).unwrap();
-        fence.enter(who(1)).unwrap();
-        for path in [&fence.lock, &fence.marks] {
-            assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o666, "{}", path.display());
-        }
-        let other = std::thread::spawn(move || {
-            #[cfg(target_os = "linux")]
-            nix::unistd::setfsuid(nix::unistd::Uid::from_raw(65_534));
-            fence.enter(who(2)).unwrap().write(b"new").unwrap();
-        });
-        other.join().unwrap();
-    }
-
-    #[test]
-    fn a_path_that_cannot_be_fenced_says_why() {
-        assert!(Fence::beside("/").unwrap_err().to_string().contains("no file name"));
-        assert!(Fence::beside("/no/such/folder/x").unwrap_err().to_string().contains("create it first"));
-        let folder = leasehold_testkit::scratch().unwrap();
-        let link = folder.path().join("link");
-        std::os::unix::fs::symlink("value", &link).unwrap();
-        assert!(Fence::beside(&link).unwrap_err().to_string().contains("dangling symbolic link"));
-    }
-}
+mod tests;

@@ -24,7 +24,7 @@ pub(crate) fn acquire(
     loop {
         match try_lock(file) {
             Ok(()) => return Ok(()),
-            Err(TryLockError::Error(error)) => return Err(error),
+            Err(TryLockError::Error(error)) => return Err(crate::file::at(path)(error)),
             Err(TryLockError::WouldBlock) if BootClock.now() < deadline => {
                 std::thread::sleep(backoff.next_delay());
             }

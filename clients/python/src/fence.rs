@@ -18,6 +18,7 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<SqlFence>()?;
     module.add_class::<FenceStep>()?;
     module.add_class::<FileFence>()?;
+    module.add_class::<FileDraft>()?;
     module.add_class::<RedisFence>()
 }
 
@@ -161,6 +162,31 @@ impl FileFence {
 
     fn replace_with(&self, py: Python<'_>, draft: PathBuf) -> PyResult<()> {
         access(py, || self.0.replace_with(draft))
+    }
+
+    fn draft(&self, py: Python<'_>) -> PyResult<FileDraft> {
+        let draft = access(py, || self.0.draft())?;
+        Ok(FileDraft { path: draft.as_ref().to_owned(), draft: Some(draft) })
+    }
+
+    fn check(&self, py: Python<'_>) -> PyResult<()> {
+        access(py, || self.0.check())
+    }
+}
+
+/// See [`file::Draft`].
+#[pyclass(module = "leasehold_locks._native")]
+struct FileDraft {
+    #[pyo3(get)]
+    path: PathBuf,
+    draft: Option<file::Draft>,
+}
+
+#[pymethods]
+impl FileDraft {
+    fn close(&mut self, py: Python<'_>) {
+        let draft = self.draft.take();
+        py.detach(|| drop(draft));
     }
 }
 

@@ -2,7 +2,10 @@
 
 import gc
 import multiprocessing
+import os
 import pickle
+import subprocess
+import sys
 import threading
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from pathlib import Path
@@ -52,7 +55,54 @@ def test_a_draft_replaces_the_file_only_if_its_block_succeeds(locks, tmp_path):
     assert (path.read_text(), path.stat().st_mode & 0o777) == ("after", 0o600)
 
 
+def test_a_draft_with_other_files_beside_it_replaces_nothing(tmp_path: Path) -> None:
+    file = lh.fence.file("exclusive:1:shops", tmp_path / "shops.shp")
+    file.write(b"old")
+
+    def export(keeps_index: bool) -> None:
+        with file.replacing() as draft:
+            draft.write_text("new")
+            draft.with_suffix(".dbf").write_text("new")
+            if not keeps_index:
+                draft.with_suffix(".dbf").unlink()
+
+    with pytest.raises(OSError, match=r"shops\.shp was not replaced.*shops\.dbf"):
+        export(keeps_index=True)
+    assert file.read() == b"old"
+    export(keeps_index=False)
+    assert file.read() == b"new"
+
+
+def test_the_next_holder_removes_a_killed_writers_draft(tmp_path: Path) -> None:
+    killed = """if True:
+        import os, leasehold_locks as lh
+        with lh.fence.file("exclusive:1:day", os.environ["FILE"]).replacing() as draft:
+            draft.write_text("half")
+            os._exit(0)"""
+    path = tmp_path / "day.csv"
+    subprocess.run([sys.executable, "-c", killed], env=os.environ | {"FILE": str(path)}, check=True)
+    assert len(list(tmp_path.rglob("day.csv"))) == 1
+    lh.fence.file("exclusive:2:day", path)
+    assert {each.name for each in tmp_path.iterdir()} == {".day.csv.lock", ".day.csv.marks"}
+
+
+def test_a_writer_whose_draft_was_removed_gets_stale(tmp_path: Path) -> None:
+    path = tmp_path / "day.csv"
+
+    def write_late() -> None:
+        with lh.fence.file("exclusive:1:day", path).replacing() as draft:
+            lh.fence.file("exclusive:2:day", path)
+            draft.write_text("late")
+
+    with pytest.raises(lh.Stale) as refusal:
+        write_late()
+    assert isinstance(refusal.value.__cause__, FileNotFoundError)
+
+
 def test_a_file_fence_names_bad_input(tmp_path):
+    (tmp_path / "folder").mkdir()
+    with pytest.raises(IsADirectoryError, match="folder"):
+        lh.fence.file("exclusive:1:day", tmp_path / "folder").read()
     with pytest.raises(FileNotFoundError, match="create it first"):
         lh.fence.file("exclusive:1:day", tmp_path / "missing/day.csv")
     with pytest.raises(lh.InvalidInput, match="a sequencer looks like"):

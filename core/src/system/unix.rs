@@ -1,9 +1,9 @@
 //! Linux and macOS.
 
-use std::fs::{File, Metadata, Permissions};
+use std::fs::{DirBuilder, File, Metadata, Permissions};
 use std::io;
 pub use std::os::fd::BorrowedFd as BorrowedFile;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, lchown};
 use std::path::Path;
 
 use nix::time::{ClockId, clock_gettime};
@@ -59,6 +59,18 @@ pub fn mode(file: &Metadata) -> Option<u32> {
 /// The permissions with these bits, on a system that has them.
 pub fn permissions(mode: u32) -> Option<Permissions> {
     Some(Permissions::from_mode(mode))
+}
+
+/// Gives `path` the owner and the group of `model`, as far as this process may. It does not follow a symbolic link.
+pub fn copy_owner(path: &Path, model: &Metadata) {
+    if lchown(path, Some(model.uid()), Some(model.gid())).is_err() {
+        let _ = lchown(path, None, Some(model.gid()));
+    }
+}
+
+/// Creates a directory that only this user can access.
+pub fn create_private_dir(path: &Path) -> io::Result<()> {
+    DirBuilder::new().mode(0o700).create(path)
 }
 
 /// Flushes the directory entry of a file that was just linked or renamed to this absolute path.

@@ -57,6 +57,12 @@ pub fn permissions(_: u32) -> Option<Permissions> {
     None
 }
 
+pub fn copy_owner(_: &Path, _: &Metadata) {}
+
+pub fn create_private_dir(path: &Path) -> io::Result<()> {
+    std::fs::create_dir(path)
+}
+
 /// Flushes the file itself, which on Windows also flushes the file system journal's records of its name.
 pub fn sync_entry(path: &Path) -> io::Result<()> {
     File::options().write(true).open(path)?.sync_all()

@@ -20,7 +20,7 @@ use object_store::{
 use tokio::sync::oneshot;
 
 use super::failed;
-use crate::file::open_for_all;
+use crate::file::sharing::open_for_all;
 use crate::flock;
 
 /// A [`LocalFileSystem`] that supports conditional puts ([`PutMode::Update`]) among all processes that use this
@@ -73,11 +73,10 @@ impl Local {
     }
 
     fn turn_to_put(&self, location: &Path) -> Result<Turn> {
-        let path = self.counter(location)?;
+        let (path, object) = (self.counter(location)?, self.files.path_to_filesystem(location)?);
         let lock = || {
-            let folder = path.parent().unwrap_or(&path);
-            fs::create_dir_all(folder)?;
-            let counter = open_for_all(&path, folder)?;
+            fs::create_dir_all(path.parent().unwrap_or(&path))?;
+            let counter = open_for_all(&path, &object)?;
             flock::acquire(&counter, File::try_lock, &path, flock::TIMEOUT)?;
             Turn::at(counter)
         };

@@ -6,6 +6,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Self
 
+from .._errors import Error, Stale
 from .._lease import Lease
 from .._native import FileFence
 from .._transactions import progress
@@ -18,7 +19,6 @@ class FencedFile:
     def __init__(self, holder: object, path: str | os.PathLike[str]) -> None:
         self._works = [holder._work] if isinstance(holder, Lease) else []
         self._fence = FileFence(sequencer(holder), path)
-        self._path = Path(path).resolve()
 
     def read(self) -> bytes | None:
         """Returns the file's content, or `None` if the file does not exist."""
@@ -34,14 +34,26 @@ class FencedFile:
         """Returns a context manager that gives a temporary path, at which the block creates the new file.
 
         That file replaces the fenced one at the end of the block. After an exception it is removed instead.
+        If the block leaves other files beside it, `OSError` is raised and nothing is replaced.
         """
-        from tempfile import TemporaryDirectory
-
-        # Libraries choose a format by the file's name, and skip hidden entries when they read a directory.
-        with TemporaryDirectory(prefix=".", suffix=".draft", dir=self._path.parent) as directory:
-            yield (draft := Path(directory, self._path.name))
+        draft = self._fence.draft()
+        try:
+            yield Path(draft.path)
             progress.note_write([*self._works, *progress.current()])
-            self._fence.replace_with(draft)
+            self._fence.replace_with(draft.path)
+        except Error:
+            raise
+        except Exception as error:
+            # A later holder removes the draft, which each library reports with an error of its own.
+            try:
+                self._fence.check()
+            except Stale as stale:
+                raise stale from error
+            except OSError:
+                pass
+            raise
+        finally:
+            draft.close()
 
     def __enter__(self) -> Self:
         return self
