@@ -28,11 +28,16 @@ pub fn read(path: impl AsRef<Path>, max: u64) -> io::Result<String> {
 /// # Errors
 /// Those of [`read`], or [`ErrorKind::InvalidInput`] if it is not a regular file.
 pub fn read_regular(path: impl AsRef<Path>, max: u64) -> io::Result<String> {
-    if !fs::metadata(&path).map_err(with_remedy)?.is_file() {
+    check_regular(path.as_ref())?;
+    read(path, max)
+}
+
+pub(crate) fn check_regular(path: &Path) -> io::Result<()> {
+    if !fs::metadata(path).map_err(with_remedy)?.is_file() {
         let message = "it is a directory, a pipe or a device; name a regular file";
         return Err(io::Error::new(ErrorKind::InvalidInput, message));
     }
-    read(path, max)
+    Ok(())
 }
 
 /// Reads a file or a pipe of at most `max` bytes, which need not be text.
@@ -72,6 +77,22 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
     Err(io::Error::new(ErrorKind::InvalidData, message))
 }
 
+/// Stands for an invalid byte in the result of [`decode_lossy`]. It is NUL, which no text has.
+pub const INVALID: char = '\0';
+/// The end of the error for a value that has [`INVALID`].
+pub const HAS_INVALID: &str = "has a byte that is not valid UTF-8; save the file as UTF-8";
+
+/// Like [`decode`], for the file of a tool that accepts any bytes. It replaces invalid ones by [`INVALID`], so the caller must
+/// refuse that character in each value that it uses.
+///
+/// # Errors
+/// [`ErrorKind::InvalidData`] for NUL.
+pub fn decode_lossy(bytes: &[u8]) -> io::Result<String> {
+    let (text, _, has_invalid) = UTF_8.decode(bytes);
+    let text = decode(text.as_bytes())?;
+    Ok(if has_invalid { text.replace(char::REPLACEMENT_CHARACTER, &INVALID.to_string()) } else { text })
+}
+
 fn with_remedy(error: io::Error) -> io::Error {
     let remedy = match error.kind() {
         _ if is_out_of_descriptors(&error) => MORE_DESCRIPTORS,
@@ -96,6 +117,7 @@ mod tests {
             let (little, big) = (utf16(&marked, u16::to_le_bytes), utf16(&marked, u16::to_be_bytes));
             for bytes in [text.into(), format!("\u{feff}{marked}").into(), marked.into(), little, big] {
                 assert_eq!(decode(&bytes).unwrap(), "é\n😀\n\n\u{fffd}", "{bytes:?}");
+                assert_eq!(decode_lossy(&bytes).unwrap(), decode(&bytes).unwrap());
             }
         }
         assert_eq!(decode(b"").unwrap(), "");
@@ -115,6 +137,12 @@ mod tests {
             let error = decode(bytes).unwrap_err();
             assert!(error.to_string().starts_with(start), "{bytes:?}: {error}");
         }
+    }
+
+    #[test]
+    fn lossy_decoding_marks_invalid_bytes_and_refuses_nul() {
+        assert_eq!(decode_lossy(b"caf\xe9\r\n\xc3\xa9").unwrap(), format!("caf{INVALID}\né"));
+        assert!(decode_lossy(b"\xe9\0b\0").unwrap_err().to_string().contains("a NUL byte"));
     }
 
     #[test]

@@ -41,7 +41,7 @@ impl Configured {
 
 /// The `config:` URL of a path. White space is encoded, because a URL is trimmed.
 pub(super) fn url_of(path: &str) -> String {
-    let path = path.replace('%', "%25").replace('?', "%3F").replace(' ', "%20");
+    let path = path.replace('%', "%25").replace('?', "%3F").replace(';', "%3B").replace(' ', "%20");
     // `config://PATH` would drop the first two slashes.
     format!("config:{}{path}", if path.starts_with("//") { "//" } else { "" })
 }

@@ -327,7 +327,8 @@ fn sqlite_path(url: &str) -> Option<PathBuf> {
 pub(super) fn absolute(url: &str) -> String {
     match sqlite_path(url).and_then(|path| std::path::absolute(path).ok()) {
         Some(path) => {
-            let path = path.to_string_lossy().replace('%', "%25").replace('?', "%3F").replace('#', "%23");
+            let path = path.to_string_lossy().replace('%', "%25");
+            let path = path.replace('?', "%3F").replace(';', "%3B").replace('#', "%23");
             format!("sqlite:{path}{}", url.find('?').map_or("", |at| &url[at..]))
         }
         None => url.to_owned(),

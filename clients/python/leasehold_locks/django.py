@@ -3,10 +3,10 @@
 import errno
 import logging
 import os
+import re
 from collections.abc import Mapping
 from configparser import ConfigParser
 from configparser import Error as ParseError
-from contextlib import suppress
 from functools import partial, wraps
 from pathlib import Path
 from typing import Any
@@ -188,8 +188,15 @@ def _postgres(settings: Mapping[str, Any]) -> Options:
 
 def _mysql(settings: Mapping[str, Any], driver: str) -> tuple[str, Options]:
     given = {_MYSQL_NAMES.get(name, name): value for name, value in settings["OPTIONS"].items()}
-    found = _option_file(given.pop("read_default_file", None), given.pop("read_default_group", "client"))
-    found |= _login(settings) | ({"database": settings["NAME"]} if settings["NAME"] else {}) | given
+    from_file = _option_file(given.pop("read_default_file", None), given.pop("read_default_group", "client"))
+    found = (
+        from_file | _login(settings) | ({"database": settings["NAME"]} if settings["NAME"] else {}) | given
+    )
+    for name in from_file:
+        if found[name] is from_file[name] and "\0" in found[name]:
+            raise ImproperlyConfigured(
+                f"`{name}` in OPTIONS['read_default_file'] is not valid UTF-8; save the file as UTF-8"
+            )
     ssl = found.pop("ssl", None) or {}
     if not isinstance(ssl, Mapping):
         raise ImproperlyConfigured(
@@ -218,15 +225,18 @@ def _mysql(settings: Mapping[str, Any], driver: str) -> tuple[str, Options]:
 
 
 def _read_text(path: str) -> str:
-    """Reads up to 1 MiB of UTF-8. Django's MySQL drivers read the file too, and know no UTF-16."""
+    """Reads up to 1 MiB of UTF-8, with NUL in place of each invalid byte.
+
+    Django's MySQL drivers read the file too, and know no UTF-16.
+    """
     with Path(path).expanduser().open("rb") as file:
         data = file.read(2**20 + 1)
     if len(data) > 2**20:
         raise OSError(errno.EFBIG, "it is larger than the limit of 1 MiB; check the path")
-    with suppress(UnicodeDecodeError):
-        if b"\0" not in data:
-            return data.decode("utf-8-sig").replace("\r\n", "\n").replace("\r", "\n")
-    raise OSError(errno.EILSEQ, "it has a NUL byte or is not valid UTF-8; save the file as UTF-8")
+    if b"\0" in data:
+        raise OSError(errno.EILSEQ, "it has a NUL byte; save the file as UTF-8")
+    text = re.sub("[\udc80-\udcff]", "\0", data.decode("utf-8-sig", "surrogateescape"))
+    return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
 def _option_file(path: str | None, group: str) -> Options:
@@ -244,7 +254,7 @@ def _option_file(path: str | None, group: str) -> Options:
     is_on = {}
     for section in filter(parser.has_section, ("client", group)):
         for key, value in parser.items(section):
-            name = key.replace("-", "_").removeprefix("loose_")
+            name = key.strip("\0 ").replace("-", "_").removeprefix("loose_")
             name = _MYSQL_NAMES.get(name, name)
             is_on[name] = str(value).lower() not in ("", "0", "off", "false")
             if value and name in _MYSQL_FILE_OPTIONS:

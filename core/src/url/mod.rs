@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
 
+use self::appended::Semicolons;
 pub use self::duration::{describe_duration, format_duration, parse_duration};
 use self::rotation::{Rotation, split_login};
 pub use self::scheme::{missing as missing_scheme, split as split_scheme};
@@ -33,6 +34,7 @@ pub struct EngineUrl {
     options: Vec<(String, String)>,
     /// The option names that the engine has asked for. An error about an unknown option suggests the nearest of them.
     asked: Vec<&'static str>,
+    semicolons: Semicolons,
     /// Whether the options contain a secret, or may contain one.
     secret: bool,
     warnings: Vec<Finding>,
@@ -222,6 +224,7 @@ impl EngineUrl {
             rest: decode(rest)?,
             raw: rest.to_owned(),
             asked: Vec::new(),
+            semicolons: Semicolons::find(split_login(rest).2, query),
             secret,
             warnings: warnings.collect(),
             variables: None,
@@ -328,12 +331,14 @@ impl EngineUrl {
 
     /// Discards options that are irrelevant to locking. Names are case-insensitive.
     pub fn ignore(&mut self, names: &[&str]) {
+        self.semicolons.ignore(names);
         self.take_all(names);
     }
 
     /// Removes every option with one of these case-insensitive names, and returns them in order. Errors suggest none of
     /// the names.
     pub fn take_all(&mut self, names: &[&str]) -> Vec<(String, String)> {
+        self.semicolons.know(names);
         self.options
             .extract_if(.., |(key, _)| names.iter().any(|name| name.eq_ignore_ascii_case(key)))
             .collect()
@@ -383,8 +388,10 @@ impl EngineUrl {
     /// Refuses options that have not been taken out, and returns the warnings for [`EngineInfo::warnings`](crate::EngineInfo::warnings).
     ///
     /// # Errors
-    /// [`ErrorKind::InvalidInput`] naming the first option left and the nearest known one.
+    /// [`ErrorKind::InvalidInput`] naming the first option left and the nearest known one, or if a `;` has swallowed a known
+    /// option.
     pub fn finish(self) -> Result<Vec<Finding>> {
+        self.semicolons.check()?;
         let Some((unknown, _)) = self.options.first() else { return Ok(self.warnings) };
         let hint = suggestion(unknown, self.asked.iter().copied(), "it has no options");
         let scheme = &self.scheme;

@@ -74,11 +74,16 @@ impl EngineUrl {
     /// # Errors
     /// Those of [`text::read`]. A pipe is read only at the start, because opening it again could block.
     pub fn read_secret_file(&self, path: impl AsRef<Path>) -> io::Result<String> {
+        text::decode(&self.read_secret_bytes(path)?)
+    }
+
+    /// Like [`read_secret_file`](Self::read_secret_file), without decoding. Not part of the stable API.
+    #[doc(hidden)]
+    pub fn read_secret_bytes(&self, path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
         if self.is_reread {
-            text::read_regular(path, FILE_BYTES_MAX)
-        } else {
-            text::read(path, FILE_BYTES_MAX)
+            text::check_regular(path.as_ref())?;
         }
+        text::read_bytes(path, FILE_BYTES_MAX)
     }
 
     /// Prepares this URL to be parsed again later, with the environment variables that the process has now.

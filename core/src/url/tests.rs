@@ -188,6 +188,36 @@ fn a_second_question_mark_is_refused_if_it_swallows_an_option() {
 }
 
 #[test]
+fn a_semicolon_is_refused_if_it_swallows_a_known_option() {
+    let finish = |rest: &str| {
+        let mut url = parse(&format!("x://me:p;schema=w@h/db{rest}"));
+        url.take_all(&["name", "password", "schema", "listen", "sslmode"]);
+        url.ignore(&["variables", "pool"]);
+        url.finish()
+    };
+    for rest in [
+        "?name=hunter2;schema=a",
+        "?name=a;b=1;Listen=off",
+        "?schema=a;pool=1",
+        "?variables=a=1;sslmode=require",
+        "?password=hunter2;sslmode=require",
+        ";schema=a",
+    ] {
+        let error = finish(rest).expect_err(rest).report();
+        assert!(error.contains("a `;`") && error.contains("`%3B`") && !error.contains("hunter2"), "{error}");
+    }
+    for rest in [
+        "?name=a%3Bschema=b",
+        "?name=a;schema",
+        "?variables=a=1;wait_timeout=5;pool=2",
+        "?password=hunter2;listen=1",
+        ";v=2",
+    ] {
+        assert_eq!(finish(rest).expect(rest), []);
+    }
+}
+
+#[test]
 fn urls_are_compared_without_their_secrets() {
     let url = parse("x://me:hunter2@h/db?b=2&token=hunter2&client_secret=hunter2&a=1");
     assert_eq!(url.without_secrets(), "x://h/db a=1 b=2");

@@ -154,13 +154,15 @@ def test_mysql_keeps_the_tls_of_its_option_file(tmp_path: Path, line: str, mode:
 
 @pytest.mark.parametrize(
     ("comment", "cause"),
-    [(b"caf\xe9", "not valid UTF-8"), (b"\0", "NUL byte"), (b" " * 2**20, "limit of 1 MiB")],
+    [(b"\npassword = caf\xe9", "not valid UTF-8"), (b"\0", "NUL byte"), (b" " * 2**20, "limit of 1 MiB")],
     ids=["latin-1", "nul", "large"],
 )
 def test_an_unusable_option_file_names_the_cause(tmp_path: Path, comment: bytes, cause: str) -> None:
     saved = "\ufeff[client]\r\nuser = marie\r\n# é".encode()
     (file := tmp_path / "my.cnf").write_bytes(saved)
     alias = django_alias("mysql://127.0.0.1/shop", USER="", OPTIONS={"read_default_file": str(file)})
+    assert "marie" in lh.django.url(alias)
+    file.write_bytes(saved + b"\xe9\nhost = unused\xe9\n[mysqldump]\npassword = \xe9")
     assert "marie" in lh.django.url(alias)
     file.write_bytes(saved + comment)
     with pytest.raises(ImproperlyConfigured, match=cause):

@@ -15,6 +15,7 @@ use crate::error::bad_url;
 
 const ADDRESS: &str = "CONSUL_HTTP_ADDR";
 const SSL: &str = "CONSUL_HTTP_SSL";
+const CA_DIRECTORY: &str = "CONSUL_CAPATH";
 const NAMESPACE: &str = "CONSUL_NAMESPACE";
 
 fn variable(url: &EngineUrl, name: &str) -> Option<String> {
@@ -60,6 +61,32 @@ pub(crate) fn namespace(url: &EngineUrl) -> Option<String> {
     variable(url, NAMESPACE)
 }
 
+/// Refuses to send the environment's token with weaker TLS than the variables beside it demand. Call it only if the URL names no
+/// TLS mode. It does not turn TLS on, because the URL's port may be that of plain HTTP.
+pub(crate) fn check_demands(url: &EngineUrl, config: &Config) -> Result<()> {
+    let (demand, remedy) = match &config.tls {
+        None if matches!(boolean(url, SSL), Ok(Some(true))) => (SSL, "write `consuls://` to encrypt"),
+        None if variable(url, ADDRESS).is_some_and(|text| is_https(&text)) => {
+            (ADDRESS, "write `consuls://` to encrypt")
+        }
+        Some(_) if ignores_ca_directory(url, config) => (CA_DIRECTORY, "name the CA's file with `ca=FILE`"),
+        _ => return Ok(()),
+    };
+    let mode = if config.tls.is_some() { "verify-full" } else { "disable" };
+    Err(bad_url(format!(
+        "the token comes from the environment, where {demand} demands stricter TLS than the engine URL has; {remedy}, or add \
+         `sslmode={mode}` to send the token anyway, or an empty `token=` to send none"
+    )))
+}
+
+/// Whether Consul's own tools would trust only the CAs in a directory, while `config` trusts the system's.
+fn ignores_ca_directory(url: &EngineUrl, config: &Config) -> bool {
+    config.tls.as_ref().is_some_and(|files| files.ca.is_none())
+        && config.tls_mode != Mode::NoVerify
+        && variable(url, "CONSUL_CACERT").is_none()
+        && variable(url, CA_DIRECTORY).is_some()
+}
+
 /// Warns about variables that would make Consul's own tools use different locks than `config` does, or use TLS where it
 /// does not.
 pub(crate) fn warn_of_differences(url: &mut EngineUrl, config: &Config) {
@@ -93,10 +120,7 @@ pub(crate) fn warn_of_differences(url: &mut EngineUrl, config: &Config) {
             "write `consuls://` to encrypt",
         );
     }
-    let trusts_public_cas = config.tls.as_ref().is_some_and(|files| files.ca.is_none())
-        && config.tls_mode != Mode::NoVerify
-        && variable(url, "CONSUL_CACERT").is_none();
-    if trusts_public_cas && variable(url, "CONSUL_CAPATH").is_some() {
+    if ignores_ca_directory(url, config) {
         url.warn(
             "CONSUL_CAPATH is not supported, so the system's CAs are trusted instead",
             "name the CA's file with `ca=FILE`",

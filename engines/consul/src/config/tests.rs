@@ -46,6 +46,14 @@ consuls://h CAPATH=cas
 consul://h HTTP_SSL=maybe NAMESPACE=team PARTITION=team
 consuls://h HTTP_SSL_VERIFY=false CACERT=ca.pem CLIENT_CERT=c.pem
 consuls://h?ca=own.pem CACERT=ca.pem
+consul://h HTTP_SSL=true HTTP_TOKEN=sesame
+consul://h HTTP_SSL=1 HTTP_TOKEN_FILE=FILE
+consul://h HTTP_ADDR=https://other HTTP_TOKEN=sesame
+consuls://h CAPATH=cas HTTP_TOKEN=sesame
+consuls://h?ca=ca.pem HTTP_SSL=true CAPATH=cas HTTP_TOKEN=sesame
+consul://h?sslmode=disable HTTP_SSL=true HTTP_TOKEN=sesame
+consul://h?token= HTTP_SSL=true HTTP_TOKEN=sesame
+consul://:sesame@h HTTP_SSL=true HTTP_TOKEN=other
 consul:localhost
 consul://
 consul:// HTTP_ADDR=unix:///run/consul.sock

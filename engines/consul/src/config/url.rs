@@ -35,6 +35,7 @@ impl Config {
             let servers = hosts.split(',').map(|text| Address::of_url(text, mode.is_some()));
             (servers.collect::<Result<_>>()?, mode)
         };
+        let names_mode = tls.mode.is_some();
         let mut config = Self::new(servers);
         config.tls_server_name = url.take_any(&["tls_server_name", "tls-server-name"]);
         match mode {
@@ -47,6 +48,9 @@ impl Config {
         config.take_options(&mut url)?;
         let token = take_token(&mut url, login)?;
         let credentials = Credentials::read(&mut url, &config, token.is_some() || whole.has_callback());
+        if !names_mode && credentials.as_ref().is_some_and(|found| found.token.is_some()) {
+            environment::check_demands(&url, &config)?;
+        }
         config.token = token.filter(|token| !token.is_empty());
         if hosts.is_empty() {
             config.ns = config.ns.or_else(|| environment::namespace(&url));

@@ -15,7 +15,7 @@ fn warns(engine: &Consul, words: &str) -> bool {
 }
 
 #[tokio::test]
-async fn variables_complete_a_url_and_never_break_it() {
+async fn variables_complete_a_url_unless_they_are_meant_for_another_cluster() {
     let server = Server::builder().tokens().tls().start().unwrap();
     let rules = ["key", "session", "node"].map(|kind| format!(r#"{kind}_prefix "" {{ policy = "write" }}"#));
     let secret = server.token(&rules.join(" ")).unwrap();
@@ -36,7 +36,7 @@ async fn variables_complete_a_url_and_never_break_it() {
         (format!("consul://{address}?tls_server_name=localhost&"), None),
         (format!("consuls://{tls}?tls_server_name=other&sslmode=verify-ca&"), None),
         (format!("consuls://{tls}?tls_server_name=other&sslmode=no-verify&"), Some("not verified")),
-        (format!("consul://{plain}?"), Some("CONSUL_HTTP_ADDR")),
+        (format!("consul://{plain}?sslmode=disable&"), Some("CONSUL_HTTP_ADDR")),
     ]) {
         let engine = open_with(&url, &variables).await.unwrap();
         token(&engine.join_one(&claim(&format!("m{id}"), id)).await);
@@ -47,6 +47,9 @@ async fn variables_complete_a_url_and_never_break_it() {
     let error = open_with(&format!("consuls://{tls}?tls_server_name=other&"), &variables).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::InvalidInput, "{error}");
     assert!(error.to_string().contains("`tls_server_name=`"), "{error}");
+
+    let error = open_with(&format!("consul://{plain}?"), &variables).await.unwrap_err();
+    assert!(error.to_string().contains("CONSUL_HTTP_ADDR demands stricter TLS"), "{error}");
 
     // Variables that are meant for another cluster are dropped with a warning.
     let complete = format!("{}&token={secret}&", server.tls_url());

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::path::PathBuf;
 
 use leasehold_core::Result;
-use leasehold_core::tls::Tls;
+use leasehold_core::tls::Options;
 use leasehold_core::url::EngineUrl;
 
 use super::address::Members;
@@ -17,6 +17,8 @@ pub(super) struct Environment {
     /// True if the members come from `ETCDCTL_ENDPOINTS`. False if the URL names them, in which case the environment's
     /// login and TLS settings may be meant for a different cluster.
     pub(super) chose_members: bool,
+    /// Whether the password comes from here. The TLS settings beside it then apply as they do in `etcdctl`.
+    gave_password: bool,
     user: Option<String>,
     password: Option<String>,
     ca: Option<String>,
@@ -62,6 +64,7 @@ impl Environment {
         let (user, password) = url.variable("ETCDCTL_USER").map(|login| split_login(&login)).unzip();
         Self {
             chose_members,
+            gave_password: false,
             user,
             password: url.variable("ETCDCTL_PASSWORD").or(password.flatten()),
             ca: url.variable("ETCDCTL_CACERT"),
@@ -79,24 +82,31 @@ impl Environment {
         self.chose_members && (self.ca.is_some() || self.cert.is_some())
     }
 
-    /// Warns if `etcdctl` would use TLS. Called when the URL defaults to plain text.
-    pub(super) fn warn_of_plain_text(&self, url: &mut EngineUrl) {
+    /// Called when the URL defaults to plain text. If `etcdctl` would use TLS, this refuses to send the environment's password,
+    /// and otherwise warns.
+    pub(super) fn check_plain_text(&self, url: &mut EngineUrl) -> Result<()> {
         let variable = match self.encrypted {
             Some(true) => "ETCDCTL_ENDPOINTS",
             None if self.ca.is_some() => "ETCDCTL_CACERT",
             None if self.cert.is_some() => "ETCDCTL_CERT",
             None if self.secure_transport => "ETCDCTL_INSECURE_TRANSPORT",
-            _ => return,
+            _ => return Ok(()),
         };
-        url.warn(
-            format!("`{variable}` makes etcdctl use TLS, but the engine URL does not"),
-            "write `etcds://` to encrypt, or `sslmode=disable`",
-        );
+        let problem = format!("`{variable}` makes etcdctl use TLS, but the engine URL does not");
+        let remedy = "write `etcds://` to encrypt, or `sslmode=disable`";
+        if self.gave_password {
+            return Err(refuse(format!(
+                "the password comes from the environment, where {problem}; {remedy}"
+            )));
+        }
+        url.warn(problem, remedy);
+        Ok(())
     }
 
     /// Fills in the certificate files that the URL does not name. Returns whether the system's CAs must stay trusted in
     /// addition to a CA from the environment.
-    pub(super) fn complete_files(&self, url: &mut EngineUrl, files: &mut Tls) -> bool {
+    pub(super) fn complete_files(&self, url: &mut EngineUrl, options: &mut Options) -> bool {
+        let files = &mut options.files;
         if files.identity.is_none() {
             if self.cert.is_some() != self.key.is_some() {
                 url.warn(
@@ -108,6 +118,10 @@ impl Environment {
             files.identity = cert.zip(self.file(url, "ETCDCTL_KEY", self.key.as_deref()));
         }
         if files.ca.is_some() {
+            return false;
+        }
+        if self.gave_password && options.mode.is_none() {
+            files.ca = self.ca.as_deref().map(PathBuf::from);
             return false;
         }
         files.ca = self.file(url, "ETCDCTL_CACERT", self.ca.as_deref());
@@ -131,16 +145,18 @@ impl Environment {
     }
 
     /// The login for a URL that names no user.
-    pub(super) fn login(&self, url: &mut EngineUrl) -> Option<(String, String)> {
+    pub(super) fn login(&mut self, url: &mut EngineUrl) -> Option<(String, String)> {
         let user = self.user.clone()?;
         if self.password.is_none() {
             url.warn("`ETCDCTL_USER` is ignored, because it has no password", "set `ETCDCTL_PASSWORD`");
         }
-        Some((user, self.password.clone()?))
+        self.password_of(&user).map(|password| (user, password))
     }
 
     /// The environment's password for the URL's `user`. `None` if `ETCDCTL_USER` names a different user.
-    pub(super) fn password_of(&self, user: &str) -> Option<String> {
-        self.password.clone().filter(|_| self.user.as_deref().is_none_or(|own| own == user))
+    pub(super) fn password_of(&mut self, user: &str) -> Option<String> {
+        let password = self.password.clone().filter(|_| self.user.as_deref().is_none_or(|own| own == user));
+        self.gave_password = password.is_some();
+        password
     }
 }

@@ -85,6 +85,10 @@ fn accepted_forms() {
         ("etcds://a:1?ca=ca&cert=c&key=k CACERT=FILE USER=me:hunter2", "a:1 VerifyFull ca=ca cert=c/k", ""),
         ("etcds://a:1 CACERT=missing", "a:1 VerifyFull", "`ETCDCTL_CACERT` is ignored"),
         ("etcds://a:1 CERT=FILE", "a:1 VerifyFull", "only one of"),
+        // The environment's password obeys the variables beside it, unless the URL says otherwise.
+        ("etcds://a:1 CACERT=ca USER=me:hunter2", "a:1 login=me/hunter2 VerifyFull ca=ca", ""),
+        ("etcd://a:1?sslmode=disable CACERT=ca USER=me:hunter2", "a:1 login=me/hunter2", ""),
+        ("etcd://me:pw@a:1 CACERT=ca USER=me:hunter2", "a:1 login=me/pw", "makes etcdctl use TLS"),
     ] {
         let config = parse(form).unwrap_or_else(|error| panic!("{form}: {error}"));
         assert_eq!(summary(&config), expected, "{form}");
@@ -113,6 +117,9 @@ fn refused_forms() {
         ("etcd://me@a", "set `ETCDCTL_PASSWORD`"),
         ("etcd://me@a USER=root:hunter2", "set `ETCDCTL_PASSWORD`"),
         ("etcd://me@a ENDPOINTS=b PASSWORD=hunter2", "set `ETCDCTL_PASSWORD`"),
+        ("etcd://a ENDPOINTS=https://a USER=me:hunter2", "write `etcds://`"),
+        ("etcd://me@a CACERT=ca PASSWORD=hunter2", "write `etcds://`"),
+        ("etcd:// ENDPOINTS=a INSECURE_TRANSPORT=false USER=me:hunter2", "write `etcds://`"),
         ("etcd://:hunter2@a", "no user"),
         ("etcd://me:hunter2@a?user=you", "remove one"),
         ("etcd://a?prefxi=a", "did you mean `prefix`?"),

@@ -24,17 +24,17 @@ impl Config {
         let rest = url.behind_slashes(EXAMPLE)?.to_owned();
         let (login, hosts) = rest.rsplit_once('@').unwrap_or(("", &rest));
         let named = if matches!(hosts, "" | "/") { None } else { Some(Members::parse(hosts)?) };
-        let (members, environment) = Environment::resolve(&mut url, named)?;
+        let (members, mut environment) = Environment::resolve(&mut url, named)?;
         let mut config = Self::new(members.addresses);
         let options = Options::take(&mut url)?;
         // If the URL names both the members and a client certificate, ignore the environment's login. etcd takes the
         // user from the certificate, and a login would replace that user.
         let has_certificate = options.files.identity.is_some();
-        config.set_tls(&mut url, options, members.encrypted, &environment)?;
-        config.login = match take_login(&mut url, login, &environment)? {
+        config.login = match take_login(&mut url, login, &mut environment)? {
             None if !has_certificate || environment.chose_members => environment.login(&mut url),
             login => login,
         };
+        config.set_tls(&mut url, options, members.encrypted, &environment)?;
         if let Some(prefix) = url.take("prefix") {
             config.prefix = prefix;
         }
@@ -73,7 +73,7 @@ impl Config {
         let by_scheme = url.scheme() == "etcds" || by_members == Some(true);
         let Some(mode) = options.without_negotiation(by_scheme || by_environment)? else {
             if by_members.is_none() && options.mode.is_none() {
-                environment.warn_of_plain_text(url);
+                environment.check_plain_text(url)?;
             }
             return Ok(());
         };
@@ -82,7 +82,7 @@ impl Config {
                 "the URL asks for TLS, but a member begins with `http://`; write `https://`, or `etcd://` without TLS options",
             ));
         }
-        self.also_system_cas = environment.complete_files(url, &mut options.files);
+        self.also_system_cas = environment.complete_files(url, &mut options);
         (self.tls, self.tls_mode) = (Some(options.files), mode);
         Ok(())
     }
@@ -92,7 +92,7 @@ impl Config {
 fn take_login(
     url: &mut EngineUrl,
     login: &str,
-    environment: &Environment,
+    environment: &mut Environment,
 ) -> Result<Option<(String, String)>> {
     let (option_user, option_password) = (url.take_any(&["user", "username"]), url.take("password"));
     let (user, password) = if login.is_empty() {

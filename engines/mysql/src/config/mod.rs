@@ -50,7 +50,7 @@ pub struct Config {
     pub max_connections: usize,
     /// The password of `~/.my.cnf` or `MYSQL_PWD`.
     pub(crate) default_password: Option<String>,
-    /// Describes the TLS that `~/.my.cnf` demands for its password beyond the URL's. `tls` and `sslmode` include it.
+    /// Describes the TLS that `~/.my.cnf` demands for that password beyond the URL's. `tls` and `sslmode` include it.
     pub(crate) demanded_tls: Option<String>,
     /// Supplies the current user and password for each new connection.
     pub(crate) logins: Logins,
@@ -119,10 +119,10 @@ impl Config {
         if config.password.is_none() && !url.has_callback() {
             // The password and its TLS come from one reading, because the files may be changing.
             let entries = option_file::of_user(&url)?;
-            config.default_password = option_file::password(&entries, &user);
-            match config.default_password {
-                Some(_) => with_password = entries,
-                None => config.default_password = url.variable("MYSQL_PWD"),
+            config.default_password =
+                option_file::password(&entries, &user)?.or_else(|| url.variable("MYSQL_PWD"));
+            if config.default_password.is_some() {
+                with_password = entries;
             }
         }
         ssl::take(&mut url, &mut config, &with_password)?;

@@ -1,7 +1,9 @@
 //! The TLS settings of the option files, which the `mysql` client obeys.
 //!
-//! Those of `~/.my.cnf` [apply](demanded) if the password comes from that file. In other cases the files may be meant for another
-//! server, so their settings only cause [warnings](warn_if_stricter).
+//! Those of `~/.my.cnf` [apply](demanded) if the password comes from that file or from `MYSQL_PWD`. In other cases the files may be
+//! meant for another server, so their settings only cause [warnings](warn_if_stricter).
+
+use std::path::PathBuf;
 
 use leasehold_core::Result;
 use leasehold_core::tls::{Mode, Tls};
@@ -14,6 +16,7 @@ use super::refuse;
 const MODES: [Mode; 3] = [Mode::NoVerify, Mode::VerifyCa, Mode::VerifyFull];
 
 const CAS: &[&str] = &["ssl-ca", "ssl-capath"];
+const IDENTITY: &[&str] = &["ssl-cert", "ssl-key"];
 const REVOCATION_LISTS: &[&str] = &["ssl-crl", "ssl-crlpath"];
 const FINGERPRINTS: &[&str] = &["ssl-fp", "ssl-fplist"];
 
@@ -42,7 +45,7 @@ impl<'a> Settings<'a> {
         let verified =
             by(&["ssl-verify-server-cert"], Mode::VerifyFull).or(by(FINGERPRINTS, Mode::VerifyFull));
         verified.or_else(|| match self.find(&["ssl-mode"]) {
-            None => by(CAS, Mode::VerifyCa).or(by(&["ssl"], Mode::NoVerify)),
+            None => by(CAS, Mode::VerifyCa).or(by(&["ssl"], Mode::NoVerify)).or(by(IDENTITY, Mode::NoVerify)),
             Some(entry) if entry.text().eq_ignore_ascii_case("required") => Some((Mode::NoVerify, entry)),
             // A misspelt mode must not turn TLS off.
             Some(entry) => Some((Mode::parse(entry.text()).unwrap_or(Mode::VerifyFull), entry))
@@ -62,7 +65,7 @@ impl<'a> Settings<'a> {
 /// # Errors
 /// If the file demands something that the engine cannot enforce, and the URL does not override that.
 pub(super) fn demanded(
-    url: &EngineUrl,
+    url: &mut EngineUrl,
     entries: &[Entry],
     mode: Option<Mode>,
     names_ca: bool,
@@ -70,15 +73,33 @@ pub(super) fn demanded(
 ) -> Result<Option<Mode>> {
     // A group for one program can add to the demands of `[client]`, which has the password, but cannot lift them.
     let views = [Settings::of(entries.iter().filter(|entry| entry.is_for_all)), Settings::of(entries)];
+    if let Some(entry) = views[1].find(IDENTITY)
+        && mode.is_some_and(|mode| mode != Mode::Disable)
+        && files.identity.is_none()
+    {
+        url.warn(
+            format!(
+                "`{}` in {} is ignored, because the engine URL names a TLS mode",
+                entry.key,
+                entry.file.display()
+            ),
+            "write `cert=FILE&key=FILE` there too, or remove the mode",
+        );
+    }
+    let takes_identity = mode.is_none() && files.identity.is_none();
     let demands = views.iter().filter_map(|own| Some((own, own.mode()?.0)));
     let Some((own, demand)) = demands.max_by_key(|(_, mode)| MODES.iter().position(|known| known == mode))
     else {
+        let is_disabled = |entry: &Entry| entry.text().eq_ignore_ascii_case("disabled");
+        if takes_identity && !views[1].find(&["ssl-mode"]).is_some_and(is_disabled) {
+            files.identity = identity(|keys| views[1].find(keys))?;
+        }
         return Ok(mode);
     };
     let verifies = matches!(mode.unwrap_or(demand), Mode::VerifyCa | Mode::VerifyFull);
     let cannot_enforce = |entry: &Entry, remedy: &str| {
         Err(refuse(format!(
-            "the password comes from ~/.my.cnf, and `{}` in {} cannot be enforced; {remedy}",
+            "the password comes from ~/.my.cnf or MYSQL_PWD, and `{}` in {} cannot be enforced; {remedy}",
             entry.key,
             entry.file.display()
         )))
@@ -97,21 +118,26 @@ pub(super) fn demanded(
     let needs_files = mode.is_none() || verifies && !names_ca;
     let machine = if needs_files { option_file::of_machine(url)? } else { Vec::new() };
     let all = Settings::of(machine.iter().chain(entries));
-    let find = |keys| own.find(keys).or(all.find(keys));
+    let find = |keys: &[&str]| own.find(keys).or(all.find(keys));
     if verifies && !names_ca {
         match (find(&CAS[..1]), find(&CAS[1..])) {
-            (Some(ca), _) => files.ca = Some(ca.text().into()),
+            (Some(ca), _) => files.ca = Some(ca.valid_text()?.into()),
             (None, Some(directory)) if mode.is_none() => {
                 return cannot_enforce(directory, "name the CA's file with `ca=FILE` in the engine URL");
             }
             _ => {}
         }
     }
-    if mode.is_none() && files.identity.is_none() {
-        let identity = find(&["ssl-cert"]).zip(find(&["ssl-key"]));
-        files.identity = identity.map(|(cert, key)| (cert.text().into(), key.text().into()));
+    if takes_identity {
+        files.identity = identity(find)?;
     }
     Ok(mode.or(Some(demand)))
+}
+
+/// The client's certificate and its key. If only one file is named, it has both.
+fn identity<'a>(find: impl Fn(&[&str]) -> Option<&'a Entry>) -> Result<Option<(PathBuf, PathBuf)>> {
+    let Some((cert, key)) = find(IDENTITY).zip(find(&["ssl-key", "ssl-cert"])) else { return Ok(None) };
+    Ok(Some((cert.valid_text()?.into(), key.valid_text()?.into())))
 }
 
 /// Adds a warning to `url` for each stricter TLS setting in the option files. `mode` and `files` are the settings in effect.
@@ -122,7 +148,7 @@ pub(super) fn warn_if_stricter(url: &mut EngineUrl, mode: Option<Mode>, files: &
     let mut warn = |entry: &Entry, effect: &str, remedy: &str| {
         url.warn(format!("`{}` in {} is ignored, {effect}", entry.key, entry.file.display()), remedy);
     };
-    let ca_option = settings.find(&["ssl-ca"]).map_or("FILE", Entry::text);
+    let ca_option = settings.find(&["ssl-ca"]).and_then(|entry| entry.valid_text().ok()).unwrap_or("FILE");
     match (mode, settings.mode(), settings.find(CAS)) {
         (None, Some((_, entry)), _) => warn(
             entry,

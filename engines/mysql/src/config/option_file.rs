@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::{fmt, fs, io};
 
 use leasehold_core::system::mode;
-use leasehold_core::text::{self, FILE_BYTES_MAX};
+use leasehold_core::text::{self, FILE_BYTES_MAX, HAS_INVALID, INVALID};
 use leasehold_core::url::EngineUrl;
 use leasehold_core::{Error, Result};
 
@@ -33,6 +33,14 @@ impl Entry {
     pub(super) fn text(&self) -> &str {
         self.value.as_deref().unwrap_or_default()
     }
+
+    /// The value, for a caller that uses it as it is.
+    pub(super) fn valid_text(&self) -> Result<&str> {
+        if self.text().contains(INVALID) {
+            return Err(unreadable(&self.file, format!("the value of `{}` {HAS_INVALID}", self.key)));
+        }
+        Ok(self.text())
+    }
 }
 
 /// The options of `~/.my.cnf`, in the order in which they override each other.
@@ -48,15 +56,13 @@ pub(super) fn of_machine(url: &EngineUrl) -> Result<Vec<Entry>> {
 }
 
 /// The password of the `[client]` group, unless the group names another user.
-pub(super) fn password(entries: &[Entry], user: &str) -> Option<String> {
+pub(super) fn password(entries: &[Entry], user: &str) -> Result<Option<String>> {
     let last = |key: &str| {
-        entries
-            .iter()
-            .rev()
-            .filter(|entry| entry.is_for_all && entry.key == key)
-            .find_map(|entry| entry.value.clone())
+        entries.iter().rfind(|entry| entry.is_for_all && entry.key == key && entry.value.is_some())
     };
-    last("password").filter(|password| last("user").is_none_or(|own| own == user) && !password.is_empty())
+    let is_for_user = last("user").is_none_or(|own| own.text() == user);
+    let entry = last("password").filter(|entry| is_for_user && !entry.text().is_empty());
+    entry.map(|entry| entry.valid_text().map(str::to_owned)).transpose()
 }
 
 /// One reading. It fails at a limit, because an option that it left out could be a demand for TLS.
@@ -92,9 +98,8 @@ impl Reader {
             );
             return Err(unreadable(file, why));
         }
-        let Some(text) = if_accessible(file, text::read_regular(file, FILE_BYTES_MAX))? else {
-            return Ok(());
-        };
+        let text = text::read_bytes(file, FILE_BYTES_MAX).and_then(|bytes| text::decode_lossy(&bytes));
+        let Some(text) = if_accessible(file, text)? else { return Ok(()) };
         self.bytes += text.len() as u64;
         if self.bytes > FILE_BYTES_MAX {
             return Err(unreadable(
@@ -110,11 +115,17 @@ impl Reader {
 
     fn lines(&mut self, file: &Rc<Path>, text: &str) -> Result<()> {
         let mut group = None;
-        for line in text.lines().map(str::trim) {
+        // An invalid byte around a name may be Latin-1's no-break space, which must not hide a demand for TLS.
+        let is_space = |c: char| c.is_whitespace() || c == INVALID;
+        for line in text.lines().map(|line| line.trim_start_matches(is_space).trim_end()) {
             if let Some(directive) = line.strip_prefix('!') {
+                if directive.contains(INVALID) {
+                    return Err(unreadable(file, format!("the path of an include {HAS_INVALID}")));
+                }
                 self.include(directive)?;
             } else if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-                group = GROUPS.into_iter().find(|group| name.trim().eq_ignore_ascii_case(group));
+                group =
+                    GROUPS.into_iter().find(|group| name.trim_matches(is_space).eq_ignore_ascii_case(group));
             } else if let Some(group) = group
                 && !line.is_empty()
             {
@@ -122,7 +133,7 @@ impl Reader {
                 self.entries.push(Entry {
                     file: Rc::clone(file),
                     is_for_all: group == "client",
-                    key: key.trim_end().to_owned(),
+                    key: key.trim_end_matches(is_space).to_owned(),
                     value: rest.strip_prefix('=').map(value),
                 });
             }

@@ -8,7 +8,7 @@ use super::option_file::Entry;
 use super::{Config, enclosed, native_tls, refuse};
 
 /// Removes the TLS options from the URL, and sets the TLS of `config`. `option_file` has the options of `~/.my.cnf` if
-/// the password comes from there, and is otherwise empty.
+/// the password comes from there or from `MYSQL_PWD`, and is otherwise empty.
 pub(super) fn take(url: &mut EngineUrl, config: &mut Config, option_file: &[Entry]) -> Result<()> {
     let is_socket = config.socket.is_some();
     let names_ca = Tls::take(&mut url.clone()).is_ok_and(|named| named.ca.is_some());

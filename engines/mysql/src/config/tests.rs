@@ -75,6 +75,7 @@ const FORMS: &[(&str, &str)] = &[
     ("mysql://u@h/app?sslaccept=accept_invalid_certs", NO_VERIFY),
     ("mysql://u@h/app?sslcert=ca.pem", "u:@h:3306/app VerifyFull ca=ca.pem"),
     ("mysql://u@localhost/app?socket=(/s)", "u:@/s/app Prefer"),
+    ("jdbc:mysql://u@h/app?sessionVariables=sql_mode='';wait_timeout=5", "u:@h:3306/app Prefer"),
     // SQLAlchemy.
     ("mysql://u@h/app?charset=utf8mb4", "u:@h:3306/app Prefer"),
     ("mysql://u@/app?unix_socket=/cloudsql/p:r:i", "u:@/cloudsql/p:r:i/app Prefer"),
@@ -113,6 +114,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("mysql://u@h/app?password=a&secret=b", "unknown option"),
     ("mysql://u@h/app?timeuot=1s", "did you mean `timeout`?"),
     ("mysql://u@h/app?ssl-crl=crl.pem", "no option `ssl-crl`"),
+    ("mysql://u@h/app?charset=utf8;useSSL=true", "has a `;`"),
     ("mysql://u@h/app?timeout=0s", "must not be zero"),
     ("mysql://u@h/app?listen=maybe", "`listen"),
     ("mysql://u@h/app?sslmode=require&cert=c", "go together"),
@@ -281,12 +283,57 @@ fn option_files_are_read_up_to_their_limits_and_refused_beyond() {
         (chain(1, 1, &large), "u:pw Prefer"),
         (chain(1, 2, &large), "`HOME/1`: the option files together exceed the limit of 1 MiB"),
         (chain(1, 1, &large.repeat(2)), "`HOME/1`: it is larger than the limit of 1 MiB"),
-        (vec![(".my.cnf".into(), b"[client]\npassword=p\xe4".into())], "`HOME/.my.cnf`: line 2, column 11"),
     ] {
         let found = with_files("mysql://u@h/app", &files);
         assert!(found.contains(expected), "{found}");
         // A URL with a password does not need the files.
         assert_eq!(with_files("mysql://u:own@h/app", &files), "u:own Prefer");
+    }
+}
+
+#[test]
+fn an_invalid_byte_is_refused_only_in_a_value_that_is_used() {
+    for (text, expected) in [
+        (
+            &b"# Z\xfcrich\n[client]\npassword=pw # \xe9\nprompt=\xbb\n[mysqldump]\npassword=\xe4"[..],
+            "u:pw Prefer",
+        ),
+        (b"[client]\npassword=\xe4\npassword=p\xc3\xa4", "u:pä Prefer"),
+        (b"[client]\nuser=other\npassword=\xe4", "u: Prefer"),
+        (b"[client]\npassword=pw\n\xa0ssl-mode\xa0=REQUIRED", "u:pw NoVerify"),
+        (
+            b"[client]\npassword=p\xe4",
+            "`HOME/.my.cnf`: the value of `password` has a byte that is not valid UTF-8",
+        ),
+        (b"[client]\npassword=pw\nssl-ca=/\xe4", "the value of `ssl-ca` has a byte"),
+        (b"[client]\npassword=pw\nssl-cert=/c\nssl-key=/\xe4", "the value of `ssl-key` has a byte"),
+        (b"[client]\npassword=pw\n!include /\xe4", "the path of an include has a byte"),
+    ] {
+        let found = with_files("mysql://u@h/app", &[(".my.cnf", text)]);
+        assert!(found.contains(expected), "{expected}: {found}");
+    }
+}
+
+#[test]
+fn a_password_from_outside_the_url_gets_the_tls_and_the_certificate_of_the_option_file() {
+    for (text, options, expected) in [
+        ("ssl-ca=/ca", "", "u:env VerifyCa ca=/ca"),
+        ("user=other\npassword=pw\nssl", "", "u:env NoVerify"),
+        ("ssl-ca=/ca", "sslmode=disable", "u:env Disable"),
+        ("ssl-ca=/ca", "password=own", "u:own Prefer !ssl-ca"),
+        ("password=pw\nssl-cert=/c\nssl-key=/k", "", "u:pw NoVerify /c+/k"),
+        ("ssl-cert=/both", "", "u:env NoVerify /both+/both"),
+        ("ssl-cert=/c\nssl-key=/k", "cert=c&key=k", "u:env NoVerify c+k"),
+        ("ssl-cert=/c\nssl-key=/k", "sslmode=verify-full", "u:env VerifyFull !ssl-cert"),
+        ("ssl-cert=/c\nssl-key=/k\nssl-mode=PREFERRED", "", "u:env Prefer /c+/k"),
+        ("ssl-cert=/c\nssl-key=/k\nssl-mode=DISABLED", "", "u:env Prefer"),
+        ("ssl-cert=/c\nssl-key=/k\nskip-ssl", "", "u:env Prefer"),
+    ] {
+        let home = tempfile::tempdir().unwrap();
+        fs::write(home.path().join(".my.cnf"), format!("[client]\n{text}")).unwrap();
+        let form = format!("HOME={} MYSQL_PWD=env mysql://u@h/app?{options}", home.path().display());
+        let found = summary(&Config::from_url(url(&form).unwrap()).unwrap());
+        assert_eq!(found.replace("@h:3306/app", ""), expected, "{text} with {options}");
     }
 }
 

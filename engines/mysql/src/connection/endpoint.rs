@@ -44,6 +44,8 @@ pub(crate) struct Endpoint {
     starts_without_password: AtomicBool,
     /// What `~/.my.cnf` demanded when the transports were chosen.
     demanded_tls: Option<String>,
+    /// The warnings about the URL, which may explain a denied login.
+    warnings: Vec<Finding>,
     /// Tracks whether connections have fallen back to plain text. All servers share it, so that a failover to a server
     /// without TLS is noticed.
     plain_text: Arc<Fallback>,
@@ -86,6 +88,7 @@ impl Endpoint {
                 is_password_optional: config.password.is_none() && config.default_password.is_some(),
                 starts_without_password: AtomicBool::new(false),
                 demanded_tls: config.demanded_tls.clone(),
+                warnings: config.warnings.clone(),
                 plain_text: Arc::clone(&plain_text),
                 is_first: nth == 0,
             }
@@ -117,7 +120,7 @@ impl Endpoint {
     async fn log_in_as(&self, login: &Login, at: Option<SocketAddr>) -> Result<Conn> {
         // This counts as a refused login, so the one that worked last is tried next.
         if login.demanded_tls.is_some() && login.demanded_tls != self.demanded_tls {
-            let message = "the password of ~/.my.cnf was not sent, because that file now demands other TLS settings than this \
+            let message = "the password was not sent, because ~/.my.cnf now demands other TLS settings than this \
                            client has started with; restart the client";
             return Err(Error::new(ErrorKind::Denied, "connect", message));
         }
@@ -204,8 +207,13 @@ impl Endpoint {
             || error::rustls_error(&cause).is_some();
         let error = error::request("connect", &self.address, cause);
         if is_of_tls && self.demanded_tls.is_some() {
-            return error
-                .with("TLS settings", "from ~/.my.cnf, like the password; the engine URL overrides them");
+            return error.with(
+                "TLS settings",
+                "from ~/.my.cnf, because the engine URL has no password; its `sslmode` overrides them",
+            );
+        }
+        if error.kind() == ErrorKind::Denied {
+            return self.warnings.iter().fold(error, |error, warning| error.with("warning", warning));
         }
         error
     }

@@ -279,6 +279,22 @@ async fn both_engines_send_the_option_files_password_only_with_its_tls() {
 }
 
 #[tokio::test]
+async fn the_option_files_client_certificate_is_used_or_named() {
+    let (server, home) = (Server::builder().tls().start().unwrap(), tempfile::tempdir().unwrap());
+    server.run("GRANT ALL ON *.* TO app IDENTIFIED BY 'sesame' REQUIRE X509").unwrap();
+    let client = server.folder().join("client");
+    let text = format!("[client]\npassword=sesame\nssl-cert={0}.pem\nssl-key={0}.key", client.display());
+    let open = async |options: &str| {
+        let url = format!("mysql://app@{}/leasehold?{options}", server.addr());
+        MySql::open(Config::from_url(with_option_file(&url, home.path(), &text)).unwrap(), Env::system())
+            .await
+    };
+    assert_eq!(open("").await.unwrap().info().warnings, [""; 0]);
+    let refusal = open("sslmode=no-verify").await.unwrap_err().to_string();
+    assert!(refusal.contains("`ssl-cert`"), "{refusal}");
+}
+
+#[tokio::test]
 async fn a_rotated_password_is_not_sent_without_the_tls_that_came_with_it() {
     let (server, home) = (Server::start().unwrap(), tempfile::tempdir().unwrap());
     server.run("GRANT ALL ON *.* TO app IDENTIFIED BY 'first'").unwrap();

@@ -1,11 +1,12 @@
 //! The engine's options, and how a URL and the environment set them. This file has [`Config`].
 //!
 //! - [`parameters`] collects libpq's parameters from the URL, the [`service`] file and the environment. [`foreign`] lists the
-//!   options of other clients, which are ignored or refused.
+//!   options of other clients, which are ignored or refused, and [`demands`] checks their variables.
 //! - [`server`] and [`tls`] turn those parameters into the driver's configuration and the TLS settings.
 //! - [`keywords`] converts libpq's keyword form to a URL, and [`passfile`] reads its password file.
 //! - [`endpoint`] is the address of one server.
 
+mod demands;
 mod endpoint;
 mod foreign;
 mod keywords;
@@ -28,7 +29,7 @@ use leasehold_core::{Error, Result};
 
 pub(crate) use self::endpoint::Endpoint;
 pub use self::keywords::url_from_keywords;
-use self::parameters::Parameters;
+use self::parameters::{Parameters, Source};
 use self::tls::{TlsSettings, UrlTls};
 use crate::error::bad_url;
 
@@ -106,10 +107,15 @@ impl Config {
         let url_tls = UrlTls::take(&mut url)?;
         let parameters = Parameters::collect(&mut url)?;
         let mut config = Self::new(server::configure(&parameters, &mut url)?);
+        let names_mode = url_tls.mode.is_some() || parameters.get("sslmode").is_some();
         (config.tls, config.tls_settings) = url_tls.complete(&parameters, &mut url)?;
-        if config.server.get_password().is_none() {
-            config.passfile = server::passfile(&parameters, &mut url);
+        let mut shares_password = parameters.source("password").is_some_and(|source| source != Source::Url);
+        if config.server.get_password().is_none()
+            && let Some((file, has_password)) = server::passfile(&parameters, &config.server, &mut url)
+        {
+            (config.passfile, shares_password) = (Some(file), has_password);
         }
+        demands::check(&config, &parameters, &mut url, shares_password && !whole.has_callback(), names_mode)?;
         if let Some(timeout) = url.take("timeout") {
             config.timeout = parse_duration(&timeout)?;
             if config.timeout.is_zero() {

@@ -78,6 +78,8 @@ pub(super) struct Parameters {
     url_hosts: Vec<String>,
     /// Whether the URL itself names a host.
     pub(super) names_host: bool,
+    /// The unsupported options that the URL or the service gives a harmless value, which overrides their variables.
+    pub(super) waived: Vec<&'static str>,
 }
 
 impl Parameters {
@@ -95,14 +97,6 @@ impl Parameters {
         for (name, variable) in lock_space.iter().chain(VARIABLES) {
             if let Some(value) = url.variable(variable) {
                 all.values.entry(name).or_insert((value, Source::Variable(variable)));
-            }
-        }
-        // Unsupported variables only cause a warning, because they may be meant for other programs.
-        for option in UNSUPPORTED {
-            if let Some(variable) = option.variable
-                && url.variable(variable).is_some_and(|value| !option.accepts(&value))
-            {
-                url.warn(format!("`{variable}` is set but not used: {}", option.reason), "unset it");
             }
         }
         Ok(all)
@@ -212,7 +206,7 @@ impl Parameters {
         url.ignore(IGNORED);
         for option in UNSUPPORTED {
             for (_, value) in url.take_all(&[option.name]) {
-                check(option, &value, "the URL")?;
+                self.waive(option, &value, "the URL")?;
             }
         }
         Ok(())
@@ -225,20 +219,22 @@ impl Parameters {
             if let Some(name) = known.find(|name| *name == keyword && keyword != "service") {
                 self.values.entry(name).or_insert((value, Source::Service));
             } else if let Some(option) = UNSUPPORTED.iter().find(|option| option.name == keyword) {
-                check(option, &value, &section)?;
+                self.waive(option, &value, &section)?;
             } else if !IGNORED.contains(&keyword.as_str()) {
                 return Err(bad_url(format!("{section} has the unknown parameter `{keyword}`; remove it")));
             }
         }
         Ok(())
     }
-}
 
-fn check(option: &Unsupported, value: &str, source: &str) -> Result<()> {
-    if option.accepts(value) {
-        return Ok(());
+    fn waive(&mut self, option: &Unsupported, value: &str, source: &str) -> Result<()> {
+        if !option.accepts(value) {
+            let Unsupported { name, reason, .. } = option;
+            return Err(bad_url(format!("cannot honour `{name}`: {reason}; remove it from {source}")));
+        }
+        self.waived.push(option.name);
+        Ok(())
     }
-    Err(bad_url(format!("cannot honour `{}`: {}; remove it from {source}", option.name, option.reason)))
 }
 
 /// Splits `HOST:PORT`. A socket directory and an IPv6 address without brackets have no port.

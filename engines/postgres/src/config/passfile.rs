@@ -5,7 +5,11 @@ use std::{fs, io};
 
 use leasehold_core::text::{self, FILE_BYTES_MAX};
 
-/// Reads a password file. As in libpq, it must be a regular file that only its owner can access.
+use super::Endpoint;
+use crate::system;
+
+/// Reads a password file. As in libpq, it must be a regular file that only its owner can access. The result has
+/// [`text::INVALID`] in place of invalid bytes.
 pub(crate) fn read(file: &Path) -> io::Result<Vec<u8>> {
     let metadata = fs::metadata(file)?;
     if !metadata.is_file() {
@@ -14,11 +18,25 @@ pub(crate) fn read(file: &Path) -> io::Result<Vec<u8>> {
     if leasehold_core::system::mode(&metadata).is_some_and(|mode| mode & 0o077 != 0) {
         return Err(io::Error::other("its group or others have access; run `chmod 600` on it"));
     }
-    text::read(file, FILE_BYTES_MAX).map(String::into_bytes)
+    text::decode_lossy(&text::read_bytes(file, FILE_BYTES_MAX)?).map(String::into_bytes)
+}
+
+/// The password for a login at `endpoint`.
+pub(crate) fn password(contents: &[u8], endpoint: &Endpoint, database: &str, user: &str) -> Option<Vec<u8>> {
+    let host = &*system::host_text(&endpoint.host);
+    let alias = if system::SOCKET_DIRECTORIES.contains(&host) { "localhost" } else { host };
+    find(contents, &[host, alias], [&endpoint.port.to_string(), database, user])
+}
+
+/// The passwords for the configured servers.
+pub(super) fn passwords(contents: &[u8], server: &tokio_postgres::Config) -> Vec<Vec<u8>> {
+    let user = server.get_user().unwrap_or_default();
+    let database = server.get_dbname().unwrap_or(user);
+    Endpoint::all(server).iter().filter_map(|endpoint| password(contents, endpoint, database, user)).collect()
 }
 
 /// The password of the first line that matches one of `hosts`, and the port, database and user in `login`.
-pub(crate) fn find(contents: &[u8], hosts: &[&str], login: [&str; 3]) -> Option<Vec<u8>> {
+fn find(contents: &[u8], hosts: &[&str], login: [&str; 3]) -> Option<Vec<u8>> {
     let mut lines = contents.split(|byte| *byte == b'\n').filter(|line| !line.starts_with(b"#"));
     lines.find_map(|line| {
         let mut rest = line;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use leasehold_core::Result;
 use leasehold_core::mark::Mark;
+use leasehold_core::text::{HAS_INVALID, INVALID};
 use leasehold_core::url::{EngineUrl, parse_duration};
 use tokio_postgres::Config;
 
@@ -153,12 +154,23 @@ fn warn_of_unused_variables(server: &Config, parameters: &Parameters, url: &mut 
     }
 }
 
-/// The password file, if there is a usable one.
-pub(super) fn passfile(parameters: &Parameters, url: &mut EngineUrl) -> Option<PathBuf> {
+/// The password file, if there is a usable one, and whether it has a password for one of the servers.
+pub(super) fn passfile(
+    parameters: &Parameters,
+    server: &Config,
+    url: &mut EngineUrl,
+) -> Option<(PathBuf, bool)> {
     let named = parameters.get("passfile");
     let file = named.map(PathBuf::from).or_else(|| home_file(url, ".pgpass"))?;
-    match passfile::read(&file) {
-        Ok(_) => return Some(file),
+    let has_password = passfile::read(&file).and_then(|contents| {
+        let passwords = passfile::passwords(&contents, server);
+        if passwords.iter().flatten().any(|byte| char::from(*byte) == INVALID) {
+            return Err(io::Error::other(format!("the password for this login {HAS_INVALID}")));
+        }
+        Ok(!passwords.is_empty())
+    });
+    match has_password {
+        Ok(has_password) => return Some((file, has_password)),
         // Most users have no `~/.pgpass`, and a service's `HOME` may be another user's.
         Err(e) if named.is_none() && (e.kind() == io::ErrorKind::PermissionDenied || !file.exists()) => {}
         Err(e) => url.warn(

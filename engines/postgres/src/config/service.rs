@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use leasehold_core::Result;
+use leasehold_core::text::{self, HAS_INVALID, INVALID};
 use leasehold_core::url::EngineUrl;
 
 use crate::error::bad_url;
@@ -18,7 +19,7 @@ pub(super) fn read(url: &EngineUrl, service: &str) -> Result<Vec<(String, String
     for file in &files {
         let unusable =
             |why: String| bad_url(format!("cannot use the service file `{}`: {why}", file.display()));
-        let contents = match url.read_secret_file(file) {
+        let contents = match url.read_secret_bytes(file).and_then(|bytes| text::decode_lossy(&bytes)) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => continue,
             contents => contents.map_err(|e| unusable(e.to_string()))?,
         };
@@ -31,6 +32,7 @@ pub(super) fn read(url: &EngineUrl, service: &str) -> Result<Vec<(String, String
             .take_while(|(line, _)| !line.starts_with('['))
             .filter(|(line, _)| !line.is_empty() && !line.starts_with('#'))
             .map(|(line, number)| match line.split_once('=') {
+                _ if line.contains(INVALID) => Err(unusable(format!("line {number} {HAS_INVALID}"))),
                 Some((keyword, value)) => Ok((keyword.trim_end().to_owned(), value.to_owned())),
                 None => Err(unusable(format!("line {number} is not `keyword=value`"))),
             })

@@ -149,7 +149,22 @@ const FORMS: &[&str] = &[
     "PGPASSFILE=$HOME/public | postgres://u@h/app",
     "PGSERVICEFILE=$HOME/with/.pg_service.conf;PGSERVICE=locks;PGUSER=other | postgres://",
     "HOME=$HOME/with | postgres://u:hunter2@h?service=locks&sslmode=disable",
+    // Variables that protect a password
+    "PGPASSWORD=hunter2;PGREQUIREAUTH=scram-sha-256 | postgres://u@h/app",
+    "HOME=$HOME/with;PGREQUIREAUTH=scram-sha-256 | postgres://u@h/app",
+    "PGREQUIREAUTH=none | postgres://u@h/app",
+    "PGREQUIREAUTH=scram-sha-256 | postgres://u:hunter2@h/app",
+    "PGPASSWORD=hunter2;PGREQUIREAUTH=scram-sha-256 | postgres://u@h/app?require_auth=",
+    "PGPASSWORD=hunter2;PGREQUIREAUTH=scram-sha-256 | postgres://u@h/app?channel_binding=require",
+    "PGPASSWORD=hunter2;PGREQUIRESSL=1 | postgres://u@h/app",
+    "PGPASSWORD=hunter2;PGREQUIRESSL=1 | postgres://u@h/app?sslmode=require",
+    "PGPASSWORD=hunter2;PGGSSENCMODE=require | postgres://u@h/app",
+    "PGPASSWORD=hunter2;PGSSLCRL=/crl | postgres://u@h/app?sslmode=verify-full",
+    "PGPASSWORD=hunter2;PGSSLMINPROTOCOLVERSION=TLSv1.3 | postgres://u@h/app",
+    "PGPASSWORD=hunter2;PGREQUIREPEER=postgres | postgres://u@/app?host=/run/pg",
+    "PGPASSWORD=hunter2;PGREQUIREPEER=postgres;PGTARGETSESSIONATTRS=standby | postgres://u@h/app",
     // Errors
+    "postgres://u@h/app?application_name=job;sslmode=require",
     "postgres:localhost",
     "\"postgres://u:hunter2@h/app\"",
     "postgres://u:hunter2@h:port/app",
@@ -198,6 +213,27 @@ fn connection_forms() {
     let table: Vec<String> =
         FORMS.iter().map(|case| format!("{case:?}\n    {}", outcome(case, home))).collect();
     insta::assert_snapshot!(table.join("\n"));
+}
+
+#[test]
+fn an_invalid_byte_is_refused_only_in_a_value_that_is_used() {
+    let home = tempfile::tempdir().unwrap();
+    for (name, contents) in [
+        (".pgpass", &b"# Z\xfcrich\nlatin:*:*:*:hunter2\xe4\n*:*:*:j\xf6rg:x\n*:*:*:*:hunter2:\xe9"[..]),
+        (".pg_service.conf", b"# Z\xfcrich\n[good]\nhost=h\n# \xe9\n[bad]\npassword=hunter2\xe4"),
+    ] {
+        fs::write(home.path().join(name), contents).unwrap();
+        fs::set_permissions(home.path().join(name), PermissionsExt::from_mode(0o600)).unwrap();
+    }
+    for (form, expected) in [
+        ("host=h", "passfile=Some"),
+        ("service=good", "passfile=Some"),
+        ("host=latin", "is ignored: the password for this login has a byte that is not valid UTF-8"),
+        ("service=bad", "line 6 has a byte that is not valid UTF-8"),
+    ] {
+        let found = outcome(&format!("HOME=$HOME | {form} user=u"), home.path().to_str().unwrap());
+        assert!(found.contains(expected), "{form}: {found}");
+    }
 }
 
 /// This case is not in the snapshot, because the user and the socket directory differ between machines.

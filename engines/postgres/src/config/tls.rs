@@ -36,7 +36,7 @@ impl TlsSettings {
 
 /// What the URL itself says about TLS.
 pub(super) struct UrlTls {
-    mode: Option<Mode>,
+    pub(super) mode: Option<Mode>,
     ca: Option<PathBuf>,
     /// Whether the URL names a CA. That includes `sslrootcert=system`, for which `ca` is `None`.
     names_ca: bool,

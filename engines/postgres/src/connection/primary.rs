@@ -51,15 +51,8 @@ impl Endpoint {
             // The configured password need not be UTF-8.
             same @ Some(_) if *same == config.login().password => config.server.get_password().map(Vec::from),
             Some(changed) => Some(changed.clone().into()),
-            None => self.password_from_file(config, login),
+            None => passfile::password(&login.password_file, self, database(config)?, login.user.as_ref()?),
         }
-    }
-
-    fn password_from_file(&self, config: &Config, login: &Login) -> Option<Vec<u8>> {
-        let host = &*system::host_text(&self.host);
-        let alias = if system::SOCKET_DIRECTORIES.contains(&host) { "localhost" } else { host };
-        let (database, user) = (database(config)?, login.user.as_ref()?);
-        passfile::find(&login.password_file, &[host, alias], [&self.port.to_string(), database, user])
     }
 }
 

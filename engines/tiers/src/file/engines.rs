@@ -17,7 +17,7 @@ pub(super) const ENGINES_MAX: usize = 256;
 
 const KEYS: [&str; 5] = ["url", "url_env", "url_file", "password_env", "password_file"];
 const PASSWORD: &str = "${password}";
-const ENCODED_IN_PATH: &AsciiSet = &CONTROLS.add(b'%').add(b'?');
+const ENCODED_IN_PATH: &AsciiSet = &CONTROLS.add(b'%').add(b'?').add(b';');
 
 /// The engines of a file.
 #[derive(Default)]

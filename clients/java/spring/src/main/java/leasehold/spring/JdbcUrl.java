@@ -52,6 +52,9 @@ final class JdbcUrl {
   /** An option that follows a second `?`. The drivers also take `ssl` without a value. */
   private static final Pattern APPENDED = Pattern.compile("\\?([\\w.%\\[\\]-]+(?==)|ssl$)");
 
+  /** An option that follows a `;`. Only a significant one counts. */
+  private static final Pattern AFTER_SEMICOLON = Pattern.compile(";([\\w.-]+(?==)|ssl$)");
+
   final Map<String, String> options = new TreeMap<>(String.CASE_INSENSITIVE_ORDER);
   final boolean isPostgres;
   private final boolean isMariaDb;
@@ -73,8 +76,9 @@ final class JdbcUrl {
   }
 
   /**
-   * The engine cannot refuse a second `?` itself, because it gets the values encoded or not at all.
-   * A password may contain `?name=` by chance, so within one, only significant names count.
+   * The engine cannot refuse a second `?` or a `;` itself, because it gets the values encoded or
+   * not at all. A password may contain `?name=` by chance, so within one, only significant names
+   * count.
    */
   private void refuseAppended(String option) {
     boolean isPassword = option.matches("(?i)[^=?]*password\\d?=.*");
@@ -82,12 +86,23 @@ final class JdbcUrl {
         .matcher(option)
         .results()
         .anyMatch(found -> !isPassword || isSignificant(found.group(1), "?"))) {
-      throw new IllegalArgumentException(
-          "its URL has a second `?`, so the option after it would not be applied; delete that"
-              + " option to keep the locks where they are, or write `&` to apply it, which for a"
-              + " schema moves the locks and must be done in all clients together (give a value"
-              + " that contains `?` as a property of the data source)");
+      throw appended("a second `?`", '?');
     }
+    if (AFTER_SEMICOLON
+        .matcher(option)
+        .results()
+        .anyMatch(found -> isSignificant(found.group(1), "?"))) {
+      throw appended("a `;` in place of `&`", ';');
+    }
+  }
+
+  private static IllegalArgumentException appended(String what, char separator) {
+    return new IllegalArgumentException(
+        ("its URL has %s, so the option after it would not be applied; delete that option to keep"
+                + " the locks where they are, or write `&` to apply it, which for a schema moves"
+                + " the locks and must be done in all clients together (give a value that contains"
+                + " `%s` as a property of the data source)")
+            .formatted(what, separator));
   }
 
   /** Applies the pool's catalog, if a MySQL URL names no database. */
