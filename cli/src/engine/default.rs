@@ -7,7 +7,8 @@ use super::source::{ENGINE, absolute};
 use super::url::{abbreviated, is_service_address, is_sqlite};
 use crate::exit::{Failure, USAGE};
 
-/// The default engine's URL.
+/// The default engine's URL. Messages never advise setting [`ENGINE`] to it, because programs in the same environment may pass that
+/// variable to their clients, which would then leave the shared engine.
 pub(super) const URL: &str = "sqlite:";
 /// The variable that chooses the engine of the libraries for Node and Spring.
 const LIBRARY_URL: &str = "LEASEHOLD_URL";
@@ -31,7 +32,7 @@ pub(super) fn is_inherited(url: &str) -> bool {
 pub(super) fn unnamed(what: &str) -> Failure {
     let message = format!(
         "{what} needs a named engine, because each host and user has a default engine of its own; set {ENGINE} to the URL of a \
-         server that all hosts share, or set `{ENGINE}={URL}` for one user on one machine"
+         server that all hosts share, or pass `--engine {URL}` for one user on one machine"
     );
     Failure::new(USAGE, message)
 }
@@ -58,7 +59,7 @@ pub(super) fn check_library_url(url: &str, is_service: bool) -> Result<(), Failu
     };
     let message = format!(
         "{LIBRARY_URL} names {named}, but the command does not read that variable, and its default engine has other locks; set \
-         {ENGINE} to {remedy} to share those locks, or set `{ENGINE}={URL}` to keep the default"
+         {ENGINE} to {remedy} to share those locks, or pass `--engine {URL}` to keep the default"
     );
     Err(Failure::new(USAGE, message))
 }

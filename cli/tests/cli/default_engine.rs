@@ -20,7 +20,7 @@ fn a_job_or_an_election_needs_a_named_engine() {
     for call in calls.into_iter().chain(["elect f --address a:1"]) {
         let ended = ran(&terminal, &format!("leasehold -q {call} -- echo ran"));
         assert!(ended.code() == 64 && ended.out.is_empty(), "{call}: {ended:?}");
-        assert!(ended.err.contains("`LEASEHOLD_ENGINE=sqlite:`"), "{call}: {ended:?}");
+        assert!(ended.err.contains("`--engine sqlite:`"), "{call}: {ended:?}");
     }
     let named = calls.map(|call| format!("LEASEHOLD_ENGINE=sqlite: leasehold {call}"));
     let others = [
@@ -51,6 +51,7 @@ fn the_default_is_refused_if_the_libraries_lock_elsewhere() {
             let ended = ran(&terminal, &format!("LEASEHOLD_URL='{url}' leasehold -q {call}"));
             assert!(ended.code() == 64 && ended.out.is_empty(), "{url} {call}: {ended:?}");
             assert!(ended.err.contains(remedy) && !ended.err.contains("sesame"), "{url} {call}: {ended:?}");
+            assert!(ended.err.contains("pass `--engine sqlite:` to keep the default"), "{ended:?}");
         }
     }
     assert!(!terminal.world.path(".local").exists());

@@ -144,6 +144,27 @@ fn a_file_that_cannot_be_used_is_not_replaced_by_the_containers_role() {
 
 #[test]
 #[cfg_attr(not(feature = "default"), ignore = "without the default features")]
+fn a_path_with_an_unexpanded_variable_is_not_replaced_by_the_containers_role() {
+    let aws = home(&[], "");
+    for variable in [
+        ("AWS_SHARED_CREDENTIALS_FILE", "$HOME/keys"),
+        ("AWS_CONFIG_FILE", "${UNSET}/config"),
+        ("AWS_CONFIG_FILE", "~ci/config"),
+        ("BOTO_CONFIG", "%HOME%/boto"),
+    ] {
+        let (ended, sent) = aws.ls("", &[variable]);
+        assert!(sent.is_empty() && ended.err.contains(variable.0), "{sent}: {ended:?}");
+        assert_eq!(aws.ls_at(UNIQUE[0], &[variable]).1, AS_CONTAINER);
+        assert_eq!(aws.ls("", &[variable, KEYS[0], KEYS[1]]).1, "dynamodb:VARIABLE");
+    }
+    fs::write(aws.world.path("$keys"), format!("[default]\n{OLD}")).unwrap();
+    for (path, requests) in [("$keys", AS_OLD), ("~/missing", AS_CONTAINER)] {
+        assert_eq!(aws.ls("", &[("AWS_SHARED_CREDENTIALS_FILE", path)]).1, requests);
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn a_command_without_an_end_is_refused() {
     let (ended, sent) = home(&["credential_process = yes\n"], "").ls("", &[]);
     assert!(sent.is_empty() && ended.err.contains("the limit of 1 MiB"), "{sent}: {ended:?}");

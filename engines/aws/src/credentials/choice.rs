@@ -121,6 +121,14 @@ impl Choice<'_> {
                  or restart all clients"
             )));
         }
+        if let Some((variable, path)) = self.unexpanded_path(&source) {
+            return Err(Error::config_invalid(format!(
+                "the AWS identity is ambiguous: {variable} is `{path}`, which does not exist, because leasehold expands only \
+                 `~/` there; it has so far used {}, and another account has other locks; unset the variable to keep today's \
+                 locks, or write the full path in all clients together",
+                source.describe(name),
+            )));
+        }
         match &self.preferred_by_boto3(&source)[..] {
             [] => Ok(source),
             rivals => Err(Error::config_invalid(format!(
@@ -131,6 +139,21 @@ impl Choice<'_> {
                 rivals.join(" and "),
             ))),
         }
+    }
+
+    /// A variable whose file could override `ours`, and is missing because its path has `$NAME`, `%NAME%` or `~USER`. boto3
+    /// expands those, but a workflow's `env:` or a systemd unit does not.
+    fn unexpanded_path(&self, ours: &Source) -> Option<(&str, String)> {
+        let names = ["AWS_SHARED_CREDENTIALS_FILE", "AWS_CONFIG_FILE", "BOTO_CONFIG"];
+        let names = match ours {
+            Source::Variables => &[],
+            Source::Profile(_) | Source::WebIdentity => &names[..2],
+            Source::Container | Source::Instance => &names[..],
+        };
+        names.iter().filter_map(|name| Some((*name, (self.variable)(name)?))).find(|(_, path)| {
+            let has_user = path.starts_with('~') && !path.starts_with("~/");
+            (has_user || path.contains(['$', '%'])) && !expand_home(path).exists()
+        })
     }
 
     fn is_set(&self, name: &str) -> bool {

@@ -65,6 +65,31 @@ async fn every_way_to_name_a_search_path_creates_a_second_set() {
 }
 
 #[tokio::test]
+async fn an_orms_url_creates_no_set_beside_the_schema_leasehold() {
+    let server = Server::start().unwrap();
+    server.sql("CREATE USER app SUPERUSER; CREATE SCHEMA shop; CREATE SCHEMA tenant").unwrap();
+    let url = |option| format!("{}?{option}", server.url_of("app"));
+    drop(open(&url("schema=leasehold")).await);
+    let of_orms = ["schema=public", "currentSchema=shop", "search_path=shop", "options=-csearch_path%3Dshop"];
+    for option in of_orms {
+        let refusal = refused(&url(option)).await;
+        for words in ["no second set", "`schema=leasehold`", "`SET search_path = "] {
+            assert_says(&refusal, words);
+        }
+    }
+    drop(open(&url("search_path=shop,leasehold")).await);
+    drop(open(&url("schema=tenant")).await);
+    assert_eq!(server.sql(SETS).unwrap(), "leasehold tenant");
+
+    for schema in ["public", "shop"] {
+        server.sql(&format!("SET search_path = {schema};\n{}", leasehold_postgres::SCHEMA)).unwrap();
+    }
+    for (option, id) in of_orms.into_iter().zip(1..) {
+        token(&open(&url(option)).await.join_one(claim(&format!("m{id}"), id)).await);
+    }
+}
+
+#[tokio::test]
 async fn concurrent_first_starts_create_one_set() {
     let server = Server::start().unwrap();
     server.sql(WEB_AND_CRON).unwrap();
@@ -174,7 +199,7 @@ async fn a_missing_schema_is_created_unless_that_would_split_the_locks() {
     assert_says(&refused(&url("app", "leashold")).await, "has lock tables in `leasehold`");
     assert_eq!(server.sql("SELECT to_regnamespace('leashold') IS NULL").unwrap(), "t");
     assert_says(&refused(&server.url_of("app")).await, "`schema=leasehold`");
-    drop(open(&url("app", "public")).await);
+    server.sql(&format!("SET search_path = public;\n{}", leasehold_postgres::SCHEMA)).unwrap();
     for (url, other) in [(server.url_of("app"), "leasehold"), (own, "public")] {
         let warning = open(&url).await.info().warnings.concat();
         assert_says(&warning, "exclusion at risk");

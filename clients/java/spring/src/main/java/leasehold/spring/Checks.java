@@ -55,16 +55,7 @@ final class Checks {
   }
 
   void properties(Environment environment) {
-    atStart(
-        "unknown properties",
-        () -> {
-          for (var name : LeaseholdProperties.unknown(environment)) {
-            Log.warn(
-                "the property "
-                    + name
-                    + " is unknown and ignored; correct it (leasehold.url sets the engine)");
-          }
-        });
+    atStart("unknown properties", () -> UnknownProperties.check(environment));
   }
 
   void type(Class<?> type, List<LockedMethod> methods) {

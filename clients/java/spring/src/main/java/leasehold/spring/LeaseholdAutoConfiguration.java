@@ -76,7 +76,6 @@ public final class LeaseholdAutoConfiguration {
       ObjectProvider<DataSource> sources,
       LockedMethods methods,
       Environment environment) {
-    methods.checks.properties(environment);
     return methods.closeLast(open(properties, tests, sources, environment));
   }
 
@@ -150,7 +149,9 @@ public final class LeaseholdAutoConfiguration {
   static LockedMethods leaseholdMethods(
       ConfigurableListableBeanFactory beans, Environment environment) {
     Transactions.install(SpringTransactions.INSTANCE);
-    return new LockedMethods(beans, environment);
+    var methods = new LockedMethods(beans, environment);
+    methods.checks.properties(environment);
+    return methods;
   }
 
   /**

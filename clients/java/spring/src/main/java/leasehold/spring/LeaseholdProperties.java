@@ -2,11 +2,8 @@ package leasehold.spring;
 
 import java.time.Duration;
 import java.time.temporal.ChronoUnit;
-import java.util.ArrayList;
 import java.util.List;
-import java.util.Locale;
 import java.util.Optional;
-import java.util.stream.Stream;
 import java.util.stream.StreamSupport;
 import leasehold.Fence;
 import org.jspecify.annotations.Nullable;
@@ -14,10 +11,8 @@ import org.springframework.boot.context.properties.ConfigurationProperties;
 import org.springframework.boot.context.properties.bind.Binder;
 import org.springframework.boot.context.properties.bind.DefaultValue;
 import org.springframework.boot.context.properties.bind.PropertySourcesPlaceholdersResolver;
-import org.springframework.boot.context.properties.source.ConfigurationPropertyName;
 import org.springframework.boot.context.properties.source.ConfigurationPropertySource;
 import org.springframework.boot.context.properties.source.ConfigurationPropertySources;
-import org.springframework.boot.context.properties.source.IterableConfigurationPropertySource;
 import org.springframework.boot.convert.DurationUnit;
 import org.springframework.core.env.Environment;
 import org.springframework.core.env.SystemEnvironmentPropertySource;
@@ -48,26 +43,6 @@ record LeaseholdProperties(
             withoutVariables(environment), new PropertySourcesPlaceholdersResolver(environment));
     return Optional.ofNullable(
         binder.bind("leasehold.finishes-on-stop", Boolean.class).orElse(finishesOnStop));
-  }
-
-  /**
-   * Returns the properties under {@code leasehold} that the starter does not know. Environment
-   * variables are left out, because the {@code leasehold} command reads others with the same
-   * prefix.
-   */
-  static List<ConfigurationPropertyName> unknown(Environment environment) {
-    List<String> known = new ArrayList<>(List.of("library", "tmpdir"));
-    Stream.of(LeaseholdProperties.class.getRecordComponents())
-        .forEach(each -> known.add(each.getName().toLowerCase(Locale.ROOT)));
-    return withoutVariables(environment).stream()
-        .flatMap(
-            source ->
-                source instanceof IterableConfigurationPropertySource names
-                    ? names.stream()
-                    : Stream.empty())
-        .filter(ConfigurationPropertyName.of("leasehold")::isAncestorOf)
-        .filter(name -> !known.contains(name.getElement(1, ConfigurationPropertyName.Form.UNIFORM)))
-        .toList();
   }
 
   private static List<ConfigurationPropertySource> withoutVariables(Environment environment) {

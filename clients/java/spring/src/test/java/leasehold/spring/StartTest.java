@@ -9,6 +9,7 @@ import java.nio.file.Path;
 import java.security.KeyStore;
 import java.security.cert.CertificateFactory;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.atomic.AtomicReference;
 import javax.sql.DataSource;
 import leasehold.Client;
@@ -25,6 +26,7 @@ import org.junit.jupiter.params.provider.CsvSource;
 import org.mariadb.jdbc.MariaDbDataSource;
 import org.postgresql.ds.PGSimpleDataSource;
 import org.springframework.boot.test.context.runner.ApplicationContextRunner;
+import org.springframework.core.env.SystemEnvironmentPropertySource;
 import org.springframework.jdbc.datasource.DelegatingDataSource;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
@@ -96,11 +98,55 @@ class StartTest {
           .run(context -> assertThat(log.count("the locks are in postgres://")).isOne());
       assertThat(log.count("exclusion at risk")).isZero();
       runner
-          .withPropertyValues("LEASEHOLD_ENGINE=memory:", "leasehold.ulr=memory:")
+          .withPropertyValues("LEASEHOLD_ENGINE=memory:", "leasehold.colour=red")
           .run(context -> assertThat(log.count("exclusion at risk")).isOne());
-      assertThat(log.count("leasehold.ulr is unknown")).isOne();
+      assertThat(log.count("leasehold.colour is unknown")).isOne();
       assertThat(log.count("hunter2")).isZero();
     }
+  }
+
+  @ParameterizedTest
+  @CsvSource({
+    "leasehold.ulr, url",
+    "leasehold.uri, url",
+    "leasehold.urls[0], url",
+    "leashold.url, url",
+    "leasehold.shcema, schema",
+    "leasehold.requires_correctnes, require-correctness",
+    "leasehold.fence.table, fence-table"
+  })
+  void aNearMissOfAPropertyFailsTheStart(String written, String meant) {
+    Contexts.fails(inMemory().withPropertyValues(written + "=x"), "write leasehold." + meant + ",");
+  }
+
+  @Test
+  void ofVariablesOnlyAMisspeltUrlFailsTheStart() {
+    Contexts.fails(withVariable("LEASEHOLD_URI"), "write leasehold.url,");
+    for (String name : List.of("LEASEHOLD_TOKEN", "LEASEHOLD_FENCE_TABLE", "LEASEHOLD_OWNERS")) {
+      withVariable(name)
+          .withPropertyValues(
+              "leasehold.metricGroups[0]=a/**", "leasehold.user=me", "leaseholds.rent=1")
+          .run(context -> assertThat(context).hasNotFailed());
+    }
+  }
+
+  private static ApplicationContextRunner inMemory() {
+    return with(new DriverManagerDataSource()).withPropertyValues("leasehold.url=memory:");
+  }
+
+  private static ApplicationContextRunner withVariable(String name) {
+    var source = new SystemEnvironmentPropertySource("test-systemEnvironment", Map.of(name, "x"));
+    return inMemory()
+        .withInitializer(context -> context.getEnvironment().getPropertySources().addLast(source));
+  }
+
+  @Test
+  void aSemicolonIsRefusedIfItSwallowsAnOption() throws Exception {
+    assertThatThrownBy(() -> new JdbcUrl("jdbc:postgresql://h/shop?autosave=never;sslmode=require"))
+        .hasMessageContaining("a `;`");
+    String base = "jdbc:mysql://h/shop";
+    assertThat(new JdbcUrl(base + "?sessionVariables=a=1;wait_timeout=5").translate())
+        .isEqualTo(base);
   }
 
   @Test
