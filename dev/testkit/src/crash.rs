@@ -88,6 +88,9 @@ pub async fn holds_survive<E: Engine>(server: &Server, open: impl AsyncFn() -> E
     held.into_iter().max().expect("there are locks")
 }
 
+/// A script that deletes all keys of a Redis server. Unlike a flush, it raises no alarm, at which a holder would renew.
+pub const DELETE_ALL: &str = "for _, key in ipairs(redis.call('KEYS', '*')) do redis.call('DEL', key) end";
+
 /// Has a hold lost: `lose` puts another server in the place of the one that knew of it. Sees that two hold then, which is what breaks
 /// exclusion, and that a fence refuses the first, which is what tokens are for. Neither client may ask by itself meanwhile.
 ///

@@ -65,6 +65,7 @@ macro_rules! sql_failover_tests {
             #[ignore = "long: needs a cluster"] a_planned_switch_keeps_everything,
             #[ignore = "long: needs a cluster"] a_planned_switch_with_two_replicas_keeps_everything,
             #[ignore = "long: needs a cluster"] a_claim_that_has_expired_or_left_elsewhere_starts_no_pause,
+            #[ignore = "long: needs a cluster"] a_waiter_whose_claim_was_lost_starts_the_pause,
             #[ignore = "long: needs a cluster"] a_waiter_whose_claim_has_ended_lets_the_holder_go_first,
             #[ignore = "long: needs a cluster"] a_partition_loses_only_what_the_replica_lacks,
         }
@@ -159,10 +160,13 @@ pub async fn a_holder_renews_when_its_connection_is_back_and_idle_clients_send_n
     }
 }
 
-/// The primary dies with a holder and a waiter that its replica lacks.
+/// The primary dies with a holder and a waiter that its replica lacks. The waiter reaches the replica only once the pause has begun,
+/// because it is no different from a newcomer if the promotion outlasts its claim.
 pub async fn a_crash_with_a_lagging_replica_starts_the_pause<D: Database>() {
     let (primary, replica, both) = pair::<D>().await;
-    let (holder, waiter) = (client::<D>(&both).await, client::<D>(&both).await);
+    let link = Proxy::before(replica.addr(), 1).unwrap();
+    link.refuse().unwrap();
+    let (holder, waiter) = (client::<D>(&both).await, client::<D>(&[primary.addr(), link.addr()]).await);
     let (records, survivor) = (Records::make(&holder).await, lock(&holder, "replicated").await);
     D::catch_up(&replica, &primary).await;
     D::stall(&replica).await;
@@ -182,6 +186,7 @@ pub async fn a_crash_with_a_lagging_replica_starts_the_pause<D: Database>() {
         D::promote(&replica);
         within("the holder learns of its loss", first.lost()).await;
         until("the pause has begun", async || is_paused::<D>(&replica)).await;
+        link.heal().unwrap();
         // A command keeps its grace period if the pause is listed as the holder.
         within("the other loss is known", alone.lost()).await;
         until("the pause is listed", async || {
@@ -209,6 +214,21 @@ pub async fn a_crash_with_a_lagging_replica_starts_the_pause<D: Database>() {
     drop(fence.enter(&second).await.unwrap());
     assert_eq!(fence.enter(&first).await.unwrap_err().seen, second.token().get());
     records.assert_unchanged(&waiter).await;
+}
+
+/// The primary dies with a waiter that its replica lacks, and that waiter asks the replica before any holder does.
+pub async fn a_waiter_whose_claim_was_lost_starts_the_pause<D: Database>() {
+    let (primary, replica, both) = pair::<D>().await;
+    D::stall(&replica).await;
+    // By the slow clock, the promotion cannot outlast the time for which the primary has promised to keep the claim.
+    let waiter = D::open(&both, time::env(&Arc::new(SkewedClock::slowed(15)))).await;
+    let holder = D::open(&both, Env::system()).await;
+    token(&holder.join_one(&Claim { ttl: TTL, ..claim("m", 1) }).await);
+    ahead(&waiter.join_one(claim("m", 2)).await);
+    D::kill(&primary);
+    D::promote(&replica);
+    assert_eq!(ask(async || waiter.try_refresh(&key("m", 2), TTL).await).await, Standing::Gone);
+    assert_eq!(ahead(&ask(async || waiter.try_join(claim("m", 3)).await).await), 1);
 }
 
 /// The primary dies, and a replica that each commit has waited for is promoted.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leasehold::examine::Severity::{Unknown, Unsafe, Warning};
 use leasehold::{Durability, ErrorKind, IfFree, Query};
-use leasehold_testkit::crash::a_lost_hold_is_fenced;
+use leasehold_testkit::crash::{DELETE_ALL, a_lost_hold_is_fenced};
 use leasehold_testkit::events::{until, within};
 use leasehold_testkit::findings::Findings;
 use leasehold_testkit::proxy::Proxy;
@@ -60,7 +60,7 @@ async fn when_a_majority_loses_its_data_two_hold_and_a_fence_refuses_the_first()
     let client = async || leasehold::connect(&url).ttl(Duration::from_secs(3600)).await.unwrap();
     a_lost_hold_is_fenced(&client().await, &client().await, || {
         for node in &nodes[..3] {
-            node.command(["FLUSHALL"]).unwrap();
+            node.command(["EVAL", DELETE_ALL, "0"]).unwrap();
         }
     })
     .await;

@@ -1,7 +1,7 @@
 //! Reproduces the events that break exclusion or token order according to docs/engines/redis.md, and checks how a fence
 //! reacts. Failovers are tested in `sentinel.rs`.
 
-use leasehold_testkit::crash::a_lost_hold_is_fenced;
+use leasehold_testkit::crash::{DELETE_ALL, a_lost_hold_is_fenced};
 use leasehold_testkit::redis::Redis as Server;
 
 use crate::support::*;
@@ -23,8 +23,9 @@ async fn a_forward_clock_step_allows_a_second_holder() {
 
 #[tokio::test]
 async fn deleting_the_key_allows_a_second_holder() {
-    for command in ["FLUSHALL", "DEL lock:m"] {
-        check_two_holders(&Server::start().unwrap(), |server| drop(server.ask(command))).await;
+    for script in [DELETE_ALL, "redis.call('DEL', 'lock:m')"] {
+        let delete = |server: &Server| drop(server.command(["EVAL", script, "0"]).unwrap());
+        check_two_holders(&Server::start().unwrap(), delete).await;
     }
 }
 
