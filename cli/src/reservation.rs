@@ -1,18 +1,22 @@
-//! `leasehold extend` and `release`, and what they share with `reserve` and `run --token`.
+//! `leasehold extend` and `release`, and what they share with `reserve` and with a `run` under a reservation.
 
 use std::time::{Duration, SystemTime};
 
-use jiff::Timestamp;
 use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
+use jiff::{Timestamp, ZonedDateTime};
 use leasehold::url::parse_duration;
-use leasehold::{Client, ErrorKind, Name, Token};
+use leasehold::{Client, Mutex, Name, Token};
+use leasehold_core::FoundReservation;
 
-use crate::engine::{Source, connect_for, runtime};
+use crate::duration::parse_long_duration;
+use crate::engine::{Source, runtime};
 use crate::exit::{End, Failure, LOST, USAGE};
 use crate::history::{now, timestamp};
 use crate::members::look_pool;
+use crate::outage::reach;
 use crate::output::{json_line, note};
+use crate::run::{REACH, worker_above};
 
 pub(crate) const WHAT: &str = "a reservation";
 pub(crate) const EXIT_CODES: &str = include_str!("help/reservation_codes.txt");
@@ -21,22 +25,19 @@ pub(crate) const EXIT_CODES: &str = include_str!("help/reservation_codes.txt");
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct Length {
-    /// Keep the lock reserved for this long, such as 30m
-    #[arg(long = "for", value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
+    /// Keep the lock reserved for this long, such as 30m or 2w
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_span, allow_hyphen_values = true)]
     span: Option<Duration>,
 
-    /// Keep the lock reserved until this time in the host's zone, such as '2027-03-01 09:00', or 17:00 on the current date
+    /// Keep the lock reserved until this time, such as '2027-03-01 09:00', or 17:00 on the current date; the zone is the host's,
+    /// unless one follows, as in '17:00[Europe/Berlin]'
     #[arg(long, value_name = "WHEN", value_parser = parse_time)]
     until: Option<SystemTime>,
 }
 
 impl Length {
-    pub(crate) const fn has_fixed_end(&self) -> bool {
-        self.until.is_some()
-    }
-
-    pub(crate) fn end(&self) -> SystemTime {
-        self.until.unwrap_or_else(|| now() + self.span.unwrap_or_default())
+    pub(crate) const fn fixed_end(&self) -> Option<SystemTime> {
+        self.until
     }
 
     /// How long a reservation must last from now.
@@ -52,16 +53,62 @@ impl Length {
     }
 }
 
-fn parse_time(text: &str) -> Result<SystemTime, &'static str> {
-    let local = || -> Result<Timestamp, jiff::Error> {
-        let zone = TimeZone::system();
-        let today = zone.to_datetime(Timestamp::try_from(now())?).date();
-        let time = Time::strptime("%H:%M", text).or_else(|_| Time::strptime("%H:%M:%S", text));
-        zone.to_timestamp(time.map(|time| today.to_datetime(time)).or_else(|_| text.parse::<DateTime>())?)
+fn parse_span(text: &str) -> Result<Duration, &'static str> {
+    parse_duration(text).or_else(|_| parse_long_duration(text))
+}
+
+fn parse_time(text: &str) -> Result<SystemTime, String> {
+    let (time, zone) = match text.strip_suffix(']').and_then(|text| text.split_once('[')) {
+        Some((time, name)) => {
+            let unknown = |_| format!("the zone `{name}` is unknown; use a name such as Europe/Berlin");
+            (time.trim_end(), Some(TimeZone::get(name).map_err(unknown)?))
+        }
+        None => (text, None),
     };
-    let time = text.parse::<Timestamp>().or_else(|_| local());
-    time.and_then(SystemTime::try_from)
-        .map_err(|_| "expected a time such as 17:00, '2027-03-01 09:00' or 2027-03-01T08:00:00Z")
+    let parse = || -> Result<Timestamp, jiff::Error> {
+        match (time.parse::<Timestamp>(), &zone) {
+            // This refuses an offset that the zone does not have at that time.
+            (Ok(_), Some(_)) => return text.parse::<ZonedDateTime>().map(|time| time.timestamp()),
+            (Ok(time), None) => return Ok(time),
+            (Err(_), _) => {}
+        }
+        let zone = zone.clone().unwrap_or_else(TimeZone::system);
+        let today = zone.to_datetime(Timestamp::try_from(now())?).date();
+        let clock = Time::strptime("%H:%M", time).or_else(|_| Time::strptime("%H:%M:%S", time));
+        zone.to_timestamp(clock.map(|clock| today.to_datetime(clock)).or_else(|_| time.parse::<DateTime>())?)
+    };
+    let expected = "expected a time such as 17:00, '2027-03-01 09:00', '2027-03-01 09:00[Europe/Berlin]' or 2027-03-01T08:00:00Z";
+    parse().and_then(SystemTime::try_from).map_err(|_| expected.into())
+}
+
+/// What names a reservation.
+#[derive(Clone, Debug)]
+pub(crate) enum Key {
+    Token(Token),
+    OwnerId(String),
+}
+
+impl Key {
+    pub(crate) fn of(token: Option<Token>, owner_id: Option<String>) -> Option<Self> {
+        token.map(Self::Token).or(owner_id.map(Self::OwnerId))
+    }
+}
+
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = false)]
+struct KeyArgs {
+    /// The id that was given to `leasehold reserve`
+    #[arg(long, value_name = "ID", value_parser = parse_owner_id)]
+    owner_id: Option<String>,
+
+    /// The token that `leasehold reserve` has printed
+    #[arg(long, value_name = "TOKEN", value_parser = parse_token)]
+    token: Option<Token>,
+}
+
+pub(crate) fn parse_owner_id(text: &str) -> Result<String, &'static str> {
+    let empty = "the id is empty; check that the variable it comes from is set";
+    if text.trim().is_empty() { Err(empty) } else { Ok(text.to_owned()) }
 }
 
 pub(crate) fn parse_token(text: &str) -> Result<Token, &'static str> {
@@ -93,6 +140,10 @@ impl<'a> Reserved<'a> {
     pub(crate) fn new(name: &'a Name, token: Token, until: SystemTime) -> Self {
         Self { name, token, until: timestamp(until), member: None, owner: None, payload: None }
     }
+
+    pub(crate) fn tell_end(&self) {
+        note(format_args!("`{}` is reserved until {}", self.name, self.until));
+    }
 }
 
 /// Make a reservation last longer
@@ -101,12 +152,11 @@ impl<'a> Reserved<'a> {
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXIT_CODES)]
 pub(crate) struct ExtendArgs {
-    /// Name of the lock; NAME/MEMBER for a member of a pool
+    /// Name of the lock or the pool; with --token, NAME/MEMBER for a member of a pool
     pub(crate) name: String,
 
-    /// The token that `leasehold reserve` has printed
-    #[arg(long, value_name = "TOKEN", value_parser = parse_token)]
-    token: Token,
+    #[command(flatten)]
+    key: KeyArgs,
 
     #[command(flatten)]
     length: Length,
@@ -122,12 +172,11 @@ pub(crate) struct ExtendArgs {
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXIT_CODES)]
 pub(crate) struct ReleaseArgs {
-    /// Name of the lock; NAME/MEMBER for a member of a pool
+    /// Name of the lock or the pool; with --token, NAME/MEMBER for a member of a pool
     pub(crate) name: String,
 
-    /// The token that `leasehold reserve` has printed
-    #[arg(long, value_name = "TOKEN", value_parser = parse_token)]
-    token: Token,
+    #[command(flatten)]
+    key: KeyArgs,
 
     /// Print JSON
     #[arg(long)]
@@ -135,37 +184,45 @@ pub(crate) struct ReleaseArgs {
 }
 
 pub(crate) fn extend(source: &Source, args: &ExtendArgs) -> Result<End, Failure> {
-    source.require_named(WHAT)?;
-    let (name, left) = (Name::new(&args.name)?, args.length.left()?);
-    let left = runtime()?.block_on(async {
-        let (client, _) = connect_for(source, &name).await?;
-        match client.mutex(name.as_str())?.extend_reservation(args.token, left).await {
-            Err(error) if error.kind() == ErrorKind::Lost => {
-                Err(missing(&client, &name, args.token, error.into()).await)
-            }
-            left => Ok(left?),
-        }
+    args.length.left()?;
+    let extended = with_reservation(source, &args.name, &args.key, async |found| {
+        Ok(found.extend(args.length.left()?).await?)
     })?;
-    let reserved = Reserved::new(&name, args.token, now() + left);
-    note(format_args!("`{name}` is reserved until {}", reserved.until));
+    let reserved = Reserved::new(&extended.name, extended.token, extended.until);
+    reserved.tell_end();
     finish(&reserved, args.json)
 }
 
 pub(crate) fn release(source: &Source, args: &ReleaseArgs) -> Result<End, Failure> {
-    source.require_named(WHAT)?;
-    let (name, token) = (Name::new(&args.name)?, args.token);
-    runtime()?.block_on(async {
-        let (client, _) = connect_for(source, &name).await?;
-        if client.mutex(name.as_str())?.end_reservation(token).await? {
-            return Ok(());
+    let (name, token) = with_reservation(source, &args.name, &args.key, async |found| {
+        if let Some(outer) = worker_above(found).await? {
+            let message = format!(
+                "this runs inside a command under the reservation of `{}` (leasehold's process {}), and would stop that command; \
+                 release the reservation after it",
+                found.name(),
+                outer.pid
+            );
+            return Err(Failure::new(USAGE, message));
         }
-        let message = format!(
-            "`{name}` has no reservation with the token {token}, so that has expired or was ended, and others may have had the \
-             lock since; reserve it for longer, or extend it in time"
-        );
-        Err(missing(&client, &name, token, Failure::new(LOST, message)).await)
+        found.end().await?;
+        Ok((found.name().clone(), found.token()))
     })?;
     finish(&Reserved::new(&name, token, now()), args.json)
+}
+
+/// Connects, finds the reservation, and calls `action`.
+fn with_reservation<T>(
+    source: &Source,
+    name: &str,
+    key: &KeyArgs,
+    action: impl AsyncFnOnce(&FoundReservation) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    source.require_named(WHAT)?;
+    let (name, key) = (Name::new(name)?, Key::of(key.token, key.owner_id.clone()));
+    runtime()?.block_on(async {
+        let (client, ..) = reach(source, &name, REACH).await?;
+        action(&find(&client, &client.mutex(name.as_str())?, &key.expect("clap requires one")).await?).await
+    })
 }
 
 fn finish(reserved: &Reserved<'_>, json: bool) -> Result<End, Failure> {
@@ -175,14 +232,43 @@ fn finish(reserved: &Reserved<'_>, json: bool) -> Result<End, Failure> {
     Ok(End::Code(0))
 }
 
-/// Returns `ended`, unless `name` is a pool, and one of its members has the token.
-pub(crate) async fn missing(client: &Client, name: &Name, token: Token, ended: Failure) -> Failure {
-    let mut members = look_pool(client, name, &Ok(None::<()>)).await.members.into_iter();
-    match members.find(|member| member.holders.iter().any(|claim| claim.token == Some(token))) {
-        Some(member) => Failure::new(
-            USAGE,
-            format!("this token belongs to `{}`; give that name instead of `{name}`", member.name),
-        ),
-        None => ended,
-    }
+/// Finds a reservation of `mutex`. An owner id also finds the member that it has reserved, if the name is a pool's.
+pub(crate) async fn find(client: &Client, mutex: &Mutex, key: &Key) -> Result<FoundReservation, Failure> {
+    let name = mutex.name();
+    let what = match key {
+        Key::OwnerId(id) => {
+            let reservation = mutex.reservation(id)?;
+            let found = match reservation.find().await? {
+                // A caller that may not list the engine cannot have reserved a member with an id.
+                None => reservation
+                    .find_member()
+                    .await
+                    .or_else(|e| if e.is_transient() { Err(e) } else { Ok(None) })?,
+                found => found,
+            };
+            if let Some(found) = found {
+                return Ok(found);
+            }
+            format!("owner id `{id}`")
+        }
+        Key::Token(token) => {
+            if let Some(found) = mutex.find_reservation(*token).await? {
+                return Ok(found);
+            }
+            let mut members = look_pool(client, name, &Ok(None::<()>)).await.members.into_iter();
+            if let Some(member) =
+                members.find(|view| view.holders.iter().any(|claim| claim.token == Some(*token)))
+            {
+                let message =
+                    format!("this token belongs to `{}`; give that name instead of `{name}`", member.name);
+                return Err(Failure::new(USAGE, message));
+            }
+            format!("token {token}")
+        }
+    };
+    let message = format!(
+        "`{name}` has no reservation with the {what}, so that has expired or was ended, and others may have had the lock since; \
+         reserve it for longer, or extend it in time"
+    );
+    Err(Failure::new(LOST, message))
 }

@@ -50,6 +50,7 @@ pub(crate) fn show(source: &Source, args: &ShowArgs) -> Result<End, Failure> {
             let began = client.clock().now();
             let mut view = look(&client, &name).await?;
             view.standby = is_standby(&client, &view, began).await?;
+            view.read_workers(&client).await?;
             if view.ttl_left_at_most {
                 ask_times_left(&client, &mut view).await;
             }

@@ -1,12 +1,13 @@
 //! `leasehold unlock`: ends a hold manually, at the end of its lease or at once.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold::{ClaimId, ClaimRef, Client, Error, ErrorKind, Manner, Name, Token};
 use leasehold_core::engine::ClaimView;
 
 use crate::engine::{Source, connect, connect_route, describe, runtime};
-use crate::exit::{End, Failure};
+use crate::exit::{End, Failure, USAGE};
 use crate::members::look_pool;
 use crate::output::{data, json, note, printable, warning_even_if_quiet};
 use crate::view::{View, kept_for, look};
@@ -16,7 +17,7 @@ use crate::view::{View, kept_for, look};
 /// The holder is notified, and can no longer renew the lock. The next waiter gets the lock when the holder releases it, or
 /// when the TTL expires. A holder that ignores the notification then keeps working without the lock. So if you can, stop
 /// the holder's process instead of using this command. Without --token, all holders are revoked. Waiters keep their
-/// positions. A reservation is ended, as by `leasehold release`.
+/// positions. A reservation is ended, as by `leasehold release`, which stops a command that runs under it.
 #[derive(Debug, clap::Args)]
 pub(crate) struct UnlockArgs {
     /// Name of the lock
@@ -27,6 +28,10 @@ pub(crate) struct UnlockArgs {
     /// If that hold is over, nothing is changed, and the exit code is still 0.
     #[arg(long, value_name = "TOKEN")]
     token: Option<Token>,
+
+    /// End all reservations of a semaphore; without this or --token, the command refuses to end several
+    #[arg(long, conflicts_with = "token")]
+    all: bool,
 
     /// Free the lock immediately, although the old holder may still be working
     ///
@@ -62,6 +67,9 @@ struct Ended {
     was_ending: bool,
     #[serde(skip)]
     is_reservation: bool,
+    /// Who worked under the reservation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    worker: Option<Arc<str>>,
 }
 
 /// What was done.
@@ -118,12 +126,24 @@ async fn end(
     by_session: bool,
     args: &UnlockArgs,
 ) -> Result<Vec<Ended>, Failure> {
-    let (mut holders, force) = (look(client, name).await?.holders, args.force);
+    let mut view = look(client, name).await?;
+    view.holders.retain(|holder| args.token.is_none() || holder.token == args.token);
+    view.read_workers(client).await?;
+    let (mut holders, force) = (view.holders.clone(), args.force);
     if by_session && args.token.is_some() {
         let message = "this engine does not list tokens; check the holder with `leasehold show`, and leave out `--token`";
         return Err(Error::new(ErrorKind::Unsupported, "unlock", message).into());
     }
-    holders.retain(|holder| args.token.is_none() || holder.token == args.token);
+    if view.reservations.len() > 1 && !args.all {
+        let message = format!(
+            "`{name}` has {} reservations; end one with `--token`, as `leasehold show {name}` lists them, or all with `--all`",
+            view.reservations.len()
+        );
+        return Err(Failure::new(USAGE, message));
+    }
+    for worker in view.reservations.iter().filter_map(|reservation| reservation.worker.as_ref()) {
+        note(format_args!("stopping the command that {worker} runs under the reservation"));
+    }
     match holders.iter().find(|holder| holder.is_foreign()) {
         Some(_) if by_session && force => {}
         Some(foreign) => {
@@ -156,10 +176,10 @@ async fn end(
             client.unlock(claim(name, holder), Manner::Evict).await?;
         }
     }
-    Ok(holders.iter().map(|holder| ended(holder, force)).collect())
+    Ok(holders.iter().map(|holder| ended(&view, holder, force)).collect())
 }
 
-fn ended(holder: &ClaimView, force: bool) -> Ended {
+fn ended(view: &View, holder: &ClaimView, force: bool) -> Ended {
     let left = u64::try_from(holder.ttl_left.as_millis()).unwrap_or(u64::MAX);
     Ended {
         id: holder.id,
@@ -169,6 +189,7 @@ fn ended(holder: &ClaimView, force: bool) -> Ended {
         raise_to: holder.token.filter(|_| force).map(|token| token.get() + 1),
         was_ending: holder.revoked,
         is_reservation: holder.meta.is_reservation(),
+        worker: view.reservation(holder).and_then(|reservation| reservation.worker.clone()),
     }
 }
 
@@ -189,7 +210,10 @@ fn sentence(name: &Name, ended: &Ended, dead_ttls: u32) -> String {
     let free_ms = kept_for(Duration::from_millis(left), dead_ttls).as_millis();
     match ended.raise_to {
         None if ended.is_reservation => {
-            format!("ended the reservation of `{name}` by {owner} (token {token})")
+            let worker = ended.worker.as_deref().map(printable);
+            let stopped =
+                worker.map(|worker| format!(", and stopped the command of {worker}")).unwrap_or_default();
+            format!("ended the reservation of `{name}` by {owner} (token {token}){stopped}")
         }
         None if ended.was_ending => format!(
             "the hold of {owner} on `{name}` (token {token}) is already ending; the lock is free within {free_ms} ms, or at \

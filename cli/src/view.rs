@@ -1,7 +1,7 @@
 //! A lock's queue as it is shown to people and scripts: its holders and its waiters.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
 use leasehold_core::claim::CAPACITY_MAX;
@@ -12,7 +12,7 @@ use leasehold_core::kit::listing::{await_listing, explain_listing, warn_if_incom
 use leasehold_core::mark::Mark;
 
 use leasehold::route::{Router, Tier};
-use leasehold::{Client, ListingHandle, Name, Page, Query};
+use leasehold::{Client, ListingHandle, Name, Page, Query, ReservationView};
 
 use crate::exit::{Failure, UNAVAILABLE};
 use crate::history::{now, timestamp};
@@ -74,6 +74,12 @@ pub(crate) struct View {
     pub(crate) holders: Vec<ClaimView>,
     /// The waiters, in queue order.
     pub(crate) waiting: Vec<ClaimView>,
+    /// The states of the holders that are reservations, if their workers have been read.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) reservations: Vec<ReservationView>,
+    /// A time before the lock was read.
+    #[serde(skip)]
+    pub(crate) read_at: SystemTime,
     /// Whether the holder is a candidate of an election that has not begun to lead.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) standby: bool,
@@ -98,6 +104,8 @@ impl From<QueueView> for View {
             capacity: Some(queue.capacity),
             holders,
             waiting,
+            reservations: Vec::new(),
+            read_at: now(),
             standby: false,
             members_held: 0,
             ttl_left_at_most: false,
@@ -130,10 +138,14 @@ impl View {
     /// Creates the views of a listing that has taken `elapsed`, sorted by name. The locks that leasehold itself uses, such as
     /// `NAME#leasehold-leader`, get none. A pool that has waiters gets one, and those waiters appear only there.
     pub(crate) fn all(client: &Client, queues: &[QueueView], elapsed: Duration) -> Vec<Self> {
-        let census = Census::new(queues, elapsed);
+        let (census, read_at) = (Census::new(queues, elapsed), now() - elapsed);
         let locks = queues.iter().filter(|queue| !queue.name.is_companion()).map(|queue| Self {
             waiting: census.waiters(queue).cloned().collect(),
             standby: census.is_standby(&queue.name),
+            reservations: (queue.claims.iter())
+                .filter_map(|claim| census::reservation(queues, queue, claim, read_at))
+                .collect(),
+            read_at,
             ..Self::listed(client, queue.clone())
         });
         let pools = census.pools(|_| true).into_iter().map(|pool| Self {
@@ -152,20 +164,40 @@ impl View {
         self.kind == Some(Kind::Pool)
     }
 
+    /// Reads who works under its reservations.
+    pub(crate) async fn read_workers(&mut self, client: &Client) -> Result<(), Failure> {
+        let (name, claims) = (self.name.clone(), self.holders.clone());
+        let queue = QueueView { name, capacity: self.capacity.unwrap_or(1), claims };
+        self.reservations =
+            census::read_reservations(&queue, self.read_at, |query| client.inspect(query)).await?;
+        Ok(())
+    }
+
+    pub(crate) fn reservation(&self, claim: &ClaimView) -> Option<&ReservationView> {
+        self.reservations.iter().find(|view| Some(view.token) == claim.token)
+    }
+
     /// What a claim is doing, for tables.
     pub(crate) fn state(&self, claim: &ClaimView) -> String {
         let until = || {
             let bound = if self.ttl_left_at_most { " at the latest" } else { "" };
-            let end = now().checked_add(claim.ttl_left).filter(|_| !claim.ttl_left.is_zero());
+            let end = self.read_at.checked_add(claim.ttl_left).filter(|_| !claim.ttl_left.is_zero());
             end.map(|end| format!(" until {}{bound}", timestamp(end))).unwrap_or_default()
         };
         match State::of(claim, self.standby) {
             State::Holds => "holds".into(),
             State::Waits => "waits".into(),
             State::Standby => "standby, no leader".into(),
-            State::Reserved => format!("reserved{}", until()),
+            State::Reserved => match self.reservation(claim).map(|view| &view.worker) {
+                Some(Some(worker)) => format!("reserved{}, in use by {worker}", until()),
+                Some(None) => format!("reserved{}, idle", until()),
+                None => format!("reserved{}", until()),
+            },
             State::MinimumHold => format!("minimum hold{}", until()),
-            State::Ending => "ending".into(),
+            State::Ending => match self.reservation(claim).and_then(|view| view.worker.as_ref()) {
+                Some(worker) => format!("ending, once {worker} has stopped"),
+                None => "ending".into(),
+            },
             State::LooksDead => "looks dead".into(),
         }
     }
@@ -271,8 +303,9 @@ pub(crate) fn kept_for(ttl_left: Duration, dead_ttls: u32) -> Duration {
 
 /// Inspects one lock. If the lock is free, the view has no claims.
 pub(crate) async fn look(client: &Client, name: &Name) -> Result<View, Failure> {
+    let read_at = now();
     let found = client.inspect(Query::exactly(name)).await?.queue(name);
-    Ok(found.map_or_else(|| View::free(name), |queue| View::listed(client, queue)))
+    Ok(found.map_or_else(|| View::free(name), |queue| View { read_at, ..View::listed(client, queue) }))
 }
 
 /// The locks of every tier that answered, and the failures of the others.

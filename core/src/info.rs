@@ -177,6 +177,10 @@ pub struct EngineInfo {
     /// fields describe the engine behind it.
     #[serde(skip)]
     pub is_service: bool,
+    /// Whether that service is too old to say which principal has made a reservation, so that owner ids cannot be used.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub hides_principals: bool,
     /// Risks in the URL or the server's configuration, found when the engine was opened. An engine adds them with
     /// [`warn`](Self::warn).
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -250,6 +254,7 @@ impl EngineInfo {
             keeps_dead_claims: false,
             strict_timeout: false,
             is_service: false,
+            hides_principals: false,
             warnings: Vec::new(),
             findings: Vec::new(),
         }

@@ -48,10 +48,11 @@ pub use error::{Error, ErrorKind, Outcome, Result};
 pub use lock::job::{self, Job};
 pub use lock::{
     All, Campaign, DEPTH_MAX, Election, Guard, Guards, Hierarchy, IfFree, Leader, Lease, Mode, Mutex, Node,
-    Permit, Pool, PoolGuard, Role, Roles, RwLock, Semaphore, Term,
+    OWNER_ID_BYTES_MAX, Permit, Pool, PoolGuard, Reservation, ReservationState, ReservationView, Reserved,
+    Role, Roles, RwLock, Semaphore, Term,
 };
 #[doc(hidden)]
-pub use lock::{AsHold, UndeliveredReservation};
+pub use lock::{AsHold, FoundReservation, UndeliveredReservation};
 pub use memory::Memory;
 pub use name::{NAME_BYTES_MAX, Name};
 pub use pattern::Pattern;

@@ -95,7 +95,8 @@ pub use scheme::feature_of;
 pub use leasehold_core::claim::{CAPACITY_MAX, PAYLOAD_BYTES_MAX};
 pub use leasehold_core::{
     All, Campaign, DEPTH_MAX, Election, Guard, Guards, Hierarchy, Leader, Lease, Mode, Mutex, NAME_BYTES_MAX,
-    Name, Node, Permit, Pool, PoolGuard, Role, Roles, RwLock, Semaphore, TOKEN_END, Term, Token,
+    Name, Node, OWNER_ID_BYTES_MAX, Permit, Pool, PoolGuard, Reservation, ReservationState, ReservationView,
+    Reserved, Role, Roles, RwLock, Semaphore, TOKEN_END, Term, Token,
 };
 
 // Scheduled jobs.

@@ -89,6 +89,7 @@ impl Server {
             () = reload(&service, tls.as_ref()) => {}
             () = service.keep_connecting_routes() => {}
             () = service.sweep_claims() => {}
+            () = service.finish_reservations() => {}
             () = service.sample_contention() => {}
             () = stop => {}
         }

@@ -45,10 +45,12 @@ use nix::sys::signal::{SigSet, SigmaskHow, Signal as NixSignal};
 use rustix::io::Errno;
 use rustix::process::Pid;
 
-pub(crate) use children::{Reaped, reap};
+pub(crate) use children::{Reaped, has_children, reap};
 pub(crate) use inherited::LeftOpen;
 pub(crate) use process::Denied;
 pub(crate) use schedule::{LOST_GRACE, MARGIN};
+#[cfg(target_os = "linux")]
+pub(crate) use tree::is_zombie;
 pub(crate) use tree::{Bystanders, adopt_orphans};
 pub(crate) use wire::{Ending, Incoming, Message, News, Report};
 

@@ -75,11 +75,16 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "LIST", value_parser = Members::parse, conflicts_with_all = ["shared", "permits"])]
     pub(crate) one_of: Option<Members>,
 
-    /// Run CMD under the reservation that has this token, instead of taking the lock
+    /// Run CMD under the reservation that has this owner id, instead of taking the lock
     ///
-    /// CMD gets that fencing token. The reservation cannot expire while CMD runs, and goes on afterwards. Runs with the same token
-    /// exclude each other. If the reservation has ended, the exit code is 76. If it is ended meanwhile, CMD is stopped, and the
-    /// lock stays taken until then.
+    /// CMD gets the reservation's fencing token. The reservation cannot expire while CMD runs, and goes on afterwards. Runs under
+    /// one reservation exclude each other. If the reservation has ended, the exit code is 76. If it is ended meanwhile, CMD is
+    /// stopped, and the lock stays taken until then. A run of the same lock inside CMD works under the reservation too.
+    #[arg(long, value_name = "ID", value_parser = crate::reservation::parse_owner_id)]
+    #[arg(conflicts_with_all = ["shared", "permits", "one_of", "at_least", "payload", "token"])]
+    pub(crate) owner_id: Option<String>,
+
+    /// The same for the reservation that has this token
     #[arg(long, value_name = "TOKEN", value_parser = crate::reservation::parse_token)]
     #[arg(conflicts_with_all = ["shared", "permits", "one_of", "at_least", "payload"])]
     pub(crate) token: Option<Token>,

@@ -178,7 +178,7 @@ impl<'a> Guarded<'a> {
             });
         }
         let cleared = self.stop_cause.as_deref().filter(|_| lease.renewal_error().is_none());
-        let revoked = if self.plan.token.is_some() { loss::RELEASED } else { loss::REVOKED };
+        let revoked = if session.under.get().is_some() { loss::RELEASED } else { loss::REVOKED };
         Err(loss::lost(lease, when, is_revoked.then_some(revoked).or(cleared)))
     }
 
@@ -200,7 +200,7 @@ impl<'a> Guarded<'a> {
                     match self.read_reports()? {
                         Heard::Nothing => {}
                         Heard::End(outcome) => return Ok(outcome),
-                        Heard::Gone => return Ok(self.take_over().await),
+                        Heard::Gone => break,
                     }
                 }
                 () = self.clock.sleep_until(self.known - TAKE_OVER) => {
@@ -210,7 +210,7 @@ impl<'a> Guarded<'a> {
                     match self.read_reports()? {
                         Heard::End(outcome) => return Ok(outcome),
                         Heard::Nothing if self.knows_more() => {}
-                        Heard::Nothing | Heard::Gone => return Ok(self.take_over().await),
+                        Heard::Nothing | Heard::Gone => break,
                     }
                 }
                 () = self.lease.lost(), if !self.lost => self.lose(),
@@ -228,6 +228,8 @@ impl<'a> Guarded<'a> {
                 () = self.clock.sleep_until(self.clock.now() + RELIST), if !self.bystanders.is_empty() => {}
             }
         }
+        self.take_over().await;
+        Ok(Outcome::TakenOver)
     }
 
     fn tell(&self, news: News) {
@@ -320,12 +322,11 @@ impl<'a> Guarded<'a> {
 
     /// Kills the command in place of a guardian that is dead or suspended. As long as a process cannot be killed, the lock
     /// is still renewed.
-    async fn take_over(&mut self) -> Outcome {
+    pub(super) async fn take_over(&mut self) {
         self.bystanders.update(Pid::from_child(&self.guardian));
         while !self.kill_all() {
             self.clock.sleep_until(self.clock.now() + RESCAN).await;
         }
-        Outcome::TakenOver
     }
 
     /// Sends SIGKILL to the guardian, the command and its descendants. Returns whether none of them was left.

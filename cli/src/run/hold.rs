@@ -141,12 +141,8 @@ pub(super) use on_terms;
 async fn ask(session: &Session) -> Result<Option<Hold>> {
     let Session { client, info, plan, .. } = session;
     let (name, wait) = (plan.name.as_str(), session.wait);
-    if let Some(token) = plan.token {
-        return Ok(on_terms!(client.mutex(name)?, plan)
-            .work_under(token, wait)
-            .await
-            .if_free()?
-            .map(Hold::Guard));
+    if let Some(under) = session.under.get() {
+        return Ok(under.work(wait).await.if_free()?.map(Hold::Guard));
     }
     if !plan.members.is_empty() {
         let members = plan.members.iter().filter_map(|lock| pool::member(&plan.name, lock));

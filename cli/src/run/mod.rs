@@ -4,7 +4,7 @@
 //! lock, while [`waiting`] reports progress and [`refused`] explains a failure. [`guarded`] runs the command under the guardian
 //! that [`launch`] starts; [`program`] explains a failed start, and [`loss`] a lost lock. [`job`] adds the steps of a job,
 //! [`pool`] reads a list of members, and [`nested`] ends a run that would wait for its own ancestor.
-//! [`mod@reserve`] takes the same steps without a command.
+//! [`mod@reserve`] takes the same steps without a command, and [`under`] works under such a reservation.
 
 mod args;
 mod command;
@@ -23,6 +23,7 @@ mod refused;
 mod reserve;
 mod session;
 mod timing;
+mod under;
 mod waiting;
 
 use std::ops::ControlFlow::{Break, Continue};
@@ -35,7 +36,8 @@ use crate::signals::{Blocked, Either};
 pub(crate) use args::RunArgs;
 pub(crate) use command::CommandArgs;
 pub(crate) use launch::Launch;
-pub(crate) use plan::{Plan, Times};
+pub(crate) use nested::worker_above;
+pub(crate) use plan::{Plan, REACH, Times};
 pub(crate) use refused::failed;
 pub(crate) use reserve::{ReserveArgs, reserve};
 pub(crate) use session::Session;
@@ -61,7 +63,12 @@ pub(crate) fn run(engine: Source, args: RunArgs, called: SystemTime) -> Result<E
 
 /// Acquires the lock, runs the command under it, and releases it.
 async fn locked(session: &Session) -> Result<End, Failure> {
-    let acquired = hold::acquire(session, async |busy| Ok(refused::busy(session, busy).await));
+    let acquired = async {
+        if let Some(under) = under::find(session).await? {
+            session.under.get_or_init(|| under);
+        }
+        hold::acquire(session, async |busy| Ok(refused::busy(session, busy).await)).await
+    };
     let hold = match session.or_signal(acquired).await? {
         Either::Done(Ok(Continue(hold))) => hold,
         Either::Done(Ok(Break(end))) => return Ok(end),

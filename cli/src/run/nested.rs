@@ -9,6 +9,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use leasehold::{CAPACITY_MAX, ClaimView, Lease, Name, Token};
+use leasehold_core::FoundReservation;
 use nix::errno::Errno;
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
@@ -42,12 +43,24 @@ struct Ancestor {
     weight: u32,
     capacity: u32,
     is_job: bool,
+    /// Whether it works under a reservation, and waits for the [parts](super::under) of that work.
+    #[serde(default)]
+    has_parts: bool,
+}
+
+/// An enclosing run that works under a reservation.
+#[derive(Clone, Copy)]
+pub(crate) struct Outer {
+    pub(crate) pid: i32,
+    /// False if it is a part itself.
+    pub(super) has_parts: bool,
 }
 
 /// Passes this hold and those of the ancestors on to a command.
 pub(super) fn export(plan: &Plan, lease: &Lease, command: &mut Command) {
     let (weight, capacity) = share(plan.mode);
     let mut all = ancestors();
+    let is_same_hold = |one: &Ancestor| one.is_under(lease.name(), lease.token());
     all.push(Ancestor {
         name: lease.name().to_string(),
         token: lease.token().get(),
@@ -56,6 +69,7 @@ pub(super) fn export(plan: &Plan, lease: &Lease, command: &mut Command) {
         weight,
         capacity,
         is_job: plan.job.is_some(),
+        has_parts: plan.reservation.is_some() && !all.iter().any(is_same_hold),
     });
     command.env(VARIABLE, serde_json::to_string(&all).expect("texts and numbers can always be serialized"));
 }
@@ -64,7 +78,10 @@ pub(super) fn export(plan: &Plan, lease: &Lease, command: &mut Command) {
 pub(super) async fn refuse(session: &Session) -> Option<End> {
     let plan = &session.plan;
     let ((weight, capacity), mut pid) = (share(plan.mode), 0);
-    for name in plan.locks() {
+    if let Some(under) = session.under.get() {
+        pid = under.outer.get().filter(|outer| !outer.has_parts)?.pid;
+    }
+    for name in plan.locks().iter().filter(|_| session.under.get().is_none()) {
         let (holding, _) = holding(session, name).await?;
         if holding.iter().all(|ancestor| ancestor.capacity == capacity) && fits(&holding, weight, capacity) {
             return None;
@@ -88,7 +105,7 @@ pub(super) async fn refuse(session: &Session) -> Option<End> {
 /// That happens to a `--shared` run inside another `--shared` run, if a writer has queued between them.
 pub(super) async fn deadlock(session: &Session) -> Failure {
     let (plan, clock) = (&session.plan, session.client.clock());
-    if plan.wait != Duration::MAX {
+    if plan.wait != Duration::MAX || session.under.get().is_some() {
         return std::future::pending().await;
     }
     if !plan.members.is_empty() {
@@ -141,9 +158,7 @@ async fn holding(
     name: &Name,
 ) -> Option<(Vec<Ancestor>, Option<View>)> {
     let mut holding = ancestors();
-    holding.retain(|ancestor| {
-        ancestor.name == name.as_str() && plan.token.is_none_or(|token| token.get() == ancestor.token)
-    });
+    holding.retain(|ancestor| ancestor.name == name.as_str());
     if holding.is_empty() {
         return None;
     }
@@ -151,10 +166,9 @@ async fn holding(
     holding.retain_mut(|ancestor| match &view {
         Some(view) if !info.own_queues => {
             let claim = view.holders.iter().find(|claim| ancestor.owns(claim));
-            // A run with `--token` does not know whether its reservation is only for some permits.
+            // A run under a reservation does not pass on whether that is only for some permits.
             if let Some((claim, capacity)) = claim.zip(view.capacity)
                 && claim.weight < capacity
-                && plan.token.is_none()
             {
                 (ancestor.weight, ancestor.capacity) = (claim.weight, capacity);
             }
@@ -163,7 +177,7 @@ async fn holding(
         Some(view) if view.holders.is_empty() => false,
         // Engines whose locks belong to database sessions list no tokens, and a listing can fail. In those cases, assume that
         // the ancestor holds the lock if it uses the same engine and is still alive.
-        _ => ancestor.engine == engine_hash(plan) && ancestor.is_alive(),
+        _ => ancestor.engine == engine_hash(plan) && is_alive(ancestor.pid),
     });
     (!holding.is_empty()).then_some((holding, view))
 }
@@ -173,15 +187,40 @@ impl Ancestor {
     /// claim does not count, because it ends whatever its command does.
     fn owns(&self, claim: &ClaimView) -> bool {
         // A reservation has the owner that made it, and outlasts the run.
-        let is_reserved = claim.meta.is_reservation() && self.is_alive();
+        let is_reserved = claim.meta.is_reservation() && is_alive(self.pid);
         claim.token == Token::new(self.token)
             && (is_reserved || claim.meta.owner.ends_with(&format!(":{}", self.pid)))
             && !claim.revoked
     }
 
-    fn is_alive(&self) -> bool {
-        kill(Pid::from_raw(self.pid), None) != Err(Errno::ESRCH)
+    fn is_under(&self, name: &Name, token: Token) -> bool {
+        self.name == name.as_str() && self.token == token.get() && is_alive(self.pid)
     }
+}
+
+pub(super) fn is_alive(pid: i32) -> bool {
+    #[cfg(target_os = "linux")]
+    if rustix::process::Pid::from_raw(pid.max(0))
+        .is_some_and(|pid| crate::guardian::is_zombie(pid).unwrap_or(false))
+    {
+        return false;
+    }
+    kill(Pid::from_raw(pid), None) != Err(Errno::ESRCH)
+}
+
+/// The token of the nearest enclosing run of this name.
+pub(super) fn token_above(name: &Name) -> Option<u64> {
+    ancestors().iter().rfind(|one| one.name == name.as_str() && is_alive(one.pid)).map(|one| one.token)
+}
+
+/// The nearest enclosing run that works under this reservation, if the engine lists one of the enclosing runs as its worker.
+pub(crate) async fn worker_above(found: &FoundReservation) -> leasehold::Result<Option<Outer>> {
+    let mut above = ancestors();
+    above.retain(|one| one.is_under(found.name(), found.token()));
+    let Some(nearest) = above.last() else { return Ok(None) };
+    let worker = found.view().await?.worker.unwrap_or_default();
+    let is_listed = above.iter().any(|one| worker.ends_with(&format!(":{}", one.pid)));
+    Ok(is_listed.then_some(Outer { pid: nearest.pid, has_parts: nearest.has_parts }))
 }
 
 fn fits(holding: &[Ancestor], weight: u32, capacity: u32) -> bool {
@@ -189,7 +228,7 @@ fn fits(holding: &[Ancestor], weight: u32, capacity: u32) -> bool {
 }
 
 /// Returns how much of the lock a holder in this mode takes (its weight), and how much there is in total (the capacity).
-fn share(mode: Mode) -> (u32, u32) {
+pub(super) fn share(mode: Mode) -> (u32, u32) {
     match mode {
         Mode::Exclusive => (CAPACITY_MAX, CAPACITY_MAX),
         Mode::Shared => (1, CAPACITY_MAX),

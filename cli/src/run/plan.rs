@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::time::{Duration, SystemTime};
 
 use leasehold::job::Calendar;
-use leasehold::{Client, EngineInfo, Name, TTL_DEFAULT, Token};
+use leasehold::{Client, EngineInfo, Name, TTL_DEFAULT};
 
 use super::args::{Permits, RunArgs};
 use super::command::CommandArgs;
@@ -15,11 +15,12 @@ use crate::engine::url::{abbreviated, is_engine_url};
 use crate::exit::{BUSY, Failure, USAGE};
 use crate::guardian::Leftovers;
 use crate::output::{printable, span, warning};
+use crate::reservation::Key;
 use crate::verbose;
 
 /// How long to retry an unreachable engine by default: long enough for a restart or a failover, and short enough that
 /// a mistyped URL in a crontab is reported.
-const REACH: Duration = Duration::from_secs(60);
+pub(crate) const REACH: Duration = Duration::from_secs(60);
 
 /// How the lock is to be held.
 #[derive(Clone, Copy, Debug)]
@@ -47,7 +48,7 @@ pub(crate) struct Plan {
     pub(super) members: Vec<Name>,
     pub(super) mode: Mode,
     /// The reservation under which the command runs.
-    pub(super) token: Option<Token>,
+    pub(super) reservation: Option<Key>,
     /// The options that `timing` was derived from.
     pub(super) times: Times,
     pub(crate) timing: Timing,
@@ -91,7 +92,7 @@ impl Plan {
             name,
             members: Vec::new(),
             mode: Mode::Exclusive,
-            token: None,
+            reservation: None,
             times,
             timing,
             fenced: command.fenced,
@@ -134,11 +135,12 @@ impl Plan {
         if job.is_some() {
             plan.engine.require_named("a job")?;
         }
-        if args.token.is_some() {
+        let reservation = Key::of(args.token, args.owner_id);
+        if reservation.is_some() {
             plan.engine.require_named(crate::reservation::WHAT)?;
         }
-        if job.is_some() && args.token.is_some() {
-            let message = "a job needs a lock of its own, not `--token`; make `leasehold run NAME --token TOKEN CMD` the job's command";
+        if job.is_some() && reservation.is_some() {
+            let message = "a job needs a lock of its own, not `--token` or `--owner-id`; make `leasehold run NAME --owner-id ID CMD` the job's command";
             return Err(Failure::new(USAGE, message));
         }
         if job.is_some() && !members.is_empty() {
@@ -149,7 +151,7 @@ impl Plan {
             name: Name::new(&args.name)?,
             members,
             mode,
-            token: args.token,
+            reservation,
             leftovers: match (args.stop_leftovers || args.daemon, args.close) {
                 (true, _) => Leftovers::Stop,
                 (_, true) => Leftovers::Leave,

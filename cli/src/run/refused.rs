@@ -6,7 +6,7 @@ use leasehold::{CAPACITY_MAX, Client, Error, ErrorKind, Name};
 use leasehold_core::engine::describe_holders;
 
 use super::nested::REMEDY;
-use super::plan::{Mode, Plan};
+use super::plan::Mode;
 use super::session::Session;
 use crate::exit::{End, Failure, USAGE};
 use crate::output::{error, span, warning_even_if_quiet};
@@ -23,9 +23,10 @@ pub(super) enum Busy {
 }
 
 /// Reports a busy lock. With `--conflict-exit-code 0`, that is not an error.
-pub(super) async fn busy(Session { client, plan, .. }: &Session, busy: Busy) -> End {
+pub(super) async fn busy(session: &Session, busy: Busy) -> End {
+    let Session { client, plan, .. } = session;
     let message = match busy {
-        Busy::Held => held(client, plan).await,
+        Busy::Held => held(session).await,
         Busy::QueueFull(error) => error.report(),
     };
     if plan.conflict_exit_code == 0 {
@@ -45,18 +46,19 @@ pub(super) async fn busy(Session { client, plan, .. }: &Session, busy: Busy) -> 
 }
 
 /// Names the lock's holders.
-async fn held(client: &Client, plan: &Plan) -> String {
+async fn held(Session { client, plan, under, .. }: &Session) -> String {
     let name = &plan.name;
     let waited = if plan.wait.is_zero() { String::new() } else { format!(" after {}", span(plan.wait)) };
     if !plan.members.is_empty() {
         return format!("every member of `{name}` is busy{waited}; `leasehold ls {name}/` lists the holders");
     }
-    if plan.token.is_some() {
+    if under.get().is_some() {
         return format!("`{name}` is busy{waited}: another command runs under this reservation");
     }
     let is_printed = plan.conflict_exit_code != 0 || verbose::is_on();
     let holders = if is_printed {
-        inspect(client, name).await.map(|view| describe_holders(&view.holders, client.clock().wall_micros()))
+        let read_at = client.clock().wall_micros();
+        inspect(client, name).await.map(|view| describe_holders(&view.holders, read_at))
     } else {
         None
     };
@@ -83,10 +85,6 @@ pub(crate) async fn failed(session: &Session, error: Error) -> Failure {
             }
             failure
         }
-        ErrorKind::Lost => match plan.token {
-            Some(token) => crate::reservation::missing(client, &plan.name, token, error.into()).await,
-            None => error.into(),
-        },
         _ => error.into(),
     }
 }

@@ -1,6 +1,6 @@
 //! What `run` and `elect` both do: connect, run the command under a lease, and shut the client down.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use leasehold::{Client, EngineInfo, Lease, Moment};
 use super::guarded::Guarded;
 use super::loss::lost;
 use super::plan::Plan;
+use super::under::Under;
 use crate::engine::{LEAVE_PATIENCE, leave, runtime};
 use crate::exit::{End, Failure, LOST};
 use crate::guardian::adopt_orphans;
@@ -20,6 +21,9 @@ use crate::verbose;
 
 /// How long the engine gets to confirm the release of a lock that was lost.
 const LOST_PATIENCE: Duration = Duration::from_secs(1);
+
+/// The same under a reservation, where several requests follow that free the lock if the reservation has been ended.
+const ENDED_PATIENCE: Duration = Duration::from_secs(15);
 
 /// A plan and its connected engine.
 pub(crate) struct Session {
@@ -34,6 +38,7 @@ pub(crate) struct Session {
     pub(super) ran: Cell<bool>,
     /// Whether the command runs now, and its guardian is not stopping it.
     pub(crate) running: Arc<AtomicBool>,
+    pub(super) under: OnceCell<Under>,
 }
 
 impl Session {
@@ -59,14 +64,14 @@ impl Session {
             };
             let wait = plan.wait.saturating_sub(spent);
             plan.adopt_service_ttl(&client, &info)?;
-            let session =
-                Self { plan, client, info, signals, wait, ran: Cell::new(false), running: Arc::default() };
+            let (ran, running, under) = Default::default();
+            let session = Self { plan, client, info, signals, wait, ran, running, under };
             let end = work(&session).await;
             // Wait less for the release of a lost lock: a supervisor waits for this process before it restarts the command,
             // and a lost lock expires soon anyway. The exception is a command that never started, whose minimum hold would
             // not expire soon.
             if session.ran.get() && end.as_ref().is_err_and(|failure| failure.code == LOST) {
-                patience = LOST_PATIENCE;
+                patience = if session.under.get().is_some() { ENDED_PATIENCE } else { LOST_PATIENCE };
             }
             leave(&session.client, &session.signals, patience).await;
             end
@@ -111,7 +116,10 @@ impl Session {
             span(timing.grace)
         ));
         let mut guarded = Guarded::start(lease, began, self)?;
-        let end = guarded.see_to_its_end(self, stop).await;
+        let end = match self.under.get() {
+            Some(under) => self.supervise_under(under, &mut guarded, lease).await,
+            None => guarded.see_to_its_end(self, stop).await,
+        };
         self.ran.set(guarded.ran);
         if self.plan.job.is_some() {
             // A signal to the whole process group can end the command before this process has read it.
@@ -123,5 +131,33 @@ impl Session {
             lease.report_lost();
         }
         end
+    }
+
+    /// Sees a command under a reservation to its end, and the parts of its work too. Whatever cannot be awaited is killed.
+    async fn supervise_under(
+        &self,
+        under: &Under,
+        guarded: &mut Guarded<'_>,
+        lease: &Lease,
+    ) -> Result<End, Failure> {
+        let end = tokio::select! {
+            biased;
+            end = guarded.see_to_its_end(self, std::future::pending()) => Some(end?),
+            () = under.orphaned(self) => None,
+        };
+        let interrupted = match end {
+            None => Err(lost(
+                lease,
+                "and the command was killed",
+                Some("the run that this one is a part of has died"),
+            )),
+            Some(end) => match self.or_signal(under.await_parts(self, lease)).await? {
+                Either::Done(true) => return Ok(end),
+                Either::Done(false) => Err(lost(lease, "and an inner run was killed", None)),
+                Either::Interrupted(signal) => Ok(End::Signal(signal)),
+            },
+        };
+        guarded.take_over().await;
+        interrupted
     }
 }

@@ -57,7 +57,7 @@ async fn sentence(session: &Session) -> String {
     if !plan.members.is_empty() {
         return format!("waiting for a free member of `{name}`; `leasehold ls {name}/` lists the holders");
     }
-    if plan.token.is_some() {
+    if session.under.get().is_some() {
         return format!("waiting for another command under this reservation of `{name}`");
     }
     match look(client, name).await {

@@ -1,4 +1,4 @@
-//! `reserve`, `extend`, `release` and `run --token`.
+//! `reserve`, `extend`, `release`, and runs under a reservation.
 
 use std::fs::File;
 use std::process::Stdio;
@@ -81,14 +81,10 @@ fn a_token_that_cannot_be_printed_leaves_no_reservation() {
 }
 
 #[test]
-fn runs_under_one_reservation_exclude_each_other_and_a_nested_one_fails() {
+fn runs_under_one_reservation_exclude_each_other() {
     let world = World::new();
     let (mut steps, gate) = (world.fifo("steps"), world.fifo("gate"));
     let token = succeeds(&world, "reserve staging --for 1h");
-    for inner in [format!("--token {token}"), String::new()] {
-        let nested = world.run(&["staging", "--token", &token], &format!("$LH run staging {inner} true"));
-        assert_ends(nested.end(), 64, "this runs inside a command that holds it");
-    }
     let first =
         world.run(&["staging", "--token", &token], "echo in > steps; read go < gate; echo done > first");
     assert_eq!(steps.line(), "in");
@@ -121,13 +117,98 @@ fn the_lock_stays_taken_until_the_command_of_an_ended_reservation_has_stopped() 
 }
 
 #[test]
-fn a_run_frees_the_lock_if_its_command_ends_the_reservation() {
+fn an_owner_id_does_all_that_a_token_does() {
     let world = World::new();
-    let token = succeeds(&world, "reserve staging --for 1h");
-    let script = format!("$LH release staging --token {token}");
-    let run = world.run(&["staging", "--token", &token, "--ttl", "15s"], &script);
-    assert_ends(run.end(), 76, "its reservation was ended");
-    assert!(is_free(&world));
+    for (name, share) in [("staging", ""), ("seats", "--permits 2/5"), ("gpu", "--one-of a,b")] {
+        let reserve = format!("reserve {name} {share} --owner-id 'job 7' --for 2w --json");
+        let racers = [(); 4].map(|()| world.run(&["--shared", "race"], &format!("$LH {reserve}")));
+        let tokens =
+            racers.map(|racer| serde_json::from_str::<Value>(&racer.end().out).unwrap()["token"].to_string());
+        assert!(tokens.iter().all(|token| *token == tokens[0]), "{name}: {tokens:?}");
+        assert!(ran(&world, &reserve).err.contains("is reserved until"));
+        let line = |words: &str, id: &str| format!("{words} --owner-id '{id}'");
+        let (run, extend) =
+            (format!("run {name} -c 'echo $LEASEHOLD_TOKEN'"), format!("extend {name} --for 1h"));
+        for words in [run.as_str(), &extend, &format!("release {name}")] {
+            assert_ends(ran(&world, &line(words, "job 8")), 76, "has expired or was ended");
+        }
+        assert_eq!(succeeds(&world, &line(&run, "job 7")), tokens[0]);
+        succeeds(&world, &line(&extend, "job 7"));
+        succeeds(&world, &line(&format!("release {name}"), "job 7"));
+    }
+    assert_eq!(json(&world, "ls"), Value::Array(Vec::new()));
+}
+
+#[test]
+fn the_id_of_a_lock_under_a_name_is_not_found_through_that_name() {
+    let world = World::new();
+    succeeds(&world, "reserve deploy/migrate --owner-id 7 --for 1h");
+    assert_eq!(ran(&world, "release deploy --owner-id 7").code(), 76);
+    succeeds(&world, "release deploy/migrate --owner-id 7");
+}
+
+#[test]
+fn a_run_inside_works_under_the_reservation_and_a_third_level_fails() {
+    let world = World::new();
+    let token = succeeds(&world, "reserve staging --owner-id 7 --for 1h");
+    let inside = |script: &str| world.run(&["staging", "--owner-id", "7"], script).end();
+    for inner in [&format!("--token {token}"), "--owner-id 7", "--shared", ""] {
+        let nested = inside(&format!("$LH run staging {inner} -c 'echo $LEASEHOLD_TOKEN'"));
+        assert_eq!((nested.code(), nested.out.trim()), (0, &*token), "{nested:?}");
+        let third = inside(&format!("$LH run staging -- $LH run staging {inner} true"));
+        assert_ends(third, 64, "this runs inside a command that holds it");
+    }
+    let turns = inside("for n in 1 2 3; do $LH run staging -c 'echo in; sleep 0.1; echo out' & done; wait");
+    assert_eq!(turns.out, "in\nout\n".repeat(3), "{turns:?}");
+    assert_eq!(inside("$LH reserve staging --owner-id 7 --for 2h").out.trim(), token);
+    assert_ends(inside("$LH release staging --owner-id 7"), 64, "release the reservation after it");
+    succeeds(&world, "release staging --owner-id 7");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn the_outer_run_waits_for_an_inner_one_that_has_detached_and_takes_it_along_if_it_dies() {
+    let world = World::new();
+    let (mut steps, gate) = (world.fifo("steps"), world.fifo("gate"));
+    succeeds(&world, "reserve staging --owner-id 7 --for 1h");
+    let inner = "setsid -f sh -c \"$LH run staging -c 'echo > began; read go < gate'; echo \\$? > steps\" >/dev/null 2>&1";
+    let script = format!("rm -f began; {inner}; until [ -e began ]; do sleep 0.02; done; echo left > steps");
+    for dies in [false, true] {
+        let outer = world.run(&["staging", "--owner-id", "7", "--close"], &script);
+        assert_eq!(steps.line(), "left");
+        while json(&world, "show 'staging#leasehold-part'")["waiting"][0].is_null() {}
+        assert_eq!(ran(&world, "run -n staging --owner-id 7 true").code(), 75);
+        if dies {
+            outer.signal(Signal::SIGKILL);
+            assert_eq!(steps.line(), "76");
+        } else {
+            gate.say("go");
+            assert_eq!((&*steps.line(), outer.end().code()), ("0", 0));
+        }
+    }
+}
+
+#[test]
+fn listings_and_unlock_tell_whether_a_reservation_is_in_use() {
+    let world = World::new();
+    let mut steps = world.fifo("steps");
+    let idle = succeeds(&world, "reserve seats --permits 1/3 --owner-id 7 --for 1h");
+    assert!(succeeds(&world, "ls").contains(", idle"));
+    succeeds(&world, "reserve seats --permits 1/3 --owner-id 8 --for 1h");
+    let run = world.run(&["seats", "--owner-id", "8", "--ttl", "15s"], "echo in > steps; exec sleep 600");
+    assert_eq!(steps.line(), "in");
+    let [shown, listed] =
+        [json(&world, "show seats"), json(&world, "ls")[0].take()].map(|lock| lock["reservations"].clone());
+    for reservations in [&shown, &listed] {
+        assert_eq!([&reservations[0]["state"], &reservations[1]["state"]], ["idle", "in-use"]);
+    }
+    let worker = shown[1]["worker"].as_str().unwrap();
+    assert!(succeeds(&world, "show seats").contains(&format!("in use by {worker}")));
+    assert_ends(ran(&world, "unlock seats"), 64, "has 2 reservations");
+    assert!(!succeeds(&world, &format!("unlock seats --token {idle}")).contains("stopped"));
+    succeeds(&world, "reserve seats --permits 1/3 --for 1h");
+    assert!(succeeds(&world, "unlock seats --all").contains(&format!("stopped the command of {worker}")));
+    assert_eq!(run.end().code(), 76);
 }
 
 #[test]
@@ -163,7 +244,7 @@ fn permits_and_members_can_be_reserved() {
 }
 
 #[test]
-fn until_is_in_the_hosts_zone() {
+fn until_is_in_the_hosts_zone_unless_it_names_one() {
     let world = World::new();
     let day = (jiff::Timestamp::from_microsecond(BootClock.wall_micros().cast_signed()).unwrap()
         + jiff::SignedDuration::from_hours(48))
@@ -173,6 +254,12 @@ fn until_is_in_the_hosts_zone() {
     command.env("TZ", "JST-9");
     let reserved: Value = serde_json::from_str(&Running::start(command).end().out).unwrap();
     assert_eq!(reserved["until"], format!("{day}T08:00:00Z"));
+    for (name, zone) in [("a", "[Asia/Tokyo]"), ("b", "+09:00[Asia/Tokyo]"), ("c", "+09:00")] {
+        assert_eq!(
+            json(&world, &format!("reserve {name} --until '{day} 17:00{zone}'"))["until"],
+            reserved["until"]
+        );
+    }
     assert!(json(&world, "show staging")["holders"][0]["ttl_left_ms"].as_u64() > Some(24 * 3_600_000));
 }
 
@@ -186,6 +273,9 @@ fn bad_input_is_refused_before_anything_is_reserved() {
         ("reserve staging --until 2999-01-01", "use at most"),
         ("reserve staging --until 0:00", "has passed"),
         ("reserve staging --until teatime", "expected a time such as 17:00"),
+        ("reserve staging --until '17:00[Mars/Olympus]'", "the zone `Mars/Olympus` is unknown"),
+        ("reserve staging --for 1h --owner-id ''", "the id is empty"),
+        ("release staging --owner-id 7 --token 1", "cannot be used with"),
         ("release staging --token ''", "the token is empty"),
         ("extend staging --for 1h --token ''", "the token is empty"),
         ("run staging --token '' true", "the token is empty"),

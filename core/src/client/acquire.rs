@@ -10,6 +10,7 @@ use crate::client::hold::{Hold, Reported};
 use crate::client::join::{Joined, Joining, Load};
 use crate::client::report::WaitReport;
 use crate::client::request::{Request, Timeout};
+use crate::client::reserved::OwnedWaiter;
 use crate::client::retry::{Arrival, Limits, RetryState, held_back};
 use crate::client::runtime::FreeWorker;
 use crate::client::wait::Waiting;
@@ -266,12 +267,22 @@ impl<'a> Acquisition<'a> {
     async fn wait(&mut self, waiting: &mut Waiting<'_>, id: ClaimId, arrival: Arrival) -> Attempt {
         self.record_queued();
         let limits = &self.retry.limits;
-        let last_try = limits.last_try(arrival, self.client.shared().env.now());
+        let (shared, has_id) = (self.client.shared(), self.request.terms.has_owner_id());
+        let last_try = limits.last_try(arrival, shared.env.now()).filter(|_| !has_id);
+        let mut owned = OwnedWaiter(shared, has_id.then(|| self.claim(id)));
         let mut attempt = if limits.timeout.is_try() {
             Attempt::TimedOut
         } else {
-            waiting.wait(last_try.unwrap_or(limits.until()), &self.ticket).await
+            let until = last_try.unwrap_or(limits.until());
+            tokio::select! {
+                biased;
+                attempt = waiting.wait(until, &self.ticket) => attempt,
+                never = self.client.finish_reservations(self.request.name, arrival.ahead, until) => match never {},
+            }
         };
+        if !matches!(attempt, Attempt::TimedOut) {
+            owned.1 = None;
+        }
         if last_try.is_some() && matches!(attempt, Attempt::TimedOut) {
             // Boxed, to keep the future of an uncontended call small.
             attempt = Box::pin(waiting.last_try(self.claim(id), limits.until(), &self.ticket)).await;
@@ -310,7 +321,13 @@ impl<'a> Acquisition<'a> {
             self.ticket.failed(&error, self.retry.attempt_began..now);
             self.progress(Progress::Failed(&error));
         }
-        self.retry.after_failure(id, error, now).map_err(|error| error.with("lock", self.request.name))
+        // A call with an owner id must first read whether the failed claim was granted.
+        let retry = if self.request.terms.has_owner_id() {
+            Err(error)
+        } else {
+            self.retry.after_failure(id, error, now)
+        };
+        retry.map_err(|error| error.with("lock", self.request.name))
     }
 
     fn progress(&self, progress: Progress<'_>) {

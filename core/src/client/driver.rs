@@ -296,7 +296,9 @@ impl Shared {
                 self.report_end(hold, now, false);
             }
             RefreshResult::Lost { was_held: false } => {
-                self.leave(hold.leaving(false, now));
+                if !hold.state().keeps_claim {
+                    self.leave(hold.leaving(false, now));
+                }
                 self.unregister(hold);
             }
             // Send a release and not a withdrawal, because the caller may have had the lock, and its minimum hold must then

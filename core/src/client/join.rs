@@ -28,6 +28,7 @@ use crate::client::{Client, Shared, closed, no_answer, unanswered};
 use crate::clock::Moment;
 use crate::engine::{Batch, Refusal, Reply, Standing};
 use crate::error::{Error, Outcome, Result};
+use crate::lock::IdMark;
 use crate::observe::What;
 use crate::util::backoff::Backoff;
 use crate::util::refusal::{is_same_lock, refused};
@@ -200,6 +201,8 @@ impl<'a, 't> Joining<'a, 't> {
                     };
                     return self.accept(&standing, at_most, waiter);
                 }
+                // If one copy arrived after the reservation's end, a new call could adopt a claim that a late `leave` then ends.
+                Some(Err(error)) if has_owner_id(self.claim()) => return Err(error),
                 Some(Err(error)) => shared.env.clock.sleep_until(self.retry_at(error)?).await,
             }
             if shared.registry.is_closed() {
@@ -397,7 +400,8 @@ impl<'a, 't> Joining<'a, 't> {
         now: Moment,
     ) -> Result<Joined<'a>> {
         let shared = self.client.shared();
-        state.late_join = (self.reached >= Reached::LateCopy).then_some(now);
+        state.keeps_claim = has_owner_id(self.claim());
+        state.late_join = (self.reached >= Reached::LateCopy && !state.keeps_claim).then_some(now);
         let (next, token) = (state.next_due(), state.token);
         let claim = self.claim.take().expect("a claim is registered only once");
         let hold = Hold::new(claim, timing, state);
@@ -423,6 +427,11 @@ impl<'a, 't> Joining<'a, 't> {
     }
 }
 
+/// Whether another call may work under the claim as soon as it is granted, so that it must not be withdrawn.
+fn has_owner_id(claim: &Claim) -> bool {
+    IdMark::of(claim.meta.payload.as_deref()).is_some()
+}
+
 impl Drop for Joining<'_, '_> {
     fn drop(&mut self) {
         let shared = self.client.shared();
@@ -438,6 +447,7 @@ impl Drop for Joining<'_, '_> {
         // A claim that certainly never reached the engine needs no withdrawal.
         if let Some(claim) =
             self.claim.take().filter(|_| self.reached >= Reached::Claim || self.call.is_some())
+            && !has_owner_id(&claim)
         {
             let mut leaving = Leaving::withdrawal(claim.key(), (claim.ttl, claim.at_least), shared.env.now());
             leaving.may_join_late = self.reached >= Reached::LateCopy;

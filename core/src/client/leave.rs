@@ -117,12 +117,9 @@ impl Shared {
         }
         let delivered = hold.state().delivered;
         let valid = hold.release(now);
-        let keeps_claim = hold.state().keeps_claim;
         // If the hold was already released, the earlier call has sent the request.
         if valid.is_some() {
-            if !keeps_claim {
-                self.start_leave(hold, delivered, now);
-            }
+            self.start_leave(hold, delivered, now);
             self.unregister(hold);
         }
         // This comes last, because observers may panic.
@@ -131,8 +128,11 @@ impl Shared {
 
     /// Sends a `leave` from the current task if possible, and lets the driver await the reply. The task's next request then
     /// usually reaches the engine after the `leave`, and finds the lock free. `delivered` is whether the caller has had a
-    /// guard.
+    /// guard. A reservation stays.
     pub(super) fn start_leave(&self, hold: &Hold, delivered: bool, now: Moment) {
+        if hold.state().keeps_claim {
+            return;
+        }
         let Ok(_request) = self.request("release") else { return };
         let registry = &self.registry;
         let leaving = hold.leaving(delivered, now);

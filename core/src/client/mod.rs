@@ -73,6 +73,8 @@ use registry::{Registry, Task};
 #[doc(hidden)]
 pub use request::FENCED_OPTION;
 pub(crate) use request::{Request, Terms, Timeout};
+#[doc(hidden)]
+pub use reserved::FINISH_AFTER;
 pub(crate) use retry::SHORT_TIMEOUT;
 use rules::Rules;
 use runtime::FreeWorker;

@@ -8,6 +8,7 @@ use crate::client::Client;
 use crate::clock::nanos;
 use crate::engine::{ClockKind, EngineInfo};
 use crate::error::{Error, ErrorKind, Result};
+use crate::lock::IdMark;
 use crate::name::Name;
 use crate::route::Route;
 use crate::url::format_duration;
@@ -66,6 +67,13 @@ pub(crate) struct Terms {
     pub(crate) is_part: bool,
     /// Whether the payload may have the [mark of a reservation](RESERVATION_MARK).
     pub(crate) may_reserve: bool,
+}
+
+impl Terms {
+    /// Whether they make a reservation with an owner id. The client never withdraws such a claim.
+    pub(crate) fn has_owner_id(&self) -> bool {
+        IdMark::of(self.payload.as_deref()).is_some()
+    }
 }
 
 impl Client {

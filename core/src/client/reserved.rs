@@ -1,23 +1,69 @@
 //! Requests for a reservation, which is a claim that outlasts its client, and that any client may renew.
 
+use std::convert::Infallible;
 use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::claim::{Claim, ClaimRef, Meta, Refresh};
+use futures_util::future::BoxFuture;
+
+use crate::claim::{Claim, ClaimRef, Meta, Refresh, WAITING_TTL_MAX};
 use crate::client::hold::{Hold, Reported, State, Timing};
 use crate::client::leave::Leaving;
-use crate::client::{Client, Shared, Started, closed, no_answer, unanswered};
+use crate::client::{Client, Shared, Started, TTL_DEFAULT, closed, no_answer, unanswered};
 use crate::clock::Moment;
 use crate::engine::Standing;
 use crate::error::{Error, Outcome, Result};
+use crate::lock::finish_ended;
+use crate::name::Name;
 use crate::observe::What;
 use crate::token::Token;
 use crate::util::backoff::Backoff;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
+/// How long the first waiter waits before it looks for a reservation whose end nobody has finished.
+pub const FINISH_AFTER: Duration = Duration::from_secs(3);
+/// Each claim ahead adds this much, so that the waiters of a long queue that moves do not list it.
+const FINISH_DELAY_PER_CLAIM: Duration = Duration::from_millis(100);
 
 impl Client {
+    /// Repeats a request that fails with a transient error, for up to the default TTL.
+    pub(crate) async fn persistently<T, F: Future<Output = Result<T>>>(
+        &self,
+        request: impl Fn() -> F,
+    ) -> Result<T> {
+        let (clock, mut backoff) = (self.clock(), BACKOFF);
+        let (until, mut may_have_applied) = (clock.now() + TTL_DEFAULT, false);
+        loop {
+            match request().await {
+                Err(error) if error.is_transient() && clock.now() < until => {
+                    may_have_applied |= error.outcome() == Outcome::Unknown;
+                }
+                Err(error) if may_have_applied => return Err(error.with_outcome(Outcome::Unknown)),
+                result => return result,
+            }
+            clock.sleep_until(clock.now() + backoff.next_delay()).await;
+        }
+    }
+
+    /// Runs beside a waiter with `ahead` claims before it, and frees the lock if a reservation among them has been ended by a caller
+    /// that then failed. The lock service does that for its own waiters.
+    pub(super) async fn finish_reservations(&self, name: &Name, ahead: u32, until: Moment) -> Infallible {
+        let (clock, info) = (self.clock(), self.info());
+        let interval = (FINISH_AFTER + FINISH_DELAY_PER_CLAIM * ahead.saturating_sub(1)).min(TTL_DEFAULT);
+        let mut may_be_ahead = info.at_least && !info.is_service && !name.is_companion();
+        while may_be_ahead && clock.now() + interval < until {
+            clock.sleep_until(clock.now() + interval).await;
+            may_be_ahead = self.finish_once(name).await.unwrap_or_else(|error| error.is_transient());
+        }
+        std::future::pending().await
+    }
+
+    /// The future is boxed, because it acquires a lock itself.
+    fn finish_once<'a>(&'a self, name: &'a Name) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(finish_ended(self, name))
+    }
+
     /// Renews a claim that is not in the registry, and retries transient failures until `until`. Returns when the answered request
     /// was sent, and its answer. If that is `Held`, it has the whole `ttl`.
     pub(crate) async fn prolong(
@@ -89,5 +135,21 @@ impl Shared {
             hold.state().delivered = false;
             self.unregister(hold);
         }
+    }
+}
+
+/// A waiting claim with an owner id. No `leave` may withdraw it, because it may have been granted, and another call may be working
+/// under it. Dropping this sends a try instead, which leaves the queue only if the claim is still waiting.
+pub(super) struct OwnedWaiter<'a>(pub(super) &'a Shared, pub(super) Option<Claim>);
+
+impl Drop for OwnedWaiter<'_> {
+    fn drop(&mut self) {
+        let Some(claim) = self.1.take().filter(|_| !self.0.is_forked()) else { return };
+        let (engine, clock) = (Arc::clone(&self.0.engine), Arc::clone(&self.0.env.clock));
+        let release = self.0.releases.begin(&claim.key());
+        self.0.defer(Box::pin(async move {
+            clock.in_time(clock.now() + WAITING_TTL_MAX, engine.try_claim(&[claim])).await;
+            drop(release);
+        }));
     }
 }

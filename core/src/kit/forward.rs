@@ -14,7 +14,9 @@ use crate::client::{Request, Terms};
 use crate::engine::EngineInfo;
 use crate::error::Result;
 #[doc(hidden)]
-pub use crate::lock::{STANDBY_COMPANION, find_holder, find_worker, work_companion};
+pub use crate::lock::{
+    STANDBY_COMPANION, find_holder, find_worker, finish_ended, hide_owner_id, work_companion,
+};
 use crate::route::Route;
 pub use crate::util::refusal::{is_same_lock, refused};
 

@@ -10,7 +10,8 @@ use crate::url::describe_duration;
 /// How many holders are named.
 const NAMED_MAX: usize = 3;
 
-/// Describes the holders among `claims` in one line, which is empty if there is none. `now_micros` is the time on the wall clock.
+/// Describes the holders among `claims` in one line, which is empty if there is none. `now_micros` is the wall clock's time
+/// before they were read.
 pub fn describe_holders(claims: &[ClaimView], now_micros: u64) -> String {
     let holders: Vec<_> = claims.iter().filter(|claim| claim.is_held()).collect();
     let named: Vec<_> = holders.iter().take(NAMED_MAX).map(|claim| describe(claim, now_micros)).collect();
@@ -27,6 +28,7 @@ fn describe(claim: &ClaimView, now_micros: u64) -> String {
         format!("until {time}, for another {}", describe_duration(claim.ttl_left))
     };
     let state = match claim.age {
+        _ if claim.is_ended_reservation() => " (its reservation is ending)".to_owned(),
         _ if claim.meta.is_reservation() => format!(" (reserved {})", end()),
         _ if claim.minimum_hold => format!(" (minimum hold {})", end()),
         _ if claim.looks_dead() => ", which looks dead".to_owned(),

@@ -83,6 +83,12 @@ impl ClaimView {
         self.id == ClaimId(0) || self.id.session().is_some()
     }
 
+    /// Whether it is a reservation that has been ended, and only keeps the lock until the work under it has stopped. A live
+    /// reservation of leasehold 0.8 is revoked too, but has a minimum hold.
+    pub fn is_ended_reservation(&self) -> bool {
+        self.token.is_some() && self.revoked && !self.minimum_hold && self.meta.is_reservation()
+    }
+
     /// Whether its renewal is overdue, on an engine that [keeps such claims](crate::EngineInfo::keeps_dead_claims).
     /// This is only an estimate from wall clocks, so the claim still excludes others. [`ttl_left`](Self::ttl_left) is
     /// then how long this client must still observe the claim before it expires.

@@ -34,7 +34,11 @@ pub use lease::Lease;
 pub use mutex::Mutex;
 pub(crate) use pool::pool_of;
 pub use pool::{Pool, PoolGuard};
-pub use reservation::{UndeliveredReservation, find_worker, work_companion};
+pub(crate) use reservation::IdMark;
+pub use reservation::{
+    FoundReservation, OWNER_ID_BYTES_MAX, Reservation, ReservationState, ReservationView, Reserved,
+    UndeliveredReservation, find_worker, finish_ended, hide_owner_id, work_companion,
+};
 pub use rwlock::RwLock;
 pub use semaphore::Semaphore;
 pub use within::IfFree;

@@ -282,14 +282,31 @@ impl Search<'_> {
         };
         // Reading the token prevents a `TokenUnread` event.
         let _ = turn.token();
-        let Timeout::After(span) = self.timeout else { return self.wait_for_any().await };
-        let waited = self.pool.client.clock().in_time(self.began + span, self.wait_for_any()).await;
+        let Timeout::After(span) = self.timeout else { return self.wait_for_one().await };
+        let waited = self.pool.client.clock().in_time(self.began + span, self.wait_for_one()).await;
         drop(turn);
         match waited.unwrap_or(Ok(None)) {
             Ok(None) => self.last_try(None).await,
             // The timeout may have cut off a join that was sent just before it.
             Err(error) if error.is_transient() => self.last_try(Some(error)).await,
             result => result,
+        }
+    }
+
+    /// Waits for a member. A claim with an owner id cannot be withdrawn, so only one may be sent at a time. Such a caller waits with
+    /// ordinary claims, and exchanges the first grant for its own.
+    async fn wait_for_one(&self) -> Result<Option<Guard>> {
+        if !self.terms.has_owner_id() {
+            return self.wait_for_any().await;
+        }
+        let ordinary = Search { terms: Terms { payload: None, ..self.terms.clone() }, ..*self };
+        loop {
+            let Some(guard) = Box::pin(ordinary.wait_for_any()).await? else { return Ok(None) };
+            let (name, _token) = (guard.name().clone(), guard.token());
+            drop(guard);
+            if let Some(guard) = self.lock(&name, &self.terms, Timeout::Zero).await? {
+                return Ok(Some(guard));
+            }
         }
     }
 
@@ -403,7 +420,7 @@ impl Search<'_> {
             (rest, round_trip) = (&rest[group.len()..], round_trip.min(clock.now().since(began)));
             *answers += group.len();
             // Ignore the duration of the first try, which may have had to connect.
-            if members.len() > QUEUES_MAX && *answers > 1 {
+            if members.len() > QUEUES_MAX && *answers > 1 && !self.terms.has_owner_id() {
                 let one_by_one = round_trip * members.len() as u32;
                 size = (one_by_one.div_duration_f32(SEARCH_TARGET).ceil() as usize).clamp(1, GROUP_MAX);
             }
@@ -439,7 +456,7 @@ impl Search<'_> {
 
     /// Watches the members' dead claims concurrently, and takes the first member whose claim expires.
     async fn take_over(&self) -> Result<Option<Guard>> {
-        for group in self.pool.members.chunks(QUEUES_MAX) {
+        for group in self.pool.members.chunks(if self.terms.has_owner_id() { 1 } else { QUEUES_MAX }) {
             if let Some(guard) = self.try_together(group, &self.pool.terms, &mut 0).await? {
                 return Ok(Some(guard));
             }

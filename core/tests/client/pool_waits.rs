@@ -94,7 +94,8 @@ impl Wrapper for Distant {
     }
 
     fn inspect(&self, query: Query, _: Option<&ListingHandle>) -> Work<Result<Page>> {
-        panic!("an acquisition has listed {query:?}")
+        assert!(query.first().is_some(), "an acquisition has scanned {query:?}");
+        self.memory.inspect(query, None)
     }
 }
 

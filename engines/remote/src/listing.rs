@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::engine::{ClaimView, QueueView};
+use leasehold_core::kit::forward::hide_owner_id;
 use leasehold_core::{ListingHandle, Meta, Name, Page, Query, Result, Token};
 
 use crate::service::Service;
@@ -32,6 +33,7 @@ struct Claim {
     looks_dead: bool,
     #[serde(default)]
     minimum_hold: bool,
+    stamp: Option<String>,
 }
 
 impl Service {
@@ -56,11 +58,12 @@ impl Service {
         Some(QueueView { name: Name::new(&lock.name).ok()?, capacity: lock.capacity?, claims })
     }
 
-    fn claim(&self, Claim { claim, looks_dead, minimum_hold }: Claim) -> Option<ClaimView> {
-        let (id, meta) = (
-            claim.id.parse().ok()?,
-            Meta { owner: claim.owner.into(), payload: claim.payload.map(Into::into) },
-        );
+    fn claim(&self, Claim { claim, looks_dead, minimum_hold, stamp }: Claim) -> Option<ClaimView> {
+        let id = claim.id.parse().ok()?;
+        let mut meta = Meta { owner: claim.owner.into(), payload: claim.payload.map(Into::into) };
+        if stamp.is_none() || stamp != self.stamp {
+            hide_owner_id(&mut meta);
+        }
         Some(ClaimView {
             // A reservation keeps its public id, under which every replica renews and ends it.
             id: if meta.is_reservation() { id } else { self.claims.known_id(id) },

@@ -37,6 +37,7 @@ pub use election::*;
 pub use hierarchy::{Hierarchy, Node};
 pub use job::Job;
 pub use pool::{Pool, PoolGuard};
+pub use reservation::Reservation;
 
 /// Connects to the engine of this URL; see [`leasehold::connect`](crate::connect()).
 ///

@@ -7,9 +7,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use leasehold::remote::wire::{Code, Problem, Remove};
-use leasehold::{ClaimId, ClaimRef, ClaimView, Manner, Name, Outcome, Query, Result};
+use leasehold::{ClaimId, ClaimRef, ClaimView, Manner, Name, Outcome, Query, ReservationView, Result, Token};
 use leasehold_core::engine::word;
-use leasehold_core::kit::forward::{find_worker, work_companion};
 use serde::{Deserialize, Serialize};
 
 use crate::access::Principal;
@@ -49,6 +48,8 @@ pub(super) struct Unlocked {
     free_in_ms: Option<u64>,
     /// Raise the storage's fence to this token, so that it rejects the evicted holder. Null unless it was forced.
     raise_to: Option<u64>,
+    /// The label of the client whose work under a reservation is being stopped. The lock is freed once it has.
+    worker: Option<String>,
 }
 
 /// Unlock by hand
@@ -70,19 +71,33 @@ pub(super) async fn unlock(
     let name = service.check_name(&principal, Right::Admin, &request.name)?;
     check_token("token", request.token)?;
     let dead_ttls = service.target(&name)?.info().dead_ttls;
-    let _turn = service.read_turn(&principal.name, Some(&name), FULL_READ).await?;
+    let turn = service.read_turn(&principal.name, Some(&name), FULL_READ).await?;
     let holder = find_holder(&service, &name, request.token).await?;
     let (claim, force) = (ClaimRef { name, id: holder.id }, request.force.unwrap_or_default());
     let audit = Audit::begin(&service, "unlock", &principal, &claim, Some(&holder), force);
-    let (left, is_free) = audit.end(end_hold(&service, claim, &holder, force).await)?;
+    let (left, free_in, worker) = match holder.token.filter(|_| holder.meta.is_reservation() && !force) {
+        Some(token) => {
+            drop(turn);
+            let ending = audit.end(end_reservation(&service, &principal, &claim.name, token).await)?;
+            match ending.and_then(|view| Some((view.worker?, view.worker_ttl_left))) {
+                Some((worker, left)) => (left, Some(Duration::ZERO), Some(worker.to_string())),
+                None => (holder.ttl_left, None, None),
+            }
+        }
+        None => {
+            let left = audit.end(end_hold(&service, claim, &holder, force).await)?;
+            (left, (!force).then(|| left.saturating_mul(dead_ttls)), None)
+        }
+    };
     // Rounds up to the next millisecond, because these durations are upper bounds.
     let at_most = |span: Duration| known_millis(span).map(|span_ms| span_ms.saturating_add(1));
     Ok(Json(Unlocked {
         manner: manner_word(force),
         owner: holder.meta.owner.to_string(),
         ttl_left_ms: at_most(left),
-        free_in_ms: if is_free { Some(0) } else { at_most(left.saturating_mul(dead_ttls)) },
+        free_in_ms: free_in.map_or(Some(0), at_most),
         raise_to: force.then(|| request.token + 1),
+        worker,
     }))
 }
 
@@ -105,36 +120,33 @@ async fn find_holder(service: &Service, name: &Name, token: u64) -> Result<Claim
     })
 }
 
-/// Revokes the hold. Evicts it too if `force` is set, or if it is a reservation under which no work runs. Returns how long the holder
-/// may still rely on its lease, and whether it was evicted. That time is read after the revocation, so that no renewal can extend it.
-async fn end_hold(
-    service: &Service,
-    claim: ClaimRef,
-    holder: &ClaimView,
-    force: bool,
-) -> Result<(Duration, bool)> {
+/// Revokes the hold, and evicts it too if `force` is set. Returns how long the holder may still rely on its lease. That time is read
+/// after the revocation, so that no renewal can extend it.
+async fn end_hold(service: &Service, claim: ClaimRef, holder: &ClaimView, force: bool) -> Result<Duration> {
     service.remove(claim.clone(), Manner::Revoke).await?;
     // The hold is revoked by now, so no later error may say that nothing was applied.
     let partly_done =
         |error: leasehold::Error| error.with_outcome(if force { Outcome::Unknown } else { Outcome::Applied });
     let claims = read_claims(service, &claim.name).await.map_err(partly_done)?;
     let left = claims.iter().find(|now| now.id == holder.id).unwrap_or(holder).ttl_left;
-    let evicts = force || is_idle_reservation(service, &claim.name, holder).await.map_err(partly_done)?;
-    if evicts {
+    if force {
         service.remove(claim, Manner::Evict).await.map_err(partly_done)?;
     }
-    Ok((left, evicts))
+    Ok(left)
 }
 
-/// Whether `holder` is a reservation without a worker. A worker frees the lock itself once it has stopped.
-async fn is_idle_reservation(service: &Service, name: &Name, holder: &ClaimView) -> Result<bool> {
-    let Some(token) = holder.token.filter(|_| holder.meta.is_reservation()) else { return Ok(false) };
-    for companion in [true, false].into_iter().filter_map(|is_whole| work_companion(name, token, is_whole)) {
-        if find_worker(&read_claims(service, &companion).await?, token).is_some() {
-            return Ok(false);
-        }
-    }
-    Ok(true)
+/// Ends any principal's reservation. Returns `None` if it has ended meanwhile.
+async fn end_reservation(
+    service: &Arc<Service>,
+    principal: &Principal,
+    name: &Name,
+    token: Token,
+) -> Result<Option<ReservationView>> {
+    let mutex = service.client(&principal.name, &principal.name, false)?.mutex(name.as_str())?;
+    let Some(found) = service.in_time("unlock", mutex.find_reservation(token)).await?? else {
+        return Ok(None);
+    };
+    service.end_reservation(found).await.map(Some)
 }
 
 /// Remove a claim by its id

@@ -55,12 +55,13 @@ impl Rule {
         let method = if request.method == Method::HEAD { "GET" } else { request.method.as_str() };
         let (right, cost, body_max) = match (method, request.uri.path()) {
             ("POST", "/v1/acquire" | "/v1/watch") => (Some(Lock), Open, BODY_MAX),
+            ("POST", "/v1/reserve" | "/v1/extend" | "/v1/end") => (Some(Lock), Open, BODY_MAX),
             ("POST", "/v1/renew" | "/v1/release") => (Some(Lock), Free, BODY_MAX),
             ("POST", "/v1/batch/join" | "/v1/job/swap") => (Some(Lock), Open, BATCH_BODY_MAX),
             ("POST", "/v1/batch/refresh" | "/v1/batch/leave") => (Some(Lock), Free, BATCH_BODY_MAX),
             ("POST", "/v1/unlock" | "/v1/remove") => (Some(Admin), Open, BODY_MAX),
             ("POST", "/v1/check") => (Some(Read), Open, BODY_MAX),
-            ("GET", "/v1/locks" | "/v1/lock" | "/v1/jobs") => (Some(Read), Open, 0),
+            ("GET", "/v1/locks" | "/v1/lock" | "/v1/jobs" | "/v1/reservations") => (Some(Read), Open, 0),
             // The handler accepts either of two rights.
             ("GET", "/v1/job") => (None, Open, 0),
             ("GET", "/dashboard/overview") => (Some(Read), Report, 0),
@@ -80,6 +81,7 @@ pub(crate) fn survives_hang_up(path: &str) -> bool {
         "/v1/release",
         "/v1/batch/refresh",
         "/v1/batch/leave",
+        "/v1/end",
         "/v1/unlock",
         "/v1/remove",
         "/readyz",

@@ -70,7 +70,7 @@ pub(super) async fn join(
             fenced: join.fenced,
         };
         let mut checked = service.check_terms(&principal, &own, terms)?;
-        stamp(&mut checked.claim.meta, &principal);
+        stamp(&mut checked.claim.meta, &principal.name);
         service.claims.admit(&principal.name, own.claim.id, Shape::of(&checked.claim), until)?;
         if !own.home.is_empty() {
             service.claims.mark_single_use(&principal.name, own.claim.id);

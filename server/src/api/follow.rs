@@ -2,15 +2,16 @@
 //! share one task that polls the engine.
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
 use hashbrown::HashMap;
 use leasehold::remote::wire::Problem;
-use leasehold::{ClaimId, Moment, Name, Query, QueueView, Token};
+use leasehold::{ClaimId, Moment, Name, Query, QueueView, ReservationView, Token};
 use leasehold_core::kit::forward::{STANDBY_COMPANION, find_holder};
+use leasehold_core::kit::listing::census::read_reservations;
 use leasehold_core::sync::Unpoisoned;
 use serde::Deserialize;
 use tokio::sync::watch;
@@ -81,6 +82,7 @@ struct Lock {
     standby: Option<ClaimId>,
     /// The holder's token, if it is not a standby.
     leader: Option<Token>,
+    reservations: Vec<ReservationView>,
 }
 
 /// Reads a lock, and checks whether its holder is a standby. That needs a second read if the holder has a payload, unless its
@@ -109,7 +111,16 @@ async fn read(
                 Some((holder, true)) => (Some(holder.id), None),
                 holder => (None, holder.and_then(|(holder, _)| holder.token)),
             };
-        Ok::<_, Problem>(Lock { queue, standby, leader })
+        let reservations = match &queue {
+            Some(queue) => {
+                read_reservations(queue, SystemTime::UNIX_EPOCH + service.wall_time(), |query| {
+                    service.inspect(query)
+                })
+                .await?
+            }
+            None => Vec::new(),
+        };
+        Ok::<_, Problem>(Lock { queue, standby, leader, reservations })
     };
     let (lock, turn) = turn.run(reads).await?;
     Ok((lock?, turn))
@@ -139,10 +150,10 @@ pub(super) async fn follow(
         && let Some(lock) =
             followers.await_change(&service, followed.clone(), Token::new(not_token), wait).await?.lock
     {
-        return Ok(render::lock(&name, lock.queue, lock.standby, None));
+        return Ok(render::lock(&name, lock.queue, lock.standby, lock.reservations, None));
     }
     let (lock, turn) = read(&service, &followed, FULL_READ, None).await?;
-    Ok(render::lock(&name, lock.queue, lock.standby, Some(turn)))
+    Ok(render::lock(&name, lock.queue, lock.standby, lock.reservations, Some(turn)))
 }
 
 impl Followers {

@@ -9,6 +9,7 @@ use leasehold_core::claim::{RESERVATION_MAX, TTL_MAX};
 use leasehold_core::engine::word;
 
 use crate::http::extract::Caller;
+use crate::queue::reservations::stamp_of;
 use crate::service::Service;
 
 /// Describe the service and the caller
@@ -44,6 +45,7 @@ pub(super) async fn info(
         version: env!("CARGO_PKG_VERSION").into(),
         home: service.home.clone(),
         principal: principal.name.to_string(),
+        stamp: Some(stamp_of(&principal.name)),
         rights: principal.rights.iter().map(word).collect(),
         prefixes: principal.prefixes.clone(),
         max_ttl_ms: millis(service.max_ttl(&principal).min(TTL_MAX)),

@@ -1,6 +1,7 @@
 //! The HTTP routes. Every request first passes the middleware in [`admission`].
 //!
 //! - [`acquire`], [`hold`]: acquiring, renewing and releasing one lock.
+//! - [`reservations`]: making, extending, ending and reading reservations.
 //! - [`batch`], [`jobs`]: the requests of `leasehold://` clients.
 //! - [`locks`], [`follow`], [`check`]: listing locks, following one lock, and checking a fencing token.
 //! - [`admin`]: ending other principals' claims.
@@ -18,6 +19,7 @@ mod info;
 mod jobs;
 mod locks;
 mod openapi;
+mod reservations;
 mod scrape;
 
 use std::sync::Arc;
@@ -35,6 +37,10 @@ pub(crate) fn router(service: Arc<Service>) -> Router {
         .route("/v1/acquire", post(acquire::acquire))
         .route("/v1/renew", post(hold::renew))
         .route("/v1/release", post(hold::release))
+        .route("/v1/reserve", post(reservations::reserve))
+        .route("/v1/extend", post(reservations::extend))
+        .route("/v1/end", post(reservations::end))
+        .route("/v1/reservations", get(reservations::read))
         .route("/v1/batch/join", post(batch::join))
         .route("/v1/batch/refresh", post(batch::refresh))
         .route("/v1/batch/leave", post(batch::leave))

@@ -7,10 +7,10 @@ use axum::body::Body;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
-use leasehold::{ClaimId, ClaimView, Name, QueueView};
+use leasehold::{ClaimId, ClaimView, Name, QueueView, ReservationView};
 use serde::Serialize;
 
-use super::view::{ListedClaim, wire_claim};
+use super::view::wire_claim;
 use crate::service::listing::Progress;
 use crate::state::turns::Turn;
 
@@ -23,17 +23,19 @@ pub(crate) fn lock(
     name: &Name,
     queue: Option<QueueView>,
     standby: Option<ClaimId>,
+    reservations: Vec<ReservationView>,
     turn: Option<Turn>,
 ) -> Response {
     let capacity = queue.as_ref().map(|queue| queue.capacity);
     let claims = queue.map(|queue| queue.claims).unwrap_or_default();
-    respond(lock_pieces(name.clone(), capacity, claims, standby), turn)
+    respond(lock_pieces(name.clone(), capacity, claims, standby, reservations), turn)
 }
 
 /// Answers with [`Locks`](leasehold::remote::wire::Locks), and with the fields of `progress`.
 pub(crate) fn locks(queues: Vec<QueueView>, next: Option<Name>, progress: Progress, turn: Turn) -> Response {
-    let locks =
-        queues.into_iter().map(|queue| lock_pieces(queue.name, Some(queue.capacity), queue.claims, None));
+    let locks = queues
+        .into_iter()
+        .map(|queue| lock_pieces(queue.name, Some(queue.capacity), queue.claims, None, Vec::new()));
     let listing = progress.listing.map(|id| format!(r#","listing":{}"#, json(&id))).unwrap_or_default();
     let incomplete = if progress.incomplete { r#","incomplete":true"# } else { "" };
     let end = format!(r#","next":{}{listing}{incomplete}}}"#, json(&next));
@@ -45,16 +47,22 @@ fn lock_pieces(
     capacity: Option<u32>,
     claims: Vec<ClaimView>,
     standby: Option<ClaimId>,
+    reservations: Vec<ReservationView>,
 ) -> impl Iterator<Item = String> {
     let (holders, waiters): (Vec<_>, Vec<_>) = claims.into_iter().partition(ClaimView::is_held);
-    let listed =
-        move |claim: ClaimView| ListedClaim { standby: standby == Some(claim.id), ..wire_claim(&claim) };
-    let list =
-        |claims: Vec<ClaimView>| array(claims.into_iter().map(move |claim| once(json(&listed(claim)))));
+    let list = |claims: Vec<ClaimView>, reservations: Vec<ReservationView>| {
+        let mut reservations = reservations.into_iter().peekable();
+        array(claims.into_iter().map(move |claim| {
+            let mut listed = wire_claim(&claim);
+            listed.standby = standby == Some(claim.id);
+            listed.reservation = reservations.next_if(|view| Some(view.token) == claim.token).map(Into::into);
+            once(json(&listed))
+        }))
+    };
     once(format!(r#"{{"name":{},"capacity":{},"holders":"#, json(&name), json(&capacity)))
-        .chain(list(holders))
+        .chain(list(holders, reservations))
         .chain([r#","waiters":"#.into()])
-        .chain(list(waiters))
+        .chain(list(waiters, Vec::new()))
         .chain(["}".into()])
 }
 

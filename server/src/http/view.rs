@@ -1,9 +1,10 @@
 //! The JSON form of a claim, and helpers for fencing tokens and sizes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold::remote::wire::{self, Problem, millis};
-use leasehold::{ClaimView, QueueView, TOKEN_END, Token};
+use leasehold::{ClaimView, QueueView, ReservationState, ReservationView, TOKEN_END, Token};
 use leasehold_core::claim::RESERVATION_MARK;
 
 use crate::queue::terms::invalid;
@@ -37,9 +38,28 @@ pub(crate) struct ListedClaim {
     pub(crate) standby: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) minimum_hold: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stamp: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) reservation: Option<ListedReservation>,
+}
+
+/// What a reservation is doing.
+#[derive(serde::Serialize)]
+pub(crate) struct ListedReservation {
+    state: ReservationState,
+    owner_id: Option<String>,
+    worker: Option<Arc<str>>,
+}
+
+impl From<ReservationView> for ListedReservation {
+    fn from(ReservationView { state, owner_id, worker, .. }: ReservationView) -> Self {
+        Self { state, owner_id, worker }
+    }
 }
 
 pub(crate) fn wire_claim(claim: &ClaimView) -> ListedClaim {
+    let (stamp, payload) = claim.meta.payload.as_deref().map(split_stamp).unzip();
     let fields = wire::Claim {
         id: claim.id.to_string(),
         weight: claim.weight,
@@ -48,15 +68,25 @@ pub(crate) fn wire_claim(claim: &ClaimView) -> ListedClaim {
         ttl_left_ms: known_millis(claim.ttl_left),
         revoked: claim.revoked,
         owner: claim.meta.owner.to_string(),
-        payload: claim.meta.payload.as_deref().map(without_stamp),
+        payload,
     };
-    ListedClaim { fields, looks_dead: claim.looks_dead(), standby: false, minimum_hold: claim.minimum_hold }
+    ListedClaim {
+        fields,
+        looks_dead: claim.looks_dead(),
+        standby: false,
+        minimum_hold: claim.minimum_hold,
+        stamp: stamp.flatten(),
+        reservation: None,
+    }
 }
 
-/// A payload as its caller has sent it, without the [stamp](crate::queue::reservations) that a reservation has.
-fn without_stamp(payload: &str) -> String {
-    let rest = payload.strip_prefix(RESERVATION_MARK).and_then(|rest| rest.strip_prefix('@')?.get(16..));
-    rest.map_or_else(|| payload.to_owned(), |rest| format!("{RESERVATION_MARK}{rest}"))
+/// The [stamp](crate::queue::reservations) that a reservation has, and the payload as its caller has sent it.
+fn split_stamp(payload: &str) -> (Option<String>, String) {
+    match payload.strip_prefix(RESERVATION_MARK).and_then(|rest| rest.strip_prefix('@')?.split_at_checked(16))
+    {
+        Some((stamp, rest)) => (Some(stamp.to_owned()), format!("{RESERVATION_MARK}{rest}")),
+        None => (None, payload.to_owned()),
+    }
 }
 
 /// The duration in milliseconds, or `None` if it is zero, which is how an engine reports an unknown duration.

@@ -9,6 +9,7 @@ use leasehold::{ClaimRef, Error, ErrorKind, Manner, Moment, Name, Outcome, Reach
 use leasehold_core::claim::WAITING_TTL_MAX;
 use leasehold_core::engine::{Left, Refusal};
 use leasehold_core::kit::forward::Pass;
+use leasehold_core::sync::Unpoisoned;
 use leasehold_core::{Batch, Claim, Leave, Refresh, Reply, Standing};
 
 use super::key::OwnClaim;
@@ -125,7 +126,7 @@ impl Service {
         self.end(&[Leave { claim, manner }], false).await.only().map(drop)
     }
 
-    async fn end(&self, items: &[Leave], by_owner: bool) -> Replies<Left> {
+    pub(super) async fn end(&self, items: &[Leave], by_owner: bool) -> Replies<Left> {
         let names = items.iter().map(|item| &item.claim.name);
         let replies = self.call(Verb::Leave, names, || self.engine.leave(items)).await;
         let now = self.env.now();
@@ -197,7 +198,12 @@ impl Service {
             Ok(Standing::Held { token, ttl }) => {
                 self.claims.confirm(principal, claim.id, Some(*token), now, *ttl)
             }
-            Ok(Standing::Queued { ttl, .. }) => self.claims.confirm(principal, claim.id, None, now, *ttl),
+            Ok(Standing::Queued { ttl, .. }) => {
+                if verb == Verb::Refresh {
+                    self.awaited.lock().unpoisoned().insert(claim.name.clone());
+                }
+                self.claims.confirm(principal, claim.id, None, now, *ttl);
+            }
             Ok(ended @ (Standing::Refused(_) | Standing::Gone)) => {
                 let ending =
                     if *ended == Standing::Refused(Refusal::Busy) { Ending::Refused } else { Ending::Gone };

@@ -119,7 +119,7 @@ pub(crate) fn invalid(detail: impl Into<String>) -> Problem {
     Problem::new(Code::Invalid, detail)
 }
 
-fn at_most(field: &str, value_ms: u64, max: Duration) -> Result<Duration, Problem> {
+pub(crate) fn at_most(field: &str, value_ms: u64, max: Duration) -> Result<Duration, Problem> {
     let value = Duration::from_millis(value_ms);
     if value > max {
         return Err(invalid(format!(
@@ -139,7 +139,7 @@ fn check_first_ttl(first_ttl_ms: u64) -> Result<Duration, Problem> {
     Ok(Duration::from_millis(first_ttl_ms))
 }
 
-fn check_meta(meta: &Meta) -> Result<(), Problem> {
+pub(crate) fn check_meta(meta: &Meta) -> Result<(), Problem> {
     if meta.owner.len() > OWNER_BYTES_MAX {
         let length = meta.owner.len();
         return Err(invalid(format!("`owner` has {length} bytes; shorten it to {OWNER_BYTES_MAX}")));

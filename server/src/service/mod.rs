@@ -18,7 +18,7 @@ mod turns;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 use leasehold::remote::wire::Problem;
 use leasehold::{Engine, EngineInfo, Env, Error, ErrorKind, Moment, Name, Outcome, Result, Route};
 use leasehold_core::kit::forward::{Limiter, Removals};
@@ -87,6 +87,8 @@ pub(crate) struct Service {
     /// The outage state of each lane.
     health: Vec<Health>,
     pub(crate) waiters: Waiters,
+    /// The locks whose waiters have renewed since the last search for ended reservations.
+    pub(crate) awaited: Mutex<HashSet<Name>>,
     listing: Cache<Snapshot>,
     pub(crate) listings: Listings,
     /// The latest scan of the jobs for each list of prefixes, so that one team's jobs neither displace nor delay another's.
@@ -130,6 +132,7 @@ impl Service {
             limiters: (0..lanes).map(|nth| Limiter::new(info(nth), Arc::clone(&env.clock))).collect(),
             health: (0..lanes).map(|_| Health::default()).collect(),
             waiters: Waiters::new(engine.info().window),
+            awaited: Mutex::default(),
             listing: Cache::new(),
             listings: Listings::default(),
             job_scans: Mutex::default(),

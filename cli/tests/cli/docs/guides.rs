@@ -91,7 +91,10 @@ fn deployments() {
 
     terminal.script("check-health.sh", "false");
     let restart = shell_blocks("docs/deployments.md").pop().unwrap().code.replace("--wait 30m", "--no-wait");
-    assert_eq!([(); 2].map(|()| terminal.start(&restart).end().code()), [1, 75]);
+    let on = |host: &str| terminal.start(&restart.replace("$(hostname)", host)).end().code();
+    assert_eq!([on("one"), on("two"), on("one")], [1, 75, 1]);
+    terminal.script("check-health.sh", "true");
+    assert_eq!([on("one"), on("two")], [0, 0]);
 }
 
 #[test]
@@ -100,9 +103,8 @@ fn deployments_in_ci() {
     let yaml = blocks_in("docs/deployments.md", "yaml");
     let steps = yaml.lines().filter_map(|line| line.trim().strip_prefix("- "));
     let steps: Vec<_> = steps.map(|step| step.trim_start_matches("run: ")).collect();
-    // GitLab exports the variables of a dotenv report.
-    let script = steps.join("\n").replace("> staging.env", "> staging.env; . ./staging.env");
-    let variables = "RUNNER_TEMP=. GITHUB_ACTOR=a GITLAB_USER_LOGIN=b CI_PIPELINE_URL=c";
+    let script = steps.join("\n").replace("exec ", "");
+    let variables = "GITHUB_RUN_ID=1 GITHUB_ACTOR=a CI_JOB_ID=2 GITLAB_USER_LOGIN=b CI_PIPELINE_URL=c";
     let ended = terminal.start(&format!("{variables}\n{script}\nleasehold run -n staging true")).end();
     assert_eq!((ended.code(), &*terminal.world.read("ran")), (0, "staging\nstaging\nstaging\n"), "{ended:?}");
 }

@@ -42,6 +42,7 @@ fn rolling_upgrade(mut fleet: Fleet, engine: &str, url: &str) {
     pools::share(&fleet, &info);
     keeps_minimum_hold(&fleet, &info);
     reservations::share(&fleet, &info);
+    reservations::with_an_id(&fleet, &info);
     elects(&fleet, &info);
     routes::check(&mut fleet, url, &info);
 }

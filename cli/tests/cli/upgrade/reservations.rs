@@ -58,3 +58,22 @@ fn expires(fleet: &Fleet, (first, second): (Version, Version)) {
     });
     assert!(is_freed, "the reservation has not expired for a client that only tries");
 }
+
+/// The release respects a reservation with an owner id, and can end it.
+pub(super) fn with_an_id(fleet: &Fleet, info: &Value) {
+    if info["at_least"] == false {
+        return;
+    }
+    let token = succeeds(fleet, Version::Current, "reserve owned --for 1h --owner-id 7 --payload why");
+    fleet.assert_busy(Version::Released, "owned", &[]);
+    succeeds(fleet, Version::Released, &format!("extend owned --token {token} --for 2h"));
+    assert_eq!(succeeds(fleet, Version::Current, "reserve owned --for 1h --owner-id 7"), token);
+    succeeds(fleet, Version::Released, &format!("release owned --token {token}"));
+    assert_eq!(fleet.start(Version::Current, &["release", "owned", "--owner-id", "7"]).end().code(), 76);
+}
+
+/// The current client's service is the release's.
+pub(super) fn ids_are_refused(fleet: &Fleet) {
+    let ended = fleet.start(Version::Current, &["reserve", "owned", "--for", "1h", "--owner-id", "7"]).end();
+    assert!(ended.code() == 64 && ended.err.contains("the lock service is too old"), "{ended:?}");
+}

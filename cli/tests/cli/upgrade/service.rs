@@ -30,6 +30,7 @@ fn rolling_upgrade(mut fleet: Fleet, engine: &str, engine_url: &str) {
     jobs::share_runs(&fleet);
     pools::share(&fleet, &info);
     reservations::share(&fleet, &info);
+    reservations::ids_are_refused(&fleet);
 
     // A hold outlives its replica. The release takes effect only if the other version derives the same claim id from the key.
     for ((first, second), survivor) in ORDERS.into_iter().zip([new, old]) {

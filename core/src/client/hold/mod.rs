@@ -234,8 +234,9 @@ impl Hold {
     /// Makes the hold's end leave the claim in the engine, as a reservation. Returns false if the hold has already ended.
     pub(crate) fn keep_claim(&self, now: Moment) -> bool {
         let mut state = self.state();
-        state.keeps_claim = state.is_valid(now);
-        state.keeps_claim
+        let is_valid = state.is_valid(now);
+        state.keeps_claim |= is_valid;
+        is_valid
     }
 
     /// Ends the claim with this error if it is waiting.

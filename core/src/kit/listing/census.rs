@@ -1,14 +1,15 @@
 //! Interprets a listing for people, so that the command, the service's metrics and its dashboard agree.
 //!
-//! Pools and elections keep a part of their state in [companion locks](Name::companion). A listing has those too, so nothing here
-//! sends a request.
+//! Pools and elections keep a part of their state in [companion locks](Name::companion). A listing has those too, so a
+//! [`Census`] sends no request.
 
 use std::collections::{BTreeMap, HashMap};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use crate::claim::ClaimId;
-use crate::engine::{ClaimView, QueueView};
-use crate::lock::{STANDBY_COMPANION, pool_of, standby_among};
+use crate::engine::{ClaimView, Page, Query, QueueView};
+use crate::error::Result;
+use crate::lock::{ReservationView, STANDBY_COMPANION, find_worker, pool_of, standby_among, work_companion};
 use crate::name::Name;
 
 /// A client sends about this many of its waiters for one lock to the engine, and may keep the others in a local queue.
@@ -28,7 +29,7 @@ pub enum State {
     Reserved,
     /// Only its [minimum hold](ClaimView::minimum_hold) keeps it.
     MinimumHold,
-    /// It has been revoked, and ends with its lease.
+    /// It has been revoked, and ends with its lease, or as a reservation with its work.
     Ending,
     /// Its [renewal is overdue](ClaimView::looks_dead).
     LooksDead,
@@ -40,6 +41,7 @@ impl State {
         match claim {
             _ if claim.looks_dead() => Self::LooksDead,
             _ if !claim.is_held() => Self::Waits,
+            _ if claim.is_ended_reservation() => Self::Ending,
             _ if claim.meta.is_reservation() => Self::Reserved,
             _ if is_standby => Self::Standby,
             ClaimView { minimum_hold: true, .. } => Self::MinimumHold,
@@ -154,6 +156,44 @@ fn pool_claims(turnstiles: &[PoolQueue], queues: &[QueueView]) -> HashMap<Name, 
         }
     }
     found
+}
+
+/// The reservation that `claim` of `queue` is, if any. Its worker is among `queues`, which are sorted by name. `read_at` is a time
+/// before they were read.
+pub fn reservation(
+    queues: &[QueueView],
+    queue: &QueueView,
+    claim: &ClaimView,
+    read_at: SystemTime,
+) -> Option<ReservationView> {
+    let token = claim.token.filter(|_| claim.meta.is_reservation())?;
+    let companion = work_companion(&queue.name, token, claim.weight == queue.capacity);
+    let worker = companion.and_then(|name| find_worker(&find(queues, &name)?.claims, token));
+    ReservationView::of(&queue.name, claim, worker, read_at)
+}
+
+/// The reservations that hold `queue`. It reads the locks of their workers with `inspect`.
+///
+/// # Errors
+/// The error of `inspect`.
+///
+/// # Cancel safety
+/// This function only reads, so it is safe to cancel.
+pub async fn read_reservations<F: Future<Output = Result<Page>>>(
+    queue: &QueueView,
+    read_at: SystemTime,
+    inspect: impl Fn(Query) -> F,
+) -> Result<Vec<ReservationView>> {
+    let mut views = Vec::new();
+    for claim in &queue.claims {
+        let Some(token) = claim.token.filter(|_| claim.meta.is_reservation()) else { continue };
+        let workers = match work_companion(&queue.name, token, claim.weight == queue.capacity) {
+            Some(name) => inspect(Query::exactly(&name)).await?.queue(&name),
+            None => None,
+        };
+        views.extend(reservation(workers.as_slice(), queue, claim, read_at));
+    }
+    Ok(views)
 }
 
 /// The lock with this name, among `queues` that are sorted by name.

@@ -3,14 +3,14 @@
 use std::slice;
 use std::time::Duration;
 
-use super::check_span;
-use crate::claim::{RESERVATION_MARK, WAITING_TTL_MAX};
-use crate::client::{Client, Request, TTL_DEFAULT, Terms};
+use super::view::Reserved;
+use super::{check_span, wall_time};
+use crate::claim::{PAYLOAD_BYTES_MAX, RESERVATION_MARK, WAITING_TTL_MAX};
+use crate::client::{Client, Request, TTL_DEFAULT, Terms, Timeout};
 use crate::engine::Standing;
 use crate::error::{Error, ErrorKind, Outcome, Result};
-use crate::lock::{Guard, Lease, Mode, acquire, timeout};
+use crate::lock::{Guard, Lease, Mode, Pool, PoolGuard, acquire, timeout};
 use crate::name::Name;
-use crate::token::Token;
 
 /// Reserves one lock. Returns `None` if it is still busy after `wait`.
 pub(super) async fn reserve(
@@ -19,7 +19,7 @@ pub(super) async fn reserve(
     span: Duration,
     wait: Duration,
 ) -> Result<Option<UndeliveredReservation>> {
-    let making = Making::new(client, slice::from_ref(request.name), request.terms, span)?;
+    let making = Making::new(client, slice::from_ref(request.name), request.terms, span, RESERVATION_MARK)?;
     let request = Request { terms: &making.terms, ..request };
     let Some(guard) = acquire(client, request, timeout(wait), Guard::new(Mode::Exclusive)).await? else {
         return Ok(None);
@@ -31,15 +31,27 @@ pub(super) async fn reserve(
 pub(super) struct Making {
     /// The terms with which to acquire the lock.
     pub(super) terms: Terms,
-    span: Duration,
+    pub(super) span: Duration,
 }
 
 impl Making {
-    /// Validates a request to reserve one of `names`, which is not empty.
-    pub(super) fn new(client: &Client, names: &[Name], terms: &Terms, span: Duration) -> Result<Self> {
+    /// Validates a request to reserve one of `names`, which is not empty. The payload starts with `mark`.
+    pub(super) fn new(
+        client: &Client,
+        names: &[Name],
+        terms: &Terms,
+        span: Duration,
+        mark: &str,
+    ) -> Result<Self> {
         let span = names.iter().try_fold(span, |span, name| check_span(client, name, span))?;
+        let limit = PAYLOAD_BYTES_MAX - mark.len() - 1;
+        if let Some(bytes) = terms.payload.as_deref().map(str::len).filter(|bytes| *bytes > limit) {
+            let why =
+                format!("a payload of {bytes} bytes is over this reservation's limit of {limit}; shorten it");
+            return Err(Error::new(ErrorKind::InvalidInput, "reserve", why).with("lock", &names[0]));
+        }
         let text = terms.payload.as_ref().map(|text| format!(" {text}")).unwrap_or_default();
-        let payload = Some(format!("{RESERVATION_MARK}{text}").into());
+        let payload = Some(format!("{mark}{text}").into());
         let terms =
             Terms { at_least: Duration::ZERO, at_most: None, payload, may_reserve: true, ..terms.clone() };
         let name = &names[0];
@@ -49,27 +61,41 @@ impl Making {
         Ok(Self { terms: Terms { ttl: Some(ttl.min(span).min(TTL_DEFAULT)), ..terms }, span })
     }
 
-    /// Turns a hold into a reservation.
-    pub(super) async fn confirm(
-        &self,
-        guard: Guard,
-        member: Option<String>,
-    ) -> Result<UndeliveredReservation> {
+    /// Acquires a member of `pool`.
+    pub(super) async fn acquire_member(&self, pool: &Pool, wait: Timeout) -> Result<Option<Guard>> {
+        let mut pool = pool.clone();
+        pool.terms = self.terms.clone();
+        Ok(pool.acquire(wait).await?.map(PoolGuard::into_guard))
+    }
+
+    /// Turns a hold into a reservation. `pool` is the name of the pool whose member it holds.
+    pub(super) async fn confirm(&self, guard: Guard, pool: Option<&str>) -> Result<UndeliveredReservation> {
         // Reading the token before the guard is dropped prevents a `TokenUnread` event for a lock that is declared as `fenced`.
         let (token, lease, deadline) = (guard.token(), Lease::clone(&guard), guard.deadline());
         let (client, hold) = lease.parts();
         if !hold.keep_claim(client.clock().now()) {
             return Err(hold.lost());
         }
-        let reservation = UndeliveredReservation { lease: lease.clone(), member, undo_for: Some(self.span) };
+        let has_id = self.terms.has_owner_id();
+        let undo = Undo((!has_id).then(|| (lease.clone(), self.span)));
         drop(guard);
         let until = deadline.max(client.clock().now() + WAITING_TTL_MAX);
         let error = match client.prolong(hold.key(), self.span, until).await {
-            Ok((_, Standing::Held { token: confirmed, .. })) if confirmed == token => return Ok(reservation),
+            Ok((sent, Standing::Held { token: confirmed, .. })) if confirmed == token => {
+                let name = lease.name().clone();
+                let member = pool.map(|pool| name.as_str()[pool.len() + 1..].to_owned());
+                let until = wall_time(client) - client.clock().now().since(sent) + self.span;
+                let reserved = Reserved { name, token, until, member, left: self.span };
+                return Ok(UndeliveredReservation { reserved, undo });
+            }
             Ok(_) => {
                 let why = "the lock was granted, but expired or was unlocked before the reservation was confirmed; reserve it again";
                 Error::new(ErrorKind::Lost, "reserve", why)
             }
+            Err(error) if has_id => error.with(
+                "unconfirmed reservation",
+                "reserve again with the same owner id, or end it by that id",
+            ),
             Err(error) => {
                 let remedy = "the client withdraws it once the engine is back; if this process exits first, end it with `leasehold unlock`";
                 error.with("unconfirmed reservation", remedy)
@@ -79,48 +105,47 @@ impl Making {
     }
 }
 
-/// A reservation whose token the caller has not received yet. Dropping it withdraws the reservation, because no process
-/// would have the token to end it. Not part of the stable API.
+/// A reservation whose token the caller has not received yet. Unless it has an owner id, dropping it withdraws the reservation,
+/// because no process would have the token to end it. Not part of the stable API.
 #[derive(Debug)]
 pub struct UndeliveredReservation {
-    lease: Lease,
-    member: Option<String>,
-    /// How long a withdrawal is retried, which is the reservation's duration. `None` once it is delivered.
-    undo_for: Option<Duration>,
+    reserved: Reserved,
+    undo: Undo,
 }
 
 impl UndeliveredReservation {
-    /// The fencing token. Reading it does not keep the reservation.
-    pub fn token(&self) -> Token {
-        self.lease.token()
+    /// What was reserved. Reading it does not keep the reservation.
+    pub fn reserved(&self) -> &Reserved {
+        &self.reserved
     }
 
-    /// The lock's name, which is `POOL/MEMBER` for a pool.
-    pub fn name(&self) -> &Name {
-        self.lease.name()
+    /// Whether dropping this withdraws the reservation.
+    pub fn is_withdrawable(&self) -> bool {
+        self.undo.0.is_some()
     }
 
-    /// The member, if a pool has made the reservation.
-    pub fn member(&self) -> Option<&str> {
-        self.member.as_deref()
-    }
-
-    /// Keeps the reservation, and returns its token.
-    pub fn deliver(mut self) -> Token {
-        self.undo_for = None;
-        self.token()
-    }
-
-    pub(super) fn deliver_member(mut self) -> (String, Token) {
-        (self.member.take().unwrap_or_default(), self.deliver())
+    /// Keeps the reservation.
+    pub fn deliver(mut self) -> Reserved {
+        self.undo.0 = None;
+        self.reserved
     }
 }
 
-impl Drop for UndeliveredReservation {
+impl From<Reserved> for UndeliveredReservation {
+    fn from(reserved: Reserved) -> Self {
+        Self { reserved, undo: Undo(None) }
+    }
+}
+
+/// Withdraws a reservation on drop. It has the reservation's lease and duration, which is how long that is retried.
+#[derive(Debug)]
+struct Undo(Option<(Lease, Duration)>);
+
+impl Drop for Undo {
     fn drop(&mut self) {
-        if let Some(span) = self.undo_for {
-            let (client, hold) = self.lease.parts();
-            client.shared().evict(hold, span);
+        if let Some((lease, span)) = &self.0 {
+            let (client, hold) = lease.parts();
+            client.shared().evict(hold, *span);
         }
     }
 }

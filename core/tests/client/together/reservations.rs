@@ -6,11 +6,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use leasehold_core::claim::RESERVATION_MARK;
 use leasehold_core::engine::Left;
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{
-    Claim, ClaimRef, Client, Engine, Env, Error, ErrorKind, IfFree, Leave, Manner, Memory, Mode, Name,
-    Outcome, Query, Refresh, Reply, Standing,
+    Claim, ClaimId, ClaimRef, Client, Engine, Env, Error, ErrorKind, IfFree, Leave, Manner, Memory, Meta,
+    Mode, Name, Outcome, Query, Refresh, Reply, ReservationState, Standing,
 };
 use tokio::sync::Semaphore;
 
@@ -401,4 +402,136 @@ async fn work_frees_its_ended_reservation_although_a_stalled_worker_is_next() {
     guard.lost().await;
     assert_eq!(guard.release().await.unwrap_err().kind(), ErrorKind::Lost);
     assert!(!is_taken(&world).await);
+}
+
+/// Reserves `m`, and revokes that, as a caller does that fails before it has freed the lock.
+async fn half_ended(world: &World, worker: Option<&leasehold_core::Mutex>) -> Option<leasehold_core::Guard> {
+    let mutex = world.client.mutex("m").unwrap();
+    let token = mutex.reserve(HOUR).await.unwrap().unwrap();
+    let guard = match worker {
+        Some(worker) => Some(worker.work_under(token, NO_WAIT).await.unwrap()),
+        None => None,
+    };
+    let queue = world.client.inspect(Query::exactly(mutex.name())).await.unwrap().queues.remove(0);
+    world.client.unlock(ClaimRef { name: queue.name, id: queue.claims[0].id }, Manner::Revoke).await.unwrap();
+    guard
+}
+
+#[tokio::test]
+async fn a_waiter_finishes_an_end_that_was_given_up_and_a_try_does_not() {
+    let (world, wire) = linked(false);
+    half_ended(&world, None).await;
+    let (mutex, before) = (world.client.mutex("m").unwrap(), wire.requests.load(Relaxed));
+    assert!(mutex.try_lock().await.if_free().unwrap().is_none());
+    assert_eq!(wire.requests.load(Relaxed), before + 1);
+    assert!(tokio::join!(mutex.lock_within(5 * SECOND), pass(&world, 6 * SECOND)).0.is_ok());
+}
+
+#[tokio::test]
+async fn a_waiter_leaves_a_live_reservation_and_one_with_a_worker_alone() {
+    for state in ["live", "in use", "made by 0.8"] {
+        let world = World::new();
+        let (mutex, (_, worker)) = (world.client.mutex("m").unwrap(), other(&world));
+        let mut _guard = None;
+        match state {
+            "live" => drop(mutex.reserve(HOUR).await.unwrap().unwrap()),
+            "in use" => _guard = half_ended(&world, Some(&worker)).await,
+            _ => {
+                let meta = Meta { payload: Some(RESERVATION_MARK.into()), ..Meta::default() };
+                let (name, id) = (mutex.name().clone(), ClaimId(1));
+                let claim =
+                    Claim { name, id, capacity: 1, weight: 1, ttl: TTL, at_least: HOUR, raise: None, meta };
+                world.client.engine().try_claim(std::slice::from_ref(&claim)).await;
+                world.client.engine().leave(&[claim.into_leave()]).await;
+            }
+        }
+        let waited = tokio::join!(mutex.lock_within(TTL * 2), pass(&world, TTL * 2 + SECOND)).0;
+        assert_eq!(waited.unwrap_err().kind(), ErrorKind::Busy, "{state}");
+    }
+}
+
+#[tokio::test]
+async fn an_end_outlasts_a_short_outage() {
+    let (world, wire) = linked(false);
+    let mutex = world.client.mutex("m").unwrap();
+    let token = mutex.reserve(HOUR).await.unwrap().unwrap();
+    wire.is_cut.store(true, Relaxed);
+    let outage = async {
+        pass(&world, 3 * SECOND).await;
+        wire.is_cut.store(false, Relaxed);
+        pass(&world, SECOND).await;
+    };
+    assert!(tokio::join!(mutex.end_reservation(token), outage).0.unwrap());
+    assert!(!is_taken(&world).await);
+}
+
+#[tokio::test]
+async fn a_cancelled_call_with_an_id_leaves_a_grant_to_the_call_that_works_under_it() {
+    let world = World::new();
+    let (mutex, (_, other)) = (world.client.mutex("m").unwrap(), other(&world));
+    let (holder, reservation) = (other.lock().await.unwrap(), mutex.reservation("job").unwrap());
+    let mut waiter = Box::pin(reservation.reserve_within(HOUR, HOUR));
+    assert!(futures_util::poll!(&mut waiter).is_pending());
+    world.expect_queues(&[2]).await;
+    holder.release().await.unwrap();
+    let work = other.reservation("job").unwrap().work_under(NO_WAIT).await.unwrap();
+    drop(waiter);
+    pass(&world, TTL * 2).await;
+    assert!(work.is_valid() && mutex.try_lock().await.if_free().unwrap().is_none());
+}
+
+#[tokio::test]
+async fn a_call_with_an_id_leaves_the_queue_when_it_is_cancelled_or_times_out() {
+    let world = World::new();
+    let mutex = world.client.mutex("m").unwrap();
+    let (_holder, reservation) = (mutex.lock().await.unwrap(), mutex.reservation("job").unwrap());
+    let mut waiter = Box::pin(reservation.reserve_within(HOUR, HOUR));
+    assert!(futures_util::poll!(&mut waiter).is_pending());
+    world.expect_queues(&[2]).await;
+    drop(waiter);
+    world.expect_queues(&[1]).await;
+    let waited = tokio::join!(reservation.reserve_within(HOUR, SECOND), pass(&world, SECOND + STEP)).0;
+    assert_eq!(waited.unwrap_err().kind(), ErrorKind::Busy);
+    world.expect_queues(&[1]).await;
+}
+
+#[tokio::test]
+async fn a_repeat_waits_for_an_ending_reservation_and_gets_a_higher_token() {
+    for permits in [1, 3] {
+        let world = World::new();
+        let (client, _) = other(&world);
+        let [one, two] = [&world.client, &client]
+            .map(|client| client.semaphore("m", permits).unwrap().reservation("job").unwrap());
+        let first = one.reserve(HOUR).await.unwrap().unwrap().token;
+        let work = two.work_under(NO_WAIT).await.unwrap();
+        assert!(two.end().await.unwrap());
+        assert_eq!(one.read().await.unwrap().unwrap().state, ReservationState::Ending);
+        assert!(one.reserve(HOUR).await.unwrap().is_none());
+        let stop = async {
+            pass(&world, SECOND).await;
+            drop(work.release().await);
+            pass(&world, 2 * SECOND).await;
+        };
+        assert!(tokio::join!(one.reserve_within(HOUR, HOUR), stop).0.unwrap().token > first);
+    }
+}
+
+#[tokio::test]
+async fn ids_and_payloads_have_limits() {
+    let world = World::new();
+    let mutex = world.client.mutex("m").unwrap();
+    for id in ["", " ", "a\nb", &"x".repeat(201)] {
+        assert_eq!(mutex.reservation(id).unwrap_err().kind(), ErrorKind::InvalidInput, "{id:?}");
+    }
+    let error = mutex.clone().payload(&"x".repeat(1002)).reserve(HOUR).await.unwrap_err();
+    assert!(error.to_string().contains("limit of 1001"), "{error}");
+    let token = mutex.clone().payload(&"x".repeat(1001)).reserve(HOUR).await.unwrap().unwrap();
+    assert!(mutex.end_reservation(token).await.unwrap());
+    for id in ["a b:/@%20 é", &"x".repeat(200)] {
+        let reservation = mutex.clone().payload("why: so").reservation(id).unwrap();
+        reservation.reserve(HOUR).await.unwrap().unwrap();
+        let view = mutex.reservations().await.unwrap().remove(0);
+        assert_eq!((view.owner_id.as_deref(), view.payload.as_deref()), (Some(id), Some("why: so")));
+        assert!(!mutex.reservation("a").unwrap().end().await.unwrap() && reservation.end().await.unwrap());
+    }
 }

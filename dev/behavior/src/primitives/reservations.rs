@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use leasehold::{ClaimRef, ClaimView, Client, ErrorKind, IfFree, Manner, Mutex, Query};
+use leasehold::{
+    ClaimRef, ClaimView, Client, ErrorKind, IfFree, Manner, Mutex, Query, Reservation, ReservationState,
+};
 
 use crate::setup::Setup;
 use crate::test::{AT_LEAST, CALM, Test, test};
@@ -18,6 +20,8 @@ pub(crate) fn tests() -> Vec<Test> {
         test!("reservations", another_client_extends_but_never_shortens_or_revives).needs(&[AT_LEAST, CALM]),
         test!("reservations", permits_and_members_are_reserved).needs(&[AT_LEAST, CALM]),
         test!("reservations", work_keeps_the_lock_until_it_has_stopped).needs(&[AT_LEAST, CALM]),
+        test!("reservations", owner_ids_share_one_reservation).needs(&[AT_LEAST, CALM]),
+        test!("reservations", unfinished_ends_are_finished_by_a_waiter).needs(&[AT_LEAST, CALM]),
         test!("reservations", bad_reservations_are_refused),
     ]
 }
@@ -182,6 +186,74 @@ async fn work_keeps_the_lock_until_it_has_stopped(setup: Setup) -> Verdict {
     let has_margin = listed(&two, &mutex).await?[0].ttl_left > minute * 3;
     ensure!(has_margin == two.info().keeps_dead_claims, "the margin for the server's clock: {has_margin}");
     Ok(())
+}
+
+async fn owner_ids_share_one_reservation(setup: Setup) -> Verdict {
+    let clients = [setup.client().await?, setup.client().await?, setup.client().await?];
+    for kind in ["mutex", "permits", "pool"] {
+        let name = setup.name(kind);
+        let of = |nth: usize, id: &str| -> leasehold::Result<Reservation> {
+            match kind {
+                "mutex" => clients[nth].mutex(&name)?.reservation(id),
+                "permits" => clients[nth].semaphore(&name, 3)?.reservation(id),
+                _ => clients[nth].pool(&name, ["a", "b", "c"])?.reservation(id),
+            }
+        };
+        let [one, two, three] = [of(0, "job 7")?, of(1, "job 7")?, of(2, "job 7")?];
+        let race = async {
+            tokio::try_join!(
+                one.reserve_within(LONG, LONG),
+                two.reserve_within(LONG, LONG),
+                three.reserve_within(LONG, LONG)
+            )
+        };
+        let (first, second, third) = setup.within("the calls agree", race).await??;
+        let is_same = |other: &leasehold::Reserved| (&other.name, other.token) == (&first.name, first.token);
+        ensure!(is_same(&second) && is_same(&third), "{kind}: {first:?}, {second:?} and {third:?}");
+        let repeated = two.reserve(LONG * 3).await?;
+        ensure!(repeated.as_ref().is_some_and(is_same), "{kind}: the repeat has {repeated:?}");
+        let held = listed(&clients[0], &clients[0].mutex(first.name.as_str())?).await?;
+        let held: Vec<_> = held.iter().filter(|claim| claim.is_held()).collect();
+        ensure!(matches!(held[..], [claim] if claim.ttl_left > LONG * 2), "{kind}: the holders are {held:?}");
+
+        let differing = match kind {
+            "permits" => Some(one.clone().permits(2)),
+            "pool" => Some(clients[0].pool(&name, ["x"])?.reservation("job 7")?),
+            _ => None,
+        };
+        if let Some(differing) = differing {
+            let refused = differing.reserve(LONG).await;
+            ensure!(
+                refused.as_ref().is_err_and(|error| error.kind() == ErrorKind::Refused),
+                "{kind}: {refused:?}"
+            );
+        }
+        let stranger = of(0, "job 8")?;
+        ensure!(
+            is_lost(stranger.extend(LONG).await) && !stranger.end().await?,
+            "{kind}: another id has matched"
+        );
+
+        let state = async || Verdict::Ok(one.read().await?.map(|view| view.state));
+        let guard = three.work_under(LONG).await?;
+        ensure!(guard.token() == first.token, "{kind}: the work has the token {}", guard.token());
+        ensure!(state().await? == Some(ReservationState::InUse), "{kind}: the work is not shown");
+        guard.release().await?;
+        ensure!(state().await? == Some(ReservationState::Idle), "{kind}: the work is still shown");
+        ensure!(two.end().await? && state().await?.is_none(), "{kind}: the reservation has stayed");
+    }
+    Ok(())
+}
+
+async fn unfinished_ends_are_finished_by_a_waiter(setup: Setup) -> Verdict {
+    let (one, two, name) = (setup.client().await?, setup.client().await?, setup.name("m"));
+    let mutex = one.mutex(&name)?;
+    let token = mutex.reserve(LONG).await?.expect("a new name is free");
+    let id = listed(&one, &mutex).await?[0].id;
+    one.unlock(ClaimRef { name: mutex.name().clone(), id }, Manner::Revoke).await?;
+    let guard = setup.within("the waiter gets the lock", two.mutex(&name)?.lock()).await??;
+    ensure!(guard.token() > token, "the waiter has the token {}", guard.token());
+    Ok(guard.release().await?)
 }
 
 async fn the_token_of_a_guard_ends_nothing(setup: Setup) -> Verdict {

@@ -1,5 +1,5 @@
 //! Clients lock, wait for reservations, extend them, work under them and end them, while requests are late, lost or repeated.
-//! Each seed runs on the ledger and on the record engine.
+//! Each seed runs on the ledger and on the record engine, with and without owner ids.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex};
@@ -28,6 +28,8 @@ const RUN: Duration = Duration::from_secs(300);
 struct Link {
     executor: Executor,
     env: Env,
+    /// Whether a late request can be a second copy, and not only one that its sender has given up.
+    repeats: bool,
 }
 
 impl Link {
@@ -40,7 +42,7 @@ impl Network for Link {
     async fn send<T: Send + 'static>(&self, request: impl Fn() -> T + Send + Sync + 'static) -> Option<T> {
         let fate = if self.env.now() < Moment::BOOT + RUN { self.draw(20) } else { u64::MAX };
         let (request, delay) = (Arc::new(request), || Duration::from_micros(self.draw(50_000)));
-        if fate < 2 {
+        if fate == 0 || fate == 1 && self.repeats {
             let (request, after) = (Arc::clone(&request), self.draw(60_000_000_000) >> self.draw(6));
             self.executor.at(self.executor.now() + after, move || drop(request()));
         }
@@ -122,6 +124,7 @@ struct Actor {
     client: Client,
     history: Arc<Mutex<History>>,
     dice: Dice,
+    has_ids: bool,
 }
 
 impl Actor {
@@ -142,6 +145,9 @@ impl Actor {
             .nth(usize::from(self.dice.per_mille(100)))
             .copied();
         let had_ended = token.is_some_and(|token| history.lock().unwrap().ended.contains(&token));
+        if self.has_ids && self.dice.per_mille(600) {
+            return self.act_by_id(&mutex, span).await;
+        }
         match (self.dice.below(10), token) {
             (0, _) => self.hold(mutex.lock_within(span).await?).await,
             (1..=3, Some(token)) => {
@@ -176,6 +182,37 @@ impl Actor {
         Ok(())
     }
 
+    /// Acts for one of two ids, which all clients share. Some calls for a reservation are cancelled.
+    async fn act_by_id(
+        &mut self,
+        mutex: &leasehold_core::Mutex,
+        span: Duration,
+    ) -> leasehold_core::Result<()> {
+        let (reservation, began) = (mutex.reservation(["a", "b"][self.dice.below(2) as usize])?, self.now());
+        match self.dice.below(4) {
+            0 => {
+                let guard = reservation.work_under(TTL).await?;
+                self.history.lock().unwrap().works += 1;
+                self.hold(guard).await;
+            }
+            1 => {
+                let Some(found) = reservation.find().await? else { return Ok(()) };
+                self.history.lock().unwrap().ends.push((found.token(), began));
+                found.end().await?;
+            }
+            _ => {
+                let cancel = began + self.dice.span(Duration::ZERO, TTL * 4);
+                let call = reservation.reserve_within(span, self.dice.span(Duration::ZERO, TTL * 3));
+                let Some(reserved) = self.client.clock().in_time(cancel, call).await else { return Ok(()) };
+                let (token, from, history) =
+                    (reserved?.token, self.now(), &mut *self.history.lock().unwrap());
+                history.spans.push(Span { token, from, until: from + span - TTL / 6, is_guard: false });
+                history.tokens.push(token);
+            }
+        }
+        Ok(())
+    }
+
     /// Works for a while. After a loss, the work takes as long to stop as its last lease allows.
     async fn hold(&mut self, guard: Guard) {
         let (clock, from) = (self.client.clock(), self.now());
@@ -192,14 +229,16 @@ impl Actor {
 }
 
 /// Runs one seed, and returns how many extensions and guards under reservations it had.
-fn run(seed: u64, is_record: bool) -> [usize; 2] {
+fn run(seed: u64, is_record: bool, has_ids: bool) -> [usize; 2] {
     let executor = Executor::instant(1, Dice::new(seed, 0));
     let clock = SimClock::new(executor.clone(), Course::new(Duration::ZERO, 0, 1_800_000_000_000_000));
     let env = Env { clock: Arc::new(clock), rng: Arc::new(SimRng::new(Dice::new(seed, 1))) };
     let (memory, table) = (Arc::new(Memory::new(env.clone())), Table::default());
     let (history, served) = (Arc::<Mutex<History>>::default(), Arc::new(Mutex::new(0)));
     for nth in 0..5 {
-        let (network, spawner) = (Link { executor: executor.clone(), env: env.clone() }, executor.clone());
+        // On the ledger, a second copy of a `join` can bring back an ended claim, which ADR 82 lists as a limit of owner ids.
+        let network = Link { executor: executor.clone(), env: env.clone(), repeats: is_record || !has_ids };
+        let spawner = executor.clone();
         let builder = if is_record {
             let store = MemoryStore {
                 table: table.clone(),
@@ -222,7 +261,7 @@ fn run(seed: u64, is_record: bool) -> [usize; 2] {
         };
         let (client, driver) = builder.env(env.clone()).build().unwrap();
         let (mut actor, served) = (
-            Actor { client, history: Arc::clone(&history), dice: Dice::new(seed, 2 + nth) },
+            Actor { client, history: Arc::clone(&history), dice: Dice::new(seed, 2 + nth), has_ids },
             Arc::clone(&served),
         );
         executor.spawn(0, driver.run());
@@ -263,8 +302,8 @@ fn run(seed: u64, is_record: bool) -> [usize; 2] {
 
 #[test]
 fn reservations_exclude_others_and_never_come_back() {
-    for is_record in [false, true] {
-        let counts: Vec<_> = sample(0..20, 3).map(|seed| run(seed, is_record)).collect();
+    for (is_record, has_ids) in [(false, false), (true, false), (false, true), (true, true)] {
+        let counts: Vec<_> = sample(0..20, 3).map(|seed| run(seed, is_record, has_ids)).collect();
         assert!(counts.iter().any(|[extensions, works]| *extensions > 0 && *works > 0), "{counts:?}");
     }
 }

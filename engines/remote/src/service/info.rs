@@ -22,6 +22,7 @@ pub fn info() -> EngineInfo {
 /// The features and guarantees that one of the service's engines offers to this caller.
 pub(super) fn info_of(engine: &wire::Engine, costs: wire::Costs, service: &wire::Info) -> EngineInfo {
     let mut info = costs.apply_to(engine.apply_to(info()));
+    info.hides_principals = service.stamp.is_none();
     info.ttl_max = info.ttl_max.min(Duration::from_millis(service.max_ttl_ms));
     // A store whose clients watch claims expire may delete a record that has not changed for longer than its longest TTL.
     let longest = service.max_reservation_ms.filter(|_| !info.keeps_dead_claims);

@@ -47,6 +47,8 @@ pub(crate) struct Service {
     pub(crate) url_warnings: Vec<Finding>,
     /// Whether the principal had the right `lock` when it connected.
     pub(crate) may_lock: bool,
+    /// The stamp of the principal's reservations.
+    pub(crate) stamp: Option<String>,
     /// The destination for requests that are not about one of this client's claims. Any replica can serve them.
     pub(crate) any: Arc<Replica>,
     /// The destination for new claims: one entry for each route, or a single entry if the service has no routes.
@@ -89,6 +91,7 @@ impl Service {
             routes,
             url_warnings: config.warnings,
             may_lock: described.rights.iter().any(|right| right == "lock"),
+            stamp: described.stamp,
             any,
             lanes,
             releases: Releases::default(),

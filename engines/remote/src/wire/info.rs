@@ -75,6 +75,8 @@ pub struct Info {
     pub home: String,
     /// The caller's name.
     pub principal: String,
+    /// The `stamp` that listings show for the caller's reservations.
+    pub stamp: Option<String>,
     /// The caller's rights: `read`, `lock` or `admin`.
     pub rights: Vec<String>,
     /// The caller may use the names that start with one of these.

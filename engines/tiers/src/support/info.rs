@@ -38,6 +38,7 @@ pub(crate) fn weakest<'a>(engines: impl IntoIterator<Item = &'a EngineInfo>) -> 
         all.keeps_dead_claims |= info.keeps_dead_claims;
         all.strict_timeout |= info.strict_timeout;
         all.is_service |= info.is_service;
+        all.hides_principals |= info.hides_principals;
     }
     all.engine = "config";
     // With `raise`, a request proposes a token to the engine. The routing engine does not support that, because it would have to

@@ -4,12 +4,14 @@
 
 use leasehold::job::RECORD_BYTES_MAX;
 use leasehold::remote::wire::{BATCH_MAX, Costs, PAGE_MAX, Problem, WAIT_MAX, millis};
-use leasehold::{CAPACITY_MAX, NAME_BYTES_MAX, PAYLOAD_BYTES_MAX, TOKEN_END};
+use leasehold::{CAPACITY_MAX, NAME_BYTES_MAX, OWNER_ID_BYTES_MAX, PAYLOAD_BYTES_MAX, TOKEN_END};
 use leasehold_core::claim::OWNER_BYTES_MAX;
 use serde_json::{Value, json};
 use utoipa::OpenApi;
 
-use crate::api::{acquire, admin, batch, check, follow, health, hold, info, jobs, locks, scrape};
+use crate::api::{
+    acquire, admin, batch, check, follow, health, hold, info, jobs, locks, reservations, scrape,
+};
 use crate::queue::key::KEY_LENGTHS;
 
 #[derive(OpenApi)]
@@ -21,6 +23,7 @@ use crate::queue::key::KEY_LENGTHS;
     ),
     paths(
         acquire::acquire, hold::renew, hold::release,
+        reservations::reserve, reservations::extend, reservations::end, reservations::read,
         locks::list, follow::follow, check::check, info::info,
         admin::unlock, admin::remove,
         batch::join, batch::refresh, batch::leave, batch::watch,
@@ -31,6 +34,7 @@ use crate::queue::key::KEY_LENGTHS;
     security(("bearer" = [])),
     tags(
         (name = "lock", description = "Acquire, renew and release locks."),
+        (name = "reservation", description = "Keep a lock for a given time, without renewals."),
         (name = "read", description = "See holders and waiters."),
         (name = "admin", description = "End the claims of others."),
         (name = "engine", description = "The requests of the library's `leasehold://` engine."),
@@ -79,7 +83,8 @@ fn limits(field: &str) -> Value {
         "payload" => text(0, PAYLOAD_BYTES_MAX, r"^[^\x00]*$"),
         "expected" | "new" => text(1, RECORD_BYTES_MAX, printable),
         "token" | "not_token" => json!({"maximum": TOKEN_END - 1}),
-        "ttl_ms" => json!({"minimum": 1}),
+        "owner_id" => text(1, OWNER_ID_BYTES_MAX, printable),
+        "ttl_ms" | "for_ms" => json!({"minimum": 1}),
         "wait_ms" => json!({"maximum": millis(WAIT_MAX)}),
         "limit" => json!({"minimum": 1, "maximum": PAGE_MAX}),
         "permits" | "of" | "capacity" | "weight" => json!({"minimum": 1, "maximum": CAPACITY_MAX}),
@@ -192,6 +197,19 @@ fn generate() -> String {
         "type": "boolean",
         "description": "Present in the answer of `/v1/lock` if this holder is a candidate of an election that has been granted \
                         the lock, but has not begun to lead. It may be dead, so it is not the leader.",
+    });
+    document["components"]["schemas"]["Claim"]["properties"]["stamp"] = json!({
+        "type": "string",
+        "description": "Present if it is a reservation that was made through the service. It stands for the principal, as in `/v1/info`.",
+    });
+    document["components"]["schemas"]["Claim"]["properties"]["reservation"] = json!({
+        "type": "object",
+        "description": "Present in the answer of `/v1/lock` if this holder is a reservation. The fields are those of `/v1/reservations`.",
+        "properties": {
+            "state": {"type": "string"},
+            "owner_id": {"type": ["string", "null"]},
+            "worker": {"type": ["string", "null"]},
+        },
     });
     for (union, tag) in [("Acquired", "state"), ("State", "state"), ("Hint", "hint")] {
         name_variants(&mut document["components"]["schemas"], union, tag);

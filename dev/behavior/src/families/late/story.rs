@@ -53,6 +53,8 @@ pub(super) enum Step {
     EndReservation,
     /// The client waits for the rival's lock, reserves it, and ends that reservation.
     WaitingReservation,
+    /// The client reserves with an owner id. The rival repeats that and works under it, and the client ends it by the id.
+    OwnedReservation,
     /// After the last delivery, the rival and then the client get the lock.
     End,
 }
@@ -99,7 +101,8 @@ impl<'a> Story<'a> {
         use Step::*;
         let common =
             [Lock, LocalWaiter, Renewal, Handoff, BusyReservation, AbandonedWait, Waiter, Release, FreeTry];
-        let with_minimum = [MinimumHold, Reservation, Extension, EndReservation, WaitingReservation];
+        let with_minimum =
+            [MinimumHold, Reservation, Extension, EndReservation, WaitingReservation, OwnedReservation];
         common.into_iter().chain(with_minimum.into_iter().filter(|_| self.setup.info.at_least)).collect()
     }
 
@@ -189,6 +192,18 @@ impl<'a> Story<'a> {
                 let (token, ()) = tokio::try_join!(reserve(own.ttl(short_ttl), HOUR), hand_over)?;
                 self.reservation = Some((token, history.begin(token)));
                 self.end_reservation().await?;
+            }
+            Step::OwnedReservation => {
+                let [mine, theirs] =
+                    [own.ttl(short_ttl).reservation("job")?, other.clone().reservation("job")?];
+                let token = self.setup.ask(async || mine.reserve_within(HOUR, HOUR).await).await?.token;
+                let (index, repeated) =
+                    (history.begin(token), theirs.reserve_within(HOUR, HOUR).await?.token);
+                ensure!(repeated == token, "the id has the tokens {token} and {repeated}");
+                release(theirs.work_under(HOUR).await?).await?;
+                history.use_briefly(other.try_lock().await.if_free()).await?;
+                history.holds()[index].until = BootClock.now();
+                self.setup.ask(async || mine.end().await).await?;
             }
             Step::End => {
                 release(lock(other, history.clone()).await?).await?;

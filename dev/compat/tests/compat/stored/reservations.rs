@@ -265,3 +265,26 @@ async fn a_stored_reservation_excludes_others_until_its_token_ends_it() {
         assert!(mutex.try_lock().await.unwrap().token() > token, "{name}");
     }
 }
+
+/// The mark of an owner id is the same on every engine.
+#[tokio::test]
+async fn a_stored_reservation_is_found_by_its_owner_id() {
+    let (directory, recorded) = (copy("sqlite-owner-ids"), expected("sqlite-owner-ids"));
+    let env = stopped(Duration::from_millis(recorded["uptime_ms"].as_u64().unwrap()));
+    let mut config = Config::new(directory.path().join("locks.db"));
+    config.boot_id = Some(BOOT_ID.to_owned());
+    let client = Client::builder(Sqlite::open(config, env.clone()).await.unwrap()).env(env).spawn().unwrap();
+    for (name, reservation) in [
+        ("staging", client.mutex("staging").unwrap().reservation("job 7: 100%")),
+        ("seats", client.semaphore("seats", 3).unwrap().reservation("job 7: 100%").map(|one| one.permits(2))),
+        ("racks/a/0", client.pool("racks", ["a/0"]).unwrap().reservation("job 7: 100%")),
+    ] {
+        let reservation = reservation.unwrap();
+        let repeated = reservation.reserve(MINUTE).await.unwrap().unwrap();
+        assert_eq!(
+            (repeated.name.as_str(), Some(repeated.token.get())),
+            (name, recorded["tokens"][name].as_u64())
+        );
+        assert!(reservation.end().await.unwrap(), "{name}");
+    }
+}
