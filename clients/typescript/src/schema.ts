@@ -118,8 +118,16 @@ export interface components {
       owner: string;
       /** @description The owner's text for other clients. */
       payload?: string | null;
+      /** @description Present in the answer of `/v1/lock` if this holder is a reservation. The fields are those of `/v1/reservations`. */
+      reservation?: {
+        owner_id?: string | null;
+        state?: string;
+        worker?: string | null;
+      };
       /** @description Whether it can no longer be renewed. */
       revoked: boolean;
+      /** @description Present if it is a reservation that was made through the service. It stands for the principal, as in `/v1/info`. */
+      stamp?: string;
       /** @description Present in the answer of `/v1/lock` if this holder is a candidate of an election that has been granted the lock, but has not begun to lead. It may be dead, so it is not the leader. */
       standby?: boolean;
       /**
