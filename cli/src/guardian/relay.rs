@@ -71,8 +71,13 @@ impl Relay {
     fn replace_witness(&mut self, new: Option<(Pid, PipeWriter)>) {
         self.witnessed = self.witnessed | self.pending();
         if let Some((old, _input)) = std::mem::replace(&mut self.witness, new) {
-            let _ = kill_process(old, rustix::process::Signal::KILL)
+            let ended = kill_process(old, rustix::process::Signal::KILL)
                 .and_then(|()| waitpid(Some(old), WaitOptions::empty()));
+            // SIGTERM is no longer pending if it came while the witness was starting or suspended.
+            if matches!(ended, Ok(Some((_, status))) if status.terminating_signal() == Some(Signal::SIGTERM as i32))
+            {
+                self.witnessed.add(Signal::SIGTERM);
+            }
         }
     }
 
@@ -119,9 +124,10 @@ impl Relay {
         }
     }
 
-    /// A stop signal that has reached the witness or the guardian, and that `leasehold` has not reported.
-    pub(super) fn unreported_stop(&self) -> Option<Signal> {
-        let seen = self.witnessed | self.pending() | pending(getpid());
+    /// Ends the witness, and returns a stop signal that has reached it or the guardian, and that `leasehold` has not reported.
+    pub(super) fn unreported_stop(&mut self) -> Option<Signal> {
+        self.end_witness();
+        let seen = self.witnessed | pending(getpid());
         STOPS.into_iter().find(|&signal| seen.contains(signal))
     }
 
