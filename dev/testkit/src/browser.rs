@@ -1,5 +1,6 @@
-//! Headless Chromium, driven through WebDriver. Its methods block, and panic if the browser fails.
+//! Headless Chromium or Firefox, driven through WebDriver. Its methods block, and panic if the browser fails.
 
+use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
@@ -42,6 +43,8 @@ const FLAGS: [&str; 9] = [
 pub struct Browser {
     driver: Server,
     session: String,
+    /// It is not the driver's child, because it would then outlive a driver that is killed.
+    _firefox: Option<Server>,
 }
 
 impl Browser {
@@ -50,29 +53,53 @@ impl Browser {
     /// # Errors
     /// If they are not installed, or do not start.
     pub fn start() -> io::Result<Self> {
-        let driver = Server::start(|port, _| {
-            let addr = port.addr();
-            Ok(Recipe {
-                name: "ChromeDriver",
-                program: tools::program("chromedriver")?,
-                arguments: vec![format!("--port={}", addr.port())],
-                fake_clock: false,
-                ready: Box::new(move || request(addr, "GET", "/status", "").map(drop)),
-            })
-        })?;
+        let driver = start_driver("chromedriver", &[])?;
         let mut flags = FLAGS.map(String::from).to_vec();
         flags.push(format!("--user-data-dir={}", driver.folder().join("profile").display()));
         if nix::unistd::geteuid().is_root() {
             flags.push("--no-sandbox".into());
         }
-        let capabilities = json!({"capabilities": {"alwaysMatch": {
+        let capabilities = json!({
             "goog:chromeOptions": {"binary": tools::program("chromium")?, "args": flags},
             "goog:loggingPrefs": {"browser": "WARNING"},
-        }}});
+        });
+        Self::connect(driver, &capabilities, None)
+    }
+
+    /// Starts `geckodriver` and `firefox-esr`. It lacks [`devtools`](Self::devtools), [`console`](Self::console) and
+    /// [`screenshot`](Self::screenshot).
+    ///
+    /// # Errors
+    /// If they are not installed, or do not start.
+    pub fn firefox() -> io::Result<Self> {
+        let firefox = Server::start(|port, folder| {
+            let addr = port.addr();
+            // Without DNS, it reaches only the addresses that a test gives it.
+            let preferences = format!(
+                "user_pref('marionette.port', {}); user_pref('network.dns.disabled', true);",
+                addr.port()
+            );
+            fs::write(folder.join("user.js"), preferences)?;
+            let flags = "--headless --marionette --no-remote --width 1280 --height 800 --profile .";
+            Ok(Recipe {
+                name: "Firefox",
+                program: tools::program("firefox-esr")?,
+                arguments: flags.split(' ').map(String::from).collect(),
+                fake_clock: false,
+                ready: Box::new(move || TcpStream::connect(addr).map(drop)),
+            })
+        })?;
+        let port = format!("--marionette-port={}", firefox.port());
+        Self::connect(start_driver("geckodriver", &["--connect-existing", &port])?, &json!({}), Some(firefox))
+    }
+
+    fn connect(driver: Server, capabilities: &Value, firefox: Option<Server>) -> io::Result<Self> {
+        let capabilities = json!({"capabilities": {"alwaysMatch": capabilities}});
         let session = request(driver.addr(), "POST", "/session", &capabilities.to_string())?;
         Ok(Self {
             session: format!("/session/{}", session["sessionId"].as_str().unwrap_or_default()),
             driver,
+            _firefox: firefox,
         })
     }
 
@@ -138,9 +165,23 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // Lets Chromium finish with its profile before the directory is removed.
+        // Lets the browser finish with its profile before the directory is removed.
         drop(request(self.driver.addr(), "DELETE", &self.session, ""));
     }
+}
+
+fn start_driver(name: &'static str, flags: &[&str]) -> io::Result<Server> {
+    Server::start(|port, _| {
+        let addr = port.addr();
+        let flags = flags.iter().map(|&flag| flag.to_owned());
+        Ok(Recipe {
+            name,
+            program: tools::program(name)?,
+            arguments: flags.chain([format!("--port={}", addr.port())]).collect(),
+            fake_clock: false,
+            ready: Box::new(move || request(addr, "GET", "/status", "").map(drop)),
+        })
+    })
 }
 
 /// Returns the `value` of a WebDriver answer. ChromeDriver refuses the HTTP/1.0 of [`crate::http`].
